@@ -28,7 +28,10 @@ from yeto._inference.request import Request
 from yeto._inference.rows import read_rows
 from yeto.errors import YetoError
 from yeto.learner.options import Options
+from yeto.rl.engines import hf_decoder
 from yeto.rl.engines.settings import ModelFacts, Settings
+from yeto.rl.ports import Sampling
+from yeto.rl.rewards.conventions import answer_of
 
 slow = pytest.mark.slow(reason="starts one more engine")
 pytestmark = pytest.mark.usefixtures("warm_children")
@@ -159,10 +162,88 @@ def test_rewards_get_the_columns_and_their_failures_are_said(adapter, tmp_path):
     (tmp_path / "mine.py").write_text("def f(sample): return 1 / sample.columns['n']\n")
     flags = "--data", data, "--max-new-tokens=2", f"--reward-function={tmp_path}/mine.py:f"
     text = " ".join(yeto("eval", adapter, *flags).stdout.split())
-    assert "reward 2 0.750 [" in text and "leaves out 2 failures" in text and "exact" not in text
+    assert "reward 2 0.750 [" in text and text.count("got no reward") == 2 and "exact" not in text
     assert "answers were cut at 2 tokens" in text and "␛[2J" in text and "\x1b" not in text
     write(data, {"messages": TALKS[0], "n": 0})
-    assert "ZeroDivisionError" in yeto("eval", adapter, *flags, code=65).stderr
+    failed = yeto("eval", adapter, *flags, "--out", tmp_path / "out", code=65)
+    assert "ZeroDivisionError" in failed.stderr
+    assert json.loads((tmp_path / "out").read_text())["answers"]["result"][0]["tokens"] == 2
+
+
+def rewarded(adapter, folder, numbers, source, *flags):
+    rows = ({"prompt": talk(f"q{n}"), "n": n, "id": at} for at, n in enumerate(numbers))
+    (folder / "mine.py").write_text(source)
+    flags += "--data", write(folder / "r.jsonl", *rows), f"--reward-function={folder}/mine.py:f"
+    return yeto("eval", adapter, "--max-new-tokens=6", *flags)
+
+
+@slow
+def test_copies_of_a_row_do_not_narrow_the_interval(adapter, tmp_path):
+    report = rewarded(
+        adapter, tmp_path, [1, 2, 3, 4, 5] * 8, "def f(sample, n): return n", "--json"
+    )
+    reward = report["metrics"]["reward"]
+    assert list(reward["result"].values()) == pytest.approx([3, 1.037, 4.963], abs=2e-3)
+    assert reward["rows"] == 5 and any(note.endswith("it: 35") for note in report["notes"])
+
+
+@slow
+def test_each_reward_counts_the_rows_that_it_applies_to(adapter, tmp_path):
+    source = "def f(completions, n, **_): return [1 if n[0] >= 70 else None]\n"
+    source += "def g(completions, n, **_): return [2 if n[0] >= 90 else None]\n"
+    flags = f"--reward-function={tmp_path}/mine.py:g", "--rollout-concurrency=8", "--json"
+    metrics = rewarded(adapter, tmp_path, range(100), source, *flags)["metrics"]
+    rows = {name: one["rows"] for name, one in metrics.items()}
+    assert rows == {"reward": 30, "reward/f": 30, "reward/g": 10, "answer_tokens": 100}
+
+
+@slow
+def test_a_reward_that_fails_only_for_the_base_is_shown(base, adapter, tmp_path):
+    plain = Plain(base, adapter)
+    ids = plain.generate(plain.prompt(talk("q0")))
+    source = f"def f(sample): return 2 / (sample.response_ids == {ids})"
+    text = " ".join(rewarded(adapter, tmp_path, [0] * 40, source).stdout.split())
+    assert "reward 1 - 2.000 -" in text and "40 of the base's 40 answers got no reward" in text
+
+
+@pytest.mark.parametrize("label", [True, pytest.param(7, marks=slow)])
+def test_a_label_beside_a_response_is_not_the_answer(base, tmp_path, label):
+    row = {"prompt": "q=", "completion": "4", "label": label}
+    models = models_of(base, tmp_path, [row, row | {"solution": "5"}], "--reward-function=math")
+    first, second = (one.prompt.columns for one in read_rows(models).questions)
+    assert (answer_of(first), answer_of(second)) == ("4", "5")
+    assert first["label"] == label and first["solution"] is None
+
+
+@slow
+def test_rows_that_were_trained_get_a_note(base, tmp_path):
+    own, rows = trained_with(base, tmp_path), [{"text": f"row {n}"} for n in range(9)]
+
+    def read(rows, *flags):
+        return read_rows(models_of(own, tmp_path, rows, *flags, loss_only=True))
+
+    sources = read(rows).scored[0][0].data.sources()
+    write(own / "yeto_manifest.json", {"recipe": {"val_rows": "2"}, "data": sources})
+    for flags in ([], ["--val-rows=3"], ["--val-rows=2", "--max-rows=5"]):
+        assert read(rows, *flags).notes[-1].endswith("only with --val-rows 2")
+    assert not read(rows, "--val-rows=2").notes and not read([{"text": "another"}]).notes
+
+
+def test_a_note_says_that_thinking_is_off(qwen_folder, tmp_path):
+    rows = [{"question": "q", "answer": 4.0}]
+    assert "thinking is off" in read_rows(models_of(qwen_folder, tmp_path, rows)).notes[-1]
+    models = models_of(qwen_folder, tmp_path, rows, "--rl-prompt-format=chat")
+    (question,) = read_rows(models).questions
+    assert models.chat.reasons_after(question.prompt.ids)
+    assert is_match("4", question.reference) and not is_match("1.4", "1.4.0")
+
+
+def test_greedy_takes_the_first_of_equal_logits():
+    members = [
+        (n % 2, hf_decoder.Request([1], Sampling(1, (), top_k=1, seed=n))) for n in range(20)
+    ]
+    tokens = hf_decoder._sample(torch.tensor([[0.0, 2, 2, 2], [1, 0, 3, 3]]), members)
+    assert [one.id for one in tokens] == [1, 2] * 10
 
 
 @slow
@@ -347,9 +428,11 @@ def test_intervals():
     def rows(*values):
         return {row: (value, 1) for row, value in enumerate(values)}
 
-    shifted = compare(rows(2, 3, 4, 5, 6), rows(1, 2, 3, 4, 5, 99))
+    shifted = compare(rows(2, 3, 4, 5, 7), rows(1, 2, 3, 4, 5, 99))
     assert astuple(shifted.base) == pytest.approx((3, 1.037, 4.963), abs=2e-3)  # t is 2.776.
-    assert astuple(shifted.difference) == (1, 1, 1) and shifted.rows == 5
+    assert astuple(shifted.difference) == pytest.approx((1.2, 0.645, 1.755), abs=2e-3)
+    alike = compare(rows(0.3, 0.3, 0.3), rows(-1, -1, -1))
+    assert shifted.rows == 5 and alike.result.low is alike.difference.low is None
     never = compare(rows(*[0] * 10), rows(*[0] * 10))
     assert astuple(never.result) == pytest.approx((0, 0, 0.2775), abs=1e-4)
     assert never.difference.low < 0 < never.difference.high

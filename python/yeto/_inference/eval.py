@@ -5,9 +5,10 @@ import asyncio
 import json
 import math
 import random
+import re
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import asdict, replace
 from functools import partial
@@ -22,7 +23,7 @@ from yeto._inference.rows import Example, Rows, read_rows
 from yeto.errors import YetoError
 from yeto.rl.agents.single_turn import SingleTurn, stop_strings
 from yeto.rl.engines.server import Refusal
-from yeto.rl.rewards import Rewards, open_rewards
+from yeto.rl.rewards import ENVIRONMENT, Rewards, open_rewards
 from yeto.rl.rewards.reasoning import final_answer
 from yeto.rl.samples import plain_value
 from yeto.terminal import show_controls
@@ -31,6 +32,7 @@ _SHORT_ANSWER_TOKENS = 512
 _SCORED_AT_ONCE = 8
 _PROGRESS_SECONDS = 15
 _FIRST_FAILURES_MAX = 32  # A reward that has never worked is not worth hours of generation.
+_FAILURE_HINT = "failures are left out, so return a low score for an answer that is wrong"
 _ORDER = (
     "loss",
     "rejected_loss",
@@ -43,10 +45,11 @@ _ORDER = (
 
 
 def is_match(response: str, reference: str) -> bool:
-    """Reasoning, case, the amount of white space and a final period do not count."""
+    """Reasoning, case, the amount of white space, a final period and the .0 of 4.0 do not count."""
 
     def plain(text: str) -> str:
-        return " ".join(text.split()).removesuffix(".").casefold()
+        text = " ".join(text.split()).removesuffix(".").casefold()
+        return re.sub(r"^(-?\d+)\.0$", r"\1", text)
 
     answer = final_answer(response)
     return answer is not None and plain(answer) == plain(final_answer(reference) or reference)
@@ -61,8 +64,9 @@ def answer_limit(models: Models, rows: Rows) -> int:
 
 
 async def _each(what: str, job: Callable[[int], Awaitable[None]], count: int, width: int) -> None:
-    """Runs the job for each row, `width` at a time."""
-    rows, done, said = iter(range(count)), 0, time.monotonic()
+    """Runs the job for each row, `width` at a time. The order is shuffled, so that the first rows
+    are typical of a sorted file too."""
+    rows, done, said = iter(random.Random(0).sample(range(count), count)), 0, time.monotonic()
 
     async def work() -> None:
         nonlocal done, said
@@ -87,7 +91,9 @@ class Evaluation:
         self._sampling = models.sampling(answer_limit(models, rows), {})
         self._serving = Serving(models, self._sampling, rows.longest, rows.processor)
         self._rewards: Rewards | None = None
-        self._errors: list[str] = []
+        self._failed_rows = 0  # Before the first reward.
+        # By side and question, and then by metric.
+        self._values: dict[tuple[str, bytes], dict[str, list[float]]] = {}
         # By metric, side and row.
         self._totals: dict[str, dict[str, dict[Hashable, tuple[float, float]]]]
         self._totals = defaultdict(lambda: {side.name: {} for side in models.sides})
@@ -95,6 +101,8 @@ class Evaluation:
             Record(one.prompt.place, self._chat.decode(one.prompt.ids), one.reference)
             for one in rows.questions
         ]
+        for record in self.records:
+            record.answers.update({side.name: [] for side in models.sides})
 
     async def run(self) -> None:
         options, rows = self._models.options, self._rows
@@ -103,11 +111,15 @@ class Evaluation:
                 options = replace(options, rollout_max_response_len=self._sampling.max_tokens)
                 self._rewards = await stack.enter_async_context(open_rewards(options, self._chat))
             stack.push_async_callback(self._serving.close)
-            for side in self._serving.sides:
+            # The result is first: a sound reward function may fail on all answers of the base.
+            for side in reversed(self._serving.sides):
                 await self._serving.activate(side)
                 score, ask = partial(self._score, side.name), partial(self._ask, side.name)
                 width = math.ceil(self._serving.pool.concurrency / self._models.request.samples)
                 await _each(f"{side.name}: scored", score, len(rows.scored), _SCORED_AT_ONCE)
+                if rows.questions:
+                    most, count = self._sampling.max_tokens, self._serving.pool.concurrency
+                    say(f"{side.name}: generating {count} at a time, up to {most:,} tokens each")
                 await _each(f"{side.name}: answered", ask, len(rows.questions), width)
 
     async def _loss(self, example: Example) -> tuple[float, float]:
@@ -135,8 +147,9 @@ class Evaluation:
         if len(found) == 2:
             margin = found["rejected_loss"][0] - found["loss"][0]
             found |= {"chosen_wins": (float(margin > 0), 1), "margin": (margin, 1)}
+        key = tuple(one.key for one in self._rows.scored[row])
         for name, value in found.items():
-            self._totals[name][side][row] = value
+            self._totals[name][side][key] = value
 
     async def _ask(self, side: str, row: int) -> None:
         request, question = self._models.request, self._rows.questions[row]
@@ -148,9 +161,11 @@ class Evaluation:
         episodes = await asyncio.gather(*runs)
         if self._rewards:
             episodes = await self._rewards.score(prompt, episodes)
-        answers = self.records[row].answers.setdefault(side, [])
-        values: dict[str, list[float]] = defaultdict(list)
+        answers, key = self.records[row].answers[side], question.key
+        values = self._values.setdefault((side, key), defaultdict(list))
         for one in episodes:
+            if ENVIRONMENT in one.components:  # Training's default for a cut answer is no score.
+                one = replace(one, reward=None, error=f"{prompt.place}: no reward function applies")
             ids, cut = one.samples[0].ids[len(prompt.ids) :].tolist(), one.is_truncated
             text = self._chat.decode_response(prompt.ids, ids)
             end = min((text.index(stop) for stop in stops if stop in text), default=None)
@@ -158,27 +173,36 @@ class Evaluation:
             if (reference := question.reference) is not None and not self._rewards:
                 match = not cut and (is_match(text, reference) or is_match(text[:end], reference))
             answers.append(Answer(text, len(ids), cut, match, one.reward, one.error))
-            self._errors += [one.error] * bool(one.error)
             scores: dict[str, float | None]
             scores = {"exact_match": match, "reward": one.reward, "answer_tokens": len(ids)}
-            if len(one.components) > 1:
-                scores |= {f"reward/{name}": value for name, value in one.components.items()}
+            names = self._rewards.names if self._rewards else []
+            for part in one.components.keys() - {ENVIRONMENT}:
+                if [part] != names:
+                    scores[f"reward/{part}"] = one.components[part]
             for name, value in scores.items():
                 if value is not None:
                     values[name].append(value)
         for name, found in values.items():
-            self._totals[name][side][row] = fmean(found), 1
-        most = min(_FIRST_FAILURES_MAX, len(self.records) * len(self._serving.sides))
-        if "reward" not in self._totals and len(self._errors) >= most * request.samples:
-            raise YetoError("E_DATA", "the reward fails for every answer", self._errors[0])
+            self._totals[name][side][key] = fmean(found), 1
+        if self._rewards and "reward" not in self._totals:
+            self._failed_rows += 1
+            if self._failed_rows >= min(_FIRST_FAILURES_MAX, len(self.records)):
+                what = f"the reward failed for all {self._failed_rows} rows that were tried"
+                raise YetoError("E_DATA", what, answers[0].error, _FAILURE_HINT)
 
     def add_to(self, report: Report) -> None:
         for name in sorted(self._totals, key=lambda one: (_ORDER.index(one.split("/")[0]), one)):
             totals = self._totals[name]
-            if metric := compare(totals["result"], totals.get("base"), name != "answer_tokens"):
+            against = partial(compare, totals["result"], is_score=name != "answer_tokens")
+            if metric := against(totals.get("base")) or against(None):
                 report.metrics[name] = metric
         report.data_kind = self._rows.kind
         report.notes += self._rows.notes
+        if copies := len(self.records) - len({key for _, key in self._values}):
+            report.notes.append(f"rows that repeat another, and are averaged with it: {copies:,}")
+        if (match := report.metrics.get("exact_match")) and not match.result.value:
+            hint = "--reward-function, such as math, can score free text"
+            report.notes.append(f"exact_match compares whole answers; {hint}")
         report.examples = choose_examples(self.records, self._models.request.examples)
         for side in report.models if self.records else ():
             answers = [one for record in self.records for one in record.answers[side]]
@@ -193,8 +217,9 @@ class Evaluation:
                 for cause, count in causes.items()
                 if count
             ]
-        if errors := self._errors:
-            report.notes.append(f"the reward leaves out {len(errors):,} failures: {errors[0]}")
+            if errors := [one.error for one in answers if one.error]:
+                share = f"{len(errors):,} of the {side}'s {len(answers):,} answers"
+                report.notes += [f"{share} got no reward: {errors[0]}", f"  {_FAILURE_HINT}"]
 
 
 def _check(request: Request) -> None:
@@ -222,19 +247,34 @@ def _check(request: Request) -> None:
         Path(request.out).unlink()
 
 
+def _write(path: str, records: Sequence[object]) -> None:
+    with open(path, "x", encoding="utf-8") as file:
+        file.writelines(json.dumps(one, default=plain_value) + "\n" for one in records)
+
+
 def _evaluate_data(models: Models, report: Report) -> list[object]:
     rows, options = read_rows(models), models.options
     if options.reward_function and not rows.questions:
         what = "--reward-function needs answers, and none are generated"
         raise YetoError("E_CONFLICT", what, hint="use rows with prompts, without --loss-only")
-    for name in ("data_format", "data_columns", "reward_function"):
+    for name in ("data_format", "data_columns", "reward_function", "reward_weights"):
         trained, flag = models.result.recipe.get(name), "--" + name.replace("_", "-")
         is_given = any(word.startswith(flag) for word in models.request.learner_flags)
         if trained and trained != "auto" and not is_given:
             value = " ".join(trained) if isinstance(trained, list) else trained
             report.notes.append(f"training had {flag} {value}, and this evaluation does not")
     evaluation = Evaluation(models, rows)
-    asyncio.run(evaluation.run())
+    sampled = models.result.recipe.get("rollout_temperature")
+    if sampled and rows.kind == "prompts" and not models.request.temperature:
+        report.notes.append(f"answers are greedy; training sampled at --temperature {sampled}")
+    try:
+        asyncio.run(evaluation.run())
+    except BaseException:  # Hours of answers survive an error or Ctrl-C.
+        done = [asdict(one) for one in evaluation.records if any(one.answers.values())]
+        if done and (out := models.request.out):
+            _write(out, done)
+            say(f"the answers so far are in {out}")
+        raise
     evaluation.add_to(report)
     return [asdict(record) for record in evaluation.records]
 
@@ -251,8 +291,7 @@ def run(request: Request, scratch: Path) -> None:
         records = _evaluate_data(models, report)
     try:
         if request.out:
-            with open(request.out, "x", encoding="utf-8") as file:
-                file.writelines(json.dumps(one, default=plain_value) + "\n" for one in records)
+            _write(request.out, records)
     finally:
         if request.o == "table":
             print(show_controls(report.text()), flush=True)

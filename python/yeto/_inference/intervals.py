@@ -45,7 +45,7 @@ def _ratio(rows: list[tuple[float, float]]) -> Estimate:
     """Student's interval for a ratio of sums. Rows are independent, but their tokens are not."""
     weights, freedom = sum(weight for _, weight in rows), len(rows) - 1
     mean = sum(total for total, _ in rows) / weights
-    if not freedom:
+    if all(math.isclose(total, mean * weight) for total, weight in rows):  # The spread is unknown.
         return Estimate(mean)
     squares = sum((total - mean * weight) ** 2 for total, weight in rows)
     # The series of the t quantile in 1 / freedom is within 1 % from two degrees on.

@@ -74,7 +74,9 @@ def choose_examples(records: list[Record], count: int) -> list[Record]:
     return list(filter(None, chain(*zip_longest(*groups))))[:count]
 
 
-def _cell(estimate: Estimate, digits: int, is_difference: bool) -> str:
+def _cell(estimate: Estimate | None, digits: int, is_difference: bool) -> str:
+    if estimate is None:
+        return "-"
     form = f"{'+' * is_difference}.{digits}f"
     if estimate.low is None or estimate.high is None:
         return format(estimate.value, form)
@@ -88,6 +90,7 @@ def _example_lines(record: Record) -> list[str]:
         texts["reference"] = _shortened(record.reference)
     for side, (answer, *_) in record.answers.items():
         reward = "" if answer.reward is None else f"  [reward {answer.reward:g}]"
+        reward += "  [no reward]" * bool(answer.error)
         texts[side] = _shortened(answer.text) + "  [cut]" * answer.cut + reward
     return [f"── {record.row}", *(f"{name:<11}{text}" for name, text in texts.items())]
 

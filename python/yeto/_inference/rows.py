@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What `yeto eval` scores and asks. The rows are read, rendered and masked as in training."""
 
+import hashlib
 import json
 from collections.abc import Iterator
 from contextlib import suppress
@@ -27,6 +28,7 @@ from yeto.text.images import RowImage
 from yeto.text.processor import ImageProcessor
 
 _MODES = {"sft": ["sft"], "preference": list(PREFERENCE_MODES)}
+_SPLIT = ("val_rows", "val_fraction", "val_seed", "max_rows")
 _LAST_ANSWER = {"train_on": "last", "train_reasoning": "yes", "train_tool_calls": "yes"}
 
 
@@ -47,6 +49,12 @@ class Example:
     def is_rejected(self) -> bool:
         return bool(self.data.cache.is_rejected(self.index))
 
+    @property
+    def key(self) -> bytes:
+        """Equal for copies of an example."""
+        images = self.data.cache.row_images(self.index) if self.data.images else ()
+        return _digest(self.ids.tobytes(), self.spans, self.is_rejected, images)
+
     def images(self, start: int) -> PromptImages | None:
         """For the hf engine, which scores or generates from the token `start` on."""
         cache, reader = self.data.cache, self.data.images
@@ -62,6 +70,16 @@ class Question:
     prompt: Prompt
     reference: str | None
     reference_tokens: int = 0
+
+    @property
+    def key(self) -> bytes:
+        """Equal for copies of a question, which are not independent evidence."""
+        files = self.prompt.images.files if self.prompt.images else ()
+        return _digest(self.prompt.ids, self.reference, [one.key for one in files])
+
+
+def _digest(*parts: object) -> bytes:
+    return hashlib.sha256(repr(parts).encode()).digest()
 
 
 @dataclass
@@ -144,13 +162,31 @@ class _Reader:
         if self._options.reward_function:
             check_rewards(self._options, prompts)
         notes = [line.replace(" per epoch", "") for line in prompts.describe()]
-        rows = Rows("prompts", notes, prompts.processor)
+        rows = Rows("prompts", notes + self._overlap(prompts.sources()), prompts.processor)
         for one in prompts.heldout if self._held_out else prompts.in_order():
             answer = one.columns["answer"] if prompts.maps_answer else answer_of(one.columns)
             is_text = answer is None or isinstance(answer, str)
             text = answer if is_text else json.dumps(answer, ensure_ascii=False)
-            rows.questions.append(Question(one, text))
+            rows.questions.append(Question(one, text or None))
         return rows
+
+    def _overlap(self, sources: list[dict[str, Any]]) -> list[str]:
+        """A note if the rows may have been trained. Only a manifest's first source is certain to
+        be training data."""
+        result = self._models.result
+        trained = {one.get("content_sha256") for one in (result.manifest.get("data") or ())[:1]}
+        ours, theirs = (
+            {name: float(recipe.get(name) or 0) for name in _SPLIT}
+            for recipe in (self._options.recipe, result.recipe)
+        )
+        is_held_out = self._held_out and ours == theirs
+        if is_held_out or trained.isdisjoint(one["content_sha256"] for one in sources):
+            return []
+        note = "the result was trained on this data, so the figures may be too good"
+        if theirs["val_rows"] or theirs["val_fraction"]:
+            flags = (f"--{k.replace('_', '-')} {result.recipe[k]}" for k in _SPLIT if theirs[k])
+            note += f"; for its held-out rows, select rows only with {' '.join(flags)}"
+        return [note]
 
     def _dataset(self, mode: str, **changes: str) -> Dataset:
         recipe = self._options.recipe | {"training_mode": mode} | changes
@@ -181,11 +217,18 @@ class _Reader:
         if not scored:
             raise YetoError("E_DATA", f"all rows are {limit}")
         notes = data.lines() + [f"rows left out as {limit}: {too_long:,}"] * bool(too_long)
-        rows = Rows(kind, notes, data.processor, scored)
+        rows = Rows(kind, notes + self._overlap(data.sources()), data.processor, scored)
         if not self._request.loss_only:
             last, _ = self._select(self._dataset(mode, **_LAST_ANSWER))
             good = ([one for one in row if not one.is_rejected] for row in last)
             rows.questions = list(filter(None, (self._question(row[-1]) for row in good if row)))
+        thinks = self._chat.reasons_after
+        may_think = thinks([]) and self._models.template_args.get("enable_thinking", True)
+        if may_think and (count := sum(not thinks(one.prompt.ids) for one in rows.questions)):
+            rows.notes.append(
+                f"thinking is off in {count:,} prompts, whose references have no reasoning; "
+                "with --rl-prompt-format chat, rows of a question and an answer are asked with it"
+            )
         if self._options.reward_function:
             rows.questions = list(self._with_columns(rows.questions))
         return rows
@@ -206,13 +249,17 @@ class _Reader:
         """Rewards get the row's columns and messages. `answer` defaults to the reference."""
         recipe = {k: v for k, v in self._options.recipe.items() if k != "data_columns"}
         raw = {row[0]: row for row in self._raw_rows(replace(self._options, recipe=recipe))}
+        absent = {key: None for _, _, columns in raw.values() for key in columns}
         for one in questions:
             _, name, columns = raw[one.prompt.place]
             value = columns.get(name)
             messages = _before_answer(value) or (value if isinstance(value, list) else None)
-            columns = {key: cell for key, cell in columns.items() if key != "prompt"}
-            if answer_of(columns) is None:
-                columns["answer"] = (final_answer(one.reference or "") or "").strip()
+            columns = {key: cell for key, cell in (absent | columns).items() if key != "prompt"}
+            # Beside a response, `label` is a class or KTO's verdict, and not the answer.
+            if (answer := answer_of(columns | {"label": None})) is None:
+                answer = columns["answer"] = (final_answer(one.reference or "") or "").strip()
+            if answer_of(columns) != answer:
+                columns["ground_truth"] = answer
             content = messages or one.prompt.content
             yield replace(one, prompt=replace(one.prompt, columns=columns, content=content))
 
