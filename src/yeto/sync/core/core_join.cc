@@ -66,6 +66,11 @@ void Core::admit_learner(const HelloArrived& event) {
   }
   emit(Admit{event.conn, welcome_for(admission, event.hello)});
   tape(TapeJoin{admission.seat, event.hello.incarnation, admission.resumed, event.hello.device});
+  // A new process takes its learning rate from the run's tokens, so they go before the weights.
+  if (!admission.same_process && roster_.run_tokens() > 0) {
+    next_heartbeat_ = now_;
+    send_heartbeats();
+  }
   if (initialised_) {
     join_broadcasts(admission, event.hello);
   }

@@ -347,5 +347,16 @@ TEST(EffectiveSettingsTest, AreToldOnceTheLayoutIsKnown) {
   EXPECT_EQ(effective->max_buffer, (2 * 4 + 4) * 16u);
 }
 
+TEST(CoreJoin, ALateIslandHearsTheTokensOfTheRunBeforeItsWeights) {
+  World world(options_for(2));
+  auto learners = world.start(2);
+  run_rounds(world, learners, 2);
+  world.disconnect(*learners[1]);
+  const TestLearner& replaced = world.connect(1, 99);
+  ASSERT_FALSE(replaced.broadcasts.empty());
+  EXPECT_GT(replaced.tokens_before_weights, replaced.welcome.seat_tokens);
+  EXPECT_EQ(replaced.tokens_before_weights, learners[0]->beat.tokens + learners[1]->beat.tokens);
+}
+
 }  // namespace
 }  // namespace yeto::sync

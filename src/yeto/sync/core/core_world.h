@@ -42,6 +42,7 @@ struct TestLearner {
   std::vector<wire::Offer> broadcasts;
   std::vector<std::string> goodbyes;
   std::vector<std::uint32_t> live;
+  std::uint64_t tokens_before_weights = 0;  // the run's, as heard before the first broadcast
   std::uint64_t next_transfer = 1;
   wire::LearnerBeat beat{
       .local_step = 0, .tokens = 0, .phase = wire::Phase::kTrain, .step_time_s = 1.0};
@@ -278,6 +279,9 @@ class World {
       learner.data.push_back(*grant);
     } else if (const auto* beat_in = std::get_if<wire::SyncerBeat>(&it.message)) {
       learner.live = beat_in->live;
+      if (learner.broadcasts.empty()) {
+        learner.tokens_before_weights = beat_in->run_tokens;
+      }
     }
   }
   void donate(TestLearner& learner, const wire::Pull& ask, std::deque<Event>& events) {
