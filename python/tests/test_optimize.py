@@ -175,6 +175,12 @@ def test_a_late_island_takes_the_rate_of_the_others() -> None:
     assert late.rate(10) == early.rate(10) == pytest.approx(0.25)
 
 
+@pytest.mark.parametrize(("rounds", "rate"), [(2, 1), (100, 0.05)])
+def test_a_run_that_counts_rounds_learns_before_its_first_merge(rounds, rate):
+    options = parse("--model=m --data=d --out-dir=o --inner-lr=1 --warmup=10".split())
+    assert rates_of(Schedule(options, Budget(rounds=rounds)), 2) == pytest.approx([rate] * 2)
+
+
 def test_only_runs_of_the_first_release_get_a_ramp_on_top_of_the_schedule() -> None:
     line = ["--model", "m", "--data", "d", "--out-dir", "o", "--inner-lr", "1"]
     assert rates_of(Schedule(parse(line), Budget()), 2) == [1, 1]

@@ -82,6 +82,9 @@ class Schedule:
         neither the first nor the last step of a run is for nothing."""
         ramp = min(1.0, (self._fresh_steps + 1) / self._ramp_steps)
         curve, progress = self._curve, self._at(tokens / 2, 0.5)
+        if progress == 0 and self._budget.rounds:
+            # The warmup would keep the rate at 0 for all steps before the first merge.
+            progress = min(curve.warmup, 0.5 / self._budget.rounds)
         if self._warmup_steps:
             if self._fresh_steps == 0:
                 self._first_progress = self._progress
