@@ -14,6 +14,7 @@ from typing import Any
 import torch
 from torch.nn import functional
 
+from yeto.backends.torch.devices import kind_of
 from yeto.errors import YetoError, install_hint
 
 BLOCK = 64  # values that share a scale
@@ -66,7 +67,7 @@ def quantize(weight: torch.Tensor, doubled: bool) -> Packed:
     codes = codes[::2] << 4 | codes[1::2]
     if not doubled:
         return Packed(codes, scales, None, torch.zeros((), device=flat.device))
-    mean = scales.double().mean().float()
+    mean = scales.to(kind_of(flat.device).widest_float).mean().float()
     scale_codes, largest = _encode(scales - mean, _scale_levels(str(flat.device)), GROUP)
     return Packed(codes, largest, scale_codes, mean)
 
@@ -166,7 +167,7 @@ class Nf4Weight(torch.nn.Module):
         scales = torch.cat([one.scales for one in plain]).view(len(parts), -1)
         rest = [scales]
         if self._doubled:
-            means = scales.double().mean(dim=1, keepdim=True).float()
+            means = scales.to(kind_of(device).widest_float).mean(dim=1, keepdim=True).float()
             centred = _padded(scales - means, GROUP).flatten()
             rest = [*_encode(centred, _scale_levels(str(device)), GROUP), means]
         return [one.codes for one in plain] + [one.flatten().view(torch.uint8) for one in rest]
