@@ -28,6 +28,7 @@ from yeto.learner.base import open_base
 from yeto.learner.cli import main
 from yeto.tasks.causal_lm.whole_model import WholeModel
 
+pytestmark = pytest.mark.usefixtures("warm_children")  # For the check of `yeto merge`.
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/reference/models.md"
 YETO = os.environ.get("YETO_BIN") or str(Path(sys.executable).with_name("yeto"))

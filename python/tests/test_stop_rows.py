@@ -23,6 +23,7 @@ from yeto.learner.stop_rows import choose_stop_rows, inherited_rows, untrained_i
 from yeto.tasks.causal_lm.check import check
 from yeto.tasks.causal_lm.model import load_adapted
 
+pytestmark = pytest.mark.usefixtures("warm_children")  # For the check of `yeto merge`.
 __all__ = ["handlers"]  # a fixture
 
 UNUSED = 30  # With its row frozen, the stop token cannot get more than 1 / 31.

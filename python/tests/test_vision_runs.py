@@ -17,6 +17,7 @@ from vision_fixtures import VISION_FAMILIES, make_vision_model, picture, whole_p
 from yeto.learner.cli import main
 from yeto.tasks.vision.encoder import Encoder
 
+pytestmark = pytest.mark.usefixtures("warm_children")  # For the check of `yeto merge`.
 slow = pytest.mark.slow(reason="a matrix of families, flags and ranks")
 PICTURES = [picture(20, 8), picture(12, 17, 1)]
 

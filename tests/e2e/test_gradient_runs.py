@@ -315,4 +315,9 @@ def test_auto_pins_a_batch_that_is_given_per_device_and_a_child_keeps_the_exchan
     assert done.returncode == 0, done.stderr
     child = RunOf(islands, "b", islands.folder / "b")
     child.expect_end("SUCCEEDED")
-    assert steps_of(child)[0]["samples"] == steps_of(run)[0]["samples"]
+    assert len(steps_of(child)) == 3
+    # One step may have fewer samples, because it does not wait for an island that evaluates.
+    for name in ("out", "b"):
+        assert (
+            '"global_batch_size": 8,' in (islands.folder / name / "yeto_manifest.json").read_text()
+        )
