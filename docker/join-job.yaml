@@ -9,6 +9,10 @@ spec:
   parallelism: 2
   completions: 2
   backoffLimit: 20
+  # Evictions do not count as failures, and a pod is replaced only once it has left the run.
+  podFailurePolicy:
+    rules:
+      - {action: Ignore, onPodConditions: [{type: DisruptionTarget, status: "True"}]}
   template:
     spec:
       restartPolicy: Never
@@ -18,6 +22,12 @@ spec:
       containers:
         - name: island
           image: registry.example/yeto
+          # `yeto join` exits with 0 after SIGTERM, which would count as a completion.
+          command:
+            - bash
+            - -c
+            - trap 'kill $!; wait; exit 143' TERM; yeto "$@" & wait $!
+            - yeto
           args: [join, "@/ticket/ticket", --name, $(POD_NAME), --workdir, /scratch/nodes]
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
