@@ -83,7 +83,10 @@ TERMINATE = "os.kill(os.getppid(), 15); hang()"
         ("sys.exit(80)", 80),
         ("os.kill(os.getpid(), 9)", -9),
         (f"report(); {TERMINATE}", 81),
-        (f"signal.signal(15, signal.SIG_IGN); {TERMINATE}", 81),  # After --preempt-grace.
+        (
+            f"signal.signal(signal.SIGUSR1, signal.SIG_IGN); {TERMINATE}",
+            81,
+        ),  # After --preempt-grace.
         ("open('worker-fails', 'w'); hang()", 11),
         ("report(); sys.exit(9)", 9),  # A newer island has taken over.
     ],

@@ -15,6 +15,22 @@ _SOON_S = 1.0
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGUSR1)
 
 
+def claim_stop_signals() -> list[signal.Signals]:
+    """The signals that ask this process to end. Call it on the main thread.
+
+    A Slurm job starts with TERM blocked, and the node sends INT instead. TERM then gets a handler
+    that does nothing, since the threads of agents unblock it. Children would inherit SIG_IGN."""
+    if signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, []):
+        return list(SIGNALS)
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    return [number for number in SIGNALS if number != signal.SIGTERM]
+
+
+def unblock_term() -> None:
+    """Lets users' code on this thread end its child processes with TERM, also in a Slurm job."""
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+
+
 class Preempted(Exception):
     """A signal asked this process to end."""
 
@@ -34,7 +50,7 @@ class StopRequest:
 
     def install(self, *, ignore: bool) -> None:
         """`ignore`: another rank decides."""
-        for number in SIGNALS:
+        for number in claim_stop_signals():
             signal.signal(number, signal.SIG_IGN if ignore else self._on_signal)
 
     def close(self) -> None:

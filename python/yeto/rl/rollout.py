@@ -15,7 +15,7 @@ from yeto.learner.cli import exit_code_of
 from yeto.learner.log import log
 from yeto.learner.log_times import add_times
 from yeto.learner.options import Options, parse
-from yeto.learner.signals import PREEMPTED, SIGNALS
+from yeto.learner.signals import PREEMPTED, claim_stop_signals
 from yeto.rl.attachment import Attachment
 from yeto.rl.prompts import Prompts
 from yeto.rl.startup import prepare_rollout
@@ -68,7 +68,7 @@ def heartbeat() -> None:
 
 async def until_signal(work: Coroutine[Any, Any, None]) -> int:
     task = asyncio.create_task(work)
-    for number in SIGNALS:
+    for number in claim_stop_signals():
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
     try:
         await task

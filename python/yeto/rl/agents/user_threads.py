@@ -11,6 +11,8 @@ from concurrent.futures import Future
 from queue import SimpleQueue
 from typing import Any
 
+from yeto.learner.signals import unblock_term
+
 _RESPONSE_SECONDS = 1.0
 
 
@@ -36,6 +38,7 @@ class UserLoop:
         loop = self._loop = asyncio.new_event_loop()
 
         def serve() -> None:
+            unblock_term()
             with asyncio.Runner(loop_factory=lambda: loop) as runner:
                 runner.get_loop().run_forever()
 
@@ -81,6 +84,7 @@ class UserThread:
         self._jobs.put(None)
 
     def _serve(self) -> None:
+        unblock_term()
         for future, function, arguments, keywords in iter(self._jobs.get, None):
             if future.set_running_or_notify_cancel():
                 try:

@@ -19,6 +19,7 @@ from itertools import islice
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.learner.signals import unblock_term
 from yeto.rl.agents.env_arguments import parse_settings
 from yeto.rl.agents.verifiers_adapters import Adapter, Json, load_adapter
 from yeto.rl.samples import plain_value
@@ -77,6 +78,7 @@ def main() -> None:
     parser.add_argument("--rows", type=int, metavar="N", help="print only the first N tasks")
     parser.add_argument("--serve", type=int, help=argparse.SUPPRESS)
     given = parser.parse_intermixed_args()
+    unblock_term()
     output = open(os.dup(given.serve or 1), "wb")
     os.dup2(2, 1)  # What the environment prints must not mix with rows, or with the parent's JSON.
     with output:
