@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Goal: islands in Slurm's queues lose no work and leave no job. Method: the real Slurm."""
 
+import json
 import os
 import re
 import signal
@@ -8,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from cli_fakes import write_program
+from cli_fakes import until, write_program
 from lab import ENDLESS, lab
 from rl_runs import numpy_rl
 from slurm_cluster import CACHE, slurm
@@ -20,11 +21,11 @@ NO_BUDGET = ("--max-recoveries=1", "--recover-timeout=15")
 
 
 SLOW_LEARNER = """
-import pathlib, signal, time
+import pathlib, signal, sys, time
 seen, file = [], pathlib.Path(__file__)
 for number in signal.SIGINT, signal.SIGTERM, signal.SIGUSR1:
     signal.signal(number, lambda number, _: seen.append(number))
-file.with_name("ready").touch()
+file.with_name("ready").write_text(" ".join(sys.argv))
 while not seen:
     time.sleep(0.1)
 time.sleep(8)
@@ -58,6 +59,7 @@ def lost_steps(lab, run):
 def test_a_refused_job_gives_slurms_reason(lab, slurm):
     for island, reason in {
         "1xcpu@nowhere": "invalid partition specified: nowhere",
+        "1xcpu[partition=main]": "write @PARTITION",
         "1xcpu[time=2:00:00]": "Requested time limit is invalid",
         "1xh100[gres=gpu:big,cpus=1]": "Invalid generic resource",
         "1xcpu[setup=/no/such/file]": "No such file",
@@ -82,6 +84,8 @@ def test_a_waiting_job_outlasts_lost_answers_and_controllers_until_down(lab, slu
     assert f"waits for Slurm job {own}: PENDING (PartitionDown)" in lab("status", "wait").stdout
     assert (run.status()["problems"], run.status()["usd_per_h"]) == ([], None)
     assert "0.00" not in lab("status", "wait", "--costs").stdout
+    (machine,) = json.loads(lab("_view", str(run.folder)).stdout)["machines"]
+    assert machine["usd_per_h"] is machine["usd"] is None
     stored = b"".join(file.read_bytes() for file in slurm.folder.glob("state/hash.*/job.*/*"))
     assert b"task.sh" in stored and secret.encode() not in stored
 
@@ -117,7 +121,7 @@ def test_a_preempted_learner_gets_one_signal_and_time_to_save(lab, slurm):
     (lab.folder / "slow.py").write_text(SLOW_LEARNER)
     python = write_program(
         lab.folder / "python",
-        f'#!/bin/bash\n[ "$2" != yeto.learner ] || set -- {lab.folder}/slow.py\n'
+        f'#!/bin/bash\n[ "$2" != yeto.learner ] || set -- {lab.folder}/slow.py "$@"\n'
         f'exec {sys.executable} "$@"\n',
     )
     (lab.folder / "setup").write_text(f"export YETO_PYTHON={python}\n")
@@ -126,6 +130,17 @@ def test_a_preempted_learner_gets_one_signal_and_time_to_save(lab, slurm):
     preempt(slurm)
     run.until(lambda: run.island(0)["attempt"] == 1, "the next job")
     assert (lab.folder / "saved-after-1").exists()
+    assert "--preempt-grace=150" in (lab.folder / "ready").read_text().split()
+
+
+def test_a_job_that_was_accepted_before_is_submitted_until_it_is_again(lab, slurm):
+    run = lab.launch("again", "slurm:1xcpu", *ENDLESS)
+    await_training(run, 0)
+    slurm("scontrol", "update", "partition=main", "MinNodes=2")
+    slurm("scancel", *slurm.jobs())
+    run.until(lambda: "Slurm refuses" in (run.folder / "journal.jsonl").read_text(), "a refusal")
+    slurm("scontrol", "update", "partition=main", "MinNodes=1")
+    run.until(lambda: run.island(0)["state"] == "RUNNING" and run.island(0)["attempt"], "a job")
 
 
 def test_a_job_that_fails_to_boot_shows_its_output(lab, slurm):
@@ -184,3 +199,15 @@ def test_an_rl_trainer_and_its_rollout_island_repeat_no_round(lab, slurm, numpy_
     run.expect_end("STOPPED")
     steps = [line["step"] for line in run.rounds()]
     assert steps == sorted(set(steps)) and not slurm.jobs()
+    assert not list(lab.home.glob("slurm/*"))
+
+
+def test_an_rl_snapshot_that_the_controller_lacks_outlasts_the_run(lab, slurm, numpy_rl):
+    run = numpy_rl.tiny("rl", 100000, "--gpu", "slurm:1xcpu")
+    run.await_round(2)
+    os.kill(run.json("controller.json")["pid"], signal.SIGKILL)
+    slurm("scancel", *slurm.jobs())
+    until(lambda: not slurm.jobs(), "the job's end")
+    down = lab("down", "rl")
+    assert down.returncode == 0 and "the only copy" in down.stderr, down.stderr
+    assert list(lab.home.glob("slurm/*/island-0-node-0/snapshots/*"))

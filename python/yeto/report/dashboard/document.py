@@ -77,7 +77,8 @@ def _islands(overview: Json, history: History, end: float) -> list[Json]:
     for entry in overview.get("journal", ()):
         journal[entry["island"]].append(Change(entry["ts"], entry["what"], entry["reason"]))
     for machine in overview.get("machines", ()):
-        costs[machine["island"]] += machine["usd"]
+        if machine["usd"] is not None:
+            costs[machine["island"]] += machine["usd"]
     rl = overview.get("status", {}).get("rl", {})
     trainers = rl.get("trainers") or [rl]
     all_weight = sum(part.weight for part in tape.parts.values())

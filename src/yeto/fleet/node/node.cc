@@ -24,6 +24,7 @@
 #include "yeto/fleet/relay/relay.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/registry.h"
+#include "yeto/fleet/spec/slurm_options.h"
 #include "yeto/net/authority.h"
 
 namespace yeto::fleet {
@@ -407,6 +408,12 @@ class Node {
 
   // While the relay is away only --orphan-timeout applies, since a new controller may come.
   void save_last_cut() {
+    const fs::path root = cuts_folder(paths_, spec_.seat);
+    // Slurm may kill the job during the upload. SlurmProvider keeps a folder that has this mark.
+    const fs::path mark = root / ".." / "unconfirmed";
+    if (slot_.is_slurm() && store::newest_snapshot_step(root) > 0) {
+      static_cast<void>(append_to(mark, "\n"));
+    }
     uploader_->finish(!beat_.noticed);
     Nanos spent = 0;
     for (Nanos limit = kLastCut; !uploader_->finished() && spent < limit;) {
@@ -420,7 +427,9 @@ class Node {
       }
       limit = std::max(limit, kLastCut + transfer_time(beat_.unsaved_bytes));
     }
-    const fs::path root = cuts_folder(paths_, spec_.seat);
+    if (std::error_code problem; uploader_->finished()) {
+      fs::remove(mark, problem);
+    }
     beat_.unsaved_bytes = uploader_->unsaved_bytes();
     if (!uploader_->finished() && !slot_.is_slurm() && store::newest_snapshot_step(root) > 0) {
       const fs::path kept = move_newest_cut(root, rescued_cuts()) ? rescued_cuts() : root;
@@ -456,10 +465,17 @@ class Node {
       // Else gloo takes what the host's name resolves to, which is often loopback. --env comes
       // first.
       spec_.env.push_back("GLOO_SOCKET_IFNAME=" + interface_of(own_host_));
+      // Else torchrun kills its ranks 30 s after a signal, whatever --preempt-grace says.
+      spec_.env.push_back(strf("TORCH_ELASTIC_SHUTDOWN_TIMEOUT={}", notice_time() / kSecond));
     }
     out.insert(out.end(), spec_.island.program.begin(), spec_.island.program.end());
     out.insert(out.end(), spec_.flags.begin(), spec_.flags.end());
     return out;
+  }
+
+  // How long a program may still run after a preemption notice.
+  Nanos notice_time() const {
+    return slot_.is_slurm() ? std::max(kDrain, slurm_notice_s(slot_) * kSecond) : kDrain;
   }
 
   // Runs a program to its end, with heartbeats meanwhile.
@@ -483,7 +499,7 @@ class Node {
         } else {
           spawner_.signal(handle, Force::kAsk);
         }
-      } else if (asked && monotonic_now() > *asked + kDrain) {
+      } else if (asked && monotonic_now() > *asked + (beat_.noticed ? notice_time() : kDrain)) {
         spawner_.signal(handle, Force::kKill);
       }
       report = spawner_.observe(handle);

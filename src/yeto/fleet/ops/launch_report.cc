@@ -81,7 +81,7 @@ Json rl_json(const Launch& launch) {
     islands.push_back({{"role", record.spec(seat).role_name()},
                        {"slot", first.slot.text()},
                        {"memory_gb_per_device", memory_gb},
-                       {"usd_per_h", first.usd_h}});
+                       {"usd_per_h", first.slot.is_slurm() ? Json() : Json(first.usd_h)}});
     usd_h += first.usd_h;
     ++seat;
   }
@@ -93,7 +93,7 @@ Json rl_json(const Launch& launch) {
     std::erase(summary, "");
   }
   return {{"islands", islands},
-          {"usd_per_h", usd_h},
+          {"usd_per_h", usd_h == 0 && !record.slurm_offers().empty() ? Json() : Json(usd_h)},
           {"estimate", estimate},
           {"summary", summary},
           {"plan", launch.check.rl_plan}};

@@ -24,7 +24,8 @@ command -v sbatch >/dev/null ||
     [ -z "$SLURM_CONF" ] || printf " SLURM_CONF=%q" "$SLURM_CONF"' 2>/dev/null | tail -n 1)"
 clean() {
   for key in PATH HOME USER LOGNAME LANG LD_LIBRARY_PATH PYTHONPATH YETO_HOME YETO_PYTHON HF_HOME \
-      HF_HUB_CACHE HF_HUB_OFFLINE SLURM_CONF SLURM_CONF_SERVER SBATCH_ACCOUNT SBATCH_PARTITION SBATCH_QOS; do
+      HF_HUB_CACHE HF_HUB_OFFLINE HF_DATASETS_CACHE XDG_CACHE_HOME CUDA_HOME \
+      SLURM_CONF SLURM_CONF_SERVER SBATCH_ACCOUNT SBATCH_PARTITION SBATCH_QOS; do
     ! value=$(printenv $key) || set -- "$key=$value" "$@"
   done
   env -i SLURM_TIME_FORMAT=%s "$@"
@@ -80,6 +81,12 @@ for pause in 0 1 2 4 8; do
   left=$(queue --name="$job" --format=%i) || exit 1
   [ -n "$left" ] || exec rm -rf "$dir"
 done
+)sh";
+constexpr const char* kSlurmRemove = R"sh(
+for mark in "$files"/island-*/unconfirmed; do
+  [ ! -e "$mark" ] || { echo "$files may have the only copy of the newest snapshot" >&2; exit 1; }
+done
+[ -n "$run" ] && rm -rf "$files"
 )sh";
 
 bool is_job_id(std::string_view text) {
@@ -184,6 +191,11 @@ Result<std::string> SlurmProvider::sbatch(const Machine& machine, std::string_vi
   }
   Error error = sbatch_error(said);
   error.where = machine.slot.text();
+  // A job that was accepted before is also refused while nodes or the accounting database are down.
+  if (error.code == ErrorCode::kCloudRule &&
+      MachineName::parse(machine.name).value_or(MachineName{}).attempt > 0) {
+    error.code = ErrorCode::kNoCapacity;
+  }
   return fail(std::move(error));
 }
 
@@ -291,7 +303,7 @@ Result<std::string> SlurmProvider::log(const Machine& machine) {
 }
 
 Status SlurmProvider::remove_files(const Slot& slot, const std::string& run_name) const {
-  YETO_TRY(run({MachineName{run_name}.text(), slot}, R"([ -n "$run" ] && rm -rf "$files")"));
+  YETO_TRY(run({MachineName{run_name}.text(), slot}, kSlurmRemove));
   return Unit{};
 }
 

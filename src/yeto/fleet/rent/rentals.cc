@@ -372,8 +372,12 @@ void Rentals::advance_held(Held& held) {
   } else if (!held.queued.empty()) {  // No timeout runs in a queue.
     held.since = last_machine_ = seats_.at(rental(held).seat).since = now_;
   } else if (held.phase == Phase::kBooting && now_ - held.since > config_.boot) {
-    try_next(held, fault(ErrorCode::kNoCapacity,
-                         strf("its nodes did not register within {} s", config_.boot / kSecond)));
+    const std::string why = strf("its nodes did not register within {} s", config_.boot / kSecond);
+    // Each queue renews the seat's patience, so only the count of unfit jobs ends these tries.
+    try_next(held, held.slot.is_slurm() ? fault(ErrorCode::kNodeUnfit,
+                                                why + "; check that compute nodes can connect to "
+                                                      "the controller (--syncer-public-addr)")
+                                        : fault(ErrorCode::kNoCapacity, why));
   }
   if (held.busy || now_ < held.due || !may_ask(held.slot)) {
     return;
@@ -660,8 +664,11 @@ void Rentals::end(Held& held, const std::string& why) {
 void Rentals::cool(const Rental& one, const Error& why) {
   Standing& standing = standings_[one.offer];
   const bool paid = is_rented(one.offer.substr(0, one.offer.find(':')));
-  const bool has_others =
-      paid || (one.offer.starts_with("slurm:") && standing.failures + 1 < kUnfitJobsMax);
+  const bool is_job = one.offer.starts_with("slurm:");
+  if (is_job && standing.error && standing.error->code != why.code) {
+    standing.failures = 0;  // Refused submissions are not unfit jobs.
+  }
+  const bool has_others = paid || (is_job && standing.failures + 1 < kUnfitJobsMax);
   standing.error = why;
   standing.hopeless = why.code == ErrorCode::kPermission || why.code == ErrorCode::kCloudRule ||
                       why.code == ErrorCode::kSetup ||

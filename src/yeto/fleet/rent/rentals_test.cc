@@ -63,6 +63,17 @@ TEST(Rentals, AJobKeepsItsPlaceInAQueueThroughTimeoutsOutagesAndControllers) {
   EXPECT_EQ(w.cloud.machines.size(), 2U) << "nor is the island that waited released";
 }
 
+TEST(Rentals, OnlyThreeJobsAreSpentOnNodesThatCannotReachTheController) {
+  FleetWorld w(1);
+  w.config.offers[0] = {{{"slurm", 1, 8, "h100"}}};
+  w.cloud.faults.never_boots = 1;
+  w.cloud.faults.empty = {"slurm"};  // Refused submissions do not count.
+  w.pass(200 * kSecond);
+  w.cloud.faults.empty.clear();
+  EXPECT_EQ(w.finish(), 11);
+  EXPECT_EQ(w.cloud.machines.size(), 3U);
+}
+
 TEST(Rentals, TimeLimitsUseUpNoBudgetAndDoNotMoveAnIslandToACloud) {
   FleetWorld w(1);
   w.config.offers[0].front().slot.cloud = "slurm";

@@ -42,7 +42,7 @@ OrderedJson memory_json(const Island& island) {
 OrderedJson price_json(const Island& island) {
   const Offer none;
   const Offer& offer = island.offer == nullptr ? none : *island.offer;
-  return {{"usd_h", or_null(island.usd_h)},
+  return {{"usd_h", island.slot.is_slurm() ? OrderedJson() : or_null(island.usd_h)},
           {"source", or_null(offer.source)},
           {"as_of", or_null(offer.as_of)},
           {"age_s", or_null(offer.age_s)},

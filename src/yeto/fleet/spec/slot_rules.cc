@@ -164,7 +164,9 @@ std::optional<Complaint> broken_option(const Slot& slot, const Cloud& cloud,
                      strf("{} has no option {}{}", cloud.name, name,
                           slot.gpu == "cpu" ? " for CPU islands" : ""),
                      strf("available options: {}", joined(here)),
-                     near.empty() ? "remove it" : strf("did you mean {}", near.front())};
+                     slot.is_slurm() && name == "partition" ? "write @PARTITION before the brackets"
+                     : near.empty()                         ? "remove it"
+                                    : strf("did you mean {}", near.front())};
   }
   if (const char* wrong = wrong_value(rule->form, option.value)) {
     return Complaint{

@@ -10,8 +10,8 @@
 namespace yeto::fleet {
 namespace {
 
-constexpr std::int64_t kTimeLimitWarningS = 180;  // A node gives its learner 100 s, then uploads.
-constexpr int kJobCoresPerGpu = 4;                // Slurm's default is one for the whole node.
+constexpr std::int64_t kTimeLimitWarningS = 180;
+constexpr int kJobCoresPerGpu = 4;  // Slurm's default is one for the whole node.
 
 std::vector<std::string> sbatch_words(std::string_view text) {
   std::vector<std::string> out = split(text, ' ');
@@ -56,16 +56,18 @@ bool are_free_sbatch_options(std::string_view text) {
   });
 }
 
+std::int64_t slurm_notice_s(const Slot& slot) {
+  const std::optional<std::int64_t> limit_s = slurm_seconds(slot.option("time"));
+  return limit_s ? std::min(kTimeLimitWarningS, *limit_s / 4) : kTimeLimitWarningS;
+}
+
 std::vector<std::string> sbatch_options(const Slot& slot) {
   const bool on_cpus = slot.gpu == "cpu";
-  const std::optional<std::int64_t> limit_s = slurm_seconds(slot.option("time"));
   const int cores = slot.count * (on_cpus ? 1 : kJobCoresPerGpu);
-  std::vector<std::string> out = {
-      strf("--nodes={}", slot.nodes), "--ntasks-per-node=1",
-      "--cpus-per-task=" + slot.option("cpus", std::to_string(cores)),
-      "--no-requeue",  // Only the controller restarts an island.
-      strf("--signal=TERM@{}",
-           limit_s ? std::min(kTimeLimitWarningS, *limit_s / 4) : kTimeLimitWarningS)};
+  std::vector<std::string> out = {strf("--nodes={}", slot.nodes), "--ntasks-per-node=1",
+                                  "--cpus-per-task=" + slot.option("cpus", std::to_string(cores)),
+                                  "--no-requeue",  // Only the controller restarts an island.
+                                  strf("--signal=TERM@{}", slurm_notice_s(slot))};
   if (!slot.region.empty()) {
     out.push_back("--partition=" + slot.region);
   }

@@ -15,6 +15,9 @@ std::optional<std::int64_t> slurm_seconds(std::string_view text);
 // Whether the value of `sbatch=` has only long options that leave the job under Yeto's control.
 bool are_free_sbatch_options(std::string_view text);
 
+// Seconds from the warning signal to the job's time limit.
+std::int64_t slurm_notice_s(const Slot& slot);
+
 // The options for the job's resources and signals, unquoted.
 std::vector<std::string> sbatch_options(const Slot& slot);
 

@@ -41,11 +41,14 @@ int add_journal(const std::filesystem::path& file, double now, OrderedJson& out)
     }
   });
   for (const Rental& one : ledger.rentals()) {
+    const auto if_known = [&](double usd) {
+      return one.offer.starts_with("slurm:") ? OrderedJson() : OrderedJson(usd);
+    };
     out["machines"].push_back({{"island", one.seat < 0 ? OrderedJson() : OrderedJson(one.seat)},
-                               {"usd_per_h", one.usd_h},
+                               {"usd_per_h", if_known(one.usd_h)},
                                {"from", seconds(one.asked)},
                                {"to", one.gone ? OrderedJson(seconds(*one.gone)) : OrderedJson()},
-                               {"usd", one.usd(from_seconds(now))}});
+                               {"usd", if_known(one.usd(from_seconds(now)))}});
   }
   return damaged;
 }
