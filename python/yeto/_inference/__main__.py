@@ -62,7 +62,9 @@ def main() -> int:
         say(failure.text().rstrip())
     else:
         why, hints = failure.where and f"at {failure.where}", [failure.hint] * bool(failure.hint)
-        one = dict(code=failure.code, what=failure.what, where={}, why=why or None, hint=hints)
+        one: dict[str, object] = dict(
+            code=failure.code, what=failure.what, where={}, why=why or None, hint=hints
+        )
         request.print_json({"schema": "yeto.error/1", "errors": [one]})
     return failure.exit_code
 
