@@ -34,7 +34,8 @@ def succeed(yeto: Islands, *words: object) -> str:
 def stop(run: RunOf) -> None:
     succeed(run.islands, "stop-run", run.name, "--timeout", "120")
     run.expect_end("STOPPED")
-    run.until(lambda: not is_alive(run.json("controller.json")["pid"]), "the controller's exit")
+    if pid := run.json("controller.json").get("pid"):  # A remote head keeps that file.
+        run.until(lambda: not is_alive(pid), "the controller's exit")
 
 
 def use_home(yeto: Islands, name: str) -> None:
