@@ -89,7 +89,7 @@ def test_the_diffusion_guide_trains_samples_and_exports(open_page):
     page = open_page("guide/diffusion.md")
     make_pipeline("sd15", page.folder / "pipeline")
     write_pictures(page.folder / "pictures", 6, (32, 32))
-    _install, check, launch, watch, sample = commands(page, "")
+    check, launch, watch, sample = commands(page, "")[:4]
     page.run(f"{check} --resolution 32")
     page.run(f"{launch} --resolution 32 --local-steps 8")
     assert "SUCCEEDED" in page.run(watch)
