@@ -96,4 +96,4 @@ def test_the_diffusion_guide_trains_samples_and_exports(open_page):
     page.run(f"{sample} --steps 2")
     assert list((page.folder / "samples").glob("*.png"))
     page.run(re.search("`(yeto-diffusion-export .*?)`", page.text)[1])
-    assert list((page.folder / "comfy").glob("*.safetensors"))
+    assert list((page.folder / "kohya").glob("*.safetensors"))
