@@ -284,6 +284,9 @@ def test_lm_eval_runs_a_local_task(base, adapter, tmp_path, monkeypatch):
         own |= {"task": name, "output_type": kind}
         paths.append(str(write(tmp_path / f"{name}.yaml", task | own)))
     flags = "--tasks", ",".join(paths), "--max-new-tokens=3", "--out", tmp_path / "out", "--json"
+    for flag, value in ("--seed", "0"), ("--data-kind", "sft"):
+        (error,) = yeto("eval", adapter, *flags, flag, value, code=64)["errors"]
+        assert error["what"] == f"{flag} does not apply to --tasks"
     metrics = yeto("eval", adapter, *flags)["metrics"]
     same = float((picks["base"] == picks["result"]).double().mean())
     accuracy = metrics["pick/acc"]

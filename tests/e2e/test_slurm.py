@@ -27,8 +27,8 @@ for number in signal.SIGINT, signal.SIGTERM, signal.SIGUSR1:
     signal.signal(number, lambda number, _: seen.append(number))
 file.with_name("ready").write_text(" ".join(sys.argv))
 while not seen:
-    time.sleep(0.1)
-time.sleep(8)
+    time.sleep(0.1)  # Polls for the first signal.
+time.sleep(8)  # Stands for a slow save, during which a second signal would be counted.
 file.with_name(f"saved-after-{len(seen)}").touch()
 raise SystemExit(81)
 """

@@ -40,6 +40,8 @@ def evaluate_tasks(models: Models, report: Report) -> list[object]:
     unused = [one.split("=")[0] for one in request.learner_flags]
     unused = [flag for flag in unused if flag not in _SHARED_FLAGS]
     unused += ["--engine"] * (request.engine != "hf") + ["--loss-only"] * request.loss_only
+    unused += ["--seed"] * (request.seed is not None)
+    unused += ["--data-kind"] * (request.data_kind != "auto")
     if unused := unused + ["--temperature"] * bool(request.temperature):
         raise YetoError("E_CONFLICT", f"{unused[0]} does not apply to --tasks", hint="remove it")
     names = [name.strip() for name in request.tasks.split(",")]
