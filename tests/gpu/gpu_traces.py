@@ -13,7 +13,9 @@ import random
 import subprocess
 import sys
 import tempfile
+import threading
 from collections import Counter
+from functools import lru_cache
 from importlib.metadata import version
 from pathlib import Path
 
@@ -24,6 +26,7 @@ ROOT = HERE.parents[1]
 sys.path += [str(ROOT / "tests/shared"), str(ROOT / "python/tests")]
 
 import engine_envs  # noqa: E402
+from fork_server import ForkServer  # noqa: E402
 from gpu_models import model_folder  # noqa: E402
 
 RANKS = 8
@@ -38,14 +41,25 @@ VARIABLES = {
 }  # fmt: skip
 
 
-def run_with_gpu(arguments, folder, python=sys.executable, more_paths=()):
-    """Runs Python where it can import `simulated_gpu`, without a network. Returns its output."""
+def gpu_variables(more_paths):
     assert version("torch") == TORCH, f"the simulated GPU needs PyTorch {TORCH}"
     paths = [HERE, ROOT / "tests/shared", ROOT / "python", ROOT / "python/tests", *more_paths]
     path = os.pathsep.join(map(str, [*paths, engine_envs.install("kernels")]))
+    return VARIABLES | {"PYTHONPATH": path}
+
+
+@lru_cache(maxsize=4)  # A server ends when it is dropped.
+def trace_server(python, ranks, megatron, _thread):
+    variables = gpu_variables([engine_envs.install("megatron")] * megatron)
+    command = ["env", *map("=".join, variables.items()), python, HERE / "gpu_trainer.py"]
+    return ForkServer([*command, str(ranks)], [])
+
+
+def run_with_gpu(arguments, folder, python=sys.executable, more_paths=()):
+    """Runs Python where it can import `simulated_gpu`, without a network. Returns its output."""
     done = subprocess.run(
         [*engine_envs.LOOPBACK_ONLY, python, *map(str, arguments)],
-        env={**os.environ, **VARIABLES, "PYTHONPATH": path, "YETO_HOME": str(folder)},
+        env={**os.environ, **gpu_variables(more_paths), "YETO_HOME": str(folder)},
         cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
     )  # fmt: skip
     assert done.returncode == 0, f"exit {done.returncode}\n{done.stdout[-6000:]}"
@@ -88,10 +102,9 @@ def trace(model, gb, flags, groups=(4, 2, 1024, 8192), ranks=RANKS):
         flags = ["--model", model, *data, "--out-dir=out", "--device=cuda", *flags]
         if data and flag_value(flags, "--training-mode") != "rl":
             flags += ["--grad-accum=4"]  # What a large data set gets.
-        request = {"bytes": gb * 1e9, "ranks": ranks, "groups": groups}
-        request |= {"flags": [*map(str, flags), f"--ranks={ranks}"], "out": "trace.json"}
-        arguments = [HERE / "gpu_trainer.py", json.dumps(request)]
-        log = run_with_gpu(arguments, folder, python, [engine_envs.install("megatron")] * megatron)
+        request = json.dumps({"bytes": gb * 1e9, "groups": groups})
+        server = trace_server(python, ranks, megatron, threading.get_ident())
+        log = server.call("write_trace", 1, [*flags, f"--ranks={ranks}"], folder, request)
         return json.loads((folder / "trace.json").read_text()) | {"log": log}
 
 
@@ -104,7 +117,7 @@ def main():
     asked, flags = parser.parse_known_args()
     model = model_folder(asked.model, ROOT / "build/gpu-models")
     found = trace(model, asked.gb, flags, asked.groups, asked.ranks)
-    print(found["log"], found["chosen"])
+    print(found["chosen"])
     for name, one in found["phases"].items():
         sizes = (f"{key} {one[key] / 1e9:.2f}" for key in ("peak", "resident", "to_host"))
         print(f"{name}: {', '.join(sizes)} GB; {one['tokens']} tokens, mask {one['largest_mask']}")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The process that runs one of Yeto's trainers on the simulated GPU. gpu_traces.py starts it."""
+"""Runs Yeto's trainers on the simulated GPU, each in a forked process. gpu_traces.py starts it."""
 
 import gc
 import json
@@ -13,6 +13,7 @@ from unittest.mock import Mock
 import numpy as np
 import simulated_gpu
 import torch
+from fork_server import serve
 
 phases = {}
 
@@ -182,15 +183,25 @@ def without_cpu_stand_ins():
         sys.modules[f"verl.{unused}"] = Mock(__spec__=None)
 
 
-def main(request):
+def import_libraries():
     without_cpu_stand_ins()
-    gc.disable()
-    simulated_gpu.install(request["bytes"], request["ranks"])
+    simulated_gpu.install(80e9, ranks=int(sys.argv[1]))
     skip_value_checks()
+    import peft  # noqa: F401
+
+    return sys.modules[__name__]
+
+
+def write_trace(flags, folder, request):
     from yeto.learner.options import parse
 
-    options = parse(request["flags"])
-    if "--exchange=gradients" in request["flags"]:  # Without a syncer it would be dropped.
+    gc.disable()
+    os.chdir(folder)
+    os.environ["YETO_HOME"] = folder
+    request = json.loads(request)
+    simulated_gpu.resize(request["bytes"])
+    options = parse(flags)
+    if "--exchange=gradients" in flags:  # Without a syncer it would be dropped.
         options = replace(options, exchange="gradients")
     trainer = (trace_rl if options.training_mode == "rl" else trace_supervised)(options, request)
     chosen = {"trainer": type(trainer).__name__}
@@ -199,8 +210,8 @@ def main(request):
         chosen |= {"checkpointing": train.checkpointing, "sharded": train.sharded}
         chosen |= {"micro_batch": trainer._passes.size}
     free = simulated_gpu.gpu.total - simulated_gpu.gpu.used
-    Path(request["out"]).write_text(json.dumps({"phases": phases, "chosen": chosen, "free": free}))
+    Path("trace.json").write_text(json.dumps({"phases": phases, "chosen": chosen, "free": free}))
 
 
 if __name__ == "__main__":
-    simulated_gpu.run_and_exit(main, json.loads(sys.argv[1]))
+    simulated_gpu.run_and_exit(serve, import_libraries)

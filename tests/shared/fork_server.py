@@ -14,6 +14,7 @@ import subprocess
 import sys
 import tempfile
 import traceback
+import weakref
 from multiprocessing.connection import Pipe, wait
 from pathlib import Path
 
@@ -36,6 +37,7 @@ class ForkServer:
             stderr=self._log,
             text=True,
         )
+        weakref.finalize(self, self._process.stdin.close)
 
     def call(self, case, processes, flags, *arguments):
         """Calls `case(flags, *arguments)`, which must not raise in any process. Returns what they
@@ -46,7 +48,7 @@ class ForkServer:
         self._log.seek(0)
         output = self._log.read().decode(errors="replace").replace("\0", "")
         self._log.truncate(0)
-        print(output)
+        print(output, file=sys.stderr)
         assert answer == "passed\n", output[-6000:]
         return output
 

@@ -16,12 +16,12 @@ import torch._dynamo  # noqa: F401  It must find no GPU when it is imported.
 from simulated_gpu import attention, cuda_module, hollow, libraries, nccl, operators
 from simulated_gpu.counters import counted, gpu
 
-__all__ = ["counted", "gpu", "install", "run_and_exit"]
+__all__ = ["counted", "gpu", "install", "resize", "run_and_exit"]
 
 
 def install(total_bytes, ranks=8, values=False):
     """This process becomes rank 0 of `ranks`. With `values`, large tensors are computed too."""
-    gpu.total = int(total_bytes) - cuda_module.CONTEXT_BYTES
+    resize(total_bytes)
     with warnings.catch_warnings(action="ignore"):  # These replace kernels of PyTorch.
         cuda_module.install()
         operators.install()
@@ -30,6 +30,10 @@ def install(total_bytes, ranks=8, values=False):
         if not values:
             hollow.install()
     libraries.install()
+
+
+def resize(total_bytes):
+    gpu.total = int(total_bytes) - cuda_module.CONTEXT_BYTES
 
 
 def run_and_exit(function, *arguments):
