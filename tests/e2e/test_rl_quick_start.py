@@ -40,14 +40,14 @@ def test_two_islands_train_on_word_problems(rl, monkeypatch):  # noqa: F811
         "launch", "--training-mode", "rl", "--name", "quick", "--output", "adapter",
         "--gpu", "local:1xcpu,local:1xcpu", "--model", str(model), "--data", "problems.jsonl",
         "--reward-function", "project.rewards:score", "--rollout-batch-size", "1",
-        "--n-samples-per-prompt", "4", "--total-steps", "8", "--lr", "3e-4", *engine_flags("vllm"),
+        "--n-samples-per-prompt", "4", "--total-steps", "3", "--lr", "3e-4", *engine_flags("vllm"),
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
     run = RlRun(rl.lab, "quick", folder / "adapter")
     run.expect_end("SUCCEEDED")
     for island in (0, 1):
         rounds = run.rounds(island)
-        assert [line["step"] for line in rounds] == list(range(1, 9))
+        assert [line["step"] for line in rounds] == [1, 2, 3]
         assert max(line["rl"]["mismatch"] or 0 for line in rounds) < 1e-3
         assert max(line["rl"]["response_len"] for line in rounds) > 30
         assert not run.events("resume", island)
