@@ -35,6 +35,11 @@ def digests(fleet, seat):
     return {release.version: release.sha256 for release in list_releases(store)}
 
 
+def gradient_norms(fleet, seat):
+    """0 for a round without an update."""
+    return [line.get("grad_norm") or 0 for line in fleet.rounds(seat)]
+
+
 def ledger(fleet, capsys):
     place = [f"--run-dir={fleet.folder}", f"--trainers={fleet.seats}"]
     assert commands.main(["ledger", *place, "--o=json"]) == 0
@@ -74,13 +79,13 @@ def test_two_strict_islands_equal_one_island_with_the_joint_batch(tmp_path, mode
         one.expect_success()
 
     assert len(digests(two, 0)) == 13 and digests(two, 0) == digests(two, 1)
-    norms = [line.get("grad_norm") for line in one.rounds(0)]
+    norms = gradient_norms(one, 0)
     for seat in (0, 1):
-        assert [line.get("grad_norm") for line in two.rounds(seat)] == pytest.approx(norms, 1e-4)
+        assert gradient_norms(two, seat) == pytest.approx(norms, 1e-4)
     torch.testing.assert_close(weights(two, 1), weights(one, 0), atol=2e-5, rtol=0)
     # The run had what makes this hard: clipping, an island without variance, unequal batches.
     pairs = [(a["rl"], b["rl"]) for a, b in zip(two.rounds(0), two.rounds(1), strict=True)]
-    assert flags or max(filter(None, norms)) > 0.1
+    assert flags or max(norms) > 0.1
     assert any((a["no_variance"] == 1) != (b["no_variance"] == 1) for a, b in pairs)
     assert any(a["failed_episodes"] != b["failed_episodes"] for a, b in pairs)
 
