@@ -101,7 +101,9 @@ def write_program(path: Path, text: str) -> Path:
     return path
 
 
-def until(condition: Callable[[], Any], what: str, limit_s: float = LIMIT_S) -> Any:
+def until(
+    condition: Callable[[], Any], what: str, limit_s: float = LIMIT_S, pause_max_s: float = 0.25
+) -> Any:
     """Waits for a true value. The limit only bounds a failure.
 
     Many conditions start a process, so a long wait polls less often and leaves the CPU to the run.
@@ -113,7 +115,7 @@ def until(condition: Callable[[], Any], what: str, limit_s: float = LIMIT_S) -> 
             return value
         assert time.monotonic() < end, f"not within {limit_s} s: {what}"
         time.sleep(pause_s)
-        pause_s = min(1.25 * pause_s, 0.25)
+        pause_s = min(1.25 * pause_s, pause_max_s)
 
 
 def is_alive(pid: int) -> bool:

@@ -210,6 +210,7 @@ def test_check_preview_and_shape_need_no_training(islands):
 def test_every_diffusion_alias_is_planned_or_refused_by_name(islands):
     from yeto.tasks.diffusion.families import FAMILIES
 
+    islands.use_torch()
     table = (ROOT / "src/yeto/fleet/catalogue/models.csv").read_text().splitlines()
     rows = [row.split(",") for row in table if ",diffusion," in row]
     assert all(re.match("image|video", row[-1]) for row in rows)

@@ -11,6 +11,7 @@ import sys
 
 import engine_envs
 import pytest
+import warm_start
 from cli_fakes import write_program
 from test_cli import ROOT, yeto
 
@@ -80,7 +81,8 @@ def test_rl_rounds_are_measured_beside_the_plan(yeto):
         ("hf", "--rollout-engine-arg=--unknown", "bad"),
     ],
 )
-def test_the_rl_self_test_judges_the_engine_that_is_named(engine, flag, verdict):
+def test_the_rl_self_test_judges_the_engine_that_is_named(engine, flag, verdict, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", warm_start.python_path())
     python = sys.executable if engine == "hf" else engine_envs.engine_python(engine)
     command = [
         *engine_envs.LOOPBACK_ONLY,

@@ -41,7 +41,8 @@ def prepare(islands, monkeypatch):
 
 def launch_mixed(islands, *flags, paths=()):
     npu = engine_envs.LISTS / "npu_shims"
-    islands.env["PYTHONPATH"] = os.pathsep.join([*paths, str(npu), engine_envs.megatron_path()])
+    paths = *paths, islands.env["PYTHONPATH"], str(npu), engine_envs.megatron_path()
+    islands.env["PYTHONPATH"] = os.pathsep.join(paths)
     islands.env["PATH"] = f"{npu / 'bin'}{os.pathsep}{islands.env['PATH']}"
     return islands.launch("mixed", FLEET, *FLAGS, *flags)
 

@@ -125,8 +125,10 @@ def variant(name, fleet, flags=""):
 def test_a_fleet_equals_one_pytorch_process(islands, monkeypatch, fleet, flags):
     islands.use_torch()
     if "megatron" in fleet:
+        islands.env["PYTHONPATH"] += f"{os.pathsep}{engine_envs.megatron_path()}"
+    if fleet == FLEET:
         npu = engine_envs.LISTS / "npu_shims"
-        islands.env["PYTHONPATH"] = f"{npu}{os.pathsep}{engine_envs.megatron_path()}"
+        islands.env["PYTHONPATH"] += f"{os.pathsep}{npu}"
         islands.env["PATH"] = f"{npu / 'bin'}{os.pathsep}{islands.env['PATH']}"
     run, full = launch(islands, fleet, f"{EXACT} {flags}"), "full" in flags
     monkeypatch.setattr(torch.Tensor, "bfloat16", torch.Tensor.clone)  # PyTorch's Muon in float32.

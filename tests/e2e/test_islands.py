@@ -123,15 +123,15 @@ class RunOf:
 
     def wait_for_end(self) -> dict[str, Any]:
         ended = ("SUCCEEDED", "STOPPED", "FAILED", "DOWN")
-        return self.until(lambda: (s := self.status())["state"] in ended and s, "the end")
+        return self.until(lambda: (s := self.status())["state"] in ended and s, "the end", 1.0)
 
     def expect_end(self, state: str) -> None:
         end = self.wait_for_end()
         assert (end["state"], end["exit"]) == (state, 0), self.islands("logs", self.name).stdout
 
-    def until(self, condition: Any, what: str) -> Any:
+    def until(self, condition: Any, what: str, pause_max_s: float = 0.25) -> Any:
         try:
-            return until(condition, what, LIMIT_S)
+            return until(condition, what, LIMIT_S, pause_max_s)
         except AssertionError as failure:
             logs = self.islands("logs", self.name, "--stream", "all", "--tail", "60").stdout
             raise AssertionError(f"{failure}\n{self.json('status.json')}\n{logs}") from None

@@ -8,6 +8,7 @@ import sys
 
 import pytest
 import torch
+import warm_start
 from engine_envs import megatron_path
 from rl_runs import lab, rl  # noqa: F401
 from safetensors.torch import load_file
@@ -21,7 +22,8 @@ MEGATRON = "local:2xcpu[backend=megatron,ranks=2,pp=2]"
 def test_pipeline_stages_merge_with_a_torch_island_and_export(islands):  # noqa: F811
     from transformers import AutoModelForCausalLM
 
-    islands.backend, islands.env["PYTHONPATH"] = (), megatron_path()
+    islands.use_torch()
+    islands.env["PYTHONPATH"] += f":{megatron_path()}"
     flags = ("--tuning=full", "--inner-lr=0.003", "--warmup=0", "--epochs=100000")
     run = islands.launch("mixed", f"local:1xcpu,{MEGATRON}", *flags, "--min-round-ms=100")
     run.until(lambda: {seat for *_, seat in run.positions("complete")} == {0, 1}, "rows of both")
@@ -47,7 +49,7 @@ def test_pipeline_stages_merge_with_a_torch_island_and_export(islands):  # noqa:
 
 
 def test_the_native_rl_backend_trains_with_megatron(rl):  # noqa: F811
-    rl.lab.env["PYTHONPATH"] = megatron_path()
+    rl.lab.env["PYTHONPATH"] += f":{megatron_path()}"
     flags = ("--rl-backend=native", "--island-backend=megatron", "--rollout-engine=hf")
     run = rl.tiny("split", 3, "--gpu", "local:2xcpu", "--ranks=2", "--pipeline-parallel=2", *flags)
     run.expect_end("SUCCEEDED")
@@ -57,7 +59,8 @@ def test_the_native_rl_backend_trains_with_megatron(rl):  # noqa: F811
 
 
 def test_the_self_test_passes_in_every_layout(yeto):  # noqa: F811
-    yeto.env |= {"YETO_PYTHON": sys.executable, "PYTHONPATH": megatron_path()}
+    path = f"{warm_start.python_path()}:{megatron_path()}"
+    yeto.env |= {"YETO_PYTHON": sys.executable, "PYTHONPATH": path}
     command = [yeto.program, "doctor", "--self-test", "--backend", "megatron", "-o", "json"]
     done = subprocess.run(command, env=yeto.env, cwd=yeto.folder, stdout=subprocess.PIPE)
     rows = [row for row in json.loads(done.stdout)["rows"] if "Megatron " in row["check"]]

@@ -32,6 +32,7 @@ def test_hf_serves_every_kind_of_release(tmp_path, warm_children):
 
 @slow
 @pytest.mark.parametrize("name", ["hf", "vllm", "sglang", "locked_sglang"])
+@pytest.mark.usefixtures("warm_children")
 def test_an_engine_serves_every_kind_of_release_and_survives_a_kill(name, tmp_path, monkeypatch):
     if name == "locked_sglang":
         monkeypatch.setenv("YETO_TEST_SGLANG_PATH", str(engine_envs.install(name)))

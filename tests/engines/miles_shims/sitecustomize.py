@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Lets Miles train on a CPU build of PyTorch, in every process that imports it."""
 
+import gc
 import os
 import sys
 from importlib import import_module
@@ -64,3 +65,4 @@ class _Finder:
 
 sys.meta_path.insert(0, _Finder())
 os.environ.update(TORCHDYNAMO_DISABLE="1")
+gc.set_threshold(500_000)  # A quarter of the time of imports is garbage collection.

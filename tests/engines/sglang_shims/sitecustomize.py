@@ -2,6 +2,7 @@
 """Lets SGLang's GPU wheel start on a CPU build of PyTorch, in every process that it spawns."""
 
 import functools
+import gc
 import os
 import sys
 from importlib.machinery import ModuleSpec
@@ -89,3 +90,4 @@ class _Finder:
 
 sys.meta_path.insert(0, _Finder())
 os.environ["SGLANG_EXTERNAL_MODEL_PACKAGE"] = "llama_first"
+gc.set_threshold(500_000)  # A quarter of the time of imports is garbage collection.

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Makes verl load the CPU platform beside this file."""
 
+import gc
 import os
 
 os.environ.update(
@@ -9,3 +10,4 @@ os.environ.update(
     VERL_ENGINE_DEVICE="cuda",  # Only the key under which verl registers its engines.
     TORCHDYNAMO_DISABLE="1",
 )
+gc.set_threshold(500_000)  # A quarter of the time of imports is garbage collection.

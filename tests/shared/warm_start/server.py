@@ -36,7 +36,9 @@ def accept(listener):
 def imports_the_same(request):
     env = request["env"]
     names = [name for name in env if name.startswith(READ_AT_IMPORT) and name != "HF_HUB_OFFLINE"]
-    is_plain = request["prefix"] == sys.prefix and "_shims" not in env["PYTHONPATH"]
+    path = env["PYTHONPATH"].replace("megatron_shims", "")  # Those wait for Megatron's import.
+    path = path.replace("npu_shims", "") if "--device=cpu" in request["argv"] else path
+    is_plain = request["prefix"] == sys.prefix and "_shims" not in path
     return is_plain and all(env[name] == os.environ.get(name) for name in names)
 
 
@@ -88,6 +90,8 @@ def main():
     gc.disable()
     for name in LIBRARIES:
         import_module(name)
+    # Its first call compiles a thousand patterns.
+    import_module("transformers.conversion_mapping").get_checkpoint_conversion_mapping("llama")
     gc.freeze()
     gc.enable()
     client = accept(socket.socket(fileno=int(sys.argv[1])))

@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Hands this process's command to the server of this package, and stands in for the forked copy."""
 
+import gc
 import os
 import sys
 
 MODULES = {
     "yeto.learner", "yeto.learner.compare", "yeto.learner.eval_worker", "yeto.preflight",
-    "yeto.rl.commands", "yeto.rl.engines.hf_server", "yeto.rl.rollout", "yeto.tasks.diffusion",
+    "yeto.rl.commands", "yeto.rl.engines.hf_server", "yeto.rl.rollout", "yeto.rl.teacher_island",
+    "yeto.self_test", "yeto.self_test.megatron", "yeto.self_test.rl", "yeto.tasks.diffusion",
 }  # fmt: skip
 
 
@@ -39,3 +41,4 @@ def stand_in():
 
 if sys.orig_argv[1:2] == ["-m"] and sys.orig_argv[2] in MODULES:
     stand_in()
+gc.set_threshold(500_000)  # A quarter of the time of imports is garbage collection.
