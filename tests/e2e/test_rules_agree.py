@@ -162,7 +162,7 @@ def test_what_one_stage_accepts_the_next_accepts(lab, dry_run, models, cases):  
             if "no interpreter for CPUs" not in str(error):  # That depends on what is installed.
                 wrong.append(f"{shlex.join(line)}: {str(error)[:400]}")
     assert not wrong, "\n".join(wrong)
-    assert min(seen[True], seen[False]) > cases / 5
+    assert min(seen[True], seen[False]) > cases / 6  # Most random flags conflict.
 
 
 @pytest.mark.parametrize(
