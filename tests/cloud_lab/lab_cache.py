@@ -17,6 +17,7 @@ from yeto.bridge.sky_environment import requirement
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "yeto" / "cloud-lab"
 WHEELS = CACHE / "wheels"
+COMPILED = CACHE / "compiled"  # Bytecode and ccache's objects, which the machines write and share.
 # A home folder as in SkyPilot's machine images: uv, and SkyPilot's runtime with Ray.
 IMAGE = CACHE / "image"
 RUNTIME = [requirement(["remote"]), "ray[default]==2.56.1", "click<8.3.0", "setuptools<70", "pip"]
@@ -77,6 +78,7 @@ def prepare():
     # The release that the tests run with: a newer one may bring several GB of CUDA.
     torch = "torch==" + metadata.version("torch").partition("+")[0]
     WHEELS.mkdir(parents=True, exist_ok=True)
+    COMPILED.mkdir(exist_ok=True)
     with open(CACHE / "lock", "w") as mutex:
         fcntl.flock(mutex, fcntl.LOCK_EX)
         for make, needs in ((_make_image, RUNTIME), (_fetch, sorted({torch, *build, *extras}))):

@@ -121,7 +121,7 @@ class Cloud:
             )
         new_key(folder / "key")
         write_files(folder / "catalogue", catalogue())
-        for name in ("bytecode", "head/.yeto", "node/.yeto"):
+        for name in ("head/.yeto", "node/.yeto"):
             (folder / name).mkdir(parents=True)
 
     # --- for tests
@@ -129,6 +129,9 @@ class Cloud:
     def start_laptop(self, source):
         """Its address. It has what `aws configure` writes, and `source` as /run/source."""
         variables = {"AWS_EC2_METADATA_DISABLED": "true", "HF_TOKEN": HF_TOKEN}
+        if shutil.which("ccache", path="/usr/bin"):
+            variables["CMAKE_CXX_COMPILER_LAUNCHER"] = "ccache"
+            variables["CCACHE_DIR"] = "/run/compiled/ccache"
         mounts = [(source, "/run/source")]
         address = self._boot([self._folder / "catalogue"], variables, {}, mounts=mounts)
         keys = f"aws_access_key_id = {USER_KEY}\naws_secret_access_key = {USER_SECRET}\n"

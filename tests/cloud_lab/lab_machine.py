@@ -14,7 +14,7 @@ import sys
 import time
 from pathlib import Path
 
-from lab_cache import WHEELS
+from lab_cache import COMPILED, WHEELS
 
 HOME = "/home/ubuntu"
 # All machines share one network stack, so each needs ports of its own.
@@ -91,7 +91,7 @@ class Machine:
             *("--ro-bind", "/", "/", "--dev", "/dev", "--proc", "/proc"),
             *(w for path in (Path.home(), "/home", "/run", "/etc/ssh") for w in ("--tmpfs", path)),
             *("--bind", folder / "home", HOME, "--bind", folder / "tmp", "/tmp"),
-            *("--bind", lab / "bytecode", "/run/bytecode"),
+            *("--bind", COMPILED, "/run/compiled"),
         ]
         for source, target in (
             (sys.base_prefix, sys.base_prefix),

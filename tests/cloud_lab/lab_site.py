@@ -31,7 +31,7 @@ def _compile_once(loader, source, path, **options):
     """The machines install the same packages, so they share the bytecode of equal sources."""
     if options or not isinstance(source, bytes):
         return _compile(loader, source, path, **options)
-    stored = f"/run/bytecode/{hashlib.sha256(source).hexdigest()}-{sys.flags.optimize}"
+    stored = f"/run/compiled/{hashlib.sha256(source).hexdigest()}-{sys.flags.optimize}"
     if not os.path.exists(stored):
         with open(new := f"{stored}.{os.urandom(8).hex()}", "wb") as file:
             marshal.dump(_compile(loader, source, path), file)
