@@ -296,6 +296,14 @@ def test_lm_eval_runs_a_local_task(base, adapter, tmp_path, monkeypatch):
     assert metrics["next/perplexity"]["difference"]["low"] is None
     assert len((tmp_path / "out").read_text().splitlines()) == 60
 
+    flags = "--apply-chat-template", "--max-new-tokens=6", "--examples=1", "--json"
+    (shown,) = yeto("eval", adapter, "--tasks", paths[1], *flags)["examples"]
+    question = talk(prompts[0])
+    assert (shown["row"], shown["reference"]) == ("say:1", prompts[0])
+    assert shown["prompt"] == plain.tokenizer.decode(plain.prompt(question))
+    for side in plain.sides():
+        assert shown["answers"][side][0]["text"] == plain.answer(question)
+
 
 def test_chat_uses_the_delivered_template_and_stop_tokens(base, adapter, tmp_path):
     own, plain = shutil.copytree(adapter, tmp_path / "own"), Plain(base, adapter)

@@ -2,6 +2,7 @@
 """Launched runs on published models, on a base model that cannot stop, and on fused experts."""
 
 import json
+import shutil
 
 import pytest
 import torch
@@ -84,3 +85,11 @@ def test_fused_experts_are_exported_from_the_syncers_checkpoint(islands):
     open_published(folder / "exported")
     both = (load_file(folder / one / "model.safetensors") for one in ("exported", "out"))
     torch.testing.assert_close(*both, rtol=0, atol=0)
+
+
+def test_eval_compares_a_full_run_with_its_base_until_that_changes(islands):
+    train(islands, islands.model, islands.rows, "--tuning=full", "--local-steps=2")
+    command = "eval", "run", f"--data={islands.heldout}", "--loss-only", "--json"
+    assert json.loads(islands(*command).stdout)["models"]["base"] == str(islands.model)
+    shutil.copy(islands.folder / "out/model.safetensors", islands.model)
+    assert "changed since the run" in json.loads(islands(*command).stdout)["errors"][0]["what"]

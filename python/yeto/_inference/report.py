@@ -12,8 +12,8 @@ _SHOWN_CHARACTERS = 200
 @dataclass(frozen=True)
 class Answer:
     text: str  # With its reasoning.
-    tokens: int
-    cut: bool
+    tokens: int | None  # lm-eval reports neither of these two.
+    cut: bool | None
     exact_match: bool | None
     reward: float | None
     error: str  # Why there is no reward.
@@ -91,7 +91,7 @@ def _example_lines(record: Record) -> list[str]:
     for side, (answer, *_) in record.answers.items():
         reward = "" if answer.reward is None else f"  [reward {answer.reward:g}]"
         reward += "  [no reward]" * bool(answer.error)
-        texts[side] = _shortened(answer.text) + "  [cut]" * answer.cut + reward
+        texts[side] = _shortened(answer.text) + "  [cut]" * bool(answer.cut) + reward
     return [f"── {record.row}", *(f"{name:<11}{text}" for name, text in texts.items())]
 
 

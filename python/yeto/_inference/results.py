@@ -4,7 +4,7 @@
 import io
 import shlex
 from contextlib import redirect_stderr, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -51,7 +51,13 @@ class Result:
             if not name:
                 raise YetoError("E_MODEL", "the adapter does not name one")
             revision = None if Path(name).is_dir() else revision
-            return open_base(name, fetch_weights=True, code=code, revision=revision)
+            base = open_base(name, fetch_weights=True, code=code, revision=revision)
+            # The base of an adapter is checked when the adapter is applied.
+            if not (given or self.adapter) and base.source == "local":
+                digests = (replace(base, code=one).digest() for one in (code, not code))
+                if self.manifest["base"]["tree_sha256"] not in digests:
+                    raise YetoError("E_MODEL", "its files have changed since the run", name)
+            return base
         except YetoError as error:
             hint = "name the unquantized base with --base, as a directory or a Hub ID"
             where = str(self.folder) if error.where in ("", "--model") else error.where

@@ -19,7 +19,7 @@ from lm_eval.tasks import TaskManager
 
 from yeto._inference.intervals import Estimate, Metric, Z, compare
 from yeto._inference.models import LONG_ANSWER_TOKENS, Models, Side
-from yeto._inference.report import Report
+from yeto._inference.report import Answer, Record, Report, choose_examples
 from yeto._inference.request import say
 from yeto.errors import YetoError, first_line
 from yeto.text.conversation import THINK_CLOSE
@@ -68,12 +68,26 @@ def evaluate_tasks(models: Models, report: Report) -> list[object]:
             figures = [output["results"][task][key] for output in outputs.values()]
             if "," in key and "_stderr," not in key and all(map(_is_number, figures)):
                 report.metrics[f"{task}/{key.removesuffix(',none')}"] = _metric(outputs, task, key)
-    return [
+    documents = [
         {"model": name, "task": task, **sample}
         for name, output in outputs.items()
         for task, samples in output["samples"].items()
         for sample in samples
     ]
+    report.examples = choose_examples(_generated(documents), request.examples)
+    return [*documents]
+
+
+def _generated(documents: list[dict[str, Any]]) -> list[Record]:
+    """The documents with a generated answer, as their task's first filter scored it."""
+    records: dict[str, Record] = {}
+    for one in documents:
+        if isinstance(text := one["resps"][0][0], str):
+            row, prompt = f"{one['task']}:{one['doc_id'] + 1}", str(one["arguments"][0][0])
+            record = records.setdefault(row, Record(row, prompt, str(one["target"])))
+            match = bool(one["exact_match"]) if "exact_match" in one else None
+            record.answers.setdefault(one["model"], [Answer(text, None, None, match, None, "")])
+    return list(records.values())
 
 
 def _run(models: Models, side: Side, names: list[str], manager: Any) -> _Output:
