@@ -7,6 +7,7 @@ import pty
 import shutil
 import signal
 import subprocess
+import sys
 from contextlib import nullcontext
 from dataclasses import astuple
 from functools import partial
@@ -351,6 +352,22 @@ def test_an_interrupt_ends_only_the_answer_and_a_long_answer_is_safe_to_show(bas
         out, errors = child.communicate(timeout=900)
     assert child.returncode == 0 and b"stopped" in errors and b"cut after 8,192 tokens" in errors
     assert "␛".encode() * 8192 in out and b"\x1b" not in out
+
+
+def test_a_worker_dies_of_a_sigterm_that_directly_follows_its_fork():
+    code = """if True:
+        import os, signal
+        from yeto._inference.__main__ import clean_up_on_signals
+        clean_up_on_signals()
+        for _ in range(20):
+            if (pid := os.fork()) == 0:
+                signal.alarm(60)
+                signal.pause()
+            os.kill(pid, signal.SIGTERM)
+            assert os.waitpid(pid, 0)[1] == signal.SIGTERM
+        signal.raise_signal(signal.SIGTERM)
+    """
+    assert subprocess.run([sys.executable, "-c", code]).returncode == 128 + signal.SIGTERM
 
 
 def models_of(result, folder, rows, *flags, seq_len=400, **own):

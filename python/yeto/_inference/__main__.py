@@ -7,6 +7,7 @@ import shutil
 import signal
 import sys
 import tempfile
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 
@@ -40,12 +41,22 @@ def run(request: Request) -> None:
             raise
 
 
-def main() -> int:
-    request = read_request(sys.argv[1:])
-    log.handlers = [_Stderr()]
+def clean_up_on_signals() -> None:
+    """Only in this process. With a handler, a forked worker of lm-eval can miss the SIGTERM that
+    ends it, and its pool then waits forever."""
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:  # As under nohup.
             signal.signal(number, lambda number, _: sys.exit(128 + number))
+    block = partial(signal.pthread_sigmask, signal.SIG_BLOCK, [signal.SIGTERM])
+    unblock = partial(signal.pthread_sigmask, signal.SIG_UNBLOCK, [signal.SIGTERM])
+    os.register_at_fork(after_in_child=partial(signal.signal, signal.SIGTERM, signal.SIG_DFL))
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=unblock)
+
+
+def main() -> int:
+    request = read_request(sys.argv[1:])
+    log.handlers = [_Stderr()]
+    clean_up_on_signals()
     try:
         run(request)
         return 0

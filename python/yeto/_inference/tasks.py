@@ -16,6 +16,7 @@ import torch
 from lm_eval import simple_evaluate
 from lm_eval.models.huggingface import HFLM
 from lm_eval.tasks import TaskManager
+from peft import PeftModel
 
 from yeto._inference.intervals import Estimate, Metric, Z, compare
 from yeto._inference.models import LONG_ANSWER_TOKENS, Models, Side
@@ -96,7 +97,6 @@ def _run(models: Models, side: Side, names: list[str], manager: Any) -> _Output:
     thinks = request.apply_chat_template and chat.reasons_after(chat.encode_chat(question))
     model = HFLM(
         str(settings.base),
-        peft=str(side.adapter.folder) if side.adapter else None,
         tokenizer=str(models.text.path),
         device="cpu" if settings.on_cpu else "cuda",
         dtype=settings.dtype,
@@ -106,6 +106,8 @@ def _run(models: Models, side: Side, names: list[str], manager: Any) -> _Output:
         chat_template_args=models.template_args,
         think_end_token=THINK_CLOSE if thinks else None,
     )
+    if side.adapter:  # In place. HFLM's `peft` would cut a padded vocabulary on this side only.
+        PeftModel.from_pretrained(model.model, side.adapter.folder)
     model.tokenizer.chat_template = models.template or model.tokenizer.chat_template
     model.model.generation_config.eos_token_id = chat.stop_ids or None
     tokens = request.max_new_tokens or (thinks and min(LONG_ANSWER_TOKENS, models.length_max // 2))
