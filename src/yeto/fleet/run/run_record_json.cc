@@ -9,6 +9,7 @@
 #include "yeto/base/json_output.h"
 #include "yeto/base/json_text.h"
 #include "yeto/base/process.h"
+#include "yeto/config/conditions.h"
 #include "yeto/fleet/run/run_record.h"
 
 namespace yeto::fleet {

@@ -3,6 +3,7 @@
 #include <unistd.h>
 
 #include <algorithm>
+#include <cmath>
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
