@@ -5,6 +5,7 @@
 #include "yeto/base/capture.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/process.h"
+#include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 #include "yeto/data/build/report.h"
 #include "yeto/fleet/ops/launch_steps.h"
