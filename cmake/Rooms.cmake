@@ -109,8 +109,12 @@ function(yeto_room room)
       yeto_target_name(${dep} dep_target)
       target_link_libraries(${name} PRIVATE ${dep_target})
     endforeach()
+    set(seconds 300)
+    if(room MATCHES "/sim$")  # Their searches take minutes, and run beside other tests.
+      set(seconds 3600)
+    endif()
     gtest_discover_tests(${name} DISCOVERY_MODE PRE_TEST DISCOVERY_TIMEOUT 60
-      PROPERTIES TIMEOUT 300 LABELS "${room}")
+      PROPERTIES TIMEOUT ${seconds} LABELS "${room}")
   endif()
   if(YETO_FUZZ)
     foreach(source IN LISTS R_FUZZ)

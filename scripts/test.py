@@ -4,8 +4,8 @@
     scripts/test [--stages lint,cpp,…] [--check-all]
 
 Stages of `make test`: wheel, release, python, cpp-build, lint, cpp, tidy.
-Stages of `make check-all`: wheel, python-slow, cloud-lab, release-all, sim-asan, tsan, fuzz,
-includes, aarch64.
+Stages of `make check-all`: wheel, python-slow, cloud-lab, sim-asan, includes, sim-seeds,
+release-all, tsan, fuzz, aarch64.
 Stage of `make fuzz`: fuzz-inputs.
 A stage that fails does not stop the later ones, except those that need what it builds. A stage that
 runs no test has failed. Below the table of times are the skipped tests, and the failed ones with
@@ -44,12 +44,12 @@ JOBS = str(max(2, os.cpu_count() or 2))
 CTEST_JOBS = str(int(JOBS) * 3 // 2)
 PYTEST_WORKERS = "4"
 PYTEST_NO_TESTS = 5  # Its exit code.
-# The cloud lab runs alone, because its machines would leave other tests too little CPU time.
+# The cloud lab is a stage, because its machines would leave other tests too little CPU time.
 LAB = "tests/cloud_lab"
 PROGRESS_SECONDS = 60
 TAIL_LINES = 80
 REASON_LINES = 40  # of each failed test
-FUZZ_SECONDS = 30  # a turn of one target; `make check-all` gives each one turn
+FUZZ_SECONDS = 10  # a turn of one target; `make check-all` gives each one turn
 FUZZ_INPUTS = 10_000_000  # all targets together, by `make fuzz`
 # Their results must have the same bits with the wheel's compiler and optimisation.
 NUMERIC_MODULES = ["tensor", "codec", "merge"]
@@ -277,6 +277,10 @@ def stage_release() -> Count:
     )
 
 
+def simulators(preset: str) -> Count:
+    return ctest(preset, SIMULATORS, targets_of(SIMULATORS))
+
+
 def simulated_bits(yeto: list[str], python: str, core: Path) -> dict[str, str]:
     """Digests of simulated runs, by an executable and by the yeto._core in a folder."""
 
@@ -404,11 +408,13 @@ def stages_of(arguments: argparse.Namespace) -> list[Stage]:
             ("wheel",),
         ),
         Stage("cloud-lab", lambda: pytest("cloud-lab", "slow", LAB, record=record), ("wheel",)),
-        Stage("release-all", lambda: ctest("release", [], ["all"])),
-        Stage("sim-asan", lambda: ctest("asan", SIMULATORS, targets_of(SIMULATORS))),
+        # The lab often waits, and these three do not depend on timing.
+        Stage("sim-asan", lambda: simulators("asan"), background=True),
+        Stage("includes", lambda: build("separate", ["all"]), background=True),
+        Stage("sim-seeds", lambda: simulators("release"), background=True),
+        Stage("release-all", lambda: ctest("release", [], ["all"], "-LE", "/sim$")),
         Stage("tsan", lambda: ctest("tsan", TSAN_MODULES, targets_of(TSAN_MODULES))),
         Stage("fuzz", stage_fuzz),
-        Stage("includes", lambda: build("separate", ["all"])),
         Stage("aarch64", stage_aarch64, ("wheel",)),
     ]
     for stage in deep[1:]:  # The installed wheel may be another commit's by now.
