@@ -28,7 +28,12 @@ OWN_WORKER_PORTS = (
     "import os, sys; '--min-worker-port' in sys.argv and sys.argv.__setitem__("
     "sys.argv.index('--min-worker-port') + 1, os.environ['LAB_RAY_WORKER_PORT'])\n"
 )
-AT_START = LESS_GC + OWN_WORKER_PORTS
+# SkyPilot does not use Ray's dashboard, which starts a process for each of its modules.
+NO_DASHBOARD = (
+    "import sys; sys.argv[1:3] == ['start', '--head'] and "
+    "sys.argv.append('--include-dashboard=false')\n"
+)
+AT_START = LESS_GC + OWN_WORKER_PORTS + NO_DASHBOARD
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 
