@@ -5,9 +5,11 @@ import json
 import math
 import shutil
 import subprocess
+import sys
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
+from types import ModuleType
 
 import numpy as np
 import pytest
@@ -169,7 +171,9 @@ def test_loss_and_gradients_are_those_of_two_plain_models(line, llama_folder, ro
 
 @pytest.mark.slow(reason="installs TRL")
 def test_losses_and_gradients_are_those_of_trl(line, llama_folder, parent, tmp_path, monkeypatch):
-    monkeypatch.syspath_prepend(HERE.parent.parent)
+    # In a run of all tests, this name belongs to scripts/bench.py.
+    monkeypatch.setitem(sys.modules, "bench", package := ModuleType("bench"))
+    package.__path__ = [str(HERE.parents[1] / "bench")]
     from bench.sft.trainers import TRL, python_with
 
     implicit = [{key: row["prompt"] + row[key] for key in ("chosen", "rejected")} for row in PAIRS]
