@@ -86,9 +86,9 @@ Result<ModelFolder> ModelFolder::open(const fs::path& folder) {
   ModelFolder out;
   out.path_ = folder;
   YETO_ASSIGN(const Listing listing, list_weights(folder));
-  out.has_index_ = fs::exists(folder / kIndexName);
+  const bool has_index = fs::exists(folder / kIndexName);
   WeightMap map;
-  if (out.has_index_) {
+  if (has_index) {
     YETO_ASSIGN(map, read_index(folder / kIndexName));
     std::set<std::string> names;
     for (const auto& [tensor, file] : map) {
@@ -109,7 +109,7 @@ Result<ModelFolder> ModelFolder::open(const fs::path& folder) {
     YETO_ASSIGN(const SafetensorsFile file, SafetensorsFile::open(folder / name));
     for (const TensorInfo& info : file.view().tensors()) {
       const auto entry = map.find(info.name);
-      if (out.has_index_ && (entry == map.end() || entry->second != name)) {
+      if (has_index && (entry == map.end() || entry->second != name)) {
         if (entry == map.end()) {
           continue;  // the index is the authority
         }

@@ -31,7 +31,6 @@ class ModelFolder {
   // Weight files of the model, by name, and those beside them that do not belong to it.
   const std::vector<std::string>& files() const { return files_; }
   const std::vector<std::string>& strays() const { return strays_; }
-  bool has_index() const { return has_index_; }
   // By file, then by place in it.
   const std::vector<TensorRef>& tensors() const { return tensors_; }
   // Null if there is none of that name.
@@ -41,7 +40,6 @@ class ModelFolder {
   std::filesystem::path path_;
   std::vector<std::string> files_;
   std::vector<std::string> strays_;
-  bool has_index_ = false;
   std::vector<TensorRef> tensors_;
   std::map<std::string, std::size_t, std::less<>> by_name_;
 };

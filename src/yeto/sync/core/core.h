@@ -328,7 +328,6 @@ class Core {
   Nanos started_at_ = 0;
   std::set<Seat> awaited_;  // seats of the life before that should come back
   JobId images_job_ = 0;
-  std::vector<BufferId> images_wanted_;
 
   std::vector<std::uint64_t> versions_;
   std::vector<Fork> forks_;
