@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 BUILD = Path(__file__).resolve().parent.parent / "build"
+TRL = "trl==1.20.0"
 
 
 def python_with(name: str, packages: Sequence[str]) -> Path:

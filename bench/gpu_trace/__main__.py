@@ -19,8 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.figures import Figure, print_figure
-from bench.rivals import BUILD, python_with
-from bench.sft.trainers import TRL
+from bench.rivals import BUILD, TRL, python_with
 
 sys.path.append(str(BUILD.parent / "tests/gpu"))
 

@@ -15,9 +15,9 @@ from pathlib import Path
 import torch
 
 from bench.figures import Figure, print_figure
-from bench.rivals import python_with
+from bench.rivals import TRL, python_with
 from bench.sft.arms import watched, write_result
-from bench.sft.trainers import TRL, run
+from bench.sft.trainers import run
 
 
 def compare(part: str, base: Path, rows: Path, runs: int, goals: tuple[float, float]) -> None:

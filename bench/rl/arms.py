@@ -15,11 +15,10 @@ from typing import Any
 
 import psutil
 
-from bench.rivals import python_with
+from bench.rivals import TRL, python_with
 from yeto.report.records import read_metrics
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples" / "rl"
-TRL = "trl==1.20.0"
 YETO = os.environ.get("YETO_BIN") or str(Path(sys.executable).with_name("yeto"))
 
 

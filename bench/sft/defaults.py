@@ -10,9 +10,9 @@ from pathlib import Path
 from unittest.mock import patch
 
 from bench.figures import Figure, print_figure
-from bench.rivals import python_with
+from bench.rivals import TRL, python_with
 from bench.sft.rows import Row, write
-from bench.sft.trainers import TRL, held_out_loss, run
+from bench.sft.trainers import held_out_loss, run
 
 ROWS, HELD_OUT_ROWS = 200, 64
 CHARACTERS_MAX = 110  # of question and answer together, which keeps the benchmark short

@@ -15,11 +15,10 @@ from peft import PeftModel
 from transformers import AutoModelForCausalLM
 
 from bench.figures import Figure, print_figure
-from bench.rivals import python_with
+from bench.rivals import TRL, python_with
 from bench.sft.arms import STEP_BINS, marked_tokenizer
 from bench.sft.rows import SEQ_LEN, Row, write
 
-TRL = "trl==1.20.0"
 HELD_OUT_ROWS = 32
 FILL = 0.98  # leaves both packers room to need no step more than planned
 

@@ -174,7 +174,7 @@ def test_losses_and_gradients_are_those_of_trl(line, llama_folder, parent, tmp_p
     # In a run of all tests, this name belongs to scripts/bench.py.
     monkeypatch.setitem(sys.modules, "bench", package := ModuleType("bench"))
     package.__path__ = [str(HERE.parents[1] / "bench")]
-    from bench.sft.trainers import TRL, python_with
+    from bench.rivals import TRL, python_with
 
     implicit = [{key: row["prompt"] + row[key] for key in ("chosen", "rejected")} for row in PAIRS]
     plain = [{key: " " + value[-1]["content"] for key, value in row.items()} for row in PAIRS]
