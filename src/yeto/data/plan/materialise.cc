@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // The arrays of a bin.
 #include <algorithm>
+#include <numeric>
 
 #include "yeto/data/plan/plan.h"
 
@@ -37,10 +38,8 @@ void materialise(const Samples& samples, const Bin& bin, const BinArrays& out) {
         cache.copy_ids(row, 0, out.ids.subspan(at, 1));
       }
       put_weights(cache.spans(row), sample, out.weights.subspan(at, sample.tokens));
-      std::int32_t* const positions = out.position_ids.data() + at;
-      for (std::uint32_t i = 0; i < sample.tokens; ++i) {
-        positions[i] = static_cast<std::int32_t>(i);
-      }
+      const std::span positions = out.position_ids.subspan(at, sample.tokens);
+      std::iota(positions.begin(), positions.end(), 0);
       at += sample.tokens;
     }
   }
