@@ -2,6 +2,7 @@
 """The `Task` that fine-tunes a causal language model of Transformers."""
 
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -135,8 +136,12 @@ class CausalLM(CausalModel, Task):
         return check(options)
 
     def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
-        self.tokenizer = tokenizer = load_tokenizer(base, options.trains_vocabulary)
-        self.dataset = dataset = open_dataset(options, base.path)
+        with ThreadPoolExecutor(1) as pool:  # Opening the data waits for another process.
+            loading = pool.submit(load_tokenizer, base, options.trains_vocabulary)
+            try:
+                self.dataset = dataset = open_dataset(options, base.path)
+            finally:  # If both fail, the tokenizer is the cause.
+                self.tokenizer = tokenizer = loading.result()
         self.processor = dataset.processor
         stops = trained_stop_ids(options, base, dataset)
         rows = choose_stop_rows(options, base, tokenizer, stops)
