@@ -19,6 +19,7 @@ import argparse
 import json
 import os
 import platform
+import re
 import shlex
 import subprocess
 import sys
@@ -267,6 +268,13 @@ def is_listed(name: str, row: str) -> bool:
     return "| NO |" in row or not any(fnmatchcase(name, pattern) for pattern in UNLISTED)
 
 
+def processor() -> str:
+    """Its model, since ratios differ between models. Its architecture if that is unknown."""
+    info = Path("/proc/cpuinfo")
+    model = re.search(r"model name\s*: (.+)", info.read_text() if info.exists() else "")
+    return re.sub(r"\((R|TM)\)| Processor| CPU| @", "", model[1]) if model else platform.machine()
+
+
 def markdown(figures: list[dict[str, Any]], before: str, partial: bool = False) -> str:
     """The table with these figures; rows of other benchmarks stay as they are in `before`. After a
     `partial` run, so do the rows of figures that it did not measure."""
@@ -276,7 +284,7 @@ def markdown(figures: list[dict[str, Any]], before: str, partial: bool = False) 
         name = row_name(row)
         if name is not None and name.split("/")[0] not in measured:
             rows[name] = row
-    machine = f"{os.cpu_count()} × {platform.machine()}"
+    machine = f"{os.cpu_count()} × {processor()}"
     for figure in figures:
         name, *rest = cells(figure)
         rows[name] = f"| `{name}` | {' | '.join(rest)} | {figure['commit']} | {machine} |"
