@@ -199,6 +199,16 @@ def test_unfit_configurations(
     refused(capsys, folder, rows_file, "config.json cannot be read")
 
 
+@pytest.mark.parametrize("has_data", [True, False])
+def test_training_without_a_check_refuses_the_tokenizer_first(capsys, folder, rows_file, has_data):
+    tokenizer = make_tokenizer("chatml")
+    tokenizer.add_tokens([f"<new{number}>" for number in range(100)])
+    tokenizer.save_pretrained(folder)
+    data = rows_file if has_data else folder / "missing.jsonl"
+    assert main([f"--model={folder}", f"--data={data}", f"--out-dir={folder.parent}/out"]) == 65
+    assert "the embedding has only 320 rows" in capsys.readouterr().err
+
+
 def test_a_tokenizer_without_template(
     capsys: pytest.CaptureFixture[str], folder: Path, rows_file: Path, tmp_path: Path
 ) -> None:
