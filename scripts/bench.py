@@ -49,8 +49,9 @@ UNLISTED = (
     "rl/decoupled_24_rounds", "rl/delta_*", "rl/elastic_control_*", "rl/elastic_3_min_moves",
     "rl/elastic_long_then_short", "rl/elastic_short_tail", "rl/release_latency_delta",
     "rl/release_pause", "sft/boundary_p50", "sft/held_out_loss", "sft/nf4_bytes", "sft/preview",
-    "storm/back", "storm/detect_*", "storm/false_deaths", "storm/final_digests", "storm/ledger_*",
-    "storm/participation", "storm/rejoin", "storm/resume", "storm/syncer_*", "storm/tokens_trained",
+    "storm/back*", "storm/detect_*", "storm/false_deaths*", "storm/final_digests*",
+    "storm/ledger_*", "storm/participation*", "storm/rejoin*", "storm/resume*", "storm/syncer_*",
+    "storm/tokens_trained*",
     "syncer/dead_seen_*", "syncer/memory_f24_bf16_m8", "syncer/q4_bytes", "syncer/stalled_reader",
     "syncer/wan_busy_one_link", "transport/link_*",
 )  # fmt: skip
