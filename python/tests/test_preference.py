@@ -3,13 +3,12 @@
 
 import json
 import math
+import runpy
 import shutil
 import subprocess
-import sys
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
-from types import ModuleType
 
 import numpy as np
 import pytest
@@ -170,12 +169,9 @@ def test_loss_and_gradients_are_those_of_two_plain_models(line, llama_folder, ro
 
 
 @pytest.mark.slow(reason="installs TRL")
-def test_losses_and_gradients_are_those_of_trl(line, llama_folder, parent, tmp_path, monkeypatch):
-    # In a run of all tests, this name belongs to scripts/bench.py.
-    monkeypatch.setitem(sys.modules, "bench", package := ModuleType("bench"))
-    package.__path__ = [str(HERE.parents[1] / "bench")]
-    from bench.rivals import TRL, python_with
-
+def test_losses_and_gradients_are_those_of_trl(line, llama_folder, parent, tmp_path):
+    rivals = runpy.run_path(str(HERE.parents[1] / "bench" / "rivals.py"))
+    python = rivals["python_with"]("trl", [rivals["TRL"]])
     implicit = [{key: row["prompt"] + row[key] for key in ("chosen", "rejected")} for row in PAIRS]
     plain = [{key: " " + value[-1]["content"] for key, value in row.items()} for row in PAIRS]
     cases, ours = [], []
@@ -200,7 +196,7 @@ def test_losses_and_gradients_are_those_of_trl(line, llama_folder, parent, tmp_p
         ordered = in_order_of_neighbours(trainer) if rows is LABELLED else rows
         cases.append((str(llama_folder), adapter and str(adapter), ordered, policy, settings))
     torch.save(cases, tmp_path / "cases")
-    command = python_with("trl", [TRL]), HERE / "trl_preferences.py", "cases", "results"
+    command = python, HERE / "trl_preferences.py", "cases", "results"
     subprocess.run(command, cwd=tmp_path, check=True)
     for found, expected in zip(ours, torch.load(tmp_path / "results"), strict=True):
         expect_same(found, *expected)
