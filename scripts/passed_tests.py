@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A pytest plugin. With `--passed=FILE` it leaves out the tests in that file, and adds each test
-that passes, so that an interrupted run can continue."""
+that passes, so that an interrupted run can continue. It prints each failure at once."""
 
 from pathlib import Path
 from typing import Any
@@ -16,6 +16,8 @@ class Recorder:
         self._spoiled: set[str] = set()
 
     def pytest_runtest_logreport(self, report: Any) -> None:
+        if report.failed:
+            print(f"\n{report.nodeid} failed:\n{report.longreprtext}", flush=True)
         if not report.passed:
             self._spoiled.add(report.nodeid)
         elif report.when == "teardown" and report.nodeid not in self._spoiled:

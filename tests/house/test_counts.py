@@ -73,6 +73,7 @@ def test_check_all_repeats_only_what_has_not_passed(tmp_path, monkeypatch):
 
     assert [count(), count(), count(run=None)] == [(1, 1), (2, 0), (2, 0)]
     assert (tmp_path / "ran").read_text() == "abb"
+    assert "test_it[b] failed:" in (tmp_path / "slow.log").read_text()
 
 
 def test_what_has_passed_counts_only_for_the_same_files(tmp_path, monkeypatch):
