@@ -40,7 +40,9 @@ def self_test(yeto, python, backend="torch"):
     command = [yeto.program, "doctor", "--self-test", "--backend", backend, "-o", "json"]
     done = subprocess.run(command, env=yeto.env, cwd=yeto.folder, stdout=subprocess.PIPE)
     report = json.loads(done.stdout)
-    assert not list(scratch.glob("yeto-*")) and not (yeto.home / "cache").exists()
+    assert not list(scratch.glob("yeto-*"))
+    # RL runs in the user's home, which has its engines, and notes its start-up checks there.
+    assert [path.name for path in yeto.home.glob("cache/*")] == ["checks"] * (backend == "rl")
     return done.returncode, {row["check"]: row for row in report["rows"]}
 
 
