@@ -2,17 +2,19 @@
 """Episodes against environment classes and OpenEnv servers."""
 
 import asyncio
-import socket
+import subprocess
+import sys
 import threading
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Literal
 
+import engine_envs
 import pytest
 from aiohttp import web
 from rl_agent_fixtures import (
     EXAMPLES,
-    QUESTION,
     ScriptedEngine,
     agent_options,
     assert_exact,
@@ -22,10 +24,8 @@ from rl_agent_fixtures import (
 
 from yeto.errors import YetoError
 from yeto.rl import user_code
-from yeto.rl.agents import check_agent, open_agent
+from yeto.rl.agents import check_agent
 from yeto.rl.agents.tool_schema import tool_schema
-from yeto.rl.ports import Sampling
-from yeto.rl.samples import Prompt
 
 END = "<|im_end|>"
 
@@ -251,91 +251,9 @@ def test_an_openenv_server_gets_the_text_once_it_has_a_free_session(play):
         assert "does not answer as an OpenEnv server" in play(f"{url}/other", []).error
 
 
-@contextmanager
-def real_server(*arguments):
-    import uvicorn
-    from openenv.core.env_server import create_fastapi_app
-
-    server = uvicorn.Server(uvicorn.Config(create_fastapi_app(*arguments), log_level="error"))
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        (thread := threading.Thread(target=server.run, args=([listener],))).start()
-        try:
-            yield f"http://127.0.0.1:{listener.getsockname()[1]}"
-        finally:
-            server.should_exit = True
-            thread.join()
-
-
-@pytest.mark.slow(reason="imports OpenEnv and FastAPI")
-def test_the_real_openenv_server_with_json_actions_and_one_session(play):
-    api = pytest.importorskip("openenv.core.env_server", reason="openenv is not installed")
-
-    class Move(api.Action):
-        by: int
-
-    class Seen(api.Observation):
-        place: int
-
-    class Walk(api.Environment):
-        state = api.State()
-
-        def reset(self, start=0):
-            self.place = start
-            return Seen(place=start)
-
-        def step(self, action):
-            self.place += action.by
-            return Seen(place=self.place, done=self.place == 5, reward=self.place / 10)
-
-    async def together(url):
-        chat = make_chat("qwen")
-        engine = ScriptedEngine(chat, ['{"by": 5}' + END] * 3)
-        prompt, sampling = Prompt([], QUESTION, {}, "rows:1"), Sampling(99, chat.stop_ids)
-        async with open_agent(agent_options(rl_env=url), engine, chat) as agent:
-            return await asyncio.gather(*(agent.run(prompt, sampling) for _ in range(3)))
-
-    with real_server(Walk, Move, Seen) as url:
-        episode = play(url, ["hello", '{"by": "far"}', '{"by": 1}', 'so {"by": 2}'], {"start": 2})
-        assert (episode.error, episode.reward) == ("", 0.8)
-        assert "Answer with a JSON object" in play.text and "valid integer" in play.text
-        assert [episode.reward for episode in asyncio.run(together(url))] == [0.5] * 3
-
-
-@pytest.mark.slow(reason="imports OpenEnv and FastMCP")
-def test_the_real_openenv_server_with_mcp_tools(play):
-    api = pytest.importorskip("openenv.core.env_server", reason="openenv is not installed")
-    fastmcp = pytest.importorskip("fastmcp", reason="fastmcp is not installed")
-
-    class Shop(api.MCPEnvironment):
-        state = api.State()
-
-        def __init__(self):
-            tools = fastmcp.FastMCP("shop")
-
-            @tools.tool
-            def price(item: str) -> str:
-                """Looks a price up."""
-                return f"{item} costs 3"
-
-            super().__init__(tools)
-
-        def reset(self, **row):
-            return api.Observation()
-
-        def _step_impl(self, action, **more):
-            raise AssertionError(action)
-
-    with real_server(Shop, api.CallToolAction, api.CallToolObservation) as url:
-        episode = play(url, [call("price", '{"item": "tea"}') + call("steal", "{}"), "3"])
-    assert episode.error == "" and "Looks a price up." in play.text
-    assert (
-        episode.messages[1]["content"] == "tea costs 3"
-        and "error" in episode.messages[2]["content"]
-    )
-
-
-@pytest.mark.slow(reason="imports skyrl-gym")
-def test_an_environment_of_skyrl_gym_runs_unchanged(play):
-    pytest.importorskip("skyrl_gym", reason="skyrl-gym is not installed")
-    name, row = "skyrl_gym.envs.gsm8k.env:GSM8kEnv", {"reward_spec": {"ground_truth": "42"}}
-    assert [play(name, [text], row).reward for text in ("#### 42", "#### 41")] == [1, 0]
+@pytest.mark.slow(reason="installs OpenEnv and skyrl-gym")
+def test_the_real_libraries(monkeypatch, tmp_path):
+    monkeypatch.setenv("PYTHONPATH", str(engine_envs.install("environments")), prepend=":")
+    tests = Path(__file__).with_name("rl_real_environments.py")
+    command = [sys.executable, "-m", "pytest", "-q", f"--basetemp={tmp_path}", tests]
+    subprocess.run([*engine_envs.LOOPBACK_ONLY, *command], check=True)
