@@ -41,6 +41,7 @@ FIELDS = ("figure", "value", "unit", "goal", "aim", "pass", "n", "spread")
 COLUMNS = ("figure", "value", "unit", "limit", "goal", "aim", "spread", "n", "met")
 # Checks and variants that guide no decision. The README lists one only if it misses its goal.
 UNLISTED = (
+    "backends/*_dp", "backends/*_pp", "backends/*_tp", "backends/mlx_tokens_per_s",
     "dashboard/export", "dashboard/full_read", "dashboard/update", "data/bins", "data/plan_rows",
     "data/fill_two_peaked", "data/fill_log_normal", "data/traces", "diffusion/first_step*",
     "diffusion/*_next_run", "diffusion/loss_difference_sd15", "diffusion/speed_cached_sd15",
