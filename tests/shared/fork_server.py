@@ -90,9 +90,9 @@ class _Ranks:
 
     def close(self):
         for pipe, pid in self.pids.items():
-            pipe.close()
             os.kill(pid, signal.SIGKILL)
             os.waitpid(pid, 0)
+            pipe.close()  # Last, or the rank would print an EOFError.
 
 
 def _run_rank(cases, pipe, rank, count):
