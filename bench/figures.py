@@ -45,7 +45,7 @@ class Figure:
                 "aim": self.aim,
                 "pass": self.met(value),
                 "n": len(values),
-                "spread": float(f"{width / value if value else 0.0:.2g}"),
+                "spread": float(f"{width / abs(value) if value else 0.0:.2g}"),
             }
         )
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import runpy
 from pathlib import Path
 from typing import Any
 
@@ -169,3 +170,8 @@ def test_missed_goal_fails_only_where_asked(
     missed = program(tmp_path, json.dumps(FIGURE | {"pass": False}))
     monkeypatch.setattr(bench, "build", lambda names, arguments: [missed])
     assert bench.run_all([], update=False, gate=gate, arguments=[]) == code
+
+
+def test_spread_of_a_negative_figure_is_positive():
+    figure = runpy.run_path(str(bench.FOLDER / "figures.py"))["Figure"]("rl/score", "points")
+    assert json.loads(figure.line([-3, -2, -1]))["spread"] == 0.5
