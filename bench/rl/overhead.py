@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What Yeto adds to a framework: a whole round against the framework's bare step on the same batch.
+"""The time of a whole round through Yeto, against a framework's bare step on the same batch.
 
 overhead_arm.py measures it in the framework's interpreter. Without a GPU that is the one of the
 tests, with their CPU shims."""

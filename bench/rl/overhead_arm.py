@@ -5,7 +5,8 @@
 
 A round is advantages, the step, the host copy, the export with its probe, and the release. The bare
 step is the framework's own training call with its own PPO loss, on a batch that is ready. Both use
-the same model, LoRA adapter and micro-batches, and every sample has a gradient.
+the same model, LoRA adapter and micro-batches, and every sample has a gradient. Only the bare step
+computes whole logits.
 """
 
 import json

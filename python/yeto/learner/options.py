@@ -228,7 +228,7 @@ def _resolve_auto(values: dict[str, Any]) -> None:
     elif values["training_mode"] != "sft":  # The mode decides what a row of the token cache is.
         values["recipe"] = values["recipe"] | {"training_mode": kind.name}
     if values["inner_lr"] is None:
-        # Muon's best rate was two to three times AdamW's.
+        # Muon learns more slowly than AdamW at LoRA's usual rate.
         is_muon = kind.name == "sft" and values["optimizer"] == "muon"
         values["inner_lr"] = kind.full_lr if full else 1e-3 if is_muon else kind.lora_lr
     if values["weight_decay"] is None:
