@@ -3,6 +3,7 @@
 #pragma once
 
 #include <algorithm>
+#include <cmath>
 #include <cstdio>
 #include <optional>
 #include <span>
@@ -55,7 +56,7 @@ inline bool meets(const Figure& figure, double value) {
 inline void print_figure(const Figure& figure, std::span<const double> values) {
   const double value = median(values);
   const double width = quantile(values, 0.75) - quantile(values, 0.25);
-  const double spread = value != 0.0 ? width / value : 0.0;
+  const double spread = value != 0.0 ? width / std::abs(value) : 0.0;
   const auto or_null = [](const std::optional<double>& number) {
     return number ? strf("{}", *number) : std::string("null");
   };
