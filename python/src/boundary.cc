@@ -442,6 +442,7 @@ nb::dict ready_dict(const sync::ReadyReport& report) {
   out["data_leases"] = report.data_leases;
   out["run_tokens"] = report.run_tokens;
   out["total_steps"] = report.total_steps;
+  out["lockstep"] = report.lockstep;
   return out;
 }
 

@@ -85,7 +85,7 @@ class Boundary:
         """Waits until the tensors hold the run's values; 0 is no limit.
 
         {"seat", "term", "global_step", "live": [seats], "joined_late", "data_leases": the syncer
-        hands out rows, "run_tokens", "total_steps": rounds that end the run, or 0}
+        hands out rows, "run_tokens", "total_steps": rounds that end the run, or 0, "lockstep"}
         """
 
     def poll(self, wait: bool = False) -> dict[str, Any]:

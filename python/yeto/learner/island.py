@@ -249,7 +249,11 @@ class Island:
             rounds = ready["total_steps"]
             if self._options.exchanges_gradients:  # A round is an optimizer step.
                 rounds = min(filter(None, (rounds, self._options.local_steps)), default=0)
-            self._schedule.join(ready["run_tokens"], ready["global_step"], rounds)
+            # With leases or --tokens, an island's share of the run is not known in advance.
+            fixed_share = not ready["data_leases"] and self._options.tokens is None
+            self._loop.reproducible = fixed_share and ready.get("lockstep", False)
+            tokens = 0 if self._loop.reproducible else ready["run_tokens"]
+            self._schedule.join(tokens, ready["global_step"], rounds)
             end = self._steps(boundary, ready)
             with self._stop.during(leave):
                 final = boundary.finalize(end.reason)

@@ -83,6 +83,7 @@ class Loop:
         self._boundary: Boundary | None = None
         self._kept = Counts()  # of the newest snapshot
         self.step_bins: int | None = None  # sequences per step in the restored snapshot
+        self.reproducible = False  # The learning rate must not depend on timing.
 
     def state(self) -> dict[str, Any]:
         """What a snapshot keeps of the loop; plain values."""
@@ -151,7 +152,7 @@ class Loop:
             trained = time.monotonic()
             with self._stop.during(leave):
                 report = boundary.step(result.tokens, rows)
-            self._tools.schedule.heard(report["run_tokens"], report["global_step"])
+            self._tools.schedule.heard(*self._run_progress(report))
             self._account(report, trained - begin, time.monotonic() - trained)
             unlogged = result.lr, result.grad_norm, report
             if self.counts.steps % progress.every == 0:
@@ -165,6 +166,13 @@ class Loop:
         if unlogged is not None:
             self._log(*unlogged, metrics, progress)
         return reason
+
+    def _run_progress(self, report: dict[str, Any]) -> tuple[int, int]:
+        """The run's tokens and rounds. The syncer's counts come with heartbeats, at any time, so a
+        reproducible run estimates the tokens from this island's shard."""
+        if self.reproducible:
+            return self.counts.tokens * self._options.seats, sum(report["versions"])
+        return report["run_tokens"], report["global_step"]
 
     def keep(self) -> None:
         """Takes a snapshot now, unless there is one of this step. All ranks call it."""

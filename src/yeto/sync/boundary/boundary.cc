@@ -538,7 +538,8 @@ Result<ReadyReport> Boundary::Impl::wait_ready(Nanos timeout) {
                            client_.joined_late(),
                            client_.settings().data_leases != 0,
                            client_.run().run_tokens,
-                           client_.settings().total_steps};
+                           client_.settings().total_steps,
+                           client_.lockstep()};
       }
     }
     YETO_TRY(rest(wait));

@@ -113,6 +113,7 @@ struct ReadyReport {
   bool data_leases = false;         // the syncer hands out rows: request_rows()
   std::uint64_t run_tokens = 0;     // trained by all islands so far
   std::uint64_t total_steps = 0;    // rounds after which the run ends; 0: no such limit
+  bool lockstep = false;
 };
 
 struct AppliedFragment {
