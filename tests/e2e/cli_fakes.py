@@ -118,12 +118,17 @@ def until(
         pause_s = min(1.25 * pause_s, pause_max_s)
 
 
-def is_alive(pid: int) -> bool:
+def read_proc(pid: int, name: str) -> str:
+    """A file in /proc/PID. It is empty if the process has ended, which it can at any moment."""
     try:
-        text = Path(f"/proc/{pid}/stat").read_text()
+        return Path(f"/proc/{pid}/{name}").read_text(errors="replace")
     except OSError:
-        return False
-    return text.rpartition(")")[2].split()[0] not in "ZX"
+        return ""
+
+
+def is_alive(pid: int) -> bool:
+    text = read_proc(pid, "stat")
+    return bool(text) and text.rpartition(")")[2].split()[0] not in "ZX"
 
 
 class Yeto:

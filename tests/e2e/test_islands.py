@@ -26,7 +26,7 @@ sys.path.insert(0, str(ROOT / "python" / "tests"))
 
 from backend import NUMPY, NUMPY_ONLY  # noqa: E402
 from chat_fixtures import make_model, talk, write_rows  # noqa: E402
-from cli_fakes import LIMIT_S, until  # noqa: E402
+from cli_fakes import LIMIT_S, is_alive, until  # noqa: E402
 
 
 class Islands:
@@ -277,7 +277,7 @@ def test_down_ends_every_process_of_the_run(islands: Islands) -> None:
     pids = [run.json("status.json")["pid"], *(row["pid"] for row in run.status()["islands"])]
     assert islands("down", "gone").returncode == 0
     for pid in pids:
-        assert not Path(f"/proc/{pid}").exists() or "Z" in Path(f"/proc/{pid}/stat").read_text()
+        assert not is_alive(pid)
     assert run.status()["state"] == "DOWN"
     assert islands("down", "gone").returncode == 0, "down is idempotent"
 

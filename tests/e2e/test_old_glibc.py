@@ -13,6 +13,7 @@ import sysconfig
 from pathlib import Path
 
 import pytest
+from cli_fakes import read_proc
 from lab import ENDLESS, Lab, lab, processes_with
 
 assert lab  # a fixture
@@ -71,9 +72,7 @@ def test_a_run_over_tls_trains_on_glibc_2_28(lab: Lab, old: Path) -> None:
         ),
         "a merge of both",
     )
-    maps = [
-        Path(f"/proc/{pid}/maps").read_text() for pid in processes_with(f"YETO_HOME={lab.home}")
-    ]
+    maps = [read_proc(pid, "maps") for pid in processes_with(f"YETO_HOME={lab.home}")]
     ours = [text for text in maps if str(old) in text]
     assert len(ours) >= 5 and all("/libc-2.28.so" in text for text in ours)
     assert sum("/_core." in text for text in ours) == 2

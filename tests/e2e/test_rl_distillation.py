@@ -4,9 +4,9 @@
 import json
 import shutil
 
-import psutil
 import pytest
 import torch
+from cli_fakes import read_proc
 from lab import processes_with
 from peft import PeftModel
 from rl_runs import DECOUPLED, lab, numpy_rl, rl  # noqa: F401
@@ -134,8 +134,8 @@ def test_a_local_teacher_is_copied_to_the_trainers_host(numpy_rl):  # noqa: F811
     run.until(lambda: run.status() and run.rounds(), "a round")
     nodes = numpy_rl.lab.nodes("box1")
     (copy,) = nodes.glob(f"**/inputs{teacher}")
-    commands = [psutil.Process(pid).cmdline() for pid in processes_with(f"YETO_NODE={nodes}")]
-    assert any(f"--model={copy}" in command for command in commands)
+    commands = [read_proc(pid, "cmdline") for pid in processes_with(f"YETO_NODE={nodes}")]
+    assert any(f"--model={copy}\0" in command for command in commands)
     assert run.rounds()[0]["rl"]["components"]["teacher/kl"] > 0.3
 
 

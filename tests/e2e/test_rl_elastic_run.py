@@ -6,12 +6,13 @@ import os
 import signal
 import sys
 from collections import Counter
+from contextlib import suppress
 from itertools import groupby
 from pathlib import Path
 
 import psutil
 import pytest
-from cli_fakes import write_program
+from cli_fakes import read_proc, write_program
 from engine_envs import engine_python
 from rl_runs import lab, numpy_rl, rl  # noqa: F401
 
@@ -55,14 +56,21 @@ class Elastic:
 
     def learners(self):
         """The supervisor, and the trainer's ranks."""
-        found = [psutil.Process(pid) for pid in self.run.processes("yeto.learner")]
-        found = [one for one in found if one.cmdline()[1:3] == ["-m", "yeto.learner"]]
-        ranks = [one.pid for one in found if "YETO_RL_SUPERVISOR" in one.environ()]
-        return next((one.pid for one in found if one.pid not in ranks), None), ranks
+        supervisors, ranks = [], []
+        for pid in self.run.processes("yeto.learner"):
+            # The environment is read first: one that ends meanwhile then has no command line.
+            group = ranks if "YETO_RL_SUPERVISOR=" in read_proc(pid, "environ") else supervisors
+            if read_proc(pid, "cmdline").split("\0")[1:3] == ["-m", "yeto.learner"]:
+                group.append(pid)
+        return next(iter(supervisors), None), ranks
 
     def engines(self):
-        found = self.run.processes(ENGINE)
-        return {pid for pid in found if psutil.Process(pid).ppid() not in found}
+        found, engines = self.run.processes(ENGINE), set()
+        for pid in found:
+            with suppress(psutil.NoSuchProcess):
+                if psutil.Process(pid).ppid() not in found:
+                    engines.add(pid)
+        return engines
 
     def expect_split(self, ranks, engines, state="on"):
         wanted = {"trainer_ranks": ranks, "engines": engines, "state": state}

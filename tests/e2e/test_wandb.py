@@ -9,10 +9,9 @@ import subprocess
 import sys
 import tomllib
 from importlib.util import find_spec
-from pathlib import Path
 
 import pytest
-from cli_fakes import until
+from cli_fakes import read_proc, until
 from lab import ENDLESS, lab, processes_with
 from rl_runs import DECOUPLED, RlLab
 from test_islands import ROOT
@@ -111,14 +110,7 @@ class Site:
 
     def clients(self):
         pids = processes_with(f"YETO_HOME={self.lab.home}\0")
-        return [pid for pid in pids if b"yeto.bridge\0wandb" in command_line(pid)]
-
-
-def command_line(pid):
-    try:
-        return Path(f"/proc/{pid}/cmdline").read_bytes()
-    except OSError:
-        return b""
+        return [pid for pid in pids if "yeto.bridge\0wandb" in read_proc(pid, "cmdline")]
 
 
 @pytest.fixture
@@ -244,7 +236,7 @@ def test_a_head_logs_to_wandb_and_no_node_gets_the_key(site, mode):
     on_node = set(processes_with(f"YETO_NODE={lab.nodes('box2')}"))
     with_key = set(processes_with(KEY))
     assert on_node and not on_node & with_key and bool(with_key) == (mode == "online")
-    assert not any(KEY.encode() in command_line(pid) for pid in with_key)
+    assert not any(KEY in read_proc(pid, "cmdline") for pid in with_key)
     assert lab("stop-run", "far").returncode == 0
     run.expect_end("STOPPED")
     assert lab.is_clean("box1", "box2")
