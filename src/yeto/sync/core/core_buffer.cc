@@ -94,7 +94,7 @@ bool Core::fit_round(std::uint32_t fragment, std::vector<Seat>& seats) {
     while (!fits() && carried_.size() > 0) {
       drop_late(*carried_.take_oldest(), "no buffer room");
     }
-    if (!fits() && !fixed() && phase_ != RunPhase::kSweeping) {
+    if (!fits() && !needs_all() && phase_ != RunPhase::kSweeping) {
       const std::set<Seat> late = seats_sending_late();
       std::erase_if(seats, [&](Seat seat) { return late.contains(seat); });
       while (!seats.empty() && !fits()) {

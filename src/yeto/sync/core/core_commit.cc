@@ -63,8 +63,7 @@ void Core::start_merge(OpenRound& round, const std::string& reason) {
     job.step = optimizer_step(round);
   }
   // Who did not answer gets no room any more; where everybody has to, a next attempt needs it.
-  const bool everybody = fixed() || options_.lockstep;
-  round.reserved = everybody ? round.reserved - turned_late : bytes;
+  round.reserved = needs_all() ? round.reserved - turned_late : bytes;
   emit(std::move(job));
 }
 

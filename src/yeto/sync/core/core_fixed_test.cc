@@ -356,6 +356,28 @@ TEST(FixedRosterLockstepTest, LostSessionIsAwaitedAndAskedForTheSameStep) {
   }
 }
 
+TEST(LockstepTest, RoundsContinueAfterInvalidPushes) {
+  CoreOptions options = options_for(2);
+  options.lockstep = true;
+  World world(options);
+  auto learners = world.start(2);
+  for (const bool finite : {false, true}) {
+    world.inspect = [finite](const InspectPush& job) {
+      return PushInspected{job.job, job.buffer, finite, 1.0};
+    };
+    for (int turn = 0; turn < 6; ++turn) {
+      for (TestLearner* learner : learners) {
+        for (const wire::Pull& ask : std::exchange(learner->pulls, {})) {
+          world.push(*learner, ask, 100, 2);
+        }
+      }
+      world.pass(100 * kMillisecond);
+    }
+  }
+  ASSERT_GE(world.commits().size(), 4u);
+  EXPECT_EQ(world.commits().back().responded.size(), 2u);
+}
+
 TEST(LockstepTest, LostSessionOfAnOpenRosterEndsItsPartAndTheOthersWaitForALearner) {
   CoreOptions options = options_for(2);
   options.lockstep = true;

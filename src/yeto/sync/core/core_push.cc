@@ -362,7 +362,7 @@ void Core::count_bad(Member& member) {
     return;
   }
   member.bad_in_a_row = 0;
-  if (fixed()) {  // each seat answers every round
+  if (needs_all()) {
     return trouble(
         strf("{} invalid pushes in a row from island {}", kBadPushesToQuarantine, member.seat));
   }

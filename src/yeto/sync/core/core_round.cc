@@ -148,9 +148,13 @@ void Core::remember_owed(const wire::Pull& ask, Seat seat) {
 
 bool Core::may_capture(const Member& member, std::uint32_t fragment) const {
   const bool taking_part = takes_part(member) || options_.lockstep;
-  // A fixed roster asks everybody all the same: an empty push is an answer.
-  const bool has_work = fixed() || !member.drained.contains(fragment);
-  return member.conn && taking_part && live(member) && has_work &&
+  // Where all must answer, an island without data sends empty pushes until nobody has work left.
+  const auto has_work = [&](const auto& entry) {
+    return entry.second.present() && !entry.second.drained.contains(fragment);
+  };
+  const bool is_needed = !member.drained.contains(fragment) ||
+                         (needs_all() && std::ranges::any_of(roster_.members(), has_work));
+  return member.conn && taking_part && live(member) && is_needed &&
          member.quarantined_until_round < next_round_ && broadcasts_->complete(member.seat);
 }
 

@@ -86,6 +86,38 @@ TEST(SimMembers, HungMemberDoesNotHoldAQuorum) {
   EXPECT_LT(commits_between(plan, 80 * kSecond, 600 * kSecond), 3u);
 }
 
+TEST(SimMembers, LockstepAndFixedRosterEndWhenIslandsRunOutOfData) {
+  for (std::uint64_t seed = 0; seed < 200; ++seed) {
+    SCOPED_TRACE(seed);
+    Rng rng(seed);
+    const auto up_to = [&](std::uint32_t most) {
+      return static_cast<std::uint32_t>(1 + rng.below(most));
+    };
+    const std::uint32_t fragments = up_to(4);
+    Plan plan = healthy(1 + up_to(3), fragments);
+    plan.core.lockstep = seed % 5 < 3;
+    plan.core.merge_alpha = 0.0;
+    plan.core.sync_interval_steps = up_to(6);
+    plan.core.pipeline = up_to(3);
+    plan.core.total_steps = seed % 4 == 0 ? up_to(30) : 0;
+    plan.settle = 200 * kSecond;
+    plan.core.data_leases = seed % 3 == 0;
+    plan.core.epochs = 1;
+    plan.rows = up_to(150);
+    for (IslandShape& island : plan.islands) {
+      if (seed % 5 >= 2) {
+        plan.core.fixed_roster.push_back(island.seat);
+      }
+      if (plan.core.data_leases) {
+        island.rows = up_to(8);
+      } else {
+        island.limit_steps = up_to(40);
+      }
+    }
+    expect_final_values_everywhere(plan);
+  }
+}
+
 // The last one dies when the others have nothing left to train, and never comes back.
 TEST(SimMembers, RowsOfTheLastOneThatDiesAreTrainedByTheOthers) {
   for (const double dies_at_s : {15.0, 40.0, 60.0}) {

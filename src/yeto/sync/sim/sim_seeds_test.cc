@@ -24,6 +24,25 @@ TEST(sim, seeds) {  // NOLINT(readability-identifier-naming)
   }
 }
 
+TEST(SimSeeds, RunsEndWhenShardsOfDifferentSizesAreTrained) {
+  set_log_level(LogLevel::kError);
+  const SeedReport report = run_seeds(1, 2'000 / kShare, [](Plan& plan) {
+    Rng rng(plan.seed);
+    plan.settle = settle_bound(plan);
+    plan.core.total_steps = 0;
+    plan.core.data_leases = false;
+    for (IslandShape& island : plan.islands) {
+      island.rows = island.held = 0;
+      island.limit_steps = 1 + rng.below(40);
+    }
+  });
+  EXPECT_GT(report.commits, report.worlds);
+  for (const SeedFailure& failure : report.failures) {
+    ADD_FAILURE() << "seed " << failure.seed << ": " << failure.violation << "\n"
+                  << describe(failure.smallest);
+  }
+}
+
 TEST(SimSeeds, ABrokenWorldIsFoundAndMadeSmall) {
   set_log_level(LogLevel::kError);
   const SeedReport report =
