@@ -147,6 +147,7 @@ class Clouds:
         self.moto = DomainDispatcherApplication(create_backend_app)
         self._lock = threading.Lock()  # moto is not thread-safe.
         self.refusals: dict[str, str] = {}  # by action
+        self.refusals_once: dict[str, str] = {}
         self.quota = 64
         self.verda: list[dict[str, str]] = []
         self.verda_volumes: dict[str, dict[str, Any]] = {}  # by id
@@ -184,8 +185,8 @@ class Clouds:
         if request.path.startswith("/verda/instance-"):
             told = self.verda_market.get(request.full_path.removeprefix("/verda/instance-"))
             return Response(json.dumps(told or {"message": "down"}), 200 if told else 503)
-        if action in self.refusals:
-            error = f"<Error><Code>{self.refusals[action]}</Code><Message>no</Message></Error>"
+        if code := self.refusals_once.pop(action, None) or self.refusals.get(action):
+            error = f"<Error><Code>{code}</Code><Message>no</Message></Error>"
             return Response(f"<Response><Errors>{error}</Errors></Response>", 400)
         if request.headers.get("X-Amz-Target", "").endswith(".GetServiceQuota"):
             return Response(json.dumps({"Quota": {"Value": self.quota}}))

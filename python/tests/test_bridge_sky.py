@@ -200,6 +200,15 @@ def test_a_refusal_of_the_cloud_keeps_its_meaning(
     assert "VcpuLimitExceeded" in bridge.call("log", cloud="aws", name=name, id="")["text"]
 
 
+def test_a_launch_that_lost_the_race_for_a_security_group_is_repeated(bridge, monkeypatch):
+    race = {"AuthorizeSecurityGroupIngress": "InvalidPermission.Duplicate"}
+    monkeypatch.setattr(CLOUDS, "refusals_once", race)
+    monkeypatch.setitem(CLOUDS.refusals, "RunInstances", "VcpuLimitExceeded")  # ends the next try
+    order = request("aws", "race-abc123-l0-a0", False) | {"ports": [29400]}  # needs a new group
+    assert refused(bridge, "create", **order).code == "E_QUOTA"
+    assert not race
+
+
 def test_aws_needs_no_default_region_which_a_head_lacks(environment, tmp_path):
     head = make_home(tmp_path, environment["AWS_ENDPOINT_URL"])
     del head["AWS_DEFAULT_REGION"]

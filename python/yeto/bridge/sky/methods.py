@@ -34,6 +34,9 @@ BAD_REQUEST = ValueError | exceptions.NotSupportedError | exceptions.ResourcesUn
 # How SkyPilot logs a refusal of Verda, which has two lines, and of RunPod, Lambda or Nebius.
 PROVISIONER_ERROR = r"(?:during instance launch|run_instances error): (.+)(?:\n.*( message: .*))?"
 SETUP_FAILED = "Failed to (run setup commands|start (ray|skylet))"
+# Launches that start together race to create what they share, such as a security group or a role.
+LOST_RACE = r"(?i)\.Duplicate\b|already ?exists|InstanceSessionsPerInstanceProfile"
+RACE_RETRIES = 3
 # What SkyPilot adds to a job's output: a prefix for each line, and its own first and last lines.
 JOB_NOISE = (
     r"^\([^)\n]*pid=\d+[^)\n]*\) |^(.*INFO worker.py|\W*Waiting for task resources|\W*Job started"
@@ -151,6 +154,19 @@ def _launched(cloud: str, name: str, request: str) -> Any:
     return global_user_state.get_handle_from_cluster_name(name)
 
 
+def _launch(cloud: str, name: str, task: Any) -> Any:
+    """Retries after a lost race, which says nothing about the zone's capacity."""
+    retries = RACE_RETRIES
+    while True:
+        try:
+            return _launched(cloud, name, sdk.launch(task, name, retry_until_up=False))
+        except YetoError as error:
+            cleaned_up = isinstance(error.__cause__, exceptions.ResourcesUnavailableError)
+            if not (retries and cleaned_up and re.search(LOST_RACE, error.what)):
+                raise
+            retries -= 1
+
+
 def _planned(cloud: str, task: Any) -> Any:
     """The optimizer's choice, so that what no catalogue has is not taken for a lack of stock."""
     if cloud not in [one.lower() for one in sdk.get(sdk.enabled_clouds())]:
@@ -251,7 +267,7 @@ def create(
             first = max(made, key=lambda node: node.address)
             return {"id": first.place.id(), "address": first.address, "usd_h": None}
         else:
-            handle = _launched(cloud, name, sdk.launch(task, name, retry_until_up=False))
+            handle = _launch(cloud, name, task)
         usd_h = _usd_h(handle.launched_resources, handle.launched_nodes)
         return {"id": _place(cloud, handle).id(), "address": handle.head_ip or "", "usd_h": usd_h}
 
