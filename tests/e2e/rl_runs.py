@@ -87,8 +87,8 @@ class RlRun(RunOf):
         return self.islands("logs", self.name, "--stream", "all").stdout
 
     def processes(self, word=""):
-        """Those of this run whose command line has this word. Reward processes lack the run's
-        variables, so they are found through their parents, and remembered."""
+        """Those of this run whose command line has this word, oldest first. Reward processes lack
+        the run's variables, so they are found through their parents, and remembered."""
         found = []
         for pid in processes_with(f"YETO_HOME={self.islands.home}"):
             with suppress(psutil.NoSuchProcess):
@@ -97,8 +97,8 @@ class RlRun(RunOf):
             with suppress(psutil.NoSuchProcess):
                 command = " ".join(process.cmdline())  # That of a zombie is empty.
                 if process.is_running() and command and word in command:
-                    found.append(process.pid)
-        return sorted(found)
+                    found.append((process.create_time(), process.pid))
+        return [pid for _, pid in sorted(found)]
 
     def kill(self, word):
         os.kill(

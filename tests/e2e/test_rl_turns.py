@@ -40,7 +40,7 @@ def expect_turns(run, island=0):
 def test_two_ranks_take_turns_through_a_preemption(rl):  # noqa: F811
     run = start(rl, 12, "--gpu", "local:2xcpu", "--ranks", "2", "--shard", "fsdp")
     run.await_round(2)
-    os.kill(min(int(who) for _, who, _ in journal(run) if who != "engine"), signal.SIGTERM)
+    os.kill(run.island(0)["pid"], signal.SIGTERM)
     run.expect_end("SUCCEEDED")
     assert run.events("resume")[0]["lost_steps"] == 0
     expect_turns(run)
