@@ -29,7 +29,7 @@ test:
 	@scripts/test $(ARGS)
 
 bench:
-	@scripts/bench $(patsubst sft,data sft,$(BENCH))
+	@scripts/bench $(BENCH)
 
 soak:
 	@scripts/setup run --quiet && .venv/bin/yeto sim --seeds $(or $(SEEDS),10001..210000)

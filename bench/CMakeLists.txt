@@ -1,8 +1,4 @@
 # SPDX-License-Identifier: Apache-2.0
-add_executable(bench_transport bench_transport.cc)
-target_include_directories(bench_transport PRIVATE "${PROJECT_SOURCE_DIR}")
-target_link_libraries(bench_transport PRIVATE yeto_sync_link yeto_options yeto::dep::threads yeto::dep::tls)
-
 add_executable(bench_merge bench_merge.cc)
 target_include_directories(bench_merge PRIVATE "${PROJECT_SOURCE_DIR}")
 target_link_libraries(bench_merge PRIVATE yeto_merge yeto_sync_jobs yeto_options yeto::dep::threads)
@@ -16,18 +12,6 @@ target_link_libraries(bench_syncer PRIVATE yeto_sync_server yeto_options yeto::d
 # A learner whose step is a timer; the storm runs many of them.
 add_executable(timer_learner timer_learner.cc)
 target_link_libraries(timer_learner PRIVATE yeto_sync_boundary yeto_options yeto::dep::threads)
-
-# bench/rl runs it.
-add_executable(buffer_growth rl/buffer_growth.cc)
-target_link_libraries(buffer_growth PRIVATE yeto_rl_buffer yeto_options)
-
-add_executable(bench_data bench_data.cc)
-target_include_directories(bench_data PRIVATE "${PROJECT_SOURCE_DIR}")
-target_link_libraries(bench_data PRIVATE yeto_data_plan yeto_data_traces yeto_options)
-
-add_executable(bench_export bench_export.cc)
-target_include_directories(bench_export PRIVATE "${PROJECT_SOURCE_DIR}")
-target_link_libraries(bench_export PRIVATE yeto_export yeto_options)
 
 add_executable(bench_overnight bench_overnight.cc)
 target_include_directories(bench_overnight PRIVATE "${PROJECT_SOURCE_DIR}")

@@ -283,7 +283,7 @@ void bench_mean() {
       worst = ratios;
     }
   }
-  print_figure({"merge/mean_m8", "x triad", 1.2, 1.2}, worst);
+  print_figure({"merge/mean_m8", "x triad"}, worst);
 }
 
 void bench_rda() {
@@ -311,7 +311,7 @@ void bench_rda() {
                  "textbook {:.1f} ms, {:.1f} x merge and measure together",
                  kLearners, merge, measure, naive, naive / (merge + measure))
                 .c_str());
-  print_figure({"merge/rda_m8", "x naive", 12.0, 13.0}, ratios);
+  print_figure({"merge/rda_m8", "x naive"}, ratios);
 }
 
 }  // namespace

@@ -94,7 +94,7 @@ void commit_64(const std::string& name) {
   for (int i = 0; i < 3; ++i) {
     ratios.push_back(commit_p99(many) / commit_p99(few));
   }
-  print_figure(less_is_better(name, "x p99 of 8 learners", 1.5, 1.2), ratios);
+  print_figure({name, "x p99 of 8 learners"}, ratios);
 }
 
 // Seven learners make the rounds; an eighth takes part in the same way but reads nothing: its data

@@ -40,7 +40,7 @@ struct Figure {
   std::string name;  // "merge/mean_m8"
   std::string unit;  // "x triad"
   std::optional<double> goal = std::nullopt;
-  double aim = 0.0;
+  std::optional<double> aim = std::nullopt;
   std::optional<double> limit = std::nullopt;
 };
 
@@ -48,8 +48,13 @@ inline Figure less_is_better(std::string name, std::string unit, double limit, d
   return {std::move(name), std::move(unit), std::nullopt, aim, limit};
 }
 
-inline bool meets(const Figure& figure, double value) {
-  return (!figure.goal || value >= *figure.goal) && (!figure.limit || value <= *figure.limit);
+// As JSON. It is null for a figure that has neither a goal nor a limit.
+inline const char* verdict(const Figure& figure, double value) {
+  if (!figure.goal && !figure.limit) {
+    return "null";
+  }
+  const bool met = value >= figure.goal.value_or(value) && value <= figure.limit.value_or(value);
+  return met ? "true" : "false";
 }
 
 // One JSON line: the median of `values` and the distance of the quartiles divided by it.
@@ -64,8 +69,7 @@ inline void print_figure(const Figure& figure, std::span<const double> values) {
       strf(
           "{{\"figure\": \"{}\", \"value\": {:.3g}, \"unit\": \"{}\", \"limit\": {}, \"goal\": {}, "
           "\"aim\": {}, \"pass\": {}, \"n\": {}, \"spread\": {:.2g}}}",
-          figure.name, value, figure.unit, or_null(figure.limit), or_null(figure.goal), figure.aim,
-          meets(figure, value) ? "true" : "false", values.size(), spread)
+          figure.name, value, figure.unit, or_null(figure.limit), or_null(figure.goal), or_null(figure.aim), verdict(figure, value), values.size(), spread)
           .c_str());
   std::fflush(stdout);
 }

@@ -42,11 +42,10 @@ COLUMNS = ("figure", "value", "unit", "limit", "goal", "aim", "spread", "n", "me
 # Checks and variants that guide no decision. The README lists one only if it misses its goal.
 UNLISTED = (
     "backends/*_dp", "backends/*_pp", "backends/*_tp", "backends/mlx_tokens_per_s",
-    "dashboard/export", "dashboard/full_read", "dashboard/update", "data/bins", "data/plan_rows",
-    "data/fill_two_peaked", "data/fill_log_normal", "data/traces", "diffusion/first_step*",
+    "dashboard/export", "dashboard/full_read", "dashboard/update", "diffusion/first_step*",
     "diffusion/*_next_run", "diffusion/loss_difference_sd15", "diffusion/speed_cached_sd15",
-    "export/*", "gpu_trace/backend_calls", "gpu_trace/group_tokens", "gpu_trace/sft_traffic_*",
-    "merge_model/*_135m", "merge_model/copy_*", "planner/*", "rl/buffer_growth*",
+    "gpu_trace/backend_calls", "gpu_trace/group_tokens", "gpu_trace/sft_traffic_*",
+    "merge/*", "merge_model/*_135m", "merge_model/copy_*",
     "rl/decoupled_24_rounds", "rl/delta_*", "rl/elastic_control_*", "rl/elastic_3_min_moves",
     "rl/elastic_long_then_short", "rl/elastic_short_tail", "rl/release_latency_delta",
     "rl/release_pause", "sft/boundary_p50", "sft/held_out_loss", "sft/nf4_bytes", "sft/preview",
@@ -54,13 +53,12 @@ UNLISTED = (
     "storm/ledger_*", "storm/participation*", "storm/rejoin*", "storm/resume*", "storm/syncer_*",
     "storm/tokens_trained*",
     "syncer/dead_seen_*", "syncer/memory_f24_bf16_m8", "syncer/q4_bytes", "syncer/stalled_reader",
-    "syncer/wan_busy_one_link", "transport/link_*",
+    "syncer/wan_busy_one_link",
 )  # fmt: skip
 SECONDS_MAX = 600
 PACKAGE_SECONDS_MAX = 24 * 3600
 # Programs that the packages run beside Python.
 HELPERS = ("yeto", "timer_learner")
-RL_HELPERS = ("buffer_growth",)
 
 
 class BenchError(Exception):
@@ -127,9 +125,9 @@ def helper_environment(programs: dict[str, Path]) -> dict[str, str]:
     return native | {"YETO_PYTHON": sys.executable}
 
 
-def prepare_helpers(*more: str) -> dict[str, Path]:
+def prepare_helpers() -> dict[str, Path]:
     configure()
-    return compile_targets([*HELPERS, *more])
+    return compile_targets(list(HELPERS))
 
 
 def build(names: list[str], arguments: list[str]) -> list[Benchmark]:
@@ -146,7 +144,7 @@ def build(names: list[str], arguments: list[str]) -> list[Benchmark]:
     if set(wanted) & set(packages):
         # Packages import yeto from .venv and run programs of the build.
         setup.set_up("test", True, setup.Reporter(quiet=True))
-        helpers = helper_environment(prepare_helpers(*(RL_HELPERS if "rl" in wanted else ())))
+        helpers = helper_environment(prepare_helpers())
     made = []
     for name in wanted:
         if name in have:

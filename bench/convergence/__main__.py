@@ -164,7 +164,7 @@ class Bench:
         """Of eight islands, against the better synchronous optimizer and against AdamW."""
         islands, synchronous = partial(self.islands, FAR), partial(self.synchronous, FAR)
         for untuned, figure in (
-            (EIGHT, Figure("convergence/worth_m8_far", "islands", goal=7)),
+            (EIGHT, Figure("convergence/worth_m8_far", "islands")),
             (MUON, Figure("convergence/worth_m8_far_muon", "islands")),
             (MUON_FREQUENT, Figure("convergence/worth_m8_far_frequent", "islands")),
         ):

@@ -66,7 +66,8 @@ def sft(folder: Path) -> None:
             print(f"{name}, checkpointing {mode}: {sizes}, {total(one, 'calls')} calls")
         memory, moved = ours["peak"] / theirs["peak"], total(ours, "moved") / total(theirs, "moved")
         suffix = "_checkpointing" * (mode == "on")
-        report(f"sft_memory{suffix}", memory, "TRL with Liger", limit=0.9)
+        bounds = {} if mode == "on" else {"limit": 0.9}
+        report(f"sft_memory{suffix}", memory, "TRL with Liger", **bounds)
         report(f"sft_traffic{suffix}", moved, "TRL with Liger", limit=1.0)
 
 

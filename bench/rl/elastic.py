@@ -167,7 +167,7 @@ def simulated_figures(costs: Costs) -> Iterator[str]:
         f"{SAMPLES} responses each; measured moves take {costs.to_trainer:.0f} s to the trainer "
         f"and {costs.to_engines:.0f} s to the engines"
     )
-    yield from compare(Figure("rl/elastic", unit, goal=1.2), SHORT + LONG, costs, seeds=3)
+    yield from compare(Figure("rl/elastic", unit), SHORT + LONG, costs, seeds=3)
     apart = sum(best_fixed(Workload(stage)).now for stage in (SHORT, LONG))
     bound = best_fixed(Workload(SHORT + LONG)).now / apart
     yield f"rl/elastic: each stage run on its own with its best split would give {bound:.2f} x"

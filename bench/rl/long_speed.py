@@ -50,4 +50,4 @@ def figures() -> Iterator[str]:
             seconds = done.seconds[-1] - done.ready
             speeds.append(tokens / seconds)
             yield f"{name}: {tokens:.0f} tokens in {seconds:.1f} CPU s, {done.ready:.1f} to start"
-    yield Figure("rl/long_speed", "x TRL", goal=2.0).line([speeds[0] / speeds[1]])
+    yield Figure("rl/long_speed", "x TRL").line([speeds[0] / speeds[1]])

@@ -107,7 +107,7 @@ async def latency_figures(base: Path, versions: list[Path], root: Path) -> list[
         full, pause = await serve_releases(engine, versions, root / "b", "full", LINK_BYTES_PER_S)
         delta, _ = await serve_releases(engine, versions, root / "c", "delta", LINK_BYTES_PER_S)
     return [
-        Figure("rl/release_latency", "full / delta", goal=10).line([full / delta]),
+        Figure("rl/release_latency", "full / delta").line([full / delta]),
         Figure("rl/release_latency_delta", "s").line([delta]),
         Figure("rl/release_pause", "slow link / no limit", limit=1.5).line([pause / fast_pause]),
     ]

@@ -22,8 +22,6 @@ optimizers
           the held-out loss of eight real islands with AdamW and with Muon, each at several
           learning rates; only by name.
 parity    the held-out loss of both trainers after a longer run; only by name, as `make soak` does.
-
-Planning rate and packing fill are bench_data's; `make bench BENCH=sft` runs that too.
 """
 
 from __future__ import annotations
