@@ -35,7 +35,7 @@ FAST_MATH = "-ffast-" + "math"
 LAMBDA_AWAIT = re.compile(r"co_await[^;\n]*\[[&=\w, ]*\]\s*[({]")
 JSON_LIBRARY = re.compile(r"#include [<\"]nlohmann/")
 JSON_HEADER = "yeto/base/json_impl.h"
-HEAVY = re.compile(r"#include [<\"](yeto/base/json_(impl|output)|asio(\.hpp|/)|fmt/(?!core\.h))")
+HEAVY = re.compile(r"#include [<\"](yeto/base/json_impl|asio(\.hpp|/)|fmt/(?!core\.h))")
 
 
 @dataclass(frozen=True)
@@ -105,7 +105,6 @@ def check_cpp(name: str, text: str) -> Iterator[Breach]:
     for number, line in enumerate(text.splitlines(), 1):
         # net/*_impl.h is the inside of that room, seen by its own .cc files only.
         inside = name.startswith("src/yeto/net/") and name.endswith("_impl.h")
-        inside |= name == "src/yeto/base/json_output.h"  # itself heavy
         if name.endswith(".h") and not inside and HEAVY.search(line):
             yield Breach(name, number, "a heavy header belongs into a .cc file behind a facade")
         if JSON_LIBRARY.search(line) and name != f"src/{JSON_HEADER}":

@@ -38,7 +38,7 @@ template <class T>
 void assign(T& out, nb::handle value) {
   out = nb::cast<T>(value);
 }
-void assign(artifact::Json& out, nb::handle value) {
+void assign(artifact::JsonText& out, nb::handle value) {
   assign(out.text, nb::module_::import_("json").attr("dumps")(value));
 }
 // `name` is a key of a dict, or else an attribute.

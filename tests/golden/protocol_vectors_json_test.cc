@@ -19,7 +19,7 @@
 namespace yeto {
 namespace {
 
-using nlohmann::json;
+using json = yeto::Json;
 using Values = std::vector<float>;
 
 json read_vectors() {

@@ -9,7 +9,6 @@ namespace yeto::adapter {
 namespace {
 
 namespace fs = std::filesystem;
-using Json = nlohmann::ordered_json;
 
 constexpr Nanos kTimeout = 24 * (3600 * kSecond);  // for a large model on a slow line
 
@@ -17,7 +16,7 @@ Result<fs::path> fetch_model(const std::string& id, const std::string& revision)
   bridge::Bridge hub({"hub", {}});
   const Json asked = {{"id", id}, {"revision", revision}};
   YETO_ASSIGN(const std::string text, hub.call("model", asked.dump(), kTimeout));
-  const Json answer = try_parse_json<Json>(text);
+  const Json answer = try_parse_json(text);
   const Json path = answer.is_object() ? answer.value("path", Json()) : Json();
   if (!path.is_string()) {
     return fail(ErrorCode::kProtocol,

@@ -3,7 +3,7 @@
 
 #include "yeto/base/capture.h"
 #include "yeto/base/format.h"
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 
 namespace yeto::adapter {
 
@@ -24,10 +24,10 @@ Result<LogitCheck> check_logits(const std::string& python, const MergeJob& job,
         options.out.string());
   }
   try {
-    const OrderedJson json = parse_json<OrderedJson>(run.out);
+    const Json json = parse_json(run.out);
     return LogitCheck{json.at("prompts"), json.at("tokens"), json.at("largest"), json.at("mean"),
                       json.at("equal_argmax")};
-  } catch (const OrderedJson::exception& problem) {
+  } catch (const Json::exception& problem) {
     return fail(ErrorCode::kProtocol,
                 std::string("cannot parse the result of the logit comparison: ") + problem.what());
   }
@@ -59,11 +59,11 @@ std::string merge_text(const MergeJob& job, const MergeReport& report) {
 
 std::string merge_json(const MergeJob& job, const MergeReport& report) {
   const artifact::MergePart& merge = *job.manifest.merge;
-  OrderedJson files = OrderedJson::array();
+  Json files = Json::array();
   for (const weights::Shard& shard : job.shards) {
     files.push_back(shard.name);
   }
-  OrderedJson out = {{"schema", "yeto.merge/1"},
+  Json out = {{"schema", "yeto.merge/1"},
                      {"folder", report.folder},
                      {"written", report.written},
                      {"base", job.base.path().string()},
@@ -77,7 +77,7 @@ std::string merge_json(const MergeJob& job, const MergeReport& report) {
                      {"trained_on", or_null(merge.trained_on)},
                      {"merged_into", or_null(merge.merged_into)},
                      {"tied", or_null(job.plan.tied)},
-                     {"signer", report.signer ? OrderedJson(hex(*report.signer)) : OrderedJson()},
+                     {"signer", report.signer ? Json(hex(*report.signer)) : Json()},
                      {"notes", job.notes},
                      {"check", nullptr}};
   if (report.check) {

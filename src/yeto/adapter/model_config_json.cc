@@ -10,8 +10,6 @@
 namespace yeto::adapter {
 namespace {
 
-using Json = nlohmann::ordered_json;
-
 constexpr const char* kName = "config.json";
 constexpr const char* kTied = "tie_word_embeddings";
 constexpr const char* kVocabulary = "vocab_size";
@@ -66,7 +64,7 @@ Result<ModelConfig> read_model_config(const std::filesystem::path& folder) {
                 "pass a model folder in Hugging Face Transformers format");
   }
   out.text = std::move(*text);
-  const Json config = try_parse_json<Json>(out.text);
+  const Json config = try_parse_json(out.text);
   if (!config.is_object()) {
     return fail(ErrorCode::kModel, strf("the model's {} is not a JSON object", kName), where);
   }
@@ -89,7 +87,7 @@ std::string read_chat_template(const std::filesystem::path& folder) {
     return *text;
   }
   const Json config =
-      try_parse_json<Json>(read_text_file(folder / "tokenizer_config.json").value_or(""));
+      try_parse_json(read_text_file(folder / "tokenizer_config.json").value_or(""));
   const auto member = [](const Json& object, const char* key) {
     return object.is_object() ? object.value(key, Json()) : Json();
   };
@@ -104,7 +102,7 @@ std::string read_chat_template(const std::filesystem::path& folder) {
 }
 
 std::string changed_config(const ModelConfig& config, const ConfigChanges& changes) {
-  Json json = parse_json<Json>(config.text);
+  Json json = parse_json(config.text);
   if (!json.contains(kDtypes[0]) && !json.contains(kDtypes[1])) {
     json[kDtypes[0]] = nullptr;
   }
@@ -126,7 +124,7 @@ std::string changed_config(const ModelConfig& config, const ConfigChanges& chang
       }
     }
   }
-  return json.dump(2, ' ', false, Json::error_handler_t::replace) + "\n";
+  return json_document(json);
 }
 
 }  // namespace yeto::adapter

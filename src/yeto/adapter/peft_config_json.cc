@@ -14,8 +14,6 @@
 namespace yeto::adapter {
 namespace {
 
-using Json = nlohmann::ordered_json;
-
 // Settings whose adapters are more than W + scale·B·A, with what they are.
 constexpr std::array<std::array<const char*, 2>, 8> kNotMerged = {{
     {"alora_invocation_tokens", "an activated LoRA (aLoRA) adapter"},
@@ -227,7 +225,7 @@ Result<PeftConfig> read_peft_config(const std::filesystem::path& folder) {
   }
   YETO_TRY(text);
   try {
-    const Json json = parse_json<Json>(*text);
+    const Json json = parse_json(*text);
     YETO_TRY(check_kind(json, where));
     return config_of(json);
   } catch (const std::exception& problem) {  // of JSON and of patterns

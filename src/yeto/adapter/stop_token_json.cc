@@ -12,7 +12,6 @@ namespace yeto::adapter {
 namespace {
 
 namespace fs = std::filesystem;
-using Json = nlohmann::ordered_json;
 
 constexpr const char* kStopIds = "eos_token_id";
 
@@ -26,7 +25,7 @@ Result<Json> read_settings(const fs::path& path) {
   const auto keep = [](int depth, Json::parse_event_t event, const Json& parsed) {
     return depth != 1 || event != Json::parse_event_t::key || parsed != Json("model");
   };
-  Json json = Json::parse(*text, keep, false);
+  Json json = try_parse_json(*text, keep);
   if (!json.is_object()) {
     return fail(ErrorCode::kModel, strf("{} is not a JSON object", path.filename().string()),
                 path.string(), "download or save the file again");
@@ -93,7 +92,7 @@ Result<Generation> add_stop_token(const fs::path& adapter, const fs::path& base,
   }
   generation[kStopIds] = std::move(ids);
   generation.erase("_from_model_config");  // Transformers would rebuild such a file's values.
-  return Generation{generation.dump(2, ' ', false, Json::error_handler_t::replace) + "\n",
+  return Generation{json_document(generation),
                     strf("the adapter's end token {} (id {}) was added to {} in {}", token,
                          id.dump(), kStopIds, kGenerationConfigName)};
 }

@@ -34,11 +34,11 @@ using Real = std::optional<double>;
 using Flag = std::optional<bool>;
 using Digest = std::optional<Sha256>;
 // A JSON value: kept and passed on, not looked into.
-struct Json {
+struct JsonText {
   std::string text = "null";
-  bool operator==(const Json&) const = default;
+  bool operator==(const JsonText&) const = default;
 };
-using Others = std::map<std::string, Json>;
+using Others = std::map<std::string, JsonText>;
 
 struct FileEntry {
   std::uint64_t bytes = 0;
@@ -97,7 +97,7 @@ struct CodePart {
 // One setting that a child has and its parent has not.
 struct Difference {
   std::string field;
-  Json before, after;
+  JsonText before, after;
 };
 struct ParentPart {
   Text mode;  // "resume", "branch" or "merge"
@@ -113,8 +113,8 @@ struct CheckpointPart {
   Digest sha256;  // of its MANIFEST.json
   Count term, global_step;
   std::vector<std::uint64_t> versions;  // one per fragment
-  std::vector<Json> seats;              // {"seat": 0, "tokens": 4096}
-  std::optional<Json> ledger;           // of all seats, in fragment-tokens
+  std::vector<JsonText> seats;              // {"seat": 0, "tokens": 4096}
+  std::optional<JsonText> ledger;           // of all seats, in fragment-tokens
   Others others;
 };
 // Of what `yeto merge` makes.
@@ -133,7 +133,7 @@ struct Manifest {
   std::optional<AdapterPart> adapter;
   std::vector<SourcePart> data;
   Digest cache_sha256;
-  std::map<std::string, Json> recipe;
+  std::map<std::string, JsonText> recipe;
   std::optional<ParentPart> parent;
   std::vector<ParentPart> ancestors;  // the parent's parent and so on, nearest first
   ScorePart score;

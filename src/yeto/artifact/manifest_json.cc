@@ -8,14 +8,10 @@
 #include "yeto/artifact/manifest.h"
 #include "yeto/artifact/paths.h"
 #include "yeto/base/format.h"
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 
 namespace yeto::artifact {
 namespace {
-
-// A manifest that is read is sorted by key; one that is written keeps the order of the lists below.
-using In = nlohmann::json;
-using Out = nlohmann::ordered_json;
 
 constexpr int kMaxDepth = 64;  // deeper nesting is refused, for what walks a tree calls itself
 
@@ -145,36 +141,36 @@ struct Where {
 }
 
 template <class Part>
-void read(const In& in, const Where& where, Part& out);
+void read(const Json& in, const Where& where, Part& out);
 
 template <class T>
-void read_if(bool fits, std::string_view wanted, const In& in, const Where& where, T& out) {
+void read_if(bool fits, std::string_view wanted, const Json& in, const Where& where, T& out) {
   if (!fits) {
     refuse(where, wanted);
   }
   out = in.get<T>();
 }
-void read(const In& in, const Where& where, std::string& out) {
+void read(const Json& in, const Where& where, std::string& out) {
   read_if(in.is_string(), "a string", in, where, out);
 }
-void read(const In& in, const Where& where, std::uint64_t& out) {
+void read(const Json& in, const Where& where, std::uint64_t& out) {
   read_if(in.is_number_unsigned(), "a non-negative integer", in, where, out);
 }
-void read(const In& in, const Where& where, double& out) {
+void read(const Json& in, const Where& where, double& out) {
   read_if(in.is_number(), "a number", in, where, out);
 }
-void read(const In& in, const Where& where, bool& out) {
+void read(const Json& in, const Where& where, bool& out) {
   read_if(in.is_boolean(), "true or false", in, where, out);
 }
-void read(const In& in, const Where& where, Sha256& out) {
+void read(const Json& in, const Where& where, Sha256& out) {
   const auto bytes = in.is_string() ? from_hex(in.get_ref<const std::string&>()) : std::nullopt;
   if (!bytes || bytes->size() != out.size()) {
     refuse(where, "a SHA-256 in 64 hex digits");
   }
   std::copy(bytes->begin(), bytes->end(), out.begin());
 }
-void read(const In& in, const Where&, Json& out) { out.text = in.dump(); }
-void read(const In& in, const Where& where, Difference& out) {
+void read(const Json& in, const Where&, JsonText& out) { out.text = in.dump(); }
+void read(const Json& in, const Where& where, Difference& out) {
   if (!in.is_array() || in.size() != 3) {
     refuse(where, "[field, old, new]");
   }
@@ -183,19 +179,19 @@ void read(const In& in, const Where& where, Difference& out) {
   read(in[2], where, out.after);
 }
 template <class T>
-void read(const In& in, const Where& where, std::optional<T>& out) {
+void read(const Json& in, const Where& where, std::optional<T>& out) {
   read(in, where, out.emplace());
 }
 template <class T>
-void read(const In& in, const Where& where, std::vector<T>& out) {
+void read(const Json& in, const Where& where, std::vector<T>& out) {
   if (!in.is_array()) {
     refuse(where, "a list");
   }
-  for (const In& one : in) {
+  for (const Json& one : in) {
     read(one, where, out.emplace_back());
   }
 }
-void read(const In& in, const Where& where, std::map<std::string, Json>& out) {
+void read(const Json& in, const Where& where, std::map<std::string, JsonText>& out) {
   if (!in.is_object()) {
     refuse(where, "an object");
   }
@@ -203,7 +199,7 @@ void read(const In& in, const Where& where, std::map<std::string, Json>& out) {
     out[key].text = value.dump();
   }
 }
-void read(const In& in, const Where& where, Files& out) {
+void read(const Json& in, const Where& where, Files& out) {
   if (!in.is_object()) {
     refuse(where, "an object");
   }
@@ -222,7 +218,7 @@ void read(const In& in, const Where& where, Files& out) {
 }
 
 template <class Part>
-void read(const In& in, const Where& where, Part& out) {
+void read(const Json& in, const Where& where, Part& out) {
   if (!in.is_object()) {
     refuse(where, "an object");
   }
@@ -244,57 +240,55 @@ void read(const In& in, const Where& where, Part& out) {
 // --- writing
 
 template <class Part>
-Out write(const Part& in);
+Json write(const Part& in);
 
-Out write(const std::string& in) { return in; }
-Out write(std::uint64_t in) { return in; }
-Out write(double in) { return in; }
-Out write(bool in) { return in; }
-Out write(const Sha256& in) { return hex(in); }
-Out write(const Json& in) {
-  Out out = Out::parse(in.text, nullptr, false);
+Json write(const std::string& in) { return in; }
+Json write(std::uint64_t in) { return in; }
+Json write(double in) { return in; }
+Json write(bool in) { return in; }
+Json write(const Sha256& in) { return hex(in); }
+Json write(const JsonText& in) {
+  Json out = try_parse_json(in.text);
   YETO_CHECK(!out.is_discarded(), "a value of a manifest that is not JSON");
   return out;
 }
-Out write(const Difference& in) {
-  return Out::array({write(in.field), write(in.before), write(in.after)});
+Json write(const Difference& in) {
+  return Json::array({write(in.field), write(in.before), write(in.after)});
 }
 template <class T>
-Out write(const std::optional<T>& in) {
-  return in ? write(*in) : Out(nullptr);
+Json write(const std::optional<T>& in) {
+  return in ? write(*in) : Json(nullptr);
 }
 template <class T>
-Out write(const std::vector<T>& in) {
-  Out out = Out::array();
+Json write(const std::vector<T>& in) {
+  Json out = Json::array();
   for (const T& one : in) {
     out.push_back(write(one));
   }
   return out;
 }
-// Appended as they are: a lookup for each of many keys would take for ever.
 template <class Map, class Value>
-Out write_map(const Map& in, Value value) {
-  Out out = Out::object();
-  auto& object = out.template get_ref<Out::object_t&>();
+Json write_map(const Map& in, Value value) {
+  Json out = Json::object();
   for (const auto& [key, one] : in) {
-    object.emplace_back(key, value(one));
+    out[key] = value(one);
   }
   return out;
 }
-Out write(const std::map<std::string, Json>& in) {
-  return write_map(in, [](const Json& one) { return write(one); });
+Json write(const std::map<std::string, JsonText>& in) {
+  return write_map(in, [](const JsonText& one) { return write(one); });
 }
-Out write(const Files& in) {
+Json write(const Files& in) {
   return write_map(in, [](const FileEntry& file) {
-    return Out{{"bytes", file.bytes}, {"sha256", hex(file.sha256)}};
+    return Json{{"bytes", file.bytes}, {"sha256", hex(file.sha256)}};
   });
 }
 
 template <class Part>
-Out write(const Part& in) {
-  Out out = Out::object();
+Json write(const Part& in) {
+  Json out = Json::object();
   const auto write_key = [&](const char* key, const auto& value, bool omit = false) {
-    if (Out json = write(value); !omit || !json.empty()) {
+    if (Json json = write(value); !omit || !json.empty()) {
       out[key] = std::move(json);
     }
   };
@@ -305,18 +299,19 @@ Out write(const Part& in) {
 
 // --- the whole
 
-In parse(std::string_view text) {
-  const auto shallow = [](int depth, In::parse_event_t, In&) {
+Json parse(std::string_view text) {
+  const auto shallow = [](int depth, Json::parse_event_t, Json&) {
     if (depth > kMaxDepth) {
       throw Bad{strf("it is nested more than {} levels deep", kMaxDepth)};
     }
     return true;
   };
-  return In::parse(text, shallow);
+  // Values that are kept as text are compared as text.
+  return with_sorted_keys(Json::parse(text, shallow));
 }
 
 // "yeto.manifest/1", or with a minor that adds keys, as "yeto.manifest/1.2".
-Status check_schema(const In& json, std::string_view where) {
+Status check_schema(const Json& json, std::string_view where) {
   const auto found = json.is_object() ? json.find("schema") : json.end();
   if (found == json.end() || !found->is_string()) {
     throw Bad{"it has no schema field"};
@@ -335,7 +330,7 @@ Status check_schema(const In& json, std::string_view where) {
 }  // namespace
 
 std::string manifest_to_json(const Manifest& manifest) {
-  Out out;
+  Json out;
   out["schema"] = kSchema;
   out.update(write(manifest));
   return json_document(out);
@@ -344,7 +339,7 @@ std::string manifest_to_json(const Manifest& manifest) {
 Result<Manifest> manifest_from_json(std::string_view text, std::string_view where) {
   std::string what;
   try {
-    const In json = parse(text);
+    const Json json = parse(text);
     YETO_TRY(check_schema(json, where));
     Manifest manifest;
     read(json, Where{}, manifest);
@@ -352,7 +347,7 @@ Result<Manifest> manifest_from_json(std::string_view text, std::string_view wher
     return manifest;
   } catch (const Bad& bad) {
     what = bad.what;
-  } catch (const nlohmann::json::exception&) {
+  } catch (const Json::exception&) {
     what = "it is not valid JSON";
   }
   return fail(ErrorCode::kDamaged, "the manifest cannot be read: " + what, std::string(where),

@@ -66,7 +66,7 @@ bool is_pipeline(const fs::path& folder) {
 
 Result<std::vector<std::string>> pipeline_files(const fs::path& folder) {
   YETO_ASSIGN(const std::string text, read_json_text(folder / kPipelineIndex, kMaxManifestBytes));
-  const auto index = try_parse_json<nlohmann::json>(text);
+  const auto index = try_parse_json(text);
   if (!index.is_object()) {
     return fail(ErrorCode::kModel, "model_index.json is not a JSON object", folder.string(),
                 "download the model again");

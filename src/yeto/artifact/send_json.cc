@@ -16,7 +16,6 @@ namespace yeto::artifact {
 namespace {
 
 namespace fs = std::filesystem;
-using Json = nlohmann::ordered_json;
 using Sizes = std::map<std::string, std::uint64_t>;
 
 constexpr std::string_view kHubForms[] = {"hf://", "hub:"};
@@ -44,7 +43,7 @@ std::optional<Repository> repository_of(std::string_view place) {
 
 Result<Json> ask(bridge::Bridge& bridge, const char* method, const Json& params) {
   YETO_ASSIGN(const std::string text, bridge.call(method, params.dump(), kCallTimeout));
-  Json answer = try_parse_json<Json>(text);
+  Json answer = try_parse_json(text);
   if (!answer.is_object()) {
     return fail(ErrorCode::kProtocol, "the Python helper process did not return a JSON object",
                 method);

@@ -18,8 +18,8 @@ std::optional<T> recipe_value(const Manifest& manifest, const char* field) {
     return std::nullopt;
   }
   try {
-    return parse_json<nlohmann::json>(found->second.text).get<T>();
-  } catch (const nlohmann::json::exception&) {
+    return parse_json(found->second.text).get<T>();
+  } catch (const Json::exception&) {
     return std::nullopt;
   }
 }
@@ -44,7 +44,7 @@ void add_run_files(const std::filesystem::path& run_dir, Manifest& manifest) {
   const auto text = [&](const char* name) {
     return read_text_file(run_dir / name, kMaxManifestBytes).value_or("");
   };
-  const auto record = try_parse_json<nlohmann::json>(text("run.json"));
+  const auto record = try_parse_json(text("run.json"));
   if (record.contains("name") && record["name"].is_string()) {
     manifest.run.name = record["name"].get<std::string>();
   }

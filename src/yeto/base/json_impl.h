@@ -17,9 +17,14 @@
 #include <string_view>
 #include <utility>
 
+#include "yeto/base/json_object.h"
 #include "yeto/base/json_text.h"
 
 namespace yeto {
+
+// The only JSON type: each further one is compiled again in every unit that uses it. Objects keep
+// the order in which their keys were added or read.
+using Json = nlohmann::basic_json<JsonObject>;
 
 template <class T>
 concept WholeNumber = std::integral<T> && !std::same_as<T, bool> && !std::same_as<T, char>;
@@ -45,27 +50,29 @@ std::optional<T> whole_number(const Json& json) {
 }
 
 // As Json::parse, but a text that is nested too deeply is a Json::parse_error too.
-template <class Json>
-Json parse_json(std::string_view text) {
-  if (nested_too_deeply(text)) {
-    constexpr int kSyntaxError = 101;  // the library's own number for it
-    throw Json::parse_error::create(kSyntaxError, 0, "it is nested too deeply",
-                                    static_cast<const Json*>(nullptr));
-  }
-  return Json::parse(text);
-}
-
+Json parse_json(std::string_view text, const Json::parser_callback_t& filter = nullptr);
 // The same without exceptions: the value is_discarded() if the text is refused.
-template <class Json>
-Json try_parse_json(std::string_view text) {
-  return nested_too_deeply(text) ? Json(Json::value_t::discarded)
-                                 : Json::parse(text, nullptr, false);
-}
+Json try_parse_json(std::string_view text, const Json::parser_callback_t& filter = nullptr);
 
-// The value, or null if there is none.
+// Sorts the keys of all objects, at any depth, by their bytes.
+Json with_sorted_keys(Json json);
+
+// These four replace bytes that are not UTF-8.
+std::string compact_json(const Json& json);    // without spaces
+std::string canonical_json(const Json& json);  // also with sorted keys, for digests and comparisons
+std::string json_line(const Json& json);       // without spaces, and with a final newline
+std::string json_document(const Json& json);   // indented, and with a final newline
+
+// For JSON that other programs wrote. A member that is missing or has another type is empty.
+const Json& member(const Json& json, const char* key);
+std::string text_in(const Json& json, const char* key);
+std::optional<double> number_in(const Json& json, const char* key);
+
+// The text or value, or null if it is empty.
+Json or_null(const std::string& text);
 template <class T>
-nlohmann::ordered_json or_null(const std::optional<T>& value) {
-  return value ? nlohmann::ordered_json(*value) : nlohmann::ordered_json(nullptr);
+Json or_null(const std::optional<T>& value) {
+  return value ? Json(*value) : Json(nullptr);
 }
 
 }  // namespace yeto

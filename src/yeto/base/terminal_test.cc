@@ -25,8 +25,8 @@ TEST(ShowControls, JsonKeepsItsMeaning) {
   for (std::uint32_t point = 0; point < 0x2100; ++point) {
     append_utf8(point, text);
   }
-  const nlohmann::json json = {{"text", text}};
-  EXPECT_EQ(nlohmann::json::parse(show_controls(json.dump(2))), json);
+  const Json json = {{"text", text}};
+  EXPECT_EQ(Json::parse(show_controls(json.dump(2))), json);
 }
 
 TEST(ShowControls, RandomBytesLeaveNoControl) {

@@ -8,8 +8,6 @@
 namespace yeto {
 namespace {
 
-using Json = nlohmann::json;
-
 template <class T>
 std::optional<T> whole(const char* text) {
   return whole_number<T>(Json::parse(text));
@@ -40,7 +38,7 @@ TEST(WholeNumber, NoWayOfReadingCasts) {
   std::uint16_t port = 0;
   EXPECT_THROW(json.at("port").get_to(port), Json::type_error);
   EXPECT_THROW(port = json.at("port"), Json::type_error);
-  EXPECT_THROW(nlohmann::ordered_json(-1).get<unsigned>(), Json::type_error);
+  EXPECT_THROW(Json(-1).get<unsigned>(), Json::type_error); 
   EXPECT_EQ(json.value("port", 0), 65536);
 }
 
@@ -51,9 +49,37 @@ TEST(WholeNumber, IsWrittenAsItIs) {
 
 TEST(WholeJson, DeepNestingIsAParseError) {
   const std::string deep = std::string(100000, '[') + std::string(100000, ']');
-  EXPECT_THROW(parse_json<nlohmann::json>(deep), nlohmann::json::parse_error);
-  EXPECT_TRUE(try_parse_json<nlohmann::json>(deep).is_discarded());
-  EXPECT_EQ(parse_json<nlohmann::json>("[[1]]").dump(), "[[1]]");
+  EXPECT_THROW(parse_json(deep), Json::parse_error);
+  EXPECT_TRUE(try_parse_json(deep).is_discarded());
+  EXPECT_EQ(parse_json("[[1]]").dump(), "[[1]]");
+}
+
+TEST(JsonObject, KeepsTheOrderOfItsKeys) {
+  Json json = parse_json(R"({"b":1,"c":2,"a":3,"b":4})");
+  json.erase("c");
+  json["c"] = 5;
+  EXPECT_EQ(compact_json(json), R"({"b":4,"a":3,"c":5})");
+}
+
+TEST(JsonObject, EqualityAndTheCanonicalTextIgnoreThatOrder) {
+  const Json json = parse_json(R"({"é":0,"b":[{"y":1,"x":2}],"a":null})");
+  const std::string sorted = R"({"a":null,"b":[{"x":2,"y":1}],"é":0})";
+  EXPECT_EQ(canonical_json(json), sorted);
+  EXPECT_EQ(json, parse_json(sorted));
+  EXPECT_NE(parse_json(R"({"a":null})"), json);
+  EXPECT_NE(parse_json(R"({"a":1})"), parse_json(R"({"a":2})"));
+}
+
+TEST(JsonObject, MembersStayInPlaceWhileItGrows) {
+  Json json;
+  const Json* const first = &json["first"];
+  for (int index = 0; index < 20'000; ++index) {
+    json[std::to_string(index)] = index;
+  }
+  EXPECT_EQ(first, &json["first"]);
+  const Json copy = json;
+  json.clear();
+  EXPECT_EQ(copy.at("19999"), 19'999);
 }
 
 }  // namespace

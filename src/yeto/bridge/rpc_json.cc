@@ -7,8 +7,6 @@
 namespace yeto::bridge {
 namespace {
 
-using Json = nlohmann::ordered_json;
-
 std::optional<ErrorCode> code_of(std::string_view name) {
 #define YETO_ERROR(id, text, exit_code, meaning) \
   if (name == (text)) {                          \
@@ -17,11 +15,6 @@ std::optional<ErrorCode> code_of(std::string_view name) {
 #include "yeto/base/errors.def"
 #undef YETO_ERROR
   return std::nullopt;
-}
-
-std::string text_of(const Json& in, const char* key) {
-  const Json value = in.is_object() ? in.value(key, Json()) : Json();
-  return value.is_string() ? value.get<std::string>() : std::string();
 }
 
 tl::unexpected<Error> no_reply(std::string_view line) {
@@ -33,17 +26,17 @@ tl::unexpected<Error> no_reply(std::string_view line) {
 
 Result<std::string> request_line(std::uint64_t id, std::string_view method,
                                  std::string_view params) {
-  Json json = try_parse_json<Json>(params);
+  Json json = try_parse_json(params);
   if (!json.is_object()) {
     return fail(ErrorCode::kInternal, "the parameters of a call are not a JSON object",
                 std::string(method));
   }
   const Json out{{"jsonrpc", "2.0"}, {"id", id}, {"method", method}, {"params", std::move(json)}};
-  return out.dump(-1, ' ', false, Json::error_handler_t::replace);
+  return compact_json(out);
 }
 
 Result<std::string> parse_reply(std::string_view line, std::uint64_t id) {
-  const Json json = try_parse_json<Json>(line);
+  const Json json = try_parse_json(line);
   if (!json.is_object() || json.value("jsonrpc", Json()) != "2.0" ||
       json.value("id", Json()) != id) {
     return no_reply(line);
@@ -51,8 +44,8 @@ Result<std::string> parse_reply(std::string_view line, std::uint64_t id) {
   if (json.contains("error")) {
     const Json& error = json["error"];
     const Json data = error.is_object() ? error.value("data", Json()) : Json();
-    return fail(code_of(text_of(data, "error")).value_or(ErrorCode::kInternal),
-                text_of(error, "message"), text_of(data, "where"), text_of(data, "hint"));
+    return fail(code_of(text_in(data, "error")).value_or(ErrorCode::kInternal),
+                text_in(error, "message"), text_in(data, "where"), text_in(data, "hint"));
   }
   if (!json.contains("result") || !json["result"].is_object()) {
     return no_reply(line);

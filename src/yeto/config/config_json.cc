@@ -8,8 +8,6 @@
 namespace yeto::config {
 namespace {
 
-using Json = nlohmann::ordered_json;
-
 Json of_type(const char* type) { return Json::object({{"type", type}}); }
 
 Json number_in(const char* type, std::string_view text) {
@@ -61,7 +59,7 @@ Json schema_of(const FlagSpec& spec) {
   forms.push_back(Json::object({{"$ref", "#"}}));  // a group may have a flag's name
   Json out{{"description", spec.help}, {"anyOf", forms}};
   if (!spec.preset.empty()) {
-    const Json typed = try_parse_json<Json>(spec.preset);
+    const Json typed = try_parse_json(spec.preset);
     out["default"] = typed.is_discarded() ? Json(spec.preset) : typed;
   }
   return out;

@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/config/flag_error.h"
 
 namespace yeto::config {
 
 std::string errors_as_json(const std::vector<FlagError>& errors) {
-  OrderedJson list = OrderedJson::array();
+  Json list = Json::array();
   for (const FlagError& error : errors) {
-    OrderedJson where = {{"source", error.flag.empty() ? OrderedJson() : OrderedJson("argv")},
+    Json where = {{"source", error.flag.empty() ? Json() : Json("argv")},
                          {"flag", or_null(error.flag)},
-                         {"value", error.flag.empty() ? OrderedJson() : OrderedJson(error.value)},
-                         {"offset", error.length > 0 ? OrderedJson(error.offset) : OrderedJson()},
-                         {"length", error.length > 0 ? OrderedJson(error.length) : OrderedJson()}};
+                         {"value", error.flag.empty() ? Json() : Json(error.value)},
+                         {"offset", error.length > 0 ? Json(error.offset) : Json()},
+                         {"length", error.length > 0 ? Json(error.length) : Json()}};
     if (const std::optional<FilePlace>& at = error.place) {
       where.update(
           {{"source", "config"}, {"file", at->file}, {"line", at->line}, {"column", at->column}});
@@ -22,9 +22,9 @@ std::string errors_as_json(const std::vector<FlagError>& errors) {
                     {"why", or_null(error.why)},
                     {"hint", error.hints}});
   }
-  const OrderedJson out = {{"schema", "yeto.error/1"}, {"errors", list}};
+  const Json out = {{"schema", "yeto.error/1"}, {"errors", list}};
   // Values come from argv and may be no UTF-8; they are shown with replacement characters.
-  return out.dump(2, ' ', false, OrderedJson::error_handler_t::replace);
+  return out.dump(2, ' ', false, Json::error_handler_t::replace);
 }
 
 }  // namespace yeto::config

@@ -12,7 +12,7 @@ namespace yeto::config {
 namespace {
 
 // Facts that are there already stay. Null and an empty list count as missing.
-void add_model_keys(const nlohmann::json& object, Facts& out) {
+void add_model_keys(const Json& object, Facts& out) {
   for (auto one = object.begin(); object.is_object() && one != object.end(); ++one) {
     if (!one->empty()) {
       out.emplace("model." + one.key(), one->is_string()      ? one->get<std::string>()
@@ -25,7 +25,7 @@ void add_model_keys(const nlohmann::json& object, Facts& out) {
 }  // namespace
 
 Facts model_facts(std::string_view config_json) {
-  auto json = try_parse_json<nlohmann::json>(config_json);
+  auto json = try_parse_json(config_json);
   Facts out;
   if (!json.is_object()) {
     return out;

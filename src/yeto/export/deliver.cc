@@ -4,7 +4,7 @@
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/send.h"
 #include "yeto/base/format.h"
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/export/mlx_adapter.h"
 #include "yeto/export/temporary_folder.h"
 
@@ -75,7 +75,7 @@ Result<Delivery> deliver(const DeliveryRequest& request) {
       rl != delivery.manifest.others.end() && !request.options.cuts.empty()) {
     delivery.notes.push_back(
         strf("the weights are from the trainer's snapshot of round {}",
-             try_parse_json<nlohmann::ordered_json>(rl->second.text)["rounds"].dump()));
+             try_parse_json(rl->second.text)["rounds"].dump()));
   }
   return delivery;
 }

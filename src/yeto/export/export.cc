@@ -170,7 +170,7 @@ void complete(artifact::Manifest& manifest, const Source& source) {
     tokens += seat.tokens;
     part.seats.push_back({strf(R"({{"seat":{},"tokens":{}}})", seat.seat, seat.tokens)});
   }
-  part.ledger = artifact::Json{strf(R"({{"pushed":{},"merged":{},"dropped":{},"waiting":{}}})",
+  part.ledger = artifact::JsonText{strf(R"({{"pushed":{},"merged":{},"dropped":{},"waiting":{}}})",
                                     state.ledger.pushed, state.ledger.merged, state.ledger.dropped,
                                     state.ledger.waiting)};
 }
@@ -236,9 +236,9 @@ Result<artifact::Manifest> export_cut(std::span<const std::string> places,
               artifact::unpack_description(as_bytes_view(cut.description), name, draft.folder()));
   YETO_TRY(check_kind(manifest, options));
   YETO_TRY(write_weights(cut, cut.tensors, manifest, draft.folder(), options));
-  auto rl = try_parse_json<nlohmann::ordered_json>(manifest.others["rl"].text);
+  auto rl = try_parse_json(manifest.others["rl"].text);
   if (!rl.is_object()) {
-    rl = nlohmann::ordered_json::object();
+    rl = Json::object();
   }
   rl["rounds"] = cut.snapshot.step;
   rl["source"] = {{"kind", "cut"},

@@ -11,7 +11,7 @@
 #include "yeto/adapter/peft_adapter.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/base/files.h"
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/weights/safetensors.h"
 
 namespace yeto::exporting {

@@ -29,8 +29,8 @@ bool fits_into(const std::vector<std::uint64_t>& shape, std::uint64_t limit) {
   return limit > 0;
 }
 
-// Throws nlohmann::json::exception.
-Status add_trained(const nlohmann::json& entries, const std::vector<weights::TensorInfo>& trained,
+// Throws Json::exception.
+Status add_trained(const Json& entries, const std::vector<weights::TensorInfo>& trained,
                    StoredLayout& out) {
   std::map<std::string, std::uint64_t> sizes;
   for (const weights::TensorInfo& tensor : trained) {
@@ -102,14 +102,14 @@ Result<StoredLayout> take_stored_layout(const std::filesystem::path& folder,
   }
   YETO_ASSIGN(const std::string text, read_text_file(layout, weights::kMaxHeaderBytes));
   try {
-    const auto json = try_parse_json<nlohmann::json>(text);
+    const auto json = with_sorted_keys(try_parse_json(text));
     YETO_TRY(add_trained(json.at("trained"), trained, out));
     const std::string place = base_place.empty() ? json.at("base").get<std::string>() : base_place;
     YETO_ASSIGN(const std::vector<weights::TensorRef> available,
                 std::filesystem::exists(frozen, problem) ? tensors_in_file(frozen)
                                                          : tensors_in_base(place, base));
     YETO_TRY(add_frozen(json.at("frozen").get<std::vector<std::string>>(), available, out));
-  } catch (const nlohmann::json::exception& error) {
+  } catch (const Json::exception& error) {
     return damaged_layout(error.what());
   }
   std::filesystem::remove(layout, problem);

@@ -21,9 +21,9 @@ tl::unexpected<Error> cannot_train(std::string_view what) {
 }
 
 // The one value that a field of patterns leaves to all `targets`. It must name nothing else.
-Result<double> expert_value(const nlohmann::json& config, const char* field, const Targets& targets,
+Result<double> expert_value(const Json& config, const char* field, const Targets& targets,
                             double usual) {
-  const nlohmann::json patterns = config.value(field, nlohmann::json());
+  const Json patterns = config.value(field, Json());
   Targets named;
   std::set<double> values;
   for (const auto& entry : patterns.items()) {
@@ -41,7 +41,7 @@ Result<double> expert_value(const nlohmann::json& config, const char* field, con
   return *values.begin();
 }
 
-Status check_expert_targets(const nlohmann::json& config, const Targets& targets) {
+Status check_expert_targets(const Json& config, const Targets& targets) {
   Targets leaves;
   for (const std::string& target : targets) {
     leaves.insert(target.substr(target.rfind('.') + 1));
@@ -49,7 +49,7 @@ Status check_expert_targets(const nlohmann::json& config, const Targets& targets
   if (leaves != Targets{"gate_up_proj", "down_proj"} && leaves != Targets{"up_proj", "down_proj"}) {
     return cannot_train("whose target_parameters are not the two weights of the experts");
   }
-  if (config.value("target_modules", nlohmann::json()).empty()) {
+  if (config.value("target_modules", Json()).empty()) {
     return cannot_train("without target_modules");
   }
   std::vector<double> version;
@@ -62,8 +62,8 @@ Status check_expert_targets(const nlohmann::json& config, const Targets& targets
   return Unit{};
 }
 
-Result<std::uint64_t> checked_rank(const nlohmann::json& config) {
-  const nlohmann::json listed = config.value("target_parameters", nlohmann::json());
+Result<std::uint64_t> checked_rank(const Json& config) {
+  const Json listed = config.value("target_parameters", Json());
   const Targets targets = listed.empty() ? Targets() : listed.get<Targets>();
   const double usual_rank = config.at("r").get<double>();
   const double usual_alpha = config.value("lora_alpha", 8.0);
@@ -87,8 +87,8 @@ Result<std::uint64_t> checked_rank(const nlohmann::json& config) {
 
 Result<std::uint64_t> expert_rank_of(std::string_view config_json) {
   try {
-    return checked_rank(parse_json<nlohmann::json>(config_json));
-  } catch (const nlohmann::json::exception& problem) {
+    return checked_rank(parse_json(config_json));
+  } catch (const Json::exception& problem) {
     return fail(ErrorCode::kModel,
                 strf("the adapter's configuration is invalid: {}", problem.what()));
   }

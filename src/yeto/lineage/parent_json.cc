@@ -19,7 +19,6 @@ namespace {
 
 namespace fs = std::filesystem;
 using artifact::Manifest;
-using Json = nlohmann::json;
 
 constexpr std::string_view kHubForms[] = {"hf://", "hub:"};
 constexpr std::string_view kPickled[] = {"adapter_model.bin", "adapter_model.pt"};
@@ -95,7 +94,7 @@ Result<fs::path> bring_here(const std::string& place, const ParentTrust& trust,
 
 Result<Json> read_object(const fs::path& path) {
   YETO_ASSIGN(const std::string text, read_json_text(path, artifact::kMaxManifestBytes));
-  Json json = try_parse_json<Json>(text);
+  Json json = try_parse_json(text);
   if (!json.is_object()) {
     return fail(ErrorCode::kDamaged, "the file is not a JSON object", path.string(),
                 "use another copy of the adapter or snapshot");
@@ -151,7 +150,7 @@ Result<std::map<std::string, std::string>> form_of(const fs::path& folder) {
       out["train-modules"] = copies;
     }
     return out;
-  } catch (const nlohmann::json::exception& problem) {
+  } catch (const Json::exception& problem) {
     return refuse(strf("the adapter's configuration is invalid: {}", problem.what()));
   }
 }

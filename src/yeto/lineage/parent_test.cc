@@ -143,12 +143,12 @@ TEST_F(ParentTest, WhatCannotBeTrainedOnIsRefusedByName) {
 
 TEST(ExpertRank, IsFoundWhereFlagsCanStandForTheAdapter) {
   const auto rank = [](const char* changes) {
-    auto config = nlohmann::json::parse(R"({"r": 16, "lora_alpha": 32, "peft_version": "0.21.3",
+    auto config = Json::parse(R"({"r": 16, "lora_alpha": 32, "peft_version": "0.21.3",
         "target_modules": ["q_proj"],
         "target_parameters": ["mlp.experts.down_proj", "mlp.experts.gate_up_proj"],
         "rank_pattern": {"experts.down_proj": 4, "experts.gate_up_proj": 4},
         "alpha_pattern": {"down_proj": 8, "gate_up_proj": 8}})");
-    config.update(nlohmann::json::parse(changes));
+    config.update(Json::parse(changes));
     const Result<std::uint64_t> found = expert_rank_of(config.dump());
     return found ? strf("rank {}.", *found) : found.error().what;
   };

@@ -15,7 +15,7 @@ namespace yeto::lineage {
 // What somebody trained by: the learner's flags by their names in the manifest, and digests of
 // model, tokenizer and rows.
 struct Recipe {
-  std::map<std::string, artifact::Json> fields;
+  std::map<std::string, artifact::JsonText> fields;
   // All flags are told: one that is missing has no value. Of a snapshot that is not so, and what
   // it does not tell is not compared.
   bool whole = true;
@@ -26,7 +26,7 @@ Result<Recipe> recipe_from_json(std::string_view text, bool whole);
 
 struct Change {
   std::string field;
-  artifact::Json before, after;
+  artifact::JsonText before, after;
   std::string reason;        // why training cannot go on with it; empty: it can
   std::string text() const;  // "--lora-r: 16 → 8 (…)"
   // What undoes the change: "pass --lora-r 16".

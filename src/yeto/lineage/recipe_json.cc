@@ -14,8 +14,6 @@
 namespace yeto::lineage {
 namespace {
 
-using Json = nlohmann::json;
-
 using config::Affects;
 
 // Why a resumed run cannot change a value; empty if it can.
@@ -82,10 +80,6 @@ bool is_learner_default(const config::FlagSpec& flag, const Json& value) {
   return value.is_number() ? number && value == *number / unit : value == std::string(flag.preset);
 }
 
-std::string text_of(const Json& value) {
-  return value.dump(-1, ' ', false, Json::error_handler_t::replace);
-}
-
 // How a message names a digest, and what to pass to get the recorded one.
 struct DigestWords {
   std::string_view field;
@@ -128,7 +122,7 @@ std::string as_typed(const config::FlagSpec* flag, const Json& value) {
     std::string out;
     for (const Json& one : value) {
       out += (out.empty() ? "" : separator) +
-             (one.is_string() ? one.get<std::string>() : text_of(one));
+             (one.is_string() ? one.get<std::string>() : canonical_json(one));
     }
     return out;
   }
@@ -138,7 +132,7 @@ std::string as_typed(const config::FlagSpec* flag, const Json& value) {
   if (flag != nullptr && flag->type == config::FlagType::kChoice && value.is_boolean()) {
     return value.get<bool>() ? "on" : "off";
   }
-  return value.is_string() ? value.get<std::string>() : text_of(value);
+  return value.is_string() ? value.get<std::string>() : canonical_json(value);
 }
 
 std::string shell_word(const std::string& word) {
@@ -149,7 +143,7 @@ std::string shell_word(const std::string& word) {
 std::string typed_field(const Recipe& recipe, const std::string& field) {
   const auto found = recipe.fields.find(field);
   return found == recipe.fields.end() ? ""
-                                      : as_typed(nullptr, try_parse_json<Json>(found->second.text));
+                                      : as_typed(nullptr, try_parse_json(found->second.text));
 }
 
 // Whether the recipe rules out a condition of the form "flag=value", so the flag does nothing.
@@ -167,7 +161,7 @@ bool has_no_effect(const config::FlagSpec& flag, const Recipe& recipe) {
 Json sorted_by_name(const Json& assignments) {
   std::multimap<std::string, Json> by_name;
   for (const Json& one : assignments) {
-    by_name.emplace(split(text_of(one), '=').front(), one);
+    by_name.emplace(split(canonical_json(one), '=').front(), one);
   }
   Json out = Json::array();
   for (const auto& [name, one] : by_name) {
@@ -213,7 +207,7 @@ std::optional<Json> value_of(const Recipe& recipe, const Rule& rule) {
     }
     return recipe.whole && rule.flag != nullptr ? std::optional(Json(nullptr)) : std::nullopt;
   }
-  Json value = try_parse_json<Json>(found->second.text);
+  Json value = try_parse_json(found->second.text);
   if (rule.field == "template_arg" && value.is_array()) {
     return sorted_by_name(value);
   }
@@ -223,13 +217,13 @@ std::optional<Json> value_of(const Recipe& recipe, const Rule& rule) {
 }  // namespace
 
 Result<Recipe> recipe_from_json(std::string_view text, bool whole) {
-  const Json json = try_parse_json<Json>(text);
+  const Json json = try_parse_json(text);
   if (!json.is_object()) {
     return fail(ErrorCode::kDamaged, "the recipe is not a JSON object");
   }
   Recipe out{{}, whole};
   for (const auto& [field, value] : json.items()) {
-    out.fields[field].text = text_of(value);
+    out.fields[field].text = canonical_json(value);
   }
   return out;
 }
@@ -249,8 +243,8 @@ std::string Change::flag() const {
 
 std::string Change::text() const {
   const config::FlagSpec* const spec = flag_for(field);
-  const auto shown = [&](const artifact::Json& value) {
-    const std::string typed = as_typed(spec, try_parse_json<Json>(value.text));
+  const auto shown = [&](const artifact::JsonText& value) {
+    const std::string typed = as_typed(spec, try_parse_json(value.text));
     return typed.empty() ? "not set" : typed;
   };
   const DigestWords* const words = words_for(field);
@@ -267,7 +261,7 @@ std::string Change::remedy() const {
     const DigestWords* const words = words_for(field);
     return words == nullptr ? "use the parent's value" : std::string(words->remedy);
   }
-  const Json old = try_parse_json<Json>(before.text);
+  const Json old = try_parse_json(before.text);
   const bool is_switch = spec->type == config::FlagType::kBool;
   if (as_typed(spec, old).empty() || (is_switch && old == false)) {
     return "remove " + flag();
@@ -298,7 +292,7 @@ std::vector<Change> compare_recipes(const Recipe& before, const Recipe& now) {
     // A recipe that was written before a flag existed had its default.
     const bool predates = !before.fields.empty() && !before.fields.contains(rule.field);
     if (!predates || rule.flag == nullptr || !is_learner_default(*rule.flag, *fresh)) {
-      out.push_back({rule.field, {text_of(*old)}, {text_of(*fresh)}, std::string(rule.reason)});
+      out.push_back({rule.field, {canonical_json(*old)}, {canonical_json(*fresh)}, std::string(rule.reason)});
     }
   }
   return out;

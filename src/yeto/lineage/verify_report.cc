@@ -4,7 +4,7 @@
 #include <algorithm>
 
 #include "yeto/base/format.h"
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/process.h"
 
 namespace yeto::lineage {
@@ -24,7 +24,7 @@ std::string links_text(const std::vector<Link>& links) {
 }
 
 std::string links_json(const std::vector<Link>& links) {
-  OrderedJson list = OrderedJson::array();
+  Json list = Json::array();
   for (const Link& link : links) {
     const bool wrong = link.verdict == Verdict::kMismatch;
     list.push_back({{"link", link.name},

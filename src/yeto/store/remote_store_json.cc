@@ -20,7 +20,6 @@ namespace yeto::store {
 namespace {
 
 namespace fs = std::filesystem;
-using Json = nlohmann::ordered_json;
 
 // A file of the scratch folder, gone with the object. Others cannot read it.
 class ScratchFile {
@@ -68,7 +67,7 @@ tl::unexpected<Error> odd_answer(const std::string& url) {
               url);
 }
 
-Json parse(const std::string& text) { return try_parse_json<Json>(text); }
+Json parse(const std::string& text) { return try_parse_json(text); }
 
 }  // namespace
 

@@ -51,7 +51,7 @@ Result<Snapshot> parse_snapshot(std::string manifest) {
   Snapshot out;
   bool valid = false;
   try {
-    const auto json = parse_json<nlohmann::json>(manifest);
+    const auto json = with_sorted_keys(parse_json(manifest));
     valid = json.at("schema") == "yeto.snapshot/1" && json.at("files").is_object();
     out.step = json.at("step").get<std::int64_t>();
     out.tokens = json.at("tokens").get<std::uint64_t>();
@@ -63,7 +63,7 @@ Result<Snapshot> parse_snapshot(std::string manifest) {
       out.files.push_back({name, bytes, entry.at("sha256").get<std::string>()});
       out.bytes += bytes;
     }
-  } catch (const nlohmann::json::exception&) {
+  } catch (const Json::exception&) {
     valid = false;
   }
   if (!valid || out.step < 0 || out.bytes == 0) {

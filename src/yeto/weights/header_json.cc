@@ -18,7 +18,7 @@ constexpr std::size_t kMaxDimensions = 32;
 
 // {"name": {"dtype": "F32", "shape": [2, 3], "data_offsets": [0, 24]}, …, "__metadata__": {"k":
 // "v"}}
-class HeaderHandler final : public nlohmann::json_sax<nlohmann::json> {
+class HeaderHandler final : public nlohmann::json_sax<Json> {
  public:
   Header header;
   std::string problem;  // of the first refusal
@@ -225,8 +225,8 @@ Result<Header> parse_header(ByteView json, std::uint64_t data_bytes, std::string
   HeaderHandler handler;
   bool good = false;
   try {
-    good = nlohmann::json::sax_parse(json.begin(), json.end(), &handler);
-  } catch (const nlohmann::json::exception&) {
+    good = Json::sax_parse(json.begin(), json.end(), &handler);
+  } catch (const Json::exception&) {
     handler.problem = "its header is not valid JSON";
   }
   if (!good) {
@@ -241,7 +241,7 @@ namespace json_text {
 
 // Text as a JSON string. Invalid UTF-8 is replaced; names come from our own process.
 std::string quoted(std::string_view text) {
-  return nlohmann::json(text).dump(-1, ' ', false, nlohmann::json::error_handler_t::replace);
+  return compact_json(text);
 }
 
 }  // namespace json_text

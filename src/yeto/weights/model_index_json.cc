@@ -11,8 +11,6 @@
 namespace yeto::weights {
 namespace {
 
-using Json = nlohmann::json;
-
 constexpr int kMapDepth = 2;  // of the keys of weight_map
 
 tl::unexpected<Error> bad_index(std::string what, const std::filesystem::path& path) {
@@ -34,7 +32,7 @@ Result<WeightMap> read_index(const std::filesystem::path& path) {
     }
     return true;
   };
-  const Json index = Json::parse(text, watch, false);
+  const Json index = try_parse_json(text, watch);
   if (!twice.empty()) {
     return bad_index(strf("it lists the tensor {} twice", twice), path);
   }
@@ -54,7 +52,7 @@ Result<WeightMap> read_index(const std::filesystem::path& path) {
 
 std::string index_text(const WeightMap& map, std::uint64_t total_size) {
   const Json index = {{"metadata", {{"total_size", total_size}}}, {"weight_map", map}};
-  return index.dump(2, ' ', false, Json::error_handler_t::replace) + "\n";
+  return json_document(index);
 }
 
 }  // namespace yeto::weights

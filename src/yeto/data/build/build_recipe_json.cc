@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// JSON of a recipe. nlohmann::json keeps keys sorted by bytes, so dump() is canonical.
+// JSON of a recipe. Its keys are sorted, because the key of a cache is its digest.
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/data/build/build_recipe.h"
@@ -7,13 +7,7 @@
 namespace yeto::data {
 namespace {
 
-using Json = nlohmann::json;
-
 constexpr int kCacheFormat = 1;
-
-std::string canonical(const Json& json) {
-  return json.dump(-1, ' ', false, Json::error_handler_t::replace);
-}
 
 Json source_json(const Source& source, RowFormat format) {
   Json out{{"digest", hex(source.digest)}, {"format", format_name(format)}};
@@ -57,7 +51,7 @@ Json masks_json(const BuildRecipe& recipe) {
 }
 
 Json template_json(const BuildRecipe& recipe, const Greeting& greeting) {
-  Json out{{"sha256", greeting.template_sha256}, {"args", parse_json<Json>(recipe.template_args)}};
+  Json out{{"sha256", greeting.template_sha256}, {"args", parse_json(recipe.template_args)}};
   if (!greeting.tool_template_sha256.empty()) {
     out["tool_use_sha256"] = greeting.tool_template_sha256;
   }
@@ -81,13 +75,13 @@ std::string worker_settings(const BuildRecipe& recipe) {
   out.erase("mode");
   out["model"] = recipe.model;
   out["chat_template"] = recipe.chat_template ? Json(*recipe.chat_template) : Json(nullptr);
-  out["template_args"] = parse_json<Json>(recipe.template_args);
+  out["template_args"] = parse_json(recipe.template_args);
   if (recipe.image_max_tokens > 0) {
     out["image_max_tokens"] = recipe.image_max_tokens;
   }
   out["keep_empty"] = recipe.rows.keep_empty;
   out["first_release"] = recipe.rows.first_release;
-  return canonical(out);
+  return canonical_json(out);
 }
 
 std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sources,
@@ -121,11 +115,11 @@ std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sourc
             {"template", template_json(recipe, greeting)},
             {"masks", masks_json(recipe)},
             {"renderer", greeting.renderer},
-            {"versions", parse_json<Json>(greeting.versions)}});
+            {"versions", parse_json(greeting.versions)}});
   if (images) {
     out["images"] = {{"files", hex(*images)}, {"processor", greeting.processor_sha256}};
   }
-  return canonical(out);
+  return canonical_json(out);
 }
 
 Result<std::string> template_args_json(std::span<const std::string> words) {
@@ -142,10 +136,10 @@ Result<std::string> template_args_json(std::span<const std::string> words) {
                   "remove one of them");
     }
     const std::string value = word.substr(equals + 1);
-    const Json parsed = try_parse_json<Json>(value);
+    const Json parsed = try_parse_json(value);
     out[name] = parsed.is_discarded() ? Json(value) : parsed;
   }
-  return canonical(out);
+  return canonical_json(out);
 }
 
 }  // namespace yeto::data

@@ -9,12 +9,6 @@
 namespace yeto::data {
 namespace {
 
-using Json = nlohmann::json;  // sorted keys: dump() is meta_text
-
-std::string meta_text(const Json& json) {
-  return json.dump(-1, ' ', false, Json::error_handler_t::replace);
-}
-
 Json rule_counts_json(const RuleReport& rules) {
   Json out = Json::object();
   for (std::size_t i = 0; i < kRules; ++i) {
@@ -113,7 +107,7 @@ std::string meta_json(std::string_view recipe_json, const Greeting& greeting, co
   for (const SelfTest& test : greeting.self_test) {
     self_test.push_back({{"name", test.name}, {"ok", test.ok}, {"text", test.text}});
   }
-  return meta_text({{"recipe", parse_json<Json>(recipe_json)},
+  return canonical_json({{"recipe", parse_json(recipe_json)},
                     {"mask_method", greeting.method},
                     {"begin_id", greeting.begin_id ? Json(*greeting.begin_id) : Json(nullptr)},
                     {"stop_ids", greeting.stop_ids},
@@ -135,7 +129,7 @@ std::string meta_json(std::string_view recipe_json, const Greeting& greeting, co
 }
 
 Result<CacheMeta> parse_meta(std::string_view text, const std::vector<Source>& sources) {
-  const Json json = try_parse_json<Json>(text);
+  const Json json = try_parse_json(text);
   try {
     CacheMeta out;
     out.mask_method = json.at("mask_method").get<std::string>();
@@ -163,7 +157,7 @@ Result<CacheMeta> parse_meta(std::string_view text, const std::vector<Source>& s
             place_of(field.at("first"), sources)}});
     }
     return out;
-  } catch (const nlohmann::json::exception& problem) {
+  } catch (const Json::exception& problem) {
     return fail(ErrorCode::kDamaged,
                 strf("the metadata of the token cache is corrupt: {}", problem.what()), "",
                 "delete the cache file; it is rebuilt automatically");
@@ -179,7 +173,7 @@ std::string names_json(const std::vector<Source>& sources) {
     }
     list.push_back({{"files", std::move(files)}});
   }
-  return meta_text({{"sources", std::move(list)}});
+  return canonical_json({{"sources", std::move(list)}});
 }
 
 }  // namespace yeto::data

@@ -5,8 +5,6 @@
 namespace yeto::data {
 namespace {
 
-using Json = nlohmann::json;
-
 ErrorCode code_of(std::string_view name) {
 #define YETO_ERROR(id, text, exit_code, meaning) \
   if (name == (text)) {                          \
@@ -49,14 +47,14 @@ Greeting read_greeting(const Json& json) {
     const bool ok = test.is_object() && test.value("ok", Json()) == true;
     out.self_test.push_back({text_or_empty(test, "name"), ok, text_or_empty(test, "text")});
   }
-  out.versions = json.at("versions").dump(-1, ' ', false, Json::error_handler_t::replace);
+  out.versions = canonical_json(json.at("versions"));
   return out;
 }
 
 }  // namespace
 
 Result<Greeting> parse_greeting(std::string_view text) {
-  const Json json = try_parse_json<Json>(text);
+  const Json json = try_parse_json(text);
   if (json.contains("error")) {
     const Json& error = json["error"];
     return fail(code_of(text_or_empty(error, "code")), text_or_empty(error, "what"),
@@ -78,12 +76,12 @@ Result<Greeting> parse_greeting(std::string_view text) {
 }
 
 std::string settings_for_more(const std::string& settings, const Greeting& greeting) {
-  Json json = try_parse_json<Json>(settings);
+  Json json = try_parse_json(settings);
   if (!json.is_object() || greeting.folder.empty()) {
     return settings;
   }
   json["model"] = greeting.folder;
-  return json.dump(-1, ' ', false, Json::error_handler_t::replace);
+  return canonical_json(json);
 }
 
 }  // namespace yeto::data

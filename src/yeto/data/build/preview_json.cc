@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Previews for programs and browsers.
 #include "yeto/base/format.h"
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/data/build/preview.h"
 
 namespace yeto::data {
@@ -45,18 +45,18 @@ std::string_view css_class(SpanRole role) {
   return role == SpanRole::kCall ? "call" : role == SpanRole::kAnswer ? "answer" : role_words(role);
 }
 
-OrderedJson notes_json(const std::vector<RuleNote>& notes) {
-  OrderedJson out = OrderedJson::array();
+Json notes_json(const std::vector<RuleNote>& notes) {
+  Json out = Json::array();
   for (const RuleNote& note : notes) {
     out.push_back({{"rule", note.rule}, {"text", note.text}});
   }
   return out;
 }
 
-OrderedJson row_json(const PreviewRow& row) {
-  OrderedJson pieces = OrderedJson::array();
+Json row_json(const PreviewRow& row) {
+  Json pieces = Json::array();
   for (const PreviewPiece& piece : row.pieces) {
-    OrderedJson one{{"text", piece.text}, {"tokens", piece.tokens}, {"trained", piece.trained}};
+    Json one{{"text", piece.text}, {"tokens", piece.tokens}, {"trained", piece.trained}};
     if (piece.trained) {
       one["role"] = role_words(piece.role);
     }
@@ -65,7 +65,7 @@ OrderedJson row_json(const PreviewRow& row) {
     }
     pieces.push_back(std::move(one));
   }
-  OrderedJson spans = OrderedJson::array();
+  Json spans = Json::array();
   for (const PreviewSpan& span : row.spans) {
     spans.push_back({{"role", role_words(span.role)},
                      {"message", span.message},
@@ -73,13 +73,13 @@ OrderedJson row_json(const PreviewRow& row) {
                      {"weight", span.weight}});
   }
   return {{"row", row.place},
-          {"label", row.label.empty() ? OrderedJson(nullptr) : OrderedJson(row.label)},
+          {"label", row.label.empty() ? Json(nullptr) : Json(row.label)},
           {"tokens", row.tokens},
           {"targets", row.targets},
           {"pieces", std::move(pieces)},
           {"spans", std::move(spans)},
           {"notes", notes_json(row.notes)},
-          {"dropped", row.dropped ? notes_json({*row.dropped}).front() : OrderedJson(nullptr)}};
+          {"dropped", row.dropped ? notes_json({*row.dropped}).front() : Json(nullptr)}};
 }
 
 }  // namespace
@@ -111,7 +111,7 @@ std::string preview_html(const std::vector<PreviewRow>& rows, const std::string&
 }
 
 std::string preview_json(const std::vector<PreviewRow>& rows, const std::string& method) {
-  OrderedJson list = OrderedJson::array();
+  Json list = Json::array();
   for (const PreviewRow& row : rows) {
     list.push_back(row_json(row));
   }

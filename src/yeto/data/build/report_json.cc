@@ -1,20 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/data/build/report.h"
 
 namespace yeto::data {
 namespace {
 
-OrderedJson rules_json(const RuleReport& rules) {
-  OrderedJson out = OrderedJson::array();
+Json rules_json(const RuleReport& rules) {
+  Json out = Json::array();
   for (std::size_t i = 0; i < kRules; ++i) {
     const RuleCount& count = rules.of(static_cast<Rule>(i));
     if (count.noted + count.dropped == 0) {
       continue;
     }
-    OrderedJson first = OrderedJson::array();
+    Json first = Json::array();
     for (const RuleEntry& entry : count.first) {
       first.push_back({{"row", entry.place.text},
                        {"verdict", entry.verdict == Verdict::kDrop ? "drop" : "note"},
@@ -28,8 +28,8 @@ OrderedJson rules_json(const RuleReport& rules) {
   return out;
 }
 
-OrderedJson unused_json(const RuleReport& rules) {
-  OrderedJson out = OrderedJson::array();
+Json unused_json(const RuleReport& rules) {
+  Json out = Json::array();
   for (const UnusedField& field : rules.unused()) {
     out.push_back({{"field", field.name},
                    {"rows", field.rows},
@@ -40,20 +40,20 @@ OrderedJson unused_json(const RuleReport& rules) {
   return out;
 }
 
-OrderedJson fetched_json(const std::vector<SourceFile>& files) {
-  OrderedJson out = OrderedJson::array();
+Json fetched_json(const std::vector<SourceFile>& files) {
+  Json out = Json::array();
   for (const SourceFile& file : files) {
     out.push_back({{"name", file.name},
                    {"bytes", file.bytes},
                    {"etag", or_null(file.tag)},
                    {"sha256", hex(file.digest)}});
   }
-  return out.empty() ? OrderedJson() : out;
+  return out.empty() ? Json() : out;
 }
 
-OrderedJson lengths_json(const Samples& samples) {
+Json lengths_json(const Samples& samples) {
   const LengthReport& report = samples.report();
-  OrderedJson lost = OrderedJson::object();
+  Json lost = Json::object();
   for (std::size_t i = 0; i < kLosses; ++i) {
     if (report.lost[i] > 0) {
       lost[std::string(loss_name(static_cast<Loss>(i)))] = {{"rows", report.lost[i]},
@@ -71,7 +71,7 @@ OrderedJson lengths_json(const Samples& samples) {
 }  // namespace
 
 std::string summary_json(const DataSummary& summary, const Samples* samples) {
-  OrderedJson sources = OrderedJson::array();
+  Json sources = Json::array();
   for (const SourceSums& source : summary.sources) {
     const SourceWord& word = source.word;
     const EpochShare& share = source.share;
@@ -88,7 +88,7 @@ std::string summary_json(const DataSummary& summary, const Samples* samples) {
          {"targets", source.targets},
          {"share", {{"rows", share.rows}, {"tokens", share.tokens}, {"targets", share.targets}}}});
   }
-  OrderedJson out{{"schema", "yeto.data/1"},
+  Json out{{"schema", "yeto.data/1"},
                   {"cache", summary.cache},
                   {"found", summary.found},
                   {"digest", summary.digest},
@@ -123,19 +123,19 @@ std::string summary_json(const DataSummary& summary, const Samples* samples) {
 }
 
 std::optional<BuildProgress> parse_progress(std::string_view line) {
-  const OrderedJson json = try_parse_json<OrderedJson>(line);
-  if (!json.is_object() || json.value("event", OrderedJson()) != "data") {
+  const Json json = try_parse_json(line);
+  if (!json.is_object() || json.value("event", Json()) != "data") {
     return std::nullopt;
   }
   const auto number = [&](const char* key) {
-    const OrderedJson value = json.value(key, OrderedJson());
+    const Json value = json.value(key, Json());
     return value.is_number() ? value.get<double>() : 0.0;
   };
   const auto count = [&](const char* key) {
-    return whole_number<std::uint64_t>(json.value(key, OrderedJson())).value_or(0);
+    return whole_number<std::uint64_t>(json.value(key, Json())).value_or(0);
   };
   BuildProgress out;
-  out.waiting = json.value("waiting", OrderedJson()) == true;
+  out.waiting = json.value("waiting", Json()) == true;
   out.bytes = count("bytes");
   out.bytes_total = count("bytes_total");
   out.rows = count("rows");
@@ -146,7 +146,7 @@ std::optional<BuildProgress> parse_progress(std::string_view line) {
 }
 
 std::string files_json(const std::vector<CacheFile>& files) {
-  OrderedJson list = OrderedJson::array();
+  Json list = Json::array();
   for (const CacheFile& file : files) {
     list.push_back({{"path", file.path.string()},
                     {"bytes", file.bytes},
@@ -162,13 +162,13 @@ std::string source_names(const std::filesystem::path& cache) {
   if (const Result<std::string> label = read_text_file(cache / "label")) {
     return *label;  // A cache of a diffusion run.
   }
-  const OrderedJson json =
-      try_parse_json<OrderedJson>(read_text_file(names_file(cache)).value_or(""));
+  const Json json =
+      try_parse_json(read_text_file(names_file(cache)).value_or(""));
   std::vector<std::string> names;
-  for (const OrderedJson& source :
-       json.is_object() ? json.value("sources", OrderedJson::array()) : OrderedJson::array()) {
-    for (const OrderedJson& name :
-         source.is_object() ? source.value("files", OrderedJson::array()) : OrderedJson::array()) {
+  for (const Json& source :
+       json.is_object() ? json.value("sources", Json::array()) : Json::array()) {
+    for (const Json& name :
+         source.is_object() ? source.value("files", Json::array()) : Json::array()) {
       names.push_back(name.is_string() ? name.get<std::string>() : "?");
     }
   }

@@ -71,7 +71,7 @@ ErrorCode code_of(std::string_view name) {
 }
 
 tl::unexpected<Error> told_error(std::string_view text) {
-  const nlohmann::json told = try_parse_json<nlohmann::json>(text);
+  const Json told = try_parse_json(text);
   const auto part = [&](const char* name) {
     return told.is_object() && told.contains(name) && told[name].is_string()
                ? told[name].get<std::string>()
@@ -159,7 +159,7 @@ Result<std::unique_ptr<ColumnReader>> ColumnReader::for_tables(
     const std::vector<std::string>& known_names) {
   std::vector<std::string> arguments{
       "tables", std::to_string(row_bytes_max),
-      nlohmann::json(known_names).dump(-1, ' ', false, nlohmann::json::error_handler_t::replace)};
+      compact_json(known_names)};
   for (const SourceFile& file : files) {
     if (is_table(file.kind)) {
       arguments.insert(arguments.end(), {file.path.string(), file.name});

@@ -9,7 +9,6 @@ namespace {
 
 using namespace yeto;
 using namespace yeto::data;
-using Json = nlohmann::json;
 
 constexpr std::string_view kExamples[] = {
     R"({"b":[1,-2.50e+3,true,false,null],"a":{"\u00e9\n":"\ud83d\ude00 \"x\" \/"},"a":"y"})",

@@ -11,11 +11,11 @@ namespace yeto::data {
 // Paths travel as hex digits, because they need not be UTF-8.
 Status add_configured_files(const std::filesystem::path& config, Source& source) {
   bridge::Bridge python({"dataset-config", {}});
-  const nlohmann::json params = {{"path", hex(as_bytes_view(config.native()))}};
+  const Json params = {{"path", hex(as_bytes_view(config.native()))}};
   YETO_ASSIGN(const std::string reply, python.call("files", params.dump(), 600 * kSecond));
-  const auto found = try_parse_json<nlohmann::json>(reply);
+  const auto found = try_parse_json(reply);
   YETO_CHECK(found.contains("names"), "the bridge lists names");
-  for (const nlohmann::json& digits : found["names"]) {
+  for (const Json& digits : found["names"]) {
     const auto bytes = from_hex(digits.get<std::string>());
     YETO_CHECK(bytes.has_value(), "names are hex digits");
     SourceFile& file = source.files.emplace_back();

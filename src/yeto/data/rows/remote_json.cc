@@ -22,7 +22,6 @@ namespace yeto::data {
 namespace {
 
 namespace fs = std::filesystem;
-using Json = nlohmann::json;
 
 constexpr std::uint64_t kPartBytes = std::uint64_t{64} << 20;
 constexpr int kTries = 3;
@@ -154,7 +153,7 @@ Status Remote::find_hub(Source& source, const std::string& revision) {
   source.kind = SourceKind::kHub;
   if (is_commit(wanted)) {
     const Result<std::string> known = read_text_file(record_of(wanted));
-    if (known && take_hub_files(try_parse_json<Json>(*known), source)) {
+    if (known && take_hub_files(try_parse_json(*known), source)) {
       return Unit{};
     }
   }
@@ -162,7 +161,7 @@ Status Remote::find_hub(Source& source, const std::string& revision) {
       const std::string text,
       call(hub_, "resolve",
            Json{{"id", id}, {"revision", wanted}, {"config", config}, {"split", split}}.dump()));
-  Json listing = try_parse_json<Json>(text);
+  Json listing = try_parse_json(text);
   const std::string commit = text_at(listing, "commit");
   std::vector<std::string> names;
   for (const Json& entry : list_at(listing, "files")) {
@@ -173,7 +172,7 @@ Status Remote::find_hub(Source& source, const std::string& revision) {
     const std::string name = text_at(entry, "name");
     const Json params{{"id", id}, {"commit", commit}, {"name", name}};
     YETO_ASSIGN(const std::string fetched, call(hub_, "fetch", params.dump()));
-    entry = try_parse_json<Json>(fetched);
+    entry = try_parse_json(fetched);
     entry["name"] = strf("{}/{}", id, name);
   }
   if (!is_commit(commit) || !take_hub_files(listing, source)) {
@@ -245,7 +244,7 @@ Result<Remote::Object> Remote::look_at(const std::string& url) {
   YETO_ASSIGN(
       const std::string text,
       call(store_, "head", Json{{"url", object.store}, {"key", object.key}}.dump(), look_timeout_));
-  const Json found = try_parse_json<Json>(text);
+  const Json found = try_parse_json(text);
   object.bytes = number_at(found, "bytes");
   object.tag = text_at(found, "tag");
   return object;
@@ -267,7 +266,7 @@ Result<std::vector<Remote::Object>> Remote::list_objects(Source& source) {
   YETO_ASSIGN(const std::string text, call(store_, "list_below", Json{{"url", folder}}.dump()));
   std::vector<Object> found;
   std::vector<std::string> names;
-  for (const Json& entry : list_at(try_parse_json<Json>(text), "objects")) {
+  for (const Json& entry : list_at(try_parse_json(text), "objects")) {
     const std::string name = text_at(entry, "name");
     if (matches_glob(pattern, name)) {
       names.push_back(name);
@@ -343,7 +342,7 @@ Result<bool> Remote::download_parts(const Object& object, const fs::path& part) 
     const Json params{{"url", object.store}, {"key", object.key}, {"path", part.string()},
                       {"begin", have},       {"end", end},        {"tag", object.tag}};
     YETO_ASSIGN(const std::string text, call(store_, "get_part", params.dump()));
-    if (!try_parse_json<Json>(text).value("same", false)) {
+    if (!try_parse_json(text).value("same", false)) {
       return false;
     }
     have = end;

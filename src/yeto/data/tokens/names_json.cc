@@ -6,15 +6,15 @@ namespace yeto::data {
 
 std::optional<std::string> file_name(std::string_view names, std::uint32_t source,
                                      std::uint32_t file) {
-  const auto json = try_parse_json<nlohmann::json>(names);
-  const auto at = [](const nlohmann::json* list, std::uint32_t index) -> const nlohmann::json* {
+  const auto json = try_parse_json(names);
+  const auto at = [](const Json* list, std::uint32_t index) -> const Json* {
     return list != nullptr && list->is_array() && index < list->size() ? &(*list)[index] : nullptr;
   };
-  const auto member = [](const nlohmann::json* object, const char* key) -> const nlohmann::json* {
+  const auto member = [](const Json* object, const char* key) -> const Json* {
     return object != nullptr && object->is_object() && object->contains(key) ? &(*object)[key]
                                                                              : nullptr;
   };
-  const nlohmann::json* name = at(member(at(member(&json, "sources"), source), "files"), file);
+  const Json* name = at(member(at(member(&json, "sources"), source), "files"), file);
   return name != nullptr && name->is_string() ? std::optional(name->get<std::string>())
                                               : std::nullopt;
 }

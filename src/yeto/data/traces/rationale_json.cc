@@ -9,8 +9,6 @@
 namespace yeto::data {
 namespace {
 
-using Json = nlohmann::ordered_json;
-
 constexpr std::size_t kSeenMax = 24'000;       // bytes of the conversation's end
 constexpr Nanos kCallTimeout = 600 * kSecond;  // with the repetitions of the far side
 constexpr std::string_view kTask =
@@ -61,7 +59,7 @@ Status Rationales::fill(TraceChat& chat, TraceCounts& counts) {
     return fail(reply.error());
   }
   answered_ = true;
-  const Json answer = try_parse_json<Json>(*reply);
+  const Json answer = try_parse_json(*reply);
   const std::string text = answer.is_object() ? answer.value("text", std::string()) : "";
   if (text.empty()) {
     ++counts.noted["reasoning-not-given"];

@@ -1,11 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/data/traces/convert.h"
 
 namespace yeto::data {
 namespace {
-
-using Json = OrderedJson;
 
 Json counts_json(const TraceCounts& counts) {
   return {{"rows", counts.rows},

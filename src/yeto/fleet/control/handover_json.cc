@@ -12,8 +12,8 @@ namespace {
 
 constexpr Nanos kCredentialsLimit = 300 * kSecond;
 
-nlohmann::json bucket_places(const RunRecord& record) {
-  nlohmann::json out = nlohmann::json::array();
+Json bucket_places(const RunRecord& record) {
+  Json out = Json::array();
   const auto add = [&](const char* flag, bool writes, bool on_nodes) {
     for (const std::string& text : record.flags.list(flag)) {
       const std::string url =
@@ -38,7 +38,7 @@ nlohmann::json bucket_places(const RunRecord& record) {
   return out;
 }
 
-nlohmann::json run_for_bridge(const RunRecord& record) {
+Json run_for_bridge(const RunRecord& record) {
   std::set<std::string> islands = clouds_of(record);
   for (const auto& [seat, offers] : record.offers) {
     for (const PricedSlot& offer : offers) {
@@ -48,7 +48,7 @@ nlohmann::json run_for_bridge(const RunRecord& record) {
     }
   }
   const FlagValues& flags = record.flags;
-  nlohmann::json out = {{"head", record.has_head() ? head_offer(record).slot.cloud : ""},
+  Json out = {{"head", record.has_head() ? head_offer(record).slot.cloud : ""},
                         {"islands", std::vector<std::string>(islands.begin(), islands.end())},
                         {"stores", bucket_places(record)},
                         {"hours", nullptr}};
@@ -57,7 +57,7 @@ nlohmann::json run_for_bridge(const RunRecord& record) {
   }
   for (const auto& [key, holder] :
        {std::pair("head_variables", Holder::kHead), {"node_variables", Holder::kNode}}) {
-    out[key] = nlohmann::json::object();
+    out[key] = Json::object();
     for (const std::string& one : secrets_for(holder, flags)) {
       out[key][one.substr(0, one.find('='))] = one.substr(one.find('=') + 1);
     }
@@ -72,23 +72,23 @@ bool needs_bridge(const RunRecord& record) {
          ((record.has_head() || !record.offers.empty()) && !bucket_places(record).empty());
 }
 
-Result<nlohmann::json> ask_credentials(const char* method, const RunRecord& record,
-                                       nlohmann::json params = nlohmann::json::object()) {
+Result<Json> ask_credentials(const char* method, const RunRecord& record,
+                                       Json params = Json::object()) {
   params["run"] = run_for_bridge(record);
-  const std::string text = params.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace);
+  const std::string text = compact_json(params);
   YETO_ASSIGN(const std::string answer,
               bridge::Bridge({"credentials", {}}).call(method, text, kCredentialsLimit));
-  return try_parse_json<nlohmann::json>(answer);
+  return try_parse_json(answer);
 }
 
-Result<Handover> handover_of(const nlohmann::json& answer) {
+Result<Handover> handover_of(const Json& answer) {
   try {
     Handover out{.renew_after = answer.value("renew_s", 0) * kSecond};
     for (const auto& one : answer.at("variables").items()) {
       out.variables.push_back(one.key() + "=" + one.value().get<std::string>());
     }
     return out;
-  } catch (const nlohmann::json::exception&) {
+  } catch (const Json::exception&) {
     return fail(ErrorCode::kProtocol, "the Python helper process returned no credentials");
   }
 }
@@ -103,8 +103,8 @@ Result<Handover> handover_for_head(const RunRecord& record, const std::filesyste
 }
 
 Result<Handover> handover_for_nodes(const RunRecord& record) {
-  const auto on_nodes = [](const nlohmann::json& place) { return place.at("on_nodes") == true; };
-  const nlohmann::json places = bucket_places(record);
+  const auto on_nodes = [](const Json& place) { return place.at("on_nodes") == true; };
+  const Json places = bucket_places(record);
   if (!needs_bridge(record) || std::none_of(places.begin(), places.end(), on_nodes)) {
     return Handover{secrets_for(Holder::kNode, record.flags)};
   }
@@ -115,8 +115,8 @@ std::optional<Nanos> credentials_expiry(const RunRecord& record) {
   if (!needs_bridge(record)) {
     return std::nullopt;
   }
-  const Result<nlohmann::json> answer = ask_credentials("expiry", record);
-  const nlohmann::json end = answer ? answer->value("expires_at", nlohmann::json()) : nullptr;
+  const Result<Json> answer = ask_credentials("expiry", record);
+  const Json end = answer ? answer->value("expires_at", Json()) : nullptr;
   constexpr double kLatest = 9e9;  // what Nanos can hold
   return end.is_number() ? std::optional(from_seconds(std::min(end.get<double>(), kLatest)))
                          : std::nullopt;
@@ -126,12 +126,12 @@ Result<HandoverCheck> check_handover(const RunRecord& record) {
   if (!needs_bridge(record)) {
     return HandoverCheck{};
   }
-  YETO_ASSIGN(const nlohmann::json answer,
+  YETO_ASSIGN(const Json answer,
               ask_credentials("check", record, {{"dry_run", record.flags.on("dry-run")}}));
   try {
     return HandoverCheck{answer.at("notes").get<std::vector<std::string>>(),
                          answer.at("names").get<std::vector<std::string>>()};
-  } catch (const nlohmann::json::exception&) {
+  } catch (const Json::exception&) {
     return fail(ErrorCode::kProtocol, "the Python helper process did not check the credentials");
   }
 }

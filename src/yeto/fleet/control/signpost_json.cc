@@ -6,7 +6,6 @@
 namespace yeto::fleet {
 
 Result<std::string> signpost_url(const RunRecord& record) {
-  using Json = nlohmann::json;
   const std::string beside = checkpoint_url(record);
   const std::string folder = beside.substr(0, beside.rfind('/'));
   if (folder.starts_with("file://")) {
@@ -16,7 +15,7 @@ Result<std::string> signpost_url(const RunRecord& record) {
   YETO_ASSIGN(const std::string answer,
               bridge::Bridge({"store", {}}).call("sign", params.dump(), 20 * kSecond));
   try {
-    return parse_json<Json>(answer).at("url").get<std::string>();
+    return parse_json(answer).at("url").get<std::string>();
   } catch (const Json::exception&) {
     return fail(ErrorCode::kProtocol, "the control store returned no signed URL", folder);
   }

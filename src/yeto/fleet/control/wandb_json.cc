@@ -18,8 +18,8 @@ constexpr Nanos kWandbFinishLimit = 90 * kSecond;
 constexpr Nanos kWandbHurryLimit = 10 * kSecond;
 
 Result<std::string> call_wandb(bridge::Bridge& client, const char* method,
-                               const nlohmann::json& params) {
-  return client.call(method, params.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace),
+                               const Json& params) {
+  return client.call(method, compact_json(params),
                      kWandbCallLimit);
 }
 
@@ -37,10 +37,10 @@ Result<WandbLogin> find_wandb_login(const RunRecord& record, bool verify) {
                                                   {"on_head", record.has_head()},
                                                   {"ask_server", verify}}));
   try {
-    const auto answer = try_parse_json<nlohmann::json>(text);
+    const auto answer = try_parse_json(text);
     return WandbLogin{answer.at("variables").get<std::vector<std::string>>(),
                       answer.at("note").get<std::string>()};
-  } catch (const nlohmann::json::exception&) {
+  } catch (const Json::exception&) {
     return fail(ErrorCode::kProtocol, "the Python helper process did not check the W&B login");
   }
 }

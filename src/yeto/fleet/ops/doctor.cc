@@ -17,7 +17,6 @@
 namespace yeto::fleet::ops {
 namespace {
 
-using Json = nlohmann::ordered_json;
 using Finding = Result<std::string>;
 
 // Throws Json::exception if a member is missing.
@@ -32,7 +31,7 @@ Result<std::vector<Diagnosis>> ask_skypilot(bridge::Bridge& sky, const char* met
   YETO_ASSIGN(const std::string answer, sky.call(method, params.dump(), 300 * kSecond));
   std::vector<Diagnosis> out;
   try {
-    const auto json = parse_json<Json>(answer);
+    const auto json = parse_json(answer);
     for (const auto& one : json.at("findings")) {
       out.push_back(diagnosis_of(one));
     }
@@ -86,7 +85,7 @@ std::vector<Diagnosis> findings_of(const std::string& check, const std::string& 
   std::vector<Diagnosis> out;
   for (const auto& line : split(ran->out, '\n')) {
     try {
-      out.push_back(diagnosis_of(parse_json<Json>(line)));
+      out.push_back(diagnosis_of(parse_json(line)));
     } catch (const Json::exception&) {
       continue;  // A library printed this line.
     }

@@ -117,7 +117,7 @@ class EarlyChecks {
         if (!store::is_store_url(place) || (flag == "output" && place.starts_with("hf:"))) {
           continue;
         }
-        const nlohmann::json params = {{"url", place}};
+        const Json params = {{"url", place}};
         if (const auto parsed = stores.call("parse", params.dump(), 60 * kSecond); !parsed) {
           add(flag, place, parsed.error(), parsed.error().code == ErrorCode::kConfig);
         }
@@ -180,7 +180,7 @@ class EarlyChecks {
 
   void ask_hub(std::string_view flag, const std::string& id, const std::string& commit,
                bool is_needed) {
-    const nlohmann::json params = {
+    const Json params = {
         {"id", id}, {"commit", commit}, {"kind", flag.ends_with("data") ? "dataset" : "model"}};
     if (const auto answer = hub_.call("check_download", params.dump(), 60 * kSecond); !answer) {
       Error error = answer.error();

@@ -11,7 +11,6 @@
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/ops/learner_check.h"
 #include "yeto/fleet/ops/offline.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/shape/exchange.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/lineage/lineage.h"
@@ -25,7 +24,7 @@ DataSize data_size_of(const Launch& launch, const ModelShape& model) {
   if (check.tokens && launch.record.flags.has("epochs")) {
     out.tokens = static_cast<double>(*check.tokens) * launch.record.flags.number("epochs");
   }
-  const auto found = try_parse_json<nlohmann::json>(launch.record.check_json);
+  const auto found = try_parse_json(launch.record.check_json);
   out.image_tokens = number_in(found, "image_tokens_max");
   out.image_share = number_in(found, "image_share");
   out.batch = check.gradient_batch;

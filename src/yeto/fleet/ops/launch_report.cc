@@ -2,7 +2,7 @@
 // What `yeto launch` answers, as JSON and as text.
 #include <cmath>
 
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/control/inputs.h"
@@ -13,8 +13,6 @@
 
 namespace yeto::fleet::ops {
 namespace {
-
-using Json = nlohmann::ordered_json;
 
 Json limits_json(const FlagValues& flags) {
   Json out = Json::object();
@@ -88,7 +86,7 @@ Json rl_json(const Launch& launch) {
   Json estimate;
   Notes summary;
   if (launch.estimate) {
-    estimate = parse_json<Json>(rl_estimate_json(*launch.estimate));
+    estimate = parse_json(rl_estimate_json(*launch.estimate));
     summary = split(plan_summary(*launch.estimate) + plan_details(*launch.estimate), '\n');
     std::erase(summary, "");
   }
@@ -104,7 +102,7 @@ Json rl_json(const Launch& launch) {
 std::string plan_json(const Launch& launch, const Context& context) {
   const RunRecord& record = launch.record;
   const RunPaths& paths = launch.paths;
-  const Json stored = parse_json<Json>(run_record_json(record));
+  const Json stored = parse_json(run_record_json(record));
   Json islands = stored["islands"];
   Json secrets = Json::array({record.has_nodes() ? "security/ca.pem" : "security/run.token"});
   for (std::size_t i = 0; i < islands.size(); ++i) {
@@ -146,7 +144,7 @@ std::string plan_json(const Launch& launch, const Context& context) {
               {"check", stored["check"]},
               {"warnings", launch.notes}};
   if (launch.estimate) {
-    out["cost"] = parse_json<Json>(cost_estimate_json(*launch.estimate));
+    out["cost"] = parse_json(cost_estimate_json(*launch.estimate));
   }
   if (config::is_rl(record.flags)) {
     out["rl"] = rl_json(launch);
@@ -156,7 +154,7 @@ std::string plan_json(const Launch& launch, const Context& context) {
 
 std::string launched_json(const Launch& launch) {
   const RunRecord& record = launch.record;
-  const Json stored = parse_json<Json>(run_record_json(record));
+  const Json stored = parse_json(run_record_json(record));
   return json_document({{"schema", "yeto.launch/1"},
                         {"name", record.name},
                         {"run_id", record.run_id},

@@ -10,13 +10,10 @@
 #include "yeto/data/build/report.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/run/commands.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/spec/conflicts.h"
 
 namespace yeto::fleet::ops {
 namespace {
-
-using Json = nlohmann::ordered_json;
 
 std::string text_of(const Json& value) {
   return value.is_string() ? value.get<std::string>() : value.is_null() ? "" : value.dump();
@@ -233,7 +230,7 @@ Outcome<std::string> check_group(Launch& launch, const CheckedIslands& group,
     }
   });
   YETO_ASSIGN(std::string report, printed_report(ran, argv.front()));
-  YETO_TRY(refuse_local_islands(record, group, try_parse_json<Json>(report)));
+  YETO_TRY(refuse_local_islands(record, group, try_parse_json(report)));
   return report;
 }
 
@@ -304,7 +301,7 @@ Failure python_failure(const Captured& ran, const std::string& python) {
 }
 
 LearnerCheck parse_learner_check(const std::string& text) {
-  const Json json = try_parse_json<Json>(text);
+  const Json json = try_parse_json(text);
   const auto word = [&](const char* key) { return text_of(member(json, key)); };
   const auto count = [&](const char* key) { return whole_number<std::int64_t>(member(json, key)); };
   LearnerCheck out{.model_type = word("model_type"),
@@ -375,7 +372,7 @@ Checked run_learner_check(Launch& launch, const Context& context) {
   if (record.flags.text("epochs") == "auto") {
     set_by_rule(record.flags, "epochs", launch.check.epochs.empty() ? "1" : launch.check.epochs);
   }
-  const Json report = try_parse_json<Json>(record.check_json);
+  const Json report = try_parse_json(record.check_json);
   if (member(report, "seq_len_is_capped") == true) {
     set_by_rule(record.flags, "seq-len", text_of(member(report, "seq_len")));
   }

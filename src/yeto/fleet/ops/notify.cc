@@ -3,7 +3,7 @@
 
 #include <cstdlib>
 
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/log.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/bridge/cancel_scope.h"

@@ -13,7 +13,6 @@
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/ops/offline.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/shape/response_length.h"
 #include "yeto/fleet/shape/shape.h"
 
@@ -114,7 +113,7 @@ Result<std::string> import_lora_file(Launch& launch, const std::string& place,
     argv.emplace_back("--offline");
   }
   YETO_ASSIGN(const std::string text, ask_diffusion(argv, "the LoRA file"));
-  const auto answer = try_parse_json<nlohmann::json>(text);
+  const auto answer = try_parse_json(text);
   for (const auto& note : member(answer, "notes")) {
     launch.notes.push_back(note.get<std::string>());
   }

@@ -18,7 +18,6 @@
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/shape/work_at_risk.h"
 #include "yeto/fleet/spec/conflicts.h"
@@ -450,7 +449,7 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
 void allow_for_images(RunRecord& record) {
   FlagValues& flags = record.flags;
   const auto bytes =
-      number_in(try_parse_json<nlohmann::json>(record.check_json), "image_cache_bytes");
+      number_in(try_parse_json(record.check_json), "image_cache_bytes");
   if (!bytes || !costs_money(record)) {
     return;
   }

@@ -10,7 +10,6 @@
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/providers/hosts.h"
 #include "yeto/fleet/relay/files.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/spec/rl_rules.h"
 
 namespace yeto::fleet::ops {
@@ -63,7 +62,7 @@ std::string mixture_of(const FlagValues& flags) {
 
 // The digests of the rows of each source: those of --data, then those of --val-data.
 Notes source_digests(const RunRecord& record) {
-  const auto check = try_parse_json<nlohmann::ordered_json>(record.check_json);
+  const auto check = try_parse_json(record.check_json);
   Notes out;
   for (const auto& source : member(check, "sources")) {
     out.push_back(text_in(source, "content_sha256"));
@@ -89,8 +88,8 @@ std::vector<FlagError> compare_sources(const RunRecord& before, const RunRecord&
 
 // The weights of a diffusion run that the digest of its base model does not cover.
 std::vector<FlagError> compare_other_weights(const RunRecord& before, const RunRecord& now) {
-  const auto then = try_parse_json<nlohmann::ordered_json>(before.check_json);
-  const auto found = try_parse_json<nlohmann::ordered_json>(now.check_json);
+  const auto then = try_parse_json(before.check_json);
+  const auto found = try_parse_json(now.check_json);
   std::vector<FlagError> out;
   for (const char* flag : {"model", "training-adapter"}) {
     const std::string old = text_in(member(then, "other_weights"), flag);

@@ -2,14 +2,13 @@
 // Kills and restarts the roles of a run, and finds out from their logs whether they came back.
 #include <algorithm>
 
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
 #include "yeto/fleet/ops/rl_ssh.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/view/run_look.h"
 
 namespace yeto::fleet::ops {
@@ -36,7 +35,7 @@ true
 )sh";
 
 std::int64_t syncer_term(const RunPaths& paths) {
-  const auto json = try_parse_json<OrderedJson>(read_text_file(paths.status_json()).value_or(""));
+  const auto json = try_parse_json(read_text_file(paths.status_json()).value_or(""));
   return whole_number<std::int64_t>(member(json, "term")).value_or(0);
 }
 
@@ -141,7 +140,7 @@ Result<std::vector<Fault>> read_faults(const RunPaths& paths) {
   std::vector<std::string> lines = split(read_text_file(paths.faults()).value_or(""), '\n');
   std::erase(lines, "");
   for (const std::string& line : lines) {
-    const auto json = try_parse_json<OrderedJson>(line);
+    const auto json = try_parse_json(line);
     const auto island = whole_number<int>(member(json, "island"));
     const auto life = whole_number<int>(member(json, "life"));
     if (text_in(json, "schema") != kFaultSchema || !island || !life || *life < 0) {

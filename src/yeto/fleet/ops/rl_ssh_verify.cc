@@ -3,10 +3,9 @@
 #include <algorithm>
 #include <map>
 
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
 #include "yeto/fleet/ops/rl_ssh.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/view/run_view.h"
 
 namespace yeto::fleet::ops {
@@ -21,11 +20,11 @@ struct TrainerFacts {
   std::int64_t accounted = 0;
 };
 
-void take_trainer_state(const OrderedJson& json, TrainerFacts& out) {
-  const auto whole = [](const OrderedJson& value) { return whole_number<int>(value).value_or(0); };
+void take_trainer_state(const Json& json, TrainerFacts& out) {
+  const auto whole = [](const Json& value) { return whole_number<int>(value).value_or(0); };
   out.rounds = whole(member(json, "round"));
   out.planned = whole(member(json, "rounds"));
-  for (const OrderedJson& worker : member(json, "workers")) {
+  for (const Json& worker : member(json, "workers")) {
     std::int64_t& newest = out.served[text_in(worker, "name")];
     newest = std::max<std::int64_t>(newest, whole(member(worker, "version")));
   }
@@ -40,9 +39,9 @@ TrainerFacts read_trainer_facts(const RunPaths& paths, int seat) {
   TrainerFacts out;
   RunView(paths).metrics(seat, [&](const Metric& metric) {
     if (metric.event == "rl_state") {
-      take_trainer_state(try_parse_json<OrderedJson>(metric.text), out);
+      take_trainer_state(try_parse_json(metric.text), out);
     } else if (metric.event == "rl_release") {
-      const auto json = try_parse_json<OrderedJson>(metric.text);
+      const auto json = try_parse_json(metric.text);
       const int version = whole_number<int>(member(json, "version")).value_or(0);
       // After a restart from an earlier cut, the later versions no longer count.
       out.weights.erase(out.weights.upper_bound(version), out.weights.end());

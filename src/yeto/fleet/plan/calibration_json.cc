@@ -34,7 +34,7 @@ std::string calibration_key(const ModelShape& model, const TrainShape& train,
 
 Calibration::Calibration(std::string_view lines) {
   for (const std::string& line : split(lines, '\n')) {
-    nlohmann::json row = try_parse_json<nlohmann::json>(line);
+    Json row = try_parse_json(line);
     const auto bytes = [&](const char* name) {
       return row[name].is_number() ? row[name].get<double>() : 0;
     };

@@ -11,8 +11,6 @@
 namespace yeto::fleet {
 namespace {
 
-using Json = nlohmann::json;
-
 // What config.json leaves to the library's code.
 struct Family {
   std::string_view type;
@@ -224,7 +222,7 @@ double ModelShape::block_parameters() const {
 }
 
 Result<ModelShape> read_model_shape(std::string_view config_json) {
-  Json json = try_parse_json<Json>(config_json);
+  Json json = try_parse_json(config_json);
   if (!json.is_object()) {
     return fail(ErrorCode::kModel, "config.json is not a JSON object");
   }

@@ -8,13 +8,10 @@
 #include "yeto/base/words.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/providers/clouds.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/registry.h"
 
 namespace yeto::fleet {
 namespace {
-
-using Json = nlohmann::json;
 
 constexpr Nanos kAskLimit = 120 * kSecond;  // the SDK may have to start its server first
 constexpr Nanos kEndLimit = 600 * kSecond;
@@ -56,7 +53,7 @@ template <class Read>
 auto read(const Result<std::string>& answer, Read fields) -> Result<decltype(fields(Json()))> {
   YETO_TRY(answer);
   try {
-    return fields(parse_json<Json>(*answer));
+    return fields(parse_json(*answer));
   } catch (const Json::exception& problem) {
     return fail(ErrorCode::kProtocol,
                 strf("invalid reply from the cloud helper process: {}", problem.what()));

@@ -19,14 +19,8 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Ticket, relay, run_id, ca, certificate, priva
 
 namespace {
 
-using Json = nlohmann::json;
-
 constexpr std::size_t kRequestLineMax = 16384;
 constexpr std::string_view kTicketMark = "yeto1.";
-
-std::string line_of(const Json& json) {
-  return json.dump(-1, ' ', false, Json::error_handler_t::replace) + "\n";
-}
 
 ErrorCode code_of(const std::string& name) {
   for (const ErrorCode code : {ErrorCode::kTicket, ErrorCode::kRefused, ErrorCode::kNotFound,
@@ -42,7 +36,7 @@ template <class Message>
 Result<Message> decode(std::string_view message) {
   const std::size_t end = std::min(message.find('\n'), message.size());
   try {
-    Json json = parse_json<Json>(message.substr(0, end));
+    Json json = parse_json(message.substr(0, end));
     if (json.contains("error")) {
       return fail(code_of(json.value("error", "")), json.value("what", ""), "the relay",
                   json.value("hint", ""));
@@ -62,17 +56,17 @@ Result<Message> decode(std::string_view message) {
 
 }  // namespace
 
-std::string encode(const Request& request) { return line_of(request) + request.bytes; }
+std::string encode(const Request& request) { return json_line(request) + request.bytes; }
 
 std::string encode(const Result<Reply>& reply) {
-  return reply ? line_of(*reply) + reply->bytes
-               : line_of({{"error", error_name(reply.error().code)},
+  return reply ? json_line(*reply) + reply->bytes
+               : json_line({{"error", error_name(reply.error().code)},
                           {"what", reply.error().what},
                           {"hint", reply.error().hint}});
 }
 
 std::string encode(const Ticket& ticket) {
-  return std::string(kTicketMark) + hex(as_bytes_view(line_of(ticket)));
+  return std::string(kTicketMark) + hex(as_bytes_view(json_line(ticket)));
 }
 
 Result<Request> decode_request(std::string_view message) {
@@ -87,7 +81,7 @@ Result<Ticket> decode_ticket(std::string_view text) {
   try {
     const std::string json =
         bytes ? std::string(reinterpret_cast<const char*>(bytes->data()), bytes->size()) : "";
-    return parse_json<Json>(json).get<Ticket>();
+    return parse_json(json).get<Ticket>();
   } catch (const Json::exception&) {
     return fail(ErrorCode::kTicket, "the ticket is invalid or incomplete", "",
                 "create one with yeto join RUN --issue > FILE, and use it with yeto join @FILE");
@@ -96,7 +90,7 @@ Result<Ticket> decode_ticket(std::string_view text) {
 
 std::string link_line(int seat, const std::string& from, const std::string& to, LinkRates link) {
   const auto thousands = [](std::int64_t value) { return static_cast<double>(value) / 1000; };
-  return line_of({{"seat", seat},
+  return json_line({{"seat", seat},
                   {"from", from},
                   {"to", to},
                   {"up_mbit", thousands(link.up_kbit)},
@@ -105,7 +99,7 @@ std::string link_line(int seat, const std::string& from, const std::string& to, 
 }
 
 std::string endpoint_json(const std::string& run_id, const std::string& host, int port) {
-  return line_of({{"schema", "yeto.endpoint/1"},
+  return json_line({{"schema", "yeto.endpoint/1"},
                   {"host", host},
                   {"port", port},
                   {"run_id", run_id},
@@ -115,7 +109,7 @@ std::string endpoint_json(const std::string& run_id, const std::string& host, in
 
 int endpoint_port(std::string_view json) {
   try {
-    return parse_json<Json>(json).value("port", 0);
+    return parse_json(json).value("port", 0);
   } catch (const Json::exception&) {
     return 0;
   }

@@ -10,7 +10,6 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/base/log.h"
 #include "yeto/base/words.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/observed.h"
 
 namespace yeto::fleet {
@@ -40,14 +39,14 @@ void add_rl_result(const RunPaths& paths, artifact::Manifest& manifest) {
   if (done == islands.end() || seat >= trainers) {
     return;
   }
-  auto facts = try_parse_json<nlohmann::ordered_json>(rl->second.text);
+  auto facts = try_parse_json(rl->second.text);
   const std::optional<std::int64_t> rounds = read_last_metrics(paths.metrics(seat)).step;
   if (!facts.is_object() || !rounds) {
     return;
   }
   facts["rounds"] = *rounds;
   for (const std::string& line : split(read_text_file(paths.metrics(seat)).value_or(""), '\n')) {
-    const auto event = try_parse_json<nlohmann::ordered_json>(line);
+    const auto event = try_parse_json(line);
     if (text_in(event, "event") == "rl_eval") {
       // One of several trainers has the merged weights only in its last evaluation.
       const bool merged = trainers == 1 || text_in(event, "when") == "after";
@@ -62,7 +61,7 @@ void add_rl_result(const RunPaths& paths, artifact::Manifest& manifest) {
 bool is_from_cut(const artifact::Manifest& manifest) {
   const auto rl = manifest.others.find("rl");
   return rl != manifest.others.end() &&
-         text_in(member(try_parse_json<nlohmann::ordered_json>(rl->second.text), "source"),
+         text_in(member(try_parse_json(rl->second.text), "source"),
                  "kind") == "cut";
 }
 

@@ -15,8 +15,6 @@
 namespace yeto::fleet {
 namespace {
 
-using Json = nlohmann::ordered_json;
-
 constexpr std::size_t kCrcTail = 9;  // a blank and 8 digits
 
 std::string to_line(const JournalEntry& entry) {
@@ -33,7 +31,7 @@ std::string to_line(const JournalEntry& entry) {
   add_if(!entry.what.empty(), "what", entry.what);
   add_if(!entry.reason.empty(), "reason", entry.reason);
   add_if(entry.usd != 0, "usd", entry.usd);
-  const std::string body = json.dump(-1, ' ', false, Json::error_handler_t::replace);
+  const std::string body = compact_json(json);
   return body + strf(" {:08x}\n", crc32c(as_bytes_view(std::string_view(body))));
 }
 
@@ -108,7 +106,7 @@ std::optional<JournalEntry> parse_journal_line(std::string_view line) {
     return std::nullopt;
   }
   try {
-    const Json json = parse_json<Json>(body);
+    const Json json = parse_json(body);
     JournalEntry out;
     out.seq = json.value("seq", std::uint64_t{0});
     out.ts = json.value("ts", 0.0);
@@ -122,7 +120,7 @@ std::optional<JournalEntry> parse_journal_line(std::string_view line) {
     out.reason = json.value("reason", "");
     out.usd = json.value("usd", 0.0);
     return out;
-  } catch (const nlohmann::json::exception&) {
+  } catch (const Json::exception&) {
     return std::nullopt;
   }
 }

@@ -5,13 +5,10 @@
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/observed.h"
 
 namespace yeto::fleet {
 namespace {
-
-using Json = nlohmann::ordered_json;
 
 SeatStatus seat_of(const Json& json) {
   SeatStatus out;
@@ -71,7 +68,7 @@ std::string disk_shortage(const RunPaths& paths) {
 
 Result<SyncerStatus> read_syncer_status(const std::filesystem::path& path) {
   YETO_ASSIGN(const std::string body, read_json_text(path, std::size_t{1} << 26));
-  const Json json = try_parse_json<Json>(body);
+  const Json json = try_parse_json(body);
   if (!json.is_object()) {
     return fail(ErrorCode::kDamaged, "the file is not a JSON object", path.string());
   }
@@ -125,7 +122,7 @@ event::Report report_of(const SyncerStatus& status) {
 }
 
 std::optional<BetterVersion> read_better_version(const std::filesystem::path& summary) {
-  const Json json = try_parse_json<Json>(read_text_file(summary).value_or(""));
+  const Json json = try_parse_json(read_text_file(summary).value_or(""));
   const std::optional<double> best = number_in(json, "heldout_loss_best");
   const std::optional<double> delivered = number_in(json, "heldout_loss_after");
   if (!best || !delivered || *best > 0.99 * *delivered) {

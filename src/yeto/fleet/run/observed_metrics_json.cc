@@ -6,13 +6,10 @@
 
 #include "yeto/base/json_impl.h"
 #include "yeto/fleet/run/journal.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/observed.h"
 
 namespace yeto::fleet {
 namespace {
-
-using Json = nlohmann::ordered_json;
 
 constexpr std::int64_t kMetricsPieceBytes = 16 << 10;
 constexpr std::int64_t kMetricsNearBytes = 64 << 10;
@@ -73,7 +70,7 @@ std::optional<double> read_metrics_start(const std::filesystem::path& path, RunF
   std::int64_t bytes = 0;
   for (std::string line; bytes < kMetricsFarBytes && std::getline(in, line);) {
     bytes += std::ssize(line) + 1;
-    const Json json = mentions(line, "\"rl_state\"") ? Json() : try_parse_json<Json>(line);
+    const Json json = mentions(line, "\"rl_state\"") ? Json() : try_parse_json(line);
     const std::string event = text_in(json, "when") == "before" ? text_in(json, "event") : "";
     if (event == "eval") {
       out.heldout_loss.before = loss_in(json);
@@ -89,7 +86,7 @@ std::optional<double> read_metrics_start(const std::filesystem::path& path, RunF
 
 void read_training_losses(const std::filesystem::path& path, RunFacts& out) {
   const auto take = [](std::string_view line, std::vector<double>& losses) {
-    const Json json = try_parse_json<Json>(line);
+    const Json json = try_parse_json(line);
     if (const std::optional<double> loss = number_in(json, "loss"); loss && is_step_line(json)) {
       losses.push_back(*loss);
     }
@@ -117,7 +114,7 @@ MetricsEnd read_metrics_end(const std::filesystem::path& path, std::int64_t byte
     const bool wanted = (out.evaluation.is_null() && mentions(line, "eval\"")) ||
                         (out.state.is_null() && mentions(line, "\"rl_state\"")) ||
                         (out.step.is_null() && mentions(line, "\"step\""));
-    Json json = wanted ? try_parse_json<Json>(line) : Json();
+    Json json = wanted ? try_parse_json(line) : Json();
     if (const std::string event = text_in(json, "event"); event == "eval" || event == "rl_eval") {
       out.evaluation = out.evaluation.is_null() ? std::move(json) : out.evaluation;
     } else if (event == "rl_state" && out.state.is_null()) {
@@ -182,7 +179,7 @@ IslandMetrics read_last_metrics(const std::filesystem::path& path) {
   int steps = 0;
   std::optional<double> later;
   each_line_from_end(path, kMetricsFarBytes, [&](std::string_view line) {
-    const Json json = mentions(line, "\"rl_state\"") ? Json() : try_parse_json<Json>(line);
+    const Json json = mentions(line, "\"rl_state\"") ? Json() : try_parse_json(line);
     if (!is_step_line(json)) {
       restarted = restarted || text_in(json, "event") == "resume";
       return !restarted || steps == 0;

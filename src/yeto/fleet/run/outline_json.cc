@@ -5,7 +5,6 @@
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/outline.h"
 #include "yeto/fleet/spec/gpu.h"
 
@@ -40,7 +39,7 @@ std::map<std::string, std::string_view> members_of(std::string_view object) {
   for (std::size_t at = object.find('{'); at < object.size() && object[at] != '}';) {
     const std::string_view key = value_at(object, at + 1);
     const std::string_view value = value_at(object, at + key.size() + 2);
-    out[parse_json<nlohmann::json>(key).get<std::string>()] = value;
+    out[parse_json(key).get<std::string>()] = value;
     at += key.size() + value.size() + 2;
   }
   return out;
@@ -51,7 +50,7 @@ std::string stored_flag(std::string_view flags, std::string_view name, const cha
   const std::string key = strf(R"("{}":)", name);  // Inside a text its quotes would be escaped.
   const std::size_t at = flags.find(key);
   return at == std::string_view::npos ? fallback
-                                      : parse_json<nlohmann::json>(value_at(flags, at + key.size()))
+                                      : parse_json(value_at(flags, at + key.size()))
                                             .at("text")
                                             .get<std::string>();
 }
@@ -63,8 +62,8 @@ Result<RunOutline> read_outline(const RunPaths& paths) {
   RunOutline out;
   try {
     auto members = members_of(text);
-    out.created_at = parse_json<nlohmann::json>(members["created_at"]).get<double>();
-    for (const nlohmann::json& island : parse_json<nlohmann::json>(members["islands"])) {
+    out.created_at = parse_json(members["created_at"]).get<double>();
+    for (const Json& island : parse_json(members["islands"])) {
       const FleetSpec fleet = parse_fleet(island.at("slot").get<std::string>()).fleet;
       if (text_in(member(island, "spec"), "role") == "rollout") {
         out.rollout_islands.insert(static_cast<int>(out.names.size()));
@@ -74,11 +73,11 @@ Result<RunOutline> read_outline(const RunPaths& paths) {
       out.names.push_back(fleet.slots.empty() ? "" : fleet.slots.front().option("name"));
     }
     const auto seats =
-        parse_json<nlohmann::json>(stored_flag(members["flags"], "external-learners", "0"));
+        parse_json(stored_flag(members["flags"], "external-learners", "0"));
     out.external_seats = static_cast<int>(std::clamp<double>(seats.get<double>(), 0, kSlotsMax));
     out.kind = config::kind_of(stored_flag(members["flags"], "training-mode", ""),
                                stored_flag(members["flags"], "model-kind", ""));
-  } catch (const nlohmann::json::exception& problem) {
+  } catch (const Json::exception& problem) {
     return fail(ErrorCode::kDamaged, problem.what(), paths.run_json().string(),
                 "the file is corrupt or truncated; restore it from a backup");
   }

@@ -88,12 +88,12 @@ std::optional<Claim> Registry::read_claim(const std::string& name) const {
     return std::nullopt;
   }
   try {
-    const auto json = parse_json<nlohmann::json>(*text);
+    const auto json = parse_json(*text);
     return Claim{json.at("run_id").get<std::string>(),
                  json.at("folder").get<std::string>(),
                  {json.value("pid", std::int64_t{0}), json.value("start_time", std::uint64_t{0})},
                  json.value("at", 0.0)};
-  } catch (const nlohmann::json::exception&) {
+  } catch (const Json::exception&) {
     // A launch that died between making and filling the claim. It holds the name for nobody.
     return Claim{};
   }
@@ -108,7 +108,7 @@ Status Registry::claim(const std::string& name, const Claim& claim) const {
     }
     return fail(io_error("cannot reserve the run name", path.string(), errno));
   }
-  const nlohmann::ordered_json json = {{"schema", "yeto.claim/1"},
+  const Json json = {{"schema", "yeto.claim/1"},
                                        {"run_id", claim.run_id},
                                        {"folder", claim.folder},
                                        {"pid", claim.by.pid},

@@ -6,7 +6,7 @@
 #include "yeto/base/clock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
 #include "yeto/base/process.h"
 #include "yeto/config/conditions.h"
@@ -15,13 +15,11 @@
 namespace yeto::fleet {
 namespace {
 
-using Json = nlohmann::ordered_json;
-
 // Reads one object of schema "yeto.<kind>/1" and hands it to `fill`; wrong types become E_DAMAGED.
 template <class Fill>
 Status read_object(const std::filesystem::path& path, const std::string& kind, Fill fill) {
   YETO_ASSIGN(const std::string text, read_json_text(path, std::size_t{1} << 26));
-  const Json json = try_parse_json<Json>(text);
+  const Json json = try_parse_json(text);
   const auto damaged = [&](const std::string& what) {
     return fail(ErrorCode::kDamaged, what, path.string(),
                 "the file is corrupt or truncated; restore it from a backup");
@@ -37,7 +35,7 @@ Status read_object(const std::filesystem::path& path, const std::string& kind, F
                   path.string(), "use the version of yeto that wrote it");
     }
     fill(json);
-  } catch (const nlohmann::json::exception& problem) {
+  } catch (const Json::exception& problem) {
     return damaged(problem.what());
   }
   return Unit{};
@@ -69,7 +67,7 @@ Json typed(const FlagValues& flags, std::string_view name, const config::Setting
     if (spec->type == config::FlagType::kBool) {
       return setting.text == "true";
     }
-    const Json parsed = number ? try_parse_json<Json>(setting.text) : Json();
+    const Json parsed = number ? try_parse_json(setting.text) : Json();
     if (parsed.is_number()) {
       return parsed;
     }
@@ -183,7 +181,7 @@ std::string run_record_json(const RunRecord& record) {
            {"traffic_usd_h", offer.traffic_usd_h}});
     }
   }
-  const Json check = record.check_json.empty() ? Json() : try_parse_json<Json>(record.check_json);
+  const Json check = record.check_json.empty() ? Json() : try_parse_json(record.check_json);
   Json out = {{"schema", "yeto.run/1"},
               {"name", record.name},
               {"run_id", record.run_id},
@@ -354,7 +352,7 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
   handle_into(syncer, state.syncer.handle);
   syncer["restarts"] = state.syncer.restarts;
   syncer["failure"] = or_null(state.syncer.failure);
-  Json all = try_parse_json<Json>(read_text_file(paths.state_json()).value_or(""));
+  Json all = try_parse_json(read_text_file(paths.state_json()).value_or(""));
   if (!all.is_object()) {
     all = Json::object();
   } else if (all.contains("schema") && all["schema"] != "yeto.state/1") {

@@ -3,16 +3,14 @@
 #include <fstream>
 #include <map>
 
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/journal.h"
-#include "yeto/fleet/run/json_fields.h"
+#include "yeto/fleet/run/problems_json.h"
 #include "yeto/fleet/run/observed.h"
 
 namespace yeto::fleet {
 namespace {
-
-using Json = nlohmann::ordered_json;
 
 struct Figures {
   std::optional<double> first_ts, last_ts;  // of training steps, wall seconds
@@ -95,11 +93,11 @@ template <class Take>
 void each_line(const std::filesystem::path& path, Take take) {
   std::ifstream in(path);
   for (std::string line; std::getline(in, line);) {
-    const Json json = try_parse_json<Json>(line);
+    const Json json = try_parse_json(line);
     if (json.is_object()) {
       try {
         take(json);
-      } catch (const nlohmann::json::exception&) {
+      } catch (const Json::exception&) {
         continue;
       }
     }

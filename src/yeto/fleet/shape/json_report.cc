@@ -2,7 +2,7 @@
 #include <algorithm>
 
 #include "yeto/base/digest.h"
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/config/config.h"
 #include "yeto/fleet/shape/layouts.h"
 #include "yeto/fleet/shape/shape.h"
@@ -11,10 +11,10 @@ namespace yeto::fleet {
 namespace {
 
 using yeto::or_null;
-OrderedJson or_null(double value) { return value > 0 ? OrderedJson(value) : OrderedJson(nullptr); }
+Json or_null(double value) { return value > 0 ? Json(value) : Json(nullptr); }
 
-OrderedJson terms_json(const MemoryEstimate& memory) {
-  OrderedJson terms = OrderedJson::object();
+Json terms_json(const MemoryEstimate& memory) {
+  Json terms = Json::object();
   for (const MemoryTerm& term : memory.terms) {
     terms[std::string(term.name)] = term.bytes / kGb;
   }
@@ -22,11 +22,11 @@ OrderedJson terms_json(const MemoryEstimate& memory) {
   return terms;
 }
 
-OrderedJson memory_json(const Island& island) {
+Json memory_json(const Island& island) {
   const MemoryEstimate& memory = island.fitted.memory;
   const TrainShape& train = island.fitted.train;
-  return {{"fits", island.memory_gb ? OrderedJson(island.fitted.fits && island.fits_host())
-                                    : OrderedJson(nullptr)},
+  return {{"fits", island.memory_gb ? Json(island.fitted.fits && island.fits_host())
+                                    : Json(nullptr)},
           {"per_gpu_gb", memory.total_bytes() / kGb},
           {"card_gb", or_null(island.memory_gb)},
           {"host_need_gb", island.host_need_gb},
@@ -39,19 +39,19 @@ OrderedJson memory_json(const Island& island) {
           {"shard", train.sharded ? "fsdp" : "ddp"}};
 }
 
-OrderedJson price_json(const Island& island) {
+Json price_json(const Island& island) {
   const Offer none;
   const Offer& offer = island.offer == nullptr ? none : *island.offer;
-  return {{"usd_h", island.slot.is_slurm() ? OrderedJson() : or_null(island.usd_h)},
+  return {{"usd_h", island.slot.is_slurm() ? Json() : or_null(island.usd_h)},
           {"source", or_null(offer.source)},
           {"as_of", or_null(offer.as_of)},
           {"age_s", or_null(offer.age_s)},
           {"age_days", or_null(age_days(offer))},
-          {"stale", island.offer == nullptr ? OrderedJson(nullptr) : OrderedJson(offer.stale)},
+          {"stale", island.offer == nullptr ? Json(nullptr) : Json(offer.stale)},
           {"doubt", or_null(offer.doubt)}};
 }
 
-OrderedJson card_json(const Card& card, const std::string& cloud) {
+Json card_json(const Card& card, const std::string& cloud) {
   return {{"name", card.name},
           {"rented_as", or_null(card.rented_as.of(cloud))},
           {"tflops", or_null(card.tflops)},
@@ -65,7 +65,7 @@ OrderedJson card_json(const Card& card, const std::string& cloud) {
           {"notes", or_null(card.notes)}};
 }
 
-OrderedJson learned_json(const Learned& one) {
+Json learned_json(const Learned& one) {
   return {{"value", one.value}, {"records", one.records}};
 }
 
@@ -76,7 +76,7 @@ const char* score_state(const Island& island) {
   return catalogue().cloud(island.slot.cloud)->stock ? "constant" : "told";
 }
 
-OrderedJson layout_json(const Island& island) {
+Json layout_json(const Island& island) {
   if (!island.layout) {
     return nullptr;
   }
@@ -85,23 +85,23 @@ OrderedJson layout_json(const Island& island) {
           {"expert_parallel", island.layout->expert_parallel}};
 }
 
-OrderedJson island_json(const Island& island, const Share* share) {
+Json island_json(const Island& island, const Share* share) {
   const bool rented = island.offer != nullptr;
   return {
       {"slot", island.slot.text()},
-      {"key", rented ? OrderedJson(pinned_to(*island.offer, {.count = island.offer->cards}).text())
-                     : OrderedJson(nullptr)},
+      {"key", rented ? Json(pinned_to(*island.offer, {.count = island.offer->cards}).text())
+                     : Json(nullptr)},
       {"count", 1},  // an entry for each seat
       {"cloud", island.slot.cloud},
       {"region", or_null(rented ? island.offer->region : island.slot.region)},
       {"zone", or_null(rented ? island.offer->zone : island.slot.zone)},
-      {"instance_type", rented ? OrderedJson(island.offer->instance_type) : OrderedJson(nullptr)},
+      {"instance_type", rented ? Json(island.offer->instance_type) : Json(nullptr)},
       {"nodes", island.slot.nodes},
       {"gpu", island.slot.gpu.empty()
-                  ? OrderedJson(nullptr)
+                  ? Json(nullptr)
                   : card_json(*catalogue().card(island.slot.gpu), island.slot.cloud)},
       {"gpus_per_node", island.slot.count},
-      {"spot", rented ? OrderedJson(island.offer->spot) : OrderedJson(nullptr)},
+      {"spot", rented ? Json(island.offer->spot) : Json(nullptr)},
       {"score", or_null(island.capacity.score)},
       {"score_state", score_state(island)},
       {"vcpus_free", or_null(island.capacity.vcpus_free)},
@@ -113,9 +113,9 @@ OrderedJson island_json(const Island& island, const Share* share) {
       {"memory", memory_json(island)},
       {"eff_tflops", or_null(island.tflops)},
       {"tokens_per_s", or_null(island.pace.tokens_per_s)},
-      {"h_eff", share == nullptr ? OrderedJson(nullptr) : OrderedJson(share->interval_steps)},
-      {"worth", share == nullptr ? OrderedJson(nullptr) : OrderedJson(share->worth)},
-      {"bound_by", share == nullptr ? OrderedJson(nullptr) : OrderedJson(share->bound_by)},
+      {"h_eff", share == nullptr ? Json(nullptr) : Json(share->interval_steps)},
+      {"worth", share == nullptr ? Json(nullptr) : Json(share->worth)},
+      {"bound_by", share == nullptr ? Json(nullptr) : Json(share->bound_by)},
       {"availability", island.live},
       {"reclaim",
        {{"rate_h", island.reclaims.rate_h},
@@ -131,7 +131,7 @@ OrderedJson island_json(const Island& island, const Share* share) {
         {"records", island.link_records}}}};
 }
 
-OrderedJson model_json(const SizedModel& model) {
+Json model_json(const SizedModel& model) {
   const ModelShape& shape = model.shape;
   return {{"name", model.name},
           {"source", model.source},
@@ -140,8 +140,8 @@ OrderedJson model_json(const SizedModel& model) {
           {"active_parameters", shape.active}};
 }
 
-OrderedJson priors_json(const Job& job) {
-  OrderedJson out = OrderedJson::object();
+Json priors_json(const Job& job) {
+  Json out = Json::object();
   const auto add = [&](const std::string& name, double value) {
     if (job.rl || !name.starts_with("rl_")) {
       out[name] = value;
@@ -154,31 +154,31 @@ OrderedJson priors_json(const Job& job) {
 }
 
 template <class List, class Make>
-OrderedJson list_of(const List& list, Make make) {
-  OrderedJson out = OrderedJson::array();
+Json list_of(const List& list, Make make) {
+  Json out = Json::array();
   for (const auto& one : list) {
     out.push_back(make(one));
   }
   return out;
 }
 
-OrderedJson offer_json(const PricedSlot& offer) {
+Json offer_json(const PricedSlot& offer) {
   return {{"slot", offer.slot.text()}, {"usd_h", offer.usd_h}};
 }
 
-OrderedJson rejection_json(const Rejection& one) {
+Json rejection_json(const Rejection& one) {
   return {{"key", one.offer},
           {"code", one.code},
           {"reason", one.reason},
           {"detail", or_null(one.detail)}};
 }
 
-OrderedJson refusal_json(const FlagError& one) {
+Json refusal_json(const FlagError& one) {
   return {
       {"code", error_name(one.code)}, {"what", one.what}, {"why", one.why}, {"hint", one.hints}};
 }
 
-OrderedJson engines_json(const Engines& engines) {
+Json engines_json(const Engines& engines) {
   return {{"count", engines.count},
           {"gpus_each", engines.gpus},
           {"per_gpu_gb", engines.memory.total_bytes() / kGb},
@@ -189,9 +189,9 @@ OrderedJson engines_json(const Engines& engines) {
           {"responses_at_once", engines.responses_at_once}};
 }
 
-OrderedJson rl_island_json(const Island& island) {
+Json rl_island_json(const Island& island) {
   const RlUse& use = island.rl;
-  OrderedJson trainer;
+  Json trainer;
   if (use.trains()) {
     trainer = memory_json(island);
     trainer.erase("shard");
@@ -206,19 +206,19 @@ OrderedJson rl_island_json(const Island& island) {
           {"role", use.role_name()},
           {"peak_gb_per_device", use.peak_bytes / kGb},
           {"trainer", trainer},
-          {"engines", use.engines.count > 0 ? engines_json(use.engines) : OrderedJson()}};
+          {"engines", use.engines.count > 0 ? engines_json(use.engines) : Json()}};
 }
 
 // Null without a fleet. What depends on an unknown speed is null too.
-OrderedJson rl_json(const PlanRequest& request, const Plan& plan) {
+Json rl_json(const PlanRequest& request, const Plan& plan) {
   if (!plan.figures.rl) {
     return nullptr;
   }
   const RlFigures& rl = *plan.figures.rl;
   const auto timed = [&](double value) {
-    return rl.rounds_h > 0 ? OrderedJson(value) : OrderedJson();
+    return rl.rounds_h > 0 ? Json(value) : Json();
   };
-  OrderedJson flags = OrderedJson::object();
+  Json flags = Json::object();
   for (const auto& [flag, value] : layout_flags({}, rl.layout)) {
     flags[flag] = value;
   }
@@ -244,23 +244,23 @@ OrderedJson rl_json(const PlanRequest& request, const Plan& plan) {
             {"syncer_usd_h", timed(rl.sync_usd_h)},
             {"all_prices_known", rl.rounds_h > 0 && rl.prices_known}}},
           {"budgeted_usd_h",
-           plan.figures.usd_h ? OrderedJson(request.budgeted(plan.figures)) : OrderedJson()},
+           plan.figures.usd_h ? Json(request.budgeted(plan.figures)) : Json()},
           {"hours", or_null(plan.figures.hours)},
           {"cost_total", or_null(plan.figures.usd)}};
 }
 
-OrderedJson setting_json(const ShapeAnswer& answer, const TrafficSetting& setting) {
+Json setting_json(const ShapeAnswer& answer, const TrafficSetting& setting) {
   const auto& loss = setting.loss_percent;
   return {{"flag", setting.flag},
           {"value", setting.value},
           {"picked", std::ranges::count(answer.picks, std::pair(setting.flag, setting.value)) > 0},
           {"effect", setting.effect},
-          {"loss_percent_far", loss ? OrderedJson((*loss)[0]) : OrderedJson()},
-          {"loss_percent_near", loss ? OrderedJson((*loss)[1]) : OrderedJson()},
-          {"loss_source", loss ? OrderedJson(kLossSource) : OrderedJson()}};
+          {"loss_percent_far", loss ? Json((*loss)[0]) : Json()},
+          {"loss_percent_near", loss ? Json((*loss)[1]) : Json()},
+          {"loss_source", loss ? Json(kLossSource) : Json()}};
 }
 
-OrderedJson job_json(const ShapeAnswer& answer, const PlanRequest& request, const Plan& plan) {
+Json job_json(const ShapeAnswer& answer, const PlanRequest& request, const Plan& plan) {
   const std::optional<JobTotal> total = job_total(request, plan, job_size(answer));
   if (!total) {
     return nullptr;
@@ -272,7 +272,7 @@ OrderedJson job_json(const ShapeAnswer& answer, const PlanRequest& request, cons
 }
 
 // Sets rounds_per_h, tokens_per_s, images_per_s or clips_per_s, if the speed is known.
-void add_speed_json(const SizedModel& model, const Figures& figures, OrderedJson& out) {
+void add_speed_json(const SizedModel& model, const Figures& figures, Json& out) {
   if (figures.together) {
     out[strf("{}_per_s", work_unit(model))] = in_work_units(model, figures.together->tokens_per_s);
   } else if (figures.rl && figures.rl->rounds_h > 0) {
@@ -280,12 +280,12 @@ void add_speed_json(const SizedModel& model, const Figures& figures, OrderedJson
   }
 }
 
-OrderedJson purchase_json(const ShapeAnswer& answer, const std::optional<Purchase>& purchase) {
+Json purchase_json(const ShapeAnswer& answer, const std::optional<Purchase>& purchase) {
   if (!purchase) {
     return nullptr;
   }
   const auto& [request, plan] = *purchase;
-  OrderedJson out = {
+  Json out = {
       {"slots", list_of(plan.islands, [](const Island& one) { return one.slot.text(); })},
       {"total_usd_h", total_usd_h(request, plan.figures)},
       {"job", job_json(answer, request, plan)}};
@@ -294,14 +294,14 @@ OrderedJson purchase_json(const ShapeAnswer& answer, const std::optional<Purchas
 }
 
 // Null without a fleet. Prices leave out the traffic whose price is unknown.
-OrderedJson cost_json(const ShapeAnswer& answer) {
+Json cost_json(const ShapeAnswer& answer) {
   const Job& job = answer.request.job;
   const Figures& figures = answer.plan.figures;
   if (answer.plan.islands.empty()) {
     return nullptr;
   }
   const auto only_if = [](bool known, double value) {
-    return known ? OrderedJson(value) : OrderedJson();
+    return known ? Json(value) : Json();
   };
   const bool priced = figures.usd_h.has_value();
   const bool timed = figures.egress_usd_h.has_value();
@@ -327,7 +327,7 @@ OrderedJson cost_json(const ShapeAnswer& answer) {
 }
 
 // Null in RL, and where a speed is unknown.
-OrderedJson worth_json(const Figures& figures) {
+Json worth_json(const Figures& figures) {
   if (!figures.together) {
     return nullptr;
   }
@@ -336,7 +336,7 @@ OrderedJson worth_json(const Figures& figures) {
           {"source", kLossSource}};
 }
 
-OrderedJson next_json(const Plan& plan) {
+Json next_json(const Plan& plan) {
   return {{"slots", list_of(plan.islands, [](const Island& one) { return one.slot.text(); })},
           {"total_eff_tflops", or_null(plan.figures.tflops)},
           {"worth", worth_json(plan.figures)},
@@ -345,20 +345,20 @@ OrderedJson next_json(const Plan& plan) {
           {"cost_total", or_null(plan.figures.usd)}};
 }
 
-OrderedJson argv_json(const FlagValues& flags) {
+Json argv_json(const FlagValues& flags) {
   std::vector<std::string> words = config::launch_arguments(flags);
   words.insert(words.begin(), {"yeto", "launch"});
-  return flags.has("gpu") ? OrderedJson(words) : OrderedJson(nullptr);
+  return flags.has("gpu") ? Json(words) : Json(nullptr);
 }
 
 // A file for --config.
-OrderedJson config_json(const FlagValues& flags) {
-  OrderedJson out;
+Json config_json(const FlagValues& flags) {
+  Json out;
   for (const auto& [name, setting] : flags.all()) {
     const config::FlagSpec* const spec = config::find_flag(config::kLaunch, name);
     if (spec != nullptr && config::is_config_key(*spec) && setting.origin != "default" &&
         setting.origin != "preset") {
-      out[name] = spec->repeats ? OrderedJson(flags.list(name)) : OrderedJson(setting.text);
+      out[name] = spec->repeats ? Json(flags.list(name)) : Json(setting.text);
     }
   }
   return out;
@@ -374,15 +374,15 @@ std::string inputs_digest(const ShapeAnswer& answer) {
   }
   market.insert(market.end(), job.market->opted_in.begin(), job.market->opted_in.end());
   std::ranges::sort(market);
-  OrderedJson all = OrderedJson::array(
+  Json all = Json::array(
       {YETO_VERSION, config_json(answer.asked), model_json(answer.model), answer.model.revision,
        priors_json(job), job.history.records, answer.calibration, market});
   for (const auto& [ask, told] : job.market->capacity) {
-    all.push_back(OrderedJson::array({ask.pool.cloud, ask.pool.region, ask.pool.instance_type,
+    all.push_back(Json::array({ask.pool.cloud, ask.pool.region, ask.pool.instance_type,
                                       ask.pool.spot, ask.nodes, or_null(told.score),
                                       or_null(told.vcpus_free), told.quota, told.zones}));
   }
-  const std::string text = all.dump(-1, ' ', false, OrderedJson::error_handler_t::replace);
+  const std::string text = compact_json(all);
   return hex(sha256(as_bytes_view(std::string_view(text))));
 }
 
@@ -392,25 +392,25 @@ std::string shape_json(const ShapeAnswer& answer) {
   const PlanRequest& request = answer.request;
   const Plan& plan = answer.plan;
   const Figures& figures = plan.figures;
-  OrderedJson islands = OrderedJson::array();
+  Json islands = Json::array();
   for (std::size_t i = 0; i < plan.islands.size(); ++i) {
     islands.push_back(
         island_json(plan.islands[i], figures.together ? &figures.together->shares[i] : nullptr));
     islands.back()["offers"] = list_of(answer.chosen.offers[i], offer_json);
   }
   const auto together = [&](double Together::* part) {
-    return figures.together ? OrderedJson((*figures.together).*part) : OrderedJson(nullptr);
+    return figures.together ? Json((*figures.together).*part) : Json(nullptr);
   };
-  OrderedJson memory =
-      plan.islands.empty() ? OrderedJson::object() : memory_json(fullest_of(plan.islands));
+  Json memory =
+      plan.islands.empty() ? Json::object() : memory_json(fullest_of(plan.islands));
   memory["mode"] = answer.model.shape.is_known() ? "full" : "coarse";
-  OrderedJson out = {
+  Json out = {
       {"schema", "yeto.shape/1"},
       {"model", model_json(answer.model)},
       {"revision", or_null(answer.model.revision)},
       {"weights_gb_bf16", 2 * answer.model.shape.parameters / kGb},
       {"memory", memory},
-      {"shard", memory.value("shard", OrderedJson())},
+      {"shard", memory.value("shard", Json())},
       {"trained_values", trained_values(answer.model.shape, request.job.train)},
       {"target",
        {{"budget_per_hour", or_null(request.usd_h_max)},
@@ -427,10 +427,10 @@ std::string shape_json(const ShapeAnswer& answer) {
       {"hours", or_null(figures.hours)},
       {"est_cost_per_hour", or_null(figures.usd_h)},
       {"budget_cost_with_margin",
-       figures.usd_h ? OrderedJson(request.budgeted(*figures.usd_h)) : OrderedJson(nullptr)},
+       figures.usd_h ? Json(request.budgeted(*figures.usd_h)) : Json(nullptr)},
       {"price_margin", request.margin},
       {"head_cost_per_hour", request.head_usd_h},
-      {"egress_usd_h", figures.egress_known ? or_null(figures.egress_usd_h) : OrderedJson(nullptr)},
+      {"egress_usd_h", figures.egress_known ? or_null(figures.egress_usd_h) : Json(nullptr)},
       {"egress_usd_h_min", or_null(figures.egress_usd_h)},
       {"cost_total", or_null(figures.usd)},
       {"cost", cost_json(answer)},

@@ -8,13 +8,10 @@
 #include "yeto/data/build/cache_folder.h"
 #include "yeto/fleet/catalogue/doubts.h"
 #include "yeto/fleet/plan/islands.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/shape/market_data.h"
 
 namespace yeto::fleet {
 namespace {
-
-using Json = nlohmann::json;
 
 constexpr Nanos kTimeout = 120 * kSecond;
 constexpr double kAccountFreshS = 300;  // credentials, quotas and scores
@@ -23,7 +20,7 @@ constexpr double kVendorFreshS = 900;  // of prices that a cloud tells itself
 constexpr double kStaleS = 24 * 3600;
 
 Json list_in(const std::string& text, const char* key) {
-  const Json list = member(try_parse_json<Json>(text), key);
+  const Json list = member(try_parse_json(text), key);
   return list.is_array() ? list : Json::array();
 }
 
@@ -126,7 +123,7 @@ std::vector<Offer> MarketData::live_offers(const std::string& cloud) {
     notes_.push_back(strf("cannot fetch the prices of {}: {}", cloud, told.error().what));
     told = recall(question).value_or(CloudAnswer{});
   }
-  if (std::string note = text_in(try_parse_json<Json>(told->text), "note"); !note.empty()) {
+  if (std::string note = text_in(try_parse_json(told->text), "note"); !note.empty()) {
     notes_.push_back(std::move(note));
   }
   Offer common;
@@ -175,9 +172,9 @@ std::string MarketData::bucket_region(const std::string& url) {
     return "";
   }
   const Json params{{"url", url.substr(0, url.find('/', 5))}};
-  const std::string text = params.dump(-1, ' ', false, Json::error_handler_t::replace);
+  const std::string text = canonical_json(params);
   const Result<CloudAnswer> told = call({"s3", "region", text}, kAccountFreshS);
-  return told ? text_in(try_parse_json<Json>(told->text), "region") : "";
+  return told ? text_in(try_parse_json(told->text), "region") : "";
 }
 
 void MarketData::ask_cloud(const std::string& cloud, const std::vector<Ask>& asks) {
@@ -188,7 +185,7 @@ void MarketData::ask_cloud(const std::string& cloud, const std::vector<Ask>& ask
                               {"spot", pool.spot},
                               {"nodes", nodes}});
   }
-  const Result<CloudAnswer> told = call({cloud, "capacity", params.dump()}, kAccountFreshS);
+  const Result<CloudAnswer> told = call({cloud, "capacity", canonical_json(params)}, kAccountFreshS);
   const Json answers = list_in(told ? told->text : "", "answers");
   if (answers.size() != asks.size()) {
     notes_.push_back(strf("cannot get the availability on {}: {}", cloud,

@@ -11,7 +11,6 @@
 #include "yeto/bridge/bridge.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/catalogue/catalogue.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/lineage/lineage.h"
@@ -21,7 +20,6 @@ namespace yeto::fleet {
 namespace {
 
 namespace fs = std::filesystem;
-using Json = nlohmann::json;
 
 constexpr Nanos kHubTimeout = 60 * kSecond;
 constexpr std::size_t kConfigBytesMax = std::size_t{16} << 20;
@@ -43,7 +41,7 @@ Result<fs::path> fetch_config(const std::string& id, const FlagValues& flags, bo
   YETO_ASSIGN(
       const std::string text,
       hub.call("model_config", Json{{"id", id}, {"revision", revision}}.dump(), kHubTimeout));
-  const std::string path = text_in(try_parse_json<Json>(text), "path");
+  const std::string path = text_in(try_parse_json(text), "path");
   if (path.empty()) {
     return fail(ErrorCode::kProtocol, "the Python helper process returned no path for config.json",
                 id);
@@ -104,7 +102,7 @@ Result<SizedModel> size_pipeline(const FlagValues& flags) {
     argv.emplace_back("--offline");
   }
   YETO_ASSIGN(const std::string answer, ask_diffusion(argv, "the model's sizes"));
-  const Json json = try_parse_json<Json>(answer);
+  const Json json = try_parse_json(answer);
   const auto number = [&](const char* key) { return json.value(key, 0.0); };
   const double hidden = number("hidden");
   // Wan's blocks also have cross-attention, and modulate in float32.
@@ -182,7 +180,7 @@ Result<std::string> ask_diffusion(std::vector<std::string> argv, std::string_vie
   YETO_ASSIGN(const std::string python, find_python());
   argv.insert(argv.begin(), {python, "-m", "yeto.tasks.diffusion"});
   YETO_ASSIGN(const Captured ran, run_captured(argv));
-  const Json json = try_parse_json<Json>(ran.out);
+  const Json json = try_parse_json(ran.out);
   if (ran.exit != 0 || !json.is_object()) {
     return fail(ErrorCode::kModel, strf("{} cannot be read", what), ran.err);
   }

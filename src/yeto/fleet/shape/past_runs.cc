@@ -15,7 +15,6 @@ namespace yeto::fleet {
 namespace {
 
 namespace fs = std::filesystem;
-using Json = nlohmann::json;
 
 constexpr std::size_t kRunsMax = 200;  // the newest; older ones say little of today's clouds
 constexpr double kNever = std::numeric_limits<double>::infinity();
@@ -86,7 +85,7 @@ void read_metrics(RunView& run, int seat, std::vector<Life>& lives, Experience& 
 
 void add_link(std::string_view text, History& history) {
   try {
-    const Json line = parse_json<Json>(text);
+    const Json line = parse_json(text);
     history.add_link(
         {line.at("from").get<std::string>(), line.at("to").get<std::string>()},
         {1e6 * line.at("up_mbit").get<double>(), 1e6 * line.at("down_mbit").get<double>(),
@@ -138,7 +137,7 @@ std::optional<Experience> recall(const Json& index, const std::string& stamp) {
 Experience read_runs(const FlagValues& flags, std::vector<std::string>& notes) {
   const fs::path file = data::CacheFolder::default_dir() / "history.json";
   const Json before =
-      try_parse_json<Json>(flags.on("cache") ? read_text_file(file).value_or("") : "");
+      try_parse_json(flags.on("cache") ? read_text_file(file).value_or("") : "");
   const std::vector<RunPaths> runs = Registry(Registry::default_dir()).list();
   Json index;
   Experience out;
@@ -155,7 +154,7 @@ Experience read_runs(const FlagValues& flags, std::vector<std::string>& notes) {
     }
   }
   if (fresh && flags.on("cache") && !flags.on("dry-run") &&
-      !put_file(file, index.dump(-1, ' ', false, Json::error_handler_t::replace))) {
+      !put_file(file, compact_json(index))) {
     notes.push_back(
         strf("cannot write {}, so each plan reads all earlier runs again", file.string()));
   }
@@ -179,7 +178,7 @@ Status read_priors(Priors& priors) {
   if (!text && text.error().code != ErrorCode::kNotFound) {
     return fail(text.error());
   }
-  const Json told = try_parse_json<Json>(text.value_or("{}"));
+  const Json told = try_parse_json(text.value_or("{}"));
   if (!told.is_object()) {
     return wrong("efficiency.json is not a JSON object");
   }

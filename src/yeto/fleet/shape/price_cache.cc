@@ -21,17 +21,17 @@ std::string file_name(const CloudQuery& query) {
 std::optional<CloudAnswer> PriceCache::find(const CloudQuery& query, double now) const {
   try {
     const auto kept =
-        parse_json<nlohmann::json>(read_text_file(dir / file_name(query)).value_or(""));
+        parse_json(read_text_file(dir / file_name(query)).value_or(""));
     const CloudAnswer answer{kept.at("answer"), now - kept.value("fetched_at", 0.0)};
     const bool whole = kept.at("sha256") == digest_of(query.params + answer.text);
     return whole && answer.age_s >= 0 ? std::optional(answer) : std::nullopt;
-  } catch (const nlohmann::json::exception&) {
+  } catch (const Json::exception&) {
     return std::nullopt;
   }
 }
 
 Status PriceCache::store(const CloudQuery& query, const std::string& text, double now) const {
-  const nlohmann::json kept{
+  const Json kept{
       {"fetched_at", now}, {"sha256", digest_of(query.params + text)}, {"answer", text}};
   return put_file(dir / file_name(query), kept.dump());
 }

@@ -9,7 +9,6 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/conflicts.h"
 
@@ -32,7 +31,7 @@ std::optional<std::string> local_chat_template(const FlagValues& flags) {
   }
   const std::string own = read(folder / "chat_template.jinja");
   return own.empty()
-             ? text_in(try_parse_json<nlohmann::json>(read(folder / "tokenizer_config.json")),
+             ? text_in(try_parse_json(read(folder / "tokenizer_config.json")),
                        "chat_template")
              : own;
 }

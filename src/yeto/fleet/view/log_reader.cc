@@ -9,7 +9,7 @@
 #include <set>
 
 #include "yeto/base/clock.h"
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/fleet/run/outline.h"
 
 namespace yeto::fleet {

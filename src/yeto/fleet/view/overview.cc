@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/view/overview.h"
 
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/rent/ledger.h"
@@ -15,13 +15,13 @@ namespace {
 
 constexpr const char* kViewSchema = "yeto.view/1";
 
-OrderedJson folder_and_status(const RunStatus& status) {
+Json folder_and_status(const RunStatus& status) {
   return {{"folder", status.paths.root.string()},
-          {"status", try_parse_json<OrderedJson>(status_json(status))}};
+          {"status", try_parse_json(status_json(status))}};
 }
 
 // Adds the machines, the traffic and the events of one journal. Returns its damaged lines.
-int add_journal(const std::filesystem::path& file, double now, OrderedJson& out) {
+int add_journal(const std::filesystem::path& file, double now, Json& out) {
   Ledger ledger;
   int damaged = 0;
   LineReader(file).read([&](std::string_view line) {
@@ -42,12 +42,12 @@ int add_journal(const std::filesystem::path& file, double now, OrderedJson& out)
   });
   for (const Rental& one : ledger.rentals()) {
     const auto if_known = [&](double usd) {
-      return one.offer.starts_with("slurm:") ? OrderedJson() : OrderedJson(usd);
+      return one.offer.starts_with("slurm:") ? Json() : Json(usd);
     };
-    out["machines"].push_back({{"island", one.seat < 0 ? OrderedJson() : OrderedJson(one.seat)},
+    out["machines"].push_back({{"island", one.seat < 0 ? Json() : Json(one.seat)},
                                {"usd_per_h", if_known(one.usd_h)},
                                {"from", seconds(one.asked)},
-                               {"to", one.gone ? OrderedJson(seconds(*one.gone)) : OrderedJson()},
+                               {"to", one.gone ? Json(seconds(*one.gone)) : Json()},
                                {"usd", if_known(one.usd(from_seconds(now)))}});
   }
   return damaged;
@@ -58,19 +58,19 @@ int add_journal(const std::filesystem::path& file, double now, OrderedJson& out)
 std::string overview_json(const RunPaths& paths) {
   const RunStatus status = read_status(paths);
   const RunLook look = look_at(paths);
-  OrderedJson out = folder_and_status(status);
+  Json out = folder_and_status(status);
   out["schema"] = kViewSchema;
   out["now"] = status.checked_at;
   out["active"] = !status.over && !status.dead;
-  out["heard"] = look.far ? OrderedJson(last_heard(paths)) : OrderedJson();
-  out["machines"] = out["traffic"] = out["journal"] = OrderedJson::array();
+  out["heard"] = look.far ? Json(last_heard(paths)) : Json();
+  out["machines"] = out["traffic"] = out["journal"] = Json::array();
   const int damaged = add_journal(paths.far().journal(), status.checked_at, out);
   out["damaged_lines"] = damaged + add_journal(paths.journal(), status.checked_at, out);
-  const auto syncer = try_parse_json<OrderedJson>(read_text_file(paths.status_json()).value_or(""));
-  out["syncer"] = syncer.is_object() ? syncer : OrderedJson();
+  const auto syncer = try_parse_json(read_text_file(paths.status_json()).value_or(""));
+  out["syncer"] = syncer.is_object() ? syncer : Json();
   // A run stops so much below --max-cost, to pay for saving its result.
   out["reserved_usd"] = usd_of(status.usd_h.value_or(0), RentConfig{}.reserve);
-  out["flags"] = OrderedJson::object();
+  out["flags"] = Json::object();
   for (const char* name : {"model", "model-kind", "training-mode", "max-cost", "rl-store"}) {
     if (look.record && look.record->flags.has(name)) {
       out["flags"][name] = look.record->flags.text(name);
@@ -80,7 +80,7 @@ std::string overview_json(const RunPaths& paths) {
 }
 
 std::string overview_json(const std::vector<RunPaths>& runs) {
-  OrderedJson listed = OrderedJson::array();
+  Json listed = Json::array();
   for (const RunPaths& paths : runs) {
     listed.push_back(folder_and_status(read_status(paths)));
   }

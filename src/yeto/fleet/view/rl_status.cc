@@ -5,10 +5,9 @@
 #include <fstream>
 
 #include "yeto/base/files.h"
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
 #include "yeto/base/words.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/view/line_reader.h"
 #include "yeto/fleet/view/table.h"
 
@@ -17,16 +16,16 @@ namespace {
 
 constexpr std::size_t kRlLinesMax = 4096;  // Read from each end of the metrics.
 
-std::optional<std::int64_t> count_in(const OrderedJson& json, const char* key) {
+std::optional<std::int64_t> count_in(const Json& json, const char* key) {
   return whole_number<std::int64_t>(member(json, key));
 }
 
 // The newest or oldest object whose line contains `mark`, or null. Other lines are not parsed.
 template <class Lines>
-OrderedJson first_marked(Lines begin, Lines end, std::string_view mark) {
+Json first_marked(Lines begin, Lines end, std::string_view mark) {
   for (; begin != end; ++begin) {
     if (begin->find(mark) != std::string::npos) {
-      if (OrderedJson json = try_parse_json<OrderedJson>(*begin); json.is_object()) {
+      if (Json json = try_parse_json(*begin); json.is_object()) {
         return json;
       }
     }
@@ -34,10 +33,10 @@ OrderedJson first_marked(Lines begin, Lines end, std::string_view mark) {
   return {};
 }
 
-std::vector<RlScore> scores_of(const OrderedJson& by_name) {
+std::vector<RlScore> scores_of(const Json& by_name) {
   std::vector<RlScore> out;
   for (const auto& item : by_name.items()) {
-    const OrderedJson& one = item.value();
+    const Json& one = item.value();
     out.push_back({item.key(), number_in(one, "reward"), number_in(one, "pass_at_k"),
                    count_in(one, "responses"), count_in(one, "prompts"), count_in(one, "failed"),
                    scores_of(member(one, "functions"))});
@@ -45,13 +44,13 @@ std::vector<RlScore> scores_of(const OrderedJson& by_name) {
   return out;
 }
 
-RlBreakdown breakdown_of(const OrderedJson& json, const char* failed) {
+RlBreakdown breakdown_of(const Json& json, const char* failed) {
   RlBreakdown out{count_in(json, "responses"),        count_in(json, failed),
                   number_in(json, "truncated"),       number_in(json, "dropped"),
                   number_in(json, "forked"),          scores_of(member(json, "functions")),
                   scores_of(member(json, "sources")), {}};
   out.teacher_kl = number_in(member(json, "components"), "teacher/kl");
-  for (const OrderedJson& warning : member(json, "warnings")) {
+  for (const Json& warning : member(json, "warnings")) {
     if (warning.is_string()) {
       out.warnings.push_back(warning.get<std::string>());
     }
@@ -59,7 +58,7 @@ RlBreakdown breakdown_of(const OrderedJson& json, const char* failed) {
   return out;
 }
 
-std::optional<RlEvaluation> evaluation_of(const OrderedJson& json) {
+std::optional<RlEvaluation> evaluation_of(const Json& json) {
   if (text_in(json, "event") != "rl_eval") {
     return std::nullopt;
   }
@@ -74,14 +73,14 @@ std::optional<RlEvaluation> evaluation_before(const std::filesystem::path& metri
   std::string line;
   for (std::size_t i = 0; i < kRlLinesMax && std::getline(in, line); ++i) {
     if (line.find(R"("rl_eval")") != std::string::npos) {
-      const auto json = try_parse_json<OrderedJson>(line);
+      const auto json = try_parse_json(line);
       return text_in(json, "when") == "before" ? evaluation_of(json) : std::nullopt;
     }
   }
   return std::nullopt;
 }
 
-void take_rl_state(const OrderedJson& state, bool over, RlStatus& out) {
+void take_rl_state(const Json& state, bool over, RlStatus& out) {
   out.rounds = count_in(state, "rounds");
   out.repeated_rounds = count_in(state, "repeated_rounds");
   for (const auto& fate : member(state, "ledger").items()) {
@@ -89,7 +88,7 @@ void take_rl_state(const OrderedJson& state, bool over, RlStatus& out) {
       out.ledger[fate.key()] = *count;
     }
   }
-  if (const OrderedJson& split = member(state, "split"); split.is_object()) {
+  if (const Json& split = member(state, "split"); split.is_object()) {
     out.split = RlSplit{count_in(split, "trainer_ranks"), count_in(split, "engines"),
                         text_in(split, "state")};
   }
@@ -97,7 +96,7 @@ void take_rl_state(const OrderedJson& state, bool over, RlStatus& out) {
     return;
   }
   out.waiting_for = text_in(state, "waiting_for");
-  for (const OrderedJson& worker : member(state, "workers")) {
+  for (const Json& worker : member(state, "workers")) {
     out.workers.push_back({text_in(worker, "name"), text_in(worker, "waiting_for"),
                            text_in(worker, "note"), member(worker, "alive") == true,
                            count_in(worker, "version")});
@@ -160,9 +159,9 @@ RlStatus read_trainer(const std::filesystem::path& metrics, bool over) {
   const auto newest = [&](std::string_view mark) {
     return first_marked(lines.rbegin(), lines.rend(), mark);
   };
-  const OrderedJson step = newest(R"("rl":)");
-  const OrderedJson state = newest(R"("rl_state")");
-  const OrderedJson& figures = member(step, "rl");
+  const Json step = newest(R"("rl":)");
+  const Json state = newest(R"("rl_state")");
+  const Json& figures = member(step, "rl");
   RlStatus out;
   // After a restart from a snapshot, the newer of the two lines has the lower round.
   const bool state_is_newer = !state.is_null() && number_in(state, "ts") >= number_in(step, "ts");
@@ -287,7 +286,7 @@ RlStatus read_rl_status(const RunPaths& paths, bool over, int trainers) {
   }
   RlStatus out = trainers > 1 ? combined(std::move(all)) : std::move(all.front());
   if (const auto summary = read_text_file(paths.artifacts() / "summary.json")) {
-    out.best_reward = number_in(try_parse_json<OrderedJson>(*summary), "heldout_reward_best");
+    out.best_reward = number_in(try_parse_json(*summary), "heldout_reward_best");
   }
   return out;
 }

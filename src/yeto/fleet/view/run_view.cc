@@ -3,7 +3,6 @@
 
 #include "yeto/base/json_impl.h"
 #include "yeto/fleet/rent/ledger.h"
-#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/view/run_look.h"
 
 namespace yeto::fleet {
@@ -11,10 +10,10 @@ namespace {
 
 std::optional<Metric> metric_of(std::string_view text) {
   try {
-    const auto line = parse_json<nlohmann::json>(text);
+    const auto line = parse_json(text);
     return Metric{line.at("ts").get<double>(), line.value("event", ""), line.value("work", ""),
                   number_in(line, "tflops"), text};
-  } catch (const nlohmann::json::exception&) {
+  } catch (const Json::exception&) {
     return std::nullopt;
   }
 }

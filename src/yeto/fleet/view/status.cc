@@ -7,12 +7,12 @@
 
 #include "yeto/artifact/best.h"
 #include "yeto/base/clock.h"
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/rent/ledger.h"
-#include "yeto/fleet/run/json_fields.h"
+#include "yeto/fleet/run/problems_json.h"
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/outline.h"
 #include "yeto/fleet/view/problems.h"
@@ -223,7 +223,7 @@ void fill_from_metrics(const RunLook& look, RunStatus& out) {
   }
 }
 
-OrderedJson split_json(const std::optional<RlSplit>& split) {
+Json split_json(const std::optional<RlSplit>& split) {
   if (!split) {
     return {};
   }
@@ -232,8 +232,8 @@ OrderedJson split_json(const std::optional<RlSplit>& split) {
           {"state", split->state}};
 }
 
-OrderedJson scores_json(const std::vector<RlScore>& scores) {
-  OrderedJson out = OrderedJson::object();
+Json scores_json(const std::vector<RlScore>& scores) {
+  Json out = Json::object();
   for (const RlScore& one : scores) {
     out[one.name] = {
         {"reward", or_null(one.reward)},       {"pass_at_k", or_null(one.pass_at_k)},
@@ -243,7 +243,7 @@ OrderedJson scores_json(const std::vector<RlScore>& scores) {
   return out;
 }
 
-OrderedJson with_breakdown(const RlBreakdown& it, OrderedJson out) {
+Json with_breakdown(const RlBreakdown& it, Json out) {
   out["responses"] = or_null(it.responses);
   out["failed"] = or_null(it.failed);
   out["truncated"] = or_null(it.truncated);
@@ -258,7 +258,7 @@ OrderedJson with_breakdown(const RlBreakdown& it, OrderedJson out) {
   return out;
 }
 
-OrderedJson evaluation_json(const std::optional<RlEvaluation>& score) {
+Json evaluation_json(const std::optional<RlEvaluation>& score) {
   if (!score) {
     return {};
   }
@@ -269,12 +269,12 @@ OrderedJson evaluation_json(const std::optional<RlEvaluation>& score) {
                                            {"pass_function", or_null(score->pass_function)}});
 }
 
-OrderedJson rl_json(const RlStatus& rl) {
-  OrderedJson trainers = OrderedJson::array();
+Json rl_json(const RlStatus& rl) {
+  Json trainers = Json::array();
   for (const RlStatus& trainer : rl.trainers) {
     trainers.push_back(rl_json(trainer));
   }
-  OrderedJson workers = OrderedJson::array();
+  Json workers = Json::array();
   for (const RlWorker& worker : rl.workers) {
     workers.push_back({{"name", worker.name},
                        {"alive", worker.alive},
@@ -299,8 +299,8 @@ OrderedJson rl_json(const RlStatus& rl) {
                                        {"trainers", trainers}});
 }
 
-OrderedJson value_json(const std::optional<Measurement>& score) {
-  return score ? OrderedJson(score->value) : OrderedJson();
+Json value_json(const std::optional<Measurement>& score) {
+  return score ? Json(score->value) : Json();
 }
 
 std::optional<double> metric(const NamedMetrics& metrics, const std::string& name) {
@@ -363,8 +363,8 @@ std::string gradients_text(const GradientSteps& it) {
   return out;
 }
 
-OrderedJson run_json(const RunStatus& run) {
-  OrderedJson islands = OrderedJson::array();
+Json run_json(const RunStatus& run) {
+  Json islands = Json::array();
   for (const IslandStatus& island : run.islands) {
     islands.push_back({{"id", island.id},
                        {"state", island.state},
@@ -390,7 +390,7 @@ OrderedJson run_json(const RunStatus& run) {
       warnings.push_back(problem.message);
     }
   }
-  OrderedJson out = {{"schema", "yeto.status/1"},
+  Json out = {{"schema", "yeto.status/1"},
                      {"name", run.name},
                      {"run_id", or_null(run.run_id)},
                      {"state", run.state},
@@ -410,7 +410,7 @@ OrderedJson run_json(const RunStatus& run) {
                      {"eta_s", or_null(run.eta_s)},
                      {"error", or_null(run.error)},
                      {"artifact", or_null(run.artifact)},
-                     {"problems", problems_json<OrderedJson>(run.problems)},
+                     {"problems", problems_json<Json>(run.problems)},
                      {"last_step_age_s", or_null(run.last_step_age_s)},
                      {"heldout_loss_before", value_json(run.facts.heldout_loss.before)},
                      {"heldout_loss_latest", value_json(run.facts.heldout_loss.latest)}};
@@ -512,7 +512,7 @@ std::string result_text(const RunStatus& run) {
 std::string status_json(const RunStatus& run) { return json_document(run_json(run)); }
 
 std::string status_json(const std::vector<RunStatus>& runs) {
-  OrderedJson out = OrderedJson::array();
+  Json out = Json::array();
   for (const RunStatus& run : runs) {
     out.push_back(run_json(run));
   }

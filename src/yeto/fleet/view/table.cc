@@ -4,7 +4,7 @@
 #include <algorithm>
 
 #include "yeto/base/format.h"
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 
 namespace yeto::fleet {
 
@@ -29,29 +29,29 @@ std::string table_text(const Table& rows, const std::string& indent) {
 
 std::string table_json(const Table& rows, const std::vector<std::string>& warnings,
                        const std::string& schema) {
-  OrderedJson out = {{"schema", schema}, {"rows", OrderedJson::array()}, {"warnings", warnings}};
+  Json out = {{"schema", schema}, {"rows", Json::array()}, {"warnings", warnings}};
   for (std::size_t column = 0; column < rows.front().size(); ++column) {
     std::string key = rows.front()[column];
     std::ranges::transform(key, key.begin(),
                            [](unsigned char c) { return static_cast<char>(std::tolower(c)); });
     for (std::size_t row = 1; row < rows.size(); ++row) {
       const std::string& text = rows[row][column];
-      const OrderedJson number = try_parse_json<OrderedJson>(text);
+      const Json number = try_parse_json(text);
       out["rows"][row - 1][key] = number.is_number() ? number
-                                  : text == "-"      ? OrderedJson()
-                                                     : OrderedJson(text);
+                                  : text == "-"      ? Json()
+                                                     : Json(text);
     }
   }
   return json_document(out);
 }
 
 std::string json_lines(const std::string& text) {
-  const OrderedJson json = try_parse_json<OrderedJson>(text);
+  const Json json = try_parse_json(text);
   if (!json.is_array()) {
     return json.is_object() ? json_line(json) : text;
   }
   std::string out;
-  for (const OrderedJson& one : json) {
+  for (const Json& one : json) {
     out += json_line(one);
   }
   return out;

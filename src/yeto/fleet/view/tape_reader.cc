@@ -8,8 +8,6 @@
 namespace yeto::fleet {
 namespace {
 
-using Json = nlohmann::json;
-
 std::map<int, IslandRounds> parts_of(const Json& round) {
   std::map<int, IslandRounds> out;
   for (const Json& seat : round.value("expected", Json())) {
@@ -31,7 +29,7 @@ std::map<int, IslandRounds> parts_of(const Json& round) {
 
 bool TapeReader::take(std::string_view text) {
   try {
-    const Json line = parse_json<Json>(text);
+    const Json line = parse_json(text);
     const auto event = line.at("event").get<std::string>();
     if (event == "join" || event == "lost") {
       IslandRounds& island = outside_rounds_.islands[line.at("seat").get<int>()];

@@ -28,8 +28,6 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Cut, seat, seats, version, next_position, ope
 
 namespace {
 
-using Json = nlohmann::json;
-
 constexpr const char* kSegmentSchema = "yeto.rl.segment/1";
 constexpr const char* kControlSchema = "yeto.rl.control/1";
 constexpr const char* kHeartbeatSchema = "yeto.rl.heartbeat/1";
@@ -89,21 +87,17 @@ void require_schema(const std::string& found, std::string_view known) {
   }
 }
 
-std::string dump(const Json& json) {
-  return json.dump(-1, ' ', false, Json::error_handler_t::replace);
-}
-
 Bytes encode_document(Json json, const char* schema) {
   json["schema"] = schema;
   json["sha256"] = std::string(kDigestDigits, '0');
-  const std::string text = dump(json);
+  const std::string text = canonical_json(json);
   Bytes bytes(text.begin(), text.end());
   seal(bytes);
   return bytes;
 }
 
 Json parse_document(ByteView bytes, const char* schema) {
-  Json json = parse_json<Json>(as_text(bytes));
+  Json json = parse_json(as_text(bytes));
   require_schema(json.at("schema").get<std::string>(), schema);
   return json;
 }
@@ -203,7 +197,7 @@ std::vector<Group> parse_segment(ByteView bytes) {
   if (file->find("teacher_logprobs") != nullptr) {
     unread.teacher_logprobs = token_tensor(*file, "teacher_logprobs", DType::kF32);
   }
-  const Json list = parse_json<Json>(metadata.at("groups"));
+  const Json list = parse_json(metadata.at("groups"));
   std::vector<Group> groups;
   for (const Json& json : list.get_ref<const Json::array_t&>()) {
     Group& group = groups.emplace_back();
@@ -269,7 +263,7 @@ Result<Bytes> encode_segment(std::span<const Group> groups) {
     tensors.push_back({"teacher_logprobs", DType::kF32, scored,
                        as_bytes_view(std::span<const float>(all.teacher_logprobs))});
   }
-  const weights::Metadata metadata{{"groups", dump(list)},
+  const weights::Metadata metadata{{"groups", canonical_json(list)},
                                    {"schema", kSegmentSchema},
                                    {"sha256", std::string(kDigestDigits, '0')}};
   auto parts = weights::layout_file(tensors, metadata);

@@ -245,7 +245,7 @@ class DigestsTest : public testing::TestWithParam<Case> {
     std::ifstream in(folder_ / "tape.jsonl");
     for (std::string line; std::getline(in, line);) {
       // The last line may be half written at this moment.
-      const auto json = nlohmann::json::parse(line, nullptr, false);
+      const auto json = Json::parse(line, nullptr, false);
       if (json.is_object() && json["event"] == "round" && json["committed"] == true) {
         out[{json["fragment"], json["version"]}] = json["digest"];
       }

@@ -15,8 +15,6 @@
 namespace yeto::sync::client {
 namespace {
 
-using Json = nlohmann::json;
-
 constexpr std::size_t kMaxEndpointBytes = 64U << 10;
 constexpr std::size_t kMaxMetricBytes = 8192;
 
@@ -66,7 +64,7 @@ Result<net::Address> Endpoint::resolve() const {
     return address_;
   }
   YETO_ASSIGN(const std::string text, read_json_text(file_, kMaxEndpointBytes));
-  const Json json = try_parse_json<Json>(text);
+  const Json json = try_parse_json(text);
   if (!json.is_object() || !json.contains("host") || !json["host"].is_string() ||
       !json.contains("port") || !json["port"].is_number_unsigned()) {
     return fail(unreadable(file_, "not an endpoint file: host and port are missing"));
@@ -117,7 +115,7 @@ Status check_metric(std::string_view text) {
   if (text.find('\n') != std::string_view::npos) {
     return fail(ErrorCode::kData, "a metric must be a single line");
   }
-  const Json json = try_parse_json<Json>(text);
+  const Json json = try_parse_json(text);
   if (!json.is_object()) {
     return fail(ErrorCode::kData, "a metric must be one JSON object");
   }

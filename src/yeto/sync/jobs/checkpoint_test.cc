@@ -527,8 +527,8 @@ checkpoint::Manifest some_manifest();
 // What version 0.1.0 wrote: one codec, no correction, records, data or merged bases.
 TEST(Manifest, OneOfTheFirstVersionIsRead) {
   checkpoint::Manifest manifest = some_manifest();
-  nlohmann::ordered_json json =
-      nlohmann::ordered_json::parse(checkpoint::manifest_to_json(manifest));
+  Json json =
+      Json::parse(checkpoint::manifest_to_json(manifest));
   for (const char* key : {"codecs", "correction", "tape", "commits", "data", "xxh3_128"}) {
     json.erase(key);
   }

@@ -17,7 +17,6 @@ namespace {
 
 using namespace yeto;
 using namespace yeto::sync;
-using Json = nlohmann::ordered_json;
 
 // As a syncer has it that has served for a while.
 std::string a_manifest(bool gradients) {
@@ -112,7 +111,7 @@ extern "C" std::size_t LLVMFuzzerCustomMutator(std::uint8_t* data, std::size_t s
     return fuzz::mutate(data, size, max, seed, example);
   }
   bend(json, rng);
-  const std::string text = json.dump(-1, ' ', false, Json::error_handler_t::replace);
+  const std::string text = compact_json(json);
   const std::size_t bytes = std::min(max, text.size());
   std::copy_n(text.begin(), bytes, data);
   return bytes;

@@ -9,8 +9,6 @@
 namespace yeto::sync::checkpoint {
 namespace {
 
-using Json = nlohmann::ordered_json;
-
 constexpr const char* kSelfDigest = "xxh3_128";  // of the manifest without this field
 
 // Thrown and caught in this file only.
@@ -436,20 +434,20 @@ std::string manifest_to_json(const Manifest& manifest) {
   }
   // Texts that are no UTF-8 (a seat's free text, say) are replaced rather than thrown upon.
   const auto replace = Json::error_handler_t::replace;
-  json = parse_json<Json>(json.dump(-1, ' ', false, replace));
+  json = parse_json(json.dump(-1, ' ', false, replace));
   json[kSelfDigest] = self_digest(json);
   return json.dump(2) + "\n";
 }
 
 Result<Manifest> manifest_from_json(std::string_view text, std::string_view where) {
   try {
-    const Json json = parse_json<Json>(text);
+    const Json json = parse_json(text);
     YETO_TRY(check_schema(json, where));
     return manifest_of(json);
   } catch (const Bad& bad) {
     return fail(ErrorCode::kDamaged, "the manifest is damaged: " + bad.what, std::string(where),
                 "restore the folder from a backup, or start a new run in another folder");
-  } catch (const nlohmann::json::exception&) {
+  } catch (const Json::exception&) {
     return fail(ErrorCode::kDamaged, "the manifest is damaged: it is not valid JSON",
                 std::string(where),
                 "restore the folder from a backup, or start a new run in another folder");
@@ -467,7 +465,7 @@ std::string pieces_to_json(const Layout& layout, std::uint32_t fragment) {
                    {"count", piece.count},
                    {"offset", piece.offset}});
   }
-  return out.dump(-1, ' ', false, Json::error_handler_t::replace);
+  return compact_json(out);
 }
 
 }  // namespace yeto::sync::checkpoint

@@ -34,7 +34,6 @@ namespace yeto::sync {
 namespace learners_test {
 
 namespace fs = std::filesystem;
-using Json = nlohmann::json;
 
 constexpr std::uint32_t kLearners = 3;
 constexpr Nanos kPatience = 60 * kSecond;

@@ -4,17 +4,11 @@
 
 #include "yeto/base/bytes.h"
 #include "yeto/base/format.h"
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/sync/server/records.h"
 
 namespace yeto::sync {
 namespace {
-
-using Json = OrderedJson;
-
-std::string one_line(const Json& json) {
-  return json.dump(-1, ' ', false, Json::error_handler_t::replace);
-}
 
 Json tape_json(const TapeHead& head, std::string_view event, const Json& fields) {
   Json out{{"ts", head.wall_s}, {"seq", head.seq}, {"term", head.term}, {"event", event}};
@@ -146,7 +140,7 @@ struct RecordWriter {
   }
   Json operator()(const TapeMetric& r) const {
     Json out = tape_json(head, "metric", {{"seat", r.seat}});
-    Json data = try_parse_json<Json>(r.json);
+    Json data = try_parse_json(r.json);
     if (data.is_object()) {
       out["data"] = std::move(data);
     } else {
@@ -208,7 +202,7 @@ Json fragments_json(const StatusRecord& record) {
 
 std::string tape_line(const TapeHead& head, const TapeRecord& record,
                       const std::vector<SeatValue>& weights) {
-  return one_line(std::visit(RecordWriter{head, weights}, record));
+  return compact_json(std::visit(RecordWriter{head, weights}, record));
 }
 
 std::string tape_repaired_line(const TapeHead& head, const TapeRound& record,
@@ -218,7 +212,7 @@ std::string tape_repaired_line(const TapeHead& head, const TapeRound& record,
     out[time] = nullptr;
   }
   out["repaired"] = true;
-  return one_line(out);
+  return compact_json(out);
 }
 
 std::string tape_run_line(const TapeHead& head, const RunRecord& record) {
@@ -232,11 +226,11 @@ std::string tape_run_line(const TapeHead& head, const RunRecord& record) {
     out["global_step"] = record.global_step;
     out["versions"] = record.versions;
   }
-  return one_line(out);
+  return compact_json(out);
 }
 
 std::optional<std::uint64_t> seq_of_tape_line(std::string_view line) {
-  const Json json = try_parse_json<Json>(line);
+  const Json json = try_parse_json(line);
   if (!json.is_object() || !json.contains("seq") || !json["seq"].is_number_unsigned()) {
     return std::nullopt;
   }
@@ -248,7 +242,7 @@ std::optional<CommittedRound> committed_round_of(std::string_view line) {
   if (line.find("\"event\":\"round\"") == std::string_view::npos) {
     return std::nullopt;
   }
-  const Json json = try_parse_json<Json>(line);
+  const Json json = try_parse_json(line);
   if (!json.is_object() || json.value("committed", Json()) != true) {
     return std::nullopt;
   }
@@ -327,7 +321,7 @@ Result<EndpointRecord> parse_endpoint(std::string_view text, const std::string& 
     return fail(ErrorCode::kConfig, std::move(what), where,
                 "the file is written by `yeto syncer` when it listens");
   };
-  const Json json = try_parse_json<Json>(text);
+  const Json json = try_parse_json(text);
   if (!json.is_object()) {
     return bad("the endpoint file is not a JSON object");
   }

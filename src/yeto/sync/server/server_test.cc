@@ -24,7 +24,6 @@ namespace yeto::sync {
 namespace server_test {
 
 namespace fs = std::filesystem;
-using Json = nlohmann::json;
 
 constexpr Nanos kWait = 30 * kSecond;
 constexpr char kRun[] = "test-run";

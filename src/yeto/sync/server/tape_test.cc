@@ -24,7 +24,6 @@ namespace yeto::sync {
 namespace tape_test {
 
 namespace fs = std::filesystem;
-using Json = nlohmann::json;
 
 class TapeTest : public ::testing::Test {
  protected:

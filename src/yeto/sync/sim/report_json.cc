@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/codec/codec.h"
 #include "yeto/sync/sim/planning.h"
 
@@ -7,7 +7,7 @@ namespace yeto::sync::sim {
 
 std::string report_json(const PlanningReport& report) {
   const PlanningOptions& o = report.options;
-  OrderedJson out;
+  Json out;
   out["schema"] = "yeto.sim/1";
   out["plan"] = {{"learners", o.learners},
                  {"exchange", o.gradients ? "gradients" : "weights"},
@@ -44,7 +44,7 @@ std::string report_json(const PlanningReport& report) {
   out["ready_p50_s"] = report.ready_p50_s;
   out["syncer_buffer_bytes_max"] = report.buffer_bytes;
   out["violation"] = or_null(report.violation);
-  out["timeline"] = OrderedJson::array();
+  out["timeline"] = Json::array();
   for (const TimelinePoint& point : report.timeline) {
     out["timeline"].push_back({{"at_s", point.at_s},
                                {"training", point.training},

@@ -2,7 +2,7 @@
 #include <cmath>
 
 #include "yeto/base/format.h"
-#include "yeto/base/json_output.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/sync/sim/seeds.h"
 
 namespace yeto::sync::sim {
@@ -23,7 +23,7 @@ std::string search_text(const SeedSearch& search, const SeedReport& report) {
 }
 
 std::string search_json(const SeedSearch& search, const SeedReport& report) {
-  OrderedJson failures = OrderedJson::array();
+  Json failures = Json::array();
   for (const SeedFailure& failure : report.failures) {
     failures.push_back({{"seed", failure.seed}, {"violation", failure.violation}});
   }
