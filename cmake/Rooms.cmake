@@ -4,7 +4,7 @@
 #   One folder is one module: the library yeto_NAME, and the program NAME_tests with all its tests
 #   (a slash in NAME becomes an underscore).
 #   SPEED says how far it is optimised (CompileTime.cmake); the default is cold.
-#   DEPS are the modules whose headers it may include (base is implied). tests/arrows checks the
+#   DEPS are the modules whose headers it may include (base is implied). tests/layering checks the
 #   includes against build/arrows.txt, which is written here.
 #   TEST_DEPS are modules that only the tests use.
 #   PRIVATE_LIBS are third parties that only its .cc files see, tests included.

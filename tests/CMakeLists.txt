@@ -3,10 +3,10 @@
 # Python stands at the tests only; without an interpreter the C++ tests still build and run.
 find_package(Python3 3.11 QUIET COMPONENTS Interpreter)
 if(Python3_Interpreter_FOUND)
-  add_test(NAME arrows.tree COMMAND "${Python3_EXECUTABLE}" "${CMAKE_CURRENT_SOURCE_DIR}/arrows/arrows.py"
+  add_test(NAME arrows.tree COMMAND "${Python3_EXECUTABLE}" "${CMAKE_CURRENT_SOURCE_DIR}/layering/arrows.py"
     "${PROJECT_SOURCE_DIR}" "${PROJECT_BINARY_DIR}/arrows.txt")
   add_test(NAME arrows.self_test COMMAND "${Python3_EXECUTABLE}"
-    "${CMAKE_CURRENT_SOURCE_DIR}/arrows/arrows_test.py")
+    "${CMAKE_CURRENT_SOURCE_DIR}/layering/arrows_test.py")
   set_tests_properties(arrows.tree arrows.self_test PROPERTIES LABELS "house" TIMEOUT 120)
 else()
   message(STATUS "yeto: no Python 3.11, so the arrows test is left out")

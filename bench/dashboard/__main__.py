@@ -17,9 +17,9 @@ from urllib.request import ProxyHandler, build_opener
 
 from bench.figures import Figure, print_figure
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests" / "shared"))
-from browser import chromium, dashboard_server, new_page  # noqa: E402
-from generated_run import GeneratedRun  # noqa: E402
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
+from shared.browser import chromium, dashboard_server, new_page  # noqa: E402
+from shared.generated_run import GeneratedRun  # noqa: E402
 
 ISLANDS, EVENTS, TIMES = 256, 1_000_000, 5
 TURNS = EVENTS // (2 * ISLANDS + 2) + 1

@@ -95,8 +95,8 @@ class Cloud:
 
     def __init__(self, folder):
         import boto3
-        from hub_server import Hub
         from moto.server import DomainDispatcherApplication, create_backend_app
+        from shared.hub_server import Hub
         from werkzeug.serving import make_server
 
         self._folder, self._lock = folder, threading.RLock()
@@ -311,7 +311,7 @@ def connect(folder):
 @contextmanager
 def start(folder):
     """A proxy of the `Cloud`. All processes of the lab end with the block, or with this one."""
-    paths = os.pathsep.join(str(ROOT / "tests" / name) for name in ("cloud_lab", "shared"))
+    paths = os.pathsep.join(str(ROOT / name) for name in ("tests/cloud_lab", "tests"))
     code = "import lab_cloud; lab_cloud.serve()"
     environment = {
         "PATH": f"{os.environ['PATH']}:/usr/sbin",

@@ -18,9 +18,7 @@ import lab_cloud
 import pytest
 from lab_cache import ROOT
 
-sys.path.insert(0, str(ROOT / "python" / "tests"))
-
-pytestmark = pytest.mark.slow(reason="boots machines and installs PyTorch on them")
+pytestmark = pytest.mark.release(reason="boots machines and installs PyTorch on them")
 
 SMALL = "--model org/tiny --data org/chat-traces --seq-len 128 --yes"
 PIP_ERROR = "invalid floating-point value: 'never'"  # on a broken machine
@@ -104,7 +102,7 @@ class Lab:
 
 
 def publish(cloud, folder):
-    from chat_fixtures import make_model, talk, write_rows
+    from shared.models.chat_fixtures import make_model, talk, write_rows
 
     model = make_model(folder / "model", max_position_embeddings=2048)
     cloud.publish("org/tiny", {file.name: file.read_bytes() for file in model.iterdir()})

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-import warm_start
+from shared import warm_start
 
 RELEASES = sorted(script.parent for script in Path(__file__).parent.glob("*/check.sh"))
 

@@ -2,7 +2,7 @@
 // Goal: our code writes and reads the very bytes of protocol_vectors.json, which come from a client
 // written from docs/internals/protocol.md and docs/internals/design.md alone. So page, C++ and
 // Python agree. Made again with:
-// python tests/e2e/stranger/vectors.py > tests/golden/protocol_vectors.json
+// python tests/shared/stranger/vectors.py > tests/golden/protocol_vectors.json
 #include <gtest/gtest.h>
 
 #include <cstring>

@@ -15,8 +15,8 @@ from simulated_gpu import counted, gpu
 
 def check_scores(trainer, base, batch):
     """A packed pass gives Transformers' log-probs, without a mask or a product for each token."""
-    from family_fixtures import open_published
-    from rl_trainer_fixtures import plain_pass
+    from shared.models.family_fixtures import open_published
+    from shared.rl.rl_trainer_fixtures import plain_pass
 
     trainer.forward([batch[0].sample])  # Kernels are checked at their first use.
     with counted() as counts:
@@ -64,8 +64,8 @@ def main(flags):
     without_cpu_stand_ins()
     gc.disable()
     simulated_gpu.install(2e9, ranks=1, values=True)
-    from family_fixtures import make_published
-    from rl_trainer_fixtures import make_round, rl_options
+    from shared.models.family_fixtures import make_published
+    from shared.rl.rl_trainer_fixtures import make_round, rl_options
 
     from yeto.rl.algorithms import load_spec
     from yeto.rl.trainers import find_trainer

@@ -125,7 +125,7 @@ def prepare(case, folder):
         return model, ["--data", write_image_rows(data)]
     if case.model in LANGUAGE_MODELS:
         return model, []
-    from diffusion_fixtures import write_clips, write_pictures
+    from shared.diffusion.diffusion_fixtures import write_clips, write_pictures
 
     if case.model == "flux" and not data.exists():
         write_pictures(data, 1, (1024, 1024))

@@ -67,7 +67,7 @@ def _write_sparse(folder, stem, tensors):
 
 def _write_qwen_processor(folder):
     import transformers as t
-    from vision_fixtures import _TEMPLATE
+    from shared.models.vision_fixtures import _TEMPLATE
 
     tokenizer = t.AutoTokenizer.from_pretrained(folder)
     tokens = ["<|vision_start|>", "<|image_pad|>", "<|vision_end|>", "<|video_pad|>"]
@@ -122,7 +122,7 @@ def _pipeline_parts(name):
 
 def _write_pipeline(name, folder):
     import torch
-    from diffusion_fixtures import make_pipeline
+    from shared.diffusion.diffusion_fixtures import make_pipeline
 
     make_pipeline("wan21" if name == "wan" else name, folder)  # Its tokenizers and scheduler stay.
     with torch.device("meta"):

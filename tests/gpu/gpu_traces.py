@@ -23,11 +23,11 @@ import pytest
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
-sys.path += [str(ROOT / "tests/shared"), str(ROOT / "python/tests")]
+sys.path.append(str(ROOT / "tests"))
 
-import engine_envs  # noqa: E402
-from fork_server import ForkServer  # noqa: E402
 from gpu_models import model_folder  # noqa: E402
+from shared import engine_envs  # noqa: E402
+from shared.fork_server import ForkServer  # noqa: E402
 
 RANKS = 8
 TORCH = "2.13.0+cpu"
@@ -43,7 +43,7 @@ VARIABLES = {
 
 def gpu_variables(more_paths):
     assert version("torch") == TORCH, f"the simulated GPU needs PyTorch {TORCH}"
-    paths = [HERE, ROOT / "tests/shared", ROOT / "python", ROOT / "python/tests", *more_paths]
+    paths = [HERE, ROOT / "tests", ROOT / "python", *more_paths]
     path = os.pathsep.join(map(str, [*paths, engine_envs.install("kernels")]))
     return VARIABLES | {"PYTHONPATH": path}
 

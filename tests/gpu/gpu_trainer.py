@@ -13,7 +13,7 @@ from unittest.mock import Mock
 import numpy as np
 import simulated_gpu
 import torch
-from fork_server import serve
+from shared.fork_server import serve
 
 phases = {}
 

@@ -8,8 +8,8 @@ from pathlib import Path
 os.environ["TRITON_INTERPRET"] = "1"
 
 import numpy as np  # noqa: E402
-from family_fixtures import make_published  # noqa: E402
-from model_fixtures import load, make_bin, stir  # noqa: E402
+from shared.models.family_fixtures import make_published  # noqa: E402
+from shared.models.model_fixtures import load, make_bin, stir  # noqa: E402
 from triton import language  # noqa: E402
 from triton.language.extra import libdevice  # noqa: E402
 from triton.runtime import interpreter  # noqa: E402
@@ -41,7 +41,8 @@ liger._check_device = lambda _: None
 for family in sys.argv[1:]:
     flags = ["--gradient-checkpointing=on"]
     if family == "qwen3_vl":  # Liger changes its tower too, which the start-up check does not run.
-        from test_vision import make_vision_model, rows_of
+        from shared.models.vision_fixtures import make_vision_model
+        from shared.models.vision_rows import rows_of
 
         folder = make_vision_model(Path(family), family)
         rows, flags = rows_of(folder)[0], [*flags, "--train-vision=all"]

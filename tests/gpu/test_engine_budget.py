@@ -5,10 +5,10 @@ import json
 import subprocess
 import sys
 
-import engine_envs
 import pytest
-from engine_sizing import GIB, Case, size_engines
 from gpu_models import model_folder
+from shared import engine_envs
+from shared.engine_sizing import GIB, Case, size_engines
 
 from yeto.learner.options import parse
 from yeto.rl.engines.memory import OWN_FRACTION, RUNTIME_BYTES, SHARED_FRACTION, GpuMemory

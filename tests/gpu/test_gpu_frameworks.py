@@ -3,9 +3,9 @@
 
 import sys
 
-import engine_envs
 import pytest
 from gpu_traces import HERE, run_with_gpu
+from shared import engine_envs
 
 
 @pytest.mark.slow(reason="each imports a framework")
@@ -19,7 +19,7 @@ from gpu_traces import HERE, run_with_gpu
 def test_scores_are_right_and_offloading_changes_nothing(mode, tmp_path):
     backend, layout, tuning = mode.split()
     flags = [f"--rl-backend={backend}", f"--island-backend={layout}", f"--tuning={tuning}"]
-    python, paths = sys.executable, [HERE.parents[1] / "python/tests/rl"]
+    python, paths = sys.executable, []
     if backend == "native":
         paths.append(engine_envs.install("megatron"))
     else:

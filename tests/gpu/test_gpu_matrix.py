@@ -5,11 +5,11 @@ that was planned."""
 import json
 
 import pytest
-from engine_sizing import Case as EngineCase
-from engine_sizing import size_engines
 from gpu_matrix import CASES, RATIO_MAX, RATIO_MIN, TOO_LARGE, Case, run, yeto
 from gpu_models import LANGUAGE_MODELS, model_folder
 from gpu_traces import ROOT, needs_gpu, trace
+from shared.engine_sizing import Case as EngineCase
+from shared.engine_sizing import size_engines
 
 pytestmark = needs_gpu
 WIDE = pytest.mark.slow(reason="the quick starts stand for the matrix")

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from engine_envs import CACHE as ENGINE_CACHE
+from shared.engine_envs import CACHE as ENGINE_CACHE
 from uv import find_uv_bin
 
 ROOT = Path(__file__).resolve().parents[2]

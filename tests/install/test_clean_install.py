@@ -17,24 +17,25 @@ from fnmatch import fnmatch
 import pytest
 from clean_environments import ROOT, TORCH_BY_PYTHON, environment, run
 
-sys.path[:0] = [str(ROOT / "scripts"), str(ROOT / "python/tests")]
-import setup  # noqa: E402
+import setup
 
-pytestmark = pytest.mark.slow(reason="builds Yeto, and installs PyTorch from PyPI twice")
+pytestmark = pytest.mark.release(reason="builds Yeto, and installs PyTorch from PyPI twice")
 TRAINING_TESTS = [
-    "test_training.py::test_loss_at_targets_equals_full_logits",
-    "test_optimize.py::test_an_update_does_not_depend_on_how_its_rows_are_split",
-    "test_packing.py::test_rows_have_the_loss_and_gradients_that_they_have_alone",
-    "test_attention.py::test_rows_are_one_call_each_where_pytorch_is_too_old_for_one_in_all",
-    "test_shard.py::test_a_shared_out_model_gets_the_update_of_one_process",
-    "test_shard.py::test_a_shared_out_model_is_judged_asked_and_saved_whole",
-    "test_shard.py::test_ranks_may_use_different_parameters_and_continue_after_an_error",
-    "test_snapshot.py::test_a_killed_island_goes_on_bit_for_bit",
-    "rl/test_rl_update.py::test_each_algorithm_makes_the_update_of_plain_autograd",
-    "rl/test_rl_update.py::test_a_restored_snapshot_makes_a_bit_equal_next_round",
+    "sft/test_training.py::test_loss_at_targets_equals_full_logits",
+    "sft/test_optimize.py::test_an_update_does_not_depend_on_how_its_rows_are_split",
+    "models/test_packing.py::test_rows_have_the_loss_and_gradients_that_they_have_alone",
+    "models/test_attention.py::test_rows_are_one_call_each_where_pytorch_is_too_old_for_one_in_all",
+    "learner/test_shard.py::test_a_shared_out_model_gets_the_update_of_one_process",
+    "learner/test_shard.py::test_a_shared_out_model_is_judged_asked_and_saved_whole",
+    "learner/test_shard.py::test_ranks_may_use_different_parameters_and_continue_after_an_error",
+    "learner/test_snapshot.py::test_a_killed_island_goes_on_bit_for_bit",
+    "rl_training/test_rl_update.py::test_each_algorithm_makes_the_update_of_plain_autograd",
+    "rl_training/test_rl_update.py::test_a_restored_snapshot_makes_a_bit_equal_next_round",
 ]
 # This calls a private operator, which the lowest version is not asked for.
-VARLEN_TEST = "test_attention.py::test_the_variable_length_kernel_is_given_rows_windows_and_sinks"
+VARLEN_TEST = (
+    "models/test_attention.py::test_the_variable_length_kernel_is_given_rows_windows_and_sinks"
+)
 LOSSES = """
 import json, sys, torch
 from peft import PeftModel
@@ -122,7 +123,7 @@ def installations(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def inputs(tmp_path_factory):
-    from chat_fixtures import make_model, talk, write_rows
+    from shared.models.chat_fixtures import make_model, talk, write_rows
 
     folder = tmp_path_factory.mktemp("inputs")
     rows = [talk(f"{number}: cat?", "The cat is green.") for number in range(120)]
@@ -151,7 +152,7 @@ def test_training_is_right_at_both_ends_of_the_range_of_pytorch(installations, v
     yeto = installations(version)
     yeto.install("wheel")
     names = TRAINING_TESTS + [VARLEN_TEST] * (version == max(TORCH_BY_PYTHON))
-    tests = [ROOT / "python/tests" / name for name in names]
+    tests = [ROOT / "tests" / name for name in names]
     command = [yeto.python, "-m", "pytest", "-q", "-pno:cacheprovider", "-mnot slow", *tests]
     said = yeto(*command, f"--basetemp={yeto.home}/tests", PYTHONPATH=str(yeto.venv / "tools"))
     assert "skipped" not in said, said

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 from clean_environments import ROOT, TORCH, uv
-from fake_packages import write_wheel
 from packaging.requirements import Requirement
+from shared.fake_packages import write_wheel
 
 from yeto import node_install
 from yeto.node_install import CPU, CUDA_12, CUDA_12_ARM, CUDA_13, Gpu, choose_build

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Goal: the installed binaries start on glibc 2.28, and a build says what it lacks in one line.
 
-Method: objdump, pip and CMake. tests/e2e/test_old_glibc.py runs the binaries on the real library.
+Method: objdump, pip and CMake. tests/hosts/test_old_glibc.py runs the binaries on the real library.
 """
 
 import os
@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
-from prebuilt import ROOT
+from shared.prebuilt import ROOT
 
 from yeto import wheel
 

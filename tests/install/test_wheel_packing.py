@@ -16,7 +16,7 @@ import zipfile
 from pathlib import Path
 
 import pytest
-from prebuilt import OFFLINE_PIP, ROOT, cmake_project, make_foreign
+from shared.prebuilt import OFFLINE_PIP, ROOT, cmake_project, make_foreign
 
 from yeto import wheel
 

@@ -26,8 +26,7 @@ class Case(NamedTuple):
 def size_engines(engine, *cases):
     """For each colocated case: `error` if the engine refuses it, else None. SGLang also gives its
     `kv_bytes` and `state_bytes` per GPU, `tokens` and `responses`, and vLLM its `budget_bytes`."""
-    import engine_envs
-
+    from shared import engine_envs
     from yeto.learner.options import parse
     from yeto.rl.engines import ENGINES
     from yeto.rl.engines.memory import GpuMemory

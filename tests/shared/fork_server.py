@@ -16,9 +16,9 @@ import tempfile
 import traceback
 import weakref
 from multiprocessing.connection import Pipe, wait
-from pathlib import Path
 
-from engine_envs import LOOPBACK_ONLY
+from shared.engine_envs import LOOPBACK_ONLY
+from shared.paths import TESTS
 
 _CALL_SECONDS = 900
 
@@ -26,7 +26,7 @@ _CALL_SECONDS = 900
 class ForkServer:
     def __init__(self, command, paths):
         """`command` calls `serve`. `paths` go before PYTHONPATH."""
-        paths = [*paths, Path(__file__).parent, *filter(None, [os.environ.get("PYTHONPATH")])]
+        paths = [*paths, TESTS, *filter(None, [os.environ.get("PYTHONPATH")])]
         variables = {"PYTHONPATH": os.pathsep.join(map(str, paths)), "OMP_NUM_THREADS": "1"}
         self._log = tempfile.TemporaryFile("a+b", buffering=0)
         self._process = subprocess.Popen(

@@ -18,7 +18,8 @@ from typing import Any
 from urllib.parse import unquote
 
 import pytest
-from s3_server import clean_environment
+
+from shared.s3_server import clean_environment
 
 
 class Hub:

@@ -2,7 +2,7 @@
 // Goal: a merge gives a whole model or leaves no trace, goes on where it was killed, and refuses by
 // name what would give a wrong model. Method: a model of four small tensors in several files, a
 // process killed at each of its calls, and one fault at a time. Values are compared with PEFT's in
-// tests/e2e/test_merge.py.
+// tests/results/test_merge.py.
 #include "yeto/adapter/merge.h"
 
 #include <gtest/gtest.h>

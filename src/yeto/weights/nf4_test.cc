@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Goal: codes and scales are those of bitsandbytes, and what comes back is the nearest level.
-// Method: golden digests of what bitsandbytes 0.50 packs for `fixture` (python/tests/test_nf4.py
+// Method: golden digests of what bitsandbytes 0.50 packs for `fixture` (tests/sft/test_nf4.py
 // holds the same ones), and the nearest level searched for plainly.
 #include "yeto/weights/nf4.h"
 

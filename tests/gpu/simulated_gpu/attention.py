@@ -4,7 +4,7 @@
 from itertools import pairwise
 
 import torch
-from host_device import aten
+from shared.host_device import aten
 
 from simulated_gpu.counters import counts
 from simulated_gpu.operators import cpu_kernels

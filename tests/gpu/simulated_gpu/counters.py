@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from host_device import HostDevice
+from shared.host_device import HostDevice
 
 gpu = HostDevice("cuda", dlpack_type=2, total=0)
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import torch
-from host_device import Event, Stream, nothing
+from shared.host_device import Event, Stream, nothing
 from torch.utils._device import _device_constructors
 
 from simulated_gpu.counters import count_sync, gpu

@@ -6,7 +6,7 @@ import mmap
 from functools import partial
 
 import torch
-from host_device import CPU, each, find_operator, tensors_in
+from shared.host_device import CPU, each, find_operator, tensors_in
 
 _FLOATS_MAX, _INTEGERS_MAX, _ON_HOST_MAX = 1 << 15, 1 << 20, 1 << 20
 _MAP_FLAGS = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | 0x4000  # MAP_NORESERVE

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import triton
-from host_device import aten, nothing, tensors_in
+from shared.host_device import aten, nothing, tensors_in
 
 from simulated_gpu.counters import count_call, gpu
 from simulated_gpu.cuda_module import PROCESSORS

@@ -5,7 +5,7 @@ from functools import partial
 
 import torch
 import torch.testing._internal.distributed.fake_pg  # Registers the backend "fake".
-from host_device import nothing, tensors_in
+from shared.host_device import nothing, tensors_in
 from torch import distributed
 from torch.distributed import distributed_c10d as c10d
 

@@ -4,7 +4,7 @@
 from functools import cache, partial
 
 import torch
-from host_device import aten, each, on_host, tensors_in
+from shared.host_device import aten, each, on_host, tensors_in
 from torch._decomp import decompositions
 
 from simulated_gpu import hollow

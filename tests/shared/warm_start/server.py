@@ -10,6 +10,7 @@ import runpy
 import signal
 import socket
 import sys
+from contextlib import suppress
 from importlib import import_module
 from select import select
 
@@ -20,9 +21,16 @@ SETTINGS = dict.fromkeys(
 READ_AT_IMPORT = "HF_", "TORCH_", "ATEN_", "CUDA_", "LD_", "MALLOC_", "XDG_CACHE"
 
 
+def reap_children(*_):
+    """Ignoring SIGCHLD would discard their CPU time, which scripts/test_times.py reports."""
+    with suppress(ChildProcessError):
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
+
+
 def accept(listener):
     """Returns a connection, in a process of its own."""
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    signal.signal(signal.SIGCHLD, reap_children)
     with listener:
         while sys.stdin not in select([listener, sys.stdin], [], [])[0]:
             client, _ = listener.accept()

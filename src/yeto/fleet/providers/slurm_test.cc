@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// What Yeto says to Slurm and reads from it. tests/e2e/test_slurm.py runs the real one.
+// What Yeto says to Slurm and reads from it. tests/hosts/test_slurm.py runs the real one.
 #include "yeto/fleet/providers/slurm.h"
 
 #include <gtest/gtest.h>

@@ -11,7 +11,7 @@
 namespace yeto::fleet {
 namespace {
 
-// Rows of the table in kLossSource, less its first row. tests/e2e/test_shape_money.py compares
+// Rows of the table in kLossSource, less its first row. tests/planner/test_shape_money.py compares
 // them.
 constexpr std::array<double, 2> kQ4LossPercent = {0.08, -0.04};
 constexpr std::array<double, 2> kLongestIntervalLossPercent = {1.86, 0.04};

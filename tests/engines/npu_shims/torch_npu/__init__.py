@@ -16,7 +16,7 @@ __version__ = "2.13.0+standin"
 npu_fusion_attention = None  # Transformers imports this name. Yeto does not call it.
 
 if "yeto.learner" not in sys.orig_argv or re.search("--device[= ]npu", " ".join(sys.orig_argv)):
-    sys.path.append(str(Path(__file__).resolve().parents[3] / "shared"))
+    sys.path.append(str(Path(__file__).resolve().parents[3]))
     from torch.utils.backend_registration import _setup_privateuseone_for_python_backend
 
     from torch_npu import hccl, kernels, no_cuda, npu

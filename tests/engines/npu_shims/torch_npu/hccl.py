@@ -5,7 +5,7 @@ import warnings
 from functools import partial
 
 import torch
-from host_device import each, on_host
+from shared.host_device import each, on_host
 from torch import distributed
 
 from torch_npu import npu

@@ -4,7 +4,7 @@
 from functools import partial
 
 import torch
-from host_device import aten, on_host, tensors_in
+from shared.host_device import aten, on_host, tensors_in
 
 from torch_npu import npu
 

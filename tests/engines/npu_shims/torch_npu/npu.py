@@ -8,7 +8,7 @@ from functools import wraps
 from types import SimpleNamespace
 
 import torch
-from host_device import Event, HostDevice, Stream, nothing  # noqa: F401
+from shared.host_device import Event, HostDevice, Stream, nothing  # noqa: F401
 
 calls = Counter()  # How often each counted function was called.
 generator = torch.Generator()

@@ -1,0 +1,167 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Goal: MLX islands take part in real runs, and mlx-lm loads what a run has trained.
+
+Method: the real executable and learners, with MLX on the CPU. A host without PyTorch stands for a
+Mac.
+"""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from importlib.util import find_spec
+
+import numpy as np
+import pytest
+import torch
+from shared.runs.islands import Islands, RunOf, islands
+from shared.runs.lab import ENDLESS, Lab, lab
+from shared.runs.mixed_fleets import FREQUENT_SNAPSHOTS, on_start
+from shared.runs.run_events import events, stop
+
+assert islands and lab  # fixtures
+
+pytestmark = pytest.mark.skipif(not find_spec("mlx_lm"), reason="mlx-lm is not installed")
+
+MLX_ISLAND = "local:1xcpu[backend=mlx]"
+WITHOUT_TORCH = "import sys; sys.modules.update(torch=None, peft=None, accelerate=None)"
+IDS = list(range(5, 45))
+MLX_LOGITS = f"""
+{WITHOUT_TORCH}
+import mlx.core as mx, mlx_lm
+mx.disable_compile()
+model, _ = mlx_lm.load(sys.argv[1], adapter_path=sys.argv[2])
+mx.save("logits.npy", model(mx.array([{IDS}]))[0])
+"""
+
+
+def log_of(islands: Islands, run: RunOf, seat: int) -> str:
+    return islands("logs", run.name, f"--island={seat}").stdout
+
+
+def expect_mlx_lm_to_equal_peft(islands: Islands, run: RunOf) -> None:
+    from peft import PeftModel
+    from transformers import AutoModelForCausalLM
+
+    done = islands("export", run.name, "--out=for-mlx", "--style=mlx", "-o", "json")
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert json.loads(done.stdout)["kind"] == "mlx-lora"
+    assert islands("verify", "for-mlx").returncode == 0
+    command = [sys.executable, "-c", MLX_LOGITS, str(islands.model), "for-mlx"]
+    subprocess.run(command, cwd=islands.folder, check=True, timeout=300)
+    base, ids = AutoModelForCausalLM.from_pretrained(islands.model), torch.tensor([IDS])
+    with torch.no_grad():
+        before = base(ids).logits[0].numpy()
+        expected = PeftModel.from_pretrained(base, run.output)(ids).logits[0].numpy()
+    assert np.abs(expected - before).max() > 0.01
+    np.testing.assert_allclose(np.load(islands.folder / "logits.npy"), expected, atol=1e-5)
+
+
+def test_a_run_without_torch_gives_an_adapter_for_peft_and_for_mlx_lm(islands: Islands) -> None:
+    islands.use_torch()
+    islands.env["PYTHONPATH"] = on_start(islands.folder / "mac", WITHOUT_TORCH)
+    flags = ("--island-backend=mlx", "--local-steps=8", "--inner-lr=0.01", "--rslora")
+    run = islands.launch(
+        "mac",
+        1,
+        *flags,
+        "--sample-prompt=Hi",
+        "--eval-every=0",
+        r"--lora-targets=re:.*(0.*q_proj|down_proj)",
+    )
+    run.expect_end("SUCCEEDED")
+    assert "nanobind" not in log_of(islands, run, 0)
+    expect_mlx_lm_to_equal_peft(islands, run)
+    refused = islands("export", "mac", "--out=merged", "--style=mlx", "--merge")
+    assert refused.returncode == 64 and "exclude each other" in refused.stderr
+
+
+@pytest.mark.slow(reason="it starts PyTorch twice")
+def test_mlx_lm_loads_a_dora_adapter_of_a_torch_run(islands: Islands) -> None:
+    islands.use_torch()
+    run = islands.launch("dora", 1, "--dora", "--local-steps=8", "--inner-lr=0.01")
+    run.expect_end("SUCCEEDED")
+    expect_mlx_lm_to_equal_peft(islands, run)
+
+
+@pytest.mark.slow(reason="it starts PyTorch twice")
+@pytest.mark.parametrize(
+    ("flags", "words"),
+    [
+        ("--tuning=full", "needs the LoRA adapter"),
+        ("--train-modules=lm_head --untie", "--train-modules"),
+        ("--lora-targets=lm_head", "no layer lm_head"),
+    ],
+)
+def test_what_mlx_lm_has_no_layout_for_is_not_exported(islands: Islands, flags, words) -> None:
+    islands.use_torch()
+    inputs = (f"--model={islands.model}", f"--data={islands.rows}", "--local-steps=4")
+    done = islands("launch", "--gpu=local:1xcpu", "--cluster-prefix=whole", *inputs, *flags.split())
+    assert done.returncode == 0, done.stderr
+    RunOf(islands, "whole", islands.folder).expect_end("SUCCEEDED")
+    refused = islands("export", "whole", "--out=for-mlx", "--style=mlx")
+    assert refused.returncode == 64 and words in refused.stderr, refused.stderr
+    assert not (islands.folder / "for-mlx").exists()
+
+
+@pytest.mark.slow(reason="two runs of two islands")
+def test_a_torch_and_an_mlx_island_learn_what_two_torch_islands_learn(islands: Islands) -> None:
+    """In lockstep, because otherwise the loss of so small a run depends on timing by several %."""
+    islands.use_torch()
+    flags = ("--base-quantization=nf4", "--local-steps=24", "--inner-lr=0.003", "--lockstep")
+    runs = [
+        islands.launch(name, f"local:1xcpu,{second}", *flags, "--eval-every=0")
+        for name, second in (("mixed", MLX_ISLAND), ("plain", "local:1xcpu"))
+    ]
+    for run in runs:
+        run.expect_end("SUCCEEDED")
+        assert run.digest(0) == run.digest(1)
+    assert ["with MLX" in log_of(islands, run, 1) for run in runs] == [True, False]
+    mixed, plain = (json.loads((run.output / "summary.json").read_text()) for run in runs)
+    print(plain["heldout_loss_before"], plain["heldout_loss_after"], mixed["heldout_loss_after"])
+    assert plain["heldout_loss_after"] < 0.99 * plain["heldout_loss_before"]
+    assert mixed["heldout_loss_after"] == pytest.approx(plain["heldout_loss_after"], rel=1e-4)
+
+
+@pytest.mark.slow(reason="it waits for a restart")
+def test_a_killed_mlx_island_resumes_and_ends_equal_to_a_torch_island(islands: Islands) -> None:
+    islands.use_torch()
+    islands.env["PYTHONPATH"] = on_start(islands.folder / "eager", FREQUENT_SNAPSHOTS)
+    flags = ("--base-quantization=nf4", "--local-steps=120", "--inner-lr=0.01", "--eval-every=0")
+    flags += ("--roster=fixed", "--lease-ms=600000", "--snapshot-every=1")
+    run = islands.launch("mixed", f"local:1xcpu,{MLX_ISLAND}", *flags)
+    run.until(lambda: any(run.folder.glob("islands/1/snapshots/step-?????????")), "a snapshot")
+    paused, killed = (island["pid"] for island in run.status()["islands"])
+    os.kill(paused, signal.SIGSTOP)  # It would otherwise finish alone during the restart.
+    try:
+        os.kill(killed, signal.SIGKILL)
+        run.until(lambda: events(run, 1, "resume"), "the MLX island is back")
+    finally:
+        os.kill(paused, signal.SIGCONT)
+    run.expect_end("SUCCEEDED")
+    (resumed,) = events(run, 1, "resume")
+    assert 0 < resumed["from_step"] < events(run, 1, None)[-1]["step"] == 120
+    assert sum(one["responded"] == [0, 1] for one in run.tape("round")) >= 10
+    assert "with MLX" in log_of(islands, run, 1) and "with MLX" not in log_of(islands, run, 0)
+    assert run.digest(0) == run.digest(1)
+    run.expect_honest_books()
+    summary = json.loads((run.output / "summary.json").read_text())
+    assert summary["heldout_loss_after"] < summary["heldout_loss_before"]
+
+
+@pytest.mark.slow(reason="three hosts that each import a framework several times")
+def test_hosts_without_torch_take_part_over_ssh_and_by_a_ticket(lab: Lab) -> None:
+    lab.use_torch()
+    mac = on_start(lab.folder / "mac", WITHOUT_TORCH)
+    lab.add_host("box1", PYTHONPATH=mac)
+    opened = ("--external-learners=1", "--syncer-public-addr=10.7.0.1:4000")
+    run = lab.launch("macs", "local:1xcpu,ssh:1xcpu@box1[backend=mlx]", *ENDLESS, *opened)
+    ticket = lab("join", "macs", "--issue").stdout.strip()
+    join = (lab.native, "join", ticket, "--gpu=1xcpu", "--backend=mlx")
+    guest = lab.spawn("hub", "env", f"PYTHONPATH={mac}", *join, f"--workdir={lab.folder}/guest")
+    run.until(lambda: any(len(one["responded"]) == 3 for one in run.tape("round")), "all merge")
+    stop(lab, run)
+    assert guest.wait(120) == 0
+    assert ["with MLX" in log_of(lab, run, seat) for seat in range(3)] == [False, True, True]
+    run.expect_honest_books()

@@ -1,0 +1,612 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The sky part of the bridge against the real SkyPilot, its API server, and moto.
+
+Goal: requests that SkyPilot accepts, no secret on a node that does not need it, and machines that
+are found and ended from anywhere. No node ever answers ssh here, so no launch comes to its end.
+"""
+
+from __future__ import annotations
+
+import csv
+import json
+import os
+import signal
+import socket
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import boto3
+import pytest
+from moto import settings
+from shared.clouds.bridge_fixtures import Bridge
+from shared.clouds.sky_fixtures import ROWS, SECRET, Clouds, make_home, with_sdk
+from shared.paths import ROOT, SHARED
+from werkzeug.serving import make_server
+
+from yeto.bridge.provider import LOGIN
+from yeto.errors import YetoError
+
+TAGS = {"yeto-run": "abc123", "yeto-owner": "Some.One@host", "yeto-expires": "1800000000"}
+# Starts the server, tells its process id, and enables the clouds without asking them.
+PREPARE = f"""
+import hashlib, pathlib, psutil, time
+from sky import global_user_state as state
+from sky.catalog.common import get_catalog_path
+user = hashlib.md5(sky.AWS.get_active_user_identity()[0].encode()).hexdigest()[:8]
+zones = "AvailabilityZoneName,AvailabilityZone\\nus-east-1a,use1-az6\\n"
+pathlib.Path(get_catalog_path(f"aws/az_mappings-{{user}}.csv")).write_text(zones)
+# The wheel of itself that SkyPilot would build, with a registry, for the nodes.
+wheel = pathlib.Path.home() / f".sky/wheels/yeto-test/skypilot-{{sky.__version__}}-py3-none-any.whl"
+wheel.parent.mkdir(parents=True)
+wheel.touch()
+config = pathlib.Path.home() / ".sky/config.yaml"
+whole = config.read_text()
+config.write_text("allowed_clouds: [verda]")  # so that the server's first check is short
+sky.api_start()
+(result,) = [one.pid for one in psutil.Process().children()]
+while any(one.name == "sky.check" for one in sky.api_status()):  # its own, at every start
+    time.sleep(0.2)  # polled: its end would overwrite the clouds that are set below
+config.write_text(whole)
+state.set_enabled_clouds({list(ROWS)}, sky.clouds.CloudCapability.COMPUTE, "default")
+state.set_allowed_clouds({list(ROWS)}, "default")
+"""
+CLOUDS = Clouds()
+
+
+@pytest.fixture(scope="module")
+def url() -> Iterator[str]:
+    server = make_server("127.0.0.1", 0, CLOUDS, threaded=True)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(settings, "INITIAL_NO_AUTH_ACTION_COUNT", float("inf"))
+        yield f"http://127.0.0.1:{server.port}"
+    server.shutdown()
+
+
+@pytest.fixture(scope="module")
+def ec2(url: str) -> Any:
+    session = boto3.Session("key", "secret", region_name="us-east-1")
+    iam = session.client("iam", endpoint_url=url)  # SkyPilot would make these, and then sleep
+    iam.create_role(RoleName="skypilot-v1", AssumeRolePolicyDocument="{}")
+    iam.create_instance_profile(InstanceProfileName="skypilot-v1")
+    iam.add_role_to_instance_profile(InstanceProfileName="skypilot-v1", RoleName="skypilot-v1")
+    client = session.client("ec2", endpoint_url=url)
+    table = client.describe_route_tables()["RouteTables"][0]["RouteTableId"]
+    gate = client.create_internet_gateway()["InternetGateway"]["InternetGatewayId"]
+    client.create_route(RouteTableId=table, DestinationCidrBlock="0.0.0.0/0", GatewayId=gate)
+    return client
+
+
+@pytest.fixture(scope="module")
+def environment(url: str, tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    return make_home(tmp_path_factory.mktemp("home"), url)
+
+
+@pytest.fixture(scope="module")
+def bridge(environment: dict[str, str], ec2: Any) -> Iterator[Bridge]:
+    server = with_sdk(environment, PREPARE)
+    child = Bridge(environment, "sky")
+    yield child
+    os.killpg(server, signal.SIGKILL)
+    child.close()
+
+
+@pytest.fixture(scope="module")
+def elsewhere(url: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bridge]:
+    """Another machine: the same account, no state, no server, no key of lambda."""
+    home = tmp_path_factory.mktemp("elsewhere")
+    child = Bridge(make_home(home, url), "sky")
+    (home / ".lambda_cloud/lambda_keys").unlink()
+    yield child
+    child.close()
+
+
+def request(cloud: str, name: str, dry_run: bool = True, **changes: Any) -> dict[str, Any]:
+    offer = dict(zip(("region", "zone", "instance_type", "accelerator"), ROWS[cloud], strict=True))
+    offer |= {"cloud": cloud, "count": 1, "nodes": 1, **changes}
+    return dict(name=name, offer=offer, tags=TAGS, ports=[], life_s=0, dry_run=dry_run)
+
+
+def refused(bridge: Bridge, method: str, **params: Any) -> YetoError:
+    with pytest.raises(YetoError) as caught:
+        bridge.call(method, **params)
+    return caught.value
+
+
+def eventually(condition: Callable[[], Any]) -> None:
+    deadline = time.monotonic() + 900  # SkyPilot takes over a minute on a busy machine.
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.3)  # polled: SkyPilot's server and moto tell nobody of a change
+
+
+def rent_by_hand(ec2: Any, name: str) -> list[str]:
+    labels = TAGS | {"yeto-name": name, "ray-cluster-name": f"{name}-0a1b2c3d"}
+    tags = [{"Key": key, "Value": value} for key, value in labels.items()]
+    made = ec2.run_instances(
+        ImageId="ami-12c6146b", InstanceType="g5.xlarge", MinCount=2, MaxCount=2,
+        TagSpecifications=[{"ResourceType": "instance", "Tags": tags}],
+    )  # fmt: skip
+    return [one["InstanceId"] for one in made["Instances"]]
+
+
+@pytest.mark.parametrize("cloud", ROWS)
+def test_dry_run_has_a_price_and_no_foreign_key(
+    bridge: Bridge, environment: dict[str, str], cloud: str
+) -> None:
+    """S-2, V-2: in the file from which SkyPilot would provision."""
+    name = f"{cloud}-abc123-l0-a1"
+    usd_h = None if cloud in ("runpod", "verda") else 2  # H-3: they tell newer prices themselves
+    made = bridge.call("create", **request(cloud, name))
+    assert made == {"id": "", "address": "", "usd_h": usd_h}
+    (path,) = Path(environment["HOME"]).rglob(f"{name}.yml*")
+    text = path.read_text()
+    assert SECRET not in text and f"{environment['HOME']}/.aws" not in text
+    assert ("lambda_keys" in text) == (cloud == "lambda")
+    assert (".runpod/config.toml" in text) == (cloud == "runpod")
+    assert ("yeto-expires" in text) == (cloud in ("aws", "gcp", "azure"))
+
+
+def test_a_model_store_is_mounted_to_be_read(bridge: Bridge, environment: dict[str, str]) -> None:
+    for name, volumes in (("with-abc123-l0-a0", {"/mnt/m": "fs-7"}), ("bare-abc123-l0-a0", {})):
+        bridge.call("create", **request("nebius", name, volumes=volumes))
+        (path,) = Path(environment["HOME"]).rglob(f"{name}.yml*")
+        for word in ("filesystem_id: fs-7", "READ_ONLY", "/mnt/m"):
+            assert (word in path.read_text()) == bool(volumes), word
+
+
+def test_verda_is_asked_for_the_newest_cuda_that_it_boots(bridge, environment, monkeypatch):
+    old, new = "ubuntu-24.04-cuda-12.8-open-docker", "24.04.cuda13.0.docker"
+    boots = [old, new, "24.04.base", "24.04.cuda13.2.docker.cc", "retired-cuda-13.1-docker"]
+    kinds = [{"instance_type": ROWS["verda"][2], "supported_os": boots}]
+    monkeypatch.setattr(CLOUDS, "verda_market", {"types?": kinds})
+    monkeypatch.setattr(CLOUDS, "verda_images", [*boots[:-1], "other-type-cuda14.0.docker"])
+    for name, image in (("new-abc123-l0-a0", ""), ("own-abc123-l0-a0", "mine")):
+        bridge.call("create", **request("verda", name, image=image))
+        (path,) = Path(environment["HOME"]).rglob(f"{name}.yml*")
+        assert f"ImageId: {image or new}\n" in path.read_text()
+
+
+def test_spot_nodes_and_a_head_are_priced(bridge: Bridge) -> None:
+    """H-6."""
+    island = request("aws", "y-abc123-l1-a1", spot=True, nodes=3)
+    assert bridge.call("create", **island)["usd_h"] == 3
+    head = island | {"offer": {"cloud": "aws", "cpus": 2}, "ports": [29400]}
+    assert bridge.call("create", **head)["usd_h"] == 0.1
+
+
+def test_bad_requests_are_no_lack_of_stock(bridge: Bridge) -> None:
+    name = "y-abc123-head-a0"
+    for bad in (
+        request("lambda", name, spot=True),
+        request("runpod", name, nodes=2),
+        request("verda", name) | {"ports": [29400]},
+        request("aws", name, zone="use1-az99"),
+        request("aws", name, instance_type="", count=8),
+        request("aws", "$(name)"),
+    ):
+        assert refused(bridge, "create", **bad).code == "E_CLOUD_RULE", bad
+
+
+def test_a_refusal_of_the_cloud_keeps_its_meaning(
+    bridge: Bridge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    name = "quota-abc123-l0-a1"
+    monkeypatch.setitem(CLOUDS.refusals, "RunInstances", "VcpuLimitExceeded")
+    assert refused(bridge, "create", **request("aws", name, False)).code == "E_QUOTA"
+    assert "VcpuLimitExceeded" in bridge.call("log", cloud="aws", name=name, id="")["text"]
+
+
+def test_a_launch_that_lost_the_race_for_a_security_group_is_repeated(bridge, monkeypatch):
+    race = {"AuthorizeSecurityGroupIngress": "InvalidPermission.Duplicate"}
+    monkeypatch.setattr(CLOUDS, "refusals_once", race)
+    monkeypatch.setitem(CLOUDS.refusals, "RunInstances", "VcpuLimitExceeded")  # ends the next try
+    order = request("aws", "race-abc123-l0-a0", False) | {"ports": [29400]}  # needs a new group
+    assert refused(bridge, "create", **order).code == "E_QUOTA"
+    assert not race
+
+
+def test_aws_needs_no_default_region_which_a_head_lacks(environment, tmp_path):
+    head = make_home(tmp_path, environment["AWS_ENDPOINT_URL"])
+    del head["AWS_DEFAULT_REGION"]
+    code = "from yeto.bridge.sky import methods\nresult = methods.check('aws')"
+    assert with_sdk(head, code) == {}
+
+
+NOISY = """
+import os, tempfile
+from yeto.bridge.sky import methods
+from yeto.errors import YetoError
+with tempfile.TemporaryFile() as terminal:
+    saved = os.dup(1)
+    os.dup2(terminal.fileno(), 1)
+    with methods._guarded("aws"):
+        print("\\x1b[33mcolours")
+        os.system("echo of a child")
+    os.dup2(saved, 1)
+    result = [terminal.tell()]
+ended = []
+methods.terminate = lambda cloud, name, id: ended.append(name)
+for error, log in (
+    (RuntimeError("Failed to run setup commands\\n\\x1b[31mdisk full\\x1b[0m"), ""),
+    (sky.exceptions.ResourcesUnavailableError("no"), "SKYPILOT_ERROR_NO_NODES_LAUNCHED: no VPC"),
+    (sky.exceptions.ResourcesUnavailableError("no"), "No image found in catalog for region x."),
+    (sky.exceptions.ResourcesUnavailableError("no"), "<sky-payload>1</sky-payload>\\nsold out"),
+):
+    def fail(request, output_stream):
+        print(log, file=output_stream)
+        raise error
+    methods.sdk.stream_and_get = fail
+    try:
+        methods._launched("aws", "y-abc123-l0-a1", "")
+    except YetoError as said:
+        result.append([said.code, said.what, len(ended)])
+"""
+
+
+def test_skypilots_own_failures_are_named_and_its_noise_is_dropped(environment):
+    printed, setup, network, image, stock = with_sdk(environment, NOISY)
+    assert printed == 0
+    assert setup[0] == "E_SETUP" and setup[1].endswith("| disk full")
+    assert setup[2] == 1, "the machine has no timer yet, so it is terminated"
+    assert network[0] == "E_CLOUD_RULE" and "no VPC" in network[1]
+    assert image[:2] == ["E_CLOUD_RULE", "aws reports: No image found in catalog for region x."]
+    assert stock[:2] == ["E_NO_CAPACITY", "aws reports: no sold out"]
+
+
+def test_a_launch_whose_bridge_died_is_found_and_ended(
+    bridge: Bridge, elsewhere: Bridge, environment: dict[str, str], ec2: Any
+) -> None:
+    """V-1, V-4, FB-05: SkyPilot makes the instances in moto and then waits for ssh."""
+    name = "half-abc123-l0-a1"
+    call = {"jsonrpc": "2.0", "id": 1, "method": "create", "params": request("aws", name, False)}
+    with Bridge(environment, "sky").child as child:
+        try:
+            assert child.stdin
+            child.stdin.write(json.dumps(call).encode() + b"\n")
+            child.stdin.flush()
+            tagged = [{"Name": "tag:yeto-name", "Values": [name]}]  # far cheaper to poll than find
+            eventually(lambda: ec2.describe_instances(Filters=tagged)["Reservations"])
+            eventually(lambda: elsewhere.call("find", cloud="aws", prefix="half")["machines"])
+        finally:
+            child.kill()
+    (found,) = bridge.call("find", cloud="aws", prefix="half")["machines"]
+    assert (found["name"], found["tags"], found["usd_h"]) == (name, TAGS, 2)
+    machine = {"cloud": "aws", "name": name, "id": found["id"]}
+    assert elsewhere.call("observe", **machine)["state"] == "up"
+    no_nodes_yet = machine | {"id": found["id"].replace(name, "other")}
+    assert bridge.call("observe", **no_nodes_yet)["reason"] == "it is still being made"
+    bridge.call("terminate", **machine)
+    assert bridge.call("observe", **machine)["state"] == "gone"
+    assert bridge.call("find", cloud="aws", prefix="half") == {"machines": []}
+
+
+def test_a_machine_of_a_lost_head_is_adopted_and_ended(
+    bridge: Bridge, elsewhere: Bridge, ec2: Any
+) -> None:
+    """V-3, V-4, FB-21."""
+    name = "lost-abc123-l0-a1"
+    first, second = rent_by_hand(ec2, name)
+    (found,) = elsewhere.call("find", cloud="aws", prefix="lost")["machines"]
+    assert found["tags"] == TAGS and found["created_at"]
+    assert bridge.call("create", **request("aws", name, False))["id"] == found["id"]
+    machine = {"cloud": "aws", "name": name, "id": found["id"]}
+    ec2.terminate_instances(InstanceIds=[first])
+    assert elsewhere.call("observe", **machine)["state"] == "up"
+    ec2.stop_instances(InstanceIds=[second])
+    assert elsewhere.call("observe", **machine) == {"state": "unknown", "reason": "nodes: stopped"}
+    for id in ("", found["id"]):
+        elsewhere.call("terminate", **machine | {"id": id})
+        assert elsewhere.call("observe", **machine)["state"] == "gone"
+    other_account = machine | {"id": found["id"].replace("123456789012", "1")}
+    assert elsewhere.call("observe", **other_account)["state"] == "unknown"
+
+
+def test_without_labels_the_name_finds_it(elsewhere: Bridge) -> None:
+    """V-2, V-4."""
+    hosts = ["y-abc123-head-a0-0a1b2c3d-head", "y-abc123-l0-a1-0a1b2c3d-head", "mine-0a1b2c3d-head"]
+    CLOUDS.verda = [{"id": host, "hostname": host, "status": "offline"} for host in hosts]
+    found = elsewhere.call("find", cloud="verda", prefix="")["machines"]
+    assert [one["name"] for one in found] == ["y-abc123-head-a0", "y-abc123-l0-a1"]
+    elsewhere.call("terminate", cloud="verda", name="y-abc123-head-a0", id="")
+    assert [one["id"] for one in CLOUDS.verda] == hosts[1:]
+
+
+def test_a_silent_cloud_is_not_an_empty_one(bridge: Bridge) -> None:
+    """V-4."""
+    machine = {"cloud": "lambda", "name": "y-abc123-head-a0", "id": ""}
+    assert bridge.call("observe", **machine)["state"] == "unknown"
+    assert refused(bridge, "terminate", **machine).code == "E_UNREACHABLE"
+    assert refused(bridge, "find", cloud="lambda", prefix="").code == "E_UNREACHABLE"
+
+
+def test_a_spot_order_on_verda_leaves_no_disk_and_a_refusal_has_its_reason(bridge):
+    order = request("verda", "spot-abc123-l0-a0", spot=True) | {"dry_run": False}
+    error = refused(bridge, "create", **order)
+    assert CLOUDS.verda_orders[-1]["os_volume"]["on_spot_discontinue"] == "delete_permanently"
+    assert error.code == "E_NO_CAPACITY" and error.what.endswith("No capacity available")
+
+
+def test_disks_on_verda_are_found_and_deleted_only_if_they_are_ours(elsewhere, monkeypatch):
+    def volume(id, name, on=None, boots=True):
+        status = "attached" if on else "detached"
+        return id, dict(id=id, name=name, status=status, instance_id=on, is_os_volume=boots)
+
+    lost, live, reused = (f"y-abc123-l0-a{attempt}-0a1b2c3d-head" for attempt in range(3))
+    ours = [volume("lost", lost), volume("live", live, on="i")]
+    others = [
+        volume("mine", "mine-0a1b2c3d-head"),
+        volume("copy", f"{lost}-copy"),
+        volume("data", lost, boots=False),
+        volume("reused", reused, on="the user's machine"),
+    ]
+    monkeypatch.setattr(CLOUDS, "verda", [{"id": "i", "hostname": live, "status": "running"}])
+    monkeypatch.setattr(CLOUDS, "verda_volumes", dict(ours + others))
+    found = elsewhere.call("find", cloud="verda", prefix="")["machines"]
+    assert [one["name"] for one in found] == ["y-abc123-l0-a0", "y-abc123-l0-a1"]
+    for one in found:
+        elsewhere.call("terminate", cloud="verda", name=one["name"], id=one["id"])
+    assert CLOUDS.verda_volumes == dict(others) and not CLOUDS.verda
+
+
+def test_check_and_credentials_give_names_and_the_next_step(elsewhere: Bridge) -> None:
+    """S-2, FB-19."""
+    assert elsewhere.call("check", cloud="verda") == {}
+    error = refused(elsewhere, "check", cloud="lambda")
+    assert error.code == "E_CREDENTIALS" and "lambda_keys" in error.hint
+    for cloud in ("gcp", "azure", "nebius"):  # Their SDKs are not installed for nothing.
+        error = refused(elsewhere, "check", cloud=cloud)
+        assert error.code == "E_CREDENTIALS" and LOGIN[cloud] in error.hint, error.text()
+    error = refused(elsewhere, "check", cloud="runpod")  # It has a key, but pip has no index.
+    assert error.code == "E_SETUP" and "skypilot[aws,lambda,runpod,verda]" in error.hint
+    assert elsewhere.call("credentials", cloud="aws") == {"files": [".aws/credentials"], "env": []}
+
+
+def test_an_offer_is_checked_without_a_server(
+    elsewhere: Bridge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refusal(cloud: str, ports: tuple[int, ...] = (), **changes: Any) -> str:
+        offer = request(cloud, "", **changes)["offer"]
+        try:
+            return str(elsewhere.call("check_offer", offer=offer, ports=ports))
+        except YetoError as error:
+            return error.text()
+
+    head = {"instance_type": "", "accelerator": "", "count": 0, "zone": "", "memory_gb": 8}
+    assert refusal("aws") == refusal("aws", (29400,), **head) == refusal("verda") == "{}"
+    for cloud, changes, words in [
+        ("aws", head | {"region": "us-eats-1"}, "us-eats-1"),
+        ("aws", head | {"memory_gb": 4096}, "has no such machine"),
+        ("aws", {"image": "ami-00000000000000000"}, "ami-0000"),
+        ("verda", {"instance_type": "", "count": 8}, "has no such machine"),
+    ]:
+        text = refusal(cloud, **changes)
+        assert "E_CLOUD_RULE" in text and words in text, text
+    monkeypatch.setattr(CLOUDS, "quota", 0)
+    assert "error[E_QUOTA]: your quota for on-demand g5.xlarge" in refusal("aws")
+    port = int(elsewhere.call("ports", fix=False)["findings"][0]["found"].split()[0])
+    with socket.create_server(("127.0.0.1", port)):
+        assert f"server cannot start: {port} is in use" in refusal("verda")
+
+
+def test_doctor_reads_regions_and_quotas(
+    elsewhere: Bridge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """FB-19. The quota is 64 vCPUs, and a machine has 4."""
+
+    def findings(cloud: str, *wanted: dict[str, Any]) -> dict[str, tuple[str, str]]:
+        found = elsewhere.call("diagnose", cloud=cloud, wanted=wanted)["findings"]
+        return {one["check"]: (one["verdict"], one["next"]) for one in found}
+
+    slot = dict(region="", instance_type="", accelerator="A10G", count=1, nodes=9, spot=True)
+    good = findings("aws", slot)
+    assert good["aws regions"] == good["aws quota 1xA10G"] == ("ok", "")
+    assert good["clock"][0] != "unknown"
+    verdict, command = findings("aws", slot, slot)["aws quota 1xA10G"]
+    assert verdict == "bad" and command.endswith("--quota-code L-SPOT --desired-value 72")
+    assert findings("nebius", slot | {"region": "mars"}) == {
+        "nebius regions": ("bad", "choose one of eu-north1"),
+        "nebius quota": ("unknown", ""),
+    }
+    monkeypatch.setitem(CLOUDS.refusals, "DescribeInstances", "UnauthorizedOperation")
+    assert findings("aws", slot)["aws quota 1xA10G"][0] == "unknown"
+
+
+MOVE_PORT = """
+import contextlib, importlib, os, socket
+from yeto.bridge.sky import doctor
+with contextlib.suppress(OSError):  # then somebody else has it
+    taken = socket.create_server(("127.0.0.1", doctor.get_queue_manager_port()))
+result = [doctor.ports(True)]
+del os.environ["YETO_SKY_PORT"]
+result += [doctor.ports(False), doctor.ports(True)]
+importlib.reload(yeto.bridge.sky)
+result += [os.environ["SKYPILOT_API_SERVER_LOCAL_PORT"]]
+result += [doctor._clock({"date": "Wed, 01 Jan 2020 00:00:00 GMT"}).verdict]
+"""
+
+
+def test_doctor_moves_the_server_off_its_second_port_and_sees_a_wrong_clock(
+    url: str, tmp_path: Path
+) -> None:
+    """FB-19."""
+    named, seen, moved, port, clock = with_sdk(make_home(tmp_path, url), MOVE_PORT)
+    assert named[3].startswith("export YETO_SKY_PORT=") and seen[3] == "yeto doctor --fix"
+    assert moved[1] == "fixed" and moved[2].endswith(f"listen on {port}") and clock == "bad"
+
+
+def test_doctor_knows_its_own_server(bridge: Bridge) -> None:
+    assert "the SkyPilot server is using" in bridge.call("ports", fix=True)["findings"][0]["found"]
+
+
+OPT_IN = """
+import pandas
+from botocore.stub import Stubber
+from yeto.bridge.sky import market
+places = [("us-east-1", zone) for zone in ("use1-az6", "use1-atl2-az1", "use1-bos1-az1")]
+places.append(("af-south-1", "afs1-az1"))
+frame = pandas.DataFrame(places, columns=["Region", "AvailabilityZone"])
+frame = frame.assign(InstanceType="p5.48xlarge", AcceleratorName="H100", AcceleratorCount=8)
+ec2 = market.aws("ec2")
+market.aws = lambda *where: ec2
+with Stubber(ec2) as aws:
+    aws.add_response("describe_regions", {"Regions": [{"RegionName": "us-east-1"}]}, {})
+    zones = [{"ZoneId": "use1-bos1-az1", "OptInStatus": "opted-in"}]
+    aws.add_response("describe_availability_zones", {"AvailabilityZones": zones}, {})
+    aws.add_client_error("describe_regions", "UnauthorizedOperation")
+    result = [[one.get("opted_in") for one in market.offers("aws", frame)] for _ in range(2)]
+"""
+
+
+def test_offers_say_which_regions_and_zones_the_account_has(url: str, tmp_path: Path) -> None:
+    known, refused = with_sdk(make_home(tmp_path, url), OPT_IN)
+    assert known == [True, None, True, None] and refused == [None] * 4
+
+
+@pytest.mark.parametrize("cloud", ROWS)
+def test_offers_have_the_price_of_the_whole_node(elsewhere: Bridge, cloud: str) -> None:
+    """H-3, H-5, H-6."""
+    (one,) = elsewhere.call("offers", cloud=cloud)["offers"]
+    assert (one["on_demand_usd_h"], one["spot_usd_h"], one["count"]) == (2, 1, 1)
+    assert one["zone"] == ("" if cloud == "gcp" else ROWS[cloud][1])
+
+
+def test_capacity_is_quota_less_use(
+    elsewhere: Bridge, ec2: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """H-3, H-6."""
+    made = rent_by_hand(ec2, "used-abc123-l0-a1")
+    ask = {"region": "us-east-1", "instance_type": "g5.xlarge", "spot": True, "nodes": 2}
+    assert elsewhere.call("capacity", cloud="aws", asks=[ask, ask | {"spot": False}]) == {
+        "answers": [
+            {"score": 7, "vcpus_free": 64, "quota": "us-east-1/L-SPOT"},
+            {"score": None, "vcpus_free": 56, "quota": "us-east-1/L-DEMAND"},
+        ]
+    }
+    ec2.terminate_instances(InstanceIds=made)
+    monkeypatch.setitem(CLOUDS.refusals, "GetSpotPlacementScores", "MaxConfigLimitExceeded")
+    for cloud in ("aws", "gcp"):
+        assert elsewhere.call("capacity", cloud=cloud, asks=[ask])["answers"][0]["score"] is None
+
+
+def test_h3_verda_tells_prices_and_stock(
+    elsewhere: Bridge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    region, _, kind, _ = ROWS["verda"]
+    ask = {"region": region, "instance_type": kind, "spot": False, "nodes": 1}
+    asks = [ask, ask | {"spot": True}, ask | {"region": "FIN-01"}]
+    assert "SkyPilot's catalog" in elsewhere.call("offers", cloud="verda")["note"]
+    refused(elsewhere, "capacity", cloud="verda", asks=asks)  # silence is not "sold out"
+    told = {
+        "types?": [{"instance_type": kind, "price_per_hour": "2.5", "spot_price": "0.9"}],
+        "availability?is_spot=false": [{"location_code": region, "availabilities": [kind]}],
+        "availability?is_spot=true": [{"location_code": region, "availabilities": []}],
+    }
+    monkeypatch.setattr(CLOUDS, "verda_market", told)
+    (one,) = elsewhere.call("offers", cloud="verda")["offers"]
+    assert (one["on_demand_usd_h"], one["spot_usd_h"], one["source"]) == (2.5, 0.9, "Verda's API")
+    answers = elsewhere.call("capacity", cloud="verda", asks=asks)["answers"]
+    assert [one["score"] for one in answers] == [9, 0, 0]
+
+
+def test_h3_runpod_and_nebius_tell_prices_and_stock(environment: dict[str, str]) -> None:
+    found = with_sdk(environment, (SHARED / "clouds/vendor_doubles.py").read_text())
+    assert found["runpod prices"] == [[2.4, 1, "RunPod's API"]]
+    assert [one["score"] for one in found["runpod stock"]] == [9, 6, 3, 0, None]
+    assert found["runpod stock"][1]["zones"] == [{"zone": "US-CA-1", "score": 6}]
+    assert found["nebius billed"] == [2 * 1.25, 2 * 2.5, None], "two nodes; then no answer"
+    assert found["nebius prices"] == [[1.8, 1, "Nebius's calculator"]], "one region has no project"
+    assert [one["score"] for one in found["nebius stock"]] == [9, 6, 3, 0, 9, 6, None, 0, 3, None]
+
+
+START = """
+import os
+from types import SimpleNamespace as Is
+from unittest.mock import create_autospec
+from yeto.bridge.sky import methods
+jobs, sent = {None: None}, []
+handle = Is(launched_nodes=2, launched_resources=Is(accelerators={"A10G": 1}))
+sky.global_user_state.get_handle_from_cluster_name = lambda name: handle
+methods.sdk.get = lambda answer: answer
+methods.backends.CloudVmRayBackend.get_job_status = lambda *_, **__: jobs
+methods.sdk.autostop = create_autospec(methods.sdk.autostop)
+methods.sdk.exec = lambda task, name: sent.append(task)
+for _ in range(2):
+    methods.start("aws", "y-abc123-l0-a1", "", os.environ["FOLDER"])
+    jobs = {1: sky.JobStatus.RUNNING}
+sent[0].validate()
+result = [task.to_yaml_config() for task in sent]
+"""
+
+
+def test_start_sends_one_task_without_the_ticket(
+    environment: dict[str, str], tmp_path: Path
+) -> None:
+    """S-2, S-4: the task is recorded, and its script run here as on the second node."""
+    folder = tmp_path / "folder"
+    folder.mkdir()
+    (folder / "boot.sh").write_text('echo "$1 $2 $(stat -c %a ticket) ${PWD#"$HOME"}"')
+    (folder / "ticket").write_text(SECRET)
+    (folder / "ticket").chmod(0o600)
+    (task,) = with_sdk(environment | {"FOLDER": str(folder)}, START)
+    assert SECRET not in json.dumps(task) and task["num_nodes"] == 2
+    node = {"HOME": str(tmp_path), "SKYPILOT_NODE_RANK": "1", "SKYPILOT_NODE_IPS": "one\ntwo"}
+    for expected in (b"1 one 600 /.yeto/nodes/y-abc123-l0-a1\n", b""):
+        command = ["bash", "-c", task["run"]]
+        assert subprocess.check_output(command, cwd=folder, env=environment | node) == expected
+
+
+def test_a_machine_does_not_end_itself_while_a_large_model_is_uploaded(environment, tmp_path):
+    folder = tmp_path / "folder"
+    folder.mkdir()
+    (folder / "boot.sh").touch()
+    with open(folder / "weights", "wb") as sparse:
+        sparse.truncate(140 * 10**9)
+    minutes = "result = [call.args[1] for call in methods.sdk.autostop.call_args_list]\n"
+    during, after, _ = with_sdk(environment | {"FOLDER": str(folder)}, START + minutes)
+    assert during == 30 + 233 and after <= 30
+
+
+DISKS = """
+from yeto.bridge.sky.tasks import Offer, rent
+result = []
+for cloud, size in (("aws", 150), ("aws", 412), ("gcp", 412), ("nebius", 412), ("lambda", 412)):
+    (wanted,) = rent("y", Offer(cloud=cloud, disk_gb=size), {}, []).resources
+    wanted._try_validate_disk_tier()
+    specs = wanted.cloud._get_disk_specs(wanted.disk_tier) if cloud == "aws" else {}
+    result.append(specs.get("disk_throughput") or bool(wanted.disk_tier))
+"""
+
+
+def test_the_disk_for_full_tuning_of_8b_writes_a_snapshot_before_the_next(environment):
+    small, large, *others = with_sdk(environment, DISKS)
+    assert 98e9 / (large << 20) < 300 < 98e9 / (small << 20) and others == [True, True, False]
+
+
+DECLARED = f"""
+from yeto.bridge.sky.tasks import Feature, Offer, rent, supports
+result = {{c: [one.name for one in Feature if supports(c, one)] for c in {list(ROWS)}}}
+for cloud, has in result.items():
+    for nodes, count in ((1, 8), (2, 1), (2, 8)) if "MULTI_NODE" in has else ():
+        offer = Offer(cloud=cloud, accelerator="H100", count=count, nodes=nodes)
+        (wanted,) = rent("y", offer, {{}}, []).resources
+        has += [f"RDMA {{nodes}}x{{count}}"] if wanted.network_tier else []
+"""
+
+
+def test_our_table_of_clouds_is_what_the_sdk_declares(environment: dict[str, str]) -> None:
+    """V-6."""
+    with open(ROOT / "src/yeto/fleet/catalogue/clouds.csv") as file:
+        table = {row["cloud"]: row for row in csv.DictReader(file)}
+    for cloud, has in with_sdk(environment, DECLARED).items():
+        ours = [table[cloud][column] == "yes" for column in ("several_nodes", "spot", "image")]
+        # Verda takes the name of one of its own images, but no Docker image.
+        image = "IMAGE_ID" in has and ("DOCKER_IMAGE" in has or cloud == "verda")
+        assert ours == ["MULTI_NODE" in has, "SPOT_INSTANCE" in has, image], cloud
+        assert ("AUTODOWN" in has) == ("OPEN_PORTS" in has) == (cloud != "verda")
+        asked = [one for one in has if one.startswith("RDMA")]
+        assert asked == ["RDMA 2x8"] * (table[cloud]["fast_network"] == "yes"), "FLEET 5.2"

@@ -1,0 +1,115 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Shared fixtures. The package is taken from the source tree, offline, on few threads."""
+
+import gc
+import os
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+os.environ["HF_HUB_OFFLINE"] = "1"
+os.environ["YETO_HOME"] = _HOME = tempfile.mkdtemp(prefix="yeto-tests-")  # token caches
+os.environ["TOKENIZERS_PARALLELISM"] = "false"
+os.environ["OPENBLAS_NUM_THREADS"] = "1"  # else every process that imports NumPy starts a pool
+os.environ["OMP_NUM_THREADS"] = (
+    "1"  # on a busy machine, threads spin while they wait for each other
+)
+os.environ["TRITON_INTERPRET"] = "1"  # read at its import, where it is installed
+
+pytest.register_assert_rewrite("shared")
+
+from hypothesis import settings  # noqa: E402
+from shared import warm_start  # noqa: E402
+from shared.models.chat_fixtures import make_model, talk, write_rows  # noqa: E402
+
+settings.register_profile("yeto", max_examples=60, deadline=None, print_blob=True)
+settings.load_profile("yeto")
+# If an earlier test has used obstore, a fork waits forever for its threads. So that this does not
+# depend on the order of tests, the import always fails in a fork.
+os.register_at_fork(after_in_child=lambda: sys.modules.update({"yeto.bridge.store": None}))
+# These slow tests, or those of these files, pause or inspect processes or depend on how they start.
+COLD_STARTS = {
+    "foreign_wheel", "guide_pages", "hub_token", "mlx_runs", "moved_runs", "offline", "old_glibc",
+    "rl_faults", "rl_quick_start", "run_faults", "store_credentials", "unattended",
+    "a_move_that_is_killed_half_way_ends_in_the_old_or_the_new_split",
+}  # fmt: skip
+
+
+@pytest.fixture(autouse=True)
+def settings_of_slow_tests(request, monkeypatch):
+    names = {name.removeprefix("test_") for name in (request.path.stem, request.node.originalname)}
+    if names & COLD_STARTS and request.node.get_closest_marker("slow"):
+        monkeypatch.setattr(
+            "shared.warm_start.python_path", lambda: ""
+        )  # Processes start as for users.
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Collecting imports all frameworks. The garbage collector need not search their objects."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+@pytest.fixture(autouse=True)
+def _no_remembered_checks():
+    """Tests change the code that checks run, and share their models."""
+    shutil.rmtree(Path(_HOME, "cache", "checks"), ignore_errors=True)
+
+
+@pytest.fixture
+def warm_children(monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", warm_start.python_path(), prepend=os.pathsep)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _few_threads() -> None:
+    from shared.torch_threads import use_one_thread
+
+    use_one_thread()
+
+
+@pytest.fixture(scope="session")
+def llama_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return make_model(tmp_path_factory.mktemp("models") / "llama", "llama3")
+
+
+@pytest.fixture(scope="session")
+def qwen_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return make_model(tmp_path_factory.mktemp("models") / "qwen", "qwen3")
+
+
+@pytest.fixture(scope="session")
+def rows_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Twelve one-turn rows and one of two turns, lengths that differ."""
+    rows = [talk(f"say {i} " + "please " * (i % 3), f"number {i} " + "na" * i) for i in range(12)]
+    rows.append(talk("hello there", "hello", "and then?", "the end", system="be short"))
+    return write_rows(tmp_path_factory.mktemp("data") / "rows.jsonl", rows)
+
+
+@pytest.fixture(scope="session")
+def heldout_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    rows = [talk(f"tell {i}", f"number {i} is here") for i in range(5)]
+    return write_rows(tmp_path_factory.mktemp("data") / "heldout.jsonl", rows)
+
+
+@pytest.fixture(scope="session")
+def pipelines(tmp_path_factory):
+    """From a name of diffusion_fixtures.PIPELINES to the folder of that pipeline."""
+    from shared.diffusion.diffusion_fixtures import make_pipeline
+
+    root = tmp_path_factory.mktemp("pipelines")
+
+    def folder_of(name):
+        if not (root / name).exists():
+            make_pipeline(name, root / name)
+        return root / name
+
+    return folder_of

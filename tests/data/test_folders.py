@@ -1,0 +1,117 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Each file of a folder and each row of a table is read in its role, or named."""
+
+import json
+import random
+import tempfile
+
+import pytest
+from shared.models.chat_fixtures import make_tokenizer
+
+from yeto._core import data
+from yeto.tasks.diffusion import tables
+
+
+def folder_with(root, names):
+    for name in names.split():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(json.dumps({"text": name}) + "\n")
+    return root
+
+
+def read(source, **flags):
+    """The texts that RL reads, and its report."""
+    with tempfile.TemporaryFile() as file:
+        table = data.read_prompts({"model": "m", "data": [str(source)], **flags}, file.fileno())
+        file.seek(0)
+        rows = json.loads(b"[" + file.read().replace(b"][", b"],[") + b"]")
+    return " ".join(row[2]["text"] for row in rows), table["report"]
+
+
+@pytest.mark.parametrize(
+    ("option", "chosen", "left_out", "doubtful"),
+    [
+        ("", "train.jsonl", "test.jsonl valid.jsonl README.md dataset_infos.json", False),
+        ("#split=valid", "valid.jsonl", "train.jsonl", False),
+        ("/*.jsonl#split=train", "train.jsonl", "test.jsonl", False),
+        ("", "contest.jsonl latest.jsonl", "", False),
+        ("", "data.jsonl", "Test.jsonl", False),
+        ("", "train.jsonl", "test/a.jsonl dev.csv", False),
+        ("#split=x", "data/x-00000-of-00001.jsonl", "data/train-00000-of-00001.jsonl", False),
+        ("", "train/a.jsonl", "more.jsonl", True),
+        ("", "a.jsonl", "b.xlsx", True),
+        ("", "training/test.jsonl training/train.jsonl", "", True),
+        ("/*.jsonl", "test.jsonl train.jsonl", "", True),
+    ],
+)
+def test_a_folder_gives_one_split_and_names_the_rest(tmp_path, option, chosen, left_out, doubtful):
+    source = f"{folder_with(tmp_path, f'{chosen} {left_out}')}{option}"
+    texts, report = read(source)
+    assert texts == chosen and all(name in report for name in left_out.split())
+    if doubtful:
+        with pytest.raises(data.DataError, match="--strict: files"):
+            read(source, strict=True)
+    else:
+        assert read(source, strict=True)[0] == chosen
+
+
+def test_an_earlier_run_keeps_all_its_files(tmp_path):
+    folder_with(tmp_path, "train.jsonl test.jsonl")
+    assert (
+        read(f"{tmp_path}#split=train", recipe_version="2", strict=True)[0]
+        == "test.jsonl train.jsonl"
+    )
+    with pytest.raises(data.DataError, match="no split validation"):
+        read(f"{tmp_path}#split=validation")
+
+
+def test_a_node_that_gets_only_the_chosen_files_reads_them_all():
+    rng, words = random.Random(0), ["train", "test", "val", "data", "x", "1_dev", "train-test"]
+    ends = [".csv", ".jpg", "-00000-of-00001.csv"]
+    for _ in range(2000):
+        names = sorted(
+            {"/".join(rng.choices(words, k=rng.randint(1, 3))) + rng.choice(ends) for _ in range(4)}
+        )
+        how = rng.choice(["", "train", "test"]), "", rng.random() < 0.5
+        try:
+            _, chosen, others, unassigned = data.choose_split(names, *how)
+        except data.DataError:
+            continue
+        assert sorted(chosen + others + unassigned) == names
+        assert data.choose_split(chosen, *how)[1] == chosen
+
+
+def test_what_a_picture_shows_is_not_a_split():
+    names = ["10_toy train/a.jpg", "5_cat/test.jpg", "5_cat/test.txt", "caf\udce9.png"]
+    assert tables.choose_split(names, None, "") == tables.Split("", names, [], [])
+    found = tables.choose_split(["metadata.csv", "test/a.jpg", "train/b.jpg"], None, "")
+    assert found == tables.Split("train", ["train/b.jpg"], ["test/a.jpg"], ["metadata.csv"])
+
+
+def test_a_table_of_images_may_have_a_title_and_broken_rows(tmp_path):
+    path, notes = tmp_path / "metadata.csv", []
+    path.write_text("My photos\n\nFile Name;caption\na.jpg;café, red\nb;c;d\ne.jpg;007\n", "utf-16")
+    rows = dict(tables.read_table(path, ["file_name", "caption"], notes))
+    assert rows[4] == {"file_name": "a.jpg", "caption": "café, red"} and rows[6]["caption"] == "007"
+    assert "has 3 cells" in rows[5] and "the header is on line 3" in notes[0]
+
+
+def test_the_check_says_how_files_and_answers_are_read(tmp_path):
+    tokenizer = make_tokenizer("chatml")
+    tokenizer.save_pretrained(tmp_path / "model")
+    folder = folder_with(tmp_path / "rows", "test.jsonl")
+    rows = [
+        {"prompt": "Who?", "completion": {"b": 1.0, "a": ['"é']}},
+        {"prompt": "", "completion": "x"},
+    ]
+    (folder / "train.jsonl").write_text("\n".join(map(json.dumps, rows)))
+    recipe = {"model": tmp_path / "model", "data": folder, "cache_dir": tmp_path / "cache"}
+    warnings = "\n".join(json.loads(data.summary(recipe))["warnings"])
+    for text in ("left out: test.jsonl", "empty-prompt", "json-answer", "--data-format alpaca"):
+        assert text in warnings
+    ids, _ = data.TokenCache(data.build(recipe | {"data_format": "alpaca"})).row(0)
+    assert 'assistant\n{"b":1.0,"a":["\\"é"]}<|im_end|>' in tokenizer.decode(ids)
+    with pytest.raises(data.DataError, match="rule schema dropped every row"):
+        data.build(
+            recipe | {"data": f"{folder}/train.jsonl#rows=1", "recipe_version": "2", "max_rows": 1}
+        )

@@ -1,0 +1,243 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Each family against its stock Diffusers pipeline, and its adapter against Diffusers' loader."""
+
+import functools
+import inspect
+from dataclasses import replace
+
+import diffusers
+import pytest
+import torch
+from PIL import Image
+from shared.diffusion.diffusion_fixtures import (
+    PIPELINES,
+    diffusion_options,
+    make_pipeline,
+    write_clips,
+    write_pictures,
+)
+
+from yeto.backends.torch.trainer import TorchTrainer
+from yeto.learner.ranks import Ranks
+from yeto.tasks.diffusion import media
+from yeto.tasks.diffusion.families import FAMILIES
+from yeto.tasks.diffusion.family import Batch
+from yeto.tasks.diffusion.request import Request, check_request
+from yeto.tasks.diffusion.sampling import write_samples
+
+WIDTH, HEIGHT, FRAMES, FPS = 96, 64, 9, 8
+# Each case names a pipeline, and after a plus what else it is trained with.
+CASES = [*PIPELINES, "flux2+control", "ltx+first-frame", "wan22-ti2v+first-frame"]
+VARIANTS = "sd15 flux2 flux2-klein wan21 wan22-ti2v ltx cogvideox cogvideox15".split()
+VARIANT = pytest.mark.slow(reason="another case has this family")
+DISTILLED = ("flux", "flux-kontext", "flux2", "hunyuan-video")
+
+
+class Case:
+    """A trainer for one tiny pipeline, with that pipeline as Diffusers builds it."""
+
+    def __init__(self, case, folder, pipelines):
+        self.name, _, extra = case.partition("+")
+        self.folder, self.model = folder, pipelines(self.name)
+        self.is_video = self.name.startswith(("wan", "ltx", "cog", "hunyuan"))
+        flags = [f"--width={WIDTH}", f"--height={HEIGHT}", "--lora-r=2", "--lora-alpha=6"]
+        flags += ["--training-guidance=3.5", "--gradient-checkpointing=on", "--micro-batch-size=2"]
+        if self.is_video:
+            write_clips(folder / "data", 2, (WIDTH, HEIGHT), FRAMES, FPS)
+            flags += [f"--num-frames={FRAMES}", f"--fps={FPS}"]
+        else:
+            control = extra == "control" or self.name == "flux-kontext"
+            write_pictures(folder / "data", 2, (WIDTH, HEIGHT), control)
+        flags += ["--first-frame"] * (extra == "first-frame")
+        self.options = diffusion_options(self.model, folder / "data", *flags, out=folder / "out")
+        self.trainer = TorchTrainer(self.options, Ranks())
+        self.task, self.family = self.trainer._task, self.trainer.base.family
+        self.example = self.task.data.examples.training[0]
+        first_frame = self.family.takes == "first-frame"
+        self.image = self.example.frames()[0] if first_frame else self.example.control()
+
+    def stock(self):
+        pipe = make_pipeline(self.name)
+        if type(pipe).__name__ != self.family.pipeline:
+            more = {"expand_timesteps": True} if self.name == "wan22-ti2v" else {}
+            pipe = getattr(diffusers, self.family.pipeline)(**pipe.components, **more)
+            pipe.set_progress_bar_config(disable=True)
+        return pipe
+
+    def sample(self, pipe, steps, **more):
+        given = {"prompt": self.example.entry.caption, "width": WIDTH, "height": HEIGHT}
+        given |= {"num_frames": FRAMES} if self.is_video else {}
+        given |= {"image": self.image} if self.image else {}
+        given |= {"frame_rate": FPS} if self.name == "ltx" else {}
+        if self.name == "flux-kontext":
+            given |= {"max_area": WIDTH * HEIGHT, "_auto_resize": False}
+        generator = torch.Generator().manual_seed(0)
+        made = pipe(
+            num_inference_steps=steps, generator=generator, output_type="pil", **given, **more
+        )
+        return made[0][0] if self.is_video else made[0]
+
+
+@pytest.fixture(
+    scope="module",
+    params=[pytest.param(one, marks=VARIANT if one in VARIANTS else ()) for one in CASES],
+)
+def case(request, tmp_path_factory, pipelines):
+    return Case(request.param, tmp_path_factory.mktemp("case"), pipelines)
+
+
+def spy(owner, name, calls):
+    """Records the arguments by their names, and the result."""
+    method = getattr(owner, name)
+
+    @functools.wraps(method)
+    def recorded(*words, **named):
+        given = inspect.signature(method).bind(*words, **named).arguments
+        calls.append((owner, given, method(*words, **named)))
+        return calls[-1][2]
+
+    setattr(owner, name, recorded)
+
+
+def assert_same(ours, theirs, where):
+    if isinstance(theirs, torch.Tensor):
+        theirs = theirs.expand_as(ours) if theirs.ndim == 0 else theirs
+        torch.testing.assert_close(ours.float(), theirs.float(), atol=2e-5, rtol=1e-5, msg=where)
+    elif isinstance(theirs, dict):
+        assert ours.keys() == theirs.keys(), where
+        for key in theirs:
+            assert_same(ours[key], theirs[key], f"{where}.{key}")
+    elif isinstance(theirs, list | tuple):
+        for one, other in zip(ours, theirs, strict=True):
+            assert_same(one, other, where)
+    else:
+        assert ours == theirs, where
+
+
+def given_arguments(arguments):
+    return {
+        name: value
+        for name, value in arguments.items()
+        if value is not None
+        and name != "return_dict"
+        and not (isinstance(value, dict) and not value)
+    }
+
+
+def test_every_family_has_a_case(pipelines):
+    tested = {type(make_pipeline(name)).__name__ for name in PIPELINES}
+    assert tested | {"LTXImageToVideoPipeline"} == FAMILIES.keys()
+
+
+def test_the_learner_calls_the_denoiser_as_the_stock_pipeline_does(case):
+    pipe, family, calls, steps, decoded = case.stock(), case.family, [], [], []
+    for name in family.denoisers:
+        spy(getattr(pipe, name), "forward", calls)
+    spy(pipe.scheduler, "step", steps)
+    spy(pipe.vae, "decode", decoded)
+    guidance = 3.5 if case.name in DISTILLED else 0 if case.name == "z-image" else 1
+    case.sample(pipe, 3, guidance_scale=guidance)
+
+    sample = replace(case.task.longest[0], example=case.example)
+    noised, own_pipe = case.task.collate([sample]).samples[0], case.task.loss._pipe
+    template = noised.tensors["noisy"]
+    batch = Batch(
+        template,
+        None,
+        noised.text,
+        noised.condition,
+        noised.tensors["crop"],
+        torch.tensor([3.5]),
+        FPS,
+    )
+
+    def from_scheduler(latents):
+        """The scheduler has the layout of the denoiser's output, but not Z-Image's sign."""
+        if case.name == "z-image":
+            return latents[:, :, None]
+        if case.name == "ltx" and family.keeps_first_frame:
+            return torch.cat([template[:, :, :1], latents], 2)  # It gets only the later frames.
+        return family.prediction(own_pipe, latents, batch)
+
+    first = int(family.keeps_first_frame)
+    assert len(calls) == len(steps) == 3
+    for (denoiser, theirs, output), (_, step, _) in zip(calls, steps, strict=True):
+        time, noisy = float(step["timestep"]), from_scheduler(step["sample"]).clone()
+        assert getattr(pipe, family.denoiser_at(time)) is denoiser
+        if first:  # LTX samples that frame's latents, and training does too.
+            stored = case.task._noised._latents[case.example]
+            clean = stored["mean"][:, :, :1]
+            if case.name == "ltx":
+                drawn = family.prediction(own_pipe, theirs["hidden_states"], batch)[:, :, :1]
+                assert ((drawn - clean).abs() < 5 * stored["deviation"][:, :, :1]).all()
+                clean = drawn
+            noisy[:, :, :1] = clean
+        now = replace(batch, noisy=noisy, time=torch.tensor([time]))
+        assert_same(given_arguments(family.arguments(own_pipe, now)), given_arguments(theirs), "")
+        predicted = family.prediction(own_pipe, output[0], now)
+        expected = from_scheduler(step["model_output"])
+        assert_same(predicted[:, :, first:], expected[:, :, first:], "prediction")
+    assert {id(call[0]) for call in calls} == {id(getattr(pipe, n)) for n in family.denoisers}
+
+    # What the pipeline hands to the VAE at the end gives its last latents again.
+    plain = next(iter(decoded[0][1].values()))
+    again = family.normalize(pipe.vae, plain if plain.ndim == 5 else plain[:, :, None])
+    last = from_scheduler(steps[-1][2][0])
+    skipped = 1 if first or case.name.startswith("cogvideox15") else 0
+    assert again.shape == last.shape
+    assert_same(again[:, :, skipped:], last[:, :, skipped:], "normalization")
+
+
+def test_an_adapter_trains_and_loads_in_diffusers_at_its_strength(case):
+    trainer, task, out = case.trainer, case.task, case.folder / "adapter"
+    trainer.prepare(lambda event: None)
+    feed = task.data.feed((0, 1), None)
+    for _ in range(4):
+        step = feed.next()
+        assert trainer.step(step, 0.05).applied
+        feed.done(step, skipped=False)
+    feed.close()
+    out.mkdir()
+    trainer.save(out, trained=True)
+
+    pipe = case.stock()
+    before = case.sample(pipe, 3)
+    pipe.load_lora_weights(out)
+    if case.name == "wan22":
+        pipe.transformer_2.load_lora_adapter(out, prefix="transformer_2", use_safetensors=True)
+    for part, trained in task.model.model.items():
+        moved = 0
+        for name in task.model.targets:
+            loaded = getattr(pipe, part).get_submodule(name)
+            layer = trained.get_submodule(name)
+            delta = 6 / 2 * layer.lora_B["default"].weight @ layer.lora_A["default"].weight
+            torch.testing.assert_close(loaded.get_delta_weight(loaded.active_adapters[0]), delta)
+            moved += bool(delta.any())
+        # The text side of the last block has no effect on the output.
+        assert moved >= len(task.model.targets) - 4
+
+    # Yeto's sampler has neither tokenizers nor text encoders when it denoises.
+    guided = {"negative_prompt": ""} if case.name == "qwen-image" else {}
+    expected = case.sample(pipe, 3, **guided)
+    image = case.image and str(case.folder / "image.png")
+    if image:
+        case.image.save(image)
+    request = Request(str(out), [case.example.entry.caption], image=image, steps=3)
+    (path,) = write_samples(request, check_request(request, True), case.folder)
+
+    def distance(frames, others):
+        pairs = zip(frames, others, strict=True)
+        values = ([torch.tensor(list(one.tobytes())).float() for one in pair] for pair in pairs)
+        return max(float((a - b).abs().mean()) for a, b in values)
+
+    assert distance(expected, before) > 0.1
+    if not case.is_video:
+        assert distance([Image.open(path)], expected) < 0.01
+        return
+    media.write_clip(case.folder / "expected.mp4", expected, FPS)
+    times = [n / FPS for n in range(FRAMES)]
+    written, wanted = (
+        list(media.read_clip(one, times)) for one in (path, case.folder / "expected.mp4")
+    )
+    assert media.probe_clip(path) == media.Probe(WIDTH, HEIGHT, FRAMES / FPS)
+    assert distance(written, wanted) < distance(expected, before)

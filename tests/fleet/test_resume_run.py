@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Goal: a run that has ended goes on as if it had not.
+
+Method: the real syncer and learners on a tiny model (test_islands.py). What was trained is read
+from the islands' metrics, what counted from the syncer's status and tape.
+"""
+
+from shared.runs.islands import Islands, RunOf, islands
+from shared.runs.resuming import ENDLESS, steps_of
+
+assert islands  # a fixture
+
+
+def expect_one_history(run: RunOf, steps: int) -> None:
+    """Both islands made each step once, and the run counted each of their tokens once."""
+    tokens = 0.0
+    for seat in (0, 1):
+        rows = steps_of(run, seat)
+        assert [row["step"] for row in rows] == list(range(1, steps + 1)), f"island {seat}"
+        tokens += rows[-1]["tokens"]
+    assert run.json("status.json")["run_tokens"] == tokens
+    run.expect_honest_books()
+    assert run.digest(0) == run.digest(1)
+
+
+def test_a_stopped_run_goes_on_further_than_it_was_to(islands: Islands) -> None:
+    run = islands.launch("more", 2, *ENDLESS)
+    run.wait_for_step(3)
+    assert islands("stop-run", "more", "--timeout", "60").returncode == 0
+    assert run.wait_for_end()["state"] == "STOPPED"
+    first = run.json("status.json")
+    weights = (run.output / "adapter_model.safetensors").read_bytes()
+    made = max(len(steps_of(run, seat)) for seat in (0, 1))
+
+    low = islands("launch", "--resume-run", "more", "--local-steps", str(made))
+    assert low.returncode == 64 and f"has already reached {made}" in low.stderr
+    further = ("launch", "--resume-run", "more", "--local-steps", str(made + 6))
+    rows = islands.rows.read_text()
+    islands.rows.write_text(rows.replace("number 7,", "number 8,"))
+    changed = islands(*further)
+    assert changed.returncode == 64 and "has changed since the run started" in changed.stderr
+    islands.rows.write_text(rows)
+    done = islands(*further)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert f"after {first['global_step']} merges and {first['run_tokens']} tokens" in done.stdout
+    assert run.wait_for_end()["state"] == "SUCCEEDED", run.json("state.json")
+    expect_one_history(run, made + 6)
+    last = run.json("status.json")
+    assert (last["run_id"], last["term"]) == (first["run_id"], first["term"] + 1)
+    assert last["global_step"] > first["global_step"]
+    # The new result stands where the first one was; that one is kept with the run.
+    assert (run.output / "adapter_model.safetensors").read_bytes() != weights
+    assert (run.folder / "artifacts.1" / "adapter_model.safetensors").read_bytes() == weights

@@ -1,0 +1,144 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A run that stands still is restarted once, then delivers its result and ends with E_STALLED."""
+
+import json
+import os
+import signal
+
+import pytest
+from safetensors.numpy import load_file
+from shared.rl.rl_runs import DECOUPLED, lab, numpy_rl
+from shared.runs.islands import islands
+
+assert islands and lab and numpy_rl  # fixtures
+
+QUICK = ("--stall-timeout=10", "--lease-ms=10000", "--preempt-grace=2")
+ENDLESS = 10**6
+BACKEND = """
+import os, threading, time
+from numpy_backend import NumpyTrainer
+
+class TRAINER(NumpyTrainer):
+    def step(self, batch, lr):
+        time.sleep(0.05)
+        self.has_stepped = True
+        return super().step(batch, lr)
+
+    def evaluate(self, batches):
+        if os.path.exists(__file__ + ".hang") and hasattr(self, "has_stepped"):
+            threading.Event().wait()
+        return super().evaluate(batches)
+"""
+REWARDS = """
+import asyncio, os
+
+async def judge(sample):
+    await asyncio.sleep(3600 if os.path.exists(HANG) else 0.1)
+    return len(sample.response) % 5
+
+async def slow(sample):
+    await asyncio.sleep(25)
+    return len(sample.response) % 5
+"""
+
+
+@pytest.fixture
+def sft(islands):
+    (islands.folder / "paced.py").write_text(BACKEND)
+    islands.env["PYTHONPATH"] += f"{os.pathsep}{islands.folder}"
+    islands.backend = ("--island-backend", "paced")
+    return islands
+
+
+@pytest.fixture
+def rl(numpy_rl):
+    folder = numpy_rl.lab.folder
+    (folder / "rewards.py").write_text(REWARDS.replace("HANG", repr(str(folder / "hang"))))
+    return numpy_rl
+
+
+def expect_stalled(run):
+    end = run.wait_for_end()
+    logs = run.islands("logs", run.name, "--stream", "all", "--tail", "40").stdout
+    assert (end["state"], end["exit"]) == ("FAILED", 6), logs
+    assert "E_STALLED" in end["error"] and run.output.exists(), logs
+    assert "stalled" in [problem["code"] for problem in end["problems"]]
+    weights = load_file(run.output / "adapter_model.safetensors")
+    assert all(one.any() for name, one in weights.items() if "lora_B" in name), "it is trained"
+    return json.loads((run.output / "yeto_manifest.json").read_text())
+
+
+def test_a_hung_syncer_is_restarted_and_the_run_continues(sft):
+    run = sft.launch("hung", 1, f"--local-steps={ENDLESS}", *QUICK)
+    run.wait_for_step(4)
+    os.kill(run.json("status.json")["pid"], signal.SIGSTOP)
+    run.until(lambda: "syncer" in (run.json("state.json")["stall"] or ""), "the stall")
+    run.wait_for_step(run.step() + 4)
+    run.until(lambda: not run.json("state.json")["stall"], "the end of the stall")
+    assert sft("stop-run", "hung").returncode == 0
+    run.expect_end("STOPPED")
+    assert run.island(0)["restarts"] == 0
+
+
+def test_a_syncer_that_hangs_during_a_stop_is_restarted_for_the_final_sync(sft):
+    run = sft.launch("stop", 1, f"--local-steps={ENDLESS}", *QUICK)
+    run.wait_for_step(4)
+    os.kill(run.json("status.json")["pid"], signal.SIGSTOP)
+    assert sft("stop-run", "stop").returncode == 0
+    run.expect_end("STOPPED")
+    assert run.island(0)["state"] == "DONE"
+    assert "no_final_sync" not in str(run.status()["problems"])
+
+
+def test_a_syncer_that_cannot_start_again_ends_the_run(sft):
+    run = sft.launch("broken", 1, f"--local-steps={ENDLESS}", *QUICK)
+    run.wait_for_step(8)
+    tape = run.folder / "events" / "syncer.jsonl"
+    tape.unlink()
+    tape.mkdir()
+    os.kill(run.json("status.json")["pid"], signal.SIGKILL)
+    expect_stalled(run)
+
+
+def test_an_island_that_hangs_in_an_evaluation_is_restarted(sft):
+    mark = sft.folder / "paced.py.hang"
+    mark.touch()
+    run = sft.launch("score", 1, "--local-steps=40", "--eval-every=0.25", *QUICK)
+    run.until(lambda: run.json("state.json").get("stall"), "the stall")
+    mark.unlink()
+    run.expect_end("SUCCEEDED")
+    assert run.island(0)["restarts"] == 1
+
+
+def test_a_killed_lockstep_island_is_not_restarted_in_vain(sft):
+    run = sft.launch("lockstep", 1, f"--local-steps={ENDLESS}", "--lockstep")
+    run.wait_for_step(8)
+    os.kill(run.json("state.json")["islands"][0]["pid"], signal.SIGKILL)
+    expect_stalled(run)
+    assert run.island(0)["restarts"] == 0
+
+
+def test_a_hung_reward_ends_the_run_with_its_newest_policy(rl):
+    run = rl.tiny("judge", ENDLESS, *QUICK, "--reward-timeout=1", reward="judge")
+    run.await_round(3)
+    (rl.lab.folder / "hang").touch()
+    assert expect_stalled(run)["rl"]["rounds"] == run.rounds()[-1]["step"]
+    assert run.island(0)["restarts"] == 1
+
+
+def test_a_store_that_stays_away_ends_the_run_with_its_newest_policy(rl):
+    store = rl.lab.folder / "store"
+    run = rl.tiny("store", ENDLESS, *QUICK, "--rl-store", store, reward="judge")
+    run.await_round(3)
+    (trainer,) = run.processes("yeto.learner")
+    os.kill(trainer, signal.SIGSTOP)
+    store.rename(store.with_name("away"))
+    store.write_text("not a folder")
+    os.kill(trainer, signal.SIGCONT)
+    assert expect_stalled(run)["rl"]["rounds"] == run.rounds()[-1]["step"]
+
+
+def test_a_rollout_that_takes_longer_than_the_stall_timeout_is_no_stall(rl):
+    run = rl.tiny("slow", 1, *QUICK, *DECOUPLED, "--rollout-concurrency=32", reward="slow")
+    run.expect_end("SUCCEEDED")
+    assert [island["restarts"] for island in run.status()["islands"]] == [0, 0]

@@ -1,0 +1,208 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Scores while a run trains: whose values, when, the best one kept, and an early end."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+from safetensors.torch import load_file
+from shared.models.chat_fixtures import FakeBoundary
+from shared.training.loading import load, make_options
+from shared.training.scripted_island import Lab, flags, handlers, lab, metrics_of, scripted
+
+from yeto.errors import YetoError
+from yeto.learner.cli import main
+from yeto.learner.eval_worker import worker_for
+from yeto.learner.evaluator import HINT, Evaluator
+from yeto.learner.exchange import Alone
+from yeto.learner.trainer import Score
+
+assert handlers and lab  # fixtures
+
+
+class Global(FakeBoundary):
+    """Its public values are all `value`."""
+
+    value = 0.5
+
+    def public_values(self, into: list[Any]) -> list[int]:
+        for array in into:
+            array[...] = self.value
+        return [3, 4]
+
+
+def judge_of(adapted: Any, options: Any, losses: list[float]) -> tuple[Evaluator, list[float]]:
+    kept: list[float] = []
+    left = iter(losses)
+    return Evaluator(
+        options, adapted, lambda: Score(next(left), 9), lambda best: kept.append(best.loss)
+    ), kept
+
+
+def test_the_runs_values_are_judged_and_the_islands_own_come_back(
+    llama_folder: Path, rows_file: Path
+) -> None:
+    adapted, _, _ = load(make_options(llama_folder, rows_file))
+    own = [tensor.detach().clone() for tensor in adapted.tensors]
+    seen: list[torch.Tensor] = []
+
+    def score() -> Score:
+        seen[:] = [tensor.detach().clone() for tensor in adapted.tensors]
+        return Score(1.0, 9)
+
+    judge = Evaluator(make_options(llama_folder, rows_file), adapted, score, lambda _: None)
+    assert judge.evaluate(Global([]), 1.0)["versions"] == [3, 4]
+    assert all(bool((tensor == 0.5).all()) for tensor in seen)
+    assert all(map(torch.equal, own, adapted.tensors))
+    assert judge.evaluate(Alone(0), 1.0)["versions"] is None and all(map(torch.equal, own, seen))
+
+
+@pytest.mark.parametrize("dies", [False, True])
+@pytest.mark.usefixtures("warm_children")
+def test_a_worker_gives_the_score_of_then_while_the_island_trains_on(
+    lab: Lab, heldout_file: Path, capsys: pytest.CaptureFixture[str], dies: bool
+) -> None:
+    more = ["--val-data", str(heldout_file), "--local-steps", "8", "--eval-every", "50"]
+    (wanted,) = [row for row in lab.run(*more, folder="inside") if row.get("when") == "during"]
+    if dies:
+        lab.patch.setattr("yeto.learner.eval_worker.__name__", "yeto.no_such_module")
+    rows = lab.run(*more, "--eval-worker")
+    (found,) = [row for row in rows if row.get("when") == "during"]
+    assert found["loss"] == pytest.approx(wanted["loss"], rel=1e-6)
+    assert found["tokens_global"] == wanted["tokens_global"]
+    assert rows[rows.index(found) - 1]["tokens"] > found["tokens_global"], "steps went on meanwhile"
+    assert ("--eval-worker has exited" in capsys.readouterr().err) == dies
+    weights = "adapter/adapter_model.safetensors"
+    assert (lab.out / weights).read_bytes() == (lab.out / "inside" / weights).read_bytes()
+
+
+def test_a_worker_needs_held_out_rows_the_whole_model_and_a_free_card(lab: Lab) -> None:
+    given = (lab.model, lab.rows, "--eval-worker")
+    with pytest.raises(YetoError, match="needs held-out rows"):
+        make_options(*given)
+    with pytest.raises(YetoError, match="exclude each other"):
+        make_options(*given, "--val-rows=1", "--shard=fsdp")
+    lab.patch.setattr(torch.cuda, "device_count", lambda: 2)
+    card = torch.device("cuda")
+    assert worker_for(make_options(*given, "--val-rows=1"), card) is not None
+    assert worker_for(make_options(*given, "--val-rows=1", "--ranks=2"), card) is None
+
+
+def test_a_score_is_not_lost_to_a_snapshot_or_a_worker_that_cannot_start(lab: Lab) -> None:
+    options = make_options(lab.model, lab.rows, "--eval-worker", "--val-rows=1")
+    adapted, _, _ = load(options)
+    (judge, kept), (resumed, _) = judge_of(adapted, options, [2.0]), judge_of(adapted, options, [])
+    lab.patch.setattr("sys.executable", str(lab.out / "no-python"))
+    assert judge.due(0.5, [0], 0) and judge.evaluate(Alone(0), 1.0) == {}
+    resumed.restore(judge.state())
+    assert resumed.due(0.5, [0], 0)
+    assert not judge.await_worker(lambda: True) and judge.await_worker(lambda: False)
+    assert judge.evaluate(Alone(0), 1.0)["loss"] == 2.0 and kept == [2.0]
+
+
+def test_a_score_is_due_by_the_runs_progress_on_the_lowest_island(
+    llama_folder: Path, rows_file: Path
+) -> None:
+    options = make_options(llama_folder, rows_file, "--eval-every", "10%")
+    judge, _ = judge_of(None, options, [])
+    due = [round(at / 100, 2) for at in range(0, 101, 4) if judge.due(at / 100, [1, 3], 1)]
+    assert due == [0.12, 0.2, 0.32, 0.4, 0.52, 0.6, 0.72, 0.8, 0.92]
+    other, _ = judge_of(None, options, [])
+    assert not any(other.due(at / 100, [1, 3], 3) for at in range(0, 101, 4))
+    assert other.due(0.99, [3], 3) is False, "it has its pace from the run, not from its first turn"
+
+
+def test_a_run_that_is_made_longer_is_judged_in_the_same_pace(
+    llama_folder: Path, rows_file: Path
+) -> None:
+    judge, _ = judge_of(None, make_options(llama_folder, rows_file, "--eval-every", "10%"), [])
+    assert judge.due(0.95, [0], 0) and not judge.due(1.0, [0], 0)
+    longer, _ = judge_of(None, make_options(llama_folder, rows_file, "--eval-every", "10%"), [])
+    longer.restore(judge.state())
+    due = [at for at in range(50, 101, 5) if longer.due(at / 100, [0], 0)]
+    assert due == [60, 70, 80, 90], "not at once, and not only where it had ended"
+
+
+def test_the_best_is_kept_and_patience_ends(llama_folder: Path, rows_file: Path) -> None:
+    more = ["--val-rows", "1", "--early-stop", "patience=2,min-delta=0.1"]
+    options = make_options(llama_folder, rows_file, *more)
+    adapted, _, _ = load(options)
+    judge, kept = judge_of(adapted, options, [3.0, 2.5, 2.45, 2.0, 2.2, 1.95])
+    enough = [judge.evaluate(Alone(0), 1.0)["enough"] for _ in range(6)]
+    assert kept == [3.0, 2.5, 2.45, 2.0, 1.95], "min-delta is for patience alone"
+    assert enough == [False, False, False, False, False, True]
+
+
+def test_a_run_that_gets_worse_while_islands_get_better_has_a_hint(
+    llama_folder: Path, rows_file: Path
+) -> None:
+    options = make_options(llama_folder, rows_file)
+    adapted, _, _ = load(options)
+    judge, _ = judge_of(adapted, options, [2.0, 2.2, 2.4, 2.3])
+    events = [judge.evaluate(Global([]), training) for training in (1.0, 0.9, 1.1, 0.5)]
+    assert [event.get("hint") for event in events] == [None, HINT, None, None]
+
+
+def test_sources_are_scored_apart(
+    llama_folder: Path, rows_file: Path, heldout_file: Path, tmp_path: Path
+) -> None:
+    more = ["--data", str(heldout_file), "--val-rows", "6", "--local-steps", "1"]
+    assert main(flags(llama_folder, rows_file, tmp_path, *more)) == 0
+    scores = [row for row in metrics_of(tmp_path) if row.get("event") == "eval"]
+    assert [score["when"] for score in scores] == ["before", "after"]
+    for score in scores:
+        parts = score["sources"]
+        assert set(parts) == {rows_file.name, heldout_file.name}
+        assert sum(part["targets"] for part in parts.values()) == score["targets"]
+        mean = sum(part["loss"] * part["targets"] for part in parts.values()) / score["targets"]
+        assert mean == pytest.approx(score["loss"], rel=1e-6)
+
+
+def test_an_island_alone_ends_early_and_keeps_its_best(
+    llama_folder: Path,
+    rows_file: Path,
+    heldout_file: Path,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    losses = iter([9.0, 5.0, 4.0, 6.0, 6.0])  # before, three times during, after
+    monkeypatch.setattr("yeto.backends.torch.trainer.heldout_loss", lambda *_: (next(losses), 75))
+    more = ["--val-data", str(heldout_file), "--epochs", "9", "--eval-every", "10", "--inner-lr"]
+    stop = ["--early-stop", "patience=2,min-delta=100"]
+    assert main(flags(llama_folder, rows_file, tmp_path, *more, "0.02", *stop)) == 0
+    rows = metrics_of(tmp_path)
+    scores = [row for row in rows if row.get("when") == "during"]
+    assert len(scores) == 3, "two are not better than the first by so much"
+    assert max(row["step"] for row in rows if "step" in row) < 25
+    manifest = json.loads((tmp_path / "best" / "adapter" / "yeto_manifest.json").read_text())
+    assert manifest["score"]["eval_loss"] == scores[1]["loss"] == 4.0
+    assert manifest["run"]["tokens"] == scores[1]["tokens_global"]
+    name = "adapter_model.safetensors"
+    best, last = (
+        load_file(tmp_path / "best" / "adapter" / name),
+        load_file(tmp_path / "adapter" / name),
+    )
+    assert any(not torch.equal(best[key], last[key]) for key in best)
+
+
+def test_a_run_with_a_controller_is_asked_to_finish(
+    llama_folder: Path,
+    rows_file: Path,
+    heldout_file: Path,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    scripted(monkeypatch, drain_after=12)
+    more = ["--val-data", str(heldout_file), "--local-steps", "15", "--eval-every", "20"]
+    more += ["--early-stop", "patience=1", "--syncer", "h:1", "--run-dir", str(tmp_path)]
+    assert main(flags(llama_folder, rows_file, tmp_path / "out", *more)) == 0
+    request = json.loads((tmp_path / "STOP").read_text())
+    assert request["mode"] == "finish" and request["by"] == "early stop"
+    rows = metrics_of(tmp_path / "out")
+    scores = [row for row in rows if row.get("when") == "during"]
+    assert [row["versions"] for row in scores] == [[3], [6], [9]]
+    assert len({row["loss"] for row in scores}) == 1, "always of the same global values"
+    assert np.isfinite(scores[0]["loss"]) and rows[-2]["step"] == 12

@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: Apache-2.0
+# ruff: noqa: F811
+"""The rollout worker between a real buffer and a fake engine in a real process."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+from shared.rl.fake_pool import fake, in_event_loop  # noqa: F401
+from shared.rl.rl_prompt_fixtures import write_jsonl
+
+from yeto.learner.base import open_model
+from yeto.learner.options import parse
+from yeto.rl.buffer import BufferReader, BufferSettings
+from yeto.rl.engines import Pool
+from yeto.rl.prompts import Prompts
+from yeto.rl.stores import open_store
+from yeto.rl.worker import RolloutWorker
+
+
+@pytest.mark.parametrize(("flag", "most"), [("4", 4), ("7", 6), ("auto", 16)])
+@in_event_loop
+async def test_concurrency_limits_responses_in_flight(flag, most, fake, llama_folder, monkeypatch):
+    folder = fake.folder
+    write_jsonl(folder / "p.jsonl", [{"prompt": f"{n} + 1 =", "answer": n} for n in range(8)])
+    options = parse([
+        "--training-mode=rl", f"--model={llama_folder}", f"--data={folder}/p.jsonl", "--device=cpu",
+        f"--rollout-concurrency={flag}", "--n-samples-per-prompt=2", "--reward-function=math",
+        f"--rollout-python={fake.python}", f"--out-dir={folder}", "--rollout-max-response-len=4",
+    ])  # fmt: skip
+    base, store = open_model(options, fetch_weights=False), open_store(folder / "store")
+    worker = RolloutWorker(options, base, Prompts(options, base), store)
+    worker._fetcher = SimpleNamespace(fetch=lambda key: fake.policy(0), retire=lambda policy: None)
+    running, counts, generate = [], [], Pool.generate
+
+    async def counted(*arguments):
+        running.append(None)
+        counts.append(len(running))
+        result = await generate(*arguments)
+        running.pop()
+        return result
+
+    monkeypatch.setattr(Pool, "generate", counted)
+    reader = BufferReader(store.child("buffer"), BufferSettings(8, 0, True, False, 1, 1), None)
+    reader.announce("v0", 0)
+    task = asyncio.create_task(worker.run())
+    while not (task.done() and task.result()) and not reader.take():
+        reader.poll()
+        await asyncio.sleep(0.01)  # Polls, as a trainer does.
+    task.cancel()
+    await asyncio.wait([task])
+    assert (max(counts), len(counts)) == (most, 16)
+    assert f"--batch-size={flag.replace('auto', '64')}" in fake.calls("start")[0]["arguments"]

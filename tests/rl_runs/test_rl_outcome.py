@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What an RL run says about its outcome, and the best version that it keeps."""
+
+import json
+import shutil
+
+import pytest
+from safetensors.numpy import load_file
+from shared.rl.rl_runs import lab, numpy_rl, rl
+from shared.runs.cli_fakes import LIMIT_S
+from shared.runs.faults import WEIGHTS, codes, expect_clean_stop, kill, terminate_all, waiting
+from shared.runs.lab import kill_all
+
+assert lab and numpy_rl and rl  # fixtures
+
+# A file beside the log makes the reward lower or zero, or lets it hang.
+STEERED = """
+import os, time
+
+def steered(prompts, completion_ids, log, **_):
+    while os.path.exists(log[0] + ".hang"):
+        time.sleep(0.1)
+    part = 0 if os.path.exists(log[0] + ".zero") else 0.1 if os.path.exists(log[0] + ".low") else 1
+    return [part * reward for reward in low_ids(prompts, completion_ids, log)]
+"""
+HELD_OUT = ("--val-data", "held_out.jsonl", "--rl-eval-every", "4")
+
+
+def start(rl, *flags):
+    with (rl.lab.folder / "rewards.py").open("a") as file:
+        file.write(STEERED)
+    return rl.tiny("job", 100000, "--lr", "1e-5", *flags, reward="steered")
+
+
+def steer(rl, how):
+    (path := rl.scored.with_name(f"{rl.scored.name}.{how}")).touch()
+    return path
+
+
+def export_best(run):
+    assert "yeto export job --version best" in run.islands("status", "job").stdout
+    done = run.islands("export", "job", "--version", "best", "--out", "best")
+    assert done.returncode == 0, done.stderr
+    return json.loads((run.islands.folder / "best/yeto_manifest.json").read_text())["rl"]
+
+
+@pytest.mark.parametrize("flags", [(), (*HELD_OUT, "--ranks", "2")], ids=["training", "held-out"])
+def test_a_collapse_is_reported_and_the_best_version_is_kept(numpy_rl, flags):
+    run = start(numpy_rl, "--rl-keep-releases", "1000", *flags)
+    run.await_round(12)
+    steer(numpy_rl, "zero")
+    status = run.wait_for_end()
+    assert codes(status) == ["worse_than_base", "ended_early"] and status["progress"] < 1
+    assert run.json("artifacts/summary.json")["problems"] == status["problems"]
+    best = export_best(run)
+    if flags:
+        scores = [(event["reward"], event["version"]) for event in run.events("rl_eval")[1:]]
+        assert (best["heldout_reward"], best["rounds"]) == max(scores)
+    else:
+        rewards = [line["rl"]["reward"] for line in run.rounds()][: best["rounds"] + 1]
+        assert best["training_reward"] == pytest.approx(sum(rewards[-5:]) / 5)
+    kept = load_file(run.islands.folder / "best" / WEIGHTS)
+    served = load_file(run.export(best["rounds"]) / WEIGHTS)
+    assert all((kept[name] == served[name]).all() for name in served)
+
+
+@pytest.mark.slow(reason="two ranks of PyTorch")
+def test_a_sharded_model_saves_its_best_version_while_it_trains(rl):
+    run = start(rl, "--tuning", "full", "--ranks", "2", "--shard", "fsdp", *HELD_OUT)
+    run.await_round(6)
+    steer(rl, "zero")
+    run.expect_end("SUCCEEDED")
+    assert export_best(run)["rounds"] < len(run.rounds())
+    assert run.islands("verify", "best", "--deep").returncode == 0
+
+
+def test_a_stop_is_clean_and_a_resume_counts_tokens_once(numpy_rl):
+    run = start(numpy_rl)
+    run.await_round(3)
+    assert run.islands("stop-run", "job").returncode == 0
+    run.expect_end("STOPPED")
+    assert "error" not in run.logs().lower()
+    done = len(run.rounds())
+    with waiting(run.islands, "--resume-run", "job") as (process, _):
+        run.await_round(done + 3)
+        terminate_all(run.islands)
+        expect_clean_stop(process, run)
+    assert run.json("artifacts/yeto_manifest.json")["rl"]["rounds"] >= done + 3
+    done = len(run.rounds())
+    with waiting(run.islands, "--resume-run", "job", f"--total-steps={done + 3}") as (process, _):
+        assert process.wait(LIMIT_S) == 0
+    # Each process that resumes reports one token, so that the syncer takes its weights.
+    assert 0 <= run.island(0)["tokens"] - run.rounds()[-1]["tokens"] <= 3
+
+
+def test_a_run_without_a_step_says_so(numpy_rl):
+    run = numpy_rl.tiny("job", 2, reward="always")
+    assert codes(run.wait_for_end()) == ["no_step"]
+
+
+@pytest.mark.slow(reason="waits until a speed is stale")
+def test_a_hung_reward_shows_no_speed_and_a_start_from_zero_is_notified(numpy_rl):
+    run = start(numpy_rl, "--notify", "echo $YETO_NOTIFY_PROBLEMS >> told")
+    run.await_round(8)
+    run.until(lambda: run.status()["tokens_per_s"], "a speed")
+    hang = steer(numpy_rl, "hang")
+    status = run.until(lambda: (s := run.status())["tokens_per_s"] is None and s, "no speed")
+    assert status["eta_s"] is None and status["last_step_age_s"] > 0
+    assert "last step logged" in run.islands("status", "job").stdout
+    shutil.rmtree(run.folder / "islands/0/snapshots", ignore_errors=True)
+    kill([run.island(0)["pid"]])
+    hang.unlink()
+    told = run.islands.folder / "told"
+    run.until(lambda: told.exists() and "started_over" in told.read_text(), "the notification")
+
+
+@pytest.mark.slow(reason="replaces a host's trainer")
+def test_the_best_version_outlives_its_machine_and_a_worse_successor(numpy_rl):
+    numpy_rl.lab.add_host("box1")
+    run = start(numpy_rl, "--gpu", "ssh:1xcpu@box1", *HELD_OUT)
+    first = run.until(lambda: run.json("islands/0/best/adapter/yeto_manifest.json"), "the best")
+    kill_all(f"YETO_NODE={numpy_rl.lab.nodes('box1')}")
+    steer(numpy_rl, "low")
+    run.until(lambda: "is kept as the best, reward 0.0" in run.logs(), "the successor's best")
+    assert run.islands("stop-run", "job").returncode == 0
+    run.expect_end("STOPPED")
+    assert export_best(run)["heldout_reward"] >= first["rl"]["heldout_reward"]

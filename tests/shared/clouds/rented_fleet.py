@@ -1,0 +1,42 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A cloud whose machines are local folders, for launches of rented fleets."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from shared.paths import SHARED
+from shared.runs.backend import NUMPY
+from shared.runs.cli_fakes import write_program
+from shared.runs.lab import Lab
+
+DOUBLE = str(SHARED / "clouds/cloud_double.py")
+PYTHON = f"""#!/bin/bash
+[ "$3" = sky ] && exec {sys.executable} {DOUBLE}
+[ "$2" = yeto.preflight ] && [ ! -e "$CLOUD/no-cards" ] && exit 0
+exec {sys.executable} "${{@/--device=cuda/--device=cpu}}"
+"""
+JOB = ("--model", "model", "--data", "rows.jsonl", "--seq-len", "128", "--offline")
+LAUNCH = ("launch", *JOB, *NUMPY)
+
+
+@pytest.fixture
+def cloud(lab: Lab) -> Path:
+    for name in ("cloud", "bin", ".aws"):
+        (lab.folder / name).mkdir()
+    keys = "[default]\naws_access_key_id = tester\naws_secret_access_key = secret\n"
+    (lab.folder / ".aws/credentials").write_text(keys)
+    write_program(lab.folder / "bin/nvidia-smi", "#!/bin/sh\necho 'NVIDIA L4, 23034, 580.65'\n")
+    lab.env |= {
+        "CLOUD": str(lab.folder / "cloud"),
+        "HOME": str(lab.folder),
+        "PATH": f"{lab.folder}/bin:{Path(lab.native).parent}:{lab.env['PATH']}",
+        "YETO_PYTHON": str(write_program(lab.folder / "python", PYTHON)),
+        "AWS_EC2_METADATA_SERVICE_ENDPOINT": "http://127.0.0.1:8169",
+    }
+    return lab.folder / "cloud"
+
+
+def machines(cloud: Path) -> list[Path]:
+    return sorted(one for one in cloud.iterdir() if one.is_dir())

@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tiny models and tokenizers, and comparisons with Transformers."""

@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Kills the processes of a run, and checks how it ends."""
+
+import contextlib
+import os
+import signal
+import subprocess
+
+from shared.runs.cli_fakes import LIMIT_S, is_alive, until
+from shared.runs.islands import RunOf
+from shared.runs.lab import processes_with
+
+WEIGHTS = "adapter_model.safetensors"
+
+
+def codes(status):
+    return [problem["code"] for problem in status["problems"]]
+
+
+def kill(pids):
+    for pid in pids:
+        os.kill(pid, signal.SIGKILL)
+    until(lambda: not any(map(is_alive, pids)), "the processes are gone")
+
+
+@contextlib.contextmanager
+def waiting(tool, *flags, name="job"):
+    """Yields the process of `launch --wait`, and its run."""
+    log = tool.folder / "job.log"
+    with log.open("w") as out:
+        process = subprocess.Popen(
+            [tool.program, "launch", "--wait", *flags], env=tool.env, cwd=tool.folder,
+            stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True,
+        )  # fmt: skip
+    try:
+        until(lambda: "next:" in log.read_text() or process.poll() is not None, "a run", LIMIT_S)
+        assert "next:" in log.read_text()
+        yield process, RunOf(tool, name, tool.folder / "out")
+    finally:
+        process.kill()
+        process.wait()
+        print(log.read_text())
+
+
+def processes_of(tool):
+    return processes_with(f"YETO_HOME={tool.home}\0")
+
+
+def terminate_all(tool):
+    for pid in processes_of(tool):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGTERM)
+
+
+def expect_clean_stop(process, run):
+    assert process.wait(LIMIT_S) == 0
+    status = run.status()
+    assert (status["state"], status["exit"], status["error"]) == ("STOPPED", 0, None)
+    assert set(codes(status)) <= {"worse_than_base"}  # A tiny model may overfit.
+    assert run.islands("verify", str(run.output)).returncode == 0
+    assert "error" not in (run.islands.folder / "job.log").read_text().lower()

@@ -1,0 +1,125 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Prompts with images: engines and trainer compute what the whole model of Transformers does."""
+
+import asyncio
+from collections import defaultdict
+from dataclasses import replace
+
+import pytest
+import torch
+from shared import engine_envs
+from shared.models.vision_fixtures import VISION_FAMILIES, make_vision_model, picture
+from shared.rl import rl_image_checks
+from shared.rl.isolation import run_isolated
+from shared.rl.rl_image_checks import Job, check_engine, image_options, write_prompts
+from shared.rl.rl_trainer_fixtures import make_sample
+
+from yeto.errors import YetoError
+from yeto.learner.base import open_base
+from yeto.rl.check import check
+from yeto.rl.engines.hf_decoder import Decoder, Request
+from yeto.rl.engines.hf_model import Model
+from yeto.rl.ports import Sampling
+from yeto.rl.prompts import Prompts
+from yeto.rl.samples import Episode, Group
+from yeto.text.processor import ImageProcessor
+
+slow = pytest.mark.slow(reason="a server that takes long to start")
+
+
+@pytest.mark.parametrize("family", VISION_FAMILIES)
+def test_a_batch_of_responses_is_generated_and_scored_with_its_images(family, tmp_path):
+    job = Job(tmp_path, family)
+    model, policy = Model(job.base, "cpu", "float32"), job.release(0)
+    model.set_adapter(policy.folder)
+    prompts = [job.prompts.at(position) for position in range(4)]
+    requests = [
+        Request(
+            [*p.ids],
+            Sampling(6, job.stop_ids(), seed=s),
+            images=p.images.inputs if p.images else (),
+        )
+        for p in prompts
+        for s in (1, 2)
+    ]
+    decoder, logprobs, new = Decoder(model, 6, 4096), defaultdict(list), requests
+    with torch.no_grad():
+        while tokens := decoder.step(new):
+            new = []
+            for token in tokens:
+                logprobs[token.request].append(token.logprob)
+    groups = []
+    for number, one in enumerate(requests):
+        mask = [0] * (len(one.ids) - one.generated) + [1] * one.generated
+        episode = Episode([make_sample(one.ids, mask, logprobs[one])], "stop")
+        groups.append(Group(number // 2, [episode]))
+    job.expect_equal(policy, groups, 1e-4)
+
+
+@pytest.mark.parametrize("flags", [[], pytest.param(["--train-vision=all"], marks=slow)])
+def test_the_hf_server_takes_images_and_the_probe_has_one(flags, tmp_path, warm_children):
+    asyncio.run(check_engine(Job(tmp_path, "qwen3_vl", *flags)))
+
+
+@slow
+@pytest.mark.parametrize("name", ["vllm", "sglang"])
+def test_an_engine_takes_images(name, tmp_path, monkeypatch):
+    vision = f"{engine_envs.LISTS / 'vision_shims'}:{engine_envs.install('vision')}"
+    monkeypatch.setenv("YETO_TEST_VLLM_PATH", vision)
+    flags = f"--rollout-engine={name}", f"--rollout-python={engine_envs.engine_python(name)}"
+    run_isolated(rl_image_checks.__file__, tmp_path, "qwen3_vl", *flags)
+
+
+@pytest.fixture(scope="module")
+def base(tmp_path_factory):
+    return make_vision_model(tmp_path_factory.mktemp("base"), "idefics3")
+
+
+def test_the_digest_covers_pictures_and_processor_settings(base, tmp_path):
+    data, folder = write_prompts(tmp_path), open_base(str(base), fetch_weights=False)
+
+    def digest(*flags):
+        return Prompts(image_options(base, data, *flags), folder).digests()["data"]
+
+    found = {digest(), digest(), digest("--image-max-tokens=4")}
+    picture(24, 12, 9).save(tmp_path / "1.png")
+    assert len(found | {digest()}) == 3
+
+
+@pytest.mark.parametrize(
+    ("flags", "text"),
+    [
+        (["--rollout-engine=sglang"], "sglang does not take images for idefics3"),
+        (["--rl-env=game:Game"], "--rl-env does not take prompts with images"),
+        (["--rl-backend=verl"], "verl"),
+    ],
+)
+def test_what_cannot_see_is_refused(base, tmp_path, flags, text):
+    with pytest.raises(YetoError, match=text):
+        check(replace(image_options(base, write_prompts(tmp_path), *flags), out_dir=""))
+
+
+def test_the_check_tells_the_planner_the_size_of_the_images(base, tmp_path):
+    options = image_options(base, write_prompts(tmp_path), "--image-max-tokens=4")
+    found = check(replace(options, out_dir="", n_samples_per_prompt=2))
+    assert found["image_tokens_max"] == 4 and found["image_share"] == 4 / (4 + 2 * 16)
+
+
+@pytest.mark.parametrize("size", [(400, 300), (997, 211), (3, 5), (600, 4)])
+def test_qwens_engine_gets_a_photo_at_the_size_that_is_trained(tmp_path, size):
+    processor = ImageProcessor(make_vision_model(tmp_path, "qwen3_vl"))
+    small = processor.scaled_down(photo := picture(*size))
+    assert (
+        processor.pixels(small)["pixel_values"] == processor.pixels(photo)["pixel_values"]
+    ).all()
+    assert small.width * small.height <= 384 or size == (600, 4)  # That would shrink again.
+
+
+def test_a_broken_image_and_a_long_prompt_are_named(base, tmp_path):
+    options = replace(image_options(base, write_prompts(tmp_path)), rollout_max_prompt_len=45)
+    (tmp_path / "1.png").write_text("no image")
+    with pytest.raises(YetoError) as caught:
+        Prompts(options, open_base(str(base), fetch_weights=False))
+    broken, long = caught.value.where.splitlines()[-2:]
+    assert "prompts.jsonl:2" in broken and "1.png" in broken and "broken" in broken
+    assert "prompts.jsonl:3" in long and "--image-max-tokens" in caught.value.hint
