@@ -69,7 +69,8 @@ inline void print_figure(const Figure& figure, std::span<const double> values) {
       strf(
           "{{\"figure\": \"{}\", \"value\": {:.3g}, \"unit\": \"{}\", \"limit\": {}, \"goal\": {}, "
           "\"aim\": {}, \"pass\": {}, \"n\": {}, \"spread\": {:.2g}}}",
-          figure.name, value, figure.unit, or_null(figure.limit), or_null(figure.goal), or_null(figure.aim), verdict(figure, value), values.size(), spread)
+          figure.name, value, figure.unit, or_null(figure.limit), or_null(figure.goal),
+          or_null(figure.aim), verdict(figure, value), values.size(), spread)
           .c_str());
   std::fflush(stdout);
 }

@@ -1,9 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-# yeto_room(NAME SOURCES … [SPEED kernels|hot|warm] [DEPS modules …] [LIBS yeto::dep::… …]
+# yeto_group(NAME modules…)
+#   Adds the modules' folders. Their sources are compiled together, into one static library.
+#
+# yeto_room(NAME [SOURCES …] [WARM …] [HOT …] [SEPARATE …] [DEPS modules …] [LIBS yeto::dep::… …]
 #           [PRIVATE_LIBS …] [TESTS *_test.cc …] [TEST_DEPS modules …] [FUZZ *_fuzz.cc …])
-#   One folder is one module: the library yeto_NAME, and the program NAME_tests with all its tests
-#   (a slash in NAME becomes an underscore).
-#   SPEED says how far it is optimised (CompileTime.cmake); the default is cold.
+#   One folder is one module: the target yeto_NAME to link, and the program NAME_tests with all its
+#   tests (a slash in NAME becomes an underscore).
+#   SOURCES are cold files; CompileTime.cmake explains cold, WARM and HOT.
+#   SEPARATE files are each compiled alone, without the precompiled header. Only they may have
+#   compile options of their own.
 #   DEPS are the modules whose headers it may include (base is implied). tests/layering checks the
 #   includes against build/arrows.txt, which is written here.
 #   TEST_DEPS are modules that only the tests use.
@@ -23,10 +28,9 @@ if(CMAKE_CXX_COMPILER_ID MATCHES Clang)
   # Clang sees that std::stable_sort of libstdc++ 12 calls a function that it calls deprecated itself.
   target_compile_options(yeto_options INTERFACE -Wthread-safety -Wno-deprecated-declarations)
 endif()
-# Other processors would fuse a multiplication and an addition, and so get other bits than x86-64.
-if(NOT CMAKE_SYSTEM_PROCESSOR MATCHES "x86_64|AMD64|amd64")
-  target_compile_options(yeto_options INTERFACE -ffp-contract=off)
-endif()
+# A fused multiply-add would give other bits on the processors that have it.
+target_compile_options(yeto_options INTERFACE -ffp-contract=off)
+target_compile_definitions(yeto_options INTERFACE YETO_VERSION="${PROJECT_VERSION}")
 target_include_directories(yeto_options INTERFACE "${PROJECT_SOURCE_DIR}/src")
 if(YETO_SANITIZE)
   # With the address sanitizer g++ 12 takes all of std::regex for uninitialised (GCC bug 105562).
@@ -50,52 +54,53 @@ function(yeto_target_name room out)
   set(${out} "yeto_${flat}" PARENT_SCOPE)
 endfunction()
 
-function(yeto_room room)
-  cmake_parse_arguments(R "" "SPEED" "SOURCES;DEPS;LIBS;PRIVATE_LIBS;TESTS;TEST_DEPS;FUZZ" ${ARGN})
-  yeto_target_name(${room} target)
-  set(kind PUBLIC)
-  if(R_SOURCES)
-    set(speed cold)
-    if(R_SPEED)
-      set(speed ${R_SPEED})
-    endif()
-    if(speed STREQUAL "hot")
-      # JSON is never hot, and slow to optimise: those files form a library of their own.
-      foreach(source IN LISTS R_SOURCES)
-        file(STRINGS ${source} uses_json REGEX "base/json_(impl|output)\\.h" LIMIT_COUNT 1)
-        if(uses_json OR source MATCHES "_json\\.cc$")
-          list(APPEND json_sources ${source})
-          list(REMOVE_ITEM R_SOURCES ${source})
-        endif()
-      endforeach()
-    endif()
-    add_library(${target} STATIC ${R_SOURCES})
-    yeto_compile_fast(${target} ${speed})
-    target_link_libraries(${target} PRIVATE yeto_options)
-    target_include_directories(${target} PUBLIC "${PROJECT_SOURCE_DIR}/src")
-  else()
-    add_library(${target} INTERFACE)
-    target_include_directories(${target} INTERFACE "${PROJECT_SOURCE_DIR}/src")
-    set(kind INTERFACE)
+function(yeto_group name)
+  set(YETO_GROUP yeto_group_${name})
+  add_library(${YETO_GROUP} STATIC)
+  set_target_properties(${YETO_GROUP} PROPERTIES LINKER_LANGUAGE CXX)
+  foreach(module IN LISTS ARGN)
+    add_subdirectory(${module})
+  endforeach()
+endfunction()
+
+# Adds files to an object library of the current group, which is made on first use.
+function(yeto_add_to_unit unit kind files libraries)
+  if(NOT files)
+    return()
   endif()
+  if(NOT TARGET ${unit})
+    add_library(${unit} OBJECT)
+    yeto_compile_fast(${unit} ${kind})
+    target_sources(${YETO_GROUP} PRIVATE $<TARGET_OBJECTS:${unit}>)
+  endif()
+  target_sources(${unit} PRIVATE ${files})
+  target_link_libraries(${unit} PRIVATE yeto_options ${YETO_COMMON_LIBRARIES} ${libraries})
+endfunction()
+
+function(yeto_room room)
+  cmake_parse_arguments(R "" ""
+    "SOURCES;WARM;HOT;SEPARATE;DEPS;LIBS;PRIVATE_LIBS;TESTS;TEST_DEPS;FUZZ" ${ARGN})
+  yeto_target_name(${room} target)
+  add_library(${target} ALIAS ${YETO_GROUP})
+  set(libraries ${R_LIBS} ${R_PRIVATE_LIBS})
+  yeto_add_to_unit(${YETO_GROUP}_cold cold "${R_SOURCES}" "${libraries}")
+  yeto_add_to_unit(${YETO_GROUP}_warm warm "${R_WARM}" "${libraries}")
+  yeto_add_to_unit(${YETO_GROUP}_hot hot "${R_HOT}" "${libraries}")
+  yeto_add_to_unit(${target}_separate separate "${R_SEPARATE}" "${libraries}")
+  target_link_libraries(${YETO_GROUP} PUBLIC ${R_LIBS} PRIVATE ${R_PRIVATE_LIBS} ${YETO_HEADER_CODE})
   if(NOT room STREQUAL "base")
     list(APPEND R_DEPS base)
   endif()
   foreach(dep IN LISTS R_DEPS)
     yeto_target_name(${dep} dep_target)
-    target_link_libraries(${target} ${kind} ${dep_target})
+    if(NOT TARGET ${dep_target})
+      message(FATAL_ERROR "${room} uses ${dep}, which must come before it in src/yeto/CMakeLists.txt")
+    endif()
+    get_target_property(dep_group ${dep_target} ALIASED_TARGET)
+    if(NOT dep_group STREQUAL YETO_GROUP)
+      target_link_libraries(${YETO_GROUP} PUBLIC ${dep_group})
+    endif()
   endforeach()
-  target_link_libraries(${target} ${kind} ${R_LIBS})
-  if(R_PRIVATE_LIBS)
-    target_link_libraries(${target} PRIVATE ${R_PRIVATE_LIBS})
-  endif()
-  if(json_sources)
-    get_target_property(libraries ${target} LINK_LIBRARIES)
-    add_library(${target}_json OBJECT ${json_sources})
-    yeto_compile_fast(${target}_json cold)
-    target_link_libraries(${target}_json PRIVATE ${libraries})
-    target_sources(${target} PRIVATE $<TARGET_OBJECTS:${target}_json>)
-  endif()
   list(JOIN R_DEPS " " arrows)
   list(JOIN R_TEST_DEPS " " test_arrows)
   set_property(GLOBAL APPEND PROPERTY YETO_ARROWS "${room}: ${arrows} | ${test_arrows}")

@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The precompiled header of builds with clang. Nothing calls these functions: they instantiate the
-// templates that most modules use, whose code is then generated once and not in each module.
+// The precompiled header: what most modules include.
 #include <algorithm>
 #include <array>
 #include <atomic>
@@ -14,6 +13,7 @@
 #include <memory>
 #include <mutex>
 #include <optional>
+#include <ranges>
 #include <set>
 #include <span>
 #include <string>
@@ -22,8 +22,12 @@
 #include <variant>
 #include <vector>
 
+#include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 
+// Nothing calls these functions: they instantiate the templates that most modules use. Clang then
+// generates their code once and not in each unit. g++ would instantiate them again in each unit.
+#ifdef __clang__
 namespace yeto::precompiled {
 
 template <class T>
@@ -45,9 +49,8 @@ Result<T> use_value(const T& value) {
   return result ? std::move(result) : Result<T>(*result);
 }
 
-template <class Json>
-std::string use_json(std::string_view view, const std::string& text) {
-  Json json = view.empty() ? Json::parse(view) : Json::parse(view, nullptr, false);
+inline std::string use_json(std::string_view view, const std::string& text) {
+  Json json = view;
   json["a"] = {{"a", 1},
                {"b", text},
                {"c", 0.5},
@@ -56,7 +59,7 @@ std::string use_json(std::string_view view, const std::string& text) {
                {"e", view},
                {"f", std::int64_t{1}},
                {"g", std::uint64_t{1}}};
-  json[text] = json.template get<std::vector<std::string>>();
+  json[text] = json.get<std::vector<std::string>>();
   json.push_back(Json::array({Json::object()}));
   for (const auto& [key, value] : json.items()) {
     json.erase(key);
@@ -69,11 +72,11 @@ std::string use_json(std::string_view view, const std::string& text) {
           json.value("a", std::int64_t{1}),
           json.value("a", std::uint64_t{1})};
   const bool found = json == json.at(0) && json.contains("a") && json.find("a") != json.end();
-  return found ? json.dump() : json.at("a").template get<std::string>();
+  return found ? json.dump() : json.at("a").get<std::string>();
 }
 
 inline Status use_all(const std::filesystem::path& path, std::string text) {
-  text = use_json<nlohmann::json>(text, text) + use_json<nlohmann::ordered_json>(text, text);
+  text = use_json(text, text);
   text = "a" + (path / "a" / text).string() + "a" + text + 'a' + std::string(std::string_view());
   std::set<std::string> names = {text};
   std::vector<std::string> words(names.begin(), names.end());
@@ -87,3 +90,4 @@ inline Status use_all(const std::filesystem::path& path, std::string text) {
 }
 
 }  // namespace yeto::precompiled
+#endif

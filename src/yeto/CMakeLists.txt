@@ -1,13 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-# Rooms from the ground floor up; a room may use only rooms above it in this list.
-foreach(room base config tensor bridge wire net store codec rl/delta merge weights artifact
-    data/rows data/tokens data/plan data/build data/traces
-    lineage sync/session sync/round sync/broadcast sync/core sync/jobs sync/client sync/link sync/server
-    sync/boundary sync/sim
-    rl/buffer rl/sim
-    adapter export fleet/catalogue fleet/spec fleet/plan fleet/run
-    fleet/rent fleet/relay fleet/providers fleet/node fleet/control fleet/view fleet/shape fleet/ops
-    fleet/sim)
-  add_subdirectory(${room})
-endforeach()
+# The modules, in the groups that are compiled together. A module may use only modules before it.
+# A larger group compiles faster as a whole, but an edit recompiles one of its three units: keep
+# each below a minute on a slow core.
+yeto_group(foundation base bridge store tensor codec merge rl/delta wire weights config
+  fleet/catalogue fleet/spec)
+yeto_group(data data/rows data/tokens data/plan data/build data/traces)
+yeto_group(protocol net sync/session sync/round sync/broadcast sync/core sync/client sync/link)
+yeto_group(syncer sync/jobs sync/server sync/boundary sync/sim rl/buffer rl/sim)
+yeto_group(results artifact lineage adapter export)
+yeto_group(runs fleet/plan fleet/run)
+yeto_group(machines fleet/rent fleet/relay fleet/providers fleet/node fleet/control)
+yeto_group(reports fleet/view fleet/shape)
+yeto_group(commands fleet/ops)
+if(YETO_TESTS OR YETO_BENCH)
+  yeto_group(nights fleet/sim)
+endif()
 yeto_write_arrows()

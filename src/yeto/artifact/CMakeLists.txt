@@ -6,4 +6,3 @@ yeto_room(artifact
   PRIVATE_LIBS yeto::dep::json yeto::dep::ssl
   TESTS artifact_test.cc
   FUZZ artifact_manifest_fuzz.cc)
-target_compile_definitions(yeto_artifact PRIVATE "YETO_VERSION=\"${PROJECT_VERSION}\"")

@@ -6,11 +6,12 @@ else()
   set(own_program_source own_program_linux.cc)
 endif()
 yeto_room(base
-  SPEED kernels
-  SOURCES bytes.cc capture.cc child_process.cc clock.cc digest.cc files.cc format.cc json_impl.cc json_text.cc
-    log.cc process.cc result.cc rng.cc terminal.cc words.cc ${own_program_source}
+  SOURCES capture.cc child_process.cc files.cc json_impl.cc
+    process.cc recipe_version.cc words.cc ${own_program_source}
+  WARM clock.cc log.cc result.cc terminal.cc
+  HOT bytes.cc digest.cc json_text.cc rng.cc
+  # fmt is compiled here, with a macro that must come before its first include.
+  SEPARATE format.cc
   LIBS yeto::dep::expected yeto::dep::fmt yeto::dep::threads
   PRIVATE_LIBS yeto::dep::json yeto::dep::ssl yeto::dep::xxhash
   TESTS base_test.cc child_process_test.cc json_text_test.cc terminal_test.cc whole_json_test.cc)
-# fmt is compiled here, with a macro that must come before its first include.
-set_source_files_properties(format.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON SKIP_UNITY_BUILD_INCLUSION ON)

@@ -98,3 +98,19 @@ struct nlohmann::adl_serializer<T, void> {
     nlohmann::to_json(json, value);
   }
 };
+
+// YETO_JSON_FIELDS(Type, fields…) converts a struct to and from an object with those keys. With
+// YETO_OPTIONAL_JSON_FIELDS, a missing key leaves its field unchanged. The library's own macros
+// know only nlohmann::json before its version 3.12.
+#define YETO_JSON_FIELDS(...) YETO_JSON_CONVERSIONS(YETO_JSON_READ, __VA_ARGS__)
+#define YETO_OPTIONAL_JSON_FIELDS(...) YETO_JSON_CONVERSIONS(YETO_JSON_READ_OPTIONAL, __VA_ARGS__)
+#define YETO_JSON_WRITE(field) json[#field] = value.field;
+#define YETO_JSON_READ(field) json.at(#field).get_to(value.field);
+#define YETO_JSON_READ_OPTIONAL(field) value.field = json.value(#field, value.field);
+#define YETO_JSON_CONVERSIONS(read, Type, ...)                              \
+  inline void to_json(::yeto::Json& json, const Type& value) {              \
+    NLOHMANN_JSON_EXPAND(NLOHMANN_JSON_PASTE(YETO_JSON_WRITE, __VA_ARGS__)) \
+  }                                                                         \
+  inline void from_json(const ::yeto::Json& json, Type& value) {            \
+    NLOHMANN_JSON_EXPAND(NLOHMANN_JSON_PASTE(read, __VA_ARGS__))            \
+  }

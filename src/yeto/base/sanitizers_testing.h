@@ -2,6 +2,8 @@
 // Sanitizers make a program ten times slower; tests of many repetitions then make fewer.
 #pragma once
 
+#include <cstdlib>
+
 namespace yeto {
 
 #if defined(__SANITIZE_ADDRESS__) || defined(__SANITIZE_THREAD__)
@@ -19,13 +21,13 @@ inline constexpr bool kEmulated = true;
 inline constexpr bool kEmulated = false;
 #endif
 
-// Whether the code runs many times slower than the wheel's: under a sanitizer or under qemu.
-inline constexpr bool kSlowBuild = kSanitized || kEmulated;
+// `make check-all` sets the variable for its optimised build.
+inline bool full_search() { return std::getenv("YETO_FULL_SEARCH") != nullptr; }
 
-// The size of a long search: `full` in `make check-all`, and a share of it in a slow build.
+// The size of a long search: `full` in a full search, and otherwise a share of it.
 template <class Count>
-constexpr Count search_size(Count full, int divisor = 10) {
-  return kSlowBuild ? full / static_cast<Count>(divisor) : full;
+Count search_size(Count full, int divisor = 10) {
+  return full_search() ? full : full / static_cast<Count>(divisor);
 }
 
 }  // namespace yeto

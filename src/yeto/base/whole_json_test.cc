@@ -38,7 +38,7 @@ TEST(WholeNumber, NoWayOfReadingCasts) {
   std::uint16_t port = 0;
   EXPECT_THROW(json.at("port").get_to(port), Json::type_error);
   EXPECT_THROW(port = json.at("port"), Json::type_error);
-  EXPECT_THROW(Json(-1).get<unsigned>(), Json::type_error); 
+  EXPECT_THROW(Json(-1).get<unsigned>(), Json::type_error);
   EXPECT_EQ(json.value("port", 0), 65536);
 }
 

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(codec
-  SPEED kernels
-  SOURCES codec.cc
+  HOT codec.cc
   DEPS tensor
   TESTS codec_test.cc q2_test.cc q4_test.cc
   FUZZ image_fuzz.cc q4_fuzz.cc)

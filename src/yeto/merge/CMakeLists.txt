@@ -1,13 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(merge
-  SPEED kernels
-  SOURCES merge.cc muon.cc optimizer.cc pushes.cc rules.cc
+  HOT merge.cc muon.cc optimizer.cc pushes.cc rules.cc
   DEPS tensor
   PRIVATE_LIBS yeto::dep::eigen
   TESTS merge_limits_test.cc merge_test.cc muon_test.cc worked_values_test.cc
   TEST_DEPS codec)
-# The same bits on every machine: no fused multiply-add anywhere in this room.
-target_compile_options(yeto_merge PRIVATE -ffp-contract=off)
 
 if(YETO_TESTS)
   # The same bits with the loops of older machines. A machine without AVX2 takes its best for V3.

@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(net
-  SPEED warm
-  SOURCES address.cc asio_impl.cc authority.cc connecting.cc connection.cc
-    connection_tls.cc http_server.cc listener.cc loop.cc tls.cc tls_engine.cc socket_tuning.cc
+  WARM address.cc asio_impl.cc authority.cc connecting.cc connection.cc connection_tls.cc
+    http_server.cc listener.cc loop.cc tls.cc tls_engine.cc
+  # It needs the kernel's <linux/tcp.h>, which clashes with the C library's that Asio includes.
+  SEPARATE socket_tuning.cc
   LIBS yeto::dep::threads
   PRIVATE_LIBS yeto::dep::asio yeto::dep::tls
   TESTS net_test.cc pressure_test.cc http_server_test.cc tls_test.cc
   FUZZ http_head_fuzz.cc tls_engine_fuzz.cc)
-# It needs the kernel's <linux/tcp.h>, which clashes with the C library's that Asio includes.
-set_source_files_properties(socket_tuning.cc PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)

@@ -7,22 +7,22 @@ elseif(CMAKE_SYSTEM_PROCESSOR MATCHES "aarch64|arm64")
   set(wider_kernels kernels_neon.cc)
 endif()
 yeto_room(tensor
-  SPEED kernels
-  SOURCES bf16.cc dtype.cc image.cc kernels.cc kernels_base.cc ${wider_kernels} layout.cc layout_make.cc
-    values.cc
+  WARM layout.cc layout_make.cc
+  HOT bf16.cc dtype.cc image.cc values.cc
+  SEPARATE kernels.cc kernels_base.cc ${wider_kernels}
   TESTS bf16_test.cc kernels_test.cc layout_test.cc values_test.cc
   FUZZ layout_fuzz.cc)
 # Loops that must vectorise, with every step rounded on its own; code for one instruction set never
 # mixes with other files by link-time optimisation.
-set_source_files_properties(kernels_base.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON
-  COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-math-errno;-fno-lto")
-set_source_files_properties(kernels_v3.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON
-  COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-math-errno;-fno-lto;-march=x86-64-v3;-mno-fma;-mprefer-vector-width=256;$<$<CXX_COMPILER_ID:GNU>:-fno-tree-loop-distribute-patterns>")
-set_source_files_properties(kernels_v4.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON
-  COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-math-errno;-fno-lto;-march=x86-64-v4;-mprefer-vector-width=512")
-set_source_files_properties(kernels_neon.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON
-  COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-math-errno;-fno-lto;-DYETO_NEON_LOOPS")
-set_source_files_properties(kernels.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON COMPILE_OPTIONS "-fno-lto")
+set_source_files_properties(kernels_base.cc PROPERTIES
+  COMPILE_OPTIONS "-O3;-fno-math-errno;-fno-lto")
+set_source_files_properties(kernels_v3.cc PROPERTIES
+  COMPILE_OPTIONS "-O3;-fno-math-errno;-fno-lto;-march=x86-64-v3;-mno-fma;-mprefer-vector-width=256;$<$<CXX_COMPILER_ID:GNU>:-fno-tree-loop-distribute-patterns>")
+set_source_files_properties(kernels_v4.cc PROPERTIES
+  COMPILE_OPTIONS "-O3;-fno-math-errno;-fno-lto;-march=x86-64-v4;-mprefer-vector-width=512")
+set_source_files_properties(kernels_neon.cc PROPERTIES
+  COMPILE_OPTIONS "-O3;-fno-math-errno;-fno-lto;-DYETO_NEON_LOOPS")
+set_source_files_properties(kernels.cc PROPERTIES COMPILE_OPTIONS "-O3;-fno-lto")
 
 if(YETO_TESTS)
   # The same tests with the loops of the oldest machine, and with a name that is none: the best ones
@@ -38,7 +38,7 @@ if(YETO_TESTS)
   if("kernels_v3.cc" IN_LIST wider_kernels AND NOT YETO_SANITIZE)
     foreach(level 3 4)
       add_test(NAME Kernels.V${level}SharesNoCode
-        COMMAND ${CMAKE_COMMAND} -DNM=${CMAKE_NM} -DARCHIVE=$<TARGET_FILE:yeto_tensor> -DTABLE=kernels_v${level}
+        COMMAND ${CMAKE_COMMAND} -DNM=${CMAKE_NM} -DARCHIVE=$<TARGET_FILE:${YETO_GROUP}> -DTABLE=kernels_v${level}
           -P ${CMAKE_CURRENT_SOURCE_DIR}/kernels_symbols.cmake)
       set_tests_properties(Kernels.V${level}SharesNoCode PROPERTIES TIMEOUT 60 LABELS "tensor")
     endforeach()

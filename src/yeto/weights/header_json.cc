@@ -240,9 +240,7 @@ Result<Header> parse_header(ByteView json, std::uint64_t data_bytes, std::string
 namespace json_text {
 
 // Text as a JSON string. Invalid UTF-8 is replaced; names come from our own process.
-std::string quoted(std::string_view text) {
-  return compact_json(text);
-}
+std::string quoted(std::string_view text) { return compact_json(text); }
 
 }  // namespace json_text
 

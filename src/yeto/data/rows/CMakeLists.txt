@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(data/rows
-  SPEED hot
-  SOURCES byte_stream.cc chat.cc columns_json.cc detect.cc fields.cc formats.cc glob.cc image_files.cc images.cc json_hints.cc
-    json_tree.cc local_files.cc media_files.cc media_files_json.cc messages.cc normaliser.cc parsed_rows.cc preferences.cc recipe.cc records.cc remote_json.cc
-    row_stream.cc rule_report.cc sources.cc splits.cc token_rows.cc tools.cc unused_fields.cc
+  SOURCES columns_json.cc detect.cc glob.cc json_hints.cc local_files.cc media_files.cc
+    media_files_json.cc recipe.cc remote_json.cc rule_report.cc sources.cc splits.cc
+  WARM byte_stream.cc chat.cc fields.cc formats.cc image_files.cc images.cc messages.cc
+    normaliser.cc parsed_rows.cc preferences.cc row_stream.cc token_rows.cc tools.cc
+    unused_fields.cc
+  HOT json_tree.cc records.cc
   DEPS bridge
   PRIVATE_LIBS yeto::dep::json yeto::dep::zlib yeto::dep::zstd
   TESTS fields_test.cc formats_test.cc images_test.cc json_tree_test.cc preferences_test.cc reader_test.cc remote_test.cc rule_report_test.cc sources_test.cc

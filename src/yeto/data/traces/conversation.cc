@@ -233,7 +233,7 @@ Counted count_chars(std::string_view canonical, std::size_t limit) {
   return out;
 }
 
-void append_field(std::string_view name, std::string_view text, std::string& out) {
+void append_trace_field(std::string_view name, std::string_view text, std::string& out) {
   out += ",\"";
   out += name;
   out += "\":\"";
@@ -241,32 +241,32 @@ void append_field(std::string_view name, std::string_view text, std::string& out
   out += '"';
 }
 
-void append_message(std::string_view role, std::string_view text, std::string& out) {
+void append_trace_message(std::string_view role, std::string_view text, std::string& out) {
   out += out.ends_with('[') ? "" : ",";
   out += R"({"role":")";
   out += role;
   out += '"';
-  append_field("content", text, out);
+  append_trace_field("content", text, out);
 }
 
 void append_assistant(const TraceTurn& turn, std::string& out) {
-  append_message("assistant", turn.text, out);
+  append_trace_message("assistant", turn.text, out);
   if (!turn.reasoning.empty()) {
-    append_field("reasoning_content", turn.reasoning, out);
+    append_trace_field("reasoning_content", turn.reasoning, out);
   }
   out += turn.train ? "" : ",\"train\":false";
   for (const TraceCall& call : turn.calls) {
     out += &call == &turn.calls.front() ? ",\"tool_calls\":[" : ",";
     out += R"({"type":"function")";
-    append_field("id", call.id, out);
+    append_trace_field("id", call.id, out);
     out += R"(,"function":{"name":")" + call.name + '"';
-    append_field("arguments", call.arguments, out);
+    append_trace_field("arguments", call.arguments, out);
     out += "}}";
   }
   out += turn.calls.empty() ? "}" : "]}";
   for (const TraceCall& call : turn.calls) {
-    append_message("tool", call.output, out);
-    append_field("tool_call_id", call.id, out);
+    append_trace_message("tool", call.output, out);
+    append_trace_field("tool_call_id", call.id, out);
     out += '}';
   }
 }
@@ -371,7 +371,7 @@ TraceRow row_of(const TraceChat& chat, Part part, std::size_t number, std::size_
   out.reserve(bytes + kBytesOfNames);
   out = R"({"messages":[)";
   if (!chat.system.empty()) {
-    append_message("system", chat.system, out);
+    append_trace_message("system", chat.system, out);
     out += '}';
   }
   row.messages = chat.system.empty() ? 0 : 1;
@@ -379,7 +379,7 @@ TraceRow row_of(const TraceChat& chat, Part part, std::size_t number, std::size_
     row.messages += 1 + chat.turns[i].calls.size();
     row.calls += chat.turns[i].calls.size();
     if (chat.turns[i].user) {
-      append_message("user", chat.turns[i].text, out);
+      append_trace_message("user", chat.turns[i].text, out);
       out += '}';
     } else {
       append_assistant(chat.turns[i], out);
@@ -389,11 +389,11 @@ TraceRow row_of(const TraceChat& chat, Part part, std::size_t number, std::size_
   out += chat.tools.empty() ? "" : ",\"tools\":" + chat.tools;
   row.digest = xxh3_128(as_bytes_view(out));
   out += strf(R"(,"metadata":{{"format":"{}")", chat.format);
-  append_field("id", chat.id, out);
-  append_field("model", chat.model, out);
+  append_trace_field("id", chat.id, out);
+  append_trace_field("model", chat.model, out);
   out += strf(R"(,"part":{},"parts":{})", number, parts);
   if (chat.synthetic_reasoning) {
-    append_field("reasoning", "synthetic", out);
+    append_trace_field("reasoning", "synthetic", out);
   }
   out += "}}";
   return row;

@@ -58,7 +58,7 @@ struct SecretRule {
 };
 
 // The first rule that fits a place counts.
-constexpr SecretRule kRules[] = {
+constexpr SecretRule kRedactionRules[] = {
     {"private-key", kPlain, "-----begin",
      "(?s)-----BEGIN [A-Z0-9 ]*PRIVATE KEY(?: BLOCK)?-----"
      "(?:.{0,20000}?-----END [A-Z0-9 ]*PRIVATE KEY(?: BLOCK)?-----"
@@ -219,11 +219,11 @@ class Marked {
 
 SecretRules::SecretRules() {
   std::vector<std::string_view> words;
-  for (std::size_t i = 0; i < std::size(kRules); ++i) {
-    Result<Pattern> pattern = Pattern::compile(kRules[i].pattern, Pattern::At::kHere);
+  for (std::size_t i = 0; i < std::size(kRedactionRules); ++i) {
+    Result<Pattern> pattern = Pattern::compile(kRedactionRules[i].pattern, Pattern::At::kHere);
     YETO_CHECK(pattern.has_value(), "a rule about secrets is no pattern");
     patterns_.push_back(std::move(*pattern));
-    for (std::string_view left = kRules[i].words; !left.empty();) {
+    for (std::string_view left = kRedactionRules[i].words; !left.empty();) {
       const std::size_t end = std::min(left.find('|'), left.size());
       words.push_back(left.substr(0, end));
       word_rules_.push_back(i);
@@ -265,7 +265,7 @@ void Redactor::redact(std::string& text) {
 std::optional<Redactor::Finding> Redactor::find(std::string_view text, WordFinder::Place word,
                                                 std::size_t from) {
   const std::size_t index = rules_->word_rules_[word.word];
-  const SecretRule& rule = kRules[index];
+  const SecretRule& rule = kRedactionRules[index];
   if (((rule.flags & kWordStart) != 0 && !starts_word(text, word.at)) ||
       ((rule.flags & kRandom) != 0 && !has_long_word(text, word.at))) {
     return std::nullopt;
@@ -287,7 +287,7 @@ std::optional<Redactor::Finding> Redactor::find(std::string_view text, WordFinde
   for (std::size_t i = 0; i < std::size(kShapes) && size >= kShapeMin; ++i) {
     const std::optional<Match> exact =
         rules_->patterns_[kShapes[i]].find(text, span->begin, space_);
-    kind = exact && exact->end >= span->end ? kRules[kShapes[i]].kind : kind;
+    kind = exact && exact->end >= span->end ? kRedactionRules[kShapes[i]].kind : kind;
   }
   return Finding{kind, *span};
 }

@@ -15,7 +15,7 @@
 namespace yeto::data {
 namespace {
 
-constexpr std::size_t kBlock = std::size_t{1} << 20;
+constexpr std::size_t kRowFileBlock = std::size_t{1} << 20;
 
 }  // namespace
 
@@ -39,7 +39,7 @@ Status RowFile::add(std::string_view line) {
   waiting_ += line;
   waiting_ += '\n';
   lines_.push_back(line.size() + 1);
-  return waiting_.size() < kBlock ? Status(Unit{}) : flush();
+  return waiting_.size() < kRowFileBlock ? Status(Unit{}) : flush();
 }
 
 Status RowFile::flush() {
@@ -70,10 +70,11 @@ Status RowFile::publish(const std::vector<bool>& keep) {
 }
 
 Status RowFile::move_down(std::uint64_t from, std::uint64_t to, std::uint64_t bytes) {
-  std::string block(std::min<std::uint64_t>(bytes, kBlock), '\0');
+  std::string block(std::min<std::uint64_t>(bytes, kRowFileBlock), '\0');
   while (bytes > 0) {
-    const ssize_t got = ::pread(file_.get(), block.data(), std::min<std::uint64_t>(bytes, kBlock),
-                                static_cast<off_t>(from));
+    const ssize_t got =
+        ::pread(file_.get(), block.data(), std::min<std::uint64_t>(bytes, kRowFileBlock),
+                static_cast<off_t>(from));
     const ssize_t put = got <= 0 ? got
                                  : ::pwrite(file_.get(), block.data(),
                                             static_cast<std::size_t>(got), static_cast<off_t>(to));

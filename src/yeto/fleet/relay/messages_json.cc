@@ -5,17 +5,17 @@
 
 namespace yeto::fleet {
 
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(FileEntry, name, bytes, sha256)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(LinkRates, up_kbit, down_kbit, rtt_us)
+YETO_JSON_FIELDS(FileEntry, name, bytes, sha256)
+YETO_JSON_FIELDS(LinkRates, up_kbit, down_kbit, rtt_us)
 // Nodes outlive an upgrade of their controller, and lack its newer keys.
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Beat, exit, unfit, master, finish, link, noticed,
-                                                heartbeat, unsaved_bytes)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Orders, drain, epoch, time, syncer_port, master, signpost)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env,
-                                   secrets, inputs, orphan_s, stays, island, cuts)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Request, method, name, offset, last, beat)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Reply, spec, orders, files, size)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Ticket, relay, run_id, ca, certificate, private_key)
+YETO_OPTIONAL_JSON_FIELDS(Beat, exit, unfit, master, finish, link, noticed, heartbeat,
+                          unsaved_bytes)
+YETO_JSON_FIELDS(Orders, drain, epoch, time, syncer_port, master, signpost)
+YETO_JSON_FIELDS(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env, secrets, inputs,
+                 orphan_s, stays, island, cuts)
+YETO_JSON_FIELDS(Request, method, name, offset, last, beat)
+YETO_JSON_FIELDS(Reply, spec, orders, files, size)
+YETO_JSON_FIELDS(Ticket, relay, run_id, ca, certificate, private_key)
 
 namespace {
 
@@ -61,8 +61,8 @@ std::string encode(const Request& request) { return json_line(request) + request
 std::string encode(const Result<Reply>& reply) {
   return reply ? json_line(*reply) + reply->bytes
                : json_line({{"error", error_name(reply.error().code)},
-                          {"what", reply.error().what},
-                          {"hint", reply.error().hint}});
+                            {"what", reply.error().what},
+                            {"hint", reply.error().hint}});
 }
 
 std::string encode(const Ticket& ticket) {
@@ -91,20 +91,20 @@ Result<Ticket> decode_ticket(std::string_view text) {
 std::string link_line(int seat, const std::string& from, const std::string& to, LinkRates link) {
   const auto thousands = [](std::int64_t value) { return static_cast<double>(value) / 1000; };
   return json_line({{"seat", seat},
-                  {"from", from},
-                  {"to", to},
-                  {"up_mbit", thousands(link.up_kbit)},
-                  {"down_mbit", thousands(link.down_kbit)},
-                  {"rtt_ms", thousands(link.rtt_us)}});
+                    {"from", from},
+                    {"to", to},
+                    {"up_mbit", thousands(link.up_kbit)},
+                    {"down_mbit", thousands(link.down_kbit)},
+                    {"rtt_ms", thousands(link.rtt_us)}});
 }
 
 std::string endpoint_json(const std::string& run_id, const std::string& host, int port) {
   return json_line({{"schema", "yeto.endpoint/1"},
-                  {"host", host},
-                  {"port", port},
-                  {"run_id", run_id},
-                  {"term", 0},
-                  {"pid", 0}});
+                    {"host", host},
+                    {"port", port},
+                    {"run_id", run_id},
+                    {"term", 0},
+                    {"pid", 0}});
 }
 
 int endpoint_port(std::string_view json) {

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(fleet/run
-  SPEED warm
   SOURCES assessment.cc commands.cc controller.cc core.cc core_stall.cc delivery.cc island_spec.cc
     journal_json.cc location.cc observed_json.cc observed_metrics_json.cc outline_json.cc
     registry_json.cc run_record_json.cc states.cc summary_json.cc ulid.cc

@@ -7,4 +7,3 @@ yeto_room(fleet/shape
     lineage weights
   PRIVATE_LIBS yeto::dep::json
   TESTS shape_test.cc)
-target_compile_definitions(yeto_fleet_shape PRIVATE "YETO_VERSION=\"${PROJECT_VERSION}\"")

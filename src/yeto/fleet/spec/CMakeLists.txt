@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(fleet/spec
-  SOURCES backends.cc conflicts.cc gpu.cc hosts.cc hosts_yaml.cc island_rules.cc rl_rules.cc slot_rules.cc
-          slurm_options.cc
+  SOURCES backends.cc conflicts.cc gpu.cc hosts.cc island_rules.cc rl_rules.cc slot_rules.cc
+    slurm_options.cc
+  # yeto._core must not link this file: Debian's static yaml-cpp cannot go into a shared library.
+  SEPARATE hosts_yaml.cc
   DEPS config fleet/catalogue
   PRIVATE_LIBS yeto::dep::yaml
   TESTS conflicts_test.cc gpu_test.cc
   FUZZ flags_fuzz.cc gpu_fuzz.cc)
-# yeto._core must not link this file: Debian's static yaml-cpp cannot go into a shared library.
-set_source_files_properties(hosts_yaml.cc PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)

@@ -5,6 +5,8 @@ yeto_room(fleet/view
   PRIVATE_LIBS yeto::dep::json
   TESTS run_view_test.cc)
 if(YETO_TESTS)
+  file(ARCHIVE_EXTRACT INPUT "${PROJECT_SOURCE_DIR}/tests/compat/cdee151/frozen.tar.xz"
+    DESTINATION "${CMAKE_CURRENT_BINARY_DIR}/cdee151")
   target_compile_definitions(fleet_view_tests PRIVATE
-    YETO_STORED_RUNS="${PROJECT_SOURCE_DIR}/tests/compat/cdee151/runs")
+    YETO_STORED_RUNS="${CMAKE_CURRENT_BINARY_DIR}/cdee151/runs")
 endif()

@@ -15,16 +15,14 @@
 
 namespace yeto::rl {
 
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Ledger, trained, filtered, stale, duplicate, failed, invalid,
-                                   waiting, received)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(VersionSpan, begin, end, version)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Release, key, version)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Slot, position, ticket, version_min)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Control, release, ledger, slots)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Job, ticket, segment)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(SegmentProgress, has_fate, keep_in)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Cut, seat, seats, version, next_position, open_positions, ledger,
-                                   segments)
+YETO_JSON_FIELDS(Ledger, trained, filtered, stale, duplicate, failed, invalid, waiting, received)
+YETO_JSON_FIELDS(VersionSpan, begin, end, version)
+YETO_JSON_FIELDS(Release, key, version)
+YETO_JSON_FIELDS(Slot, position, ticket, version_min)
+YETO_JSON_FIELDS(Control, release, ledger, slots)
+YETO_JSON_FIELDS(Job, ticket, segment)
+YETO_JSON_FIELDS(SegmentProgress, has_fate, keep_in)
+YETO_JSON_FIELDS(Cut, seat, seats, version, next_position, open_positions, ledger, segments)
 
 namespace {
 

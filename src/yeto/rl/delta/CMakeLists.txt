@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(rl/delta
-  SPEED kernels
-  SOURCES delta.cc
+  HOT delta.cc
   DEPS tensor
   TESTS delta_test.cc
   FUZZ delta_fuzz.cc)

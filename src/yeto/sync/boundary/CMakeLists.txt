@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(sync/boundary
-  SPEED hot
-  SOURCES boundary.cc boundary_gradients.cc boundary_io.cc boundary_open.cc boundary_rows.cc boundary_slices.cc boundary_worker.cc
-    courier.cc dial.cc endpoint_json.cc flat_values.cc fragment_values.cc rank_slices.cc residuals.cc
-    row_source.cc saved_state.cc tensors.cc
+  SOURCES boundary_open.cc dial.cc endpoint_json.cc
+  WARM boundary.cc boundary_gradients.cc boundary_io.cc boundary_rows.cc boundary_slices.cc
+    boundary_worker.cc courier.cc row_source.cc saved_state.cc
+  HOT flat_values.cc fragment_values.cc rank_slices.cc residuals.cc tensors.cc
   DEPS sync/client sync/jobs sync/link net wire codec merge tensor
   PRIVATE_LIBS yeto::dep::json
   TESTS boundary_breaks_test.cc boundary_parts_test.cc boundary_test.cc digests_test.cc golden_test.cc
@@ -13,12 +13,12 @@ yeto_room(sync/boundary
 
 # libyeto: the C ABI of include/yeto.h, for programs that do not know CMake's rooms. The wheel has
 # yeto._core instead.
-if(NOT SKBUILD)
+if(NOT SKBUILD OR YETO_TESTS)
   add_library(yeto_c SHARED c_abi.cc)
   set_target_properties(yeto_c PROPERTIES OUTPUT_NAME yeto VERSION "${PROJECT_VERSION}" SOVERSION 1
     CXX_VISIBILITY_PRESET hidden VISIBILITY_INLINES_HIDDEN ON)
   target_include_directories(yeto_c PUBLIC "${PROJECT_SOURCE_DIR}/include")
-  target_compile_definitions(yeto_c PRIVATE YETO_VERSION="${PROJECT_VERSION}")
+  yeto_compile_fast(yeto_c warm)
   target_link_libraries(yeto_c PRIVATE yeto_sync_boundary yeto_options)
   if(NOT APPLE)
     target_link_options(yeto_c PRIVATE "-Wl,--version-script=${CMAKE_CURRENT_SOURCE_DIR}/yeto.map")

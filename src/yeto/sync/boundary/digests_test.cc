@@ -39,9 +39,9 @@ namespace fs = std::filesystem;
 
 constexpr Nanos kPatience = 120 * kSecond;
 constexpr std::uint32_t kLearners = 4;
-constexpr std::uint64_t kRounds = search_size(240, 3);
+const std::uint64_t kRounds = search_size(240, 3);
 constexpr std::size_t kTensors = 6;
-constexpr std::size_t kTensorValues = search_size(10'000, 4);
+const std::size_t kTensorValues = search_size(10'000, 4);
 
 // Forwards connections to a port of this machine; what flows to the client is limited.
 class SlowLink {

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(sync/jobs
-  SPEED hot
-  SOURCES checkpoint.cc checkpoint_copy.cc checkpoint_writer.cc jobs.cc jobs_checkpoint.cc
-          manifest_json.cc memory_pool.cc parallel.cc
+  SOURCES checkpoint.cc checkpoint_copy.cc checkpoint_writer.cc jobs_checkpoint.cc manifest_json.cc
+  WARM memory_pool.cc parallel.cc
+  HOT jobs.cc
   DEPS merge codec tensor weights store sync/core
   PRIVATE_LIBS yeto::dep::json
   TESTS checkpoint_copy_test.cc checkpoint_test.cc gradients_test.cc jobs_test.cc memory_pool_test.cc

@@ -527,8 +527,7 @@ checkpoint::Manifest some_manifest();
 // What version 0.1.0 wrote: one codec, no correction, records, data or merged bases.
 TEST(Manifest, OneOfTheFirstVersionIsRead) {
   checkpoint::Manifest manifest = some_manifest();
-  Json json =
-      Json::parse(checkpoint::manifest_to_json(manifest));
+  Json json = Json::parse(checkpoint::manifest_to_json(manifest));
   for (const char* key : {"codecs", "correction", "tape", "commits", "data", "xxh3_128"}) {
     json.erase(key);
   }
@@ -583,12 +582,11 @@ TEST(Manifest, ComesBackAndIsDeterministic) {
 TEST(Manifest, EveryTruncationAndBitFlipIsRefusedOrMeansTheSame) {
   const checkpoint::Manifest manifest = some_manifest();
   const std::string text = checkpoint::manifest_to_json(manifest);
-  constexpr std::size_t kStride =
-      kSanitized ? 37 : 1;  // odd, so that it reaches all bits of a byte
-  for (std::size_t size = 0; size + 1 < text.size(); size += kStride) {
+  const std::size_t stride = full_search() ? 1 : 37;  // odd, so that it reaches all bits of a byte
+  for (std::size_t size = 0; size + 1 < text.size(); size += stride) {
     ASSERT_FALSE(checkpoint::manifest_from_json(text.substr(0, size), "m")) << size;
   }
-  for (std::size_t bit = 0; bit < text.size() * 8; bit += kStride) {
+  for (std::size_t bit = 0; bit < text.size() * 8; bit += stride) {
     std::string flipped = text;
     flipped[bit / 8] = static_cast<char>(flipped[bit / 8] ^ (1 << (bit % 8)));
     const auto back = checkpoint::manifest_from_json(flipped, "m");

@@ -1,5 +1,4 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(sync/round
-  SPEED warm
-  SOURCES batch_planner.cc round.cc
+  WARM batch_planner.cc round.cc
   TESTS round_test.cc)

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(sync/server
-  SPEED warm
-  SOURCES door.cc finish.cc hub.cc metrics_text.cc opening.cc records_json.cc server.cc
-    server_flags.cc status_pages.cc tape.cc tape_repair.cc watchdog.cc worker.cc
+  SOURCES finish.cc metrics_text.cc opening.cc records_json.cc server_flags.cc status_pages.cc
+    tape_repair.cc
+  WARM door.cc hub.cc server.cc tape.cc watchdog.cc worker.cc
   DEPS config sync/core sync/jobs sync/link net store wire merge codec tensor
   PRIVATE_LIBS yeto::dep::json
   TESTS opening_test.cc server_test.cc tape_test.cc watchdog_test.cc learners_test.cc

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(sync/session
-  SPEED warm
-  SOURCES roster.cc data_leases.cc
+  WARM roster.cc data_leases.cc
   DEPS wire
   TESTS session_test.cc data_leases_test.cc
   FUZZ data_leases_fuzz.cc)

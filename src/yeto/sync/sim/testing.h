@@ -13,8 +13,8 @@
 
 namespace yeto::sync::sim::testing {
 
-// Slow builds run one world in so many.
-inline constexpr std::uint64_t kShare = kSlowBuild ? 25 : 1;
+// A short search runs one world in so many.
+inline const std::uint64_t kShare = full_search() ? 1 : 25;
 
 inline Layout layout_of(std::uint32_t fragments, std::uint64_t values) {
   std::vector<TensorSpec> tensors(fragments);
