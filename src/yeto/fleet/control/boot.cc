@@ -23,12 +23,14 @@ namespace {
 
 namespace fs = std::filesystem;
 
-constexpr long kTicketS = 1800;
+constexpr Nanos kCopyTime = 900 * kSecond;     // For the boot folder to reach the machine.
 constexpr long kQueuedTicketS = 365L * 86400;  // It is void as soon as its attempt has ended.
 
 // A machine that has this build keeps it. Else it gets an environment named after the wheels,
 // which later runs find again. If none of the wheels runs there, it builds one from the sources in
 // them. Only a rented machine installs system packages for that; cmake/Packages.cmake names them.
+// The build downloads the libraries that are still missing then. It prints nothing after its
+// notice, which the controller looks for in the last lines of the log.
 constexpr const char* kInstall = R"sh(
 new_venv() {
   rm -rf "$venv"
@@ -54,6 +56,12 @@ install_any_wheel() {
   return 1
 }
 give_up() { echo "$1"; exit 11; }
+apt_install() {
+  apt="env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300"
+  [ "$(id -u)" = 0 ] || apt="sudo -n $apt"
+  $apt update || true
+  $apt install -y --no-install-recommends "$@"
+}
 build_wheel() {
   for python in $(cat wheels/python) 3.12 3.11 3.13 3.14 none; do
     [ $python != none ] || give_up "Yeto needs Python 3.11 or newer with venv, or uv, on this machine"
@@ -67,18 +75,17 @@ build_wheel() {
   done
   tar -xmzf source/python/yeto/sources.tar.gz -C source
   rm source/python/yeto/sources.tar.gz source/python/yeto/_core.*
-  echo "no wheel of Yeto runs on this machine: building one from source, which takes some minutes"
+  echo "$build_notice"
   packages=
+  fetch=ON
+  [ "$rented" != true ] || fetch=OFF
   until CMAKE_BUILD_PARALLEL_LEVEL=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) "$venv/bin/python" -m pip wheel --no-deps \
-      --wheel-dir "$venv/built" ./source >build.log 2>&1; do
+      --config-settings=cmake.define.YETO_ALLOW_FETCH=$fetch --wheel-dir "$venv/built" ./source >build.log 2>&1; do
     needs=$(grep -o 'Building Yeto needs.*' build.log) || give_up "$(tail -n 40 build.log)"
+    [ $fetch = OFF ] || give_up "$needs"
     tried=$packages
-    packages=$(echo "$needs" | sed 's/.*apt-get install \([^`]*\).*/\1/')
-    [ "$rented" = true ] && [ "$packages" != "$tried" ] || give_up "$needs"
-    apt="env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300"
-    [ "$(id -u)" = 0 ] || apt="sudo -n $apt"
-    $apt update || true
-    $apt install -y --no-install-recommends $packages || give_up "$needs"
+    packages=$(echo "$needs" | sed -n 's/.*apt-get install \([^`]*\).*/\1/p')
+    [ -n "$packages" ] && [ "$packages" != "$tried" ] && apt_install $packages >>apt.out 2>&1 || fetch=ON
     rm -rf source/build
   done
   rm -rf source
@@ -154,7 +161,8 @@ Status add_program(const RunPaths& paths, const RunRecord& record, const Slot& s
   }
   YETO_TRY(add_files(paths.root, paths.wheels(), folder));
   return put_file(folder / "boot.sh",
-                  strf("set -e\nversion={} digest={:.16} rented={}{}{}", shell_word(record.version),
+                  strf("set -e\nbuild_notice={}\nversion={} digest={:.16} rented={}{}{}",
+                       shell_word(kSourceBuildNotice), shell_word(record.version),
                        hex(all.finish()), slot.is_rented(), kInstall, then));
 }
 
@@ -203,10 +211,12 @@ Status make_wheels(const RunPaths& paths) {
 Status fill_for_island(const RunPaths& paths, const RunRecord& record, const Machine& machine,
                        const fs::path& folder) {
   const MachineName name = MachineName::parse(machine.name).value();
+  const RentConfig limits;
+  const long ticket_s = (kCopyTime + limits.boot + limits.source_build) / kSecond;
   for (int rank = 0; rank < machine.slot.nodes; ++rank) {
     YETO_ASSIGN(const Ticket ticket,
                 issue_ticket(paths, record.run_id, {name.seat, name.attempt, rank},
-                             machine.slot.is_slurm() ? kQueuedTicketS : kTicketS));
+                             machine.slot.is_slurm() ? kQueuedTicketS : ticket_s));
     YETO_TRY(put_file(folder / strf("ticket-{}", rank), encode(ticket), 0600));
   }
   YETO_TRY(add_files(paths.root, paths.relay_address(), folder));

@@ -9,7 +9,7 @@
 namespace yeto::fleet {
 namespace {
 
-std::optional<double> limit(const FlagValues& flags, const char* name) {
+std::optional<double> limit(const FlagValues& flags, FlagName name) {
   return flags.has(name) ? std::optional(flags.number(name)) : std::nullopt;
 }
 
@@ -106,10 +106,14 @@ std::set<std::string> clouds_of(const RunRecord& record) {
 }
 
 Status check_timeouts(const RunRecord& record) {
-  const auto time_of = [&](std::string_view flag) {
+  const auto time_of = [&](FlagName flag) {
     return record.flags.number(flag) / (flag.ends_with("-ms") ? 1000 : 1);
   };
-  for (const auto& [inner, outer] : {std::pair("controller-poll", "recover-timeout"),
+  struct Nested {
+    FlagName inner;
+    FlagName outer;
+  };
+  for (const auto& [inner, outer] : {Nested{"controller-poll", "recover-timeout"},
                                      {"offer-timeout", "recover-timeout"},
                                      {"lease-ms", "stall-timeout"},
                                      {"lease-ms", "orphan-timeout"}}) {
@@ -133,6 +137,7 @@ std::string timeouts_text(const RunRecord& record) {
       {"poll", rent.poll},
       {"create", cloud_options(record).create_limit},
       {"boot", rent.boot},
+      {"source build", rent.source_build},
       {"setup", core.setup_timeout},
       {"drain", rent.drain},
       {"recovery", core.recover_timeout},

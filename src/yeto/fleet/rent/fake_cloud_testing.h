@@ -24,6 +24,7 @@ struct CloudFaults {
   std::string rate_words = "slow down";
   bool locked_out = false;                   // the credentials have expired
   std::optional<Presence> failed_boot = {};  // new machines' boot scripts fail, and leave them so
+  Nanos source_build = 0;                    // how long each machine compiles Yeto
 };
 
 struct FakeMachine {
@@ -130,8 +131,12 @@ class FakeCloud {
       if (call.kind == Call::Kind::kObserve && one.boot_fails) {
         return {{}, {}, Presence::kIdle, "Killed"};
       }
+      if (call.check_source_build && faults.source_build > 0) {
+        return {.presence = Presence::kUp, .builds_from_source = true};
+      }
       if (call.kind == Call::Kind::kStart && one.boots && !one.booted) {
-        one.booted = std::max(now, runs_from) + static_cast<Nanos>(30 + rng_.below(90)) * kSecond;
+        one.booted = std::max(now, runs_from) + faults.source_build +
+                     static_cast<Nanos>(30 + rng_.below(90)) * kSecond;
       } else if (call.kind == Call::Kind::kTerminate && !chance(faults.ignores_terminate)) {
         one.ended = now;
       }

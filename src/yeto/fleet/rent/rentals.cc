@@ -371,13 +371,8 @@ void Rentals::advance_held(Held& held) {
     end(held, "it is no longer kept");
   } else if (!held.queued.empty()) {  // No timeout runs in a queue.
     held.since = last_machine_ = seats_.at(rental(held).seat).since = now_;
-  } else if (held.phase == Phase::kBooting && now_ - held.since > config_.boot) {
-    const std::string why = strf("its nodes did not register within {} s", config_.boot / kSecond);
-    // Each queue renews the seat's patience, so only the count of unfit jobs ends these tries.
-    try_next(held, held.slot.is_slurm() ? fault(ErrorCode::kNodeUnfit,
-                                                why + "; check that compute nodes can connect to "
-                                                      "the controller (--syncer-public-addr)")
-                                        : fault(ErrorCode::kNoCapacity, why));
+  } else if (held.phase == Phase::kBooting) {
+    check_boot_time(held);
   }
   if (held.busy || now_ < held.due || !may_ask(held.slot)) {
     return;
@@ -391,6 +386,27 @@ void Rentals::advance_held(Held& held) {
     call(held, Kind::kStart);
   } else if (held.phase != Phase::kUp || held.suspect) {
     call(held, Kind::kObserve);
+  }
+}
+
+void Rentals::check_boot_time(Held& held) {
+  const Nanos limit = config_.boot + (held.builds_from_source ? config_.source_build : 0);
+  if (now_ - held.since <= limit) {
+    return;
+  }
+  if (held.builds_from_source) {
+    lose(held, error_exit_code(ErrorCode::kSetup),
+         strf("it did not build Yeto from source and start within {} s; use a machine with more "
+              "cores, or set YETO_WHEELS to a folder with the wheels of `make dist`",
+              limit / kSecond),
+         /*in_boot=*/true);
+  } else {
+    const std::string why = strf("its nodes did not register within {} s", limit / kSecond);
+    // Each queue renews the seat's patience, so only the count of unfit jobs ends these tries.
+    try_next(held, held.slot.is_slurm() ? fault(ErrorCode::kNodeUnfit,
+                                                why + "; check that compute nodes can connect to "
+                                                      "the controller (--syncer-public-addr)")
+                                        : fault(ErrorCode::kNoCapacity, why));
   }
 }
 
@@ -555,6 +571,13 @@ void Rentals::observed(Held& held, const Answer& answer) {
       (presence == Presence::kQueued || presence == Presence::kUp)) {
     note_queue(held, answer.queue_reason);
   }
+  if (held.phase == Phase::kBooting && answer.builds_from_source) {
+    held.builds_from_source = true;
+    decide(rental(held).seat, "source_build",
+           strf("it builds Yeto from source, and gets {} s more to boot",
+                config_.source_build / kSecond));
+    tell(rental(held).seat, IslandState::kBooting);
+  }
   if (presence != Presence::kGone && !has_exited(presence)) {
     return;
   }
@@ -697,14 +720,17 @@ void Rentals::enter(Held& held, Phase phase, Nanos wait) const {
 void Rentals::call(Held& held, Call::Kind kind) {
   const Rental& one = rental(held);
   held.busy = kind;
-  out_.emplace_back(
-      Call{kind, held.index, {one.name(), held.slot, one.id.value_or(""), one.address}});
+  Call request{kind, held.index, {one.name(), held.slot, one.id.value_or(""), one.address}};
+  request.check_source_build = held.phase == Phase::kBooting && !held.builds_from_source &&
+                               now_ - held.since > config_.boot_log_after;
+  out_.emplace_back(std::move(request));
 }
 
 void Rentals::tell(int seat, IslandState state) {
   const std::optional<std::size_t> held = seats_.at(seat).held;
   out_.emplace_back(event::Renting{seat, seats_.at(seat).attempt, state,
-                                   held && held_.at(*held).slot.is_slurm()});
+                                   held && held_.at(*held).slot.is_slurm(),
+                                   held && held_.at(*held).builds_from_source});
 }
 
 void Rentals::record(const Held& held, JournalEntry entry) {

@@ -47,6 +47,9 @@ struct RentConfig {
   Nanos suspect = 20 * kSecond;  // silence of any node
   Nanos dead = 60 * kSecond;
   Nanos boot = 900 * kSecond;
+  Nanos source_build = 2700 * kSecond;  // Added to `boot` for a machine that compiles Yeto.
+  // Reading the boot log takes a connection to the machine, which a quicker boot is spared.
+  Nanos boot_log_after = 180 * kSecond;
   Nanos drain = 120 * kSecond;
   Nanos teardown = 900 * kSecond;
   // Kept back of usd_max and time_max: half for the last merge, half for delivery and teardown.
@@ -55,11 +58,17 @@ struct RentConfig {
   Nanos second_look = 15 * kSecond;
 };
 
+// The line by which a boot script announces that it compiles Yeto.
+inline constexpr const char* kSourceBuildNotice =
+    "no wheel of Yeto runs on this machine: building one from source";
+
 struct Call {
   enum class Kind { kCreate, kFind, kStart, kObserve, kTerminate, kAudit };
   Kind kind = Kind::kCreate;
   std::size_t index = 0;  // of the rental or the audit
   Machine machine = {};   // for an audit the name is a prefix
+  // With kObserve: also search the boot log for kSourceBuildNotice.
+  bool check_source_build = false;
 };
 struct Answer {
   std::optional<Error> error = {};
@@ -67,6 +76,7 @@ struct Answer {
   Presence presence = Presence::kUnknown;
   std::string last_lines = {};  // of a boot script that has exited
   std::string queue_reason = {};
+  bool builds_from_source = false;
 };
 struct Heartbeat {
   int seat = 0;
@@ -133,6 +143,7 @@ class Rentals {
     bool noticed = false;
     bool readdress = false;  // its nodes must be told where the relay is now
     bool seen_gone = false;
+    bool builds_from_source = false;
     std::optional<Nanos> drain_until = {};
     std::optional<int> exit = {};  // of the first node that has failed
     std::string trouble = {};
@@ -176,6 +187,7 @@ class Rentals {
   void rent(int number, const PricedSlot& offer);
   void give_up(int number);
   void advance_held(Held& held);
+  void check_boot_time(Held& held);
   void watch(Held& held);
   bool expects_stock(int number);
   void notice(Held& held, std::string what, std::string reason);

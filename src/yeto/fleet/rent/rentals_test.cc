@@ -166,6 +166,32 @@ TEST(Rentals, ABootScriptThatFailsTwiceEndsTheRunAndIsNoLackOfCapacity) {
   }
 }
 
+TEST(Rentals, ASourceBuildMayOutlastTheBootLimit) {
+  FleetWorld w(1);
+  w.cloud.faults.source_build = w.config.source_build;
+  EXPECT_EQ(w.finish(), 0);
+  EXPECT_EQ(w.cloud.machines.size(), 1U);
+  EXPECT_EQ(w.lines("source_build"), 1);
+}
+
+TEST(Rentals, AReplacementGetsTheTimeForItsSourceBuildToo) {
+  FleetWorld w(1);
+  w.cloud.faults.source_build = w.config.source_build;
+  ASSERT_TRUE(w.reach(0, kRunning));
+  w.machine(0).ended = w.now;
+  EXPECT_EQ(w.finish(), 0);
+  EXPECT_EQ(w.cloud.machines.size(), 2U);
+}
+
+TEST(Rentals, ASourceBuildOverItsLimitIsASetupErrorAndNoLackOfCapacity) {
+  FleetWorld w(1);
+  w.cloud.faults.source_build = 2 * w.config.source_build;
+  EXPECT_EQ(w.finish(), error_exit_code(ErrorCode::kSetup));
+  EXPECT_NE(w.core->view().error.find("did not build Yeto from source"), std::string::npos);
+  EXPECT_EQ(w.cloud.machines.size(), 2U);
+  EXPECT_EQ(w.lines("cool_down"), 0);
+}
+
 TEST(Rentals, FB04K2SetupThatFailsOnTwoMachinesEndsTheRun) {
   FleetWorld w(1);
   w.setup_exit = 1;
@@ -636,7 +662,7 @@ TEST(FleetSim, RandomWorldsLoseNoMachineAndNoDollar) {
     return;
   }
   std::map<int, int> ends;
-  const int seeds = kSanitized ? 200 : 10'000;
+  const int seeds = search_size(10'000, 50);
   for (int seed = 1; seed <= seeds && !HasFailure(); ++seed) {
     ends[random_world(static_cast<std::uint64_t>(seed), false)] += 1;
   }

@@ -114,6 +114,9 @@ Result<Answer> Renter::make(const Call& call) const {
       const MachineName name = MachineName::parse(call.machine.name).value();
       const fs::path log = paths_.provision_log(name.seat, name.attempt);
       out.last_lines = in_one_line(read_text_file(log).value_or(""));
+    } else if (call.check_source_build && out.presence == Presence::kUp) {
+      const std::string log = provider_.log(call.machine).value_or("");
+      out.builds_from_source = log.find(kSourceBuildNotice) != std::string::npos;
     }
   } else if (call.kind == Call::Kind::kTerminate) {
     keep_log(call.machine);

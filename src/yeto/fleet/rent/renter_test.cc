@@ -44,10 +44,11 @@ class Obliging : public Provider {
   Status start(const Machine&, const std::filesystem::path&) override { return Unit{}; }
   Result<Presence> observe(const Machine&) override { return presence.load(); }
   Status terminate(const Machine&) override { return Unit{}; }
-  Result<std::string> log(const Machine&) override { return strf("export KEY={}", kKey); }
+  Result<std::string> log(const Machine&) override { return output; }
   void cancel() override {}
 
   std::atomic<Presence> presence = Presence::kUp;
+  std::string output = strf("export KEY={}", kKey);
 };
 
 RentConfig first_refused_then_rented() {
@@ -55,6 +56,7 @@ RentConfig first_refused_then_rented() {
   out.run = "test-abcdef";
   out.offers[0] = {{{"gcp", 1, 8, "h100"}, 12}, {{"aws", 1, 8, "h100"}, 10}};
   out.began = steady_wall_now();
+  out.boot_log_after = 0;
   out.time_max = 12 * 3600 * kSecond;
   return out;
 }
@@ -110,6 +112,11 @@ TEST_F(RenterTest, TheLastLinesOfAFailedBootScriptAreReportedMasked) {
   ASSERT_TRUE(until([&] { return journal_text().find("\"ending\"") != std::string::npos; }));
   EXPECT_NE(journal_text().find("its boot script failed: export KEY=*************"),
             std::string::npos);
+}
+
+TEST_F(RenterTest, ASourceBuildIsRecognisedInTheBootLog) {
+  provider_.output = strf("node 0:\n{}\n", kSourceBuildNotice);
+  EXPECT_TRUE(until([&] { return journal_text().find("source_build") != std::string::npos; }));
 }
 
 TEST_F(RenterTest, S3WhatAProviderSaysIsMasked) {

@@ -13,7 +13,7 @@
 namespace yeto::fleet {
 namespace {
 
-constexpr Nanos kHour = 3600 * kSecond;
+constexpr Nanos kRecoveryWindow = 3600 * kSecond;
 constexpr Nanos kHealthy = 600 * kSecond;  // after it the recovery budget is whole again
 constexpr Nanos kReportGap =
     30 * kSecond;  // longer silence of the syncer says nothing about islands
@@ -184,6 +184,7 @@ void FleetCore::handle(const event::Renting& e, Nanos now) {
   Island& island = islands_[static_cast<std::size_t>(e.who)];
   island.rented = true;
   island.batch_job = e.batch_job;
+  island.builds_from_source = e.builds_from_source;
   island.attempt = e.attempt;
   const bool had_machine = island.up && !island.ending && !island.waits_for_machine();
   if (!island.ending) {
@@ -355,7 +356,7 @@ void FleetCore::recover(int seat, Nanos now, const std::string& why, bool is_rou
             why + "; restarts are disabled by --no-island-relaunch or --recover-timeout 0");
     return;
   }
-  while (!island.recoveries.empty() && now - island.recoveries.front() >= kHour) {
+  while (!island.recoveries.empty() && now - island.recoveries.front() >= kRecoveryWindow) {
     island.recoveries.pop_front();
   }
   if (!is_routine && static_cast<int>(island.recoveries.size()) >= config_.max_recoveries) {
@@ -664,7 +665,7 @@ void FleetCore::advance_island(int seat, Nanos now) {
     // Set-up has a limit of its own, which is longer than the budget: weights may take an hour.
     const Nanos passed = now - std::exchange(island.recovering_since, now);
     const bool is_free = island.batch_job || config_.waits_for_stock.contains(seat) ||
-                         (island.up && !lacks_machine(island.state));
+                         (island.up && (island.builds_from_source || !lacks_machine(island.state)));
     island.recovery_spent += is_free ? 0 : passed;
   }
   // A local island loads the model again, and then its snapshot.

@@ -85,7 +85,8 @@ struct Renting {
   int who = 0;
   int attempt = 0;
   IslandState state = IslandState::kWaiting;
-  bool batch_job = false;  // It may wait in a queue for days, and ends at a time limit.
+  bool batch_job = false;           // It may wait in a queue for days, and ends at a time limit.
+  bool builds_from_source = false;  // Rentals limits that time; --recover-timeout does not.
 };
 // Its machine is about to be taken away, by its cloud or for its age.
 struct Noticed {
@@ -263,6 +264,7 @@ class FleetCore {
     bool adopted = false;  // an earlier controller started this attempt
     bool dropped = false;
     bool batch_job = false;
+    bool builds_from_source = false;
     std::string incarnation = {};
     std::string dead_incarnation = {};
     std::string phase = {};
