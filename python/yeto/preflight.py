@@ -15,9 +15,11 @@ from pathlib import Path
 
 import yeto
 from yeto import ascend
-from yeto.errors import EXIT_CODES, YetoError
+from yeto.errors import EXIT_CODES, YetoError, install_hint
 from yeto.host import host_bytes
+from yeto.learner import _cuda_packages
 from yeto.learner.base import stored_commit
+from yeto.node_install import first_gpu
 
 UNFIT = EXIT_CODES["E_NODE_UNFIT"]
 _OWN_FLAGS = ("--cards", "--ranks-here", "--weights-bytes", "--verdict", "--role")
@@ -125,11 +127,22 @@ def memory_trouble(flags: argparse.Namespace, weights: Weights) -> str | None:
     )
 
 
+def _package_trouble(flags: argparse.Namespace) -> str | None:
+    """A machine that has its own installation of Yeto, such as a Slurm node, installs nothing."""
+    missing = _cuda_packages.missing_required(flags)
+    if missing and flags.cards and flags.device in ("auto", "cuda") and first_gpu():
+        return f"{missing}; run: {install_hint(_cuda_packages.EXTRA)}"
+    return None
+
+
 def trouble(flags: argparse.Namespace) -> str | None:
     trains = getattr(flags, "role", "trainer") == "trainer"
     is_rl = getattr(flags, "training_mode", None) == "rl"
     # In RL, --island-backend names a part of the framework, which is not installed yet.
     backend = "torch" if is_rl else flags.island_backend
+    is_native = not is_rl or getattr(flags, "rl_backend", None) == "native"
+    if trains and is_native and backend == "torch" and (found := _package_trouble(flags)):
+        return found
     if trains and (found := card_trouble(flags.cards, backend, flags.device)):
         return found
     if is_rl and (found := environment_trouble(flags.learner, trains)):
@@ -156,7 +169,10 @@ def main(arguments: list[str]) -> int:
     learner.add_argument("--ranks", type=int, default=1)
     learner.add_argument("--island-backend", default="torch")
     learner.add_argument("--device", default="auto")
-    for name in ("--tuning", "--base-quantization", "--shard", "--training-mode"):
+    for name in (
+        "--tuning", "--base-quantization", "--shard", "--training-mode", "--optimizer",
+        "--kernel-backend", "--rl-backend",
+    ):  # fmt: skip
         learner.add_argument(name)
     flags = parser.parse_known_args(arguments)[0]
     found = trouble(flags)

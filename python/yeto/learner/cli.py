@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from yeto import ascend
 from yeto.errors import EXIT_CODES, YetoError, install_hint
+from yeto.learner import _cuda_packages
 from yeto.learner.log_times import add_times
 from yeto.learner.options import Options, parse
 from yeto.terminal import show_controls
@@ -115,6 +116,10 @@ def run_check(options: Options) -> str:
     if missing:  # Launch then refuses islands on this machine.
         report["missing_framework"] = missing.name
         report["install_torch"] = install_hint(missing.extra)
+    # Miles and verl have environments of their own, and other backends use other packages.
+    is_native = not options.is_rl or report["rl"]["backend"] == "native"
+    if is_native and options.island_backend in ("torch", "fsdp"):
+        report["cuda_packages"] = _cuda_packages.report(options)
     return json.dumps(report, ensure_ascii=False).encode(errors="replace").decode()
 
 

@@ -74,5 +74,22 @@ TEST_F(EarlyChecksTest, WithoutPyTorchOnlyLocalIslandsAreRefused) {
   EXPECT_TRUE(has(text, "pip install it"));
 }
 
+TEST_F(EarlyChecksTest, AMissingCudaPackageRefusesOnlyLocalGpuIslands) {
+  learner_reports(R"({"steps": 400, "cuda_packages":
+      {"required": "it needs bitsandbytes", "install": "pip install it"}})");
+  EXPECT_EQ(refusal(rented_), "accepted");
+  EXPECT_EQ(refusal("--gpu local:1xcpu"), "accepted");
+  const std::string text = refusal("--gpu local:1xcpu,local:1xl4");
+  EXPECT_TRUE(has(text, "it needs bitsandbytes"));
+  EXPECT_TRUE(has(text, "pip install it"));
+}
+
+TEST_F(EarlyChecksTest, AMissingKernelPackageIsANoteForLocalGpuIslands) {
+  learner_reports(R"({"steps": 400, "cuda_packages":
+      {"recommended": "slower without liger-kernel", "install": "pip install it"}})");
+  EXPECT_FALSE(has(notes(rented_), "liger-kernel"));
+  EXPECT_TRUE(has(notes("--gpu local:1xl4"), "slower without liger-kernel; run: pip install it"));
+}
+
 }  // namespace
 }  // namespace yeto::fleet::ops

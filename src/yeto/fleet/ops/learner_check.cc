@@ -117,6 +117,31 @@ void freeze_stop_tokens_if_mixed(RunRecord& record) {
   }
 }
 
+// Gives each device a whole micro-batch per step, as weight exchange does. The result is stored as
+// a flag, because all islands must find the same batch, also on other machines.
+void set_min_global_batch(Launch& launch) {
+  RunRecord& record = launch.record;
+  FlagValues& flags = record.flags;
+  const bool is_batch_given = flags.has("global-batch-size") ||
+                              flags.has("min-global-batch-size") || flags.has("batch-tokens") ||
+                              flags.text("grad-accum") != "auto";
+  if (is_batch_given || !config::exchanges_gradients(flags) || config::is_rl(flags) ||
+      config::is_diffusion(flags) || !config::recipe_has(flags, Behavior::kMicroBatchMinimum)) {
+    return;
+  }
+  double sequences = 0;
+  for (const Slot& slot : record.islands) {
+    const std::string size = slot.option("micro-batch", flags.text("micro-batch-size"));
+    sequences +=
+        number_of(size).value_or(0) * slot.nodes * trainer_ranks(flags, slot, slot_device(slot));
+  }
+  if (sequences > 0) {
+    set_by_rule(flags, "min-global-batch-size", strf("{:.0f}", sequences));
+    launch.notes.push_back(
+        strf("--min-global-batch-size {:.0f}: one micro-batch for each device", sequences));
+  }
+}
+
 // Each kind of machine that a trainer may get, as DEVICE:NODESxRANKS with the ranks of one node.
 void add_trainer_shapes(const CheckedIslands& group, std::vector<std::string>& argv,
                         const FlagValues& flags) {
@@ -194,6 +219,26 @@ Status refuse_local_islands(const RunRecord& record, const CheckedIslands& group
               strf("the island {} runs on this machine, which has no {}", local->text(),
                    missing.empty() ? "PyTorch" : missing),
               record.programs.learner.front(), "run: " + install);
+}
+
+// Other machines install the packages for CUDA themselves, but a local island uses this Python.
+Status check_cuda_packages(const CheckedIslands& group, const Json& report, Notes& warnings) {
+  const std::string device = group.flags.text("device");
+  const auto local = std::ranges::find_if(group.slots, [&](const Slot& slot) {
+    return slot.cloud == "local" && (device == "cuda" || slot_device(slot).name == "cuda");
+  });
+  if (local == group.slots.end()) {
+    return Unit{};
+  }
+  const Json packages = member(report, "cuda_packages");
+  const std::string hint = "run: " + text_of(member(packages, "install"));
+  if (const std::string required = text_of(member(packages, "required")); !required.empty()) {
+    return fail(ErrorCode::kSetup, required + ", which this machine lacks", local->text(), hint);
+  }
+  if (const std::string effect = text_of(member(packages, "recommended")); !effect.empty()) {
+    warnings.push_back(strf("{}: {}; {}", local->text(), effect, hint));
+  }
+  return Unit{};
 }
 
 // The JSON object that a check has printed.
@@ -349,6 +394,7 @@ Checked run_learner_check(Launch& launch, const Context& context) {
   RunRecord& record = launch.record;
   if (launch.kind == Launch::Kind::kNew) {
     freeze_stop_tokens_if_mixed(record);
+    set_min_global_batch(launch);
   }
   const std::vector<CheckedIslands> groups = group_trainers(record);
   Notes warnings;
@@ -357,6 +403,7 @@ Checked run_learner_check(Launch& launch, const Context& context) {
                                    : strf("checking model and data for the {} backend\n",
                                           group.flags.text("island-backend")));
     YETO_ASSIGN(const std::string report, check_group(launch, group, context));
+    YETO_TRY(check_cuda_packages(group, try_parse_json(report), warnings));
     const LearnerCheck check = parse_learner_check(report);
     std::ranges::copy_if(check.warnings, std::back_inserter(warnings), [&](const std::string& one) {
       return std::ranges::count(warnings, one) == 0;
