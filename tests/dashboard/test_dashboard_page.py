@@ -24,6 +24,7 @@ from shared.dashboard_checks import (
     open_tab,
 )
 from shared.generated_run import GeneratedRun
+from shared.releases import stored_files
 
 MARKUP = "</script><!--<img src=x onerror=alert(1)><b id=injected>"
 YETO = [os.environ.get("YETO_BIN", "yeto")]
@@ -241,7 +242,7 @@ def test_a_long_history_is_previewed_until_it_has_been_read(tmp_path):
 
 
 def test_a_run_of_the_first_release_opens(tmp_path):
-    folder = os.path.join(os.path.dirname(__file__), "../compat/cdee151/runs/stopped.dzxg5n")
+    folder = str(stored_files("cdee151") / "runs/stopped.dzxg5n")
     assert yeto("export", folder, "--out", tmp_path / "old.html").returncode == 0
     (shown,) = content_of((tmp_path / "old.html").read_text())["runs"]
     assert (shown["rounds"]["commits"], shown["damaged_lines"]) == (99, 0)

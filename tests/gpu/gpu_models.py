@@ -4,9 +4,7 @@
 import json
 import shutil
 import struct
-from pathlib import Path
 
-TINY = Path(__file__).resolve().parents[1] / "compat/cdee151/model"
 _SHARD_BYTES = 5e9
 
 
@@ -81,13 +79,15 @@ def _write_qwen_processor(folder):
 def _write_language_model(name, folder):
     import torch
     import transformers as t
+    from shared.releases import stored_files
     from transformers.core_model_loading import revert_weight_conversion
 
     config = t.AutoConfig.for_model(**LANGUAGE_MODELS[name], dtype="bfloat16")
     auto = t.AutoModelForImageTextToText if config.sub_configs else t.AutoModelForCausalLM
     with torch.device("meta"):
         model = auto.from_config(config)
-    shutil.copytree(TINY, folder, ignore=shutil.ignore_patterns("*.safetensors"))
+    tiny = stored_files("cdee151") / "model"
+    shutil.copytree(tiny, folder, ignore=shutil.ignore_patterns("*.safetensors"))
     config.architectures = [type(model).__name__]
     config.save_pretrained(folder)
     if config.sub_configs:

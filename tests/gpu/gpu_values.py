@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 import simulated_gpu
 import torch
-from gpu_models import TINY
 from gpu_trainer import make_groups
+from shared.releases import stored_files
 from simulated_gpu import counted, gpu
 from torch import distributed
 
@@ -48,7 +48,8 @@ def start_trainer(*flags):
     from yeto.rl.trainers.native import NativeTrainer
 
     fixed = "--training-mode=rl --rl-backend=native --device=cuda --data=d --out-dir=o".split()
-    options = parse([f"--model={TINY}", *fixed, *flags])
+    tiny = stored_files("cdee151") / "model"
+    options = parse([f"--model={tiny}", *fixed, *flags])
     trainer = NativeTrainer(options, Ranks(), load_spec(options))
     trainer.prepare(print)
     return trainer
@@ -71,7 +72,8 @@ def check_shared_prompts_in_bf16():
     with counted() as counts:
         scores = trainer.forward_backward(samples)
     assert counts["tokens"] <= 2 * (40 + 8 * 5) and counts["calls"]["_flash_attention_backward"]
-    plain = AutoModelForCausalLM.from_pretrained(TINY, dtype=torch.float32, use_kernels=False)
+    tiny = stored_files("cdee151") / "model"
+    plain = AutoModelForCausalLM.from_pretrained(tiny, dtype=torch.float32, use_kernels=False)
     ids = torch.from_numpy(np.stack([one.sample.ids for one in samples])).long()
     expected = plain(ids).logits[:, 39:-1].log_softmax(2).gather(2, ids[:, 40:, None])[..., 0]
     np.testing.assert_allclose([one.logprobs for one in scores], expected.detach(), atol=0.05)

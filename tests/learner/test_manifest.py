@@ -9,12 +9,12 @@ from types import SimpleNamespace
 import numpy as np
 from safetensors.numpy import save_file
 from shared.paths import ROOT
+from shared.releases import stored_files
 
 from yeto.learner.manifest import Contents, Provenance, seal, trained_by
 from yeto.learner.options import FLAGS, parse
 from yeto.learner.recipe import contract, recipe
 
-RELEASE = ROOT / "tests/compat/cdee151"
 NEEDED = ["--model=m", "--data=d", "--out-dir=o"]
 FACTS = {"base": "b", "tokenizer": "t", "data": "d", "targets": "q_proj", "mixture": "[]"}
 
@@ -53,7 +53,7 @@ def sealed(folder, options, old):
 
 def released_island():
     """The options and the manifest of an island of the run that release 0.1.0 stored."""
-    run = RELEASE / "runs/stopped.dzxg5n"
+    run = stored_files("cdee151") / "runs/stopped.dzxg5n"
     record = json.loads((run / "run.json").read_text())
     names = {flag.name for flag in FLAGS}
     flags = {n: f["text"] for n, f in record["flags"].items() if n.replace("-", "_") in names}
@@ -69,14 +69,14 @@ def test_the_manifest_says_what_the_release_wrote(tmp_path):
         assert new[key] == old[key], key
     kept = {name: value for name, value in old["recipe"].items() if not name.startswith("tls_")}
     assert {name: new["recipe"][name] for name in kept} == kept
-    page = (RELEASE.parents[2] / "docs/formats/manifest.md").read_text()
+    page = (ROOT / "docs/formats/manifest.md").read_text()
     for part in (new, *(new[key] for key in ("run", "base", "adapter", "score", "code"))):
         assert [key for key in part if f"`{key}`" not in page] == []
 
 
 def test_the_snapshot_recipe_has_all_that_the_release_compared():
     options, _ = released_island()
-    (path,) = RELEASE.glob("runs/*/islands/0/snapshots/*/MANIFEST.json")
+    (path,) = stored_files("cdee151").glob("runs/*/islands/0/snapshots/*/MANIFEST.json")
     old = json.loads(path.read_text())["recipe"]
     new = recipe(options, {name: old[name] for name in (*FACTS, "template_sha256")})
     assert {name: new[name] for name in old} == old
