@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 cmake_minimum_required(VERSION 3.24)
 include(cmake/Packages.cmake)
-project(yeto VERSION 0.2.0 LANGUAGES C CXX
+project(yeto VERSION 0.3.0 LANGUAGES C CXX
   DESCRIPTION "Post-training on islands of accelerators that exchange weights asynchronously")
 
 set(CMAKE_CXX_STANDARD 20)
@@ -27,6 +27,8 @@ list(APPEND CMAKE_MODULE_PATH "${PROJECT_SOURCE_DIR}/cmake")
 include(Dependencies)
 include(Portable)
 include(Rooms)
+include(FlagNames)
+include_directories("${PROJECT_BINARY_DIR}/generated")
 
 if(YETO_TESTS)
   enable_testing()

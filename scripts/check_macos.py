@@ -55,12 +55,13 @@ def main(folders: list[str]) -> int:
     failed = 0
     with tempfile.TemporaryDirectory() as libraries:
         link_libraries(Path(libraries))
+        subprocess.run(["cmake", "-P", ROOT / "cmake/FlagNames.cmake"], cwd=libraries, check=True)
         own = ("libcxx/include", "libcxxabi/include", "include", "libc/include/any-darwin-any")
         system = [*(ZIG / "lib" / name for name in own), libraries]
         system += [nanobind.include_dir(), sysconfig.get_path("include")]
         command = [str(ZIG / "zig"), "clang", "--target=arm64-apple-macos14", "-std=c++20"]
         command += ["-fsyntax-only", "-Werror=unguarded-availability-new", "-nostdinc", "-Isrc"]
-        command += ["-Iinclude", *(f"-isystem{one}" for one in system)]
+        command += ["-Iinclude", f"-I{libraries}/generated", *(f"-isystem{one}" for one in system)]
         command += [*(f"-D{name}" for name in DEFINES.split()), "-xc++", "-"]
         for name, sources in units.items():
             text = "".join(f'#include "{source}"\n' for source in sources)

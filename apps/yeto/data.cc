@@ -25,7 +25,7 @@ namespace {
 // The flags that decide the token cache.
 data::FlagTexts data_flags(const config::FlagValues& values) {
   data::FlagTexts out;
-  for (const std::string_view name : data::recipe_flags()) {
+  for (const config::FlagName name : data::recipe_flags()) {
     if (values.has(name)) {
       out[std::string(name)] = values.list(name);
     }
@@ -47,7 +47,7 @@ Result<std::shared_ptr<const data::Samples>> samples_of(const data::BuiltCache& 
   options.seq_len = static_cast<std::uint32_t>(line.values.integer("seq-len"));
   if (const std::uint32_t context = built.model.context;
       context > 0 && context < built.cache->counts().longest && !line.values.given("seq-len") &&
-      line.values.integer("recipe-version") >= 3) {
+      config::recipe_has(line.values, Behavior::kContextLimit)) {
     options.seq_len = std::min(options.seq_len, context);
   }
   options.overlong = data::overlong_of(line.values.text("overlong")).value();

@@ -36,11 +36,11 @@ ops::Outcome<int> run_media_data(config::Verb verb, const VerbLine& line) {
   YETO_ASSIGN(config::FlagValues values, with_pipeline_id(line.values));
   for (const auto& [name, setting] : line.values.all()) {
     if (setting.origin == "default") {
-      values.forget(name);
+      values.forget(config::FlagName::unchecked(name));
     }
   }
   std::vector<std::string> flags = config::forward_argv(values, config::kToLearner);
-  for (const char* name : {"model", "o", "rows", "out"}) {
+  for (const config::FlagName name : config::FlagNames{"model", "o", "rows", "out"}) {
     if (values.has(name)) {
       flags.push_back(strf("--{}={}", name, values.text(name)));
     }

@@ -18,7 +18,7 @@ namespace fs = std::filesystem;
 
 // Flags that say nothing without another one.
 Status check_flags(const config::FlagValues& values) {
-  for (const char* flag : {"dtype", "tied", "nf4-base", "resume"}) {
+  for (const config::FlagName flag : config::FlagNames{"dtype", "tied", "nf4-base", "resume"}) {
     if (values.given(flag) && !values.on("merge")) {
       return fail(ErrorCode::kConflict, strf("--{} requires --merge", flag), "",
                   strf("add --merge, or remove --{}", flag));

@@ -16,8 +16,8 @@ ops::Outcome<int> run_inference(config::Verb verb, const VerbLine& line) {
     const config::FlagSpec* const spec = config::find_flag(verb, name);
     if (spec != nullptr && spec->to == 0) {
       words.push_back(strf("{}={}", name, setting.text));
-    } else if (line.values.given(name)) {
-      shared.set(name, setting);
+    } else if (line.values.given(config::FlagName::unchecked(name))) {
+      shared.set(config::FlagName::unchecked(name), setting);
     }
   }
   return become_python(std::move(words), config::forward_argv(shared, config::kToLearner));

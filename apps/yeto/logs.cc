@@ -46,8 +46,9 @@ Result<fleet::LogFilter> read_filter(const VerbLine& line, const fleet::RunPaths
   const auto named = [&](const char* stream) { return std::ranges::count(streams, stream) > 0; };
   out.provision = named("all") || named("provision");
   out.learner = named("all") || named("learner");
-  for (const auto& [flag, value] :
-       {std::pair("island", &out.island), {"attempt", &out.attempt}, {"node", &out.node}}) {
+  for (const auto& [flag, value] : {std::pair(config::FlagName("island"), &out.island),
+                                    {config::FlagName("attempt"), &out.attempt},
+                                    {config::FlagName("node"), &out.node}}) {
     *value = line.values.has(flag) ? std::optional(line.values.integer(flag)) : std::nullopt;
     if (*value && !out.provision && !out.learner) {
       return fail(ErrorCode::kConflict,

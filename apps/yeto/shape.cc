@@ -30,7 +30,7 @@ std::vector<FlagError> refusals(const FlagValues& flags) {
            "a resumed run keeps its original machines and settings",
            "run yeto launch --resume-run NAME");
   }
-  for (const char* flag : {"explain", "top"}) {
+  for (const config::FlagName flag : config::FlagNames{"explain", "top"}) {
     if (flags.on("apply") && flags.given(flag)) {
       refuse(strf("--apply and --{} exclude each other", flag),
              "--apply launches the fleet instead of describing it", "remove one of them");
@@ -56,7 +56,7 @@ std::vector<FlagError> refusals(const FlagValues& flags) {
 int launch_with(const FlagValues& flags) {
   std::vector<std::string> words = config::launch_arguments(flags);
   words.insert(words.begin(), {"launch", "-o", flags.text("o")});
-  for (const char* flag : {"dry-run", "yes"}) {
+  for (const config::FlagName flag : config::FlagNames{"dry-run", "yes"}) {
     if (flags.on(flag)) {
       words.push_back(strf("--{}", flag));
     }

@@ -105,8 +105,8 @@ Result<std::uint64_t> parse_params(const std::string& text) {
 }
 
 template <class T>
-Status read_flag(const FlagValues& values, const char* flag, Result<T> (*parse)(std::string_view),
-                 T& out) {
+Status read_flag(const FlagValues& values, config::FlagName flag,
+                 Result<T> (*parse)(std::string_view), T& out) {
   if (values.has(flag)) {
     YETO_ASSIGN(out, at_flag(parse(values.text(flag)), strf("--{}", flag)));
   }

@@ -173,17 +173,22 @@ void bind_tables(nb::module_& module) {
     return table_of(or_build_error(data::read_table(path.c_str(), known), module));
   });
   module.def(
-      "choose_split", [module](const std::vector<std::string>& names, const std::string& split,
-                               const std::string& where, bool media) {
+      "choose_split",
+      [module](const std::vector<std::string>& names, const std::string& split,
+               const std::string& where, bool media, bool held_out, int recipe_version) {
         data::SourceWord word;
         word.text = where;
+        word.held_out = held_out;
         if (!split.empty()) {
           word.split = split;
         }
         const auto kind = media ? data::FolderKind::kMedia : data::FolderKind::kRows;
-        const data::Split found = or_build_error(data::choose_split(names, word, kind), module);
+        const data::Split found = or_build_error(
+            data::choose_split(names, word, RecipeVersion(recipe_version), kind), module);
         return nb::make_tuple(found.name, found.chosen, found.other_splits, found.unassigned);
-      });
+      },
+      nb::arg("names"), nb::arg("split"), nb::arg("where"), nb::arg("media"),
+      nb::arg("held_out") = false, nb::arg("recipe_version") = RecipeVersion::kLatest);
 }
 
 void bind_prompts(nb::module_& module) {

@@ -95,7 +95,7 @@ nb::dict command_flags(std::string_view command) {
     for (const std::string& name : config::names_of(flag)) {
       const FlagSpec& syntax = config::syntax_of(flag, name);
       nb::dict row;
-      row["name"] = flag.name;
+      row["name"] = std::string_view(flag.name);
       row["type"] = python_type(syntax.type);
       row["choices"] = std::string(syntax.choices);
       row["value_name"] = std::string(flag.value_name);
@@ -195,6 +195,22 @@ nb::list rule_rows() {
   return out;
 }
 
+nb::list behavior_rows() {
+  nb::list out;
+  for (const BehaviorRow& row : kBehaviors) {
+    out.append(nb::make_tuple(row.name, row.since, row.text));
+  }
+  return out;
+}
+
+bool version_has_behavior(int version, const std::string& name) {
+  const std::optional<Behavior> behavior = find_behavior(name);
+  if (!behavior) {
+    throw nb::key_error(("there is no recipe behavior " + name).c_str());
+  }
+  return RecipeVersion(version).has(*behavior);
+}
+
 nb::dict parse_learner(const std::vector<nb::bytes>& words) {
   std::vector<std::string> argv;
   argv.reserve(words.size());
@@ -268,6 +284,9 @@ void bind_flags(nb::module_& module) {
       [](const config::Facts& texts) { return config::expert_rank(launch_values(texts)); },
       nb::arg("flags"));
   flags.def("rules", &rule_rows);
+  flags.attr("LATEST_RECIPE_VERSION") = RecipeVersion::kLatest;
+  flags.def("recipe_behaviors", &behavior_rows);
+  flags.def("recipe_has", &version_has_behavior, nb::arg("version"), nb::arg("behavior"));
 }
 
 }  // namespace yeto::python

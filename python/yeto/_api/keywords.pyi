@@ -51,7 +51,7 @@ class LaunchFlags(TypedDict, total=False):
     template_arg: Text | Sequence[Text] | Mapping[str, Any] | None
     allow_special_tokens: bool | None
     assistant_mask_mode: Literal["auto", "native", "spans"] | None
-    recipe_version: Literal["1", "2", "3"] | None
+    recipe_version: Literal["1", "2", "3", "4"] | None
     seq_len: int | None
     max_length: int | None
     overlong: Literal["drop", "left", "right", "split", "error"] | None
@@ -92,6 +92,7 @@ class LaunchFlags(TypedDict, total=False):
     gradient_accumulation_steps: int | Literal["auto"] | None
     batch_tokens: float | str | None
     global_batch_size: int | None
+    min_global_batch_size: int | None
     loader_threads: int | None
     optimizer: Literal["adamw", "adamw-8bit", "sgd", "muon"] | None
     inner_lr: float | Literal["auto"] | None

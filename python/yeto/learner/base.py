@@ -105,7 +105,7 @@ def open_model(options: Options, *, fetch_weights: bool) -> BaseFolder:
     """The base model that the options name."""
     code, revision = options.trust_remote_code, options.model_revision
     base = open_base(options.model, fetch_weights=fetch_weights, code=code, revision=revision)
-    if options.recipe_version >= 3:
+    if options.recipe_has("WeightTypeCheck"):
         # Without a quantization_config, Transformers would cast the codes and drop their scales.
         for name, tensor in stored_tensors(base).items():
             is_weight = name.endswith(("weight", "weight_packed", "_proj", "_blocks"))

@@ -282,7 +282,8 @@ def _compare(before: dict[str, Any], now: dict[str, Any], path: Path) -> None:
     """Refuses to go on with another recipe, and names each difference with its reason."""
     from yeto._core import recipe_changes
 
-    unset = {"global_batch_size": None, "lora_expert_r": None}  # Recorded only when given.
+    # These are recorded only when given.
+    unset = dict.fromkeys(("global_batch_size", "min_global_batch_size", "lora_expert_r"))
     changed = recipe_changes(json.dumps(unset | before), json.dumps(unset | now))
     if changed:
         raise YetoError(

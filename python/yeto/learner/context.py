@@ -20,7 +20,7 @@ def fit_context(options: Options, dataset: Dataset) -> tuple[Options, list[str]]
         return options, []
     what = f"the longest row has {longest:,} tokens, but the model's context is {context:,}"
     hint = f"pass --seq-len {context}; --overlong says what happens to longer rows"
-    if options.recipe_version >= 3:
+    if options.recipe_has("ContextLimit"):
         if options.seq_len == parse(["--model=model", "--data=data", "--check"]).seq_len:
             return replace(options, seq_len=context), [f"--seq-len {context}: {what}"]
         if dataset.model_config.get("model_type") in _POSITION_TABLES or "strict" in options.recipe:

@@ -99,7 +99,7 @@ def run_process(
         if rate := ranks.bandwidth(options.device):  # early: GPUs that cannot communicate fail here
             log.info(f"all-reduce bandwidth of {ranks.size} ranks: {rate / 1e6:,.0f} MB/s")
         options = options.with_recipe_version(ranks.share(saved_recipe_version(options)))
-        if options.recipe_version == 1:
+        if not options.recipe_has("WholeAnswerTokens"):
             log.info("using the first release's rules for tokens and batches (--recipe-version 1)")
         train(options, Process(ranks, stop, metrics))
         failed = False

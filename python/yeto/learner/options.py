@@ -14,7 +14,14 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from yeto._core.flags import JobKind, kind_of, learner_flags, parse_learner
+from yeto._core.flags import (
+    LATEST_RECIPE_VERSION,
+    JobKind,
+    kind_of,
+    learner_flags,
+    parse_learner,
+    recipe_has,
+)
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
 
@@ -38,6 +45,13 @@ _FIRST_DIFFUSION_FLAGS = (
     "prompt_column", "control_column", "caption_dropout", "timestep_sampling", "flow_shift",
     "diffusion_loss_weighting", "diffusion_min_snr_gamma", "training_guidance",
 )  # fmt: skip
+_RECORDED_ONLY_IF_SET = (
+    "global_batch_size",
+    "min_global_batch_size",
+    "lr_scale",
+    "lora_expert_r",
+    "train_vision",
+)
 
 
 @dataclass(frozen=True)
@@ -81,12 +95,16 @@ class Options(_Values):
     @property
     def recipe_version(self) -> int:
         """The rules for data and defaults, which a resumed run keeps. 1 is release 0.1.0."""
-        return int(self.recipe.get("recipe_version", 3))
+        return int(self.recipe.get("recipe_version", LATEST_RECIPE_VERSION))
+
+    def recipe_has(self, behavior: str) -> bool:
+        """Whether the recipe version has this row of src/yeto/base/recipe_behaviors.def."""
+        return recipe_has(self.recipe_version, behavior)
 
     def with_recipe_version(self, version: int) -> "Options":
         """These options under the rules of `version`, with its default for --grad-accum."""
-        if version == 1 and self.grad_accum is None:
-            return replace(self, grad_accum=4).with_recipe_version(1)
+        if not recipe_has(version, "StepSizeFromData") and self.grad_accum is None:
+            return replace(self, grad_accum=4).with_recipe_version(version)
         if version == self.recipe_version:
             return self
         return replace(self, recipe=self.recipe | {"recipe_version": str(version)})
@@ -126,7 +144,7 @@ class Options(_Values):
         if flag.is_diffusion and flag.name not in _FIRST_DIFFUSION_FLAGS:
             value = getattr(self, flag.name)
             return self.is_diffusion and value is not None and value is not False
-        if flag.name in ("global_batch_size", "lr_scale", "lora_expert_r", "train_vision"):
+        if flag.name in _RECORDED_ONLY_IF_SET:
             return getattr(self, flag.name) is not None
         return self.kind.has(flag.name)
 
@@ -209,7 +227,8 @@ def _check_syncer(text: str) -> None:
 
 
 def _resolve_rl_auto(values: dict[str, Any]) -> None:
-    is_old = int(values["recipe"].get("recipe_version", 3)) < 3
+    version = int(values["recipe"].get("recipe_version", LATEST_RECIPE_VERSION))
+    is_old = not recipe_has(version, "RlLowRate")
     if values["inner_lr"] is None and values["tuning"] == "lora" and is_old:
         values["inner_lr"] = 3e-4
     if values["rl_max_policy_age"] is None:

@@ -54,7 +54,7 @@ class Schedule:
 
     def __init__(self, options: Options, budget: Budget) -> None:
         self._warmup_steps: int = options.warmup_steps or 0
-        ramps = options.recipe_version == 1 and options.warmup_steps is None
+        ramps = not options.recipe_has("NoInitialRamp") and options.warmup_steps is None
         self._ramp_steps = RAMP_STEPS if ramps else self._warmup_steps or 1
         self._curve = Curve.of(options)
         # The share of the run that --warmup-steps took, after which the decay begins. It is

@@ -133,10 +133,15 @@ def plan_training(
         size = _global_size_for(options, rows, packing) if automatic else None
     else:
         size = saved or (_size_for(options, rows, packing) if automatic else None)
+    if automatic and size is not None and size is not saved and options.min_global_batch_size:
+        islands = 1 if gradients else options.seats
+        size = _with_min_sequences(size, math.ceil(options.min_global_batch_size / islands), rows)
     if size is not None:
         tokens = size.sequence_tokens
     else:  # A model that cannot pack gets as many tokens per step as one that can.
-        falls_back = not packing and options.packing != "off" and options.recipe_version > 1
+        falls_back = (
+            not packing and options.packing != "off" and options.recipe_has("StepSizeFromData")
+        )
         tokens = options.seq_len if falls_back and options.micro_batch_size is None else 0
     survey = (plan(options, data, packing, sequence_tokens=tokens) if tokens else rows).survey()
     if gradients:
@@ -186,6 +191,19 @@ def _global_size_for(options: Options, rows: Any, packing: bool) -> StepSize:
     if each == 1:
         return StepSize(sequences, ONE_EXAMPLE if packing else 0)
     return StepSize(sequences, min(options.seq_len, round((each + 0.5) * length)))
+
+
+def _with_min_sequences(size: StepSize, minimum: int, rows: Any) -> StepSize:
+    """Spreads a step over at least `minimum` sequences. They get fewer examples each."""
+    sequences = min(minimum, rows.lengths["samples"])
+    if sequences <= size.sequences:
+        return size
+    if size.sequence_tokens in (0, ONE_EXAMPLE):
+        return replace(size, sequences=sequences)
+    length = rows.lengths["sample_tokens"] / rows.lengths["samples"]
+    # On average the space of half an example stays empty.
+    examples = (size.sequence_tokens / length - 0.5) * size.sequences / sequences
+    return StepSize(sequences, round((examples + 0.5) * length) if examples > 1 else ONE_EXAMPLE)
 
 
 def _examples_per_step(rows: int, islands: int) -> float:

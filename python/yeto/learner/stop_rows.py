@@ -129,6 +129,6 @@ def _obstacle(options: Options) -> str | None:
         return f"the {options.island_backend} backend keeps the head frozen"
     if options.freeze_stop_tokens:
         return "--freeze-stop-tokens, which mixed backends imply, keeps the head frozen"
-    if options.recipe_version < 3:
+    if not options.recipe_has("StopTokenRows"):
         return f"--recipe-version {options.recipe_version} keeps the head frozen"
     return None

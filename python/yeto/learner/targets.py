@@ -5,6 +5,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
+from yeto._core.flags import recipe_has
 from yeto.errors import YetoError
 
 PRESETS = ("auto", "all-linear", "attention")
@@ -55,7 +56,7 @@ def is_plain(name: str) -> bool:
 
 def quantizes_experts(recipe_version: int) -> bool:
     """Whether NF4 includes the experts. Earlier runs resume on the base that they began with."""
-    return recipe_version >= 3
+    return recipe_has(recipe_version, "QuantizedExperts")
 
 
 def matches(suffixes: Iterable[str], name: str) -> bool:

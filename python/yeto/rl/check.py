@@ -135,6 +135,7 @@ def _findings(options: Options) -> dict[str, Any]:
     ]
     model = _check_model(options)
     digests, rounds = prompts.digests(), options.rl_round_count(len(prompts))
+    _warn_of_long_warmup(options, rounds)
     findings = {
         "schema": "yeto.check/1",
         **model,
@@ -185,6 +186,15 @@ def _warn_of_short_responses(options: Options, prompts: Prompts) -> None:
         log.warning(
             f"the model may reason before it answers, and {limit} tokens will often cut that off; "
             "raise --rollout-max-response-len, or pass --template-arg enable_thinking=false"
+        )
+
+
+def _warn_of_long_warmup(options: Options, rounds: int) -> None:
+    if (options.warmup_steps or 0) > rounds / 2:
+        log.warning(
+            f"the run may be too short to learn: it ends after round {rounds}, and the learning "
+            f"rate reaches {options.inner_lr:g} only in round {options.warmup_steps}; train more "
+            "rounds, or pass --warmup-steps 0 and a higher --lr"
         )
 
 

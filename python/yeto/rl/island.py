@@ -229,7 +229,7 @@ class TrainerIsland:
             self._load(cut)
             saved = exchange_in(cut)
         terms = contract(options, self._digests) | {"loss": self._spec.sha256}
-        if self._updater.reference is not None and options.recipe_version >= 3:
+        if self._updater.reference is not None and options.recipe_has("RlReferenceCheck"):
             terms["kl-reference"] = reference_digest(self._updater.reference)
         sync.connect(terms, saved, facts.get("steps", 0))
         ready = sync.wait_ready()

@@ -87,7 +87,7 @@ class Prompts:
         self.processor = self._images.processor if sees else None
         self.image_tokens_max = 0  # Of one image, among the rows that have been read.
         self._read_mappings()
-        if "strict" in options.recipe and options.recipe_version >= 3:
+        if "strict" in options.recipe and options.recipe_has("ExtendedStrict"):
             for fault in self._unused_system_prompts():
                 raise fault
         path = options.recipe.get("chat_template")

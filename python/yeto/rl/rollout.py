@@ -54,11 +54,12 @@ async def _serve(options: Options, base: BaseFolder) -> None:
                 not moves or await asyncio.to_thread(attachment.poll) == trainer
             ):
                 await asyncio.wait([task], timeout=attachment.poll_seconds)
+            if task.done():
+                return task.result()
         finally:
             task.cancel()
-            await asyncio.wait([task])
-        if not task.cancelled():
-            return task.result()
+            # Requests that fail because the worker is being stopped are no errors.
+            await asyncio.shield(asyncio.gather(task, return_exceptions=True))
 
 
 def heartbeat() -> None:

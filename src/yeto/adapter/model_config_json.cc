@@ -86,8 +86,7 @@ std::string read_chat_template(const std::filesystem::path& folder) {
   if (const Result<std::string> text = read_text_file(folder / kChatTemplateName)) {
     return *text;
   }
-  const Json config =
-      try_parse_json(read_text_file(folder / "tokenizer_config.json").value_or(""));
+  const Json config = try_parse_json(read_text_file(folder / "tokenizer_config.json").value_or(""));
   const auto member = [](const Json& object, const char* key) {
     return object.is_object() ? object.value(key, Json()) : Json();
   };

@@ -8,6 +8,7 @@
 #include "yeto/adapter/stop_token.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/pipeline.h"
+#include "yeto/artifact/trained.h"
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/tensor/values.h"
@@ -183,8 +184,7 @@ Result<MergeJob> prepare_merge(const MergeOptions& options) {
   YETO_ASSIGN(job.base, open_base(folder, job.config));
   MergeRules rules{options.dtype, options.tied, {}, options.allow_unchanged};
   YETO_ASSIGN(rules.nf4, choose_values(options, trained, job));
-  const auto version = trained.recipe.find("recipe_version");
-  rules.nf4_experts = version != trained.recipe.end() && version->second.text >= "\"3\"";
+  rules.nf4_experts = artifact::recipe_version_of(trained).has(Behavior::kQuantizedExperts);
   YETO_ASSIGN(job.plan, plan_merge(job.base, job.config, job.adapter, rules));
   std::vector<weights::TensorInfo> infos;
   for (const MergedTensor& tensor : job.plan.tensors) {

@@ -25,8 +25,7 @@ std::optional<BestVersion> read_scored(const std::filesystem::path& folder) {
     return BestVersion{folder, Measure::kHeldoutLoss, *loss};
   }
   const auto found = manifest->others.find("rl");
-  auto rl =
-      try_parse_json(found == manifest->others.end() ? "" : found->second.text);
+  auto rl = try_parse_json(found == manifest->others.end() ? "" : found->second.text);
   for (const auto& [key, measure] : {std::pair("heldout_reward", Measure::kHeldoutReward),
                                      {"training_reward", Measure::kTrainingReward}}) {
     if (rl.is_object() && rl[key].is_number()) {

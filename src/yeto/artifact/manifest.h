@@ -113,8 +113,8 @@ struct CheckpointPart {
   Digest sha256;  // of its MANIFEST.json
   Count term, global_step;
   std::vector<std::uint64_t> versions;  // one per fragment
-  std::vector<JsonText> seats;              // {"seat": 0, "tokens": 4096}
-  std::optional<JsonText> ledger;           // of all seats, in fragment-tokens
+  std::vector<JsonText> seats;          // {"seat": 0, "tokens": 4096}
+  std::optional<JsonText> ledger;       // of all seats, in fragment-tokens
   Others others;
 };
 // Of what `yeto merge` makes.

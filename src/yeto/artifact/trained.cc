@@ -75,4 +75,9 @@ Manifest complete_trained(Manifest manifest, const std::filesystem::path& run_di
   return manifest;
 }
 
+RecipeVersion recipe_version_of(const Manifest& manifest) {
+  return RecipeVersion::recorded(
+      recipe_value<std::string>(manifest, "recipe_version").value_or(""));
+}
+
 }  // namespace yeto::artifact

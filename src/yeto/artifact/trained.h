@@ -5,6 +5,7 @@
 #include <filesystem>
 
 #include "yeto/artifact/manifest.h"
+#include "yeto/base/recipe_version.h"
 
 namespace yeto::artifact {
 
@@ -12,5 +13,8 @@ namespace yeto::artifact {
 // settings. The caller has set targets, tensors and values of `manifest.adapter`. The run's name
 // and the lineage are read from `run_dir`, which is empty for a learner that was started by hand.
 Manifest complete_trained(Manifest manifest, const std::filesystem::path& run_dir);
+
+// The --recipe-version that the result was trained with.
+RecipeVersion recipe_version_of(const Manifest& manifest);
 
 }  // namespace yeto::artifact

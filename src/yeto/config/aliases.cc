@@ -11,19 +11,19 @@ namespace yeto::config {
 namespace {
 
 constexpr FlagSpec kAliasSyntax[] = {
-    {.name = "load-in-4bit",
+    {.name = FlagName::unchecked("load-in-4bit"),
      .type = FlagType::kBool,
      .help = "QLoRA: the same as --base-quantization nf4"},
-    {.name = "lr-scheduler-type",
+    {.name = FlagName::unchecked("lr-scheduler-type"),
      .type = FlagType::kChoice,
      .choices = "cosine|linear|constant|wsd|constant_with_warmup|cosine_with_min_lr",
      .help = "--schedule, with the names of Transformers"},
-    {.name = "warmup-ratio",
+    {.name = FlagName::unchecked("warmup-ratio"),
      .type = FlagType::kFloat,
      .range = "[0,1]",
      .value_name = "X",
      .help = "--warmup as a fraction: 0.1 is --warmup 10"},
-    {.name = "max-steps",
+    {.name = FlagName::unchecked("max-steps"),
      .type = FlagType::kInt,
      .range = "[-1,1000000000]",
      .value_name = "N",
@@ -33,8 +33,8 @@ constexpr FlagSpec kAliasSyntax[] = {
 // Where a default of Yeto makes an alias behave differently from its namesake.
 struct Caveat {
   std::string_view alias;
-  std::string_view value;         // Empty for any value.
-  std::string_view unless_given;  // The flag that decides the difference.
+  std::string_view value;  // Empty for any value.
+  FlagName unless_given;   // The flag that decides the difference.
   std::string_view text;
 };
 
@@ -64,7 +64,7 @@ std::string to_flag_value(std::string_view typed, std::string text) {
   return text;
 }
 
-bool typed_as(const FlagValues& values, std::string_view flag, std::string_view alias) {
+bool typed_as(const FlagValues& values, FlagName flag, std::string_view alias) {
   return values.has(flag) && values.typed_name(flag) == alias;
 }
 
@@ -154,7 +154,8 @@ std::vector<std::string> alias_hints(std::string_view message, const FlagValues&
            0;
   };
   for (const auto& [name, setting] : values.all()) {
-    if (const std::string typed = values.typed_name(name); mentions(name) && !mentions(typed)) {
+    if (const std::string typed = values.typed_name(FlagName::unchecked(name));
+        mentions(name) && !mentions(typed)) {
       hints.push_back(strf("--{} was given as {}", name, dashed(typed)));
     }
   }

@@ -40,6 +40,7 @@ constexpr ConditionCase kConditionCases[] = {
     {kLaunch, "--warmup=5 --warmup-ratio=0.1", "--warmup-steps=9", "with --warmup-steps 9", ""},
     {kLaunch, "--grad-accum=2", "--batch-tokens=99 --micro-batch-size=2",
      "with --batch-tokens 99 and --micro-batch-size 2", "--batch-tokens=99"},
+    {kLaunch, "--min-global-batch-size=8", "--grad-accum=2", "with --grad-accum 2", ""},
     {kLaunch, "--pack-lookahead=8", "--packing=off", "with --packing off", ""},
     {kLaunch, "--keep-empty --train-reasoning=no --train-tool-calls=no", "--train-on=all",
      "with --train-on all", ""},

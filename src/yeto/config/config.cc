@@ -38,7 +38,8 @@ std::vector<std::string> launch_arguments(const FlagValues& values) {
         setting.origin == "preset") {
       continue;
     }
-    for (const std::string& text : spec->repeats ? values.list(name) : std::vector{setting.text}) {
+    for (const std::string& text :
+         spec->repeats ? values.list(FlagName::unchecked(name)) : std::vector{setting.text}) {
       out.push_back(spec->type == FlagType::kBool
                         ? strf("--{}{}", text == "true" ? "" : "no-", name)
                         : strf("--{}={}", name, text));

@@ -31,7 +31,8 @@ TEST(Config, C3TheLineWinsThenTheLaterFileThenTheDefault) {
   const ParsedLine line = parse_line(kLaunch, args, own_name);
   ASSERT_TRUE(line.errors.empty()) << line.errors.front().text();
   Words found;
-  for (const char* name : {"seed", "dora", "data", "lora-r", "tokens", "rslora", "seq-len"}) {
+  for (const FlagName name :
+       FlagNames{"seed", "dora", "data", "lora-r", "tokens", "rslora", "seq-len"}) {
     found.push_back(line.values.text(name) + " " + line.values.find(name)->origin);
   }
   EXPECT_EQ(found, (Words{"3 argv", "false argv", "c config", "2 config", "3000 config",
@@ -170,8 +171,10 @@ TEST(Config, C4WhatIsPrintedIsReadBackAsTheSameRun) {
     ASSERT_TRUE(back.errors.empty()) << back.errors.front().what;
     EXPECT_EQ(back.values.all().size(), line.values.all().size() + 1);
     for (const auto& [name, setting] : line.values.all()) {
-      EXPECT_EQ(back.values.text(name), setting.text) << name;
-      EXPECT_EQ(back.values.given(name), line.values.given(name)) << name;
+      EXPECT_EQ(back.values.text(FlagName::unchecked(name)), setting.text) << name;
+      EXPECT_EQ(back.values.given(FlagName::unchecked(name)),
+                line.values.given(FlagName::unchecked(name)))
+          << name;
     }
   }
 }

@@ -8,10 +8,10 @@ std::string errors_as_json(const std::vector<FlagError>& errors) {
   Json list = Json::array();
   for (const FlagError& error : errors) {
     Json where = {{"source", error.flag.empty() ? Json() : Json("argv")},
-                         {"flag", or_null(error.flag)},
-                         {"value", error.flag.empty() ? Json() : Json(error.value)},
-                         {"offset", error.length > 0 ? Json(error.offset) : Json()},
-                         {"length", error.length > 0 ? Json(error.length) : Json()}};
+                  {"flag", or_null(error.flag)},
+                  {"value", error.flag.empty() ? Json() : Json(error.value)},
+                  {"offset", error.length > 0 ? Json(error.offset) : Json()},
+                  {"length", error.length > 0 ? Json(error.length) : Json()}};
     if (const std::optional<FilePlace>& at = error.place) {
       where.update(
           {{"source", "config"}, {"file", at->file}, {"line", at->line}, {"column", at->column}});

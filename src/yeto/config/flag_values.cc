@@ -240,46 +240,46 @@ std::string FlagSpec::field() const {
   return out;
 }
 
-const Setting* FlagValues::find(std::string_view name) const {
+const Setting* FlagValues::find(FlagName name) const {
   const auto found = values_.find(name);
   return found == values_.end() ? nullptr : &found->second;
 }
 
-bool FlagValues::given(std::string_view name) const {
+bool FlagValues::given(FlagName name) const {
   const Setting* setting = find(name);
   return setting != nullptr && (setting->origin == "argv" || setting->origin == "config");
 }
 
-std::string FlagValues::typed_name(std::string_view name) const {
+std::string FlagValues::typed_name(FlagName name) const {
   const Setting* setting = find(name);
   return setting == nullptr || setting->typed.empty() ? std::string(name) : setting->typed;
 }
 
-std::string FlagValues::text(std::string_view name, std::string_view fallback) const {
+std::string FlagValues::text(FlagName name, std::string_view fallback) const {
   const Setting* setting = find(name);
   return setting == nullptr ? std::string(fallback) : setting->text;
 }
 
-std::vector<std::string> FlagValues::list(std::string_view name) const {
+std::vector<std::string> FlagValues::list(FlagName name) const {
   const Setting* setting = find(name);
   return setting == nullptr ? std::vector<std::string>{} : split(setting->text, '\n');
 }
 
-std::int64_t FlagValues::integer(std::string_view name, std::int64_t fallback) const {
+std::int64_t FlagValues::integer(FlagName name, std::int64_t fallback) const {
   const Setting* setting = find(name);
   return setting == nullptr ? fallback : as_int(setting->text).value_or(fallback);
 }
 
-double FlagValues::number(std::string_view name, double fallback) const {
+double FlagValues::number(FlagName name, double fallback) const {
   const Setting* setting = find(name);
   return setting == nullptr ? fallback : number_of(setting->text).value_or(fallback);
 }
 
-void FlagValues::set(std::string_view name, Setting setting) {
+void FlagValues::set(FlagName name, Setting setting) {
   values_.insert_or_assign(std::string(name), std::move(setting));
 }
 
-void FlagValues::forget(std::string_view name) {
+void FlagValues::forget(FlagName name) {
   if (const auto found = values_.find(name); found != values_.end()) {
     values_.erase(found);
   }

@@ -72,7 +72,7 @@ void set_rl_defaults(FlagValues& values) {
   const double length =
       values.number("rollout-max-prompt-len") + values.number("rollout-max-response-len");
   const bool is_greedy = values.number("rl-eval-temperature", 1) == 0;
-  const std::pair<const char*, std::string> defaults[] = {
+  const FlagText defaults[] = {
       {"schedule", "constant"},
       {"warmup", "0"},
       {"overlong", "error"},
@@ -83,7 +83,7 @@ void set_rl_defaults(FlagValues& values) {
       values.set(name, {text, "", "default"});
     }
   }
-  if (values.integer("recipe-version") >= 3 && values.text("inner-lr") == "auto" &&
+  if (recipe_has(values, Behavior::kRlWarmup) && values.text("inner-lr") == "auto" &&
       !values.given("warmup") && !values.given("warmup-steps")) {
     values.set("warmup-steps", {"10", "", "default"});
   }
@@ -317,8 +317,8 @@ class LineReader {
       const Config& config = *loaded;
       out_.errors.insert(out_.errors.end(), config.errors.begin(), config.errors.end());
       for (const auto& [name, setting] : config.values.all()) {
-        if (!of_line.has(name) && config.errors.empty()) {
-          out_.values.set(name, setting);
+        if (!of_line.has(FlagName::unchecked(name)) && config.errors.empty()) {
+          out_.values.set(FlagName::unchecked(name), setting);
         }
       }
     }
@@ -522,7 +522,7 @@ ParsedLine read_line(Verb verb, std::span<const std::string> args, const LoadCon
 }
 
 bool apply_limit_rule(FlagValues& values) {
-  for (const char* limit : {"total-steps", "epochs", "tokens", "local-steps"}) {
+  for (const FlagName limit : FlagNames{"total-steps", "epochs", "tokens", "local-steps"}) {
     if (values.has(limit)) {
       return false;
     }

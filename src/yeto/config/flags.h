@@ -13,7 +13,9 @@
 #include <string_view>
 #include <vector>
 
+#include "yeto/base/recipe_version.h"
 #include "yeto/config/flag_error.h"
+#include "yeto/config/flag_name.h"
 #include "yeto/config/job_kind.h"
 
 namespace yeto::config {
@@ -132,7 +134,7 @@ inline constexpr Verbs kDiffusionCommands = kDiffusionSample | kDiffusionExport 
 inline constexpr Verbs kCare = kStatus | kLogs | kStopRun | kDown | kJoin | kSweep | kDoctor;
 
 struct FlagSpec {
-  std::string_view name = {};     // without dashes; one letter for a short flag
+  FlagName name = {};             // without dashes; one letter for a short flag
   std::string_view aliases = {};  // other full names or letters: "lr|learning-rate"
   FlagType type = FlagType::kText;
   std::string_view preset = {};      // default as text; empty: no value unless given
@@ -193,24 +195,32 @@ struct Setting {
   std::string typed = {};  // the name or alias that it was given under, without dashes
 };
 
+// A flag with a value. Unlike a std::pair, this can be initialized with a literal name.
+struct FlagText {
+  FlagName name;
+  std::string text;
+
+  bool operator==(const FlagText&) const = default;
+};
+
 class FlagValues {
  public:
   // Null if the flag has no value.
-  const Setting* find(std::string_view name) const;
-  bool given(std::string_view name) const;  // on the line or in a config file
-  bool has(std::string_view name) const { return find(name) != nullptr; }
+  const Setting* find(FlagName name) const;
+  bool given(FlagName name) const;  // on the line or in a config file
+  bool has(FlagName name) const { return find(name) != nullptr; }
   // The name or alias that the user gave the flag under; `name` if it was not given.
-  std::string typed_name(std::string_view name) const;
+  std::string typed_name(FlagName name) const;
   // The value; `fallback` if the flag has none.
-  std::string text(std::string_view name, std::string_view fallback = {}) const;
+  std::string text(FlagName name, std::string_view fallback = {}) const;
   // The values of a flag that repeats; empty if it has none.
-  std::vector<std::string> list(std::string_view name) const;
-  std::int64_t integer(std::string_view name, std::int64_t fallback = 0) const;
-  double number(std::string_view name, double fallback = 0) const;
-  bool on(std::string_view name) const { return text(name) == "true"; }
+  std::vector<std::string> list(FlagName name) const;
+  std::int64_t integer(FlagName name, std::int64_t fallback = 0) const;
+  double number(FlagName name, double fallback = 0) const;
+  bool on(FlagName name) const { return text(name) == "true"; }
   bool wants_json() const { return text("o").starts_with("json"); }
-  void set(std::string_view name, Setting setting);
-  void forget(std::string_view name);
+  void set(FlagName name, Setting setting);
+  void forget(FlagName name);
   const std::map<std::string, Setting, std::less<>>& all() const { return values_; }
 
  private:
@@ -219,6 +229,13 @@ class FlagValues {
 
 inline const JobKind& kind_of(const FlagValues& values) {
   return kind_of(values.text("training-mode"), values.text("model-kind"));
+}
+
+inline RecipeVersion recipe_version_of(const FlagValues& values) {
+  return RecipeVersion::recorded(values.text("recipe-version"));
+}
+inline bool recipe_has(const FlagValues& values, Behavior behavior) {
+  return recipe_version_of(values).has(behavior);
 }
 
 struct ParsedLine {

@@ -17,8 +17,8 @@ constexpr std::string_view kModelFact = "model.";
 // One alternative of a condition.
 struct Comparison {
   explicit Comparison(std::string_view text) {
-    const std::size_t at = std::min(text.find_first_of("!<=/"), text.size());
-    const std::size_t end = std::min(text.find_first_not_of("!<=/", at), text.size());
+    const std::size_t at = std::min(text.find_first_of("!<=/:"), text.size());
+    const std::size_t end = std::min(text.find_first_not_of("!<=/:", at), text.size());
     operation = text.substr(at, end - at);
     left = at == 0 ? text.substr(end) : text.substr(0, at);
     right = at == 0 ? "" : text.substr(end);
@@ -40,7 +40,7 @@ bool is_among(const std::string& value, const std::vector<std::string>& choices)
 }
 
 Facts derived_facts(const FlagValues& flags, const Facts& known) {
-  const auto flag = [&](const char* name) { return value_or_default(flags, name); };
+  const auto flag = [&](FlagName name) { return value_or_default(flags, name); };
   const auto truth = [](bool holds) { return holds ? "true" : "false"; };
   Facts out;
   out["@evaluates"] =
@@ -89,7 +89,7 @@ class RuleReader {
  private:
   std::optional<std::string> value(const std::string& name) const {
     if (!name.starts_with('@') && !name.starts_with(kModelFact)) {
-      return number_of(name) ? name : value_or_default(flags_, name);
+      return number_of(name) ? name : value_or_default(flags_, FlagName::unchecked(name));
     }
     for (const Facts* facts : {&facts_, &derived_}) {
       if (const auto found = facts->find(name); found != facts->end()) {
@@ -123,6 +123,11 @@ class RuleReader {
     const std::optional<std::string> text = value(one.left);
     if (!text || one.right.empty()) {
       return text ? is_true(*text) == one.operation.empty() : if_unknown;
+    }
+    if (one.operation == ":") {
+      const std::optional<Behavior> behavior = find_behavior(one.right);
+      YETO_CHECK(behavior.has_value(), "a rule names an unknown recipe behavior");
+      return RecipeVersion::recorded(*text).has(*behavior);
     }
     return std::ranges::all_of(split(*text, ','), [&](const std::string& item) {
       return is_among(item, split(one.right, ',')) == (one.operation == "=");
@@ -169,10 +174,11 @@ class RuleReader {
                                        : "{trainer} does not support {flag}";
     name.erase(0, name.starts_with('@') ? 1 : 0);
     FlagError out =
-        error_at(rule.code, flags_, name, fill(rule.what.empty() ? usual : rule.what, broken),
-                 fill(rule.hint, broken));
-    if (!flags_.given(name) || broken.right.empty()) {  // Free text may hold a secret.
-      out.flag = flags_.given(name) ? out.flag : "";
+        error_at(rule.code, flags_, FlagName::unchecked(name),
+                 fill(rule.what.empty() ? usual : rule.what, broken), fill(rule.hint, broken));
+    if (!flags_.given(FlagName::unchecked(name)) ||
+        broken.right.empty()) {  // Free text may hold a secret.
+      out.flag = flags_.given(FlagName::unchecked(name)) ? out.flag : "";
       out.value.clear();
       out.length = 0;
     }
@@ -210,7 +216,7 @@ std::vector<FlagError> broken_rules(std::string_view groups, const FlagValues& f
   return out;
 }
 
-std::string value_or_default(const FlagValues& flags, std::string_view name) {
+std::string value_or_default(const FlagValues& flags, FlagName name) {
   static const auto defaults = [] {
     std::map<std::string_view, std::string_view> out;
     for (const FlagSpec& spec : flag_table()) {
@@ -224,7 +230,7 @@ std::string value_or_default(const FlagValues& flags, std::string_view name) {
 }
 
 int expert_rank(const FlagValues& flags) {
-  const auto number = [&](const char* name) { return number_of(value_or_default(flags, name)); };
+  const auto number = [&](FlagName name) { return number_of(value_or_default(flags, name)); };
   if (value_or_default(flags, "tuning") != "lora") {
     return 0;
   }
@@ -234,7 +240,7 @@ int expert_rank(const FlagValues& flags) {
   // In RL every version of such an adapter would be merged, which rounds away small updates.
   constexpr Rule kByDefault{.of = "",
                             .needs =
-                                "recipe-version!=1,2 training-mode!=rl island-backend!=mlx "
+                                "recipe-version:ExpertLora training-mode!=rl island-backend!=mlx "
                                 "lora-targets=auto,all-linear !dora !lora-dropout"};
   // A token passes up to so many experts, whose ranks then add up to that of a dense layer.
   constexpr int kActiveExperts = 8;

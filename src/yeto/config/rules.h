@@ -24,6 +24,7 @@ Facts model_facts(std::string_view config_json);
 //   x, !x          the flag or fact x has a value other than false or 0, or the opposite
 //   x=a,b  x!=a,b  all items of its comma-separated value are among these, or none is
 //   x<=y, x/y      x is at most y, or divides y; both may be sums of products
+//   x:Name         the recipe version x has this behavior of base/recipe_behaviors.def
 // In `what` and `hint`, {x} is the value of x. Of the broken condition, {name} is the flag, {flag}
 // the flag with its value, and {limit} the value of y. {trainer} names the trainer.
 struct Rule {
@@ -41,7 +42,7 @@ std::vector<FlagError> broken_rules(std::string_view groups, const FlagValues& f
                                     const Facts& facts = {}, std::string_view trainer = {});
 
 // The value of a flag of `yeto launch`, or its default if it has none.
-std::string value_or_default(const FlagValues& flags, std::string_view name);
+std::string value_or_default(const FlagValues& flags, FlagName name);
 
 // The LoRA rank of each expert, if the model has any, that --lora-expert-r stands for; 0 is none.
 int expert_rank(const FlagValues& flags);

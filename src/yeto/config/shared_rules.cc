@@ -10,8 +10,8 @@
 
 namespace yeto::config {
 
-FlagError error_at(ErrorCode code, const FlagValues& values, std::string_view flag,
-                   std::string what, std::string hint) {
+FlagError error_at(ErrorCode code, const FlagValues& values, FlagName flag, std::string what,
+                   std::string hint) {
   FlagError error;
   error.code = code;
   error.flag = strf("--{}", flag);
@@ -26,7 +26,7 @@ FlagError error_at(ErrorCode code, const FlagValues& values, std::string_view fl
 
 std::vector<FlagError> merge_conflicts(const FlagValues& values) {
   std::vector<FlagError> out;
-  const auto reject = [&](const char* flag, std::string what, const char* why, const char* hint) {
+  const auto reject = [&](FlagName flag, std::string what, const char* why, const char* hint) {
     out.push_back(error_at(ErrorCode::kConflict, values, flag, std::move(what), hint));
     out.back().why = why;
   };
@@ -36,7 +36,7 @@ std::vector<FlagError> merge_conflicts(const FlagValues& values) {
            "in lockstep every merge waits for every island",
            "remove --quorum, or use --quorum all");
   }
-  for (const char* flag : {"grad-accum", "batch-tokens"}) {
+  for (const FlagName flag : FlagNames{"grad-accum", "batch-tokens"}) {
     if (values.given("global-batch-size") && values.given(flag) && values.text(flag) != "auto") {
       reject(flag, strf("--global-batch-size and --{} exclude each other", flag),
              "both set the size of an optimizer step", "remove one of them");
@@ -63,13 +63,13 @@ std::vector<FlagError> tls_conflicts(const FlagValues& values) {
   if (!uses_tls(values)) {
     return out;
   }
-  for (const char* flag : {"tls-cert", "tls-key", "tls-ca"}) {
+  for (const FlagName flag : FlagNames{"tls-cert", "tls-key", "tls-ca"}) {
     if (!values.has(flag)) {
       out.push_back(error_at(ErrorCode::kUsage, values, flag, strf("--{} is missing", flag),
                              "TLS needs --tls-cert, --tls-key and --tls-ca together"));
     }
   }
-  for (const char* flag : {"token-file", "insecure"}) {
+  for (const FlagName flag : FlagNames{"token-file", "insecure"}) {
     if (values.has(flag) && values.text(flag) != "false") {
       out.push_back(error_at(ErrorCode::kConflict, values, flag,
                              strf("--{} and --tls-cert exclude each other", flag),

@@ -11,8 +11,8 @@
 namespace yeto::config {
 
 // An error that quotes and underlines the value of `flag`.
-FlagError error_at(ErrorCode code, const FlagValues& values, std::string_view flag,
-                   std::string what, std::string hint = {});
+FlagError error_at(ErrorCode code, const FlagValues& values, FlagName flag, std::string what,
+                   std::string hint = {});
 
 // Conflicts between the flags of the merge, for `yeto launch` and `yeto syncer`.
 std::vector<FlagError> merge_conflicts(const FlagValues& values);

@@ -54,18 +54,19 @@ std::string flags_to_remove(FlagValues flags, const Facts& facts) {
   std::string out;
   while (const std::optional<FlagError> refusal = choose_trainer(flags, facts).refusal) {
     const std::string name = refusal->flag.empty() ? "" : refusal->flag.substr(2);
-    if (!flags.given(name) || name == "training-mode" || name == "model-kind") {
+    if (!flags.given(FlagName::unchecked(name)) || name == "training-mode" ||
+        name == "model-kind") {
       return "";
     }
-    out += (out.empty() ? "" : " and ") + dashed(flags.typed_name(name));
-    flags.forget(name);
+    out += (out.empty() ? "" : " and ") + dashed(flags.typed_name(FlagName::unchecked(name)));
+    flags.forget(FlagName::unchecked(name));
   }
   return out;
 }
 
 std::vector<std::string> accepted_changes(const FlagValues& flags, const Facts& facts) {
   std::vector<std::string> out;
-  const auto consider = [&](const char* flag, const char* value) {
+  const auto consider = [&](FlagName flag, const char* value) {
     FlagValues changed = flags;
     changed.set(flag, {value, value, "argv"});
     if (is_accepted(changed, facts)) {

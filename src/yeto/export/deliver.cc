@@ -73,9 +73,8 @@ Result<Delivery> deliver(const DeliveryRequest& request) {
   }
   if (const auto rl = delivery.manifest.others.find("rl");
       rl != delivery.manifest.others.end() && !request.options.cuts.empty()) {
-    delivery.notes.push_back(
-        strf("the weights are from the trainer's snapshot of round {}",
-             try_parse_json(rl->second.text)["rounds"].dump()));
+    delivery.notes.push_back(strf("the weights are from the trainer's snapshot of round {}",
+                                  try_parse_json(rl->second.text)["rounds"].dump()));
   }
   return delivery;
 }

@@ -171,8 +171,8 @@ void complete(artifact::Manifest& manifest, const Source& source) {
     part.seats.push_back({strf(R"({{"seat":{},"tokens":{}}})", seat.seat, seat.tokens)});
   }
   part.ledger = artifact::JsonText{strf(R"({{"pushed":{},"merged":{},"dropped":{},"waiting":{}}})",
-                                    state.ledger.pushed, state.ledger.merged, state.ledger.dropped,
-                                    state.ledger.waiting)};
+                                        state.ledger.pushed, state.ledger.merged,
+                                        state.ledger.dropped, state.ledger.waiting)};
 }
 
 Status check_version(const Source& source, const std::string& version) {

@@ -7,6 +7,7 @@
 #include <utility>
 
 #include "yeto/artifact/pipeline.h"
+#include "yeto/artifact/trained.h"
 #include "yeto/base/format.h"
 #include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/recipe.h"
@@ -227,8 +228,9 @@ Link base_link(const Manifest& manifest, const Places& places) {
 }
 
 // One source as it is now. Its digest is over all its bytes.
-Result<data::Source> find_source(const std::string& text, const Manifest& manifest) {
+Result<data::Source> find_source(const std::string& text, const Manifest& manifest, bool held_out) {
   YETO_ASSIGN(data::SourceWord word, data::parse_source(text));
+  word.held_out = held_out;
   if (manifest.kind == artifact::kDiffusionAdapter) {
     data::Source source;
     source.word = std::move(word);
@@ -240,17 +242,31 @@ Result<data::Source> find_source(const std::string& text, const Manifest& manife
     return source;
   }
   data::RowsRecipe recipe;
-  const auto version = manifest.recipe.find("recipe_version");
-  recipe.version_3 = version != manifest.recipe.end() && version->second.text == "\"3\"";
+  recipe.version = artifact::recipe_version_of(manifest);
   recipe.sources.push_back(std::move(word));
   YETO_ASSIGN(std::vector<data::Source> found, data::find_sources(recipe));
   return std::move(found.front());
 }
 
+// `yeto verify --data` takes held-out sources too, for which a folder gives other files.
+Result<data::Source> find_recorded_source(const std::string& text, const Manifest& manifest) {
+  const auto is_recorded = [&](const Result<data::Source>& source) {
+    return source && std::ranges::any_of(manifest.data, [&](const artifact::SourcePart& part) {
+             return part.content_sha256 == source->digest;
+           });
+  };
+  Result<data::Source> trained = find_source(text, manifest, false);
+  if (is_recorded(trained)) {
+    return trained;
+  }
+  const Result<data::Source> held_out = find_source(text, manifest, true);
+  return is_recorded(held_out) ? held_out : trained;
+}
+
 void add_data(const Manifest& manifest, const Places& places, std::vector<Link>& links) {
   std::vector<std::pair<std::string, Sha256>> unused;
   for (const std::string& text : places.data) {
-    const Result<data::Source> source = find_source(text, manifest);
+    const Result<data::Source> source = find_recorded_source(text, manifest);
     if (source) {
       unused.emplace_back(text, source->digest);
     } else {

@@ -142,8 +142,7 @@ std::string shell_word(const std::string& word) {
 // Empty if the recipe does not have the field.
 std::string typed_field(const Recipe& recipe, const std::string& field) {
   const auto found = recipe.fields.find(field);
-  return found == recipe.fields.end() ? ""
-                                      : as_typed(nullptr, try_parse_json(found->second.text));
+  return found == recipe.fields.end() ? "" : as_typed(nullptr, try_parse_json(found->second.text));
 }
 
 // Whether the recipe rules out a condition of the form "flag=value", so the flag does nothing.
@@ -292,7 +291,8 @@ std::vector<Change> compare_recipes(const Recipe& before, const Recipe& now) {
     // A recipe that was written before a flag existed had its default.
     const bool predates = !before.fields.empty() && !before.fields.contains(rule.field);
     if (!predates || rule.flag == nullptr || !is_learner_default(*rule.flag, *fresh)) {
-      out.push_back({rule.field, {canonical_json(*old)}, {canonical_json(*fresh)}, std::string(rule.reason)});
+      out.push_back(
+          {rule.field, {canonical_json(*old)}, {canonical_json(*fresh)}, std::string(rule.reason)});
     }
   }
   return out;

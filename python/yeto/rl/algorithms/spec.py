@@ -144,7 +144,9 @@ _PRESETS: dict[str, dict[str, Any]] = {
 
 def load_spec(options: Options) -> AlgorithmSpec:
     """Raises YetoError for a bad file, and for flags with which the algorithm cannot learn."""
-    values = _PRESETS[options.rl_algorithm] | (_RECIPE_2 if options.recipe_version < 3 else {})
+    values = _PRESETS[options.rl_algorithm].copy()
+    if not options.recipe_has("RlLongResponseLoss"):
+        values |= _RECIPE_2
     if options.rl_algorithm == "dapo":  # The paper penalises the last 4,096 of 20,480 tokens.
         values["overlong_buffer"] = options.rollout_max_response_len // 5
     if options.rl_algorithm_spec is not None:

@@ -107,7 +107,7 @@ class Supervisor:
             await asyncio.wait([trainers])
             worker.result()
         worker.cancel()
-        await asyncio.wait([worker])
+        await asyncio.shield(asyncio.gather(worker, return_exceptions=True))
         return trainers.result()
 
     def stop_trainer(self) -> None:

@@ -110,7 +110,9 @@ class Vllm(Server):
     @classmethod
     def supports_lora(cls, settings: Settings) -> bool:
         # Recipe 1 names the layers as the text-only class does, and vLLM would skip them all.
-        text_names = settings.model.kind == "qwen3_5" and settings.options.recipe_version == 1
+        text_names = settings.model.kind == "qwen3_5" and not settings.options.recipe_has(
+            "PublishedModelClass"
+        )
         return super().supports_lora(settings) and not text_names
 
     async def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:

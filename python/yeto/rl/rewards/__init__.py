@@ -189,6 +189,11 @@ def check_rewards(options: Options, prompts: Prompts) -> list[str]:
     functions = asyncio.run(load()).functions
     for name, weight, function in zip(names, _weights(options), functions, strict=True):
         for column in function.columns:
+            is_environment = function.convention == "TRL" and column == "environments"
+            if is_environment and column not in prompts.columns:
+                what = f"{shown_name(name)} needs `environments`, but the run has no environment"
+                hint = "add --rl-env MODULE:CLASS, or a column of that name to the data"
+                raise YetoError("E_CONFIG", what, hint=hint)
             if not (has_answer if column == ANSWER else column in prompts.columns):
                 raise YetoError(
                     "E_DATA",

@@ -222,9 +222,6 @@ def adapt(name: str, function: Any, settings: Mapping[str, Any]) -> tuple[Functi
     leading, supplied = arguments_of([Sample("", "", {})], args, {})
     required = [key for key in named[len(leading) :] if every[key].default is every[key].empty]
     columns = [key for key in [*required, *subscripted] if key not in supplied]
-    if convention == "TRL" and "environments" in columns:
-        what = f"{name} needs `environments`, but the run has no environment"
-        raise YetoError("E_CONFIG", what, hint="add --rl-env MODULE:CLASS")
     if convention in ("Miles", "verl"):  # They pass fixed arguments, and no other columns.
         if columns:
             what = f"{name} needs the argument `{columns[0]}`, which {convention} does not pass"

@@ -8,8 +8,18 @@ from pathlib import Path
 
 from yeto.bridge.stores import ObjectStore, open_store, parse_store
 from yeto.errors import YetoError
+from yeto.rl.ports import Store
+from yeto.rl.stores.folder import FolderStore
 
-__all__ = ["check_store", "open_store", "parse_store", "run_store", "trainer_store"]
+__all__ = [
+    "FolderStore",
+    "Store",
+    "check_store",
+    "open_store",
+    "parse_store",
+    "run_store",
+    "trainer_store",
+]
 
 
 def check_store(place: str | Path) -> None:

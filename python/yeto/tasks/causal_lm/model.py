@@ -52,7 +52,7 @@ def load_adapted(
         model = load_base(base, torch.float32 if full and not shared_out else dtype, images)
     _fit_vocabulary(model, options, base)
     _settle_ties(model, options)
-    first = options.recipe_version == 1
+    first = not options.recipe_has("PublishedModelClass")
     # Snapshots and checkpoints know the tensors by these names.
     run_name = layers.text_name if first and first_recipe.is_text_only(model) else str
     chosen: list[str] = []
@@ -140,7 +140,7 @@ def load_skeleton(options: Options, base: BaseFolder, dtype: torch.dtype) -> Tra
 def check_targets(options: Options, base: BaseFolder) -> list[str]:
     """Refuses named `--lora-targets` as `load_adapted` would, without loading any weights. Returns
     the target modules; for a preset only if they will be compared with those of a parent."""
-    compared = options.resume_from is not None and options.recipe_version != 1
+    compared = options.resume_from is not None and options.recipe_has("PublishedModelClass")
     is_named = options.lora_targets not in targets.PRESETS or options.lora_expert_r
     if options.tuning == "full" or not (is_named or compared):
         return []

@@ -127,7 +127,9 @@ class CausalModel(TaskBase):
         return False
 
     def _was_packed_by_mistake(self) -> bool:
-        return self._options.recipe_version == 1 and attention.scales_by_place(self.model.base)
+        return not self._options.recipe_has("PackingByModel") and attention.scales_by_place(
+            self.model.base
+        )
 
 
 class CausalLM(CausalModel, Task):
@@ -177,7 +179,7 @@ class CausalLM(CausalModel, Task):
     def _plans_packed(self) -> bool:
         """Whether the steps are made of packed sequences. A run of release 0.1.0 keeps the steps
         that it had; `collate` computes either kind correctly."""
-        if self._options.recipe_version != 1 or self._options.packing == "off":
+        if self._options.recipe_has("PackingByModel") or self._options.packing == "off":
             return self.packing
         # That release did not pack recurrent layers, which all have a convolution, nor GLM-5.
         decoder = decoder_of(self.model.base)

@@ -41,7 +41,7 @@ def check_tensors(options: Options, base: BaseFolder) -> list[str]:
         what += f"; {unused_text(odd.unexpected_keys)}" if odd.unexpected_keys else ""
         raise YetoError("E_MODEL", what, str(base.path), _HINT)
     notes = [unused_text(odd.unexpected_keys)] if odd.unexpected_keys else []
-    if notes and "strict" in options.recipe and options.recipe_version >= 3:
+    if notes and "strict" in options.recipe and options.recipe_has("ExtendedStrict"):
         raise YetoError("E_MODEL", f"--strict: {notes[0]}", str(base.path), _HINT)
     if usual := unused - odd.unexpected_keys:
         notes.append(f"as usual for {config.model_type}, {unused_text(usual)}")

@@ -9,6 +9,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
+from yeto._core.flags import LATEST_RECIPE_VERSION
 from yeto.errors import YetoError
 from yeto.learner.cli import exit_code_of
 from yeto.learner.options import Options, parse
@@ -36,9 +37,9 @@ def _data_flags(words: list[str]) -> tuple[argparse.Namespace, Options]:
     parser.add_argument("--lora")
     parser.add_argument("--offline", action="store_true")
     own, rest = parser.parse_known_args(words)
-    version = ["--recipe-version=3"] * (not any(one.startswith("--recipe-version") for one in rest))
+    version = f"--recipe-version={LATEST_RECIPE_VERSION}"  # A later value overrides it.
     # With --run-dir the learner's parser does not repeat the warnings that `yeto` has printed.
-    return own, parse([*rest, *version, "--check", "--run-dir=."])
+    return own, parse([version, *rest, "--check", "--run-dir=."])
 
 
 def _adapter_flags(words: list[str]) -> dict[str, Any]:

@@ -55,7 +55,11 @@ class Buckets:
             self.largest = [Size(self._fixed.width, self._fixed.height, frames)]
         else:
             step = family.size_multiple
-            usual = family.trained_resolution if options.recipe_version >= 3 else family.resolution
+            usual = (
+                family.trained_resolution
+                if options.recipe_has("TrainedResolution")
+                else family.resolution
+            )
             sides = _resolutions(options.resolution or str(usual), step)
             self.largest = [Size(side, side, frames) for side in sides]
         check_size(family, self.largest[0])

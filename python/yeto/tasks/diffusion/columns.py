@@ -50,7 +50,7 @@ class ColumnFinder:
         row = {name: cell for name, cell in row.items() if name not in self._ignored}
         media = find_column(row, options.image_column, _MEDIA)
         controls = [find_column(row, options.control_column, _CONTROL)]
-        if options.recipe_version >= 3:
+        if options.recipe_has("MediaRoles"):
             row.pop(media or "", None)
             if options.control_column is None:
                 numbered = sorted(

@@ -114,8 +114,9 @@ class Examples:
         self.rows: list[int] = []  # Of each source: its files or table rows.
         recipe = options.recipe
         self.trained_sources = len(recipe["data"])
-        self.sources = [
-            Source(options, text) for text in recipe["data"] + recipe.get("val_data", [])
+        self.sources = [Source(options, text) for text in recipe["data"]]
+        self.sources += [
+            Source(options, text, held_out=True) for text in recipe.get("val_data", [])
         ]
         left = int(recipe.get("max_rows", 1 << 62))
         for index, source in enumerate(self.sources):
@@ -184,7 +185,7 @@ class Examples:
 
     def refuse_warnings_if_strict(self) -> None:
         """Runs of earlier recipe versions began without these checks, and must resume."""
-        is_strict = "strict" in self._options.recipe and self._options.recipe_version >= 3
+        is_strict = "strict" in self._options.recipe and self._options.recipe_has("ExtendedStrict")
         if is_strict and (lines := self._finding_lines(LISTED, only_warnings=True)):
             what = "--strict: some of the data may not be trained as it is meant"
             raise YetoError("E_DATA", what, "\n    ".join(lines), "fix these, or remove --strict")
@@ -217,7 +218,7 @@ class Examples:
         if suffix in media.CLIP_SUFFIXES or self._family.frames == 1:
             return suffix in media.CLIP_SUFFIXES
         return suffix == ".gif" or (
-            self._options.recipe_version >= 3 and self._is_animation(file.path)
+            self._options.recipe_has("ExtendedMediaDecoding") and self._is_animation(file.path)
         )
 
     def _probe(self, source: Source, files: list[MediaFile]) -> dict[MediaFile, list[Any]]:
@@ -234,7 +235,11 @@ class Examples:
                 if self._is_clip(file):
                     return list(astuple(media.probe_clip(file.path)))
                 return list(
-                    astuple(media.probe_image(file.path, self._options.recipe_version >= 3))
+                    astuple(
+                        media.probe_image(
+                            file.path, self._options.recipe_has("ExtendedMediaDecoding")
+                        )
+                    )
                 )
             except MediaError as error:
                 return [error.rule, str(error)]
@@ -266,7 +271,9 @@ class Examples:
                 hint = f"{family.pipeline} takes at most {family.controls_max}"
                 raise YetoError("E_DATA", what, hint=hint)
         probe, buckets = Probe(*found), self._buckets_of(entry.subset)
-        probe = replace(probe, is_hdr=probe.is_hdr and self._options.recipe_version >= 3)
+        probe = replace(
+            probe, is_hdr=probe.is_hdr and self._options.recipe_has("ExtendedMediaDecoding")
+        )
         if entry.mask == entry.file and not probe.has_alpha:
             entry = replace(entry, mask=None)
         for role, file in ("mask", entry.mask), *(("control", one) for one in entry.controls):

@@ -102,7 +102,7 @@ class Problem:
 class Source:
     """One --data or --val-data value. Raises YetoError or DataError."""
 
-    def __init__(self, options: Options, text: str) -> None:
+    def __init__(self, options: Options, text: str, held_out: bool = False) -> None:
         self._options = options
         word = _find_media(text)
         self.weight: float | None = word["weight"]
@@ -110,8 +110,8 @@ class Source:
         self.rows_max: int | None = word["rows"]
         self.notes: list[str] = []
         self.findings = Findings()
-        self._has_roles = options.recipe_version >= 3
-        self._listing = listing = _listing(options, word, text)
+        self._has_roles = options.recipe_has("MediaRoles")
+        self._listing = listing = _listing(options, word, text, held_out)
         self.name, self.revision = listing.name, listing.revision
         with ThreadPoolExecutor() as pool:
             found = dict(zip(listing.paths, pool.map(self._digest, listing.paths), strict=True))
@@ -121,7 +121,7 @@ class Source:
         decoders = version("pillow"), version("av"), self._has_roles
         self.cache = CacheFolder(options, f"files of {self.name}", "files", self.digest, decoders)
         self._unassigned: set[str] = set()
-        self._other_splits = set(self._choose_split(word["split"], text))
+        self._other_splits = set(self._choose_split(word["split"], text, held_out))
         self._generated = self._generated_files() if self._has_roles else set()
         skipped = self._other_splits | self._generated
         self._digests = {name: one for name, (_, one) in found.items() if name not in skipped}
@@ -178,12 +178,13 @@ class Source:
                     except MediaError as error:
                         yield Problem(name, error.rule, str(error))
 
-    def _choose_split(self, wanted: str | None, text: str) -> list[str]:
+    def _choose_split(self, wanted: str | None, text: str, held_out: bool) -> list[str]:
         """Returns the files of the other splits."""
         listing = self._listing
         others, unassigned = listing.other_splits, listing.unassigned
         if listing.kind != "hub" and self._has_roles and not (listing.named or listing.config):
-            split = tables.choose_split(list(listing.paths), wanted, text)
+            version = self._options.recipe_version
+            split = tables.choose_split(list(listing.paths), wanted, text, held_out, version)
             others, unassigned = split.other_splits, split.unassigned
         elif listing.kind != "hub" and wanted not in (None, "train"):
             raise YetoError("E_CONFLICT", "this source has no splits", text, "remove split=")
@@ -480,10 +481,10 @@ def _find_media(text: str) -> dict[str, Any]:
     return data.find_media(os.fsencode(text))
 
 
-def _listing(options: Options, word: dict[str, Any], text: str) -> Listing:
+def _listing(options: Options, word: dict[str, Any], text: str, held_out: bool = False) -> Listing:
     place, names = os.fsdecode(word["place"]), [os.fsdecode(name) for name in word["names"]]
     if not names and "://" not in place:
-        return hub_listing(options, place, word["config"] or "", word["split"] or "")
+        return hub_listing(options, place, word["config"] or "", word["split"] or "", held_out)
     if word["config"]:
         raise YetoError("E_CONFLICT", "config= is for Hub datasets", text, "pass that subfolder")
     return local_listing(options, Path(place), names) if names else bucket_listing(options, place)

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto._core import data
+from yeto._core.flags import LATEST_RECIPE_VERSION
 from yeto.errors import YetoError, first_line
 from yeto.json_text import parse_json
 from yeto.text.table_layout import name_key
@@ -30,11 +31,19 @@ class Split:
     unassigned: list[str]
 
 
-def choose_split(names: Sequence[str], split: str | None, where: str) -> Split:
+def choose_split(
+    names: Sequence[str],
+    split: str | None,
+    where: str,
+    held_out: bool = False,
+    recipe_version: int = LATEST_RECIPE_VERSION,
+) -> Split:
     """Applies the Hub's rules to the paths below a folder. Raises DataError."""
     spelled = {os.fsencode(name).decode("latin-1"): name for name in names}  # It may not be UTF-8.
     where = where.encode(errors="replace").decode()
-    name, chosen, others, unassigned = data.choose_split(list(spelled), split or "", where, True)
+    name, chosen, others, unassigned = data.choose_split(
+        list(spelled), split or "", where, True, held_out, recipe_version
+    )
     return Split(name, *([spelled[one] for one in part] for part in (chosen, others, unassigned)))
 
 

@@ -13,39 +13,41 @@
 namespace yeto::data {
 namespace {
 
-constexpr std::string_view kFlags[] = {"data",
-                                       "data-revision",
-                                       "data-format",
-                                       "max-rows",
-                                       "max-row-bytes",
-                                       "lossy",
-                                       "keep-empty",
-                                       "dedup",
-                                       "val-data",
-                                       "val-rows",
-                                       "val-fraction",
-                                       "val-seed",
-                                       "model",
-                                       "chat-template",
-                                       "template-arg",
-                                       "assistant-mask-mode",
-                                       "train-on",
-                                       "reasoning",
-                                       "train-reasoning",
-                                       "train-tool-calls",
-                                       "stream-workers",
-                                       "cache-dir",
-                                       "cache-max",
-                                       "strict",
-                                       "max-dropped",
-                                       "cache-store",
-                                       "recipe-version",
-                                       "allow-special-tokens",
-                                       "data-columns",
-                                       "training-mode",
-                                       "image-folder",
-                                       "allow-image-urls",
-                                       "image-max-tokens"};
+using config::FlagName;
+
+constexpr FlagName kFlags[] = {"data",
+                               "data-revision",
+                               "data-format",
+                               "max-rows",
+                               "max-row-bytes",
+                               "lossy",
+                               "keep-empty",
+                               "dedup",
+                               "val-data",
+                               "val-rows",
+                               "val-fraction",
+                               "val-seed",
+                               "model",
+                               "chat-template",
+                               "template-arg",
+                               "assistant-mask-mode",
+                               "train-on",
+                               "reasoning",
+                               "train-reasoning",
+                               "train-tool-calls",
+                               "stream-workers",
+                               "cache-dir",
+                               "cache-max",
+                               "strict",
+                               "max-dropped",
+                               "cache-store",
+                               "recipe-version",
+                               "allow-special-tokens",
+                               "data-columns",
+                               "training-mode",
+                               "image-folder",
+                               "allow-image-urls",
+                               "image-max-tokens"};
 
 constexpr std::size_t kWorkersMax = 32;
 
@@ -59,16 +61,16 @@ class Reader {
       }
     }
   }
-  std::span<const std::string> list(std::string_view name) const {
+  std::span<const std::string> list(FlagName name) const {
     const auto found = flags_.find(name);
     return found == flags_.end() ? std::span<const std::string>() : found->second;
   }
-  bool has(std::string_view name) const { return !list(name).empty(); }
-  std::string text(std::string_view name, std::string_view fallback = "") const {
+  bool has(FlagName name) const { return !list(name).empty(); }
+  std::string text(FlagName name, std::string_view fallback = "") const {
     return has(name) ? list(name).front() : std::string(fallback);
   }
-  bool on(std::string_view name) const { return text(name) == "true"; }
-  std::uint64_t count(std::string_view name, std::uint64_t fallback) {
+  bool on(FlagName name) const { return text(name) == "true"; }
+  std::uint64_t count(FlagName name, std::uint64_t fallback) {
     std::uint64_t value = fallback;
     if (has(name)) {
       const std::string words = text(name);
@@ -79,7 +81,7 @@ class Reader {
     }
     return value;
   }
-  double number(std::string_view name, double fallback, double most) {
+  double number(FlagName name, double fallback, double most) {
     if (!has(name)) {
       return fallback;
     }
@@ -91,7 +93,7 @@ class Reader {
     }
     return value;
   }
-  std::string choice(std::string_view name, std::initializer_list<std::string_view> words) {
+  std::string choice(FlagName name, std::initializer_list<std::string_view> words) {
     const std::string value = text(name, *words.begin());
     if (std::find(words.begin(), words.end(), value) == words.end()) {
       refuse(ErrorCode::kType, name, strf("\"{}\" is not a valid value", value));
@@ -111,7 +113,8 @@ class Reader {
 };
 
 Status read_sources(const Reader& flags, RowsRecipe& rows) {
-  for (const auto& [name, held_out] : {std::pair{"data", false}, {"val-data", true}}) {
+  for (const auto& [name, held_out] :
+       {std::pair{FlagName("data"), false}, {FlagName("val-data"), true}}) {
     for (const std::string& word : flags.list(name)) {
       YETO_ASSIGN(SourceWord source, parse_source(word));
       if (held_out && (source.weight || source.repeat != 1)) {
@@ -142,13 +145,17 @@ Status read_rows(Reader& flags, RowsRecipe& rows) {
     rows.max_rows = flags.count("max-rows", 0);
   }
   rows.row_bytes_max = flags.count("max-row-bytes", kRowBytesMax);
-  const std::string version = flags.choice("recipe-version", {"3", "2", "1"});
-  rows.first_release = version == "1";
-  rows.version_3 = version == "3";
+  const std::string version = flags.text("recipe-version", RecipeVersion().text());
+  if (const std::optional<RecipeVersion> known = RecipeVersion::parse(version)) {
+    rows.version = *known;
+  } else {
+    flags.refuse(ErrorCode::kType, "recipe-version", strf("\"{}\" is not a valid value", version));
+  }
   const std::span<const std::string> folders = flags.list("image-folder");
-  rows.images = {rows.version_3 ? "" : "only text is supported before --recipe-version 3",
-                 {folders.begin(), folders.end()},
-                 flags.on("allow-image-urls")};
+  rows.images = {
+      rows.has(Behavior::kImageRows) ? "" : "only text is supported before --recipe-version 3",
+      {folders.begin(), folders.end()},
+      flags.on("allow-image-urls")};
   rows.lossy = flags.on("lossy");
   rows.keep_empty = flags.on("keep-empty");
   const std::string dedup = flags.choice("dedup", {"off", "row", "prompt"});
@@ -167,12 +174,15 @@ Status read_preference(const Reader& flags, BuildRecipe& recipe) {
   if (mode != "dpo" && mode != "kto") {
     return Unit{};
   }
-  for (const auto& [name, value] :
-       {std::pair{"train-on", "all"}, {"reasoning", "expand"}, {"recipe-version", "1"}}) {
-    if (flags.text(name) == value) {
-      return fail(ErrorCode::kConflict,
-                  strf("--{} {} cannot be used with --training-mode {}", name, value, mode), "",
-                  strf("remove --{}", name));
+  for (const auto& [name, conflicts] :
+       {std::pair{FlagName("train-on"), flags.text("train-on") == "all"},
+        {FlagName("reasoning"), flags.text("reasoning") == "expand"},
+        {FlagName("recipe-version"), !recipe.rows.has(Behavior::kExtendedRowFields)}}) {
+    if (conflicts) {
+      return fail(
+          ErrorCode::kConflict,
+          strf("--{} {} cannot be used with --training-mode {}", name, flags.text(name), mode), "",
+          strf("remove --{}", name));
     }
   }
   recipe.rows.preference = mode == "dpo" ? Preference::kPairs : Preference::kLabels;
@@ -198,7 +208,7 @@ Status read_split(Reader& flags, BuildRecipe& recipe) {
 
 }  // namespace
 
-std::span<const std::string_view> recipe_flags() { return kFlags; }
+std::span<const FlagName> recipe_flags() { return kFlags; }
 
 Result<BuildRecipe> recipe_of(const FlagTexts& texts) {
   Reader flags(texts);

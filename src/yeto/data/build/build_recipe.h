@@ -14,6 +14,7 @@
 #include <vector>
 
 #include "yeto/base/result.h"
+#include "yeto/config/flag_name.h"
 #include "yeto/data/build/greeting.h"
 #include "yeto/data/rows/recipe.h"
 #include "yeto/data/rows/rule_report.h"
@@ -26,7 +27,7 @@ namespace yeto::data {
 using FlagTexts = std::map<std::string, std::vector<std::string>, std::less<>>;
 
 // Names that recipe_of() and settings_of() read.
-std::span<const std::string_view> recipe_flags();
+std::span<const config::FlagName> recipe_flags();
 
 struct BuildRecipe {
   RowsRecipe rows;  // sources of --val-data stand last, marked held_out

@@ -80,7 +80,7 @@ std::string worker_settings(const BuildRecipe& recipe) {
     out["image_max_tokens"] = recipe.image_max_tokens;
   }
   out["keep_empty"] = recipe.rows.keep_empty;
-  out["first_release"] = recipe.rows.first_release;
+  out["first_release"] = !recipe.rows.has(Behavior::kWholeAnswerTokens);
   return canonical_json(out);
 }
 
@@ -91,9 +91,9 @@ std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sourc
   for (std::size_t i = 0; i < sources.size(); ++i) {
     list.push_back(source_json(sources[i], formats[i]));
     // Other formats have the same rows as in version 2, and keep their caches.
-    if (recipe.rows.version_3 &&
+    if (recipe.rows.has(Behavior::kJsonAnswers) &&
         (formats[i] == RowFormat::kAlpaca || formats[i] == RowFormat::kPromptCompletion)) {
-      list.back()["recipe_version"] = 3;
+      list.back()["recipe_version"] = 3;  // Later versions have the same rows.
     }
     if (recipe.rows.preference != Preference::kNone) {
       list.back()["preference"] = recipe.rows.preference == Preference::kPairs ? "pairs" : "labels";

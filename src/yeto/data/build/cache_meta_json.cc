@@ -108,24 +108,24 @@ std::string meta_json(std::string_view recipe_json, const Greeting& greeting, co
     self_test.push_back({{"name", test.name}, {"ok", test.ok}, {"text", test.text}});
   }
   return canonical_json({{"recipe", parse_json(recipe_json)},
-                    {"mask_method", greeting.method},
-                    {"begin_id", greeting.begin_id ? Json(*greeting.begin_id) : Json(nullptr)},
-                    {"stop_ids", greeting.stop_ids},
-                    {"trained_stop_ids", most_frequent_first(tally.ends)},
-                    {"chat_rows", tally.chat_rows},
-                    {"self_test", std::move(self_test)},
-                    {"rows_read", rules.read()},
-                    {"source_rows", tally.source_rows},
-                    {"rules", rule_counts_json(rules)},
-                    {"unused_fields", unused_meta(rules)},
-                    {"differing_turns", tally.differing_turns},
-                    {"straddling_tokens", tally.straddling},
-                    {"unexpanded_tokens", tally.unexpanded_tokens},
-                    {"inference_flag", greeting.inference_flag},
-                    {"lengths",
-                     {{"p50", length_quantile(tally.lengths, 0.5)},
-                      {"p90", length_quantile(tally.lengths, 0.9)},
-                      {"p99", length_quantile(tally.lengths, 0.99)}}}});
+                         {"mask_method", greeting.method},
+                         {"begin_id", greeting.begin_id ? Json(*greeting.begin_id) : Json(nullptr)},
+                         {"stop_ids", greeting.stop_ids},
+                         {"trained_stop_ids", most_frequent_first(tally.ends)},
+                         {"chat_rows", tally.chat_rows},
+                         {"self_test", std::move(self_test)},
+                         {"rows_read", rules.read()},
+                         {"source_rows", tally.source_rows},
+                         {"rules", rule_counts_json(rules)},
+                         {"unused_fields", unused_meta(rules)},
+                         {"differing_turns", tally.differing_turns},
+                         {"straddling_tokens", tally.straddling},
+                         {"unexpanded_tokens", tally.unexpanded_tokens},
+                         {"inference_flag", greeting.inference_flag},
+                         {"lengths",
+                          {{"p50", length_quantile(tally.lengths, 0.5)},
+                           {"p90", length_quantile(tally.lengths, 0.9)},
+                           {"p99", length_quantile(tally.lengths, 0.99)}}}});
 }
 
 Result<CacheMeta> parse_meta(std::string_view text, const std::vector<Source>& sources) {

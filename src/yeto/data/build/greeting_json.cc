@@ -5,7 +5,7 @@
 namespace yeto::data {
 namespace {
 
-ErrorCode code_of(std::string_view name) {
+ErrorCode worker_error_code(std::string_view name) {
 #define YETO_ERROR(id, text, exit_code, meaning) \
   if (name == (text)) {                          \
     return ErrorCode::id;                        \
@@ -57,7 +57,7 @@ Result<Greeting> parse_greeting(std::string_view text) {
   const Json json = try_parse_json(text);
   if (json.contains("error")) {
     const Json& error = json["error"];
-    return fail(code_of(text_or_empty(error, "code")), text_or_empty(error, "what"),
+    return fail(worker_error_code(text_or_empty(error, "code")), text_or_empty(error, "what"),
                 text_or_empty(error, "where"), text_or_empty(error, "hint"));
   }
   const auto invalid =

@@ -47,7 +47,9 @@ Result<PromptTable> read_prompt_table(const BuildRecipe& recipe, const BuildSett
                                       int fd, const std::function<bool()>& cancelled) {
   const bridge::CancelScope scope(cancelled);
   RowsRecipe rows = recipe.rows;
-  rows.first_release = false;  // That release had no RL.
+  if (!rows.has(Behavior::kExtendedRowFields)) {
+    rows.version = RecipeVersion(2);  // The first version with RL.
+  }
   PromptTable table;
   YETO_ASSIGN(table.sources, find_sources(rows));
   YETO_TRY(settings.strict ? refuse_doubtful_files(table.sources) : Unit{});

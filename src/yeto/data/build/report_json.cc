@@ -89,33 +89,33 @@ std::string summary_json(const DataSummary& summary, const Samples* samples) {
          {"share", {{"rows", share.rows}, {"tokens", share.tokens}, {"targets", share.targets}}}});
   }
   Json out{{"schema", "yeto.data/1"},
-                  {"cache", summary.cache},
-                  {"found", summary.found},
-                  {"digest", summary.digest},
-                  {"rows_read", summary.rows_read},
-                  {"source_rows", summary.source_rows},
-                  {"rows", summary.counts.rows},
-                  {"tokens", summary.counts.tokens},
-                  {"targets", summary.counts.targets},
-                  {"unexpanded_tokens", summary.meta.unexpanded_tokens},
-                  {"images", summary.images},
-                  {"image_tokens", summary.image_tokens},
-                  {"image_tokens_max", summary.image_tokens_max},
-                  {"heldout_rows", summary.held_out_rows},
-                  {"heldout_targets", summary.held_out_targets},
-                  {"lengths",
-                   {{"p50", summary.meta.p50},
-                    {"p90", summary.meta.p90},
-                    {"p99", summary.meta.p99},
-                    {"longest", summary.counts.longest}}},
-                  {"mask_method", summary.meta.mask_method},
-                  {"differing_turns", summary.meta.differing_turns},
-                  {"straddling_tokens", summary.meta.straddling},
-                  {"sources", std::move(sources)},
-                  {"mixture", summary.mixture},
-                  {"rules", rules_json(summary.meta.rules)},
-                  {"unused_fields", unused_json(summary.meta.rules)},
-                  {"warnings", summary.warnings}};
+           {"cache", summary.cache},
+           {"found", summary.found},
+           {"digest", summary.digest},
+           {"rows_read", summary.rows_read},
+           {"source_rows", summary.source_rows},
+           {"rows", summary.counts.rows},
+           {"tokens", summary.counts.tokens},
+           {"targets", summary.counts.targets},
+           {"unexpanded_tokens", summary.meta.unexpanded_tokens},
+           {"images", summary.images},
+           {"image_tokens", summary.image_tokens},
+           {"image_tokens_max", summary.image_tokens_max},
+           {"heldout_rows", summary.held_out_rows},
+           {"heldout_targets", summary.held_out_targets},
+           {"lengths",
+            {{"p50", summary.meta.p50},
+             {"p90", summary.meta.p90},
+             {"p99", summary.meta.p99},
+             {"longest", summary.counts.longest}}},
+           {"mask_method", summary.meta.mask_method},
+           {"differing_turns", summary.meta.differing_turns},
+           {"straddling_tokens", summary.meta.straddling},
+           {"sources", std::move(sources)},
+           {"mixture", summary.mixture},
+           {"rules", rules_json(summary.meta.rules)},
+           {"unused_fields", unused_json(summary.meta.rules)},
+           {"warnings", summary.warnings}};
   if (samples != nullptr) {
     out["at_seq_len"] = lengths_json(*samples);
   }
@@ -162,8 +162,7 @@ std::string source_names(const std::filesystem::path& cache) {
   if (const Result<std::string> label = read_text_file(cache / "label")) {
     return *label;  // A cache of a diffusion run.
   }
-  const Json json =
-      try_parse_json(read_text_file(names_file(cache)).value_or(""));
+  const Json json = try_parse_json(read_text_file(names_file(cache)).value_or(""));
   std::vector<std::string> names;
   for (const Json& source :
        json.is_object() ? json.value("sources", Json::array()) : Json::array()) {

@@ -23,7 +23,7 @@ struct Stretch {
   std::uint32_t begin = 0;
   std::uint32_t end = 0;
 };
-Stretch last_answer(std::span<const Span> spans) {
+Stretch last_sample_answer(std::span<const Span> spans) {
   if (spans.empty()) {
     return {};
   }
@@ -214,7 +214,7 @@ void SampleMaker::keep_labelled(std::uint32_t index, std::span<const RowEntry> r
   std::uint32_t first = 0;
   for (const RowEntry& row : rows) {
     if (made_->options_.overlong == Overlong::kLeft) {
-      first = std::max(first, std::max(last_answer(cache.spans(row)).end, limit_) - limit_);
+      first = std::max(first, std::max(last_sample_answer(cache.spans(row)).end, limit_) - limit_);
     }
   }
   Sample whole{index, 0, 0, 0, 0};
@@ -280,7 +280,7 @@ Status SampleMaker::cut(std::uint32_t index, const RowEntry& row) {
 }
 
 void SampleMaker::keep_left(std::uint32_t index, const RowEntry& row) {
-  const Stretch answer = last_answer(made_->cache_->spans(row));
+  const Stretch answer = last_sample_answer(made_->cache_->spans(row));
   const std::uint32_t begin_kept = (row.flags & kBeginTokenRow) != 0 ? 1 : 0;
   const bool is_completion = (row.flags & kCompletionRow) != 0;
   if (is_completion && answer.begin > limit_) {

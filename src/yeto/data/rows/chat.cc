@@ -135,7 +135,7 @@ bool Normaliser::finish_chat() {
   const auto empty = std::ranges::find_if(chat_.messages, [](const Message& message) {
     return message.role == Role::kUser && is_blank(message.content);
   });
-  if (empty != chat_.messages.end() && !recipe_.first_release) {
+  if (empty != chat_.messages.end() && recipe_.has(Behavior::kExtendedRowFields)) {
     out_.row.notes.push_back({Rule::kEmptyPrompt, strf("message {}, a user turn, is empty",
                                                        empty - chat_.messages.begin() + 1)});
   }

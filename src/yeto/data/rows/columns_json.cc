@@ -157,9 +157,8 @@ Result<std::unique_ptr<ColumnReader>> ColumnReader::for_columns(
 Result<std::unique_ptr<ColumnReader>> ColumnReader::for_tables(
     const std::vector<SourceFile>& files, std::uint64_t row_bytes_max,
     const std::vector<std::string>& known_names) {
-  std::vector<std::string> arguments{
-      "tables", std::to_string(row_bytes_max),
-      compact_json(known_names)};
+  std::vector<std::string> arguments{"tables", std::to_string(row_bytes_max),
+                                     compact_json(known_names)};
   for (const SourceFile& file : files) {
     if (is_table(file.kind)) {
       arguments.insert(arguments.end(), {file.path.string(), file.name});

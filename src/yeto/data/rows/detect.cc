@@ -83,7 +83,7 @@ class FormatVotes {
     if (const std::string reason = preference_reason(row); !reason.empty() && ++preferences_ == 1) {
       first_preference_ = strf("{}: {}", place.text, reason);
     }
-    renderings_ += !recipe.first_release && text_repeats_output(row) ? 1 : 0;
+    renderings_ += recipe.has(Behavior::kExtendedRowFields) && text_repeats_output(row) ? 1 : 0;
     const RowFormat pair = recipe.preference == Preference::kNone
                                ? RowFormat::kAuto
                                : pair_format(row).value_or(RowFormat::kAuto);

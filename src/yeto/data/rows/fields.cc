@@ -102,7 +102,7 @@ std::vector<std::string> known_columns(const RowsRecipe& recipe) {
 }
 
 Fields::Fields(JsonValue object, Level level, const RowsRecipe& recipe, Names first_release_names)
-    : level_(level), first_release_(recipe.first_release) {
+    : level_(level), first_release_(!recipe.has(Behavior::kExtendedRowFields)) {
   if (!object.is(JsonKind::kObject)) {
     return;
   }
@@ -116,7 +116,7 @@ Fields::Fields(JsonValue object, Level level, const RowsRecipe& recipe, Names fi
   for (const ColumnMapping& mapping : recipe.columns) {
     map_column(mapping, object);
   }
-  if (level == Level::kRow && recipe.version_3) {
+  if (level == Level::kRow && recipe.has(Behavior::kImageRows)) {
     alias_file_name(members_);
   }
 }

@@ -79,7 +79,7 @@ class Fields {
     bool used = false;
   };
 
-  // A value that is not an object has no members. With RowsRecipe::first_release, only the members
+  // A value that is not an object has no members. Without kExtendedRowFields, only the members
   // in `first_release_names` exist, and only standard names find them.
   Fields(JsonValue object, Level level, const RowsRecipe& recipe, Names first_release_names);
 

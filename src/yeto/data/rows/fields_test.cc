@@ -348,7 +348,7 @@ TEST(RowFields, WrongMappingsAreRefused) {
 }
 
 TEST(RowFields, RunsOfTheFirstReleaseKeepTheirRows) {
-  const RowsRecipe old{.first_release = true};
+  const RowsRecipe old{.version = RecipeVersion(1)};
   expect_same_row(
       chat_with(
           R"("system":"s","image":"x","label":false,"functions":[{"name":"f"}],"enable_thinking":true)"),

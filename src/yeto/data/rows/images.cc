@@ -65,7 +65,8 @@ bool Normaliser::media(Fields& from, std::vector<std::string>& marks) {
   for (Names names = "images audios videos image audio video"; !names.empty();) {
     const std::string_view name = next_name(names);
     const Field found = from.take(name);
-    if (!has_media(found.value) || (recipe_.first_release && !found.value.is(JsonKind::kArray))) {
+    if (!has_media(found.value) ||
+        (!recipe_.has(Behavior::kExtendedRowFields) && !found.value.is(JsonKind::kArray))) {
       continue;
     }
     if (const bool is_image = has_name(kImageFields, name); !is_image || !recipe_.images.wanted()) {

@@ -84,7 +84,7 @@ bool Normaliser::messages(const Field& found, RowFormat format) {
   path_ = strf("{}[].", found.name);
   for (JsonValue item = list.first(); item; item = item.next()) {
     // The Cauldron and FineVision have a question and its answer in one object.
-    if (recipe_.version_3 && item.find("assistant").is(JsonKind::kString) &&
+    if (recipe_.has(Behavior::kImageRows) && item.find("assistant").is(JsonKind::kString) &&
         item.find("user").is(JsonKind::kString) && !item.find("role")) {
       Fields turn = open(item, Level::kNested, "");
       add(Role::kUser, turn.take("user").value.text());
@@ -162,7 +162,8 @@ bool Normaliser::role(const Field& found, bool is_turn, Message& message) {
     return refuse(Rule::kSchema, strf("{} has no string `{}`", here(), found.name));
   }
   const std::string name = trimmed_lower(found.value.text());
-  const bool allowed = !recipe_.first_release || has_name(kFirstReleaseRoles, name) ||
+  const bool allowed = recipe_.has(Behavior::kExtendedRowFields) ||
+                       has_name(kFirstReleaseRoles, name) ||
                        (is_turn && has_name(kFirstReleaseTurnRoles, name));
   for (std::size_t i = 0; allowed && i < std::size(kRoleNames); ++i) {
     if (has_name(kRoleNames[i], name)) {
@@ -183,7 +184,7 @@ std::optional<std::string_view> Normaliser::answer_text(const Field& found) {
   // An extraction may find nothing, but an empty completion is a list of no messages.
   const bool found_nothing = is_list && value.size() == 0 && found.name != "completion";
   const bool is_json = record.is(JsonKind::kObject) || found_nothing;
-  if (!recipe_.version_3 || !is_json || is_message) {
+  if (!recipe_.has(Behavior::kJsonAnswers) || !is_json || is_message) {
     return scalar_text(value);
   }
   out_.row.notes.push_back(
@@ -199,7 +200,8 @@ bool Normaliser::content(const Field& found, Message& message) {
     message.content = text.value_or("");
     return true;
   }
-  if (message.role == Role::kTool && !recipe_.first_release && is_structured_result(found.value)) {
+  if (message.role == Role::kTool && recipe_.has(Behavior::kExtendedRowFields) &&
+      is_structured_result(found.value)) {
     message.content = keep(json_as_text(found.value));
     return true;
   }
@@ -229,16 +231,17 @@ bool Normaliser::content(const Field& found, Message& message) {
 
 // One content part, as OpenAI, Anthropic, Gemini or LLaMA-Factory writes it.
 bool Normaliser::part(JsonValue object, Message& message) {
-  if (object.is(JsonKind::kString) && !recipe_.first_release) {
+  if (object.is(JsonKind::kString) && recipe_.has(Behavior::kExtendedRowFields)) {
     message.content = object.text();
     return true;
   }
   Fields from = open(object, Level::kNested, "type text");
   const JsonValue given = from.take("type").value;
   const std::string_view type = given.is(JsonKind::kString) ? given.text() : "text";
-  const Names known = recipe_.first_release ? "text"
-                                            : "text input_text output_text thinking reasoning "
-                                              "tool_use tool_call tool_result";
+  const Names known = !recipe_.has(Behavior::kExtendedRowFields)
+                          ? "text"
+                          : "text input_text output_text thinking reasoning "
+                            "tool_use tool_call tool_result";
   if (!has_name(known, type)) {
     return media_part(from, type, object, message);
   }
@@ -302,8 +305,9 @@ bool Normaliser::train_switch(Fields& from, Message& message) {
       continue;
     }
     std::optional<bool> on = boolean_of(found.value);
-    if (recipe_.first_release && (found.value.is(JsonKind::kString) ||
-                                  found.value.is(JsonKind::kNumber) != (name == "weight"))) {
+    if (!recipe_.has(Behavior::kExtendedRowFields) &&
+        (found.value.is(JsonKind::kString) ||
+         found.value.is(JsonKind::kNumber) != (name == "weight"))) {
       on.reset();
     }
     if (!on && !message.train && (name == "train" || name == "weight")) {

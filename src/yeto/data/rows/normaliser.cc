@@ -98,10 +98,12 @@ bool Normaliser::optional_text(const Field& found, std::string_view& out) {
 }
 
 std::optional<std::string_view> Normaliser::scalar_text(JsonValue value) const {
-  if (value.is(JsonKind::kString) || (value.is(JsonKind::kNumber) && !recipe_.first_release)) {
+  if (value.is(JsonKind::kString) ||
+      (value.is(JsonKind::kNumber) && recipe_.has(Behavior::kExtendedRowFields))) {
     return value.text();
   }
-  if ((value.is(JsonKind::kTrue) || value.is(JsonKind::kFalse)) && !recipe_.first_release) {
+  if ((value.is(JsonKind::kTrue) || value.is(JsonKind::kFalse)) &&
+      recipe_.has(Behavior::kExtendedRowFields)) {
     return value.is(JsonKind::kTrue) ? "true" : "false";
   }
   return std::nullopt;
@@ -116,7 +118,7 @@ JsonValue Normaliser::parsed(JsonValue value) {
 }
 
 JsonValue Normaliser::cell(JsonValue value) {
-  if (!value.is(JsonKind::kString) || recipe_.first_release) {
+  if (!value.is(JsonKind::kString) || !recipe_.has(Behavior::kExtendedRowFields)) {
     return value;
   }
   const JsonValue inner = parsed(value);
@@ -158,7 +160,7 @@ bool Normaliser::repeats_content(const Leftover& leftover) const {
 }
 
 void Normaliser::report_unused() {
-  if (recipe_.first_release) {
+  if (!recipe_.has(Behavior::kExtendedRowFields)) {
     return;
   }
   // The row's own columns come last in `leftovers_`, and first in the report.

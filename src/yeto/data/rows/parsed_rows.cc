@@ -54,8 +54,9 @@ Status ParsedRows::open_file() {
     records_ = tables_->next_file();
   } else {
     // A run of the first release must still resume, however well its rows compress.
-    const std::uint64_t allowance =
-        recipe_.first_release ? UINT64_MAX : expansion_allowance(row_bytes_max);
+    const std::uint64_t allowance = !recipe_.has(Behavior::kExtendedRowFields)
+                                        ? UINT64_MAX
+                                        : expansion_allowance(row_bytes_max);
     YETO_ASSIGN(records_, open_records(file, {row_bytes_max, allowance}));
   }
   return Unit{};

@@ -11,6 +11,7 @@
 #include <string_view>
 #include <vector>
 
+#include "yeto/base/recipe_version.h"
 #include "yeto/base/result.h"
 
 namespace yeto::data {
@@ -95,10 +96,11 @@ struct RowsRecipe {
   // Of the model, for rows of ready token ids. 0 and empty: not compared.
   std::uint32_t vocabulary = 0;
   std::string tokenizer_sha256{};
-  bool first_release = false;  // --recipe-version 1: rows and tokens are those of release 0.1.0
-  bool version_3 = true;  // Folders have splits, answers may be JSON, and empty prompts are noted.
+  RecipeVersion version{};
   ImageOptions images{};
   Preference preference = Preference::kNone;
+
+  bool has(Behavior behavior) const { return version.has(behavior); }
 };
 
 }  // namespace yeto::data

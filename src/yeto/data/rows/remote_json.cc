@@ -194,7 +194,7 @@ Status Remote::find_objects(Source& source) {
                 "copy the files to this machine or to an object store");
   }
   const bool is_listed = data_suffix(url).empty() || has_glob(url);
-  const bool has_splits = is_listed && source.follows_splits;
+  const bool has_splits = is_listed && source.follows_splits();
   if (source.word.config || (!has_splits && source.word.split.value_or("train") != "train")) {
     return fail(ErrorCode::kConflict, "a URL cannot have a config, nor a single file a split",
                 source.word.text, "pass the URL of that split's files");

@@ -20,13 +20,20 @@ constexpr std::pair<const char*, Names> kSplitWords[] = {{"train", "train traini
                                                          {"validation", "validation valid dev val"},
                                                          {"test", "test testing eval evaluation"}};
 
-SplitNames splits_in(const std::string& text) {
+// Without digits and separators.
+std::vector<std::string> words_in_path(const std::string& text) {
   std::string words = plain_name(text);
   constexpr std::string_view kSeparators = "/-._0123456789";
   std::ranges::replace_if(
       words, [&](char c) { return kSeparators.find(c) != kSeparators.npos; }, ' ');
+  std::vector<std::string> out = split(words, ' ');
+  std::erase(out, "");
+  return out;
+}
+
+SplitNames splits_in(const std::string& text) {
   SplitNames out;
-  for (const std::string& word : split(words, ' ')) {
+  for (const std::string& word : words_in_path(text)) {
     for (const auto& [name, known] : kSplitWords) {
       if (has_name(known, word)) {
         out.insert(name);
@@ -66,20 +73,38 @@ SplitNames splits_by_file(const std::string& name, FolderKind kind) {
   return splits_in(name.substr(name.rfind('/') + 1));
 }
 
+// True for train/a.jsonl and train-01-of-02.jsonl, but not for strength_training.jsonl.
+bool is_called_train(const std::string& name) {
+  return std::ranges::any_of(split(name, '/'), [](const std::string& part) {
+    std::vector<std::string> words = words_in_path(part.substr(0, part.find('.')));
+    std::erase(words, "of");
+    return words.size() == 1 && words.front() == "train";
+  });
+}
+
+// Whether a file with these splits shows that its folder is meant to have splits.
+bool is_clear_split(const std::string& name, const SplitNames& splits) {
+  return !splits.empty() && (splits != SplitNames{"train"} || is_called_train(name));
+}
+
 // The Hub stops at the first rule that finds any split, so a test.jsonl would hide the data.jsonl
-// beside it. Here the remaining files go to the next rule until there is a train split.
-std::vector<SplitNames> assign_splits(const std::vector<std::string>& names, FolderKind kind) {
+// beside it. Here the remaining files go to the next rule until there is a train split, and the
+// splits are clear.
+std::vector<SplitNames> assign_splits(const std::vector<std::string>& names, RecipeVersion version,
+                                      FolderKind kind) {
   std::vector<SplitNames> out(names.size());
+  bool has_train = false;
+  bool is_clear = !version.has(Behavior::kClearSplitsOnly);
   for (const auto rule : {splits_by_shard, splits_by_folder, splits_by_file}) {
-    bool has_train = false;
     for (std::size_t i = 0; i < names.size(); ++i) {
       if (out[i].empty()) {
         out[i] = rule(names[i], kind);
+        is_clear |= is_clear_split(names[i], out[i]);
         has_train |= std::ranges::any_of(
             out[i], [](const std::string& one) { return one.starts_with("train"); });
       }
     }
-    if (has_train) {
+    if (has_train && is_clear) {
       return out;
     }
   }
@@ -89,14 +114,37 @@ std::vector<SplitNames> assign_splits(const std::vector<std::string>& names, Fol
   return out;
 }
 
+// All files, except those that are named as training data beside a held-out split.
+Split choose_held_out(const std::vector<std::string>& names, FolderKind kind) {
+  std::vector<SplitNames> named;
+  bool has_held_out = false;
+  for (const std::string& name : names) {
+    SplitNames splits = splits_by_folder(name, kind);
+    splits.merge(splits_by_file(name, kind));
+    has_held_out |= splits.size() > splits.count("train");
+    named.push_back(std::move(splits));
+  }
+  Split out;
+  out.name = has_held_out ? "validation" : "";
+  for (std::size_t i = 0; i < names.size(); ++i) {
+    const bool is_left_out = has_held_out && named[i] == SplitNames{"train"};
+    (is_left_out ? out.other_splits : out.chosen).push_back(names[i]);
+  }
+  return out;
+}
+
 }  // namespace
 
 Result<Split> choose_split(const std::vector<std::string>& names, const SourceWord& word,
-                           FolderKind kind) {
-  const std::vector<SplitNames> assigned = assign_splits(names, kind);
+                           RecipeVersion version, FolderKind kind) {
+  const std::vector<SplitNames> assigned = assign_splits(names, version, kind);
   SplitNames known;
   for (const SplitNames& splits : assigned) {
     known.insert(splits.begin(), splits.end());
+  }
+  if (word.held_out && !word.split &&
+      (version.has(Behavior::kHeldOutFolders) || (known.size() > 1 && !known.contains("train")))) {
+    return choose_held_out(names, kind);
   }
   Split out;
   out.name = word.split.value_or(known.size() == 1 ? *known.begin() : "train");

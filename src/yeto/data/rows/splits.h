@@ -22,10 +22,11 @@ struct Split {
 // Among media, "toy train.jpg" and kohya's "10_toy train/" say what pictures show.
 enum class FolderKind { kRows, kMedia };
 
-// The split that the word asks for: by default train, or the only one. `names` are relative to the
-// folder. Choosing again among the chosen files, as a node does, gives them all. kNotFound.
+// The split that the word asks for: by default train, or the only one, and for held-out data the
+// held-out files. `names` are relative to the folder. Choosing again among the chosen files, as a
+// node does, gives them all. kNotFound.
 Result<Split> choose_split(const std::vector<std::string>& names, const SourceWord& word,
-                           FolderKind kind = FolderKind::kRows);
+                           RecipeVersion version, FolderKind kind = FolderKind::kRows);
 
 // Whether a part of the path has a word for validation or test data.
 bool is_named_held_out(const std::string& name);

@@ -14,7 +14,7 @@ constexpr Nanos kCredentialsLimit = 300 * kSecond;
 
 Json bucket_places(const RunRecord& record) {
   Json out = Json::array();
-  const auto add = [&](const char* flag, bool writes, bool on_nodes) {
+  const auto add = [&](FlagName flag, bool writes, bool on_nodes) {
     for (const std::string& text : record.flags.list(flag)) {
       const std::string url =
           writes ? text : data::parse_source(text).value_or(data::SourceWord{}).place;
@@ -24,13 +24,13 @@ Json bucket_places(const RunRecord& record) {
       }
     }
   };
-  for (const char* flag : {"data", "val-data", "cache-store"}) {
+  for (const FlagName flag : FlagNames{"data", "val-data", "cache-store"}) {
     add(flag, false, true);
   }
-  for (const char* flag : {"snapshot-store", "rl-store"}) {
+  for (const FlagName flag : FlagNames{"snapshot-store", "rl-store"}) {
     add(flag, true, true);
   }
-  for (const char* flag : {"output", "control-store", "checkpoint-copy"}) {
+  for (const FlagName flag : FlagNames{"output", "control-store", "checkpoint-copy"}) {
     if (record.has_head()) {
       add(flag, true, false);
     }
@@ -49,9 +49,9 @@ Json run_for_bridge(const RunRecord& record) {
   }
   const FlagValues& flags = record.flags;
   Json out = {{"head", record.has_head() ? head_offer(record).slot.cloud : ""},
-                        {"islands", std::vector<std::string>(islands.begin(), islands.end())},
-                        {"stores", bucket_places(record)},
-                        {"hours", nullptr}};
+              {"islands", std::vector<std::string>(islands.begin(), islands.end())},
+              {"stores", bucket_places(record)},
+              {"hours", nullptr}};
   if (flags.has("max-hours")) {
     out["hours"] = flags.number("max-hours");
   }
@@ -73,7 +73,7 @@ bool needs_bridge(const RunRecord& record) {
 }
 
 Result<Json> ask_credentials(const char* method, const RunRecord& record,
-                                       Json params = Json::object()) {
+                             Json params = Json::object()) {
   params["run"] = run_for_bridge(record);
   const std::string text = compact_json(params);
   YETO_ASSIGN(const std::string answer,

@@ -96,11 +96,13 @@ Status add_model_files(const fs::path& model, std::set<fs::path>& out) {
   return Unit{};
 }
 
-Status add_rows(const std::string& text, const FlagValues& flags, std::set<fs::path>& out) {
+Status add_rows(const std::string& text, bool held_out, const FlagValues& flags,
+                std::set<fs::path>& out) {
   const bool is_media = config::is_diffusion(flags);
   data::Source source;
-  source.follows_splits = flags.integer("recipe-version") >= 3;
+  source.version = config::recipe_version_of(flags);
   YETO_ASSIGN(source.word, data::parse_source(text));
+  source.word.held_out = held_out;
   YETO_TRY(is_media ? data::find_media(source) : data::find_here(source));
   for (const data::SourceFile& file : source.files) {
     out.insert(file.path.lexically_normal());
@@ -124,13 +126,14 @@ Status add_rows(const std::string& text, const FlagValues& flags, std::set<fs::p
 Status add_images(const FlagValues& flags, std::set<fs::path>& out) {
   const std::string config = read_text_file(flags.text("model") + "/config.json").value_or("");
   const bool is_text_model = !config.empty() && config.find("vision_config") == std::string::npos;
-  if (is_text_model || flags.integer("recipe-version") < 3 || !flags.has("data")) {
+  if (is_text_model || !config::recipe_has(flags, Behavior::kImageRows) || !flags.has("data")) {
     return Unit{};
   }
   data::FlagTexts texts;
-  for (const char* name : {"data", "val-data", "data-revision", "data-columns", "max-rows",
-                           "max-row-bytes", "lossy", "cache-dir", "image-folder"}) {
-    texts[name] = flags.list(name);
+  for (const FlagName name :
+       FlagNames{"data", "val-data", "data-revision", "data-columns", "max-rows", "max-row-bytes",
+                 "lossy", "cache-dir", "image-folder", "recipe-version"}) {
+    texts[std::string(name)] = flags.list(name);
   }
   YETO_ASSIGN(data::BuildRecipe recipe, data::recipe_of(texts));
   data::RowsRecipe& rows = recipe.rows;
@@ -159,13 +162,13 @@ std::string hub_token() {
 
 // Of the places that the holder reads or writes: "s3", "hf" …
 std::set<std::string> schemes_for(Holder holder, const FlagValues& flags) {
-  std::vector<const char*> names = {"model",       "data",     "val-data", "snapshot-store",
-                                    "cache-store", "rl-store", "teacher"};
+  std::vector<FlagName> names = {"model",       "data",     "val-data", "snapshot-store",
+                                 "cache-store", "rl-store", "teacher"};
   if (holder == Holder::kHead) {
     names.insert(names.end(), {"output", "control-store", "checkpoint-copy"});
   }
   std::set<std::string> out;
-  for (const char* name : names) {
+  for (const FlagName name : names) {
     for (const std::string& place : flags.list(name)) {
       if (const std::size_t end = place.find("://"); !place.starts_with('/')) {
         out.insert(end == place.npos ? "hf" : place.substr(0, end));
@@ -190,15 +193,15 @@ Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
   if (flags.has("teacher")) {
     YETO_TRY(add_model_files(flags.text("teacher"), out));
   }
-  for (const char* flag :
-       {"chat-template", "diffusion-adapter", "model-file", "training-adapter"}) {
+  for (const FlagName flag :
+       FlagNames{"chat-template", "diffusion-adapter", "model-file", "training-adapter"}) {
     for (const std::string& file : flags.list(flag)) {
       out.insert(file);
     }
   }
-  for (const char* flag : {"data", "val-data"}) {
+  for (const FlagName flag : FlagNames{"data", "val-data"}) {
     for (const std::string& text : flags.list(flag)) {
-      YETO_TRY(add_rows(text, flags, out));
+      YETO_TRY(add_rows(text, flag == "val-data", flags, out));
     }
   }
   YETO_TRY(config::is_diffusion(flags) ? Unit{} : add_images(flags, out));
@@ -313,8 +316,9 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   const RunPaths there{"."};
   RunRecord copy = record;
   FlagValues& flags = copy.flags;
-  for (const char* flag : {"model", "teacher", "chat-template", "diffusion-adapter", "model-file",
-                           "training-adapter", "data", "val-data", "image-folder"}) {
+  for (const FlagName flag :
+       FlagNames{"model", "teacher", "chat-template", "diffusion-adapter", "model-file",
+                 "training-adapter", "data", "val-data", "image-folder"}) {
     std::string text;
     for (const std::string& place : flags.list(flag)) {
       text += strf("{}{}{}", text.empty() ? "" : "\n",

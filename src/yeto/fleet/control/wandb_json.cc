@@ -17,10 +17,8 @@ constexpr Nanos kWandbRetryMax = 300 * kSecond;
 constexpr Nanos kWandbFinishLimit = 90 * kSecond;
 constexpr Nanos kWandbHurryLimit = 10 * kSecond;
 
-Result<std::string> call_wandb(bridge::Bridge& client, const char* method,
-                               const Json& params) {
-  return client.call(method, compact_json(params),
-                     kWandbCallLimit);
+Result<std::string> call_wandb(bridge::Bridge& client, const char* method, const Json& params) {
+  return client.call(method, compact_json(params), kWandbCallLimit);
 }
 
 }  // namespace

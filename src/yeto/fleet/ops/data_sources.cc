@@ -17,7 +17,7 @@ namespace yeto::fleet::ops {
 namespace {
 
 // The flags that name sources, in the order in which the learner reads them.
-constexpr std::string_view kSourceFlags[] = {"data", "val-data"};
+constexpr FlagName kSourceFlags[] = {"data", "val-data"};
 
 FlagError about_word(std::string_view flag, const std::string& word, Error error) {
   // A source that does not exist is a data error, like everything else that is wrong with one.
@@ -26,7 +26,7 @@ FlagError about_word(std::string_view flag, const std::string& word, Error error
   return value_error(flag, word, error);
 }
 
-void set_list(FlagValues& values, std::string_view flag, std::span<const std::string> words) {
+void set_list(FlagValues& values, FlagName flag, std::span<const std::string> words) {
   if (words.empty()) {
     return;
   }
@@ -43,10 +43,13 @@ Result<std::string> settled(const data::SourceWord& word, const FlagValues& valu
   const bool is_media = config::is_diffusion(values);
   data::Source source;
   source.word = word;
-  source.follows_splits = values.integer("recipe-version") >= 3;
+  source.version = config::recipe_version_of(values);
   // The parent's recipe version is not known yet. The learner's check will apply it.
-  if (data::Source trial = source; values.has("resume-from") && !data::find_here(trial)) {
-    source.follows_splits = false;
+  for (int number = RecipeVersion::kLatest; values.has("resume-from") && number > 0; --number) {
+    if (data::Source trial = source; data::find_here(trial)) {
+      break;
+    }
+    source.version = RecipeVersion(number);
   }
   YETO_ASSIGN(const bool here, is_media ? data::find_media(source) : data::find_here(source));
   for (const data::SourceFile& file : source.files) {
@@ -80,7 +83,7 @@ void check_template_args(const FlagValues& values, std::vector<FlagError>& error
 
 void check_sources(FlagValues& values, std::vector<FlagError>& errors) {
   std::vector<data::SourceWord> all;
-  for (const std::string_view flag : kSourceFlags) {
+  for (const FlagName flag : kSourceFlags) {
     std::vector<std::string> words = values.list(flag);
     for (std::string& text : words) {
       Result<data::SourceWord> word = data::parse_source(text);
@@ -88,6 +91,7 @@ void check_sources(FlagValues& values, std::vector<FlagError>& errors) {
         errors.push_back(about_word(flag, text, word.error()));
         continue;
       }
+      word->held_out = flag == "val-data";
       Result<std::string> found = settled(*word, values);
       if (!found) {
         errors.push_back(about_word(flag, text, found.error()));
@@ -95,7 +99,6 @@ void check_sources(FlagValues& values, std::vector<FlagError>& errors) {
         continue;
       }
       text = *std::move(found);
-      word->held_out = flag == "val-data";
       all.push_back(*std::move(word));
     }
     set_list(values, flag, words);
@@ -122,7 +125,7 @@ void pin_sources(FlagValues& values, const LearnerCheck& check) {
   }
   const std::vector<std::string>& commits = check.source_revisions;
   std::size_t source = 0;
-  for (const std::string_view flag : kSourceFlags) {
+  for (const FlagName flag : kSourceFlags) {
     std::vector<std::string> words = values.list(flag);
     for (std::string& text : words) {
       const std::string commit = source < commits.size() ? commits[source] : "";

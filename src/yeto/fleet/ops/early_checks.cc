@@ -67,7 +67,7 @@ class EarlyChecks {
               !flags_.has("model-store"));
     }
     std::size_t source = 0;
-    for (const char* flag : {"data", "val-data"}) {
+    for (const FlagName flag : FlagNames{"data", "val-data"}) {
       for (const std::string& text : flags_.list(flag)) {
         const std::string commit =
             source < check.source_revisions.size() ? check.source_revisions[source] : "";
@@ -82,8 +82,8 @@ class EarlyChecks {
 
   // The learner's check has read --data and a store of token caches, which need not be writable.
   void check_stores() {
-    for (const std::string_view flag : {"output", "control-store", "checkpoint-copy",
-                                        "snapshot-store", "rl-store", "cache-store"}) {
+    for (const FlagName flag : FlagNames{"output", "control-store", "checkpoint-copy",
+                                         "snapshot-store", "rl-store", "cache-store"}) {
       if (flag == "cache-store" && !config::is_diffusion(flags_)) {
         continue;
       }
@@ -110,9 +110,9 @@ class EarlyChecks {
   // What can be known about URLs without contacting anything.
   void check_url_forms() {
     bridge::Bridge stores({"store", {}});
-    for (const std::string_view flag :
-         {"output", "control-store", "checkpoint-copy", "snapshot-store", "rl-store", "cache-store",
-          "data", "val-data"}) {
+    for (const FlagName flag :
+         FlagNames{"output", "control-store", "checkpoint-copy", "snapshot-store", "rl-store",
+                   "cache-store", "data", "val-data"}) {
       for (const std::string& place : flags_.list(flag)) {
         if (!store::is_store_url(place) || (flag == "output" && place.starts_with("hf:"))) {
           continue;
@@ -142,9 +142,9 @@ class EarlyChecks {
     for (const auto& [seat, offers] : record.offers) {
       if (!record.islands.at(static_cast<std::size_t>(seat)).has("optional")) {
         check_one_of(clouds,
-                     record.spec(seat).trains()    ? "gpu"
-                     : record.spec(seat).teaches() ? "teacher-island"
-                                                   : "rl-rollout-fleet",
+                     record.spec(seat).trains()    ? FlagName("gpu")
+                     : record.spec(seat).teaches() ? FlagName("teacher-island")
+                                                   : FlagName("rl-rollout-fleet"),
                      offers);
       }
     }
@@ -193,8 +193,7 @@ class EarlyChecks {
   }
 
   // One offer that the cloud would accept is enough; those before it become notes.
-  void check_one_of(CloudProvider& clouds, std::string_view flag,
-                    const std::vector<PricedSlot>& offers) {
+  void check_one_of(CloudProvider& clouds, FlagName flag, const std::vector<PricedSlot>& offers) {
     for (const PricedSlot& offer : offers) {
       const Slot& slot = offer.slot;
       if (!slot.is_rented() || slot.cloud == "modal" || silent_clouds_.contains(slot.cloud)) {

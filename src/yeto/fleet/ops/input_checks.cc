@@ -33,7 +33,7 @@ void make_absolute(std::string& text) {
 
 using FlagRule = std::function<Status(std::string&)>;
 
-void check_flag(FlagValues& values, const char* flag, const FlagRule& rule,
+void check_flag(FlagValues& values, FlagName flag, const FlagRule& rule,
                 std::vector<FlagError>& errors) {
   if (const config::Setting* const found = values.find(flag)) {
     config::Setting setting = *found;
@@ -203,7 +203,7 @@ std::optional<FlagError> busy_name(const Registry& registry, const std::string& 
 
 std::vector<FlagError> check_inputs(FlagValues& values) {
   std::vector<FlagError> errors;
-  for (const char* flag : {"model", "teacher"}) {
+  for (const FlagName flag : FlagNames{"model", "teacher"}) {
     check_flag(values, flag, [&](std::string& text) { return check_model(values, text); }, errors);
   }
   check_sources(values, errors);
@@ -217,12 +217,12 @@ std::vector<FlagError> check_inputs(FlagValues& values) {
 
 std::vector<FlagError> check_places(FlagValues& values, const Registry& registry) {
   std::vector<FlagError> errors = check_inputs(values);
-  const auto check = [&](const char* flag, const FlagRule& rule) {
+  const auto check = [&](FlagName flag, const FlagRule& rule) {
     check_flag(values, flag, rule, errors);
   };
   check("output", check_no_broken_url);
-  for (const char* flag : {"control-store", "rl-store", "snapshot-store", "checkpoint-copy",
-                           "cache-store", "cache-dir"}) {
+  for (const FlagName flag : FlagNames{"control-store", "rl-store", "snapshot-store",
+                                       "checkpoint-copy", "cache-store", "cache-dir"}) {
     check(flag, check_no_broken_url);
     check(flag, [&](const std::string& place) { return check_outside_output(place, values); });
   }
@@ -230,8 +230,8 @@ std::vector<FlagError> check_places(FlagValues& values, const Registry& registry
     make_absolute(path);
     return Unit{};
   });
-  for (const char* flag :
-       {"rl-store", "snapshot-store", "checkpoint-copy", "cache-store", "rollout-python"}) {
+  for (const FlagName flag : FlagNames{"rl-store", "snapshot-store", "checkpoint-copy",
+                                       "cache-store", "rollout-python"}) {
     check(flag, [&](std::string& place) {
       // Each island looks a program up in its own PATH or home.
       const bool is_name = flag == std::string_view("rollout-python") &&

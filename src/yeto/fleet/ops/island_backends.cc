@@ -16,7 +16,7 @@ Status refuse_island(const Slot& slot, std::string what, std::string hint) {
   return fail(ErrorCode::kConflict, std::move(what), slot.text(), std::move(hint));
 }
 
-void reset_if_chosen(FlagValues& flags, const char* flag) {
+void reset_if_chosen(FlagValues& flags, FlagName flag) {
   if (const config::Setting* const setting = flags.find(flag);
       setting != nullptr && setting->origin == "rule") {
     flags.set(flag, {config::value_or_default({}, flag), "", "default"});
@@ -89,14 +89,14 @@ void reopen_rl_choices(const FlagValues& given, FlagValues& flags) {
   if (flags.text("rl-backend") != "native") {  // That one runs on every machine.
     reset_if_chosen(flags, "rl-backend");
   }
-  const std::vector<std::string> layout =
-      split("tensor-parallel pipeline-parallel expert-parallel shard", ' ');
-  const auto is_new = [&](const std::string& flag) { return is_typed(given, flag); };
+  const FlagNames layout = {"tensor-parallel", "pipeline-parallel", "expert-parallel", "shard"};
+  const auto is_new = [&](FlagName flag) { return is_typed(given, flag); };
   if (std::ranges::any_of(layout, is_new) ||
       std::ranges::any_of(
-          split("gpu rl-rollout-fleet rl-backend island-backend rollout-engine", ' '), is_new)) {
-    for (const std::string& flag : layout) {
-      reset_if_chosen(flags, flag.c_str());
+          FlagNames{"gpu", "rl-rollout-fleet", "rl-backend", "island-backend", "rollout-engine"},
+          is_new)) {
+    for (const FlagName flag : layout) {
+      reset_if_chosen(flags, flag);
     }
     reset_if_chosen(flags, "rollout-num-gpus-per-engine");
   }

@@ -34,8 +34,8 @@ esac)sh");
   static std::string settings_in(const std::vector<std::string>& words) {
     const FlagValues values = config::parse_line(config::kLearner, words).values;
     std::string out = values.text("island-backend");
-    for (const char* flag :
-         {"device", "ranks", "tensor-parallel", "pipeline-parallel", "expert-parallel"}) {
+    for (const FlagName flag :
+         FlagNames{"device", "ranks", "tensor-parallel", "pipeline-parallel", "expert-parallel"}) {
       out += " " + values.text(flag);
     }
     return out;

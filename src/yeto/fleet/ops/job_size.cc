@@ -72,6 +72,7 @@ std::optional<double> estimate_tokens(const FlagValues& flags) {
   for (const std::string& text : flags.list("data")) {
     data::Source source;
     source.word = data::parse_source(text).value_or(data::SourceWord{});
+    source.version = config::recipe_version_of(flags);
     if (source.word.place.empty() || !data::find_here(source).value_or(false) ||
         !data::add_digests(source, false)) {
       return std::nullopt;
@@ -106,7 +107,7 @@ Status check_inputs_are_here(const FlagValues& flags) {
   const auto is_here = [](const std::string& place) {
     return place.starts_with('/') || place.starts_with("file:");
   };
-  for (const char* flag : {"model", "teacher", "data", "val-data", "cache-store"}) {
+  for (const FlagName flag : FlagNames{"model", "teacher", "data", "val-data", "cache-store"}) {
     for (const std::string& place : flags.list(flag)) {
       std::error_code problem;
       const bool is_model =

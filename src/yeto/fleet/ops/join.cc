@@ -74,9 +74,9 @@ Result<Joined> join_checked(const NodeOptions& options, bool only_looks) {
 
 Status check_join_flags(const FlagValues& flags) {
   const bool issues = flags.on("issue");
-  for (const char* flag :
-       issues ? std::vector{"gpu", "backend", "max-hours", "workdir", "dry-run", "data", "name"}
-              : std::vector{"expires", "seats", "uses"}) {
+  for (const FlagName flag : issues ? std::vector<FlagName>{"gpu", "backend", "max-hours",
+                                                            "workdir", "dry-run", "data", "name"}
+                                    : std::vector<FlagName>{"expires", "seats", "uses"}) {
     if (flags.given(flag)) {
       return fail(ErrorCode::kConflict,
                   strf("--{} cannot be used {} --issue", flag, issues ? "with" : "without"), "",

@@ -101,7 +101,7 @@ void note_island_sizes(const RunRecord& record, Notes& notes) {
 void choose_outer_optimizer(Launch& launch, bool is_short) {
   FlagValues& flags = launch.record.flags;
   if (flags.given("outer") || flags.given("outer-lr") || flags.given("correction") ||
-      flags.integer("recipe-version") < 3) {
+      !config::recipe_has(flags, Behavior::kDirectShortRuns)) {
     return;
   }
   const bool resumes = launch.start && launch.start->mode == "resume";
@@ -416,7 +416,7 @@ Result<bool> confirm_cost(const Launch& launch, const FlagValues& given, const C
   }
   if (launch.kind == Launch::Kind::kResume && !launch.fleet_changed) {
     std::string fleets;
-    for (const char* flag : kFleetFlags) {
+    for (const FlagName flag : kFleetFlags) {
       if (record.flags.has(flag)) {
         fleets += strf("{}{}", fleets.empty() ? "" : " and ", record.flags.text(flag));
       }

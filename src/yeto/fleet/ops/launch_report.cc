@@ -16,7 +16,7 @@ namespace {
 
 Json limits_json(const FlagValues& flags) {
   Json out = Json::object();
-  for (const char* limit : {"total-steps", "epochs", "tokens", "local-steps"}) {
+  for (const FlagName limit : FlagNames{"total-steps", "epochs", "tokens", "local-steps"}) {
     out[limit] = nullptr;
     if (flags.has(limit)) {
       const double value = flags.number(limit);  // Only epochs can have a fraction.

@@ -10,12 +10,12 @@
 
 namespace yeto::fleet::ops {
 
-inline void set_by_rule(FlagValues& flags, std::string_view name, std::string text) {
+inline void set_by_rule(FlagValues& flags, FlagName name, std::string text) {
   flags.set(name, {std::move(text), "", "rule"});
 }
 
 // Whether the flag is on the command line itself.
-inline bool is_typed(const FlagValues& flags, std::string_view name) {
+inline bool is_typed(const FlagValues& flags, FlagName name) {
   const config::Setting* const setting = flags.find(name);
   return setting != nullptr && setting->origin == "argv";
 }

@@ -51,7 +51,7 @@ Status check_islands(const lineage::Parent& parent, std::size_t islands) {
 }
 
 // Whether the flag has the value that the adapter's configuration gives it.
-bool has_value(const FlagValues& flags, const std::string& name, const std::string& value) {
+bool has_value(const FlagValues& flags, FlagName name, const std::string& value) {
   if (name == "lora-alpha") {
     return flags.number(name) == std::strtod(value.c_str(), nullptr);
   }
@@ -74,7 +74,8 @@ Status take_form(const lineage::Parent& parent, FlagValues& flags) {
     return fail(ErrorCode::kConflict, "the adapter was trained without --train-modules", where,
                 kRemove);
   }
-  for (const auto& [name, value] : parent.form) {
+  for (const auto& [stored_name, value] : parent.form) {
+    const FlagName name = FlagName::unchecked(stored_name);
     const std::string now = flags.text(name, "false");
     if (name == "lora-targets" && told_by(parent, "lora_targets") == strf("\"{}\"", now)) {
       continue;  // the word that the parent's list was made from
@@ -164,16 +165,15 @@ std::optional<std::string> told_by(const lineage::Parent& parent, const std::str
 
 // A resumed run keeps the defaults that its parent started with.
 void take_recipe_version(const lineage::Parent& parent, FlagValues& flags) {
-  const std::string told = told_by(parent, "recipe_version").value_or("\"1\"");
-  if (told == "\"3\"") {
-    set_by_rule(flags, "recipe-version", "3");
+  const auto version = RecipeVersion::recorded(told_by(parent, "recipe_version").value_or(""));
+  set_by_rule(flags, "recipe-version", version.text());
+  if (!config::is_rl(flags)) {
     return;
   }
-  set_by_rule(flags, "recipe-version", told == "\"1\"" ? "1" : "2");
-  if (config::is_rl(flags)) {
-    if (!flags.given("warmup-steps")) {
-      flags.forget("warmup-steps");
-    }
+  if (!version.has(Behavior::kRlWarmup) && !flags.given("warmup-steps")) {
+    flags.forget("warmup-steps");
+  }
+  if (!version.has(Behavior::kRlThinkingLength)) {
     const config::FlagSpec* const length =
         config::find_flag(config::kLaunch, "rollout-max-response-len");
     set_default_response_length(std::string(length->preset), flags);
@@ -196,7 +196,7 @@ Status find_parent(Launch& launch, const Registry& registry) {
   if (!branch && !flags.has("resume-from")) {
     return Unit{};
   }
-  const std::string place = flags.text(branch ? "branch-from" : "resume-from");
+  const std::string place = branch ? flags.text("branch-from") : flags.text("resume-from");
   if (std::error_code problem; !branch && place.find('/') == place.npos &&
                                !fs::exists(place, problem) && registry.find(place)) {
     return fail(ErrorCode::kNotFound, strf("--resume-from takes a folder, and {} is a run", place),

@@ -88,7 +88,7 @@ Result<std::vector<Slot>> spelled_out(Slot choice, bool is_needed, int npus_take
   return std::vector{choice};
 }
 
-Status spell_out_hosts(FlagValues& flags, const char* flag) {
+Status spell_out_hosts(FlagValues& flags, FlagName flag) {
   const FleetSpec given = parse_fleet(flags.text(flag)).fleet;
   FleetSpec out;
   int npus_taken = 0;
@@ -361,7 +361,7 @@ void apply_images(RunRecord& record, Notes& notes) {
 
 // Flags about nodes that this fleet would do nothing with.
 Status check_node_flags(const RunRecord& record) {
-  for (const char* flag : {"keep", "keep-abandoned", "model-store"}) {
+  for (const FlagName flag : FlagNames{"keep", "keep-abandoned", "model-store"}) {
     if (record.flags.text(flag, "false") != "false" && record.offers.empty()) {
       return fail(ErrorCode::kConflict,
                   strf("--{} applies to remote machines, and --gpu names none", flag), "",
@@ -420,8 +420,8 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
                                     ? strf("{:.0f}", std::ceil(std::max(150e9, disk + cuts) / 1e9))
                                     : flags.text("disk-size");
   disk += trainers * cuts;
-  for (const auto& [flag, bytes] : {std::pair("disk-size", std::max(150e9, disk)),
-                                    {"syncer-memory", workload.syncer_bytes()}}) {
+  for (const auto& [flag, bytes] : {std::pair(FlagName("disk-size"), std::max(150e9, disk)),
+                                    {FlagName("syncer-memory"), workload.syncer_bytes()}}) {
     if (flags.text(flag) == "auto") {
       set_by_rule(flags, flag, strf("{:.0f}", std::ceil(bytes / 1e9)));
     }
@@ -448,8 +448,7 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
 
 void allow_for_images(RunRecord& record) {
   FlagValues& flags = record.flags;
-  const auto bytes =
-      number_in(try_parse_json(record.check_json), "image_cache_bytes");
+  const auto bytes = number_in(try_parse_json(record.check_json), "image_cache_bytes");
   if (!bytes || !costs_money(record)) {
     return;
   }
@@ -579,7 +578,7 @@ Status arrange_nodes(Launch& launch) {
 Checked place_islands(Launch& launch, const Context& context) {
   RunRecord& record = launch.record;
   FlagValues& flags = record.flags;
-  for (const char* flag : kFleetFlags) {
+  for (const FlagName flag : kFleetFlags) {
     YETO_TRY(spell_out_hosts(flags, flag));
   }
   const DataSize data = measure_data(flags, context);

@@ -44,8 +44,8 @@ bool any_limit(const FlagValues& given) {
 bool any_change(const FlagValues& given) {
   return std::ranges::any_of(given.all(), [&](const auto& entry) {
     const std::string& flag = entry.first;
-    return is_typed(given, flag) && flag != "control-store" && flag != "output" &&
-           (is_place_flag(flag) || is_code_flag(flag) || is_fleet_flag(flag));
+    return is_typed(given, FlagName::unchecked(flag)) && flag != "control-store" &&
+           flag != "output" && (is_place_flag(flag) || is_code_flag(flag) || is_fleet_flag(flag));
   });
 }
 
@@ -132,7 +132,7 @@ Result<Reached> find_reached(const RunLook& run, const RunRecord& now) {
 std::vector<FlagError> take_limits(const FlagValues& given, const Reached& reached,
                                    FlagValues& flags) {
   std::vector<FlagError> out;
-  const auto refuse_low = [&](const char* flag, const auto& done) {
+  const auto refuse_low = [&](FlagName flag, const auto& done) {
     if (given.given(flag) && done && given.number(flag) <= static_cast<double>(*done)) {
       out.push_back(flag_error(
           ErrorCode::kRange, strf("--{}", flag),
@@ -232,14 +232,14 @@ std::vector<FlagError> take_output(const FlagValues& given, Launch& launch,
 // Places on the line replace the recorded ones.
 void take_places(const FlagValues& given, const RunPaths& paths, RunRecord& record) {
   FlagValues& flags = record.flags;
-  for (const char* flag : {"model", "data"}) {
+  for (const FlagName flag : FlagNames{"model", "data"}) {
     if (is_typed(given, flag)) {
-      flags.forget(strf("{}-revision", flag));
+      flags.forget(FlagName::unchecked(strf("{}-revision", flag)));
     }
   }
   for (const auto& [flag, setting] : given.all()) {
-    if (is_typed(given, flag) && is_place_flag(flag) && flag != "output") {
-      flags.set(flag, setting);
+    if (is_typed(given, FlagName::unchecked(flag)) && is_place_flag(flag) && flag != "output") {
+      flags.set(FlagName::unchecked(flag), setting);
     }
   }
   if (is_typed(given, "control-store")) {

@@ -73,13 +73,13 @@ bool is_fleet_flag(std::string_view flag) {
 
 Checked change_fleet(const FlagValues& given, Launch& launch, const Context& context) {
   if (std::ranges::none_of(given.all(), [&](const auto& entry) {
-        return is_typed(given, entry.first) && is_fleet_flag(entry.first);
+        return is_typed(given, FlagName::unchecked(entry.first)) && is_fleet_flag(entry.first);
       })) {
     return Unit{};
   }
   RunRecord& record = launch.record;
   const RunRecord before = record;
-  const auto take = [&](std::string_view flag, const FlagValues& from) {
+  const auto take = [&](FlagName flag, const FlagValues& from) {
     const config::Setting* const setting = from.find(flag);
     setting != nullptr ? record.flags.set(flag, *setting) : record.flags.forget(flag);
   };
@@ -153,9 +153,9 @@ Status check_not_shared(const RunLook& run) {
   const Ledger ledger(*entries);
   const bool machines =
       std::ranges::any_of(ledger.rentals(), [](const Rental& one) { return !one.gone; });
-  const bool stores =
-      std::ranges::any_of(split("control-store checkpoint-copy snapshot-store rl-store", ' '),
-                          [&](const std::string& flag) { return run.record->flags.has(flag); });
+  const bool stores = std::ranges::any_of(
+      FlagNames{"control-store", "checkpoint-copy", "snapshot-store", "rl-store"},
+      [&](FlagName flag) { return run.record->flags.has(flag); });
   if (!machines && !stores) {
     return Unit{};
   }

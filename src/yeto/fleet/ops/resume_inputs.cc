@@ -16,15 +16,15 @@ namespace yeto::fleet::ops {
 namespace {
 
 // The flags that name a place which must exist, in the order in which a hint shows them.
-constexpr const char* kInputFlags[] = {"model",       "teacher",          "data",
-                                       "val-data",    "chat-template",    "diffusion-adapter",
-                                       "model-file",  "training-adapter", "signing-key",
-                                       "image-folder"};
-constexpr const char* kCodeFlags[] = {"reward-function", "custom-agent-function-path", "rl-env",
-                                      "rl-loss-function", "rl-algorithm-spec"};
+constexpr FlagName kInputFlags[] = {"model",       "teacher",          "data",
+                                    "val-data",    "chat-template",    "diffusion-adapter",
+                                    "model-file",  "training-adapter", "signing-key",
+                                    "image-folder"};
+constexpr FlagName kCodeFlags[] = {"reward-function", "custom-agent-function-path", "rl-env",
+                                   "rl-loss-function", "rl-algorithm-spec"};
 
-FlagError input_differs(const std::string& flag, const std::string& what, std::string why) {
-  return flag_error(ErrorCode::kConflict, "--" + flag,
+FlagError input_differs(FlagName flag, const std::string& what, std::string why) {
+  return flag_error(ErrorCode::kConflict, config::dashed(flag),
                     strf("--{}: {} has changed since the run started", flag, what), std::move(why),
                     {strf("pass the original with --{}, or start a new run; --branch-from starts "
                           "one from this run's adapter",
@@ -39,7 +39,7 @@ std::string digest_change(const std::string& before, const std::string& now) {
 std::string command_with_inputs(const FlagValues& given, const FlagValues& flags,
                                 const std::vector<FlagError>& errors) {
   std::string out = "yeto launch --resume-run " + given.text("resume-run");
-  for (const char* flag : kInputFlags) {
+  for (const FlagName flag : kInputFlags) {
     const bool missing = std::ranges::count(errors, strf("--{}", flag), &FlagError::flag) > 0;
     for (const std::string& value : missing || is_typed(given, flag) ? flags.list(flag) : Notes()) {
       const std::size_t options = std::min(value.find('#'), value.size());
@@ -75,7 +75,7 @@ std::vector<FlagError> compare_sources(const RunRecord& before, const RunRecord&
   const Notes found = source_digests(now);
   std::vector<FlagError> out;
   std::size_t index = 0;
-  for (const char* flag : {"data", "val-data"}) {
+  for (const FlagName flag : FlagNames{"data", "val-data"}) {
     for (const std::string& source : now.flags.list(flag)) {
       if (index < std::min(then.size(), found.size()) && then[index] != found[index]) {
         out.push_back(input_differs(flag, source, digest_change(then[index], found[index])));
@@ -91,9 +91,10 @@ std::vector<FlagError> compare_other_weights(const RunRecord& before, const RunR
   const auto then = try_parse_json(before.check_json);
   const auto found = try_parse_json(now.check_json);
   std::vector<FlagError> out;
-  for (const char* flag : {"model", "training-adapter"}) {
-    const std::string old = text_in(member(then, "other_weights"), flag);
-    if (const std::string fresh = text_in(member(found, "other_weights"), flag); old != fresh) {
+  for (const FlagName flag : FlagNames{"model", "training-adapter"}) {
+    const std::string old = text_in(member(then, "other_weights"), flag.data());
+    if (const std::string fresh = text_in(member(found, "other_weights"), flag.data());
+        old != fresh) {
       out.push_back(input_differs(flag, "the content", digest_change(old, fresh)));
     }
   }
@@ -121,9 +122,9 @@ std::vector<FlagError> compare_data(const RunRecord& recorded, const Launch& lau
                                 digest_change(before.teacher_digest, now.teacher_digest)));
   }
   if (differs(&LearnerCheck::template_digest)) {
-    out.push_back(input_differs(flags.has("chat-template") ? "chat-template" : "model",
-                                "the chat template",
-                                digest_change(before.template_digest, now.template_digest)));
+    out.push_back(input_differs(
+        flags.has("chat-template") ? FlagName("chat-template") : FlagName("model"),
+        "the chat template", digest_change(before.template_digest, now.template_digest)));
   }
   if (out.empty() && differs(&LearnerCheck::cache_digest)) {
     out.push_back(input_differs(
@@ -146,7 +147,7 @@ Result<std::vector<FlagError>> compare_model(const FlagValues& flags, const sync
   if (recorded != state.contract.end()) {
     context.say("comparing the model's weights with those that the run started from\n");
     YETO_ASSIGN(const Sha256 digest, digest_of_model(flags));
-    const char* const flag = flags.has("model-file") ? "model-file" : "model";
+    const FlagName flag = flags.has("model-file") ? FlagName("model-file") : FlagName("model");
     const Sha256 hash = sha256(as_bytes_view(hex(digest)));
     if (!std::equal(recorded->hash.begin(), recorded->hash.end(), hash.begin())) {
       out.push_back(input_differs(
@@ -181,8 +182,8 @@ std::string without_folders(const Notes& names) {
 // An RL run loads the copy of its code that is in its folder. Code that the command names is packed
 // in the same way, and must give the same files.
 Checked compare_code(const FlagValues& given, Launch launch, const Context& context) {
-  const char* named = nullptr;
-  for (const char* flag : kCodeFlags) {
+  FlagName named;
+  for (const FlagName flag : kCodeFlags) {
     if (is_typed(given, flag)) {
       const std::string before = without_folders(launch.record.flags.list(flag));
       if (const std::string now = without_folders(given.list(flag)); now != before) {
@@ -192,7 +193,7 @@ Checked compare_code(const FlagValues& given, Launch launch, const Context& cont
       named = flag;
     }
   }
-  if (named == nullptr) {
+  if (named.empty()) {
     return Unit{};
   }
   launch.kind = Launch::Kind::kNew;
@@ -226,16 +227,16 @@ bool is_code_flag(std::string_view flag) { return std::ranges::count(kCodeFlags,
 std::vector<FlagError> find_inputs(const FlagValues& given, FlagValues& flags,
                                    const Registry& registry) {
   FlagValues places = flags;
-  for (const char* flag : {"output", "hf-public", "cluster-prefix"}) {
+  for (const FlagName flag : FlagNames{"output", "hf-public", "cluster-prefix"}) {
     places.forget(flag);
   }
   std::vector<FlagError> errors = check_places(places, registry);
   for (const auto& [flag, setting] : places.all()) {
-    flags.set(flag, setting);
+    flags.set(FlagName::unchecked(flag), setting);
   }
   const std::string command = command_with_inputs(given, flags, errors);
   for (FlagError& error : errors) {
-    if (!is_typed(given, error.flag.substr(2))) {
+    if (!is_typed(given, FlagName::unchecked(error.flag.substr(2)))) {
       error.hints = {"restore it at that path, or name its new place: " + command};
     }
   }

@@ -91,7 +91,7 @@ Status check_ssh_fleet(const FlagValues& flags) {
 // Turns --hosts and --rollout-hosts into the flags of a launch.
 Checked set_ssh_fleet(FlagValues& flags) {
   for (const auto& [own, fleet] :
-       {std::pair("hosts", "gpu"), {"rollout-hosts", "rl-rollout-fleet"}}) {
+       {std::array<FlagName, 2>{"hosts", "gpu"}, {"rollout-hosts", "rl-rollout-fleet"}}) {
     if (flags.has(own) && flags.has(fleet)) {
       return fail(ErrorCode::kConflict, strf("--{} and --{} exclude each other", own, fleet), "",
                   "remove one of them");
@@ -123,7 +123,7 @@ Checked set_ssh_fleet(FlagValues& flags) {
 
 // Any model is right about half of the time, so the first round has something to train on.
 Status set_built_in_task(FlagValues& flags, const std::filesystem::path& folder) {
-  const auto set_default = [&](const char* name, std::string text) {
+  const auto set_default = [&](FlagName name, std::string text) {
     if (!flags.given(name)) {
       set_by_rule(flags, name, std::move(text));
     }

@@ -82,8 +82,9 @@ Result<std::string> copy_samples(const Launch& launch, const StoredState& end,
 std::vector<std::string> adapter_command_flags(const FlagValues& flags) {
   std::vector<std::string> out;
   for (const auto& [name, setting] : flags.all()) {
-    for (const std::string& value :
-         name == "prompt" || name == "model-file" ? flags.list(name) : Notes{setting.text}) {
+    for (const std::string& value : name == "prompt" || name == "model-file"
+                                        ? flags.list(FlagName::unchecked(name))
+                                        : Notes{setting.text}) {
       if (!is_machine_flag(name)) {
         out.push_back(strf("--{}={}", name, value));
       }

@@ -5,20 +5,20 @@ namespace yeto::fleet {
 
 FlagTexts layout_flags(const Layout& from, const Layout& to) {
   FlagTexts out;
-  for (const auto& [flag, size] : {std::pair("rl-rollout-gpus", &Layout::rollout_gpus),
-                                   {"rollout-num-gpus-per-engine", &Layout::engine_gpus},
-                                   {"tensor-parallel", &Layout::tensor_parallel},
-                                   {"pipeline-parallel", &Layout::pipeline_parallel},
-                                   {"expert-parallel", &Layout::expert_parallel}}) {
+  for (const auto& [flag, size] : {std::pair(FlagName("rl-rollout-gpus"), &Layout::rollout_gpus),
+                                   {FlagName("rollout-num-gpus-per-engine"), &Layout::engine_gpus},
+                                   {FlagName("tensor-parallel"), &Layout::tensor_parallel},
+                                   {FlagName("pipeline-parallel"), &Layout::pipeline_parallel},
+                                   {FlagName("expert-parallel"), &Layout::expert_parallel}}) {
     if (to.*size != from.*size) {
-      out.emplace_back(flag, std::to_string(to.*size));
+      out.push_back({flag, std::to_string(to.*size)});
     }
   }
   if (to.native && !from.native) {
-    out.emplace_back("rl-backend", "native");
+    out.push_back({"rl-backend", "native"});
   }
   if (to.fsdp && !from.fsdp) {
-    out.emplace_back("shard", "fsdp");
+    out.push_back({"shard", "fsdp"});
   }
   return out;
 }

@@ -136,7 +136,7 @@ struct MegatronFit {
 std::string backend_refusal(const Job& job, const Island& island, const std::string& backend,
                             const Layout& layout = {}) {
   FlagTexts changes = layout_flags({}, layout);
-  changes.emplace_back("island-backend", backend);
+  changes.push_back({"island-backend", backend});
   const std::optional<FlagError>& refusal = job.rules.check(island.slot, changes).refusal;
   return refusal ? refusal->what : "";
 }

@@ -165,11 +165,11 @@ FlagValues flags_on(const RunRecord& record, int seat, const Slot& slot) {
   const IslandSpec spec = record.spec(seat);
   const DeviceKind& device = spec.device_on(slot);
   FlagValues flags = flags_of_role(record.flags, spec);
-  const auto set = [&](const char* flag, std::string text) {
+  const auto set = [&](FlagName flag, std::string text) {
     flags.set(flag, {std::move(text), "", "rule"});
   };
   const bool joins = seat >= std::ssize(record.islands);
-  for (const char* flag : {"ranks", "shard", "snapshot-store", "cache-store"}) {
+  for (const FlagName flag : FlagNames{"ranks", "shard", "snapshot-store", "cache-store"}) {
     if (joins) {  // they are about other machines, and need credentials
       flags.forget(flag);
     }

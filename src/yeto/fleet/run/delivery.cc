@@ -61,8 +61,7 @@ void add_rl_result(const RunPaths& paths, artifact::Manifest& manifest) {
 bool is_from_cut(const artifact::Manifest& manifest) {
   const auto rl = manifest.others.find("rl");
   return rl != manifest.others.end() &&
-         text_in(member(try_parse_json(rl->second.text), "source"),
-                 "kind") == "cut";
+         text_in(member(try_parse_json(rl->second.text), "source"), "kind") == "cut";
 }
 
 // Plots and summary have come to what the island made: the manifest is written again with them.

@@ -49,10 +49,9 @@ std::map<std::string, std::string_view> members_of(std::string_view object) {
 std::string stored_flag(std::string_view flags, std::string_view name, const char* fallback) {
   const std::string key = strf(R"("{}":)", name);  // Inside a text its quotes would be escaped.
   const std::size_t at = flags.find(key);
-  return at == std::string_view::npos ? fallback
-                                      : parse_json(value_at(flags, at + key.size()))
-                                            .at("text")
-                                            .get<std::string>();
+  return at == std::string_view::npos
+             ? fallback
+             : parse_json(value_at(flags, at + key.size())).at("text").get<std::string>();
 }
 
 }  // namespace
@@ -72,8 +71,7 @@ Result<RunOutline> read_outline(const RunPaths& paths) {
       }
       out.names.push_back(fleet.slots.empty() ? "" : fleet.slots.front().option("name"));
     }
-    const auto seats =
-        parse_json(stored_flag(members["flags"], "external-learners", "0"));
+    const auto seats = parse_json(stored_flag(members["flags"], "external-learners", "0"));
     out.external_seats = static_cast<int>(std::clamp<double>(seats.get<double>(), 0, kSlotsMax));
     out.kind = config::kind_of(stored_flag(members["flags"], "training-mode", ""),
                                stored_flag(members["flags"], "model-kind", ""));

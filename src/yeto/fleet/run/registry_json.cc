@@ -109,11 +109,11 @@ Status Registry::claim(const std::string& name, const Claim& claim) const {
     return fail(io_error("cannot reserve the run name", path.string(), errno));
   }
   const Json json = {{"schema", "yeto.claim/1"},
-                                       {"run_id", claim.run_id},
-                                       {"folder", claim.folder},
-                                       {"pid", claim.by.pid},
-                                       {"start_time", claim.by.start_time},
-                                       {"at", claim.at}};
+                     {"run_id", claim.run_id},
+                     {"folder", claim.folder},
+                     {"pid", claim.by.pid},
+                     {"start_time", claim.by.start_time},
+                     {"at", claim.at}};
   const std::string text = json.dump() + "\n";
   YETO_TRY(write_all(file.get(), as_bytes_view(std::string_view(text)), path));
   if (::fsync(file.get()) != 0) {

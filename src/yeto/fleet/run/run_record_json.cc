@@ -54,7 +54,7 @@ std::optional<int> int_of(const Json& json, const char* key) {
 double bounded(double time_s) { return std::fmin(std::fmax(time_s, 0), 4e9); }
 
 // The stored form of a value follows its type, so that readers of run.json need no table.
-Json typed(const FlagValues& flags, std::string_view name, const config::Setting& setting) {
+Json typed(const FlagValues& flags, FlagName name, const config::Setting& setting) {
   const config::FlagSpec* spec = config::find_flag(config::kLaunch, name);
   if (spec != nullptr && spec->repeats) {
     return flags.list(name);
@@ -112,8 +112,8 @@ void fill_record(const Json& json, RunRecord& out) {
   out.version = json.at("versions").value("yeto", "");
   out.created_at = bounded(json.value("created_at", 0.0));
   for (const auto& [name, entry] : json.at("flags").items()) {
-    out.flags.set(
-        name, config::Setting{entry.at("text").get<std::string>(), "", entry.value("origin", "")});
+    out.flags.set(FlagName::unchecked(name), config::Setting{entry.at("text").get<std::string>(),
+                                                             "", entry.value("origin", "")});
   }
   for (const Json& island : json.at("islands")) {
     for (const Json& offer : island.value("offers", Json::array())) {
@@ -294,7 +294,7 @@ CoreConfig core_config(const RunRecord& record) {
   out.merges_only_at_end = flags.text("training-mode") == "rl" && record.trainer_seats() == 1;
   out.relaunch = flags.text("island-relaunch", "true") == "true";
   out.max_recoveries = static_cast<int>(flags.integer("max-recoveries", out.max_recoveries));
-  const auto timeout = [&](const char* name, Nanos usual) {
+  const auto timeout = [&](FlagName name, Nanos usual) {
     return from_seconds(bounded(flags.number(name, seconds(usual))));
   };
   out.recover_timeout = timeout("recover-timeout", out.recover_timeout);

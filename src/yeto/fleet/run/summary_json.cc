@@ -6,13 +6,13 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/journal.h"
-#include "yeto/fleet/run/problems_json.h"
 #include "yeto/fleet/run/observed.h"
+#include "yeto/fleet/run/problems_json.h"
 
 namespace yeto::fleet {
 namespace {
 
-struct Figures {
+struct SummaryFigures {
   std::optional<double> first_ts, last_ts;  // of training steps, wall seconds
   std::map<std::string, Json> eval;         // "before", "after" → loss
   std::map<std::string, Json> sample, metrics;
@@ -26,7 +26,7 @@ struct Figures {
   Json heldout_before, heldout_after;  // The whole evaluations, with their denominators.
 };
 
-void take_rl_evaluation(const Json& json, Figures& out) {
+void take_rl_evaluation(const Json& json, SummaryFigures& out) {
   const std::optional<double> reward = number_in(json, "reward");
   const std::string when = text_in(json, "when");
   Json scores = json;
@@ -50,7 +50,7 @@ void take_rl_evaluation(const Json& json, Figures& out) {
 }
 
 // One object of an island: a step, an evaluation or a sample.
-void take_metric(const Json& json, Figures& out) {
+void take_metric(const Json& json, SummaryFigures& out) {
   const std::string event = json.value("event", "");
   const std::string when = json.value("when", "");
   if (event == "eval" && json.contains("loss")) {
@@ -78,7 +78,7 @@ void take_metric(const Json& json, Figures& out) {
   }
 }
 
-void take_tape_line(const Json& json, Figures& out) {
+void take_tape_line(const Json& json, SummaryFigures& out) {
   const std::string event = json.value("event", "");
   if (event == "round") {
     out.commits += 1;
@@ -133,7 +133,7 @@ double seconds_at_rest(const std::filesystem::path& journal) {
 }  // namespace
 
 std::string summary_json(const RunPaths& paths, const RunRecord& record, const CoreView& view) {
-  Figures figures;
+  SummaryFigures figures;
   each_line(paths.tape(), [&](const Json& json) { take_tape_line(json, figures); });
   Json trainers = Json::array();
   Json most_rounds = figures.rounds;  // Of the tape, unless an island's own metrics are here.
@@ -141,7 +141,9 @@ std::string summary_json(const RunPaths& paths, const RunRecord& record, const C
     figures.rounds = figures.repeated_rounds = nullptr;
     each_line(paths.metrics(seat), [&](const Json& json) { take_metric(json, figures); });
     if (figures.rounds.is_number()) {
-      most_rounds = trainers.empty() ? figures.rounds : std::max(most_rounds, figures.rounds);
+      if (trainers.empty() || figures.rounds.get<double>() > most_rounds.get<double>()) {
+        most_rounds = figures.rounds;
+      }
       trainers.push_back(
           {{"id", seat}, {"rounds", figures.rounds}, {"repeated_rounds", figures.repeated_rounds}});
     }

@@ -11,7 +11,7 @@
 namespace yeto::fleet {
 namespace {
 
-constexpr const char* kTargets[] = {"gpu", "budget", "flops", "tokens"};
+constexpr FlagName kTargets[] = {"gpu", "budget", "flops", "tokens"};
 
 FlagError conflict(std::string what, std::string why, std::string hint) {
   return plan_error(ErrorCode::kConflict, std::move(what), std::move(why), std::move(hint));
@@ -20,7 +20,7 @@ FlagError conflict(std::string what, std::string why, std::string hint) {
 std::vector<FlagError> conflicts(const FlagValues& flags) {
   std::vector<FlagError> out;
   if (std::none_of(std::begin(kTargets), std::end(kTargets),
-                   [&](const char* flag) { return flags.has(flag); })) {
+                   [&](FlagName flag) { return flags.has(flag); })) {
     out.push_back(
         conflict("no machines were specified",
                  "--gpu lists the machines; --budget, --flops or --tokens lets Yeto choose them",
@@ -28,7 +28,7 @@ std::vector<FlagError> conflicts(const FlagValues& flags) {
     out.back().hints.emplace_back(
         "to rent machines, add for example --gpu aws:8xh100 or --budget 50");
   }
-  for (const char* flag : kSearchFlags) {
+  for (const FlagName flag : kSearchFlags) {
     if (flags.given("gpu") && flags.given(flag)) {
       out.push_back(conflict(strf("--gpu and --{} exclude each other", flag),
                              "--gpu lists the machines, so there is no search to guide",
@@ -37,7 +37,7 @@ std::vector<FlagError> conflicts(const FlagValues& flags) {
   }
   const std::string objective = flags.text("objective");
   const bool spends_budget = objective == "worth" || objective == "tflops";
-  const std::string needed = spends_budget ? "budget" : "tokens";
+  const FlagName needed = spends_budget ? FlagName("budget") : FlagName("tokens");
   if (config::is_rl(flags) && objective != "auto" && objective != "worth") {
     out.push_back(conflict(strf("--objective {} does not apply to RL", objective),
                            "RL fleets are compared by their rounds per hour",
@@ -49,7 +49,7 @@ std::vector<FlagError> conflicts(const FlagValues& flags) {
                            "the objective has no optimum without it",
                            "add it, or remove --objective"));
   }
-  for (const char* flag : {"skip-capacity-check", "offline"}) {
+  for (const FlagName flag : FlagNames{"skip-capacity-check", "offline"}) {
     if (flags.on(flag) && flags.on("strict-capacity-check")) {
       out.push_back(conflict(strf("--{} and --strict-capacity-check exclude each other", flag),
                              "a strict check needs availability scores from the clouds",

@@ -42,7 +42,7 @@ JobSize job_size(const ShapeAnswer& answer) {
     return {.rounds =
                 data.steps ? *data.steps / (rl->mini_batches * rl->update_epochs) : rl->rounds};
   }
-  const auto limit = [&](const char* flag) {
+  const auto limit = [&](FlagName flag) {
     return answer.asked.has(flag) ? std::optional(answer.asked.number(flag)) : std::nullopt;
   };
   JobSize out{answer.request.tokens, limit("local-steps"), limit("total-steps")};

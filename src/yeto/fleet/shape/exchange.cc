@@ -34,8 +34,9 @@ std::string need_for_weights(const FlagValues& flags) {
   if (const std::string name = flags.text("optimizer"); name != "adamw" && name != "muon") {
     return "the syncer has no --optimizer " + name;
   }
-  if (flags.text("recipe-version") == "1") {
-    return "--recipe-version 1 trains as release 0.1.0 did";
+  if (!config::recipe_has(flags, Behavior::kAutoGradientExchange)) {
+    return strf("--recipe-version {} trains as release 0.1.0 did",
+                config::recipe_version_of(flags).text());
   }
   if (flags.integer("external-learners") > 0) {
     return "the links and programs of --external-learners are unknown";

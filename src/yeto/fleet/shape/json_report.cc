@@ -25,18 +25,18 @@ Json terms_json(const MemoryEstimate& memory) {
 Json memory_json(const Island& island) {
   const MemoryEstimate& memory = island.fitted.memory;
   const TrainShape& train = island.fitted.train;
-  return {{"fits", island.memory_gb ? Json(island.fitted.fits && island.fits_host())
-                                    : Json(nullptr)},
-          {"per_gpu_gb", memory.total_bytes() / kGb},
-          {"card_gb", or_null(island.memory_gb)},
-          {"host_need_gb", island.host_need_gb},
-          {"host_gb", or_null(island.host_gb)},
-          {"margin", memory.margin},
-          {"kappa", memory.kappa},
-          {"terms", terms_json(memory)},
-          {"micro_batch_size", train.micro_batch},
-          {"gradient_checkpointing", train.checkpointing},
-          {"shard", train.sharded ? "fsdp" : "ddp"}};
+  return {
+      {"fits", island.memory_gb ? Json(island.fitted.fits && island.fits_host()) : Json(nullptr)},
+      {"per_gpu_gb", memory.total_bytes() / kGb},
+      {"card_gb", or_null(island.memory_gb)},
+      {"host_need_gb", island.host_need_gb},
+      {"host_gb", or_null(island.host_gb)},
+      {"margin", memory.margin},
+      {"kappa", memory.kappa},
+      {"terms", terms_json(memory)},
+      {"micro_batch_size", train.micro_batch},
+      {"gradient_checkpointing", train.checkpointing},
+      {"shard", train.sharded ? "fsdp" : "ddp"}};
 }
 
 Json price_json(const Island& island) {
@@ -65,9 +65,7 @@ Json card_json(const Card& card, const std::string& cloud) {
           {"notes", or_null(card.notes)}};
 }
 
-Json learned_json(const Learned& one) {
-  return {{"value", one.value}, {"records", one.records}};
-}
+Json learned_json(const Learned& one) { return {{"value", one.value}, {"records", one.records}}; }
 
 const char* score_state(const Island& island) {
   if (!island.capacity.score) {
@@ -87,48 +85,47 @@ Json layout_json(const Island& island) {
 
 Json island_json(const Island& island, const Share* share) {
   const bool rented = island.offer != nullptr;
-  return {
-      {"slot", island.slot.text()},
-      {"key", rented ? Json(pinned_to(*island.offer, {.count = island.offer->cards}).text())
-                     : Json(nullptr)},
-      {"count", 1},  // an entry for each seat
-      {"cloud", island.slot.cloud},
-      {"region", or_null(rented ? island.offer->region : island.slot.region)},
-      {"zone", or_null(rented ? island.offer->zone : island.slot.zone)},
-      {"instance_type", rented ? Json(island.offer->instance_type) : Json(nullptr)},
-      {"nodes", island.slot.nodes},
-      {"gpu", island.slot.gpu.empty()
-                  ? Json(nullptr)
-                  : card_json(*catalogue().card(island.slot.gpu), island.slot.cloud)},
-      {"gpus_per_node", island.slot.count},
-      {"spot", rented ? Json(island.offer->spot) : Json(nullptr)},
-      {"score", or_null(island.capacity.score)},
-      {"score_state", score_state(island)},
-      {"vcpus_free", or_null(island.capacity.vcpus_free)},
-      {"price", price_json(island)},
-      {"on_demand_usd_h", or_null(island.usd_h_on_demand)},
-      {"est_price_per_hour", or_null(island.usd_h)},
-      {"backend", or_null(island.backend)},
-      {"layout", layout_json(island)},
-      {"memory", memory_json(island)},
-      {"eff_tflops", or_null(island.tflops)},
-      {"tokens_per_s", or_null(island.pace.tokens_per_s)},
-      {"h_eff", share == nullptr ? Json(nullptr) : Json(share->interval_steps)},
-      {"worth", share == nullptr ? Json(nullptr) : Json(share->worth)},
-      {"bound_by", share == nullptr ? Json(nullptr) : Json(share->bound_by)},
-      {"availability", island.live},
-      {"reclaim",
-       {{"rate_h", island.reclaims.rate_h},
-        {"exposure_h", island.reclaims.exposure_h},
-        {"events", island.reclaims.events}}},
-      {"mfu", learned_json(island.mfu)},
-      {"provision_s", learned_json(island.provision_s)},
-      {"setup_s", learned_json(island.setup_s)},
-      {"link",
-       {{"up_mbit", island.pace.link.up_bit_s / 1e6},
-        {"down_mbit", island.pace.link.down_bit_s / 1e6},
-        {"rtt_ms", island.pace.link.round_trip_s * 1000},
-        {"records", island.link_records}}}};
+  return {{"slot", island.slot.text()},
+          {"key", rented ? Json(pinned_to(*island.offer, {.count = island.offer->cards}).text())
+                         : Json(nullptr)},
+          {"count", 1},  // an entry for each seat
+          {"cloud", island.slot.cloud},
+          {"region", or_null(rented ? island.offer->region : island.slot.region)},
+          {"zone", or_null(rented ? island.offer->zone : island.slot.zone)},
+          {"instance_type", rented ? Json(island.offer->instance_type) : Json(nullptr)},
+          {"nodes", island.slot.nodes},
+          {"gpu", island.slot.gpu.empty()
+                      ? Json(nullptr)
+                      : card_json(*catalogue().card(island.slot.gpu), island.slot.cloud)},
+          {"gpus_per_node", island.slot.count},
+          {"spot", rented ? Json(island.offer->spot) : Json(nullptr)},
+          {"score", or_null(island.capacity.score)},
+          {"score_state", score_state(island)},
+          {"vcpus_free", or_null(island.capacity.vcpus_free)},
+          {"price", price_json(island)},
+          {"on_demand_usd_h", or_null(island.usd_h_on_demand)},
+          {"est_price_per_hour", or_null(island.usd_h)},
+          {"backend", or_null(island.backend)},
+          {"layout", layout_json(island)},
+          {"memory", memory_json(island)},
+          {"eff_tflops", or_null(island.tflops)},
+          {"tokens_per_s", or_null(island.pace.tokens_per_s)},
+          {"h_eff", share == nullptr ? Json(nullptr) : Json(share->interval_steps)},
+          {"worth", share == nullptr ? Json(nullptr) : Json(share->worth)},
+          {"bound_by", share == nullptr ? Json(nullptr) : Json(share->bound_by)},
+          {"availability", island.live},
+          {"reclaim",
+           {{"rate_h", island.reclaims.rate_h},
+            {"exposure_h", island.reclaims.exposure_h},
+            {"events", island.reclaims.events}}},
+          {"mfu", learned_json(island.mfu)},
+          {"provision_s", learned_json(island.provision_s)},
+          {"setup_s", learned_json(island.setup_s)},
+          {"link",
+           {{"up_mbit", island.pace.link.up_bit_s / 1e6},
+            {"down_mbit", island.pace.link.down_bit_s / 1e6},
+            {"rtt_ms", island.pace.link.round_trip_s * 1000},
+            {"records", island.link_records}}}};
 }
 
 Json model_json(const SizedModel& model) {
@@ -210,14 +207,12 @@ Json rl_island_json(const Island& island) {
 }
 
 // Null without a fleet. What depends on an unknown speed is null too.
-Json rl_json(const PlanRequest& request, const Plan& plan) {
+Json rl_plan_json(const PlanRequest& request, const Plan& plan) {
   if (!plan.figures.rl) {
     return nullptr;
   }
   const RlFigures& rl = *plan.figures.rl;
-  const auto timed = [&](double value) {
-    return rl.rounds_h > 0 ? Json(value) : Json();
-  };
+  const auto timed = [&](double value) { return rl.rounds_h > 0 ? Json(value) : Json(); };
   Json flags = Json::object();
   for (const auto& [flag, value] : layout_flags({}, rl.layout)) {
     flags[flag] = value;
@@ -243,8 +238,7 @@ Json rl_json(const PlanRequest& request, const Plan& plan) {
             {"samples_usd_h", timed(rl.samples_usd_h)},
             {"syncer_usd_h", timed(rl.sync_usd_h)},
             {"all_prices_known", rl.rounds_h > 0 && rl.prices_known}}},
-          {"budgeted_usd_h",
-           plan.figures.usd_h ? Json(request.budgeted(plan.figures)) : Json()},
+          {"budgeted_usd_h", plan.figures.usd_h ? Json(request.budgeted(plan.figures)) : Json()},
           {"hours", or_null(plan.figures.hours)},
           {"cost_total", or_null(plan.figures.usd)}};
 }
@@ -253,7 +247,8 @@ Json setting_json(const ShapeAnswer& answer, const TrafficSetting& setting) {
   const auto& loss = setting.loss_percent;
   return {{"flag", setting.flag},
           {"value", setting.value},
-          {"picked", std::ranges::count(answer.picks, std::pair(setting.flag, setting.value)) > 0},
+          {"picked",
+           std::ranges::count(answer.picks, config::FlagText{setting.flag, setting.value}) > 0},
           {"effect", setting.effect},
           {"loss_percent_far", loss ? Json((*loss)[0]) : Json()},
           {"loss_percent_near", loss ? Json((*loss)[1]) : Json()},
@@ -285,10 +280,9 @@ Json purchase_json(const ShapeAnswer& answer, const std::optional<Purchase>& pur
     return nullptr;
   }
   const auto& [request, plan] = *purchase;
-  Json out = {
-      {"slots", list_of(plan.islands, [](const Island& one) { return one.slot.text(); })},
-      {"total_usd_h", total_usd_h(request, plan.figures)},
-      {"job", job_json(answer, request, plan)}};
+  Json out = {{"slots", list_of(plan.islands, [](const Island& one) { return one.slot.text(); })},
+              {"total_usd_h", total_usd_h(request, plan.figures)},
+              {"job", job_json(answer, request, plan)}};
   add_speed_json(answer.model, plan.figures, out);
   return out;
 }
@@ -300,9 +294,7 @@ Json cost_json(const ShapeAnswer& answer) {
   if (answer.plan.islands.empty()) {
     return nullptr;
   }
-  const auto only_if = [](bool known, double value) {
-    return known ? Json(value) : Json();
-  };
+  const auto only_if = [](bool known, double value) { return known ? Json(value) : Json(); };
   const bool priced = figures.usd_h.has_value();
   const bool timed = figures.egress_usd_h.has_value();
   const auto setting = [&](const TrafficSetting& one) { return setting_json(answer, one); };
@@ -358,7 +350,7 @@ Json config_json(const FlagValues& flags) {
     const config::FlagSpec* const spec = config::find_flag(config::kLaunch, name);
     if (spec != nullptr && config::is_config_key(*spec) && setting.origin != "default" &&
         setting.origin != "preset") {
-      out[name] = spec->repeats ? Json(flags.list(name)) : Json(setting.text);
+      out[name] = spec->repeats ? Json(flags.list(FlagName::unchecked(name))) : Json(setting.text);
     }
   }
   return out;
@@ -374,13 +366,13 @@ std::string inputs_digest(const ShapeAnswer& answer) {
   }
   market.insert(market.end(), job.market->opted_in.begin(), job.market->opted_in.end());
   std::ranges::sort(market);
-  Json all = Json::array(
-      {YETO_VERSION, config_json(answer.asked), model_json(answer.model), answer.model.revision,
-       priors_json(job), job.history.records, answer.calibration, market});
+  Json all = Json::array({YETO_VERSION, config_json(answer.asked), model_json(answer.model),
+                          answer.model.revision, priors_json(job), job.history.records,
+                          answer.calibration, market});
   for (const auto& [ask, told] : job.market->capacity) {
     all.push_back(Json::array({ask.pool.cloud, ask.pool.region, ask.pool.instance_type,
-                                      ask.pool.spot, ask.nodes, or_null(told.score),
-                                      or_null(told.vcpus_free), told.quota, told.zones}));
+                               ask.pool.spot, ask.nodes, or_null(told.score),
+                               or_null(told.vcpus_free), told.quota, told.zones}));
   }
   const std::string text = compact_json(all);
   return hex(sha256(as_bytes_view(std::string_view(text))));
@@ -401,8 +393,7 @@ std::string shape_json(const ShapeAnswer& answer) {
   const auto together = [&](double Together::* part) {
     return figures.together ? Json((*figures.together).*part) : Json(nullptr);
   };
-  Json memory =
-      plan.islands.empty() ? Json::object() : memory_json(fullest_of(plan.islands));
+  Json memory = plan.islands.empty() ? Json::object() : memory_json(fullest_of(plan.islands));
   memory["mode"] = answer.model.shape.is_known() ? "full" : "coarse";
   Json out = {
       {"schema", "yeto.shape/1"},
@@ -453,9 +444,9 @@ std::string shape_json(const ShapeAnswer& answer) {
     add_speed_json(answer.model, figures, out);
   }
   if (request.job.rl) {
-    out["rl"] = rl_json(request, plan);
+    out["rl"] = rl_plan_json(request, plan);
     for (std::size_t i = 0; i < plan.next_best.size(); ++i) {
-      out["next_best"][i]["rl"] = rl_json(request, plan.next_best[i]);
+      out["next_best"][i]["rl"] = rl_plan_json(request, plan.next_best[i]);
     }
   }
   return json_document(out);
@@ -466,7 +457,7 @@ std::string cost_estimate_json(const ShapeAnswer& answer) {
 }
 
 std::string rl_estimate_json(const ShapeAnswer& answer) {
-  return json_document(rl_json(answer.request, answer.plan));
+  return json_document(rl_plan_json(answer.request, answer.plan));
 }
 
 }  // namespace yeto::fleet

@@ -71,7 +71,7 @@ BackendWish backend_wish(const FlagValues& flags) {
   BackendWish out;
   out.name = flags.text("island-backend", "torch");
   for (std::size_t i = 0; i < out.sizes.size(); ++i) {
-    const char* const flag = kLayoutOptions[i].flag;
+    const FlagName flag = kLayoutOptions[i].flag;
     out.sizes[i] = flags.given(flag) ? static_cast<int>(flags.integer(flag)) : 0;
   }
   // The rules cannot tell what a pattern matches, nor what a model's own code does.

@@ -185,7 +185,8 @@ void MarketData::ask_cloud(const std::string& cloud, const std::vector<Ask>& ask
                               {"spot", pool.spot},
                               {"nodes", nodes}});
   }
-  const Result<CloudAnswer> told = call({cloud, "capacity", canonical_json(params)}, kAccountFreshS);
+  const Result<CloudAnswer> told =
+      call({cloud, "capacity", canonical_json(params)}, kAccountFreshS);
   const Json answers = list_in(told ? told->text : "", "answers");
   if (answers.size() != asks.size()) {
     notes_.push_back(strf("cannot get the availability on {}: {}", cloud,

@@ -136,8 +136,7 @@ std::optional<Experience> recall(const Json& index, const std::string& stamp) {
 
 Experience read_runs(const FlagValues& flags, std::vector<std::string>& notes) {
   const fs::path file = data::CacheFolder::default_dir() / "history.json";
-  const Json before =
-      try_parse_json(flags.on("cache") ? read_text_file(file).value_or("") : "");
+  const Json before = try_parse_json(flags.on("cache") ? read_text_file(file).value_or("") : "");
   const std::vector<RunPaths> runs = Registry(Registry::default_dir()).list();
   Json index;
   Experience out;
@@ -153,8 +152,7 @@ Experience read_runs(const FlagValues& flags, std::vector<std::string>& notes) {
       std::ranges::copy(values, std::back_inserter(out.history.records[key]));
     }
   }
-  if (fresh && flags.on("cache") && !flags.on("dry-run") &&
-      !put_file(file, compact_json(index))) {
+  if (fresh && flags.on("cache") && !flags.on("dry-run") && !put_file(file, compact_json(index))) {
     notes.push_back(
         strf("cannot write {}, so each plan reads all earlier runs again", file.string()));
   }

@@ -20,8 +20,7 @@ std::string file_name(const CloudQuery& query) {
 // The age comes from the file's content, because other programs may touch the file.
 std::optional<CloudAnswer> PriceCache::find(const CloudQuery& query, double now) const {
   try {
-    const auto kept =
-        parse_json(read_text_file(dir / file_name(query)).value_or(""));
+    const auto kept = parse_json(read_text_file(dir / file_name(query)).value_or(""));
     const CloudAnswer answer{kept.at("answer"), now - kept.value("fetched_at", 0.0)};
     const bool whole = kept.at("sha256") == digest_of(query.params + answer.text);
     return whole && answer.age_s >= 0 ? std::optional(answer) : std::nullopt;

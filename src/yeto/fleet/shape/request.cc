@@ -19,11 +19,11 @@ namespace {
 constexpr double kMega = 1e6;
 constexpr double kLargeValues = 64e6;  // from here on values travel in bf16
 
-std::optional<double> number(const FlagValues& flags, std::string_view name, double unit = 1) {
+std::optional<double> number(const FlagValues& flags, FlagName name, double unit = 1) {
   return flags.has(name) ? std::optional(flags.number(name) * unit) : std::nullopt;
 }
 
-double bytes_on_wire(const FlagValues& flags, std::string_view name, double values) {
+double bytes_on_wire(const FlagValues& flags, FlagName name, double values) {
   const bool exact = config::is_rl(flags) && !flags.given("wire-dtype");
   const std::string codec = flags.text(name, exact ? "f32" : flags.text("wire-dtype"));
   if (codec == "q2" || codec == "q4" || (codec == "auto" && config::exchanges_gradients(flags))) {
@@ -41,7 +41,7 @@ TrainShape train_shape(const FlagValues& flags) {
   out.trains_tower = flags.text("train-vision") == "all";
   out.lora_r = flags.number("lora-r");
   out.expert_r = fleet_expert_rank(flags);
-  out.nf4_experts = flags.integer("recipe-version", 3) >= 3;
+  out.nf4_experts = config::recipe_has(flags, Behavior::kQuantizedExperts);
   out.f32_adapter = flags.number("lora-dropout") > 0;
   out.seq_len = flags.number("seq-len");
   out.micro_batch = flags.number("micro-batch-size", 1);
@@ -59,6 +59,7 @@ bool expects_images(const FlagValues& flags) {
   rows.columns = data::parse_columns(flags.list("data-columns")).value_or(rows.columns);
   const auto has_images = [&](const std::string& text) {
     data::Source source;
+    source.version = config::recipe_version_of(flags);
     source.word = data::parse_source(text).value_or(data::SourceWord{});
     return !source.word.place.empty() && data::find_here(source).value_or(false) &&
            data::add_digests(source, false) &&
@@ -70,7 +71,7 @@ bool expects_images(const FlagValues& flags) {
 
 // Names of a comma-separated flag; one that `known` does not give back is refused.
 template <class Known>
-std::vector<std::string> names_of(const FlagValues& flags, std::string_view flag, ErrorCode code,
+std::vector<std::string> names_of(const FlagValues& flags, FlagName flag, ErrorCode code,
                                   Known known, std::vector<FlagError>& errors) {
   std::vector<std::string> out;
   const std::string text = flags.text(flag);
@@ -194,8 +195,8 @@ Copies copies_of(const FlagValues& flags, double values) {
 }
 
 RlWork rl_work(const FlagValues& flags) {
-  const auto count = [&](const char* flag) { return static_cast<int>(flags.integer(flag)); };
-  const auto unless_auto = [&](const char* flag) { return number_of(flags.text(flag)); };
+  const auto count = [&](FlagName flag) { return static_cast<int>(flags.integer(flag)); };
+  const auto unless_auto = [&](FlagName flag) { return number_of(flags.text(flag)); };
   RlWork out;
   out.prompts = flags.number("rollout-batch-size");
   out.responses = flags.number("n-samples-per-prompt");

@@ -31,8 +31,7 @@ std::optional<std::string> local_chat_template(const FlagValues& flags) {
   }
   const std::string own = read(folder / "chat_template.jinja");
   return own.empty()
-             ? text_in(try_parse_json(read(folder / "tokenizer_config.json")),
-                       "chat_template")
+             ? text_in(try_parse_json(read(folder / "tokenizer_config.json")), "chat_template")
              : own;
 }
 
@@ -69,7 +68,8 @@ bool set_default_response_length(const std::string& tokens, FlagValues& flags) {
 }
 
 void allow_for_thinking(FlagValues& flags, std::vector<std::string>& notes) {
-  if (!config::is_rl(flags) || flags.integer("recipe-version") < 3 || !is_thinking_model(flags)) {
+  if (!config::is_rl(flags) || !config::recipe_has(flags, Behavior::kRlThinkingLength) ||
+      !is_thinking_model(flags)) {
     return;
   }
   const double needed = flags.number("rollout-max-prompt-len") + kThinkingTokens;

@@ -39,10 +39,10 @@ std::vector<Slot> named_slots(const FlagValues& flags) {
     if (choice.is_rented() && choice.cloud != "modal" && flags.has("learner-instance-type")) {
       choice.options.insert({"type", {flags.text("learner-instance-type"), {}}});
     }
-    for (const char* kind : {"spot", "on-demand"}) {
+    for (const FlagName kind : FlagNames{"spot", "on-demand"}) {
       if (flags.on(kind) && catalogue().cloud(choice.cloud)->spot == "yes" && !choice.has("spot") &&
           !choice.has("on-demand")) {
-        choice.options[kind] = {};
+        choice.options[std::string(kind)] = {};
       }
     }
   };
@@ -189,18 +189,18 @@ TrafficFreedom traffic_freedom(const FlagValues& flags, bool rents, Names syncer
 FlagTexts picks_of(const FlagValues& flags, const Job& asked, const Job& planned) {
   FlagTexts out;
   if (flags.text("syncer-region") == "auto" && is_rented(planned.syncer_cloud)) {
-    out.emplace_back("syncer-region", syncer_place(planned));
+    out.push_back({"syncer-region", syncer_place(planned)});
   }
   if (planned.exchange.bytes_up != asked.exchange.bytes_up) {
-    out.emplace_back("wire-dtype", planned.exchange.bytes_up == kQ2Bytes ? "q2" : "q4");
+    out.push_back({"wire-dtype", planned.exchange.bytes_up == kQ2Bytes ? "q2" : "q4"});
   }
   if (planned.exchange.interval_steps != asked.exchange.interval_steps) {
-    out.emplace_back("sync-interval-steps", strf("{:g}", planned.exchange.interval_steps));
+    out.push_back({"sync-interval-steps", strf("{:g}", planned.exchange.interval_steps)});
   }
   if (planned.copies.checkpoint_every_s != asked.copies.checkpoint_every_s) {
-    out.emplace_back("checkpoint-every", strf("{:g}", planned.copies.checkpoint_every_s));
+    out.push_back({"checkpoint-every", strf("{:g}", planned.copies.checkpoint_every_s)});
     if (asked.copies.checkpoint_every_s == 0) {
-      out.emplace_back("durability", "interval");
+      out.push_back({"durability", "interval"});
     }
   }
   return out;
@@ -215,7 +215,7 @@ void set_picks(Job asked, const TrafficFreedom& freedom, FlagValues& flags, Shap
     asked.copies.checkpoint_every_s = freedom.gradients->checkpoint_every_s;
   }
   if ((gradients || answer.other_exchange) && flags.text("exchange", "auto") == "auto") {
-    answer.picks.emplace_back("exchange", gradients ? "gradients" : "weights");
+    answer.picks.push_back({"exchange", gradients ? "gradients" : "weights"});
   }
   std::ranges::move(picks_of(flags, asked, planned.job), std::back_inserter(answer.picks));
   for (const auto& [flag, value] : answer.picks) {
@@ -567,7 +567,7 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
              targets != "auto" && targets != "all-linear" && targets != "attention") {
     notes.emplace_back("the estimate treats --lora-targets as all-linear");
   }
-  for (const char* flag : {"train-modules", "dora", "eval-worker"}) {
+  for (const FlagName flag : FlagNames{"train-modules", "dora", "eval-worker"}) {
     if (flags.text(flag, "false") != "false") {
       notes.push_back(strf("the memory estimate does not include --{}", flag));
     }
@@ -641,7 +641,7 @@ FlagValues launch_flags(FlagValues flags, const ShapeAnswer& answer) {
     }
   }
   set_fleets(texts, flags);
-  for (const char* flag : kSearchFlags) {
+  for (const FlagName flag : kSearchFlags) {
     flags.forget(flag);
   }
   return flags;

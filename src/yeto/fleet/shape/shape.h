@@ -47,7 +47,7 @@ ChosenFleet choose_fleet(FlagValues& flags, const DataSize& data = {});
 bool sizes_fleet_to_job(const FlagValues& flags);
 
 // They say what fleet to look for, and so do not go with --gpu.
-inline constexpr const char* kSearchFlags[] = {
+inline constexpr FlagName kSearchFlags[] = {
     "flops", "objective", "clouds", "regions",    "gpus",        "max-islands",     "max-nodes",
     "risk",  "min-score", "top",    "actor-gpus", "actor-nodes", "rollout-num-gpus"};
 
@@ -132,7 +132,7 @@ std::optional<int> age_days(const Offer& offer);
 
 // A setting of the plan that lowers its traffic, whoever chose it.
 struct TrafficSetting {
-  std::string flag;
+  FlagName flag;
   std::string value;
   std::string effect;
   // Percent more validation loss, far from the optimum and near it; nothing if not measured.

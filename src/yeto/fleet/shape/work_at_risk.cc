@@ -31,7 +31,7 @@ std::string work_at_risk(const config::FlagValues& flags, int trainers) {
   }
   if (!flags.has("control-store") &&
       (head.starts_with("ssh:") || store_beside(flags.text("output")).empty())) {
-    return island + (flags.has(rl ? "snapshot-store" : "checkpoint-copy")
+    return island + (flags.has(rl ? FlagName("snapshot-store") : FlagName("checkpoint-copy"))
                          ? "; without --control-store, losing the head node ends the run"
                          : "; without --control-store, losing the head node can lose all training");
   }

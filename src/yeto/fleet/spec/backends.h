@@ -12,7 +12,7 @@ namespace yeto::fleet {
 // An option of a slot, and the flag that it overrides.
 struct LayoutOption {
   const char* option;
-  const char* flag;
+  FlagName flag;
 };
 inline constexpr LayoutOption kLayoutOptions[] = {
     {"tp", "tensor-parallel"}, {"pp", "pipeline-parallel"}, {"ep", "expert-parallel"}};

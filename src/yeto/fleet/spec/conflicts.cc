@@ -85,14 +85,13 @@ std::vector<FlagError> unfit_for_fleet(const FlagValues& values) {
 
 std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t islands) {
   std::vector<FlagError> out = unfit_for_fleet(values);
-  const auto refuse = [&](std::string_view flag, std::string what, std::string why,
-                          std::string hint) {
+  const auto refuse = [&](FlagName flag, std::string what, std::string why, std::string hint) {
     FlagError error = config::error_at(ErrorCode::kConflict, values, flag, std::move(what));
     error.why = std::move(why);
     error.hints.push_back(std::move(hint));
     out.push_back(std::move(error));
   };
-  for (const char* flag : {"quorum", "start-quorum", "min-islands"}) {
+  for (const FlagName flag : FlagNames{"quorum", "start-quorum", "min-islands"}) {
     if (islands > 0 && values.integer(flag) > static_cast<std::int64_t>(islands)) {
       refuse(flag, strf("--{} {} exceeds the number of islands", flag, values.text(flag)),
              strf("--gpu names {} island{}", islands, islands == 1 ? "" : "s"),
@@ -107,7 +106,7 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
            "remove one of them");
   }
   std::string held_out = values.has("val-data") ? "val-data" : "";
-  for (const char* flag : {"val-rows", "val-fraction"}) {
+  for (const FlagName flag : FlagNames{"val-rows", "val-fraction"}) {
     if (values.number(flag) > 0 && !held_out.empty()) {
       refuse(flag, strf("--{} and --{} exclude each other", held_out, flag),
              "validation data comes from a single source",
@@ -121,7 +120,7 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
            "--resume-from continues a run, and --branch-from starts a new one",
            "remove one of them");
   }
-  for (const char* flag : {"allow-weights-only", "adapter-sha256", "adapter-signer"}) {
+  for (const FlagName flag : FlagNames{"allow-weights-only", "adapter-sha256", "adapter-signer"}) {
     const bool branch = values.has("branch-from") && flag != std::string_view("allow-weights-only");
     if (values.given(flag) && !values.has("resume-from") && !branch) {
       refuse(flag, strf("--{} needs --resume-from", flag),
@@ -138,7 +137,7 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
 
 FlagValues without_unused_rental_flags(FlagValues values) {
   for (const FlagError& error : rental_flags_without_rentals(values, parse_islands(values))) {
-    values.forget(error.flag.substr(error.flag.starts_with("--no-") ? 5 : 2));
+    values.forget(FlagName::unchecked(error.flag.substr(error.flag.starts_with("--no-") ? 5 : 2)));
   }
   return values;
 }

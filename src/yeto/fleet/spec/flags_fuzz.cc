@@ -66,8 +66,8 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
       static_cast<void>(forward_argv(line.values, receiver));
     }
     for (const auto& [name, setting] : line.values.all()) {
-      static_cast<void>(line.values.integer(name));
-      static_cast<void>(line.values.number(name));
+      static_cast<void>(line.values.integer(FlagName::unchecked(name)));
+      static_cast<void>(line.values.number(FlagName::unchecked(name)));
     }
   }
   return 0;

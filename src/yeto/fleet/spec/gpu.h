@@ -24,6 +24,8 @@
 namespace yeto::fleet {
 
 using config::FlagError;
+using config::FlagName;
+using config::FlagNames;
 using config::FlagValues;
 
 // An error without a value to quote. `flag` is given with dashes, or empty.

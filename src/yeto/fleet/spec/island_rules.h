@@ -14,7 +14,7 @@
 
 namespace yeto::fleet {
 
-using FlagTexts = std::vector<std::pair<std::string, std::string>>;  // Names without dashes.
+using FlagTexts = std::vector<config::FlagText>;
 
 // The rules about device and size that a trainer on `slot` breaks with any backend and model.
 std::vector<FlagError> device_conflicts(const FlagValues& flags, const Slot& slot);

@@ -26,8 +26,7 @@ std::int64_t count_trainers(const FlagValues& values) {
 }
 
 // The parser of a fleet names --gpu in its errors.
-void add_fleet_errors(std::vector<FlagError> errors, const char* flag,
-                      std::vector<FlagError>& out) {
+void add_fleet_errors(std::vector<FlagError> errors, FlagName flag, std::vector<FlagError>& out) {
   constexpr std::string_view kGpu = "--gpu";
   for (FlagError& error : errors) {
     error.flag = config::dashed(flag);
@@ -39,7 +38,7 @@ void add_fleet_errors(std::vector<FlagError> errors, const char* flag,
 }
 
 // Every machine that an island of this flag may run on, if its type is known already.
-std::vector<Slot> known_machines(const FlagValues& values, const char* flag) {
+std::vector<Slot> known_machines(const FlagValues& values, FlagName flag) {
   const FleetParse parse = parse_fleet(values.text(flag));
   std::vector<Slot> out;
   for (const Slot& slot : parse.errors.empty() ? parse.fleet.slots : std::vector<Slot>()) {
@@ -79,8 +78,8 @@ class RlRules {
   }
 
   void check_flags() {
-    for (const char* flag :
-         {"reward-function", "rl-env", "rollout-url", "teacher-url", "rl-store"}) {
+    for (const FlagName flag :
+         FlagNames{"reward-function", "rl-env", "rollout-url", "teacher-url", "rl-store"}) {
       for (const std::string& value : values_.list(flag)) {
         const bool is_url = value.starts_with("http") || value.starts_with("ws") ||
                             value.starts_with("s3:") || value.starts_with("oss:");
@@ -256,7 +255,7 @@ class RlRules {
 
 FleetParse parse_islands(const FlagValues& values) {
   FleetParse out = parse_fleet(values.text("gpu"));
-  for (const char* flag : std::span(kFleetFlags).subspan(1)) {
+  for (const FlagName flag : std::span(kFleetFlags).subspan(1)) {
     if (values.has(flag)) {
       FleetParse more = parse_fleet(values.text(flag));
       std::ranges::move(more.fleet.slots, std::back_inserter(out.fleet.slots));
@@ -268,7 +267,7 @@ FleetParse parse_islands(const FlagValues& values) {
 
 std::vector<FlagError> island_refusals(const FlagValues& values) {
   std::vector<FlagError> out;
-  for (const char* flag : kFleetFlags) {
+  for (const FlagName flag : kFleetFlags) {
     if (values.has(flag)) {
       const FleetParse parse = parse_fleet(values.text(flag));
       add_fleet_errors(
@@ -282,13 +281,13 @@ std::vector<FlagError> island_refusals(const FlagValues& values) {
 std::vector<FlagError> rl_conflicts(const FlagValues& values) { return RlRules(values).check(); }
 
 void set_rl_sync(FlagValues& values) {
-  const auto set = [&](const char* flag, const char* text) {
+  const auto set = [&](FlagName flag, const char* text) {
     if (!values.given(flag)) {
       values.set(flag, {text, "", "rule"});
     }
   };
-  const auto any_given = [&](std::initializer_list<const char*> flags) {
-    return std::ranges::any_of(flags, [&](const char* flag) { return values.given(flag); });
+  const auto any_given = [&](FlagNames flags) {
+    return std::ranges::any_of(flags, [&](FlagName flag) { return values.given(flag); });
   };
   const bool alone = count_trainers(values) == 1;
   set("sync-interval-steps", alone ? "1000000" : "0");

@@ -10,7 +10,7 @@
 namespace yeto::fleet {
 
 // The flags that name islands, in the order of the seats: trainers come first.
-inline constexpr const char* kFleetFlags[] = {"gpu", "rl-rollout-fleet", "teacher-island"};
+inline constexpr FlagName kFleetFlags[] = {"gpu", "rl-rollout-fleet", "teacher-island"};
 
 // The islands of all these flags. Without --gpu it has an error.
 FleetParse parse_islands(const FlagValues& values);

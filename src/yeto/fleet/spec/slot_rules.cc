@@ -135,7 +135,7 @@ const char* wrong_value(Form form, const std::string& value) {
 std::optional<Complaint> broken_range(const std::string& name, const SlotOption& option) {
   std::string_view flag = name == "ranks" ? "ranks" : "";
   for (const LayoutOption& layout : kLayoutOptions) {
-    flag = name == layout.option ? layout.flag : flag;
+    flag = name == layout.option ? std::string_view(layout.flag) : flag;
   }
   const config::FlagSpec* const spec =
       flag.empty() ? nullptr : config::find_flag(config::kLaunch, flag);

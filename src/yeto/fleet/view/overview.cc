@@ -16,8 +16,7 @@ namespace {
 constexpr const char* kViewSchema = "yeto.view/1";
 
 Json folder_and_status(const RunStatus& status) {
-  return {{"folder", status.paths.root.string()},
-          {"status", try_parse_json(status_json(status))}};
+  return {{"folder", status.paths.root.string()}, {"status", try_parse_json(status_json(status))}};
 }
 
 // Adds the machines, the traffic and the events of one journal. Returns its damaged lines.
@@ -71,9 +70,10 @@ std::string overview_json(const RunPaths& paths) {
   // A run stops so much below --max-cost, to pay for saving its result.
   out["reserved_usd"] = usd_of(status.usd_h.value_or(0), RentConfig{}.reserve);
   out["flags"] = Json::object();
-  for (const char* name : {"model", "model-kind", "training-mode", "max-cost", "rl-store"}) {
+  for (const FlagName name :
+       FlagNames{"model", "model-kind", "training-mode", "max-cost", "rl-store"}) {
     if (look.record && look.record->flags.has(name)) {
-      out["flags"][name] = look.record->flags.text(name);
+      out["flags"][std::string(name)] = look.record->flags.text(name);
     }
   }
   return json_line(out);

@@ -12,9 +12,9 @@
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/rent/ledger.h"
-#include "yeto/fleet/run/problems_json.h"
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/outline.h"
+#include "yeto/fleet/run/problems_json.h"
 #include "yeto/fleet/view/problems.h"
 
 namespace yeto::fleet {
@@ -391,29 +391,29 @@ Json run_json(const RunStatus& run) {
     }
   }
   Json out = {{"schema", "yeto.status/1"},
-                     {"name", run.name},
-                     {"run_id", or_null(run.run_id)},
-                     {"state", run.state},
-                     {"phase", or_null(run.phase)},
-                     {"exit", or_null(run.exit)},
-                     {"global_step", or_null(run.global_step)},
-                     {"total_steps", or_null(run.total_steps)},
-                     {"loss", or_null(run.loss)},
-                     {"tokens_per_s", or_null(run.tokens_per_s)},
-                     {"usd_per_h", or_null(run.usd_h)},
-                     {"spent_usd", or_null(run.spent_usd)},
-                     {"checked_at", utc_text(run.checked_at)},
-                     {"age_s", or_null(run.age_s)},
-                     {"islands", islands},
-                     {"warnings", warnings},
-                     {"progress", or_null(run.progress)},
-                     {"eta_s", or_null(run.eta_s)},
-                     {"error", or_null(run.error)},
-                     {"artifact", or_null(run.artifact)},
-                     {"problems", problems_json<Json>(run.problems)},
-                     {"last_step_age_s", or_null(run.last_step_age_s)},
-                     {"heldout_loss_before", value_json(run.facts.heldout_loss.before)},
-                     {"heldout_loss_latest", value_json(run.facts.heldout_loss.latest)}};
+              {"name", run.name},
+              {"run_id", or_null(run.run_id)},
+              {"state", run.state},
+              {"phase", or_null(run.phase)},
+              {"exit", or_null(run.exit)},
+              {"global_step", or_null(run.global_step)},
+              {"total_steps", or_null(run.total_steps)},
+              {"loss", or_null(run.loss)},
+              {"tokens_per_s", or_null(run.tokens_per_s)},
+              {"usd_per_h", or_null(run.usd_h)},
+              {"spent_usd", or_null(run.spent_usd)},
+              {"checked_at", utc_text(run.checked_at)},
+              {"age_s", or_null(run.age_s)},
+              {"islands", islands},
+              {"warnings", warnings},
+              {"progress", or_null(run.progress)},
+              {"eta_s", or_null(run.eta_s)},
+              {"error", or_null(run.error)},
+              {"artifact", or_null(run.artifact)},
+              {"problems", problems_json<Json>(run.problems)},
+              {"last_step_age_s", or_null(run.last_step_age_s)},
+              {"heldout_loss_before", value_json(run.facts.heldout_loss.before)},
+              {"heldout_loss_latest", value_json(run.facts.heldout_loss.latest)}};
   if (const RunFacts& facts = run.facts; !facts.metrics.empty() || !facts.heldout_before.empty()) {
     out["metrics"] = facts.metrics;
     out["heldout_metrics_before"] = facts.heldout_before;

@@ -37,9 +37,7 @@ std::string table_json(const Table& rows, const std::vector<std::string>& warnin
     for (std::size_t row = 1; row < rows.size(); ++row) {
       const std::string& text = rows[row][column];
       const Json number = try_parse_json(text);
-      out["rows"][row - 1][key] = number.is_number() ? number
-                                  : text == "-"      ? Json()
-                                                     : Json(text);
+      out["rows"][row - 1][key] = number.is_number() ? number : text == "-" ? Json() : Json(text);
     }
   }
   return json_document(out);

@@ -89,7 +89,7 @@ std::vector<Seat> read_seats(const FlagValues& flags, std::vector<FlagError>& er
 void read_fixed_roster(const FlagValues& flags, SyncerRequest& request) {
   CoreOptions& core = request.options.core;
   if (flags.text("roster") != "fixed") {
-    for (const char* flag : {"seats", "recover-timeout"}) {
+    for (const config::FlagName flag : config::FlagNames{"seats", "recover-timeout"}) {
       if (flags.given(flag)) {
         request.errors.push_back(error_at(ErrorCode::kConflict, flags, flag,
                                           strf("--{} requires --roster fixed", flag),
@@ -184,7 +184,7 @@ void check_together(const FlagValues& flags, std::vector<FlagError>& errors) {
 }
 
 // The address of a flag; nothing if it is refused.
-std::optional<net::Address> read_address(const FlagValues& flags, const char* flag,
+std::optional<net::Address> read_address(const FlagValues& flags, config::FlagName flag,
                                          std::vector<FlagError>& errors) {
   const Result<net::Address> address = net::parse_address(flags.text(flag));
   if (address) {

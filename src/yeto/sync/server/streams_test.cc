@@ -23,7 +23,7 @@ namespace yeto::sync {
 namespace streams_test {
 
 constexpr Nanos kWait = 60 * kSecond;
-constexpr std::uint64_t kReconnects = kSanitized ? 1'000 : 10'000;
+const std::uint64_t kReconnects = search_size(10'000);
 
 Layout two_fragments(std::uint64_t rows) {
   std::vector<TensorSpec> tensors;
