@@ -18,14 +18,15 @@ import sys
 import tempfile
 from pathlib import Path
 
-import setup
+from setup_steps import SetupError, digest_of
+from setup_system import APT_BUILD
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "yeto" / "aarch64"
 HOST_PACKAGES = ["g++-aarch64-linux-gnu", "qemu-user-static"]
 # Of what those depend on, the rest is what the machine's own g++ needs too.
 CROSS_ONLY = re.compile("aarch64|-cross|qemu")
 TARGET_PACKAGES = [
-    *(name for name, _, _ in setup.APT_BUILD if name.endswith("-dev")),
+    *(name for name, _, _ in APT_BUILD if name.endswith("-dev")),
     "libgtest-dev", "libpython3-dev", "python3-minimal", "python3-numpy",
 ]  # fmt: skip
 
@@ -33,7 +34,7 @@ TARGET_PACKAGES = [
 def output_of(command: list[str], folder: Path) -> str:
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
     if done.returncode != 0:
-        raise setup.SetupError(f"{shlex.join(command)} failed:\n{done.stdout}{done.stderr}")
+        raise SetupError(f"{shlex.join(command)} failed:\n{done.stdout}{done.stderr}")
     return done.stdout
 
 
@@ -93,11 +94,11 @@ def write_tools(root: Path) -> None:
 
 def prepare() -> Path:
     """The folder with everything, which is made if it is not there. Raises SetupError."""
-    root = CACHE / setup.digest_of([*HOST_PACKAGES, *TARGET_PACKAGES])[:12]
+    root = CACHE / digest_of([*HOST_PACKAGES, *TARGET_PACKAGES])[:12]
     if (root / "complete").exists():
         return root
     if not shutil.which("apt-get"):
-        raise setup.SetupError("the build for aarch64 needs Debian's apt-get, which was not found")
+        raise SetupError("the build for aarch64 needs Debian's apt-get, which was not found")
     shutil.rmtree(root, ignore_errors=True)
     root.mkdir(parents=True)
     with tempfile.TemporaryDirectory() as folder:
@@ -112,5 +113,5 @@ def prepare() -> Path:
 if __name__ == "__main__":
     try:
         print(prepare())
-    except setup.SetupError as error:
+    except SetupError as error:
         sys.exit(f"aarch64: {error}")

@@ -1,83 +1,68 @@
 # SPDX-License-Identifier: Apache-2.0
 """Everything a fresh clone needs before it can run, build or test; safe to repeat.
 
-    scripts/setup [run|demo|test|lint] [--quiet]
+    scripts/setup [PROFILE] [--quiet] [--no-build]
 
-run   system packages, .venv with the training packages, `yeto` built and installed into it
-demo  run, and the language model of the demos
-test  run, and the packages of the tests and linters, clang, the RL frameworks among them
-lint  only the Python packages of the linters
+build      system packages, and .venv with `yeto` built and installed into it
+run        build, and the packages for training and evaluating language models (the default)
+demo       run, and the language model of the demos
+diffusion  run, and the packages for diffusion models
+test       diffusion, and the packages of the tests and linters, the RL frameworks among them
+check      test, and clang with its sanitizers and clang-tidy
+lint       only the Python packages of the linters
 
-Each step leaves a stamp: a digest of what it was made from. A step whose stamp still fits is not
-done again, so a second start takes about a second. Standard library only.
+The compiler starts as soon as it has what it needs, and the rest is installed meanwhile.
+Standard library only.
 """
 
 from __future__ import annotations
 
 import argparse
 import fcntl
-import hashlib
 import os
-import platform
-import re
 import shutil
 import subprocess
 import sys
-import tempfile
 import time
-import tomllib
+from collections.abc import Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-VENV = ROOT / ".venv"
-PYTHON = VENV / "bin" / "python"
-PIP = [str(PYTHON), "-m", "pip", "--disable-pip-version-check"]
-# Python compiles what it imports. Compiling all of PyTorch and SkyPilot ahead takes minutes.
-INSTALL = ["install", "--no-compile"]
-PROGRESS_SECONDS = 15
-STAMPS = VENV / "yeto-stamps"
-# Yeto builds with 3.24, but older unity builds name the clone's folder and miss the compiler cache.
-CMAKE_MIN = (4, 0)
+from setup_python import (
+    PIP,
+    TORCH,
+    build_packages,
+    extras,
+    launcher_packages,
+    make_venv,
+    python_packages,
+    torch_package,
+)
+from setup_steps import (
+    PYTHON,
+    ROOT,
+    VENV,
+    Reporter,
+    SetupError,
+    digest_of_files,
+    run,
+    stamp_fits,
+    write_stamp,
+)
+from setup_steps import progress_of as progress_of
+from setup_system import (
+    APT_BUILD,
+    APT_CCACHE,
+    APT_CHECK,
+    APT_GTEST,
+    APT_TEST,
+    conda_toolchain,
+    system_packages,
+)
 
-# Debian's names. `a|b` is the first of these that the distribution has. A package whose program is
-# already on PATH (third column) is not asked for again.
-APT_BUILD = [
-    ("g++", "c++ compiler", None),
-    ("cmake", "build files", "cmake"),
-    ("ninja-build", "build", "ninja"),
-    ("ccache", "compiler cache", "ccache"),
-    ("libasio-dev", "sockets", None),
-    ("libssl-dev", "digests", None),
-    ("nlohmann-json3-dev", "JSON", None),
-    ("libfmt-dev", "text", None),
-    ("libexpected-dev", "results", None),
-    ("libxxhash-dev", "checksums", None),
-    ("libeigen3-dev", "matrix products", None),
-    ("zlib1g-dev", "packed rows", None),
-    ("libzstd-dev", "packed rows", None),
-    ("libpcre2-dev", "regular expressions", None),
-    ("libyaml-cpp-dev", "config files", None),
-    ("libjs-chart.js", "charts of the dashboard", None),
-]
-APT_TEST = [
-    ("libgtest-dev", "C++ tests", None),
-    ("procps", "process tests", "ps"),
-    ("openssl", "certificates of tests", "openssl"),
-    ("openssh-server", "hosts of tests", "sshd"),
-    ("rsync", "files for them", "rsync"),
-    ("iproute2", "their network", "ip"),
-    ("bubblewrap", "machines of the cloud lab", "bwrap"),
-    ("chromium", "browser of the dashboard's tests", "chromium"),
-    ("curl", "notices of spot machines", "curl"),
-    ("clang-19|clang-20|clang", "compiler of the C++ tests", None),
-    ("libclang-rt-19-dev|libclang-rt-20-dev|libclang-rt-dev", "its sanitizers", None),
-    ("lld-19|lld-20|lld", "its linker", None),
-    ("clang-tidy-22|clang-tidy-21|clang-tidy-19|clang-tidy", "static analysis", None),
-]
-# The version that `make test` runs and that nodes prefer, out of the range of pyproject.toml.
-TORCH = "torch==2.13.0"
-PIP_BUILD = ["pip>=24", "scikit-build-core>=1.0", "nanobind>=2.15"]
+PROFILES = ("build", "run", "demo", "diffusion", "test", "check", "lint")
+TEST_PROFILES = ("test", "check")
+WHEEL_FOLDER = ROOT / "build" / "installed"  # It holds the wheel that .venv has.
 # What the wheel is made from; tests and READMEs of rooms are not part of it.
 WHEEL_INPUTS = [
     "CMakeLists.txt", "pyproject.toml", "README.md", "LICENSE", "cmake", "include", "src", "apps",
@@ -85,222 +70,13 @@ WHEEL_INPUTS = [
 ]  # fmt: skip
 
 
-class SetupError(Exception):
-    """A step failed in a way that the reader can mend; the text says how."""
-
-    def __init__(self, text: str, output: str = "") -> None:
-        super().__init__(text)
-        self.output = output  # all that the failed command printed
-
-
-class Reporter:
-    """Prints one line per step. Quiet: only steps that do something."""
-
-    def __init__(self, quiet: bool) -> None:
-        self.quiet = quiet
-
-    def ready(self, what: str) -> None:
-        if not self.quiet:
-            print(f"setup: {what}: ready", flush=True)
-
-    def doing(self, what: str) -> None:
-        print(f"setup: {what}", flush=True)
-
-
-def progress_of(output: str) -> str:
-    """How far a command is: the last count of pytest, ninja or ctest, or else its last line."""
-    if shares := re.findall(r"\[ *(\d+%)\]$", output, re.MULTILINE):
-        return f"{shares[-1]} of the tests"
-    counts = re.findall(r"^\s*\[?(\d+)/(\d+)(?:\]| Test) ", output, re.MULTILINE)
-    if counts:
-        return f"{counts[-1][0]} of {counts[-1][1]} steps"
-    lines = [line.strip() for line in output.splitlines() if line.strip() and "WARNING" not in line]
-    return lines[-1][:80] if lines else ""
-
-
-def run(command: list[str], what: str, env: dict[str, str] | None = None) -> None:
-    """Runs a command and shows its progress. Its whole output is shown only if it fails."""
-    begin = time.monotonic()
-    with tempfile.NamedTemporaryFile() as log, subprocess.Popen(
-        command, cwd=ROOT, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT
-    ) as process:  # fmt: skip
-        while process.poll() is None:
-            try:
-                process.wait(PROGRESS_SECONDS)
-            except subprocess.TimeoutExpired:
-                progress = progress_of(Path(log.name).read_text(errors="replace"))
-                print(f"setup: {what}, {time.monotonic() - begin:.0f} s: {progress}", flush=True)
-        output = Path(log.name).read_text(errors="replace")
-    if process.returncode != 0:
-        tail = "\n".join(output.splitlines()[-60:])
-        text = f"{what} failed (exit {process.returncode}): {' '.join(command)}\n{tail}"
-        raise SetupError(text, output)
-
-
-def digest_of(parts: list[str]) -> str:
-    return hashlib.sha256("\0".join(parts).encode()).hexdigest()
-
-
-def digest_of_files(names: list[str]) -> str:
-    """SHA-256 over the paths and contents of the files under the given names, tests left out."""
-    total = hashlib.sha256()
-    for name in names:
-        top = ROOT / name
-        files = [top] if top.is_file() else sorted(p for p in top.rglob("*") if p.is_file())
-        for path in files:
-            relative = path.relative_to(ROOT).as_posix()
-            if "__pycache__" in relative or relative.endswith(("_test.cc", "_fuzz.cc")):
-                continue
-            if relative.endswith("README.md") and relative != "README.md":
-                continue
-            total.update(relative.encode() + b"\0" + hashlib.sha256(path.read_bytes()).digest())
-    return total.hexdigest()
-
-
-def stamp_fits(name: str, digest: str) -> bool:
-    path = STAMPS / name
-    return path.is_file() and path.read_text() == digest
-
-
-def write_stamp(name: str, digest: str) -> None:
-    STAMPS.mkdir(parents=True, exist_ok=True)
-    temporary = STAMPS / f".{name}.new"
-    temporary.write_text(digest)
-    temporary.replace(STAMPS / name)
-
-
-# --- system packages ----------------------------------------------------------------------------
-
-
-def installed_packages() -> set[str]:
-    query = subprocess.run(
-        ["dpkg-query", "-W", "-f", "${Package} ${db:Status-Abbrev}\n"],
-        capture_output=True, text=True, check=True,
-    )  # fmt: skip
-    pairs = (line.split() for line in query.stdout.splitlines())
-    return {pair[0] for pair in pairs if len(pair) > 1 and pair[1].startswith("ii")}
-
-
-def missing_packages(wanted: list[tuple[str, str, str | None]]) -> list[str]:
-    """Entries (with their alternatives) that are neither installed nor on PATH."""
-    have = installed_packages()
-    missing = []
-    for names, _, program in wanted:
-        if program and shutil.which(program):
-            continue
-        if not any(name in have for name in names.split("|")):
-            missing.append(names)
-    return missing
-
-
-def choose_available(names: str) -> str:
-    """The first alternative that apt knows, or the first one, so that apt says what is wrong."""
-    for name in names.split("|"):
-        known = subprocess.run(["apt-cache", "show", name], capture_output=True, check=False)
-        if known.returncode == 0 and known.stdout:
-            return name
-    return names.split("|")[0]
-
-
-def system_packages(wanted: list[tuple[str, str, str | None]], say: Reporter) -> None:
-    if shutil.which("dpkg-query") is None:
-        say.ready("system packages (no dpkg here; CMake names what it does not find)")
-        return
-    missing = missing_packages(wanted)
-    if not missing:
-        say.ready("system packages")
-        return
-    first = [names.split("|")[0] for names in missing]
-    if os.geteuid() != 0:
-        if missing == ["ccache"]:
-            say.ready("system packages (without ccache, so builds are not cached)")
-            return
-        raise SetupError(
-            f"these system packages are missing: {' '.join(first)}\n"
-            f"  Install them with: sudo apt-get install {' '.join(first)}\n"
-            "  Then run the same command again."
-        )
-    say.doing(f"installing system packages: {' '.join(first)}")
-    env = dict(os.environ, DEBIAN_FRONTEND="noninteractive")
-    run(["apt-get", "update", "-qq"], "apt-get update", env)
-    chosen = [choose_available(names) for names in missing]
-    run(["apt-get", "install", "-y", "-qq", "--no-install-recommends", *chosen],
-        "apt-get install", env)  # fmt: skip
-
-
-# --- Python packages ----------------------------------------------------------------------------
-
-
-def make_venv(say: Reporter) -> None:
-    identity = f"{sys.version}\n{os.path.realpath(sys.base_prefix)}"
-    marker = VENV / "yeto-python"
-    if PYTHON.exists() and marker.is_file() and marker.read_text() == identity:
-        say.ready(".venv")
-        return
-    say.doing(f"making .venv with Python {platform.python_version()}")
-    if VENV.exists():
-        shutil.rmtree(VENV)
-    run([sys.executable, "-m", "venv", str(VENV)], "making the virtual environment")
-    marker.write_text(identity)
-
-
-def cmake_on_path() -> bool:
-    """Whether a cmake of at least CMAKE_MIN is on PATH; an older one is replaced by pip's."""
-    program = shutil.which("cmake")
-    if program is None:
-        return False
-    text = subprocess.run([program, "--version"], capture_output=True, text=True, check=False)
-    found = re.search(r"version (\d+)\.(\d+)", text.stdout)
-    return found is not None and (int(found[1]), int(found[2])) >= CMAKE_MIN
-
-
-def extras(names: list[str]) -> list[str]:
-    with open(ROOT / "pyproject.toml", "rb") as file:
-        table = tomllib.load(file)["project"]["optional-dependencies"]
-    # An extra may name other extras of Yeto, which are installed by their own step.
-    return [one for name in names for one in table[name] if not one.startswith("yeto[")]
-
-
-def python_packages(stamp: str, requirements: list[str], say: Reporter) -> None:
-    digest = digest_of(requirements)
-    if stamp_fits(stamp, digest):
-        say.ready(f"Python packages ({stamp})")
-        return
-    say.doing(f"installing Python packages ({stamp}): {' '.join(requirements)}")
-    run([*PIP, *INSTALL, *requirements], f"pip install ({stamp})")
-    write_stamp(stamp, digest)
-
-
-def launcher_packages(say: Reporter) -> None:
-    """SkyPilot, which does not fit beside the training packages, where the bridge looks for it."""
-    sys.path.insert(0, str(ROOT / "python"))
-    from yeto.bridge.sky_environment import requirement
-
-    home, requirements = VENV / "launcher", [requirement([])]
-    digest = digest_of([*requirements, str(ROOT)])
-    if stamp_fits("launcher", digest):
-        say.ready("Python packages (launcher)")
-        return
-    say.doing(f"installing Python packages (launcher): {' '.join(requirements)}")
-    run([sys.executable, "-m", "venv", str(home)], "making the launcher's environment")
-    run([str(home / "bin" / "python"), *PIP[1:], *INSTALL, *requirements], "pip install (launcher)")
-    (packages,) = home.glob("lib/python*/site-packages")
-    (packages / "yeto.pth").write_text(f"{ROOT / 'python'}\n")
-    write_stamp("launcher", digest)
-
-
-def engine_packages() -> None:
-    """vLLM, SGLang, Miles and verl for the tests, kept in the user's cache, for all clones."""
-    run([str(PYTHON), "tests/shared/engine_envs.py"], "installing the RL engines and frameworks")
-
-
-# --- yeto itself --------------------------------------------------------------------------------
-
-
 def build_environment() -> dict[str, str]:
     env = dict(os.environ)
+    if conda := conda_toolchain():
+        env["PATH"] = f"{conda / 'bin'}{os.pathsep}{env.get('PATH', '')}"
+        env.update(CC="gcc", CXX="g++")
     env["PATH"] = f"{VENV / 'bin'}{os.pathsep}{env.get('PATH', '')}"
-    if shutil.which("ccache"):
+    if shutil.which("ccache", path=env["PATH"]):
         env.setdefault("CMAKE_CXX_COMPILER_LAUNCHER", "ccache")
         env.setdefault("CMAKE_C_COMPILER_LAUNCHER", "ccache")
         # A clone in another folder then finds the same objects in the compiler cache.
@@ -316,31 +92,40 @@ def build_environment() -> dict[str, str]:
     return env
 
 
-def build_wheel(warnings_are_errors: bool) -> Path:
-    dist = ROOT / "dist"
-    if dist.exists():
-        shutil.rmtree(dist)
-    define = f"--config-settings=cmake.define.YETO_WERROR={'ON' if warnings_are_errors else 'OFF'}"
-    run([*PIP, "wheel", "-v", "--no-deps", "--no-build-isolation", define, "-w", str(dist), "."],
-        "building the wheel", build_environment())  # fmt: skip
-    wheels = sorted(dist.glob("yeto-*.whl"))
-    if len(wheels) != 1:
-        raise SetupError(f"expected one wheel in dist/, found {[w.name for w in wheels]}")
-    return wheels[0]
+def has_tested_compiler() -> bool:
+    """Whether it is g++ 12. Others warn of more, and a second try would compile all again."""
+    asked = subprocess.run(
+        "${CXX:-c++} -dumpversion", shell=True, env=build_environment(), capture_output=True
+    )
+    return asked.stdout.startswith(b"12")
 
 
-def build_wheel_anywhere(say: Reporter) -> Path:
-    """First with the flags of the tests, so that the compiler cache serves both.
+def build_wheel(
+    say: Reporter,
+    warnings_are_errors: bool = False,
+    python: Path = PYTHON,
+    folder: Path = WHEEL_FOLDER,
+    settings: Sequence[str] = (),
+) -> Path:
+    """With the tested compiler, every profile builds with -Werror, so that they share objects.
 
-    A compiler newer than ours may warn of more; that must not keep a user from his wheel.
+    Other libraries may still cause a warning, which must not keep a user from the wheel.
+    `settings` are for scikit-build-core.
     """
+    shutil.rmtree(folder, ignore_errors=True)
+    command = [str(python), *PIP[1:], "wheel", "-v", "--no-deps", "--no-build-isolation"]
+    command += ["-w", str(folder), ".", *(f"--config-settings={one}" for one in settings)]
+    werror = "--config-settings=cmake.define.YETO_WERROR="
+    first_try = "ON" if has_tested_compiler() else "OFF"
     try:
-        return build_wheel(warnings_are_errors=True)
+        run([*command, werror + first_try], "building the wheel", build_environment())
     except SetupError as error:
-        if "[-Werror" not in error.output:
+        if warnings_are_errors or "[-Werror" not in error.output:
             raise
-    say.doing("this compiler has new warnings; building again without -Werror")
-    return build_wheel(warnings_are_errors=False)
+        say.doing("the compiler has warnings; building again without -Werror")
+        run([*command, f"{werror}OFF"], "building the wheel", build_environment())
+    (wheel,) = folder.glob("yeto-*.whl")
+    return wheel
 
 
 def install_yeto(
@@ -348,12 +133,12 @@ def install_yeto(
 ) -> None:
     """`packages` is an installation into .venv that runs while the wheel compiles."""
     digest = digest_of_files(WHEEL_INPUTS)
-    if stamp_fits("yeto", digest):
+    if stamp_fits("yeto", digest) and any(WHEEL_FOLDER.glob("*.whl")):
         say.ready("yeto")
         return
-    say.doing("building yeto (a few minutes the first time) and installing it into .venv")
+    say.doing("building yeto (several minutes the first time) and installing it into .venv")
     begin = time.monotonic()
-    wheel = build_wheel(True) if warnings_are_errors else build_wheel_anywhere(say)
+    wheel = build_wheel(say, warnings_are_errors)
     if packages:
         packages.result()
     run([*PIP, "install", "--no-deps", "--force-reinstall", str(wheel)],
@@ -362,42 +147,61 @@ def install_yeto(
     say.doing(f"yeto installed ({time.monotonic() - begin:.0f} s)")
 
 
-def all_packages(profile: str, say: Reporter) -> None:
-    with ThreadPoolExecutor(max_workers=1) as pool:  # pip uses one core
-        launcher = pool.submit(launcher_packages, say) if profile == "test" else None
-        names = ["train", "plot", "data", "rl-rollout", "media", "diffusion"]
-        python_packages("train", [TORCH, *extras(names)], say)
-        if profile == "demo":
-            run([str(PYTHON), "scripts/demo_model.py"], "downloading the demo's model")
-        if launcher:
-            names = ["object-store", "modal", "wandb", "mlx", "test", "dev"]
-            python_packages("test", extras(names), say)
-            launcher.result()
-            engine_packages()
+def runtime_packages(profile: str, say: Reporter) -> None:
+    if profile == "build":
+        return
+    torch_package(say)
+    python_packages("train", [TORCH, *extras(["rl"])], say)
+    if profile == "demo":
+        run([str(PYTHON), "scripts/demo_model.py"], "downloading the demo's model")
+    if profile in ("diffusion", *TEST_PROFILES):
+        python_packages("diffusion", [TORCH, *extras(["diffusion"])], say)
+    if profile in TEST_PROFILES:
+        names = ["object-store", "modal", "wandb", "mlx", "test", "dev"]
+        python_packages("test", extras(names), say)
+        launcher_packages(say)
+        # vLLM, SGLang, Miles and verl are kept in the user's cache, for all clones.
+        run(
+            [str(PYTHON), "tests/shared/engine_envs.py"], "installing the RL engines and frameworks"
+        )
+
+
+def compiler_and_libraries(profile: str, say: Reporter) -> None:
+    if conda_toolchain():
+        say.ready("compiler and libraries from conda-forge")
+        return
+    gtest = APT_GTEST if profile in TEST_PROFILES else []
+    system_packages(APT_BUILD + APT_CCACHE + gtest, say, required=False)
+
+
+def programs_of_tests(profile: str, say: Reporter) -> None:
+    if profile in TEST_PROFILES:
+        system_packages(APT_TEST + (APT_CHECK if profile == "check" else []), say)
 
 
 def set_up(profile: str, build_yeto: bool, say: Reporter) -> None:
-    if profile != "lint":
-        system_packages(APT_BUILD + (APT_TEST if profile == "test" else []), say)
-    make_venv(say)
     if profile == "lint":
+        make_venv(say)
         python_packages("lint", extras(["dev"]), say)
         return
-    build = PIP_BUILD + ([] if cmake_on_path() else ["cmake>=4"])
-    build += [] if shutil.which("ninja") else ["ninja"]
-    python_packages("build", build, say)
-    with ThreadPoolExecutor(max_workers=1) as pool:
-        packages = pool.submit(all_packages, profile, say)
+    with ThreadPoolExecutor(max_workers=1) as apt, ThreadPoolExecutor(max_workers=1) as pip:
+        compiler = apt.submit(compiler_and_libraries, profile, say)
+        programs = apt.submit(programs_of_tests, profile, say)
+        if os.geteuid() != 0:  # Then it only checks, and should fail before the long steps.
+            programs.result()
+        make_venv(say)
+        build_packages(say)
+        packages = pip.submit(runtime_packages, profile, say)
+        compiler.result()
         if build_yeto:
-            install_yeto(profile == "test", say, packages)
+            install_yeto(profile in TEST_PROFILES, say, packages)
         packages.result()
+        programs.result()
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="Sets up a fresh clone of Yeto.")
-    parser.add_argument(
-        "profile", nargs="?", default="run", choices=["run", "demo", "test", "lint"]
-    )
+    parser.add_argument("profile", nargs="?", default="run", choices=PROFILES)
     parser.add_argument("--quiet", action="store_true", help="print only what is being done")
     parser.add_argument("--no-build", action="store_true", help="do not build yeto itself")
     arguments = parser.parse_args()

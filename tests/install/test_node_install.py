@@ -203,5 +203,5 @@ def test_an_ascend_node_needs_no_cuda_package(processor):
 
 
 def test_set_up_installs_the_version_that_nodes_prefer():
-    assert f'"torch=={CPU.version}"' in (ROOT / "scripts/setup.py").read_text()
+    assert f'"torch=={CPU.version}"' in (ROOT / "scripts/setup_python.py").read_text()
     assert CPU.version == CUDA_13.version

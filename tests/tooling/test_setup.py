@@ -4,12 +4,16 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
 import setup
+import setup_python
+import setup_steps
+import setup_system
 
 
 @pytest.fixture
@@ -18,7 +22,7 @@ def quiet() -> setup.Reporter:
 
 
 def test_stamp_fits_only_the_same_inputs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(setup, "STAMPS", tmp_path / "stamps")
+    monkeypatch.setattr(setup_steps, "STAMPS", tmp_path / "stamps")
     assert not setup.stamp_fits("train", "a")
     setup.write_stamp("train", "a")
     assert setup.stamp_fits("train", "a")
@@ -29,8 +33,8 @@ def test_packages_are_not_installed_twice(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quiet: setup.Reporter
 ) -> None:
     calls: list[list[str]] = []
-    monkeypatch.setattr(setup, "STAMPS", tmp_path / "stamps")
-    monkeypatch.setattr(setup, "run", lambda command, what, env=None: calls.append(command))
+    monkeypatch.setattr(setup_steps, "STAMPS", tmp_path / "stamps")
+    monkeypatch.setattr(setup_python, "install", lambda names, what: calls.append(names))
     for requirements in (["torch"], ["torch"], ["torch", "peft"]):
         setup.python_packages("train", requirements, quiet)
     assert [command[-1] for command in calls] == ["torch", "peft"]
@@ -39,7 +43,7 @@ def test_packages_are_not_installed_twice(
 def test_wheel_digest_follows_sources_but_not_tests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(setup, "ROOT", tmp_path)
+    monkeypatch.setattr(setup_steps, "ROOT", tmp_path)
     (tmp_path / "src").mkdir()
     source, test = tmp_path / "src" / "a.cc", tmp_path / "src" / "a_test.cc"
     source.write_text("1")
@@ -50,50 +54,49 @@ def test_wheel_digest_follows_sources_but_not_tests(
     assert setup.digest_of_files(["src"]) != first
 
 
-def test_new_warnings_do_not_keep_a_user_from_his_wheel(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quiet: setup.Reporter
-) -> None:
-    calls: list[list[str]] = []
+@pytest.mark.parametrize("version, tries", [(12, ["ON", "OFF"]), (14, ["OFF"])])
+def test_new_warnings_do_not_keep_a_user_from_the_wheel(
+    tmp_path, monkeypatch, quiet, version, tries
+):
+    calls = []
 
-    def run(command: list[str], what: str, env: dict[str, str] | None = None) -> None:
-        calls.append(command)
-        if any(word.endswith("YETO_WERROR=ON") for word in command):
+    def run(command, what, env=None):
+        calls.append(command[-1].partition("YETO_WERROR=")[2])
+        if calls[-1] == "ON":
             raise setup.SetupError("failed", "a.cc:1: error: unused variable [-Werror=unused]")
-        (tmp_path / "dist").mkdir(exist_ok=True)
-        (tmp_path / "dist" / "yeto-1.whl").touch()
+        tmp_path.mkdir()
+        (tmp_path / "yeto-1.whl").touch()
 
-    monkeypatch.setattr(setup, "ROOT", tmp_path)
-    monkeypatch.setattr(setup, "STAMPS", tmp_path / "stamps")
-    monkeypatch.setattr(setup, "WHEEL_INPUTS", [])
+    monkeypatch.setattr(setup, "build_environment", lambda: {"CXX": f"echo {version}"})
     monkeypatch.setattr(setup, "run", run)
-    with pytest.raises(setup.SetupError):
-        setup.install_yeto(True, quiet)
-    assert len(calls) == 1
-    setup.install_yeto(False, quiet)
-    assert len(calls) == 4 and calls[-1][-1].endswith("yeto-1.whl")
+    assert setup.build_wheel(quiet, folder=tmp_path).name == "yeto-1.whl" and calls == tries
+    if version == 12:
+        with pytest.raises(setup.SetupError):
+            setup.build_wheel(quiet, warnings_are_errors=True, folder=tmp_path)
 
 
 def test_missing_packages_are_named_to_a_normal_user(
     monkeypatch: pytest.MonkeyPatch, quiet: setup.Reporter
 ) -> None:
-    monkeypatch.setattr(setup, "installed_packages", lambda: {"g++"})
+    monkeypatch.setattr(setup_system, "installed_packages", lambda: {"g++"})
     monkeypatch.setattr(setup.shutil, "which", lambda name: "/x" if name == "dpkg-query" else None)
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     wanted = [("g++", "", None), ("libasio-dev", "", None), ("clang-19|clang", "", None)]
     with pytest.raises(setup.SetupError) as caught:
         setup.system_packages(wanted, quiet)
     assert "sudo apt-get install libasio-dev clang-19\n" in str(caught.value)
+    setup.system_packages(wanted, quiet, required=False)  # A build downloads its libraries.
 
 
 def test_root_installs_only_what_is_missing(
     monkeypatch: pytest.MonkeyPatch, quiet: setup.Reporter, capsys: pytest.CaptureFixture[str]
 ) -> None:
     calls: list[list[str]] = []
-    monkeypatch.setattr(setup, "installed_packages", lambda: {"g++"})
+    monkeypatch.setattr(setup_system, "installed_packages", lambda: {"g++"})
     monkeypatch.setattr(setup.shutil, "which", lambda name: "/x" if name == "dpkg-query" else None)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.setattr(setup, "choose_available", lambda names: names.split("|")[-1])
-    monkeypatch.setattr(setup, "run", lambda command, what, env=None: calls.append(command))
+    monkeypatch.setattr(setup_system, "available_packages", lambda: {"clang"})
+    monkeypatch.setattr(setup_system, "run", lambda command, what, env=None: calls.append(command))
     setup.system_packages([("g++", "", None), ("clang-19|clang", "", None)], quiet)
     assert [command[1] for command in calls] == ["update", "install"]
     assert calls[1][-1] == "clang"
@@ -101,10 +104,10 @@ def test_root_installs_only_what_is_missing(
 
 
 def test_a_program_on_path_stands_for_its_package(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(setup, "installed_packages", set)
+    monkeypatch.setattr(setup_system, "installed_packages", set)
     monkeypatch.setattr(setup.shutil, "which", lambda name: "/x" if name == "ninja" else None)
     wanted = [("ninja-build", "", "ninja"), ("cmake", "", "cmake")]
-    assert setup.missing_packages(wanted) == ["cmake"]
+    assert setup_system.missing_packages(wanted) == ["cmake"]
 
 
 def test_a_failing_step_shows_its_output() -> None:
@@ -120,31 +123,122 @@ def test_a_long_step_shows_how_far_it_is(tmp_path, monkeypatch):
         if "steps" in line:
             seen.touch()
 
-    monkeypatch.setattr(setup, "PROGRESS_SECONDS", 0.01)
-    monkeypatch.setattr(setup, "print", show, raising=False)
+    monkeypatch.setattr(setup_steps, "PROGRESS_SECONDS", 0.01)
+    monkeypatch.setattr(setup_steps, "print", show, raising=False)
     script = f"echo '  [3/70] Building a.cc'; until [ -e {seen} ]; do sleep 0.01; done"
     setup.run(["timeout", "60", "sh", "-c", script], "building the wheel")
     assert lines[-1].startswith("setup: building the wheel") and "3 of 70 steps" in lines[-1]
 
 
-def test_every_extra_that_setup_installs_exists() -> None:
-    assert setup.extras(["train", "plot", "test", "dev"])
+@pytest.fixture
+def commands(tmp_path, monkeypatch):
+    """What the set-up would run, as text. uv and other indexes fail."""
+    seen = []
+
+    def run(command, what, env=None):
+        seen.append(" ".join(command))
+        if "--index-url" in seen[-1] or command[0] == str(setup_python.UV):
+            raise setup.SetupError("unreachable")
+
+    monkeypatch.setattr(setup_steps, "STAMPS", tmp_path / "stamps")
+    monkeypatch.setattr(setup_python, "UV", tmp_path)
+    monkeypatch.setattr(setup_python, "run", run)
+    return seen
 
 
-def test_bash_part_refuses_without_python(tmp_path: Path) -> None:
-    """A PATH without Python, for a user who is not root: the message says what to install."""
-    tools = tmp_path / "bin"
-    tools.mkdir()
-    for name, text in {"id": "#!/bin/sh\necho 1000\n"}.items():
-        (tools / name).write_text(text)
-        (tools / name).chmod(0o755)
-    script = (setup.ROOT / "scripts" / "setup").read_text()
-    probe = script.replace("usable() {", "usable() { return 1; }\nunused() {")
-    target = tmp_path / "setup"
-    target.write_text(probe)
-    env = {"PATH": f"{tools}:{os.environ['PATH']}"}
-    done = subprocess.run(
-        ["bash", str(target)], env=env, capture_output=True, text=True, check=False
-    )
+@pytest.mark.parametrize(
+    "gpu, settings, tries_cpu_build",
+    [(None, set(), True), ("a GPU", set(), False), (None, {"find-links"}, False)],
+)
+def test_the_cpu_build_of_pytorch_is_preferred_and_pypis_is_the_fallback(
+    commands, monkeypatch, quiet, gpu, settings, tries_cpu_build
+):
+    monkeypatch.setattr("yeto.node_install.first_gpu", lambda: gpu)
+    monkeypatch.setattr(setup_python, "pip_settings", lambda: settings)
+    setup_python.torch_package(quiet)
+    assert ("/whl/cpu" in commands[0]) == tries_cpu_build
+    assert commands[-1].endswith(f"--no-deps {setup_python.TORCH}")
+
+
+@pytest.mark.parametrize("settings, tries", [({"cert"}, 2), ({"index-url"}, 1)])
+def test_pip_installs_if_uv_fails_or_would_ignore_its_index(commands, monkeypatch, settings, tries):
+    monkeypatch.setattr(setup_python, "pip_settings", lambda: settings)
+    setup_python.install(["peft"], "installing")
+    assert len(commands) == tries and "-m pip" in commands[-1]
+
+
+@pytest.mark.parametrize(
+    "profile, has, lacks",
+    [
+        ("demo", "peft", "diffusers"),
+        ("diffusion", "diffusers", "pytest"),
+        ("test", "pytest", "clang-tidy"),
+        ("check", "clang-tidy", "yeto["),
+    ],
+)
+def test_a_profile_installs_only_what_it_needs(monkeypatch, quiet, profile, has, lacks):
+    asked = []
+    steps = "make_venv build_packages torch_package launcher_packages python_packages run"
+    for step in [*steps.split(), "system_packages"]:
+        monkeypatch.setattr(setup, step, lambda *arguments, **_: asked.append(arguments))
+    setup.set_up(profile, False, quiet)
+    assert has in str(asked) and lacks not in str(asked)
+
+
+class Shell:
+    """scripts/setup in its own folder, for a user who is not root and has only some programs."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        for name in ("scripts", "bin"):
+            (folder / name).mkdir()
+        for name in "bash cat cmp cp dirname mkdir rm uname".split():
+            (folder / "bin" / name).symlink_to(shutil.which(name))
+        script = (setup.ROOT / "scripts/setup").read_text()
+        (folder / "scripts/setup").write_text(script.replace("/usr/bin/python3", ""))
+        (folder / "environment.yml").write_text("first")
+        self.add("id", "echo 1000")
+
+    def add(self, name, text):
+        (self.folder / "bin" / name).write_text(f"#!/bin/sh\n{text}\n")
+        (self.folder / "bin" / name).chmod(0o755)
+
+    def add_python(self, has_packages):
+        answer = "true" if has_packages else "false"
+        self.add("python3", f"case $1 in *_system.py) {answer};; *setup.py) echo system;; esac")
+
+    def add_conda(self, name):
+        self.add("new-python", "echo conda")
+        self.add(name, "mkdir -p .conda/bin; cp bin/new-python .conda/bin/python")
+
+    def run(self):
+        env = {"PATH": str(self.folder / "bin")}
+        command = ["bash", "scripts/setup"]
+        return subprocess.run(command, cwd=self.folder, env=env, capture_output=True, text=True)
+
+
+def test_without_python_or_conda_the_message_says_what_to_install(tmp_path):
+    done = Shell(tmp_path).run()
     assert done.returncode == 1
     assert "apt-get install python3 python3-venv python3-dev" in done.stderr
+
+
+@pytest.mark.parametrize(
+    "has_packages, conda, used",
+    [(True, "conda", "system"), (False, "conda", "conda"), (False, None, "system")],
+)
+def test_conda_is_used_if_it_is_there_and_packages_are_missing(tmp_path, has_packages, conda, used):
+    shell = Shell(tmp_path)
+    shell.add_python(has_packages)
+    if conda:
+        shell.add_conda(conda)
+    assert shell.run().stdout.splitlines()[-1] == used
+
+
+def test_the_conda_environment_is_made_again_only_for_a_new_recipe(tmp_path):
+    shell = Shell(tmp_path)
+    shell.add_conda("micromamba")
+    assert "installing" in shell.run().stdout
+    assert shell.run().stdout == "conda\n"
+    (tmp_path / "environment.yml").write_text("second")
+    assert "installing" in shell.run().stdout
