@@ -47,16 +47,6 @@ if(YETO_TESTS)
   add_subdirectory(tests)
 endif()
 
-# In the wheel the module lies inside the package (the executable: see apps/yeto).
 if(SKBUILD)
-  install(TARGETS _core LIBRARY DESTINATION yeto COMPONENT python)
-  if(YETO_CHART_JS)
-    file(REAL_PATH "${YETO_CHART_JS}" chart_js)
-    install(FILES "${chart_js}" DESTINATION yeto RENAME chart.min.js COMPONENT python)
-  endif()
-  install(CODE "
-    set(SOURCE [[${PROJECT_SOURCE_DIR}]])
-    set(BINARY [[${PROJECT_BINARY_DIR}]])
-    set(HEADERS [[${YETO_HEADER_LIBRARIES}]])
-    include([[${PROJECT_SOURCE_DIR}/cmake/SourceArchive.cmake]])" COMPONENT python)
+  include(Wheel)
 endif()

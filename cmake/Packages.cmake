@@ -1,56 +1,66 @@
 # SPDX-License-Identifier: Apache-2.0
-# The system packages of a build, and the one line that names all that are missing. The boot script of
-# a rented machine (fleet/control/boot.cc) installs what that line names for apt-get.
-# This file is read before project(), which would fail with another message if there is no compiler.
+# Chooses the compiler, and names the tools that a build lacks and cannot download. This file is read
+# before project(), which would fail with another message if there is no compiler.
 
-# What it is, and its package for apt-get, dnf and brew.
-set(yeto_package_compiler "a C++ compiler" g++ gcc-c++ gcc)
-set(yeto_package_newer_compiler "g++ 12 or newer" g++-12 gcc-toolset-14 gcc)
-set(yeto_package_python "Python's headers" python3-dev python3-devel python)
-set(yeto_package_expected tl-expected libexpected-dev expected-devel tl-expected)
-set(yeto_package_json "nlohmann_json 3.11" nlohmann-json3-dev json-devel nlohmann-json)
-set(yeto_package_fmt fmt libfmt-dev fmt-devel fmt)
-set(yeto_package_asio Asio libasio-dev asio-devel asio)
-set(yeto_package_xxhash xxHash libxxhash-dev xxhash-devel xxhash)
-set(yeto_package_eigen Eigen libeigen3-dev eigen3-devel eigen)
-set(yeto_package_ssl "OpenSSL 3" libssl-dev openssl-devel openssl@3)
-set(yeto_package_zlib zlib zlib1g-dev zlib-devel zlib)
-set(yeto_package_zstd zstd libzstd-dev libzstd-devel zstd)
-set(yeto_package_pcre2 PCRE2 libpcre2-dev pcre2-devel pcre2)
-set(yeto_package_yaml yaml-cpp libyaml-cpp-dev yaml-cpp-devel yaml-cpp)
-set(yeto_package_gtest GoogleTest libgtest-dev gtest-devel googletest)
-
-function(yeto_require_packages)
-  if(NOT ARGN)
-    return()
-  endif()
-  foreach(column 0 1 2 3)
-    set(names "")
-    foreach(package IN LISTS ARGN)
-      list(GET yeto_package_${package} ${column} name)
-      list(APPEND names "${name}")
-    endforeach()
-    list(JOIN names " " words${column})
-    list(JOIN names ", " list${column})
-  endforeach()
-  # CMake does not wrap a line that begins with a space.
-  message(FATAL_ERROR " Building Yeto needs ${list0}. Run `sudo apt-get install ${words1}`, "
-    "`sudo dnf install ${words2}` or `brew install ${words3}`, then try again.")
+# The boot script of a rented machine (fleet/control/boot.cc) looks for this line, and installs what it
+# names for apt-get. CMake does not wrap a line that begins with a space.
+function(yeto_fail_for_missing what advice)
+  message(FATAL_ERROR " Building Yeto needs ${what}. ${advice}")
 endfunction()
 
-if(NOT CMAKE_CXX_COMPILER AND NOT CMAKE_TOOLCHAIN_FILE AND NOT DEFINED ENV{CXX})
-  # Libraries cannot be searched without a compiler, so all are named.
-  set(libraries python expected json fmt asio xxhash eigen ssl zlib zstd pcre2 yaml)
-  find_program(yeto_default_compiler NAMES c++ g++ clang++ NO_CACHE)
-  if(NOT yeto_default_compiler)
-    yeto_require_packages(compiler ${libraries})
+function(yeto_require_tool what apt dnf)
+  set(command "`sudo apt-get install ${apt}` or `sudo dnf install ${dnf}`")
+  if(CMAKE_HOST_APPLE)
+    set(command "`xcode-select --install`")
   endif()
-  execute_process(COMMAND "${yeto_default_compiler}" -dumpversion
-    OUTPUT_VARIABLE yeto_compiler_version OUTPUT_STRIP_TRAILING_WHITESPACE)
-  if(yeto_compiler_version VERSION_LESS 12)  # As on Ubuntu 22.04 and RHEL 9.
-    find_program(CMAKE_CXX_COMPILER NAMES g++-12 g++-13 g++-14 /opt/rh/gcc-toolset-14/root/usr/bin/g++)
-    if(NOT CMAKE_CXX_COMPILER)
-      yeto_require_packages(newer_compiler ${libraries})
+  yeto_fail_for_missing("${what}"
+    "Run ${command}, then try again. Without root, use conda: see docs/guide/install.md.")
+endfunction()
+
+# COMMAND may have several words, such as "ccache g++". The version is 0 if it does not run.
+function(yeto_compiler_version command result)
+  separate_arguments(words UNIX_COMMAND "${command}")
+  execute_process(COMMAND ${words} -dumpversion RESULT_VARIABLE failed
+    OUTPUT_VARIABLE version OUTPUT_STRIP_TRAILING_WHITESPACE ERROR_QUIET)
+  if(failed)
+    set(version 0)
+  endif()
+  set(${result} "${version}" PARENT_SCOPE)
+endfunction()
+
+# $CXX is only the first candidate, because pip always sets it, to the compiler that built Python.
+# That is g++ 11 on Ubuntu 22.04 and RHEL 9, and g++ 8 on RHEL 8.
+function(yeto_choose_compiler)
+  set(default c++)
+  if(NOT "$ENV{CXX}" STREQUAL "")
+    set(default "$ENV{CXX}")
+  endif()
+  yeto_compiler_version("${default}" default_version)
+  if(default_version VERSION_GREATER_EQUAL 12)
+    return()
+  endif()
+  file(GLOB toolsets /opt/rh/gcc-toolset-*/root/usr/bin/g++)
+  foreach(candidate g++ g++-12 g++-13 g++-14 g++-15 ${toolsets})
+    yeto_compiler_version("${candidate}" version)
+    if(version VERSION_GREATER_EQUAL 12)
+      message(STATUS "${default} is missing or too old: using ${candidate}")
+      string(REPLACE "g++" gcc c_compiler "${candidate}")
+      set(ENV{CXX} "${candidate}")
+      set(ENV{CC} "${c_compiler}")
+      return()
     endif()
+  endforeach()
+  if(default_version VERSION_GREATER 0)
+    yeto_require_tool("g++ 12 or newer (${default} is ${default_version})" g++-12 gcc-toolset-14)
   endif()
+  yeto_compiler_version(clang++ version)
+  if(version VERSION_LESS 12)
+    yeto_require_tool("a C++20 compiler" g++ gcc-c++)
+  endif()
+  set(ENV{CXX} clang++)
+  set(ENV{CC} clang)
+endfunction()
+
+if(NOT CMAKE_CXX_COMPILER AND NOT CMAKE_TOOLCHAIN_FILE)
+  yeto_choose_compiler()
 endif()

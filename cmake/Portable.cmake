@@ -41,7 +41,7 @@ endif()
 
 function(yeto_link_portably target)
   # A shared yaml-cpp throws its exceptions with the system's libstdc++, so we must use the same.
-  if(NOT YETO_STATIC_RUNTIME OR NOT IS_ABSOLUTE "${yeto_libstdcxx}" OR NOT YETO_YAML_LIBRARY MATCHES "\\.a$")
+  if(NOT YETO_STATIC_RUNTIME OR NOT IS_ABSOLUTE "${yeto_libstdcxx}" OR NOT YETO_yaml_FILES MATCHES "\\.a$")
     return()
   endif()
   target_link_options(${target} PRIVATE -static-libstdc++ LINKER:--gc-sections)

@@ -30,7 +30,7 @@ NOT_DONE = "NotImple" + "mentedError"
 EMPTY_TEST = re.compile(r"assert " + r"True\b")
 # A test whose package is missing is skipped with a reason, so that it is named and counted.
 HIDDEN_SKIP = re.compile(r"^if .*find_" + r"spec\(|GTEST_" + r"SKIP\(\);|pytest\.sk" + r"ip\(\)")
-ONE_MACHINE = re.compile(r"(?<![\w.$}/-])/(wo" + r"rk|ro" + r"ot|home/\w+)/")
+ONE_MACHINE = re.compile(r"(?<![\w.*$}/-])/(wo" + r"rk|ro" + r"ot|home/\w+)/")
 FAST_MATH = "-ffast-" + "math"
 LAMBDA_AWAIT = re.compile(r"co_await[^;\n]*\[[&=\w, ]*\]\s*[({]")
 JSON_LIBRARY = re.compile(r"#include [<\"]nlohmann/")

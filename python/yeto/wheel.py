@@ -89,7 +89,7 @@ def check(processors: list[str]) -> str:
     problem = f"this installation ({wheel.tag}) does not run on {machines}"
     if f"yeto/{SOURCES}" not in wheel.files:
         raise SystemExit(f"{problem}, and it has no sources that they could build")
-    return f"{problem}, so they build Yeto from source first (about 7 CPU minutes)"
+    return f"{problem}, so they build Yeto from source first (about 15 CPU minutes)"
 
 
 def platform_tag(binaries: list[bytes]) -> str:
@@ -148,9 +148,12 @@ def _installed() -> _Wheel:
         and not any(part.startswith((".", "__pycache__", "README.md")) for part in name.parts)
     }
     program = files[f"{stem}.data/scripts/yeto"] = executable.read_bytes()
-    for name in ("METADATA", "entry_points.txt", "licenses/LICENSE"):
-        if text := metadata.distribution("yeto").read_text(name):
-            files[f"{stem}.dist-info/{name}"] = text.encode()
+    kept = tuple(
+        f"{stem}.dist-info/{name}" for name in ("METADATA", "entry_points.txt", "licenses/")
+    )
+    for file in metadata.files("yeto") or ():
+        if file.as_posix().startswith(kept):
+            files[file.as_posix()] = file.read_binary()
     python = f"cp{sys.version_info.major}{sys.version_info.minor}"
     platform = platform_tag([program, files[f"yeto/{extension.name}"]])
     return _Wheel(stem, f"{python}-{python}{sys.abiflags}-{platform}", files)

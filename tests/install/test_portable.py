@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Goal: the installed binaries start on glibc 2.28, and a build says what it lacks in one line.
+"""Goal: the installed binaries start on glibc 2.28.
 
-Method: objdump, pip and CMake. tests/hosts/test_old_glibc.py runs the binaries on the real library.
+Method: objdump and pip. tests/hosts/test_old_glibc.py runs the binaries on the real library.
 """
 
 import os
@@ -9,14 +9,12 @@ import re
 import shutil
 import subprocess
 import sys
-import tarfile
 from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
-from shared.prebuilt import ROOT
 
 from yeto import wheel
 
@@ -82,57 +80,3 @@ def test_a_damaged_binary_still_gets_a_tag(changes, length):
     for at, value in changes.items():
         binary[at] = value
     assert re.fullmatch(r"(many)?linux_\w+", wheel.platform_tag([bytes(binary[:length])]))
-
-
-def missing_line(source, build, *options, **env):
-    """The one line of a configuration that finds none of the system's libraries."""
-    hidden = [
-        f"-DCMAKE_FIND_ROOT_PATH={build}",
-        *(f"-DCMAKE_FIND_ROOT_PATH_MODE_{kind}=ONLY" for kind in ("INCLUDE", "LIBRARY", "PACKAGE")),
-    ]
-    text = output(
-        shutil.which("cmake"),
-        "-GNinja",
-        "-S",
-        source,
-        "-B",
-        build,
-        "-DYETO_TESTS=OFF",
-        *hidden,
-        *options,
-        env=os.environ | env,
-    )
-    assert text.count("CMake Error") == 1, text
-    (line,) = (line for line in text.splitlines()[-12:] if "Building Yeto needs" in line)
-    return line
-
-
-def apt_names(line):
-    return set(re.search("apt-get install (.*?)`", line)[1].split())
-
-
-def test_a_build_names_all_missing_packages_in_one_line(tmp_path):
-    line = missing_line(ROOT, tmp_path)
-    assert apt_names(line) == set(
-        re.findall(r'"(\S+-dev)"', (ROOT / "scripts/setup.py").read_text().partition("APT_TEST")[0])
-    )
-    assert re.search("dnf install .*yaml-cpp-devel.*brew install .*openssl@3", line)
-
-
-@pytest.mark.parametrize("version, package", [(None, "g++"), ("11", "g++-12")])
-def test_a_missing_or_old_compiler_is_in_that_line(tmp_path, monkeypatch, version, package):
-    monkeypatch.delenv("CXX", raising=False)
-    if version:
-        (tmp_path / "bin").mkdir()
-        (tmp_path / "bin/c++").write_text(f"#!/bin/sh\necho {version}\n")
-        (tmp_path / "bin/c++").chmod(0o755)
-    line = missing_line(ROOT, tmp_path, "-DCMAKE_FIND_ROOT_PATH_MODE_PROGRAM=ONLY")
-    assert {package, "python3-dev", "libssl-dev"} <= apt_names(line)
-
-
-def test_the_sources_in_the_wheel_need_no_header_only_library(tmp_path):
-    with tarfile.open(CORE.with_name(wheel.SOURCES)) as archive:
-        assert not [name for name in archive.getnames() if name.endswith("_test.cc")]
-    subprocess.run(["tar", "-xf", CORE.with_name(wheel.SOURCES), "-C", tmp_path], check=True)
-    compiled = {"libssl-dev", "zlib1g-dev", "libzstd-dev", "libpcre2-dev", "libyaml-cpp-dev"}
-    assert apt_names(missing_line(tmp_path, tmp_path)) == compiled

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Goal: every installation can be sent to other machines, and they get it to run.
 
-Method: real pip and scikit-build-core, and the boot script of fleet/control/boot.cc. Only one slow
+Method: real pip and scikit-build-core, and the boot script of fleet/control/boot.cc. Only one
 test compiles; the others install binaries that exist.
 """
 
@@ -71,7 +71,8 @@ class Machine:
         (self.folder / "bin" / name).chmod(0o755)
 
     def boot(self, rented="false"):
-        script = f"set -e\nversion=0 digest=d rented={rented}{INSTALL}yeto sim --help >/dev/null"
+        variables = f"build_notice='from source' version=0 digest=d rented={rented}"
+        script = f"set -e\n{variables}{INSTALL}yeto sim --help >/dev/null"
         return run("sh", "-c", script, cwd=self.folder, env=self.env)
 
 
@@ -97,7 +98,12 @@ def test_an_editable_installation_runs_and_is_packed_like_any_other(tmp_path, pa
     (ours,), (usual,) = tmp_path.glob("out/*.whl"), packed.glob("*.whl")
     assert ours.name == usual.name and (tmp_path / "out/constraints.txt").read_text() == ""
     names, usual_names = (set(zipfile.ZipFile(one).namelist()) for one in (ours, usual))
-    assert names ^ usual_names == {"yeto/edited.py", f"yeto/{wheel.SOURCES}"}
+    licences = {name for name in usual_names if "/licenses/third_party/" in name}
+    assert licences and names ^ usual_names == {
+        "yeto/edited.py",
+        f"yeto/{wheel.SOURCES}",
+        *licences,
+    }
 
 
 def test_the_check_tells_of_a_build_and_refuses_without_sources(tmp_path, monkeypatch):
@@ -120,18 +126,26 @@ def test_the_check_tells_of_a_build_and_refuses_without_sources(tmp_path, monkey
 
 def test_only_a_rented_machine_installs_the_packages_of_a_build(machine):
     log = machine.folder / "apt.log"
-    require = f"if(NOT EXISTS {log})\nyeto_require_packages(zstd yaml)\nendif()"
+    require = f"if(NOT EXISTS {log})\nyeto_require_tool(compiler g++-12 toolset)\nendif()"
     make_foreign(machine.wheel, cmake_project(f"include({ROOT}/cmake/Packages.cmake)\n{require}"))
     done = machine.boot()
     assert done.returncode == 11 and not log.exists()
-    assert "apt-get install libzstd-dev libyaml-cpp-dev`" in done.stdout.splitlines()[-1]
+    assert "apt-get install g++-12`" in done.stdout.splitlines()[-1]
 
     done = machine.boot(rented="true")
     assert done.returncode == 0, done.stdout + done.stderr
-    assert log.read_text().endswith(
-        " install -y --no-install-recommends libzstd-dev libyaml-cpp-dev\n"
-    )
+    assert log.read_text().endswith(" install -y --no-install-recommends g++-12\n")
     assert machine.boot().stdout == "", "the next run finds the environment"
+
+
+@pytest.mark.slow(reason="variants of the build on a machine")
+@pytest.mark.parametrize("apt_exit", [0, 127])
+def test_a_rented_machine_downloads_what_apt_get_does_not_bring(machine, apt_exit):
+    machine.program("apt-get", f"echo noise; exit {apt_exit}")
+    require = "if(NOT YETO_ALLOW_FETCH)\nyeto_require_tool(OpenSSL libssl-dev none)\nendif()"
+    make_foreign(machine.wheel, cmake_project(f"include({ROOT}/cmake/Packages.cmake)\n{require}"))
+    done = machine.boot(rented="true")
+    assert done.returncode == 0 and "noise" not in done.stdout, done.stdout + done.stderr
 
 
 @pytest.mark.slow(reason="variants of the build on a machine")
@@ -148,7 +162,7 @@ def test_a_machine_builds_if_a_wheel_for_its_processor_does_not_run(machine, rea
     assert done.returncode == 0 and "from source" in done.stdout, done.stdout + done.stderr
 
 
-@pytest.mark.slow(reason="it compiles Yeto, with ccache where it is installed")
+@pytest.mark.release(reason="it compiles Yeto, with ccache where it is installed")
 def test_the_sources_in_the_wheel_build_a_portable_wheel(machine, packed):
     make_foreign(machine.wheel)
     machine.env |= {"CC": "cc", "CXX": "c++"}
@@ -162,6 +176,8 @@ def test_the_sources_in_the_wheel_build_a_portable_wheel(machine, packed):
             "CCACHE_DIR": run("ccache", "--get-config", "cache_dir").stdout.strip(),
             "CCACHE_BASEDIR": str(machine.folder / "source"),
             "CCACHE_NOHASHDIR": "1",
+            "CCACHE_SLOPPINESS": "pch_defines,time_macros",
+            "CCACHE_PCH_EXTSUM": "1",
             "CMAKE_ARGS": "-DYETO_WERROR=ON",
         }
     done = machine.boot()

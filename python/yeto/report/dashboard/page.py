@@ -41,7 +41,10 @@ def chart_library() -> str:
             continue
         if "Chart.js v3." in source[:200]:
             return re.sub(r"//# sourceMappingURL=.*", "", source)
-    hint = "sudo apt-get install libjs-chart.js, or set YETO_CHART_JS to chart.min.js of Chart.js 3"
+    hint = (
+        "install Yeto again with a network, set YETO_CHART_JS to chart.min.js of Chart.js 3, "
+        "or on Debian run: sudo apt-get install libjs-chart.js"
+    )
     raise YetoError("E_SETUP", "the dashboard needs Chart.js 3", str(places[-1]), hint)
 
 
