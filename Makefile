@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # Thin on purpose: what each target does is written in scripts/.
-.PHONY: help demo demo-rl demo-diffusion test bench soak fuzz format lint check-all docs clean
+.PHONY: help demo demo-rl demo-diffusion test bench soak fuzz format lint check-all dist docs clean
 
 help:
 	@echo "make demo       set up, then two islands fine-tune a small model on this machine"
@@ -13,6 +13,7 @@ help:
 	@echo "make format     format the C++ and Python sources"
 	@echo "make lint       formatters, linters and the rules of STYLE.md"
 	@echo "make check-all  slow tests, all C++ tests optimised, thread sanitizer, fuzzers, aarch64"
+	@echo "make dist       manylinux wheels and the source archive, in dist/"
 	@echo "make docs       write the reference pages again from the program's help"
 	@echo "make clean      remove build outputs (not the caches outside this folder)"
 
@@ -46,6 +47,9 @@ lint:
 
 check-all:
 	@scripts/test --check-all
+
+dist:
+	@scripts/setup build --no-build --quiet && .venv/bin/python scripts/dist.py
 
 docs:
 	@scripts/setup run --quiet && scripts/setup lint --quiet && .venv/bin/python scripts/reference.py --write

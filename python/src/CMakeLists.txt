@@ -1,13 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 # yeto._core; the wheel installs it into the package.
-nanobind_add_module(_core NB_STATIC NOMINSIZE NB_SUPPRESS_WARNINGS module.cc artifact.cc boundary.cc data.cc data_build.cc lineage.cc sim.cc
+nanobind_add_module(_core NB_STATIC STABLE_ABI NOMINSIZE NB_SUPPRESS_WARNINGS module.cc artifact.cc boundary.cc data.cc data_build.cc lineage.cc sim.cc
   flags.cc mem.cc rl_delta.cc weights.cc)
 target_link_libraries(_core PRIVATE yeto_artifact yeto_data_build yeto_data_plan yeto_sync_boundary yeto_sync_sim yeto_lineage yeto_weights
   yeto_fleet_plan yeto_rl_delta yeto_options)
 target_sources(_core PRIVATE rl_buffer.cc)
 target_link_libraries(_core PRIVATE yeto_rl_buffer)
 yeto_compile_fast(_core cold)
-set_target_properties(nanobind-static PROPERTIES UNITY_BUILD ${YETO_UNITY})
+# STABLE_ABI takes effect only where the build asks for it, as `make dist` does on Python 3.12.
+foreach(library nanobind-static nanobind-static-abi3)
+  if(TARGET ${library})
+    set_target_properties(${library} PROPERTIES UNITY_BUILD ${YETO_UNITY})
+  endif()
+endforeach()
 target_compile_options(nanobind-static PRIVATE -O1)
 yeto_link_portably(_core)
 # Debian's static zlib and zstd are not made for shared libraries; they link where their names stay inside.

@@ -6,17 +6,17 @@ where all clones share them.
 """
 
 import fcntl
-import os
 import re
 import shutil
 import subprocess
-import sys
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from shared.engine_envs import CACHE as ENGINE_CACHE
 from uv import find_uv_bin
+
+import dist
 
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = ENGINE_CACHE.with_name("test-environments")
@@ -40,13 +40,12 @@ def uv(*words, **options):
 
 def find_python(version):
     """An interpreter that uv finds, or pyenv's, or else one that micromamba installs."""
-    pyenv = Path(os.environ.get("PYENV_ROOT") or Path.home() / ".pyenv")
     fetched = CACHE / f"python-{version}"
-    folders = [*pyenv.glob(f"versions/{version}.*/bin"), fetched / "bin"]
-    path = os.pathsep.join(map(str, [Path(sys.base_prefix, "bin"), *folders, os.environ["PATH"]]))
+    if (fetched / "bin/python").exists():
+        return fetched / "bin/python"
     try:
-        return uv("python", "find", "--system", version, env=os.environ | {"PATH": path}).strip()
-    except AssertionError:
+        return dist.find_python(version)
+    except dist.SetupError:
         if not shutil.which("micromamba"):
             pytest.skip(f"Python {version} is missing: run `uv python install {version}`")
     run("micromamba", "create", "-y", "-p", fetched, "-c", "conda-forge", f"python={version}")

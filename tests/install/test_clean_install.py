@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Yeto, installed from a wheel and from a git URL, does the main job in a clean environment: on
-Python 3.11 with the lowest PyTorch that it accepts, and on Python 3.12 with the highest.
+"""Yeto, installed from the files of `make dist` and from a git URL, does the main job in a clean
+environment without a compiler: on Python 3.11 with the lowest PyTorch that it accepts, and on
+Python 3.12 with the highest.
 
 The git URL installs the last commit, without uncommitted changes. The builds share ccache with
 scripts/setup, so only the bindings are compiled again.
@@ -10,12 +11,11 @@ import functools
 import json
 import os
 import re
-import sys
 from contextlib import ExitStack
 from fnmatch import fnmatch
 
 import pytest
-from clean_environments import ROOT, TORCH_BY_PYTHON, environment, run
+from clean_environments import ROOT, TORCH_BY_PYTHON, environment, find_python, run
 
 import setup
 
@@ -64,12 +64,17 @@ finally:
 """
 
 
+@functools.cache
+def distribution():
+    run("make", "dist", cwd=ROOT)
+    return ROOT / "dist"
+
+
 class Installation:
     def __init__(self, venv, home):
         self.venv, self.home, self.python = venv, home, venv / "bin/python"
-        self.variables = {"PATH": f"{venv}/bin:/usr/bin:/bin", "HOME": str(home)}
+        self.variables = {"PATH": f"{venv}/bin", "HOME": str(home)}
         self.variables |= {"HF_HUB_OFFLINE": "1", "OMP_NUM_THREADS": "1"}
-        self.wheel = None
 
     def __call__(self, *command, **more):
         return run(*command, cwd=self.home, env=self.variables | more)
@@ -82,21 +87,16 @@ class Installation:
         run(self.python, "-m", "pip", *words, cwd=self.home, env=variables)
 
     def install(self, source):
+        install = ["install", "--no-deps", "--force-reinstall", "--no-cache-dir"]
+        if source == "wheel":  # pip chooses among them, and has no compiler on its PATH.
+            wheels = ["--no-index", "--only-binary=:all:", f"--find-links={distribution()}"]
+            self(self.python, "-m", "pip", *install, *wheels, "yeto")
+            return
         werror = "--config-settings=cmake.define.YETO_WERROR=ON"  # as scripts/setup compiles
-        if source == "wheel":
-            self.wheel = self.wheel or self._find_or_build_wheel(werror)
-        target = self.wheel if source == "wheel" else f"git+{ROOT.as_uri()}"
-        self.pip("install", "--no-deps", "--force-reinstall", werror, target)
-
-    def _find_or_build_wheel(self, werror):
-        tag = self(self.python, "-c", "import sys; print(*sys.version_info[:2], sep='')").strip()
-        if wheel := next(ROOT.glob(f"dist/yeto-*-cp{tag}-*.whl"), None):
-            return wheel
-        build = f"from scikit_build_core.build import build_sdist; build_sdist({str(self.home)!r})"
-        run(sys.executable, "-c", build, cwd=ROOT)
-        (sdist,) = self.home.glob("yeto-*.tar.gz")
-        self.pip("wheel", "--no-deps", "--no-cache-dir", werror, sdist)
-        return next(self.home.glob("yeto-*.whl"))
+        target = (
+            f"git+{ROOT.as_uri()}" if source == "git" else next(distribution().glob("*.tar.gz"))
+        )
+        self.pip(*install, werror, target)
 
     def fine_tune(self, name, inputs, **variables):
         """The main job. Returns the run's folder."""
@@ -135,8 +135,29 @@ def torch_of_islands(folder):
     return [json.loads(path.read_text())["code"]["torch"].partition("+")[0] for path in manifests]
 
 
-@pytest.mark.parametrize("source", ["wheel", "git"])
-@pytest.mark.parametrize("version", TORCH_BY_PYTHON)
+def test_auditwheel_accepts_both_wheels():
+    wheels = sorted(distribution().glob("*.whl"))
+    assert [wheel.name.split("-")[2:4] for wheel in wheels] == [
+        ["cp311", "cp311"],
+        ["cp312", "abi3"],
+    ]
+    for wheel in wheels:
+        verdict = run(setup.PYTHON, "-m", "auditwheel", "show", wheel)
+        assert int(re.search(r'"manylinux_2_(\d+)_', verdict)[1]) <= 28
+        assert "manylinux_2_28" in wheel.name
+
+
+def test_the_stable_abi_wheel_serves_a_later_python(tmp_path):
+    run(find_python("3.13"), "-m", "venv", tmp_path / "venv")
+    yeto = Installation(tmp_path / "venv", tmp_path)
+    yeto.install("wheel")
+    code = "from yeto.learner.options import parse; print(parse(None).lora_r)"
+    assert yeto(yeto.python, "-c", code, "--check", "--model=m", "--data=d", "--lora-r=7") == "7\n"
+
+
+@pytest.mark.parametrize(
+    "version, source", [("3.11", "wheel"), ("3.12", "wheel"), ("3.11", "git"), ("3.12", "sdist")]
+)
 def test_two_islands_fine_tune_and_peft_loads_the_adapter(installations, inputs, version, source):
     yeto = installations(version)
     yeto.install(source)
@@ -154,7 +175,8 @@ def test_training_is_right_at_both_ends_of_the_range_of_pytorch(installations, v
     names = TRAINING_TESTS + [VARLEN_TEST] * (version == max(TORCH_BY_PYTHON))
     tests = [ROOT / "tests" / name for name in names]
     command = [yeto.python, "-m", "pytest", "-q", "-pno:cacheprovider", "-mnot slow", *tests]
-    said = yeto(*command, f"--basetemp={yeto.home}/tests", PYTHONPATH=str(yeto.venv / "tools"))
+    variables = {"PYTHONPATH": str(yeto.venv / "tools"), "PATH": f"{yeto.venv}/bin:/usr/bin:/bin"}
+    said = yeto(*command, f"--basetemp={yeto.home}/tests", **variables)
     assert "skipped" not in said, said
 
 

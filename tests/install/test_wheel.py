@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Goal: the wheel works alone on a clean machine.
 
-Method: a new virtual environment that gets only the wheel of dist/, without its extras.
+Method: a new virtual environment that gets only the wheel of scripts/setup, without its extras.
 """
 
 from __future__ import annotations
@@ -14,9 +14,13 @@ import subprocess
 import sys
 import tarfile
 import venv
+import zipfile
 from pathlib import Path
 
 import pytest
+
+import dist
+import setup
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 # What every Linux has; everything else must be inside the executable.
@@ -33,8 +37,8 @@ def run(*command: str | Path, **more: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.fixture(scope="module")
 def wheel() -> Path:
-    wheels = sorted((ROOT / "dist").glob("yeto-*.whl"))
-    assert len(wheels) == 1, "scripts/setup builds exactly one wheel into dist/"
+    wheels = sorted(setup.WHEEL_FOLDER.glob("yeto-*.whl"))
+    assert len(wheels) == 1, "scripts/setup builds exactly one wheel"
     return wheels[0]
 
 
@@ -116,8 +120,6 @@ def test_learner_says_which_extra_is_missing(clean: Path, tmp_path: Path) -> Non
 
 
 def test_wheel_holds_no_tests_and_sources_only_as_an_archive(wheel: Path) -> None:
-    import zipfile
-
     names = zipfile.ZipFile(wheel).namelist()
     assert {"yeto/chart.min.js", "yeto/report/dashboard/static/app.js"} <= set(names)
     assert not [name for name in names if name.endswith((".cc", ".h", "_test.py", "README.md"))]
@@ -141,10 +143,39 @@ def test_sources_inside_another_repository_do_not_take_its_commit(tmp_path: Path
         assert f'"{stamp}"' in out.read_text()
 
 
-def test_the_sdist_has_every_source_file(tmp_path: Path) -> None:
-    build = f"from scikit_build_core.build import build_sdist; build_sdist({str(tmp_path)!r})"
-    subprocess.run([sys.executable, "-c", build], cwd=ROOT, check=True, capture_output=True)
-    with tarfile.open(next(tmp_path.glob("*.tar.gz"))) as sdist:
+def test_the_wheel_has_the_licence_of_each_bundled_library(wheel: Path) -> None:
+    (metadata,) = (one for one in zipfile.Path(wheel).iterdir() if one.name.endswith(".dist-info"))
+    texts = {
+        folder.name: "".join(file.read_text("utf-8") for file in folder.iterdir())
+        for folder in (metadata / "licenses/third_party").iterdir()
+    }
+    libraries = re.findall(r"yeto_library\((\w+)", (ROOT / "cmake/Dependencies.cmake").read_text())
+    assert texts.keys() == {*libraries, "nanobind"}
+    assert "TERMS AND CONDITIONS" in texts["ssl"] and "Covered Software" in texts["eigen"]
+    assert "Wenzel Jakob" in texts["nanobind"] and "Goetghebuer" in texts["nanobind"]
+    dist.check_contents(wheel)
+
+
+@pytest.mark.parametrize("lost, named", [("chart.min.js", "Chart.js"), ("party/zstd/", "'zstd'")])
+def test_an_incomplete_wheel_is_not_distributed(
+    wheel: Path, tmp_path: Path, lost: str, named: str
+) -> None:
+    with zipfile.ZipFile(wheel) as whole, zipfile.ZipFile(tmp_path / wheel.name, "w") as copy:
+        for name in whole.namelist():
+            if lost not in name:
+                copy.writestr(name, whole.read(name))
+    with pytest.raises(setup.SetupError, match=named):
+        dist.check_contents(tmp_path / wheel.name)
+
+
+@pytest.mark.slow(reason="packs the whole repository twice")
+def test_the_source_archive_has_sources_headers_and_licences(wheel: Path, tmp_path: Path) -> None:
+    with tarfile.open(dist.write_source_archive(wheel, tmp_path)) as sdist:
         packed = {name.partition("/")[2] for name in sdist.getnames()}
     sources = run("git", "-C", ROOT, "ls-files", "apps", "cmake", "include", "python", "src")
     assert sources.stdout and set(sources.stdout.splitlines()) - packed == set()
+    assert "third_party/chartjs/include/chart.min.js" in packed
+    with dist.bundled_sources(wheel) as bundled:
+        files = {member.name for member in bundled if member.isfile()}
+    assert "third_party/nanobind/licenses/LICENSE" in files
+    assert {name for name in files if name.startswith("third_party/")} <= packed
