@@ -19,8 +19,6 @@ from functools import lru_cache
 from importlib.metadata import version
 from pathlib import Path
 
-import pytest
-
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 sys.path.append(str(ROOT / "tests"))
@@ -30,19 +28,17 @@ from shared import engine_envs  # noqa: E402
 from shared.fork_server import ForkServer  # noqa: E402
 
 RANKS = 8
-TORCH = "2.13.0+cpu"
-needs_gpu = pytest.mark.skipif(
-    version("torch") != TORCH, reason=f"the simulated GPU needs PyTorch {TORCH}"
-)
+TORCH = "2.13.0"
 VARIABLES = {
     "TORCHDYNAMO_DISABLE": "1", "HF_DEACTIVATE_ASYNC_LOAD": "1", "HF_HUB_OFFLINE": "1",
     "OMP_NUM_THREADS": "1", "TRITON_INTERPRET": "0",
+    "TORCH_DISABLE_NATIVE_JIT": "1",  # A CUDA build would register kernels of Triton.
     "MALLOC_MMAP_THRESHOLD_": str(1 << 20),  # Large host tensors get untouched pages.
 }  # fmt: skip
 
 
 def gpu_variables(more_paths):
-    assert version("torch") == TORCH, f"the simulated GPU needs PyTorch {TORCH}"
+    assert version("torch").partition("+")[0] == TORCH, f"the simulated GPU needs PyTorch {TORCH}"
     paths = [HERE, ROOT / "tests", ROOT / "python", *more_paths]
     path = os.pathsep.join(map(str, [*paths, engine_envs.install("kernels")]))
     return VARIABLES | {"PYTHONPATH": path}

@@ -2,9 +2,8 @@
 """What needs values: the simulated GPU itself, and the paths that Yeto takes only on a GPU."""
 
 import pytest
-from gpu_traces import HERE, needs_gpu, run_with_gpu
+from gpu_traces import HERE, run_with_gpu
 
-pytestmark = needs_gpu
 MORE = pytest.mark.slow(reason="Triton's interpreter is slow, and the kernels are the same")
 
 

@@ -7,11 +7,10 @@ import json
 import pytest
 from gpu_matrix import CASES, RATIO_MAX, RATIO_MIN, TOO_LARGE, Case, run, yeto
 from gpu_models import LANGUAGE_MODELS, model_folder
-from gpu_traces import ROOT, needs_gpu, trace
+from gpu_traces import ROOT, trace
 from shared.engine_sizing import Case as EngineCase
 from shared.engine_sizing import size_engines
 
-pytestmark = needs_gpu
 WIDE = pytest.mark.slow(reason="the quick starts stand for the matrix")
 SFT_QUICK_START = Case("qwen3.5-9b", 40)
 RL_QUICK_START = """launch --training-mode rl --gpu aws:8xa100@us-east-1,aws:8xa100@us-west-2

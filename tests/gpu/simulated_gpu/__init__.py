@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A device of type `cuda` in the CPU build of PyTorch. See docs/internals/simulated_gpu.md.
+"""A device of type `cuda` in PyTorch without a GPU. See docs/internals/simulated_gpu.md.
 
 `install` changes the whole process for good, so call it in a process of its own, before any library
 that looks for a GPU is imported.
@@ -13,7 +13,7 @@ import warnings
 
 import torch._dynamo  # noqa: F401  It must find no GPU when it is imported.
 
-from simulated_gpu import attention, cuda_module, hollow, libraries, nccl, operators
+from simulated_gpu import attention, cuda_build, cuda_module, hollow, libraries, nccl, operators
 from simulated_gpu.counters import counted, gpu
 
 __all__ = ["counted", "gpu", "install", "resize", "run_and_exit"]
@@ -22,6 +22,7 @@ __all__ = ["counted", "gpu", "install", "resize", "run_and_exit"]
 def install(total_bytes, ranks=8, values=False):
     """This process becomes rank 0 of `ranks`. With `values`, large tensors are computed too."""
     resize(total_bytes)
+    cuda_build.remove_kernels()
     with warnings.catch_warnings(action="ignore"):  # These replace kernels of PyTorch.
         cuda_module.install()
         operators.install()

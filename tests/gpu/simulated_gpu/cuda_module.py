@@ -49,7 +49,8 @@ def _install_hooks():
     hooks.restype = ctypes.c_void_p
     pointer, header = ctypes.c_void_p.from_address(hooks()), 8 * _VTABLE_HEADER
     kind = ctypes.c_void_p * _VTABLE_SIZE
-    table = kind(*kind.from_address(pointer.value - header))
+    # The base class's table: in a CUDA build, the object's own methods would call the driver.
+    table = kind(*kind.in_dll(_library("libtorch_cpu.so"), "_ZTVN2at18CUDAHooksInterfaceE"))
     one = ctypes.CFUNCTYPE(ctypes.c_int)(lambda: 1)
     for method in range(2, 7):
         table[_VTABLE_HEADER + method] = ctypes.cast(one, ctypes.c_void_p)
