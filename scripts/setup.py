@@ -83,6 +83,7 @@ def build_environment() -> dict[str, str]:
         env.update(CCACHE_BASEDIR=str(ROOT), CCACHE_NOHASHDIR="1")
         # For precompiled headers: see cmake/CompileTime.cmake.
         env.update(CCACHE_SLOPPINESS="pch_defines,time_macros", CCACHE_PCH_EXTSUM="1")
+        env["CCACHE_DEPEND"] = "1"  # It saves a run of the preprocessor for each miss.
     # One name of the compiler for every build: the compiler cache tells c++ and g++ apart.
     if shutil.which("cc") and shutil.which("c++"):
         env.setdefault("CC", "cc")

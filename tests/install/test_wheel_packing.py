@@ -178,6 +178,7 @@ def test_the_sources_in_the_wheel_build_a_portable_wheel(machine, packed):
             "CCACHE_NOHASHDIR": "1",
             "CCACHE_SLOPPINESS": "pch_defines,time_macros",
             "CCACHE_PCH_EXTSUM": "1",
+            "CCACHE_DEPEND": "1",
             "CMAKE_ARGS": "-DYETO_WERROR=ON",
         }
     done = machine.boot()
