@@ -1,0 +1,25 @@
+"""Short lists of test cases that stand in for the product of several settings."""
+
+from collections.abc import Iterable
+from itertools import combinations, product
+from typing import Any
+
+
+def pairs(*value_lists: Iterable[Any]) -> list[tuple[Any, ...]]:
+    """Cases with one value per list, in which any two values of different lists meet.
+
+    The result depends only on the order of the values. The first case has all first values.
+    """
+    settings = [list(values) for values in value_lists]
+    pair_size = min(2, len(settings))
+    pairs_of = {
+        case: set(combinations(enumerate(case), pair_size))
+        for case in product(*(range(len(values)) for values in settings))
+    }
+    missing = set().union(*pairs_of.values())
+    cases = []
+    while missing:
+        best = max(pairs_of, key=lambda case: len(pairs_of[case] & missing))
+        missing -= pairs_of[best]
+        cases.append(tuple(values[index] for values, index in zip(settings, best, strict=True)))
+    return cases
