@@ -1,18 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
 # Thin on purpose: what each target does is written in scripts/.
-.PHONY: help demo demo-rl demo-diffusion test bench soak fuzz format lint check-all dist docs clean
+.PHONY: help demo demo-rl demo-diffusion test bench soak fuzz format lint check-all check-release dist docs clean
 
 help:
 	@echo "make demo       set up, then two islands fine-tune a small model on this machine"
 	@echo "make demo-rl    set up, then reinforcement learning teaches that model to add"
 	@echo "make demo-diffusion  set up, then two islands teach an image model a new look (MODEL=a real one)"
-	@echo "make test       set up, then every check and test"
+	@echo "make test       set up, then the linters and the quick tests, as in CI"
 	@echo "make bench      the short benchmarks (BENCH=name for one of them)"
 	@echo "make soak       what CI has no time for: more seeds (SEEDS=A..B), a longer run beside TRL"
 	@echo "make fuzz       every fuzzer, at least ten million inputs together"
 	@echo "make format     format the C++ and Python sources"
 	@echo "make lint       formatters, linters and the rules of STYLE.md"
-	@echo "make check-all  slow tests, all C++ tests optimised, thread sanitizer, fuzzers, aarch64"
+	@echo "make check-all  slow tests, sanitizers, clang-tidy, fuzzers (ARGS=--failed repeats the failures)"
+	@echo "make check-release  clean installations, the cloud lab, aarch64 (takes ARGS=--failed too)"
 	@echo "make dist       manylinux wheels and the source archive, in dist/"
 	@echo "make docs       write the reference pages again from the program's help"
 	@echo "make clean      remove build outputs (not the caches outside this folder)"
@@ -46,7 +47,10 @@ lint:
 	@scripts/setup lint --quiet && .venv/bin/python scripts/lint.py
 
 check-all:
-	@scripts/test --check-all
+	@scripts/test --check-all $(ARGS)
+
+check-release:
+	@scripts/test --check-release $(ARGS)
 
 dist:
 	@scripts/setup build --no-build --quiet && .venv/bin/python scripts/dist.py

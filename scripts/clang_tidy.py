@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs the checks of .clang-tidy on every C++ file that clang_tidy_exempt.txt does not list.
 
+    python scripts/clang_tidy.py [FILE …]     only the groups of these files
+
 The files of one folder are checked together, as they are compiled. A group that has passed is not
 checked again until it, a header it includes, the checks or clang-tidy change.
 """
@@ -91,7 +93,7 @@ def find_program() -> str | None:
 def main() -> int:
     program = find_program()
     if program is None:
-        print("clang-tidy was not found; `scripts/setup test` installs it")
+        print("clang-tidy was not found; `scripts/setup check` installs it")
         return 1
     setup.run(["cmake", "--preset", "separate"], "configuring", setup.build_environment())
     entries = json.loads((BUILD / "compile_commands.json").read_text())
@@ -104,6 +106,8 @@ def main() -> int:
         return not said
 
     groups = groups_of(new_files())
+    if chosen := set(sys.argv[1:]):
+        groups = {group: names for group, names in groups.items() if chosen.intersection(names)}
     with ThreadPoolExecutor(max_workers=os.cpu_count()) as pool:
         return 0 if all(list(pool.map(check, groups, groups.values()))) else 1
 

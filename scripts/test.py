@@ -1,18 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs every check and test, stage by stage, and counts over all runners.
 
-    scripts/test [--stages lint,cpp,…] [--check-all]
+    scripts/test [--check-all | --check-release | --changed [BASE]] [--stages lint,cpp,…]
+                 [--failed] [--record-times]
 
-Stages of `make test`: wheel, release, python, cpp-build, lint, cpp, tidy.
-Stages of `make check-all`: wheel, python-slow, cloud-lab, sim-asan, includes, sim-seeds,
-release-all, tsan, fuzz, aarch64.
-Stage of `make fuzz`: fuzz-inputs.
+CONTRIBUTING.md lists the stages of each suite.
 A stage that fails does not stop the later ones, except those that need what it builds. A stage that
 runs no test has failed. Below the table of times are the skipped tests, and the failed ones with
 their assertions. The last line is `N passed, N failed`. Logs are in build/test-logs/.
 
-At a commit without changes, --check-all continues where it stopped: build/passed/COMMIT has the
-stages and Python tests that have passed.
+At a commit without changes, --check-all and --check-release continue where they stopped:
+build/passed/SUITE has the stages and tests that have passed. With --failed, every suite keeps that
+record although the files have changed, and so repeats only what failed or did not run.
 """
 
 from __future__ import annotations
@@ -29,12 +28,17 @@ import time
 import xml.etree.ElementTree as ElementTree
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
+from functools import partial
+from itertools import chain
 from pathlib import Path
 
 import aarch64
+import changed_tests
 import passed_tests
+from test_reports import Count, agree, count_ctest, count_pytest
 
+import clang_tidy
 import setup
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -42,69 +46,23 @@ LOGS = ROOT / "build" / "test-logs"
 JOBS = str(max(2, os.cpu_count() or 2))
 # Tests often wait, so more of them run than there are cores. Each pytest worker holds torch.
 CTEST_JOBS = str(int(JOBS) * 3 // 2)
-PYTEST_WORKERS = "4"
+PYTEST_WORKERS = "3"
+QUICK = "not slow and not release"
+TIMES = ROOT / "tests" / "times"  # Of each test file, by stage.
 PYTEST_NO_TESTS = 5  # Its exit code.
 # The cloud lab is a stage, because its machines would leave other tests too little CPU time.
 LAB = "tests/cloud_lab"
 PROGRESS_SECONDS = 60
 TAIL_LINES = 80
-REASON_LINES = 40  # of each failed test
 FUZZ_SECONDS = 10  # a turn of one target; `make check-all` gives each one turn
 FUZZ_INPUTS = 10_000_000  # all targets together, by `make fuzz`
-# Their results must have the same bits with the wheel's compiler and optimisation.
+MODULES = changed_tests.modules()
+# Their results must have the same bits on every processor.
 NUMERIC_MODULES = ["tensor", "codec", "merge"]
 # Their tests simulate hours of a run, which takes minutes without optimisation.
 SIMULATORS = ["sync/sim", "rl/sim", "fleet/sim"]
 # Those whose tests have threads.
 TSAN_MODULES = "base net sync/server sync/link sync/boundary fleet/relay fleet/control".split()
-
-
-def name_of(case: ElementTree.Element) -> str:
-    file, name = case.get("classname", ""), case.get("name", "?")
-    return name if file in ("", name) else f"{file}.{name}"
-
-
-def reason_of(case: ElementTree.Element) -> str:
-    """A failed test's output from its assertion on. Of a long one, the beginning and the end."""
-    text = case.findtext("failure") or case.findtext("error") or case.findtext("system-out", "")
-    first = re.search(r"^(>|E  |.*: Failure$|.*ERROR: \w+Sanitizer)", text, re.MULTILINE)
-    lines = text[first.start() if first else 0 :].strip().splitlines()
-    errors = [line for line in lines if line.startswith((">", "E  "))]
-    lines = errors + lines[-1:] if errors else lines
-    if len(lines) > REASON_LINES:
-        lines[REASON_LINES // 2 : -REASON_LINES // 2] = ["..."]
-    return "\n".join(f"  | {line[:500]}" for line in lines)
-
-
-@dataclass
-class Count:
-    passed: int = 0
-    failed: int = 0
-    skipped: int = 0
-    failures: list[str] = field(default_factory=list)  # names, as far as their runner tells them
-    skips: list[str] = field(default_factory=list)  # names with reasons
-    reasons: dict[str, str] = field(default_factory=dict, compare=False)  # of the failures
-
-    def add(self, other: Count) -> None:
-        self.passed += other.passed
-        self.failed += other.failed
-        self.skipped += other.skipped
-        self.failures += other.failures
-        self.skips += other.skips
-        self.reasons |= other.reasons
-
-    def fail(self, case: ElementTree.Element) -> None:
-        self.failed += 1
-        self.failures.append(name_of(case))
-        self.reasons[name_of(case)] = reason_of(case)
-
-    def skip(self, case: ElementTree.Element, reason: str) -> None:
-        self.skipped += 1
-        self.skips.append(f"{name_of(case)} ({reason})")
-
-    def __str__(self) -> str:
-        text = f"{self.passed} passed, {self.failed} failed"
-        return f"{text}, {self.skipped} skipped" if self.skipped else text
 
 
 @dataclass
@@ -144,7 +102,7 @@ def environment() -> dict[str, str]:
     env.setdefault("TSAN_OPTIONS", "halt_on_error=1:second_deadlock_stack=1")
     env["YETO_BIN"] = str(setup.VENV / "bin" / "yeto")
     env["YETO_PYTHON"] = str(setup.PYTHON)
-    env["TIMER_LEARNER_BIN"] = str(ROOT / "build" / "release" / "bench" / "timer_learner")
+    env["TIMER_LEARNER_BIN"] = str(ROOT / "build" / "wheel" / "bench" / "timer_learner")
     return env
 
 
@@ -173,72 +131,67 @@ def logged(log: str, command: list[str], must: bool = True) -> int:
     return code
 
 
-def count_ctest(path: Path) -> Count:
-    """Counts a JUnit file of ctest; a test that could not be started is a failed one."""
-    count = Count()
-    for case in ElementTree.parse(path).getroot().iter("testcase"):
-        status, output = case.get("status"), case.findtext("system-out", "")
-        if status == "run":
-            count.passed += 1
-        elif status == "disabled":
-            count.skip(case, "disabled")
-        elif skipped := re.search(r": Skipped\n(.*)\n+\[  SKIPPED \]", output):
-            count.skip(case, skipped[1])
-        else:
-            count.fail(case)
-    return count
-
-
-def count_pytest(path: Path) -> Count:
-    count = Count()
-    for case in ElementTree.parse(path).getroot().iter("testcase"):
-        children = {child.tag for child in case}
-        if children & {"failure", "error"}:
-            count.fail(case)
-        elif (skipped := case.find("skipped")) is not None:
-            count.skip(case, skipped.get("message", "no reason"))
-        else:
-            count.passed += 1
-    return count
-
-
 def build(preset: str, targets: list[str]) -> Count:
-    logged(preset, ["cmake", "--preset", preset])
+    """`wheel` is no preset, but the folder in which pip has compiled the product."""
+    if preset != "wheel":
+        logged(preset, ["cmake", "--preset", preset])
     # `-k 0`: what fails to compile is told all at once.
     command = ["cmake", "--build", f"build/{preset}", "-j", JOBS, "--target", *targets]
     logged(preset, [*command, "--", "-k", "0"])
     return Count(passed=1)
 
 
-def targets_of(modules: list[str]) -> list[str]:
-    return [f"src/yeto/{module}/all" for module in modules]
+def targets_of(labels: list[str]) -> list[str]:
+    """The programs of the C++ tests with these labels."""
+    targets = [f"{name.replace('/', '_')}_tests" for name in labels if name in MODULES]
+    if "wire" in labels:
+        targets.append("protocol_vectors_json_test")
+    if "c" in labels:
+        targets += ["tests/c/all", "yeto"]
+    return targets
 
 
-def ctest(preset: str, labels: list[str], targets: list[str], *options: str) -> Count:
-    """Builds the targets and runs the C++ tests with these labels (module names), or all."""
-    build(preset, targets)
+def ctest(
+    preset: str, labels: list[str], record: Path | None = None, full_search: bool = False
+) -> Count:
+    """Builds and runs the C++ tests with these labels, except those that the file `record` names.
+    Adds those that pass to it."""
+    if targets := targets_of(labels):
+        build(preset, targets)
     report = LOGS / f"{preset}.xml"
     report.unlink(missing_ok=True)
-    command = ["ctest", "--test-dir", f"build/{preset}", "--output-on-failure", "-j", CTEST_JOBS]
-    chosen = ["-L", f"^({'|'.join(labels)})$"] if labels else []
-    code = logged(preset, [*command, "--output-junit", str(report), *chosen, *options], must=False)
+    command = ["env", "YETO_FULL_SEARCH=1"] if full_search else []
+    command += ["ctest", "--test-dir", f"build/{preset}", "--output-on-failure", "-j", CTEST_JOBS]
+    command += ["--output-junit", str(report), "-L", f"^({'|'.join(labels)})$"]
+    earlier = passed_tests.read(record) if record else set()
+    if earlier:
+        command += ["--exclude-from-file", str(record)]
+    code = logged(preset, command, must=False)
     if not report.exists():
         raise StageError(f"ctest wrote no report (exit {code})")
-    return agree(count_ctest(report), code)
+    count = count_ctest(report)
+    if record:
+        # Two modules may have a test of the same name.
+        ran = {case.attrib["name"] for case in ElementTree.parse(report).iter("testcase")}
+        record.write_text("\n".join(sorted(earlier | (ran - set(count.failures)))))
+    count.passed += len(earlier)
+    return agree(count, code)
 
 
-def pytest(name: str, markers: str, *selection: str, record: Path | None = None) -> Count:
+def pytest(name: str, markers: str, *arguments: str, record: Path | None = None) -> Count:
+    """Runs the Python tests with these markers. `record` is as for `ctest`."""
     report = LOGS / f"{name}.xml"
     report.unlink(missing_ok=True)
     command = [str(setup.PYTHON), "-m", "pytest", "-q", "--durations=25", "-m", markers]
     command += ["--disable-warnings"]  # Their summary would push failures out of the log's end.
     # A test that hangs fails with its stack, and the others still run.
-    command += ["--timeout", "3600" if markers == "slow" else "1800"]
+    command += ["--timeout", "900" if markers == QUICK else "3600"]
     # A file stays with one worker, because its tests share servers and models.
     command += ["-n", PYTEST_WORKERS, "--dist", "loadfile", "--no-loadscope-reorder"]
-    earlier = len(passed_tests.read(record / name)) if record else 0
-    command += ["-p", "scripts.passed_tests", f"--passed={record / name}"] if record else []
-    code = logged(name, [*command, *selection, f"--junitxml={report}"], must=False)
+    command += ["-p", "scripts.test_times", f"--file-times={TIMES / name}.tsv"]
+    earlier = len(passed_tests.read(record)) if record else 0
+    command += ["-p", "scripts.passed_tests", f"--passed={record}"] if record else []
+    code = logged(name, [*command, *arguments, f"--junitxml={report}"], must=False)
     if not report.exists():
         raise StageError(f"pytest wrote no report (exit {code})")
     count = count_pytest(report)
@@ -246,16 +199,9 @@ def pytest(name: str, markers: str, *selection: str, record: Path | None = None)
     return agree(count, 0 if code == PYTEST_NO_TESTS else code)
 
 
-def agree(count: Count, code: int) -> Count:
-    """A runner that failed although every counted test passed has failed once more."""
-    if code != 0 and count.failed == 0:
-        count.failed += 1
-    return count
-
-
-def linter(name: str, script: str) -> Count:
+def linter(name: str, script: str, *arguments: str) -> Count:
     """Runs a script that prints `lint: CHECK: ok` or `lint: CHECK: FAILED` for each check."""
-    code = logged(name, [str(setup.PYTHON), f"scripts/{script}"], must=False)
+    code = logged(name, [str(setup.PYTHON), f"scripts/{script}", *arguments], must=False)
     output = (LOGS / f"{name}.log").read_text(errors="replace")
     verdicts = re.findall(r"^lint: (.*): (ok|FAILED)$", output, re.MULTILINE)
     failures = [check for check, verdict in verdicts if verdict != "ok"]
@@ -263,22 +209,10 @@ def linter(name: str, script: str) -> Count:
 
 
 def stage_wheel() -> Count:
+    """Installs the wheel, and adds the tests to its build folder, so that they link its objects."""
     logged("wheel", [sys.executable, "scripts/setup.py", "test", "--quiet"])
-    return Count(passed=1)
-
-
-def stage_release() -> Count:
-    """What only an optimised build without sanitizers shows. It reuses the wheel's objects."""
-    modules = [*NUMERIC_MODULES, *SIMULATORS]
-    targets = [*targets_of(modules), "yeto_c", "timer_learner"]
-    # The searches over 10,000 seeds belong to `make check-all`; other tests run short ones.
-    return ctest(
-        "release", [*modules, "install"], targets, "-E", r"^(sim\.seeds|BufferSim\.ManySeeds)$"
-    )
-
-
-def simulators(preset: str) -> Count:
-    return ctest(preset, SIMULATORS, targets_of(SIMULATORS))
+    logged("wheel", ["cmake", "-DYETO_TESTS=ON", "-DYETO_BENCH=ON", "build/wheel"])
+    return build("wheel", ["timer_learner"])
 
 
 def simulated_bits(yeto: list[str], python: str, core: Path) -> dict[str, str]:
@@ -295,17 +229,16 @@ def simulated_bits(yeto: list[str], python: str, core: Path) -> dict[str, str]:
     return {"yeto sim": search["tape_hash"], **merges}
 
 
-def stage_aarch64() -> Count:
+def stage_aarch64(record: Path) -> Count:
     """Builds for 64-bit ARM, runs that under qemu, and compares its bits with the wheel's."""
     try:
         root = aarch64.prepare()
     except setup.SetupError as error:
         raise StageError(str(error)) from error
     os.environ["YETO_CROSS_ROOT"] = str(root)
-    sync = sorted((ROOT / "src" / "yeto" / "sync").glob("*/CMakeLists.txt"))
-    modules = [*NUMERIC_MODULES, *(f"sync/{path.parent.name}" for path in sync)]
-    tests = [f"{module.replace('/', '_')}_tests" for module in modules]
-    count = ctest("aarch64", modules, ["yeto", "_core", *tests])
+    sync = [module for module in MODULES if module.startswith("sync/")]
+    build("aarch64", ["yeto", "_core"])
+    count = ctest("aarch64", [*NUMERIC_MODULES, *sync], record)
     built, tools = ROOT / "build" / "aarch64", root / "tools"
     (package,) = setup.VENV.glob("lib/python*/site-packages/yeto")
     here = simulated_bits([str(setup.VENV / "bin" / "yeto")], str(setup.PYTHON), package)
@@ -377,57 +310,119 @@ def stage_fuzz(least: int = 1) -> Count:
     return fuzz_until(least, names, lambda name: run_fuzz(name, programs[name]))
 
 
-def record_folder() -> Path | None:
-    """For what has passed at this commit. None if the files differ from it."""
+def record_folder(suite: str, keep: bool, continues: bool) -> Path:
+    """The folder for what has passed. It is emptied, unless `keep` is set, or the suite `continues`
+    and the files are those of the commit at which the record began."""
     command = ["git", "status", "--porcelain=v2", "--branch"]
     status = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
-    if not (clean := re.fullmatch(r"# branch.oid (\w+)\n(#.*\n)*", status)):
-        return None
-    folder = ROOT / "build" / "passed" / clean[1]
-    folder.mkdir(parents=True, exist_ok=True)
+    clean = re.fullmatch(r"# branch.oid (\w+)\n(#.*\n)*", status)
+    folder = ROOT / "build" / "passed" / suite
+    stamp = folder / "commit"
+    same_files = clean and stamp.exists() and stamp.read_text() == clean[1]
+    if keep and stamp.exists():
+        if not same_files:
+            stamp.write_text("several")
+    elif not (continues and same_files):
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir(parents=True)
+        stamp.write_text(clean[1] if clean else "none")
     return folder
 
 
+@dataclass
+class Suites:
+    """The stages of each suite, after the stage `wheel`."""
+
+    record: Path
+    record_times: bool
+
+    def python(self, name: str, markers: str, *arguments: str) -> Stage:
+        if self.record_times:
+            arguments += (f"--times={LOGS / name}.tsv",)
+        run = partial(pytest, name, markers, *arguments, record=self.record / name)
+        return Stage(name, run, ("wheel",))
+
+    def cpp(self, name: str, preset: str, labels: list[str], full_search: bool = False) -> Stage:
+        run = partial(ctest, preset, labels, self.record / name, full_search)
+        return Stage(name, run, ("wheel",) if preset == "wheel" else ())
+
+    def sanitizers(self, labels: list[str]) -> list[Stage]:
+        parts = [
+            ("asan", "dev", [one for one in labels if one not in SIMULATORS]),
+            ("sim-asan", "asan", [one for one in labels if one in SIMULATORS]),
+            ("tsan", "tsan", [one for one in labels if one in TSAN_MODULES]),
+        ]
+        return [self.cpp(name, preset, chosen) for name, preset, chosen in parts if chosen]
+
+    def quick(self) -> list[Stage]:
+        labels = [*MODULES, "c", "layering"]
+        compile_tests = partial(build, "wheel", targets_of(labels))
+        return [
+            self.python("python", QUICK),
+            Stage("cpp-build", compile_tests, ("wheel",), background=True),
+            self.cpp("cpp", "wheel", labels),
+            Stage("lint", partial(linter, "lint", "lint.py"), background=True),
+        ]
+
+    def check_all(self) -> list[Stage]:
+        return [
+            self.python("python-slow", "slow and not release"),
+            # Python tests often wait, and these two do not depend on timing.
+            Stage("tidy", partial(linter, "tidy", "clang_tidy.py"), background=True),
+            Stage("includes", partial(build, "separate", ["all"]), background=True),
+            self.cpp("searches", "wheel", MODULES, full_search=True),
+            *self.sanitizers([*MODULES, "c"]),
+            Stage("fuzz", stage_fuzz),
+        ]
+
+    def check_release(self) -> list[Stage]:
+        return [
+            self.python("installs", "release", f"--deselect={LAB}"),
+            self.python("cloud-lab", "release", LAB),
+            Stage("aarch64", partial(stage_aarch64, self.record / "aarch64"), ("wheel",)),
+        ]
+
+    def changed(self, base: str) -> list[Stage]:
+        names = changed_tests.changed_files(base)
+        if not names:
+            raise SystemExit(f"test: no file differs from {base}; name another: --changed HEAD~1")
+        selection = changed_tests.select(names)
+        labels = sorted(selection.labels)
+        print(f"Python tests: {' '.join(sorted(selection.python)) or 'none'}")
+        print(f"C++ tests: {' '.join(labels) or 'none'}")
+        stages = [
+            Stage("lint", partial(linter, "lint", "lint.py")),
+            self.cpp("cpp", "wheel", [*labels, "layering"], full_search=True),
+        ]
+        if selection.python:
+            stages.append(self.python("python-diff", "not release", *sorted(selection.python)))
+        if files := sorted(selection.cpp_files.intersection(clang_tidy.new_files())):
+            stages.append(Stage("tidy", partial(linter, "tidy", "clang_tidy.py", *files)))
+        return stages + self.sanitizers(labels)
+
+
 def stages_of(arguments: argparse.Namespace) -> list[Stage]:
-    record = record_folder() if arguments.check_all else None
-    wheel = Stage("wheel", stage_wheel)
-    normal = [
-        wheel,
-        Stage("release", stage_release),
-        Stage("python", lambda: pytest("python", "not slow"), ("wheel",)),
-        Stage("cpp-build", lambda: build("dev", ["all"]), background=True),
-        Stage("lint", lambda: linter("lint", "lint.py"), background=True),
-        Stage("cpp", lambda: ctest("dev", [], ["all"], "-LE", "/sim$"), ("cpp-build",)),
-        Stage("tidy", lambda: linter("tidy", "clang_tidy.py"), background=True),
-    ]
-    deep = [
-        wheel,
-        Stage(
-            "python-slow",
-            lambda: pytest("python-slow", "slow", f"--deselect={LAB}", record=record),
-            ("wheel",),
-        ),
-        Stage("cloud-lab", lambda: pytest("cloud-lab", "slow", LAB, record=record), ("wheel",)),
-        # The lab often waits, and these three do not depend on timing.
-        Stage("sim-asan", lambda: simulators("asan"), background=True),
-        Stage("includes", lambda: build("separate", ["all"]), background=True),
-        Stage("sim-seeds", lambda: simulators("release"), background=True),
-        Stage("release-all", lambda: ctest("release", [], ["all"], "-LE", "/sim$")),
-        Stage("tsan", lambda: ctest("tsan", TSAN_MODULES, targets_of(TSAN_MODULES))),
-        Stage("fuzz", stage_fuzz),
-        Stage("aarch64", stage_aarch64, ("wheel",)),
-    ]
-    for stage in deep[1:]:  # The installed wheel may be another commit's by now.
-        stage.record = record / f"{stage.name}.json" if record else None
+    suite = "changed" if arguments.changed else arguments.suite
+    record = record_folder(suite, arguments.failed, continues=suite.startswith("check-"))
+    suites = Suites(record, arguments.record_times)
+    fixed = {
+        "quick": suites.quick(),
+        "check-all": suites.check_all(),
+        "check-release": suites.check_release(),
+    }
+    stages = suites.changed(arguments.changed) if arguments.changed else fixed[suite]
+    for stage in stages:
+        stage.record = record / f"{stage.name}.json"
+    wheel = Stage("wheel", stage_wheel)  # It has no record: the installed one may be outdated.
     if not arguments.stages:
-        return deep if arguments.check_all else normal
+        return [wheel, *stages]
+    fuzz = Stage("fuzz-inputs", partial(stage_fuzz, FUZZ_INPUTS))
+    known = {stage.name: stage for stage in chain([wheel], *fixed.values(), stages, [fuzz])}
     wanted = arguments.stages.split(",")
-    alone = [Stage("fuzz-inputs", lambda: stage_fuzz(FUZZ_INPUTS))]
-    known = {stage.name: stage for stage in normal + deep + alone}
-    unknown = [name for name in wanted if name not in known]
-    if unknown:
+    if unknown := [name for name in wanted if name not in known]:
         raise SystemExit(f"test: no stage {', '.join(unknown)}; there are {', '.join(known)}")
-    return [known[name] for name in wanted]
+    needed = [need for name in wanted for need in known[name].needs]
+    return [replace(known[name], background=False) for name in dict.fromkeys(needed + wanted)]
 
 
 def run_stage(stage: Stage, unbuilt: set[str]) -> None:
@@ -476,12 +471,33 @@ def run_stages(stages: list[Stage]) -> None:
             future.result()
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description="Runs every check and test.")
+def parse_arguments(words: list[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description="Runs the checks and tests.", allow_abbrev=False)
+    suite = parser.add_mutually_exclusive_group()
+    for name, text in (
+        ("check-all", "slow tests, long searches, sanitizers, clang-tidy and fuzzers"),
+        ("check-release", "clean installations, the cloud lab and the ARM build"),
+    ):
+        suite.add_argument(f"--{name}", dest="suite", action="store_const", const=name, help=text)
+    suite.add_argument(
+        "--changed",
+        nargs="?",
+        const="HEAD",
+        metavar="BASE",
+        help="the tests and checks for the files that differ from BASE (default: HEAD)",
+    )
     parser.add_argument("--stages", help="only these, separated by commas")
-    parser.add_argument("--check-all", action="store_true", help="the stages that take long")
+    parser.add_argument(
+        "--failed", action="store_true", help="only what did not pass in the suite's last run"
+    )
+    parser.add_argument("--record-times", action="store_true", help="update tests/times")
     parser.add_argument("--setup-seconds", type=float, default=0.0, help=argparse.SUPPRESS)
-    arguments = parser.parse_args()
+    parser.set_defaults(suite="quick")
+    return parser.parse_args(words)
+
+
+def main() -> int:
+    arguments = parse_arguments(sys.argv[1:])
     stages = stages_of(arguments)
     shutil.rmtree(LOGS, ignore_errors=True)
     LOGS.mkdir(parents=True)

@@ -7,12 +7,16 @@ Rows are appended to FILE as tests end, with the tab-separated columns of `HEADE
 or `file`. A fixture counts for the tests that set it up and tear it down. A file gets several rows
 if its tests do not run consecutively in one process.
 
+With `--file-times=TABLE`, the files that took longest by that table run first, so that the workers
+end together. With both options, the table is updated at the end.
+
 CPU time includes child processes. Under xdist it also includes detached ones, because each worker
 is started by this file, run as a script, which adopts them. Processes that the kernel reaps by
 itself (if SIGCHLD is ignored or a PID namespace ends) are not counted once they have ended.
 """
 
 import ctypes
+import math
 import os
 import shlex
 import signal
@@ -84,6 +88,39 @@ class Recorder:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--times", metavar="FILE", help="append the times of tests to this TSV file")
+    parser.addoption("--file-times", metavar="TABLE", help="the stored times of test files")
+
+
+def read_file_times(path: Path) -> dict[str, tuple[float, float]]:
+    """The wall and CPU seconds of each test file. Empty if there is no such table."""
+    times: dict[str, tuple[float, float]] = {}
+    for line in path.read_text().splitlines() if path.exists() else []:
+        if line.startswith("file\t"):
+            _, wall, cpu, name = line.split("\t")
+            wall_before, cpu_before = times.get(name, (0.0, 0.0))
+            times[name] = (wall_before + float(wall), cpu_before + float(cpu))
+    return times
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if config.option.file_times:
+        times = read_file_times(Path(config.option.file_times))
+        unknown = (math.inf, math.inf)
+        items.sort(key=lambda item: -times.get(item.nodeid.partition("::")[0], unknown)[0])
+
+
+def pytest_unconfigure(config: pytest.Config) -> None:
+    if hasattr(config, "workerinput") or not (config.option.times and config.option.file_times):
+        return
+    table = Path(config.option.file_times)
+    times = read_file_times(table) | read_file_times(Path(config.option.times))
+    rows = [
+        f"file\t{wall:.1f}\t{cpu:.1f}\t{name}\n"
+        for name, (wall, cpu) in sorted(times.items())
+        if (config.rootpath / name).exists()
+    ]
+    table.write_text(HEADER + "".join(rows))
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -7,7 +7,7 @@ if(Python3_Interpreter_FOUND)
     "${PROJECT_SOURCE_DIR}" "${PROJECT_BINARY_DIR}/arrows.txt")
   add_test(NAME arrows.self_test COMMAND "${Python3_EXECUTABLE}"
     "${CMAKE_CURRENT_SOURCE_DIR}/layering/arrows_test.py")
-  set_tests_properties(arrows.tree arrows.self_test PROPERTIES LABELS "house" TIMEOUT 120)
+  set_tests_properties(arrows.tree arrows.self_test PROPERTIES LABELS "layering" TIMEOUT 120)
 else()
   message(STATUS "yeto: no Python 3.11, so the arrows test is left out")
 endif()

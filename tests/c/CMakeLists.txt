@@ -32,7 +32,7 @@ if(NOT YETO_SANITIZE)
     "-DINCLUDE=${CMAKE_INSTALL_INCLUDEDIR}" "-DLIB=${CMAKE_INSTALL_LIBDIR}" "-DVERSION=${PROJECT_VERSION}"
     "-DSOURCE=${PROJECT_SOURCE_DIR}/examples/c_learner/linear.c"
     -P "${CMAKE_CURRENT_SOURCE_DIR}/install.cmake")
-  set_tests_properties(c.install PROPERTIES LABELS "install" TIMEOUT 120)
+  set_tests_properties(c.install PROPERTIES LABELS "c" TIMEOUT 120)
 endif()
 if(Python3_Interpreter_FOUND)
   add_test(NAME c.example COMMAND "${Python3_EXECUTABLE}" "${CMAKE_CURRENT_SOURCE_DIR}/example_test.py"

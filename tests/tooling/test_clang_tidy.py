@@ -13,8 +13,7 @@ BUG = "inline double half(int x) { return 1.0 * (x / 2) + 0.5; }\n"
 @pytest.fixture
 def check(tmp_path, monkeypatch):
     program = clang_tidy.find_program()
-    if program is None:
-        pytest.skip("clang-tidy is not installed")
+    assert program, "`scripts/setup check` installs clang-tidy"
     shutil.copy(clang_tidy.ROOT / ".clang-tidy", tmp_path)
     monkeypatch.setattr(clang_tidy, "ROOT", tmp_path)
     monkeypatch.setattr(clang_tidy, "PASSED", tmp_path / "passed")
@@ -27,12 +26,14 @@ def check(tmp_path, monkeypatch):
     return run
 
 
+@pytest.mark.slow(reason="needs clang-tidy")
 def test_bug_in_a_new_file_is_found_also_after_a_clean_run(check):
     assert check("int x;\n") == ""
     assert "bugprone-integer-division" in check(BUG)
     assert "bugprone-integer-division" in check(BUG)
 
 
+@pytest.mark.slow(reason="needs clang-tidy")
 def test_bug_in_an_older_header_is_not_reported(check):
     assert check("int x;\n", old=BUG) == ""
 

@@ -24,7 +24,7 @@ CTEST = """<testsuite name="x" tests="4">
 PYTEST = """<testsuites><testsuite>
 <testcase name="a"/><testcase name="b"><failure message=""/></testcase>
 <testcase classname="tests.test_x" name="c"><error message=""/></testcase>
-<testcase name="d"><skipped message="needs vllm"/></testcase>
+<testcase name="d"><skipped message="needs root"/></testcase>
 </testsuite></testsuites>"""
 
 
@@ -36,15 +36,15 @@ def write(folder: Path, text: str) -> Path:
 
 def test_ctest_counts_what_could_not_run_as_failed(tmp_path: Path) -> None:
     count = stages.count_ctest(write(tmp_path, CTEST))
-    assert (count.passed, count.failed, count.skipped) == (1, 2, 1)
-    assert count.failures == ["b", "c"]
+    assert (count.passed, count.failed, count.skipped) == (1, 3, 0)
+    assert count.failures == ["b", "c", "d"]
 
 
 def test_pytest_counts_errors_as_failed(tmp_path: Path) -> None:
     count = stages.count_pytest(write(tmp_path, PYTEST))
     assert (count.passed, count.failed, count.skipped) == (1, 2, 1)
     assert count.failures == ["b", "tests.test_x.c"]
-    assert count.skips == ["d (needs vllm)"]
+    assert count.skips == ["d (needs root)"]
 
 
 def test_the_assertion_of_a_failed_test_is_at_the_end_of_the_output(tmp_path, monkeypatch, capsys):
@@ -66,7 +66,9 @@ def test_check_all_repeats_only_what_has_not_passed(tmp_path, monkeypatch):
     (tmp_path / "test_a.py").write_text(source)
     monkeypatch.setattr(stages, "LOGS", tmp_path)
 
-    def count(run=lambda: stages.pytest("slow", "", "-n1", str(tmp_path), record=tmp_path)):
+    def count(
+        run=lambda: stages.pytest("slow", "", "-n1", str(tmp_path), record=tmp_path / "slow"),
+    ):
         stage = stages.Stage("slow", run, record=tmp_path / "slow.json")
         stages.run_stage(stage, set())
         return stage.count.passed, stage.count.failed
@@ -76,24 +78,66 @@ def test_check_all_repeats_only_what_has_not_passed(tmp_path, monkeypatch):
     assert "test_it[b] failed:" in (tmp_path / "slow.log").read_text()
 
 
-def test_what_has_passed_counts_only_for_the_same_files(tmp_path, monkeypatch):
+def test_an_unexpected_skip_fails(tmp_path):
+    count = stages.count_pytest(write(tmp_path, PYTEST.replace("needs root", "no vllm")))
+    assert (count.failed, count.skipped) == (3, 0)
+    assert "unexpected skip: no vllm" in count.reasons["d"]
+
+
+def test_ctest_repeats_only_what_has_not_passed(tmp_path, monkeypatch):
+    folder = tmp_path / "build" / "wheel"
+    folder.mkdir(parents=True)
+    (folder / "CTestTestfile.cmake").write_text(
+        'add_test(a sh -c "echo a >>ran")\nadd_test(b sh -c "echo b >>ran; test -e fixed")\n'
+        "set_tests_properties(a b PROPERTIES LABELS x)\n"
+    )
+    monkeypatch.setattr(stages, "ROOT", tmp_path)
+    monkeypatch.setattr(stages, "LOGS", tmp_path)
+    assert stages.ctest("wheel", ["x"], tmp_path / "passed").failures == ["b"]
+    (folder / "fixed").touch()
+    assert str(stages.ctest("wheel", ["x"], tmp_path / "passed")) == "2 passed, 0 failed"
+    assert sorted((folder / "ran").read_text().split()) == ["a", "b", "b"]
+
+
+@pytest.mark.parametrize("suite", ["--check-all", "--check-release"])
+def test_what_has_passed_counts_for_other_files_only_with_failed(suite, tmp_path, monkeypatch):
     def commit():
         line = "git init && git add . && git -c user.name=t -c user.email=t commit -m t"
         stages.subprocess.run(line, shell=True, cwd=tmp_path, check=True)
-        return stages.record_folder()
+
+    def remembers(*words):
+        record = stages.stages_of(stages.parse_arguments(words))[1].record
+        known = record.exists()
+        record.touch()
+        return known
 
     monkeypatch.setattr(stages, "ROOT", tmp_path)
-    (tmp_path / "a").touch()
-    assert (first := commit()) and stages.record_folder() == first
-    (tmp_path / "b").touch()
-    assert stages.record_folder() is None and commit() not in (first, None)
+    (tmp_path / ".gitignore").write_text("build")
+    commit()
+    assert [remembers(), remembers(), remembers("--failed")] == [False, False, True]
+    assert [remembers(suite), remembers(suite)] == [False, True]
+    (tmp_path / "fix").touch()
+    assert remembers(suite, "--failed")
+    assert [remembers(suite), remembers(suite)] == [False, False]
+    commit()
+    assert [remembers(suite, "--failed"), remembers(suite)] == [True, False]
+
+
+def test_changed_runs_the_sanitizers_and_clang_tidy_that_apply(tmp_path, monkeypatch):
+    def names(file):
+        monkeypatch.setattr(stages.changed_tests, "changed_files", lambda base: [file])
+        return " ".join(one.name for one in stages.stages_of(stages.parse_arguments(["--changed"])))
+
+    monkeypatch.setattr(stages, "ROOT", tmp_path)
+    assert names("python/yeto/rl/loop.py") == "wheel lint cpp python-diff"
+    assert names("src/yeto/base/json_impl.cc") == "wheel lint cpp python-diff tidy asan tsan"
 
 
 def test_skipped_cpp_test_is_named_with_its_reason(tmp_path):
-    output = "[ RUN      ] A.B\na.cc:3: Skipped\nneeds IPv6\n[  SKIPPED ] A.B (0 ms)\n"
+    output = "[ RUN      ] A.B\na.cc:3: Skipped\nneeds root\n[  SKIPPED ] A.B (0 ms)\n"
     case = f'<testcase name="A.B" status="notrun"><system-out>{output}</system-out></testcase>'
     count = stages.count_ctest(write(tmp_path, f"<testsuite>{case}</testsuite>"))
-    assert (count.failed, count.skipped, count.skips) == (0, 1, ["A.B (needs IPv6)"])
+    assert (count.failed, count.skipped, count.skips) == (0, 1, ["A.B (needs root)"])
 
 
 def test_background_stage_runs_beside_the_one_before_and_ends_before_the_next():
@@ -145,12 +189,10 @@ def test_stage_that_cannot_build_blocks_its_dependents() -> None:
     assert unbuilt == {"install"}
 
 
-def test_unknown_stage_is_refused() -> None:
-    class Arguments:
-        stages, check_all = "lint,typo", False
-
+def test_unknown_stage_is_refused(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(stages, "ROOT", tmp_path)
     with pytest.raises(SystemExit, match="no stage typo"):
-        stages.stages_of(Arguments())
+        stages.stages_of(stages.parse_arguments(["--stages", "lint,typo"]))
 
 
 def test_fuzz_targets_are_read_from_ninja() -> None:

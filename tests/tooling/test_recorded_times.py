@@ -39,3 +39,18 @@ def test_detached_processes_and_failed_tests_are_counted(tmp_path: Path) -> None
     assert daemon["name"] == file["name"] + "::test_daemon"
     assert float(daemon["cpu_s"]) >= 0.25  # The daemon spins for that long on any machine.
     assert float(file["cpu_s"]) == pytest.approx(float(daemon["cpu_s"]) + float(failure["cpu_s"]))
+
+
+def test_the_longest_and_unknown_files_run_first_and_the_table_is_updated(tmp_path):
+    for name in "abc":
+        (tmp_path / f"test_{name}.py").write_text(
+            f"def test_it(): open('ran', 'a').write('{name}')"
+        )
+    table = tmp_path / "table.tsv"
+    table.write_text("file\t1\t1\ttest_a.py\nfile\t9\t1\ttest_b.py\nfile\t5\t1\ttest_gone.py\n")
+    command = [sys.executable, "-m", "pytest", "-p", "scripts.test_times", "--times=all.tsv"]
+    env = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    subprocess.run([*command, f"--file-times={table}"], cwd=tmp_path, env=env, check=True)
+    assert (tmp_path / "ran").read_text() == "cba"
+    names = [line.split("\t")[3] for line in table.read_text().splitlines()]
+    assert names == ["name", "test_a.py", "test_b.py", "test_c.py"]

@@ -50,7 +50,6 @@ TEST(BufferSim, NoFaultLosesAGroupOrTrainsOneTwice) {
   EXPECT_GT(std::min(sum.rollbacks, sum.fenced), 0U);
 }
 
-// Only `make check-all` runs this one.
 TEST(BufferSim, ManySeeds) {
   search(500, search_size(10'000U, 100), [](Plan&) {});
 }
