@@ -16,7 +16,7 @@ from shared.runs.lab import ENDLESS, Lab, kill_all, lab
 from shared.runs.resuming import move_inputs, stop, succeed, use_home
 
 assert lab and cloud  # fixtures
-pytestmark = pytest.mark.slow(reason="each starts a head and its islands two or three times")
+slow = pytest.mark.slow(reason="starts a head and its islands two or three times")
 
 ON_HEAD = ("ssh:1xcpu@box2", *ENDLESS, "--syncer-region", "ssh:box1")
 
@@ -39,6 +39,20 @@ def expect_one_history(run: RunOf) -> None:
     assert manifest["run"]["global_step"] == run.step()
 
 
+def test_a_run_that_ended_on_a_head_is_resumed_on_this_machine(lab: Lab) -> None:
+    lab.add_host("box1")
+    lab.add_host("box2")
+    run = lab.launch("far", *ON_HEAD)
+    run.wait_for_step(2)
+    stop(run)
+    assert lab.is_clean("box1", "box2")
+    resume(lab, run, "--gpu", "local:1xcpu")
+    assert run.island(0)["attempt"] == 1
+    stop(run)
+    expect_one_history(run)
+
+
+@slow
 def test_without_a_store_the_checkpoint_comes_here_and_goes_to_the_next_head(lab: Lab) -> None:
     lab.add_host("box1")
     lab.add_host("box2")
@@ -70,6 +84,7 @@ def test_without_a_store_the_checkpoint_comes_here_and_goes_to_the_next_head(lab
     expect_one_history(run)
 
 
+@slow
 def test_another_machine_resumes_a_finished_run_from_the_store(lab: Lab) -> None:
     lab.add_host("box1")
     lab.add_host("box2")
@@ -116,6 +131,7 @@ def test_another_machine_resumes_a_finished_run_from_the_store(lab: Lab) -> None
     expect_one_history(run)
 
 
+@slow
 def test_a_rented_run_that_has_reached_its_max_cost_is_resumed(lab: Lab, cloud: Path) -> None:
     lab.shell("hub", "ip addr add 10.8.0.1/24 dev lan")  # of the second head
     store = lab.folder / "store"

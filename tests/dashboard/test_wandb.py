@@ -8,7 +8,6 @@ import socket
 import subprocess
 import sys
 import tomllib
-from importlib.util import find_spec
 
 import pytest
 from shared.paths import ROOT
@@ -115,8 +114,6 @@ class Site:
 
 @pytest.fixture
 def site(lab):
-    if not find_spec("wandb"):
-        pytest.skip("wandb is not installed")
     return Site(lab)
 
 

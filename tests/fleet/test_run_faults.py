@@ -65,7 +65,7 @@ class SmallDisk:
             stdout=subprocess.PIPE,
         )
         if not self.holder.stdout.readline():
-            pytest.skip("a mount namespace cannot be made here")
+            pytest.skip("this user may not create mount namespaces")
         user = "" if own else "-U --preserve-credentials"
         enter = f"nsenter -t {self.holder.pid} {user} -m --wd={shlex.quote(str(tool.folder))}"
         script = f'#!/bin/sh\nexec {enter} {shlex.quote(tool.program)} "$@"\n'

@@ -22,8 +22,8 @@ assert lab  # a fixture
 @pytest.fixture
 def old(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A folder with `yeto` and `python3` that use glibc 2.28."""
-    if not shutil.which("micromamba") or os.uname().machine != "x86_64":
-        pytest.skip("it needs micromamba on x86-64")
+    assert shutil.which("micromamba"), "this test needs micromamba"
+    assert os.uname().machine == "x86_64", "this test needs an x86-64 machine"
     prefix = tmp_path_factory.mktemp("glibc") / "env"
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
     packages = [f"python={version}", "sysroot_linux-64=2.28", "libstdcxx", "patchelf"]
@@ -55,7 +55,7 @@ def old(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return programs
 
 
-@pytest.mark.slow(reason="it installs glibc 2.28 and a Python from conda-forge")
+@pytest.mark.release(reason="it installs glibc 2.28 and a Python from conda-forge")
 def test_a_run_over_tls_trains_on_glibc_2_28(lab: Lab, old: Path) -> None:
     """Threads, timed waits, TLS, the lookup of localhost, a syncer, a node and two learners."""
     wrapper = Path(lab.program)

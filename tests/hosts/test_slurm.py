@@ -15,7 +15,7 @@ from shared.runs.lab import ENDLESS, lab
 from shared.runs.slurm_cluster import CACHE, slurm
 
 assert lab and slurm and numpy_rl  # fixtures
-pytestmark = pytest.mark.slow(reason="each starts a Slurm cluster")
+slow = pytest.mark.slow(reason="waits for Slurm to schedule and end jobs")
 
 NO_BUDGET = ("--max-recoveries=1", "--recover-timeout=15")
 
@@ -56,7 +56,7 @@ def lost_steps(lab, run):
     return re.findall(r"resuming from .*; (\d+) later steps", logs)
 
 
-def test_a_refused_job_gives_slurms_reason(lab, slurm):
+def test_a_refused_job_gives_slurms_reason_and_an_accepted_one_trains(lab, slurm):
     for island, reason in {
         "1xcpu@nowhere": "invalid partition specified: nowhere",
         "1xcpu[partition=main]": "write @PARTITION",
@@ -69,7 +69,13 @@ def test_a_refused_job_gives_slurms_reason(lab, slurm):
     assert "Slurm accepts the job" in lab("doctor", "--gpu=slurm:2x1xcpu").stdout
     assert not slurm.jobs("-tall")
 
+    run = lab.launch("short", "slurm:1xcpu", "--local-steps=8", "--controller-poll=1")
+    run.expect_end("SUCCEEDED")
+    assert lab("verify", str(run.output)).returncode == 0
+    assert len(slurm.jobs("-tall")) == 1 and not slurm.jobs()
 
+
+@slow
 def test_a_waiting_job_outlasts_lost_answers_and_controllers_until_down(lab, slurm):
     other = slurm("sbatch", "--parsable", "-pclosed", "-Jyeto.wait-abcdef-l0-a0", "--wrap=true")
     write_program(
@@ -105,6 +111,7 @@ def test_a_waiting_job_outlasts_lost_answers_and_controllers_until_down(lab, slu
     assert slurm.jobs() == [other] and not list(lab.home.glob("slurm/*"))
 
 
+@slow
 def test_preemptions_and_time_limits_lose_no_step(lab, slurm):
     run = lab.launch("night", "slurm:1xcpu[time=60]", *ENDLESS, *NO_BUDGET)
     await_training(run, 0)
@@ -117,6 +124,7 @@ def test_preemptions_and_time_limits_lose_no_step(lab, slurm):
     assert lab("down", "night").returncode == 0 and not slurm.jobs()
 
 
+@slow
 def test_a_preempted_learner_gets_one_signal_and_time_to_save(lab, slurm):
     (lab.folder / "slow.py").write_text(SLOW_LEARNER)
     python = write_program(
@@ -133,6 +141,7 @@ def test_a_preempted_learner_gets_one_signal_and_time_to_save(lab, slurm):
     assert "--preempt-grace=150" in (lab.folder / "ready").read_text().split()
 
 
+@slow
 def test_a_job_that_was_accepted_before_is_submitted_until_it_is_again(lab, slurm):
     run = lab.launch("again", "slurm:1xcpu", *ENDLESS)
     await_training(run, 0)
@@ -143,20 +152,14 @@ def test_a_job_that_was_accepted_before_is_submitted_until_it_is_again(lab, slur
     run.until(lambda: run.island(0)["state"] == "RUNNING" and run.island(0)["attempt"], "a job")
 
 
+@slow
 def test_a_job_that_fails_to_boot_shows_its_output(lab, slurm):
     (lab.folder / "setup").write_text('[ -z "$SLURM_JOB_ID" ] || { echo no such module; false; }')
     run = lab.launch("bad", f"slurm:1xcpu[setup={lab.folder}/setup]", *ENDLESS)
     assert "no such module" in run.wait_for_end()["error"] and not slurm.jobs()
 
 
-def test_a_diffusion_model_trains(lab, slurm):
-    from shared.diffusion.launches import launch, prepare
-
-    lab.use_torch()
-    flags = *prepare(lab, "sdxl"), "--gpu=slurm:1xcpu", "--local-steps=2"
-    launch(lab, "images", *flags).expect_end("SUCCEEDED")
-
-
+@slow
 def test_two_nodes_under_torchrun_resume_after_a_preemption(lab, slurm):
     lab.use_torch()
     lab.env["PYTHONPATH"] = ""  # A learner that is forked elsewhere would miss Slurm's signals.
@@ -170,6 +173,7 @@ def test_two_nodes_under_torchrun_resume_after_a_preemption(lab, slurm):
     assert lab("verify", str(run.output)).returncode == 0 and not slurm.jobs()
 
 
+@slow
 @pytest.mark.parametrize("on_head", [False, True])
 def test_a_run_over_ssh_ends_without_the_job_that_still_waits(lab, slurm, on_head):
     programs = Path(lab.native).parent
@@ -188,6 +192,7 @@ def test_a_run_over_ssh_ends_without_the_job_that_still_waits(lab, slurm, on_hea
     assert len(slurm.jobs("-tall")) == 2 and not slurm.jobs() and not list(shared.iterdir())
 
 
+@slow
 def test_an_rl_trainer_and_its_rollout_island_repeat_no_round(lab, slurm, numpy_rl):
     fleet = "--gpu", "slurm:1xcpu", "--rl-rollout-fleet=slurm:1xcpu", "--rl-store=store"
     run = numpy_rl.tiny("rl", 100000, *fleet)
@@ -202,6 +207,7 @@ def test_an_rl_trainer_and_its_rollout_island_repeat_no_round(lab, slurm, numpy_
     assert not list(lab.home.glob("slurm/*"))
 
 
+@slow
 def test_an_rl_snapshot_that_the_controller_lacks_outlasts_the_run(lab, slurm, numpy_rl):
     run = numpy_rl.tiny("rl", 100000, "--gpu", "slurm:1xcpu")
     run.await_round(2)

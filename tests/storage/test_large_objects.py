@@ -134,8 +134,7 @@ def test_a_download_may_be_slow_but_not_silent(tmp_path):
 @pytest.mark.slow(reason="it moves 5 GiB three times")
 def test_more_than_5_gib_reach_s3_and_come_back_in_little_memory(tmp_path):
     size, back = (5 << 30) + 12345, tmp_path / "back"
-    if shutil.disk_usage(tmp_path).free < 2 * size:
-        pytest.skip("the download needs 5 GiB of disk")
+    assert shutil.disk_usage(tmp_path).free > 1.1 * size, "the download needs 6 GiB of disk"
     path = sparse_file(tmp_path / "sparse", size, 1)
     with StrictS3() as server:
         bridge = Bridge(environment(server))

@@ -9,12 +9,13 @@ import json
 import os
 import signal
 import threading
-import time
+import weakref
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
+from shared.runs.cli_fakes import until
 
 from yeto import _core
 
@@ -85,14 +86,20 @@ def test_read_only_memory_is_refused(make: Any) -> None:
 
 
 def test_torch_tensors_are_taken(make: Any) -> None:
-    torch = pytest.importorskip("torch")
+    import torch
+
     make(tensors=[torch.zeros(3, 2), torch.zeros(1)]).close()
     error = refusal(make, tensors=[torch.zeros(3, 2).t(), torch.zeros(1)])
     assert "tensor a: not C-contiguous" in str(error)
 
 
 def test_views_with_axes_of_one_element_are_contiguous(make: Any) -> None:
-    make(tensors=[np.zeros((3, 1), np.float32).T, np.zeros((2, 1, 1), np.float32)]).close()
+    every_other_row = np.zeros((2, 3), np.float32)[::2]
+    boundary = make(tensors=[every_other_row, np.zeros((2, 1, 1), np.float32).T])
+    assert boundary.step(1)["versions"] == [0, 0]
+    boundary.close()
+    two_rows = np.zeros((4, 3), np.float32)[::2]
+    assert "not C-contiguous" in str(refusal(make, tensors=[two_rows], names=["a"]))
 
 
 @pytest.mark.parametrize(
@@ -215,13 +222,22 @@ def test_an_exception_of_a_signal_handler_ends_the_wait(make: Any) -> None:
 
 
 def test_tensors_stay_alive_and_threads_end_with_the_object(make: Any) -> None:
-    boundary = make(tensors=[np.ones((2, 3), np.float32), np.ones(4, np.float32)])
+    def threads() -> set[str]:
+        return set(os.listdir("/proc/self/task"))
+
+    earlier_threads = threads()
+    tensor = np.ones(4, np.float32)
+    reference = weakref.ref(tensor)
+    boundary = make(tensors=[np.ones((2, 3), np.float32), tensor])
+    del tensor
     gc.collect()
     boundary.step(1)
-    begun = time.monotonic()
+    own_threads = threads() - earlier_threads
+    assert own_threads and reference() is not None
     del boundary
     gc.collect()
-    assert time.monotonic() - begun < 5.0
+    assert reference() is None
+    until(lambda: not own_threads & threads(), "the end of its threads")
 
 
 def test_a_static_split_gives_every_position_once() -> None:

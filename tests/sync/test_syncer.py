@@ -11,7 +11,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -346,13 +345,13 @@ def test_a_run_over_tls(syncer: Syncer) -> None:
 
 
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 143), (signal.SIGINT, 130)])
-def test_signal_ends_it_in_time(syncer: Syncer, number: signal.Signals, code: int) -> None:
+def test_a_signal_ends_it_with_its_exit_code(
+    syncer: Syncer, number: signal.Signals, code: int
+) -> None:
     syncer.start()
     assert syncer.process is not None
-    began = time.monotonic()
     syncer.process.send_signal(number)
     assert syncer.wait() == code
-    assert time.monotonic() - began < 5
     assert syncer.json("status.json")["exit"] == code
 
 

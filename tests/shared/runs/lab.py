@@ -141,8 +141,7 @@ class Lab(Islands):
 @pytest.fixture
 def lab(tmp_path: Path) -> Iterator[Lab]:
     for program in ("unshare", "nsenter", "ip", "ssh-keygen", SSHD, "rsync", "curl"):
-        if not shutil.which(program):
-            pytest.skip(f"{program} is not installed")
+        assert shutil.which(program), f"{program} is not installed; run scripts/setup test"
     if subprocess.run([*UNSHARE, "true"], capture_output=True).returncode != 0:
         pytest.skip("this user may not create network namespaces")
     made = Lab(tmp_path)

@@ -53,6 +53,7 @@ PartitionName=closed Nodes=ALL State=DOWN
 def unpack():
     if CACHE.exists():
         return
+    assert shutil.which("apt-get"), "Slurm's packages are downloaded with apt-get"
     CACHE.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=CACHE.parent) as folder:
         simulate = ["apt-get", "install", "--simulate", "--no-install-recommends", *PACKAGES]
@@ -106,8 +107,8 @@ class Cluster:
 
 @pytest.fixture
 def slurm(lab):
-    if not ROOT_USER or not shutil.which("apt-get"):
-        pytest.skip("Slurm's daemons need root, and its packages apt-get")
+    if not ROOT_USER:
+        pytest.skip("Slurm needs root")
     unpack()
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:  # Short, for sockets.
         yield Cluster(lab, Path(folder))
