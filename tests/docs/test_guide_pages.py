@@ -19,6 +19,8 @@ from shared.runs.lab import kill_all
 @pytest.fixture
 def open_page(tmp_path):
     def make(name, **env):
+        if "PYTHONPATH" not in env:
+            env["PYTHONPATH"] = warm_start.python_path()
         page = DocPage(name, tmp_path / "empty", HF_HUB_OFFLINE="1", **env)
         page.write_files()
         (page.folder / "examples").symlink_to(ROOT / "examples")
@@ -48,7 +50,7 @@ def test_running_a_job(open_page, tmp_path):
 @pytest.mark.slow(reason="trains twice with PyTorch, and starts four engines")
 def test_the_tutorial(open_page, tmp_path):
     model = str(make_model(tmp_path / "model", "smollm2", initializer_range=0.2))
-    page = open_page("guide/tutorial.md", MODEL=model, PYTHONPATH=warm_start.python_path())
+    page = open_page("guide/tutorial.md", MODEL=model)
     assert len(page.commands()) == 8
     page.type_all()
     assert "try it: yeto chat sft" in page.run("yeto status sft")

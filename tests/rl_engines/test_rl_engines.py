@@ -63,7 +63,7 @@ def test_vllm_serves_adapters_and_new_weights_of_a_mixture_of_experts(tmp_path):
         ("--train-modules", "embed_tokens,lm_head", "--untie"),
     ],
 )
-def test_an_adapter_that_an_engine_cannot_serve_is_merged(flags, tmp_path):
+def test_an_adapter_that_an_engine_cannot_serve_is_merged(flags, tmp_path, warm_children):
     base = fixtures.make_base(tmp_path / "base")
     trained = load(base, *flags)
     trained.model.eval()

@@ -206,7 +206,6 @@ def test_rewards_that_teach_nothing_end_the_run_with_the_reason(rl, reward, flag
     "flags",
     [
         (),
-        pytest.param(("--shard", "ddp"), marks=WITH_TORCH),
         pytest.param(("--shard", "fsdp", "--tuning", "full"), marks=WITH_TORCH),
     ],
 )

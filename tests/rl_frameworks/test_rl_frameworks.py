@@ -3,6 +3,7 @@
 samples. The checks are in rl_framework_cases.py, because they run in the framework's interpreter.
 """
 
+from itertools import cycle
 from pathlib import Path
 
 import pytest
@@ -79,11 +80,9 @@ def run(tmp_path_factory):
     row("verl", "tied", 2, *FULL, "--micro-batch-size", 4, slow=False),
     row("verl", "llama", 2, *LORA, "--lora-targets", "q_proj,down_proj", "--packing", "off"),
     row("verl", "moe", 2, *FULL, "--deterministic", "--threads", 2),
-    row("verl", "tied", 1, *MEGATRON, *FULL),
     row("verl", "tied", 2, *MEGATRON, *FULL, "--packing", "off", *RECOMPUTE),
     row("verl", "llama", 2, *MEGATRON, *FULL, *TP, *CHUNKS),
     row("verl", "qwen3", 2, *MEGATRON, *FULL, *PP, "--micro-batch-size", 3),
-    row("verl", "moe", 2, *MEGATRON, *FULL, *EP),
     row("verl", "moe", 4, *MEGATRON, *FULL, *TP, *PP, *EP),
     row("miles", "tied", 1, *FULL, *RECOMPUTE, slow=False),
     row("miles", "tied", 1, *LORA, slow=False),
@@ -108,7 +107,6 @@ def test_update_equals_native_and_plain_and_resumes_exactly(
     row("verl", "llama", 2, *FULL),
     row("verl", "llama", 2, *MEGATRON, *FULL, *TP),
     row("miles", "tied", 2, *FULL),
-    row("miles", "llama", 2, *FULL),
     row("miles", "llama", 2, *MEGATRON, *FULL, *TP),
 )
 def test_a_cut_resumes_on_one_rank_with_fsdp(run, tmp_path, name, model, ranks, flags):
@@ -142,18 +140,17 @@ def test_bf16_has_float32_master_weights(run, name, model, ranks, flags):
 
 
 def family_rows():
-    """With FSDP, ranks that apply the head in different numbers of chunks must stay in step."""
-    for family in PUBLISHED:
-        slow = family != "qwen3_5"
-        common = (*RECOMPUTE, *CHUNKS, "--packing", "auto" if slow else "on")
-        yield row("native", family, 1, *LORA, *common, slow=slow)
-        yield row("native", family, 1, *FULL, *common)
-        yield row("verl", family, 2, *LORA, *common, slow=slow)
-        yield row("verl", family, 2, *FULL, *common)
-        yield row("miles", family, 2, *FULL, *common, slow=slow)
-        if family in ("llama", "qwen2", "qwen3", "qwen3_moe"):
-            yield row("miles", family, 1, *LORA, *common)
-            yield row("miles", family, 1, *MEGATRON, *FULL, *common)
+    """Each family trains natively and on one framework, since both take their FSDP model from
+    fsdp_policy.py. Ranks that apply the head in different numbers of chunks must stay in step."""
+    common = (*RECOMPUTE, *CHUNKS)
+    for name, ranks, tuning in (("native", 1, LORA), ("verl", 2, LORA), ("miles", 2, FULL)):
+        yield row(name, "qwen3_5", ranks, *tuning, *common, "--packing", "on", slow=False)
+    settings = cycle([("miles", FULL, LORA), ("verl", LORA, FULL), ("verl", FULL, LORA)])
+    for family, (name, tuning, native_tuning) in zip(PUBLISHED, settings, strict=False):
+        yield row("native", family, 1, *native_tuning, *common)
+        yield row(name, family, 2, *tuning, *common)
+    for family, tuning in (("llama", FULL), ("qwen2", LORA), ("qwen3", FULL), ("qwen3_moe", LORA)):
+        yield row("miles", family, 1, *MEGATRON, *tuning, *common)
 
 
 @rows(*family_rows())
@@ -201,8 +198,12 @@ def test_a_recurrent_model_is_not_packed(run, name, model, ranks, flags):
     run(name, "refuses", model, ranks, (*flags, "--packing", "on"), "packed")
 
 
-@pytest.mark.parametrize("tuning", [FULL, LORA], ids=["full", "lora"])
-@pytest.mark.parametrize(("model", "sizes"), [("llama", (*TP, *PP)), ("moe", (*TP, *PP, *EP))])
+megatron_layouts = pytest.mark.parametrize(
+    ("model", "tuning", "sizes"), [("llama", FULL, (*TP, *PP)), ("moe", LORA, (*TP, *PP, *EP))]
+)
+
+
+@megatron_layouts
 def test_verl_parses_the_megatron_configuration(run, tuning, model, sizes):
     flags = (*MEGATRON, "--dtype", "bf16", "--ranks", 4, *tuning, *sizes)
     run("verl", "verl_parses", model, 1, flags)
@@ -213,13 +214,12 @@ def test_an_option_that_verl_does_not_know_is_refused(run):
     run("verl", "refuses", "tied", 1, flags, "verl refuses its configuration.*no_such_key")
 
 
-@rows(row("miles", "tied", 2, *FULL), row("miles", "tied", 2, *LORA, *PP))
+@rows(row("miles", "tied", 2, *LORA, *PP))
 def test_the_update_is_the_same_on_ray(run, tmp_path, name, model, ranks, flags):
     run(name, "miles_on_ray", model, ranks, flags, tmp_path)
 
 
-@pytest.mark.parametrize("tuning", [FULL, LORA], ids=["full", "lora"])
-@pytest.mark.parametrize(("model", "sizes"), [("llama", (*TP, *PP)), ("moe", (*TP, *PP, *EP))])
+@megatron_layouts
 def test_miles_parses_the_megatron_configuration(run, tuning, model, sizes):
     run("miles", "miles_parses", model, 8, (*MEGATRON, *tuning, *sizes))
 

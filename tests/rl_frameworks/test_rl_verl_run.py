@@ -10,11 +10,6 @@ def test_verl_takes_turns_with_vllm(rl):  # noqa: F811
     colocated(rl, "verl", "vllm")
 
 
-@pytest.mark.slow(reason="the same with a kill, which the run of Miles has too")
-def test_verl_takes_turns_with_vllm_and_survives_a_kill(rl):  # noqa: F811
-    colocated(rl, "verl", "vllm", kill=True)
-
-
 @pytest.mark.slow(reason="another pair of backend and engine")
 def test_two_ranks_of_verl_release_deltas_to_a_rollout_island(rl):  # noqa: F811
     decoupled(rl, "verl", "hf", "--ranks", "2", deltas=True, kill=True)

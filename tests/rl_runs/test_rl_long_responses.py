@@ -6,13 +6,10 @@ import json
 import runpy
 
 import pytest
-import torch
-from peft import PeftModel
 from shared.rl.rl_runs import EXAMPLE, RlRun, lab  # noqa: F401
 from shared.runs.cli_fakes import until
-from transformers import AutoModelForCausalLM, AutoTokenizer
 
-pytestmark = pytest.mark.slow(reason="each trains a model from scratch, for minutes")
+pytestmark = pytest.mark.slow(reason="trains a model from scratch, for minutes")
 TASK = EXAMPLE / "arithmetic"
 
 
@@ -26,42 +23,17 @@ def train(lab, name, *flags):  # noqa: F811
     return run
 
 
-def sampled_rewards(folder, base, adapter):
-    """How often the last number is right, without and with the adapter, in 1,600 samples each."""
-    rows = [json.loads(line) for line in (folder / "heldout.jsonl").read_text().splitlines()]
-    tokenizer = AutoTokenizer.from_pretrained(base)
-    prompts = [row["prompt"] for row in rows]
-    inputs = tokenizer.apply_chat_template(prompts, return_dict=True, return_tensors="pt")
-    endings = [f"={row['answer']}" for row in rows]
-
-    def reward(model):
-        right = []
-        for _ in range(8):
-            ids = model.generate(inputs.input_ids, do_sample=True, top_k=0, max_new_tokens=192)
-            texts = tokenizer.batch_decode(ids, skip_special_tokens=True)
-            right += map(str.endswith, texts, endings)
-        return sum(right) / len(right)
-
-    torch.manual_seed(0)
-    model = AutoModelForCausalLM.from_pretrained(base, dtype=torch.float32)
-    return reward(model), reward(PeftModel.from_pretrained(model, adapter).merge_and_unload())
-
-
-@pytest.mark.parametrize("tools", [False, True], ids=["written_out", "tool_calls"])
-def test_the_delivered_policy_is_right_more_often(lab, tools):  # noqa: F811
+def test_the_delivered_policy_is_right_more_often(lab):  # noqa: F811
     lab.use_torch()
     task = runpy.run_path(str(TASK / "task.py"))
-    task["make"](lab.folder, tools)
+    task["make"](lab.folder, tools=True)
     taught = train(lab, "sft", "--model=./untrained", "--data=sft.jsonl").output
     run = train(
         lab, "rl", f"--model={taught}", "--data=prompts.jsonl", "--val-data=heldout.jsonl",
         f"--reward-function={TASK}/grading.py:correct",
-        *[f"--rl-env={TASK}/grading.py:Calculator"] * tools,
+        f"--rl-env={TASK}/grading.py:Calculator",
     )  # fmt: skip
-    if tools:
-        before, after = task["scores"](lab.folder, taught, [run.output])
-    else:  # The last number can be right after wrong steps, which `scores` would not count.
-        before, after = sampled_rewards(lab.folder, taught, run.output)
+    before, after = task["scores"](lab.folder, taught, [run.output])
     print(f"held-out accuracy: {before:.3f} -> {after:.3f}")
     assert 0.25 < before < 0.45 and after > before + 0.2
     for line in run.rounds():

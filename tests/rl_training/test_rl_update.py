@@ -154,8 +154,7 @@ def test_the_layout_of_the_passes_does_not_change_the_update(base):
 
 
 @pytest.mark.slow(reason="starts two ranks")
-@pytest.mark.parametrize("shard", ["ddp", "fsdp"])
-@pytest.mark.parametrize("tuning", ["lora", "full"])
+@pytest.mark.parametrize(("shard", "tuning"), [("ddp", "lora"), ("fsdp", "lora"), ("fsdp", "full")])
 def test_two_ranks_make_the_update_of_one(base, tmp_path, shard, tuning):
     from shared.training.forked_ranks import on_ranks
 

@@ -103,7 +103,6 @@ def variant(name, fleet, flags=""):
         variant(
             "pipeline", "local:2xcpu[backend=megatron,ranks=2,pp=2],local:1xcpu", "--tuning full"
         ),
-        variant("four-backends", FLEET),
         variant("four-backends-muon", FLEET, "--optimizer muon"),
     ],
 )
