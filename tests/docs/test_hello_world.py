@@ -10,10 +10,12 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import pytest
 from shared.models.chat_fixtures import make_model
 from shared.runs.doc_page import DocPage
 
 
+@pytest.mark.usefixtures("warm_children")
 def test_the_page_works(tmp_path: Path) -> None:
     model = make_model(tmp_path / "model", "smollm2")
     page = DocPage("guide/hello_world.md", tmp_path / "empty", MODEL=str(model))

@@ -13,7 +13,7 @@ import signal
 from itertools import product
 
 from shared.runs.cli_fakes import is_alive
-from shared.runs.islands import Islands, islands
+from shared.runs.islands import Islands, RunOf, islands
 
 assert islands  # fixtures
 
@@ -108,32 +108,7 @@ def test_stop_run_sweeps_delivers_and_stops(islands: Islands) -> None:
     assert [row["local_step"] for row in again.json("status.json")["seats"]] == [6, 6]
 
 
-def test_leased_rows_are_settled_once_an_epoch(islands: Islands) -> None:
-    """Rows go to whoever asks, and so few may be gone before the second island has begun."""
-    run = islands.launch("leased", 2, "--epochs", "2")
-    assert run.wait_for_end()["state"] == "SUCCEEDED", run.json("state.json")
-    data = run.json("status.json")["data"]
-    assert data["rows"] > 0 and data["settled"] == 2 * data["rows"], data
-    settled = run.positions("complete")
-    assert [place[:2] for place in settled] == list(product(range(2), range(data["rows"])))
-    assert set(settled) <= set(run.positions("grant")), "by the seat that had it"
-    assert run.digest(0) == run.digest(1)
-
-
-def test_down_ends_every_process_of_the_run(islands: Islands) -> None:
-    run = islands.launch("gone", 2, "--epochs", "100000", "--min-round-ms", "200")
-    run.wait_for_step(1)
-    pids = [run.json("status.json")["pid"], *(row["pid"] for row in run.status()["islands"])]
-    assert islands("down", "gone").returncode == 0
-    for pid in pids:
-        assert not is_alive(pid)
-    assert run.status()["state"] == "DOWN"
-    assert islands("down", "gone").returncode == 0, "down is idempotent"
-
-
-def test_secrets_stay_in_their_files(islands: Islands) -> None:
-    run = islands.launch("secret", 2, "--local-steps", "4")
-    run.wait_for_end()
+def expect_secrets_only_in_their_files(run: RunOf) -> None:
     secrets = [path.read_text().strip() for path in (run.folder / "security").iterdir()]
     assert len(secrets) == 3
     for path in (run.folder / "security").iterdir():
@@ -145,3 +120,27 @@ def test_secrets_stay_in_their_files(islands: Islands) -> None:
             stored = {"artifacts", "islands", "syncer"} & set(path.relative_to(run.folder).parts)
             if stored and path.suffix != ".log":
                 assert str(run.folder / "security").encode() not in content, path
+
+
+def test_leased_rows_are_settled_once_an_epoch_and_no_secret_leaks(islands: Islands) -> None:
+    """Rows go to whoever asks, and so few may be gone before the second island has begun."""
+    run = islands.launch("leased", 2, "--epochs", "2")
+    assert run.wait_for_end()["state"] == "SUCCEEDED", run.json("state.json")
+    data = run.json("status.json")["data"]
+    assert data["rows"] > 0 and data["settled"] == 2 * data["rows"], data
+    settled = run.positions("complete")
+    assert [place[:2] for place in settled] == list(product(range(2), range(data["rows"])))
+    assert set(settled) <= set(run.positions("grant")), "by the seat that had it"
+    assert run.digest(0) == run.digest(1)
+    expect_secrets_only_in_their_files(run)
+
+
+def test_down_ends_every_process_of_the_run(islands: Islands) -> None:
+    run = islands.launch("gone", 2, "--epochs", "100000", "--min-round-ms", "200")
+    run.wait_for_step(1)
+    pids = [run.json("status.json")["pid"], *(row["pid"] for row in run.status()["islands"])]
+    assert islands("down", "gone").returncode == 0
+    for pid in pids:
+        assert not is_alive(pid)
+    assert run.status()["state"] == "DOWN"
+    assert islands("down", "gone").returncode == 0, "down is idempotent"

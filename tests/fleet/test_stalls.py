@@ -129,6 +129,7 @@ def test_a_killed_lockstep_island_is_not_restarted_in_vain(sft):
     assert run.island(0)["restarts"] == 0
 
 
+@pytest.mark.slow(reason="waits for the stall timeout twice")
 def test_a_hung_reward_ends_the_run_with_its_newest_policy(rl):
     run = rl.tiny("judge", ENDLESS, *QUICK, "--reward-timeout=1", reward="judge")
     run.await_round(3)

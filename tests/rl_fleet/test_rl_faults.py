@@ -84,10 +84,9 @@ def test_a_run_outlives_the_death_of_each_of_its_processes(rl):  # noqa: F811
     run.until(lambda: not run.processes(), "the end of all processes")
 
 
-@pytest.mark.parametrize("pytorch", [False, pytest.param(True, marks=WITH_TORCH)])
-def test_a_stopped_run_resumes_with_the_same_weights_as_a_whole_one(rl, pytorch):  # noqa: F811
-    if pytorch:
-        rl.lab.use_torch()
+@WITH_TORCH
+def test_a_stopped_run_resumes_with_the_same_weights_as_a_whole_one(rl):  # noqa: F811
+    rl.lab.use_torch()
     run = rl.tiny("parts", ENDLESS, "--lr", "1e-3")
     advance(run)
     total = stop(run) + 3
@@ -202,16 +201,10 @@ def test_rewards_that_teach_nothing_end_the_run_with_the_reason(rl, reward, flag
     assert all("grad_norm" not in line for line in run.rounds())
 
 
-@pytest.mark.parametrize(
-    "flags",
-    [
-        (),
-        pytest.param(("--shard", "fsdp", "--tuning", "full"), marks=WITH_TORCH),
-    ],
-)
-def test_two_ranks_train_and_resume_after_a_kill(rl, flags):  # noqa: F811
-    if flags:
-        rl.lab.use_torch()
+@WITH_TORCH
+def test_two_ranks_train_and_resume_after_a_kill(rl):  # noqa: F811
+    flags = ("--shard", "fsdp", "--tuning", "full")
+    rl.lab.use_torch()
     run = rl.tiny("ranks", ENDLESS, "--ranks", "2", *flags, "--rl-cut-every", "2", "--lr", "1e-4")
     advance(run, 5)
     os.kill(run.island(0)["pid"], signal.SIGKILL)

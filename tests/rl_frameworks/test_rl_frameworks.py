@@ -77,7 +77,7 @@ def run(tmp_path_factory):
 
 @rows(
     row("verl", "tied", 1, *LORA, *RECOMPUTE, slow=False),
-    row("verl", "tied", 2, *FULL, "--micro-batch-size", 4, slow=False),
+    row("verl", "tied", 2, *FULL, "--micro-batch-size", 4),
     row("verl", "llama", 2, *LORA, "--lora-targets", "q_proj,down_proj", "--packing", "off"),
     row("verl", "moe", 2, *FULL, "--deterministic", "--threads", 2),
     row("verl", "tied", 2, *MEGATRON, *FULL, "--packing", "off", *RECOMPUTE),
@@ -88,7 +88,7 @@ def run(tmp_path_factory):
     row("miles", "tied", 1, *LORA, slow=False),
     row("miles", "moe", 2, *FULL, "--micro-batch-size", 4, "--deterministic", "--threads", 2),
     row("miles", "scaled", 2, *MEGATRON, *FULL, "--packing", "off"),
-    row("miles", "qwen2", 2, *LORA, *TP, *RECOMPUTE, *CHUNKS, slow=False),
+    row("miles", "qwen2", 2, *LORA, *TP, *RECOMPUTE, *CHUNKS),
     row("miles", "yarn", 2, *LORA, *TP, "--lora-r", 3),
     row("miles", "windowed", 2, *LORA, *TP, "--lora-targets", "v_proj,up_proj"),
     row("miles", "tied", 2, *MEGATRON, *FULL, *PP, "--micro-batch-size", 3),
@@ -115,11 +115,11 @@ def test_a_cut_resumes_on_one_rank_with_fsdp(run, tmp_path, name, model, ranks, 
 
 
 @rows(
-    row("verl", "tied", 2, *LORA, slow=False),
+    row("verl", "tied", 2, *LORA),
     row("verl", "tied", 2, *MEGATRON, *FULL),
     row("verl", "qwen2", 2, *MEGATRON, *FULL, *TP),
-    row("miles", "tied", 2, *FULL, slow=False),
-    row("miles", "tied", 2, *LORA, slow=False),
+    row("miles", "tied", 2, *FULL),
+    row("miles", "tied", 2, *LORA),
     row("miles", "qwen2", 2, *MEGATRON, *FULL, *TP),
 )
 def test_gradients_can_be_replaced_and_a_step_that_is_not_finite_changes_nothing(
@@ -129,10 +129,10 @@ def test_gradients_can_be_replaced_and_a_step_that_is_not_finite_changes_nothing
 
 
 @rows(
-    row("verl", "tied", 1, *FULL, slow=False),
+    row("verl", "tied", 1, *FULL),
     row("verl", "tied", 2, *MEGATRON, *FULL, *TP),
     row("verl", "tied", 2, *MEGATRON, *FULL),
-    row("miles", "tied", 1, *FULL, slow=False),
+    row("miles", "tied", 1, *FULL),
     row("miles", "tied", 2, *MEGATRON, *FULL, *TP),
 )
 def test_bf16_has_float32_master_weights(run, name, model, ranks, flags):
@@ -144,7 +144,9 @@ def family_rows():
     fsdp_policy.py. Ranks that apply the head in different numbers of chunks must stay in step."""
     common = (*RECOMPUTE, *CHUNKS)
     for name, ranks, tuning in (("native", 1, LORA), ("verl", 2, LORA), ("miles", 2, FULL)):
-        yield row(name, "qwen3_5", ranks, *tuning, *common, "--packing", "on", slow=False)
+        yield row(
+            name, "qwen3_5", ranks, *tuning, *common, "--packing", "on", slow=name != "native"
+        )
     settings = cycle([("miles", FULL, LORA), ("verl", LORA, FULL), ("verl", FULL, LORA)])
     for family, (name, tuning, native_tuning) in zip(PUBLISHED, settings, strict=False):
         yield row("native", family, 1, *native_tuning, *common)
@@ -172,7 +174,7 @@ def test_a_tied_head_may_be_stored_too(run, tmp_path, name, model, ranks, flags)
     run(name, "family_trains", file.parent, ranks, flags, tmp_path / "release")
 
 
-@rows(row("miles", "qwen3_5", 1, *FULL, slow=False), row("miles", "qwen3_moe", 2, *MEGATRON, *FULL))
+@rows(row("miles", "qwen3_5", 1, *FULL), row("miles", "qwen3_moe", 2, *MEGATRON, *FULL))
 def test_a_release_leaves_miles_in_bf16(run, tmp_path, name, model, ranks, flags):
     base = make_published(tmp_path / "base", model)
     run(name, "miles_releases_without_float32", base, ranks, flags, tmp_path)

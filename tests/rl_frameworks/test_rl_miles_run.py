@@ -9,6 +9,7 @@ from shared.rl.rl_pairs import decoupled
 from shared.rl.rl_runs import DECOUPLED, backend_flags, lab, rl  # noqa: F401
 
 
+@pytest.mark.slow(reason="installs SGLang; test_rl_frameworks.py has quick cases of Miles")
 def test_miles_releases_deltas_to_sglang_and_survives_a_kill(rl):  # noqa: F811
     decoupled(rl, "miles", "sglang", deltas=True, kill=True)
 

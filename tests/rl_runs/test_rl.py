@@ -8,9 +8,9 @@ from shared.rl.rl_runs import lab, rl  # noqa: F401
 
 
 def test_hf_on_a_partition_serves_an_adapter(rl):  # noqa: F811
-    expect_rl_dashboard(partitioned(rl, "native", "hf"))
+    partitioned(rl, "native", "hf")
 
 
-@pytest.mark.slow(reason="the same with another placement")
-def test_a_rollout_island_with_hf_trains_an_adapter(rl):  # noqa: F811
+@pytest.mark.slow(reason="another placement, and a browser")
+def test_a_rollout_island_trains_an_adapter_and_the_dashboard_shows_it(rl):  # noqa: F811
     expect_rl_dashboard(decoupled(rl, "native", "hf"))

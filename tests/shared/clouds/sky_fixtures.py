@@ -41,7 +41,8 @@ IMAGES = {
 # SkyPilot's server starts about ten worker processes, and each would import SkyPilot for seconds.
 # A fork server imports it once. Workers still load the plugins themselves.
 SITECUSTOMIZE = """
-import multiprocessing
+import gc, multiprocessing
+gc.set_threshold(500_000)  # Collecting during imports would slow down every start.
 set_start_method = multiprocessing.set_start_method
 multiprocessing.set_start_method = lambda method, force=False: set_start_method("forkserver", True)
 multiprocessing.set_forkserver_preload(["sky.server.requests.executor"])

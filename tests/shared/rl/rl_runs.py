@@ -118,9 +118,13 @@ class RlRun(RunOf):
 
 
 class RlLab:
-    def __init__(self, lab):  # noqa: F811
+    def __init__(self, lab, numpy=False):  # noqa: F811
         self.lab = lab
-        lab.use_torch()
+        if numpy:
+            lab.env["PYTHONPATH"] = NUMPY_RL
+            lab.backend = ()
+        else:
+            lab.use_torch()
         shape = dict(hidden_size=128, num_attention_heads=2, num_key_value_heads=1, head_dim=64)
         make_model(lab.model, intermediate_size=64, **shape)  # vLLM has no smaller kernels.
         self.scored = lab.folder / "scored.jsonl"
@@ -162,9 +166,7 @@ def rl(lab):  # noqa: F811
 @pytest.fixture
 def numpy_rl(lab):  # noqa: F811
     """As `rl`, but no process imports PyTorch, also on the hosts that are added later."""
-    made = RlLab(lab)
-    lab.env["PYTHONPATH"] = NUMPY_RL
-    return made
+    return RlLab(lab, numpy=True)
 
 
 def destroy(lab, host):  # noqa: F811
