@@ -32,7 +32,7 @@ settings.load_profile("yeto")
 os.register_at_fork(after_in_child=lambda: sys.modules.update({"yeto.bridge.store": None}))
 # These slow tests, or those of these files, pause or inspect processes or depend on how they start.
 COLD_STARTS = {
-    "foreign_wheel", "guide_pages", "hub_token", "mlx_runs", "moved_runs", "offline", "old_glibc",
+    "foreign_wheel", "guide_pages", "hub_token", "moved_runs", "offline", "old_glibc",
     "rl_faults", "rl_quick_start", "run_faults", "store_credentials", "unattended",
     "a_move_that_is_killed_half_way_ends_in_the_old_or_the_new_split",
 }  # fmt: skip
@@ -67,6 +67,12 @@ def _no_remembered_checks():
 @pytest.fixture
 def warm_children(monkeypatch):
     monkeypatch.setenv("PYTHONPATH", warm_start.python_path(), prepend=os.pathsep)
+
+
+@pytest.fixture
+def warm_image_workers(warm_children, monkeypatch):
+    """A tokenizer worker imports PyTorch and Transformers at its first image."""
+    monkeypatch.setenv("YETO_TEST_WARM_TEXT_WORKERS", "1")
 
 
 @pytest.fixture(scope="session", autouse=True)

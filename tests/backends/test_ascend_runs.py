@@ -19,7 +19,7 @@ from shared.runs.run_events import events, stop
 
 assert lab and islands  # fixtures
 
-pytestmark = pytest.mark.slow(reason="the run with all four backends has an NPU island too")
+pytestmark = pytest.mark.slow(reason="every process imports PyTorch; test_npu.py has quick tests")
 SHIMS = ROOT / "tests" / "engines" / "npu_shims"
 
 

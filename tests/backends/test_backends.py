@@ -13,6 +13,7 @@ import numpy as np
 import pytest
 import torch
 from safetensors.numpy import load_file
+from shared.combinations import variant
 from shared.models.chat_fixtures import make_model
 from shared.paths import PYTHON_SOURCES, ROOT
 from shared.training.scripted_island import Lab, flags, handlers, lab
@@ -120,11 +121,11 @@ def test_a_new_device_is_asked_for_generator_state_and_memory(lab: Lab):
     ("more", "code"),
     [
         ([*NUMPY, "--local-steps", "2"], 0),
-        ([*NUMPY, "--check"], 0),
-        ([*NUMPY, "--resume-from", "missing"], 82),
+        variant([*NUMPY, "--check"], 0),
+        variant([*NUMPY, "--resume-from", "missing"], 82),
         ([*NUMPY, "--epochs", "1000000"], 81),
         (["--island-backend", "crashing"], 1),
-        (["--ranks", "2", "--threads", "2", "--local-steps", "2"], 0),
+        variant(["--ranks", "2", "--threads", "2", "--local-steps", "2"], 0),
     ],
     ids=["success", "check", "error", "signal", "crash", "two ranks"],
 )

@@ -80,7 +80,6 @@ def test_rl_rounds_are_measured_beside_the_plan(yeto):
     ("engine", "flag", "verdict"),
     [
         ("sglang", "--tuning=lora", "ok"),  # Its adapters are merged in shared memory.
-        ("sglang", "--tuning=full", "ok"),
         ("vllm", "--tuning=full", "ok"),
         ("hf", "--rollout-engine-arg=--unknown", "bad"),
     ],

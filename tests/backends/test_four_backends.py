@@ -51,6 +51,7 @@ def loss_after(run, state="SUCCEEDED"):
     return summary["heldout_loss_after"]
 
 
+@pytest.mark.slow(reason="eight islands; each backend has quick tests of its own")
 def test_four_backends_end_equal_and_learn_what_torch_learns(islands):
     """In lockstep, so that the islands' speeds have no say in the result."""
     flags = "--lockstep", "--local-steps=64"

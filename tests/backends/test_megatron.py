@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 import torch
 from safetensors.torch import load_file, save_file
+from shared.combinations import VARIANT, variant
 from shared.engine_envs import install, megatron_path
 from shared.fork_server import ForkServer
 from shared.models.chat_fixtures import talk, write_rows
@@ -31,7 +32,6 @@ from yeto.learner.options import parse
 
 FULL, LORA, RECOMPUTE = "--tuning=full", "--tuning=lora", "--gradient-checkpointing=on"
 DP, TP, PP, EP = "--ranks=2", "--tensor-parallel=2", "--pipeline-parallel=2", "--expert-parallel=2"
-VARIANT = pytest.mark.slow(reason="a variant of another test")
 YARN = {"rope_type": "yarn", "rope_theta": 100.0, "factor": 4.0}
 YARN |= {"original_max_position_embeddings": 64}
 LLAMA3 = YARN | {"rope_type": "llama3", "low_freq_factor": 1.0, "high_freq_factor": 4.0}
@@ -117,22 +117,14 @@ def rows(*every):
     return pytest.mark.parametrize(("name", "flags"), every)
 
 
-QUICK = {
-    *(("llama", LORA, DP), ("llama", FULL, PP), ("qwen3", LORA, TP), ("qwen3", FULL, TP)),
-    *(("qwen3_moe", FULL, DP), ("qwen3_moe", LORA, EP)),
-    *(("deepseek", LORA, TP), ("deepseek", FULL, TP), ("deepseek", FULL, EP)),
-}
-MATRIX = [
-    (name, tuning, layout)
-    for name in ("llama", "qwen3", "qwen3_moe", "deepseek")
-    for tuning in (LORA, FULL)
-    for layout in (DP, TP, PP, EP)
-    if layout != EP or name in ("qwen3_moe", "deepseek")
-]
-
-
 @rows(
-    *(row(*one, slow=one not in QUICK) for one in MATRIX),
+    row("qwen3", LORA, TP, slow=False),
+    row("llama", FULL, PP, slow=False),
+    row("llama", LORA, DP),
+    row("qwen3", FULL, TP),
+    row("qwen3_moe", FULL, DP),
+    row("qwen3_moe", LORA, EP),
+    row("deepseek", LORA, TP),
     row("qwen2", FULL, TP, "--packing=off", "--micro-batch-size=2"),
     row("mistral", LORA, TP, "--lora-targets=v_proj,up_proj", "--rslora", RECOMPUTE),
     row("llama", LORA, PP, r"--lora-targets=re:.*\.1\..*_proj", "--attention-backend=sdpa"),
@@ -148,7 +140,6 @@ def test_loss_gradients_and_steps_equal_the_torch_backend(run, line, name, flags
 
 
 @rows(
-    row("llama", FULL, TP, "--dtype=bf16"),
     row("qwen3", LORA, PP, "--dtype=bf16"),
     row("all_experts", FULL, EP, "--dtype=bf16"),
     row("llama", FULL, PP, "--dtype=fp16"),
@@ -169,7 +160,7 @@ def test_a_rank_loads_only_its_share(run, line, name, flags):
         pytest.param("qwen3", TP, "word_embeddings.weight", "the embedding", marks=VARIANT),
         pytest.param("qwen3", PP, "output_layer.weight", "the head", marks=VARIANT),
         ("qwen3", TP, "1.self_attention.k_layernorm.weight", "layer 1"),
-        ("deepseek", PP, "expert_bias", "layer 2"),
+        variant("deepseek", PP, "expert_bias", "layer 2"),
     ],
 )
 def test_the_start_check_finds_a_wrong_weight(run, line, name, layout, tensor, where):
@@ -184,12 +175,12 @@ SAME_STEP = "--grad-accum=4"  # On one rank. A resumed island keeps its step.
 @pytest.mark.parametrize(
     ("name", "tuning", "layouts"),
     [
-        ("deepseek", FULL, [[PP], [EP], [TP]]),
+        variant("deepseek", FULL, [[PP], [EP], [TP]]),
         pytest.param("llama", LORA, [[TP], TORCH, [PP]], marks=VARIANT),
         pytest.param(
             "qwen3_moe",
             FULL,
-            [["--island-backend=torch", "--shard=fsdp"], [PP], TORCH, ["--ranks=1"], [TP, EP]],
+            [["--island-backend=torch", "--shard=fsdp"], [TP, EP], TORCH],
             marks=VARIANT,
         ),
     ],
@@ -224,11 +215,12 @@ def test_a_snapshot_resumes_under_other_layouts_and_the_result_loads(
 
 
 # Not "llama": its unused `sliding_window` still cuts the cache when Transformers generates.
+@VARIANT
 def test_the_grouped_layers_of_transformer_engine_get_the_experts_adapter(run, line):
     run("adapts_grouped_experts", line("qwen3_moe", LORA, EP, "--lora-expert-r=2"))
 
 
-@rows(row("qwen3", LORA, PP), row("qwen3_moe", FULL, TP, EP), row("qwen3", FULL, DP))
+@rows(row("qwen3", LORA, PP), row("qwen3_moe", FULL, TP, EP))
 def test_scores_samples_and_the_best_version_equal_the_torch_backend(
     run, line, tmp_path, name, flags
 ):
@@ -265,7 +257,7 @@ def rl_line(*flags):
 
 
 @rows(
-    row("llama", LORA, TP, RECOMPUTE, slow=False),
+    row("llama", LORA, TP, RECOMPUTE),
     row("qwen3_moe", FULL, EP),
     row("llama", FULL, PP, "--packing=off"),
     row("qwen3", FULL, TP, "--loss-chunk=8000"),

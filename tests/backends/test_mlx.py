@@ -5,7 +5,6 @@ import json
 import shutil
 import subprocess
 import sys
-from importlib.util import find_spec
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -13,6 +12,7 @@ import numpy as np
 import pytest
 import torch
 from safetensors.numpy import load_file, save_file
+from shared.combinations import VARIANT, variant
 from shared.models.model_fixtures import make_bin, make_family
 from shared.training.scripted_island import Lab, flags, handlers, lab
 from shared.training.snapshots import last_digests, losses
@@ -29,7 +29,6 @@ from yeto.self_test.reference import Reference
 
 assert handlers and lab  # fixtures
 
-pytestmark = pytest.mark.skipif(not find_spec("mlx_lm"), reason="mlx-lm is not installed")
 
 MLX = ("--island-backend", "mlx")
 WEIGHTS = "adapter/adapter_model.safetensors"
@@ -139,9 +138,14 @@ def assert_close(found, expected, share):
 @pytest.mark.parametrize(
     ("model", "more"),
     [
-        *((name, "") for name in MODELS),
-        ("llama3", "--lora-targets=lm_head,v_proj --loss-chunk=20000 --gradient-checkpointing=on"),
-        ("llama", "--base-quantization=nf4 --gradient-checkpointing=on --micro-batch-size=1"),
+        ("llama3", ""),
+        *(variant(name, "") for name in MODELS if name != "llama3"),
+        variant(
+            "llama3", "--lora-targets=lm_head,v_proj --loss-chunk=20000 --gradient-checkpointing=on"
+        ),
+        variant(
+            "llama", "--base-quantization=nf4 --gradient-checkpointing=on --micro-batch-size=1"
+        ),
         ("qwen3_moe", "--base-quantization=nf4 --nf4-double=off"),
     ],
 )
@@ -164,6 +168,7 @@ def test_loss_gradients_and_steps_equal_peft(start, model, more):
     assert np.linalg.norm(adapter.values - expected) < 1e-3 * np.linalg.norm(expected - before)
 
 
+@VARIANT
 @pytest.mark.parametrize("more", ["", "--base-quantization=nf4"])
 def test_bf16_is_close_to_float32(start, mx, more):
     exact, half = (start("qwen3", f"--dtype={one}", *more.split())[0] for one in ("fp32", "bf16"))
@@ -340,13 +345,8 @@ def run_until(lab: Lab, step, *line, folder):
         lab.run(*line, code=PREEMPTED, folder=folder)
 
 
-@pytest.mark.parametrize(
-    "more",
-    [
-        "--lora-dropout=0.2",
-        pytest.param("--optimizer=sgd", marks=pytest.mark.slow(reason="a variant")),
-    ],
-)
+@VARIANT
+@pytest.mark.parametrize("more", ["--lora-dropout=0.2", "--optimizer=sgd"])
 def test_an_island_resumes_bit_for_bit(lab: Lab, more):
     line = [*MLX, "--epochs=1", more]
     lab.run(*line, folder="whole")

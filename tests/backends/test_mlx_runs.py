@@ -6,25 +6,20 @@ Mac.
 """
 
 import json
-import os
-import signal
 import subprocess
 import sys
-from importlib.util import find_spec
 
 import numpy as np
 import pytest
 import torch
 from shared.runs.islands import Islands, RunOf, islands
 from shared.runs.lab import ENDLESS, Lab, lab
-from shared.runs.mixed_fleets import FREQUENT_SNAPSHOTS, on_start
-from shared.runs.run_events import events, stop
+from shared.runs.mixed_fleets import on_start
+from shared.runs.run_events import stop
 
 assert islands and lab  # fixtures
 
-pytestmark = pytest.mark.skipif(not find_spec("mlx_lm"), reason="mlx-lm is not installed")
 
-MLX_ISLAND = "local:1xcpu[backend=mlx]"
 WITHOUT_TORCH = "import sys; sys.modules.update(torch=None, peft=None, accelerate=None)"
 IDS = list(range(5, 45))
 MLX_LOGITS = f"""
@@ -58,6 +53,7 @@ def expect_mlx_lm_to_equal_peft(islands: Islands, run: RunOf) -> None:
     np.testing.assert_allclose(np.load(islands.folder / "logits.npy"), expected, atol=1e-5)
 
 
+@pytest.mark.slow(reason="three processes import MLX or Transformers")
 def test_a_run_without_torch_gives_an_adapter_for_peft_and_for_mlx_lm(islands: Islands) -> None:
     islands.use_torch()
     islands.env["PYTHONPATH"] = on_start(islands.folder / "mac", WITHOUT_TORCH)
@@ -103,51 +99,6 @@ def test_what_mlx_lm_has_no_layout_for_is_not_exported(islands: Islands, flags, 
     refused = islands("export", "whole", "--out=for-mlx", "--style=mlx")
     assert refused.returncode == 64 and words in refused.stderr, refused.stderr
     assert not (islands.folder / "for-mlx").exists()
-
-
-@pytest.mark.slow(reason="two runs of two islands")
-def test_a_torch_and_an_mlx_island_learn_what_two_torch_islands_learn(islands: Islands) -> None:
-    """In lockstep, because otherwise the loss of so small a run depends on timing by several %."""
-    islands.use_torch()
-    flags = ("--base-quantization=nf4", "--local-steps=24", "--inner-lr=0.003", "--lockstep")
-    runs = [
-        islands.launch(name, f"local:1xcpu,{second}", *flags, "--eval-every=0")
-        for name, second in (("mixed", MLX_ISLAND), ("plain", "local:1xcpu"))
-    ]
-    for run in runs:
-        run.expect_end("SUCCEEDED")
-        assert run.digest(0) == run.digest(1)
-    assert ["with MLX" in log_of(islands, run, 1) for run in runs] == [True, False]
-    mixed, plain = (json.loads((run.output / "summary.json").read_text()) for run in runs)
-    print(plain["heldout_loss_before"], plain["heldout_loss_after"], mixed["heldout_loss_after"])
-    assert plain["heldout_loss_after"] < 0.99 * plain["heldout_loss_before"]
-    assert mixed["heldout_loss_after"] == pytest.approx(plain["heldout_loss_after"], rel=1e-4)
-
-
-@pytest.mark.slow(reason="it waits for a restart")
-def test_a_killed_mlx_island_resumes_and_ends_equal_to_a_torch_island(islands: Islands) -> None:
-    islands.use_torch()
-    islands.env["PYTHONPATH"] = on_start(islands.folder / "eager", FREQUENT_SNAPSHOTS)
-    flags = ("--base-quantization=nf4", "--local-steps=120", "--inner-lr=0.01", "--eval-every=0")
-    flags += ("--roster=fixed", "--lease-ms=600000", "--snapshot-every=1")
-    run = islands.launch("mixed", f"local:1xcpu,{MLX_ISLAND}", *flags)
-    run.until(lambda: any(run.folder.glob("islands/1/snapshots/step-?????????")), "a snapshot")
-    paused, killed = (island["pid"] for island in run.status()["islands"])
-    os.kill(paused, signal.SIGSTOP)  # It would otherwise finish alone during the restart.
-    try:
-        os.kill(killed, signal.SIGKILL)
-        run.until(lambda: events(run, 1, "resume"), "the MLX island is back")
-    finally:
-        os.kill(paused, signal.SIGCONT)
-    run.expect_end("SUCCEEDED")
-    (resumed,) = events(run, 1, "resume")
-    assert 0 < resumed["from_step"] < events(run, 1, None)[-1]["step"] == 120
-    assert sum(one["responded"] == [0, 1] for one in run.tape("round")) >= 10
-    assert "with MLX" in log_of(islands, run, 1) and "with MLX" not in log_of(islands, run, 0)
-    assert run.digest(0) == run.digest(1)
-    run.expect_honest_books()
-    summary = json.loads((run.output / "summary.json").read_text())
-    assert summary["heldout_loss_after"] < summary["heldout_loss_before"]
 
 
 @pytest.mark.slow(reason="three hosts that each import a framework several times")

@@ -35,6 +35,8 @@ assert inputs  # a fixture
 
 slow = pytest.mark.slow(reason="a variant")
 NPU = ("--device", "npu")
+# Another pipeline has the same class of denoiser as each of these.
+SAME_OPERATORS = "sd15 sd2-v flux flux2-klein wan21 wan22 cogvideox cogvideox15".split()
 
 
 def first_steps(options, count=3):
@@ -71,7 +73,7 @@ def assert_equal_steps(found, expected):
     ("model", "more"),
     [
         ("llama", ""),
-        ("qwen3_moe", "--tuning full"),
+        pytest.param("qwen3_moe", "--tuning full", marks=slow),
         pytest.param("llama", "--dora --train-modules lm_head --untie", marks=slow),
         pytest.param("llama", "--optimizer muon", marks=slow),
     ],
@@ -84,7 +86,7 @@ def test_loss_gradients_and_first_steps_equal_the_cpus(inputs, tmp_path, model, 
 
 
 @pytest.mark.slow(reason="every diffusion family")
-@pytest.mark.parametrize("name", PIPELINES)
+@pytest.mark.parametrize("name", [name for name in PIPELINES if name not in SAME_OPERATORS])
 def test_a_diffusion_model_trains_as_on_the_cpu(pipelines, tmp_path, name):
     """With SGD, because AdamW magnifies the rounding of gradients that are almost zero."""
     model, data = pipelines(name), tmp_path / "data"
@@ -117,7 +119,8 @@ def test_islands_sample_evaluate_and_save(
     assert list(tmp_path.glob("images/samples/*"))
 
 
-@pytest.mark.parametrize("name", [pytest.param("DDP", marks=slow), "FSDP, full tuning"])
+@slow
+@pytest.mark.parametrize("name", ["DDP", "FSDP, full tuning"])
 def test_two_ranks_agree_with_transformers_in_bf16(inputs, name):
     def train(ranks):
         finding = run_case(BY_NAME[name], inputs, ranks)
@@ -134,6 +137,7 @@ def test_the_self_test_skips_only_what_needs_cuda():
     assert found == dict.fromkeys(["8-bit AdamW", "FlashAttention 2", "Liger"], "needs CUDA")
 
 
+@slow
 @on_npu
 def test_a_killed_island_resumes_with_the_npus_random_numbers(llama_folder, rows_file, tmp_path):
     def line(name):
@@ -153,12 +157,14 @@ def test_a_killed_island_resumes_with_the_npus_random_numbers(llama_folder, rows
     assert 0 < peaks[-1] <= torch.npu.memory.peak
 
 
+@slow
 @on_npu
 def test_a_cpu_island_leaves_the_npus_of_its_machine_alone(llama_folder, rows_file, tmp_path):
     assert main(flags(llama_folder, rows_file, tmp_path, "--local-steps", "1")) == 0
     assert not torch.npu.calls and torch.npu.settings.device is None
 
 
+@slow
 @on_npu
 def test_the_micro_batch_size_follows_the_npus_memory(inputs, tmp_path):
     line = [f"--model={inputs}/llama", f"--data={inputs}/rows.jsonl", f"--out-dir={tmp_path}"]

@@ -38,6 +38,7 @@ def imported(islands: Islands) -> Path:
     return trace
 
 
+@pytest.mark.slow(reason="starts five islands; many quick runs use this backend")
 def test_numpy_backend_survives_launch_kill_resume_and_export(
     islands: Islands, imported: Path
 ) -> None:

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 import torch
+from shared.combinations import VARIANT, variant
 from shared.training.forked_ranks import on_ranks
 from shared.training.self_test_inputs import BY_NAME, inputs
 
@@ -57,10 +58,10 @@ def not_finite(monkeypatch):
 @pytest.mark.parametrize(
     "name, damage",
     [
-        ("packing, 16-bit", leak_between_examples),
-        ("NF4", wrong_nf4_level),
+        variant("packing, 16-bit", leak_between_examples),
+        variant("NF4", wrong_nf4_level),
         ("bf16", lose_one_gradient),
-        ("AdamW", not_finite),
+        variant("AdamW", not_finite),
     ],
 )
 def test_a_path_passes_until_it_is_broken(inputs, monkeypatch, name, damage):
@@ -70,6 +71,7 @@ def test_a_path_passes_until_it_is_broken(inputs, monkeypatch, name, damage):
     assert finding.verdict == "bad" and "(limit " in finding.found
 
 
+@VARIANT
 def test_fsdp_passes_until_one_rank_loads_wrong_rows(inputs):
     case, honest = BY_NAME["FSDP, experts"], Placement.fill
 
@@ -87,6 +89,7 @@ def test_fsdp_passes_until_one_rank_loads_wrong_rows(inputs):
     assert on_ranks(2, main) == [0, 0]
 
 
+@VARIANT
 def test_a_rejected_kernel_is_named_in_the_row_of_the_path_that_replaced_it(inputs, monkeypatch):
     monkeypatch.setattr(Kernel, "fits_varlen", lambda *_: True)  # which a CPU cannot run
     monkeypatch.setattr(kernel_check, "_verdicts", {})

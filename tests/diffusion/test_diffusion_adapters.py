@@ -6,6 +6,7 @@ import shutil
 import pytest
 import torch
 from safetensors.torch import load_file
+from shared.combinations import VARIANT
 from shared.diffusion.checkpoint_fixtures import write_tensors
 from shared.diffusion.diffusion_fixtures import diffusion_options
 from shared.diffusion.trainers import first_step, options, trainer_of
@@ -15,6 +16,7 @@ from yeto.learner.samples import ADAPTERS_MAX, SampleGrids
 assert options  # A fixture.
 
 
+@VARIANT
 def test_a_training_adapter_trains_as_if_merged_and_is_left_out_of_samples(
     options, pipelines, tmp_path
 ):

@@ -9,6 +9,7 @@ import diffusers
 import pytest
 import torch
 from PIL import Image
+from shared.combinations import slow_except
 from shared.diffusion.diffusion_fixtures import (
     PIPELINES,
     diffusion_options,
@@ -28,8 +29,6 @@ from yeto.tasks.diffusion.sampling import write_samples
 WIDTH, HEIGHT, FRAMES, FPS = 96, 64, 9, 8
 # Each case names a pipeline, and after a plus what else it is trained with.
 CASES = [*PIPELINES, "flux2+control", "ltx+first-frame", "wan22-ti2v+first-frame"]
-VARIANTS = "sd15 flux2 flux2-klein wan21 wan22-ti2v ltx cogvideox cogvideox15".split()
-VARIANT = pytest.mark.slow(reason="another case has this family")
 DISTILLED = ("flux", "flux-kontext", "flux2", "hunyuan-video")
 
 
@@ -80,7 +79,7 @@ class Case:
 
 @pytest.fixture(
     scope="module",
-    params=[pytest.param(one, marks=VARIANT if one in VARIANTS else ()) for one in CASES],
+    params=slow_except(CASES, "flux", "wan21"),
 )
 def case(request, tmp_path_factory, pipelines):
     return Case(request.param, tmp_path_factory.mktemp("case"), pipelines)
@@ -124,6 +123,7 @@ def given_arguments(arguments):
     }
 
 
+@pytest.mark.slow(reason="builds every pipeline")
 def test_every_family_has_a_case(pipelines):
     tested = {type(make_pipeline(name)).__name__ for name in PIPELINES}
     assert tested | {"LTXImageToVideoPipeline"} == FAMILIES.keys()

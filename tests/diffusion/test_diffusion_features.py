@@ -8,6 +8,7 @@ import pytest
 import torch
 from PIL import Image, ImageOps
 from safetensors.torch import save
+from shared.combinations import VARIANT, variant
 from shared.diffusion.diffusion_fixtures import diffusion_options, make_pipeline, picture
 from shared.diffusion.trainers import options
 from shared.s3_server import s3
@@ -30,7 +31,7 @@ def noised(task, row=0, seed=0):
     return task.collate([replace(task.data._sample(row, 0, 0), seed=seed)])
 
 
-@pytest.mark.parametrize("alpha", [False, True])
+@pytest.mark.parametrize("alpha", [False, variant(True)])
 def test_a_mask_weighs_the_loss_of_each_position(options, tmp_path, alpha):
     image, mask = picture(0, (32, 32)), Image.new("L", (32, 32))
     mask.paste(51, (0, 0, 16, 32))
@@ -46,6 +47,7 @@ def test_a_mask_weighs_the_loss_of_each_position(options, tmp_path, alpha):
     torch.testing.assert_close(loss, 0.2 * left.mean() / 2)
 
 
+@VARIANT
 def test_flips_and_tag_orders_are_drawn_for_each_sample(options, tmp_path):
     (tmp_path / "data/0.txt").write_text("a, b,c, d, e")
     picture(0, (32, 32)).save(tmp_path / "data/0.png")
@@ -65,6 +67,7 @@ def test_flips_and_tag_orders_are_drawn_for_each_sample(options, tmp_path):
     assert all(one.startswith("a, b, ") and sorted(one.split(", ")) == [*"abcde"] for one in orders)
 
 
+@VARIANT
 def test_noise_offset_and_the_weight_of_regularization_images(options, tmp_path):
     (tmp_path / "data/reg/1_dog").mkdir(parents=True)
     picture(9).save(tmp_path / "data/reg/1_dog/a.png")
@@ -80,6 +83,7 @@ def test_noise_offset_and_the_weight_of_regularization_images(options, tmp_path)
     )
 
 
+@VARIANT
 def test_flux2_gets_several_control_images_as_its_pipeline_passes_them(options, tmp_path):
     (tmp_path / "data/control").mkdir()
     for number in range(2):

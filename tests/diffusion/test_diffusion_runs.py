@@ -65,6 +65,7 @@ def expect_dashboard(run, before, after):
                 ]
 
 
+@pytest.mark.slow(reason="three islands, a browser and a sampler")
 def test_a_video_adapter_trains_on_two_islands_survives_a_kill_and_samples_an_mp4(islands):
     islands.use_torch()
     flags = *prepare(islands, "wan22", video=True), "--num-frames=5", "--fps=8", "--val-rows=1"
@@ -152,6 +153,7 @@ def test_a_dataset_config_reaches_a_host_whose_next_run_encodes_nothing(lab):
     ok(lab("diffusion", "sample", "--adapter=first", "--prompt=a", "--steps=1", "--out=samples"))
 
 
+@pytest.mark.slow(reason="a dozen commands that each start Python")
 def test_check_preview_and_shape_need_no_training(islands):
     islands.use_torch()
     flags = prepare(islands, "flux")

@@ -13,6 +13,7 @@ import torch
 from diffusers.training_utils import compute_snr
 from PIL import Image
 from safetensors.torch import load_file
+from shared.combinations import VARIANT, variant
 from shared.diffusion.diffusion_fixtures import (
     diffusion_options,
     make_pipeline,
@@ -116,6 +117,7 @@ def test_logit_normal_timesteps_and_a_shift_of_ones_own():
     assert schedule.level(one_deviation, 1).noise == pytest.approx(1 / (1 + math.exp(-1)))
 
 
+@VARIANT
 def test_noise_depends_only_on_the_seed_and_the_position(options):
     def drawn(seats, *flags):
         given = options("--epochs=2", f"--seats={seats}", "--caption-dropout=0.5", *flags)
@@ -137,6 +139,7 @@ def test_noise_depends_only_on_the_seed_and_the_position(options):
     assert not drawn(1, "--seed=1")[0] & alone
 
 
+@VARIANT
 def test_an_update_depends_on_neither_micro_batches_nor_caches_nor_checkpointing(options, tmp_path):
     picture(9, (128, 48)).save(tmp_path / "data/0.png")  # Another bucket.
     expected, _ = first_step(options("--micro-batch-size=4"))
@@ -151,16 +154,16 @@ def test_an_update_depends_on_neither_micro_batches_nor_caches_nor_checkpointing
 
 
 @pytest.mark.parametrize(
-    "model",
+    ("model", "flag"),
     [
-        "flux",
-        *(
-            pytest.param(one, marks=pytest.mark.slow(reason="another family"))
-            for one in ("sdxl", "wan21", "z-image")
-        ),
+        ("flux", "--base-quantization=nf4"),
+        variant("flux", "--dtype=bf16"),
+        variant("sdxl", "--dtype=fp16"),
+        variant("sdxl", "--base-quantization=nf4"),
+        variant("wan21", "--dtype=bf16"),
+        variant("z-image", "--dtype=bf16"),
     ],
 )
-@pytest.mark.parametrize("flag", ["--dtype=bf16", "--dtype=fp16", "--base-quantization=nf4"])
 def test_lower_precision_gives_nearly_the_same_step(options, model, flag):
     expected, plain = first_step(options(model=model))
     found, trainer = first_step(
@@ -200,6 +203,7 @@ def test_a_llama_3_tokenizer_splits_words_as_its_file_says(pipelines, tmp_path):
     assert loaded("a cat walks").input_ids == stored.encode("a cat walks").ids
 
 
+@VARIANT
 def test_with_both_caches_training_loads_neither_vae_nor_text_encoder(options, monkeypatch):
     loaded, load = [], Components._model
     monkeypatch.setattr(
@@ -217,6 +221,7 @@ def test_with_both_caches_training_loads_neither_vae_nor_text_encoder(options, m
     assert first_step(options())[0] == expected and loaded[3:] == ["unet"]
 
 
+@VARIANT
 def test_a_cache_entry_is_made_again_when_anything_that_affects_it_changes(
     options, pipelines, tmp_path, monkeypatch
 ):
@@ -261,6 +266,7 @@ def test_a_caption_that_the_model_cuts_is_reported(options, tmp_path, capfd):
     )
 
 
+@VARIANT
 def test_heldout_loss_has_fixed_noise_and_falls(options):
     given = options("--val-rows=1", "--caption-dropout=1", model="sd3")
     trainer = trainer_of(given)
@@ -295,6 +301,7 @@ def test_a_resumed_island_ends_with_the_same_bits_and_grids_change_nothing(optio
         assert width > 4 * 128 and height > 2 * 128
 
 
+@VARIANT
 def test_a_failed_sample_never_stops_the_run(options, monkeypatch, capfd):
     def fail(*_):
         raise torch.OutOfMemoryError("no memory for the VAE")
@@ -305,6 +312,7 @@ def test_a_failed_sample_never_stops_the_run(options, monkeypatch, capfd):
     assert "".join(capfd.readouterr()).count("failed: no memory for the VAE") == 5
 
 
+@VARIANT
 def test_a_stop_during_the_last_grid_still_saves_the_adapter(options, monkeypatch):
     grids = iter([b"before"])
 
@@ -319,6 +327,7 @@ def test_a_stop_during_the_last_grid_still_saves_the_adapter(options, monkeypatc
     assert load_file(f"{given.out_dir}/adapter/adapter_model.safetensors")
 
 
+@VARIANT
 def test_a_model_with_only_fp16_files_trains(options, tmp_path):
     make_pipeline("sd15").save_pretrained(tmp_path / "half", variant="fp16", max_shard_size="200KB")
     assert len(list((tmp_path / "half/unet").glob("*fp16*"))) > 2

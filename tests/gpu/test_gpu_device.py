@@ -4,7 +4,7 @@
 import pytest
 from gpu_traces import HERE, run_with_gpu
 
-MORE = pytest.mark.slow(reason="Triton's interpreter is slow, and the kernels are the same")
+pytestmark = pytest.mark.slow(reason="test_gpu_matrix.py has a quick test on the simulated GPU")
 
 
 def test_tiny_models_train_right_on_the_simulated_gpu(tmp_path):
@@ -13,9 +13,7 @@ def test_tiny_models_train_right_on_the_simulated_gpu(tmp_path):
     assert "fused kernels are not used" in output and "FlashAttention for shared" not in output
 
 
-@pytest.mark.parametrize(
-    "families", ["qwen3", pytest.param("llama gemma3 qwen3_5 qwen3_vl", marks=MORE)]
-)
-def test_ligers_kernels_give_the_gradients_of_transformers(families, tmp_path):
-    output = run_with_gpu([HERE / "liger_values.py", *families.split()], tmp_path)
-    assert output.count("passed: ") == len(families.split())
+def test_ligers_kernels_give_the_gradients_of_transformers(tmp_path):
+    families = ["qwen3", "llama", "gemma3", "qwen3_5", "qwen3_vl"]
+    output = run_with_gpu([HERE / "liger_values.py", *families], tmp_path)
+    assert output.count("passed: ") == len(families)

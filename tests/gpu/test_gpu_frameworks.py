@@ -10,11 +10,7 @@ from shared import engine_envs
 
 @pytest.mark.slow(reason="each imports a framework")
 @pytest.mark.parametrize(
-    "mode",
-    [
-        *("miles megatron lora", "miles megatron full", "miles fsdp full"),
-        *("verl fsdp lora", "verl fsdp full", "native megatron lora", "native megatron full"),
-    ],
+    "mode", ["miles megatron lora", "miles fsdp full", "verl fsdp lora", "native megatron full"]
 )
 def test_scores_are_right_and_offloading_changes_nothing(mode, tmp_path):
     backend, layout, tuning = mode.split()

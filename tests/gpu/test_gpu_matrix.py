@@ -5,14 +5,48 @@ that was planned."""
 import json
 
 import pytest
-from gpu_matrix import CASES, RATIO_MAX, RATIO_MIN, TOO_LARGE, Case, run, yeto
+from gpu_matrix import (
+    CASES,
+    DIFFUSION,
+    FULL,
+    LONG_RL,
+    NF4,
+    RATIO_MAX,
+    RATIO_MIN,
+    TOO_LARGE,
+    Case,
+    run,
+    yeto,
+)
 from gpu_models import LANGUAGE_MODELS, model_folder
 from gpu_traces import ROOT, trace
+from shared.combinations import VARIANT, slow_except
 from shared.engine_sizing import Case as EngineCase
 from shared.engine_sizing import size_engines
 
-WIDE = pytest.mark.slow(reason="the quick starts stand for the matrix")
 SFT_QUICK_START = Case("qwen3.5-9b", 40)
+FULL_RL = f"{LONG_RL} {FULL}"
+MEGATRON = "--island-backend=megatron --tensor-parallel=2"
+# Each model, size of GPU, trainer and flag of the matrix. The benchmark `gpu_trace` runs all of it.
+TRACED = [
+    SFT_QUICK_START,
+    Case("qwen3-8b", 40, FULL),
+    Case("qwen3-8b", 40, "--exchange=gradients --global-batch-size=256"),
+    Case("qwen3-8b", 40, "--kernel-backend=native"),
+    Case("qwen3-8b", 40, "--training-mode=dpo"),
+    Case("qwen3-8b", 80, "--seq-len=32768"),
+    Case("qwen3-vl-8b", 40, f"{FULL} --train-vision=all --grad-accum=4", images=True),
+    Case("qwen3-30b-a3b", 24, NF4, ranks=1),
+    Case("llama-70b", 40, NF4, ranks=2),
+    Case("flux", 24, f"{DIFFUSION} {NF4}"),
+    Case("wan", 80, DIFFUSION),
+    Case("qwen3.5-9b", 24, LONG_RL),
+    Case("qwen3-8b", 40, f"{LONG_RL} --rl-backend=verl"),
+    Case("qwen3-8b", 80, f"{FULL_RL} {MEGATRON} --rl-backend=native"),
+    Case("qwen3-8b", 80, f"{LONG_RL} --tensor-parallel=4"),
+    Case("qwen3-8b", 80, f"{FULL_RL} --rl-backend=miles --rl-kl-coef=0.01"),
+]
+assert set(TRACED) <= set(CASES)
 RL_QUICK_START = """launch --training-mode rl --gpu aws:8xa100@us-east-1,aws:8xa100@us-west-2
     --data prompts.jsonl --reward-function project.rewards:score --rollout-batch-size 16
     --n-samples-per-prompt 4 --total-steps 8""".split()
@@ -36,9 +70,7 @@ def expect_fast_paths(found, passes=2, experts=False):
 
 
 @pytest.mark.parametrize(
-    "case",
-    [case if case == SFT_QUICK_START else pytest.param(case, marks=WIDE) for case in CASES],
-    ids=str,
+    "case", slow_except([*TRACED, *sorted(TOO_LARGE, key=str)], SFT_QUICK_START), ids=str
 )
 def test_a_job_runs_as_planned(case, folder):
     result = run(case, folder)
@@ -58,6 +90,7 @@ def test_a_job_runs_as_planned(case, folder):
         assert ("fused kernels: Liger" in result.trace["log"]) == fused
 
 
+@pytest.mark.slow(reason="traces two trainers, and imports Miles and SGLang")
 def test_the_rl_quick_start_trains_a_round_and_leaves_the_gpu_to_sglang(folder):
     (folder / "project").mkdir()
     (folder / "project/rewards.py").write_text("def score(completions):\n    return [0.0]\n")
@@ -81,7 +114,7 @@ def test_the_rl_quick_start_trains_a_round_and_leaves_the_gpu_to_sglang(folder):
         assert sized.kv_bytes + sized.state_bytes >= cache_gb * 1e9
 
 
-@WIDE
+@VARIANT
 def test_the_gsm8k_recipe_trains_and_leaves_the_gpu_to_sglang(folder):
     for name, numbers in (("train", range(64)), ("test", range(64, 72))):  # In GSM8K's format.
         rows = ({"question": f"Double {n}.", "answer": f"Add it.\n#### {2 * n}"} for n in numbers)

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 import torch
 from safetensors.torch import load_file
+from shared.combinations import VARIANT
 from shared.models.chat_fixtures import FakeBoundary
 from shared.training.loading import load, make_options
 from shared.training.scripted_island import Lab, flags, handlers, lab, metrics_of, scripted
@@ -60,6 +61,7 @@ def test_the_runs_values_are_judged_and_the_islands_own_come_back(
     assert judge.evaluate(Alone(0), 1.0)["versions"] is None and all(map(torch.equal, own, seen))
 
 
+@VARIANT
 @pytest.mark.parametrize("dies", [False, True])
 @pytest.mark.usefixtures("warm_children")
 def test_a_worker_gives_the_score_of_then_while_the_island_trains_on(
@@ -161,6 +163,7 @@ def test_sources_are_scored_apart(
         assert mean == pytest.approx(score["loss"], rel=1e-6)
 
 
+@VARIANT
 def test_an_island_alone_ends_early_and_keeps_its_best(
     llama_folder: Path,
     rows_file: Path,

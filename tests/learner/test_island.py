@@ -3,11 +3,8 @@
 
 import hashlib
 import json
-import os
 import shutil
 import signal
-import subprocess
-import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -16,8 +13,8 @@ import numpy as np
 import pytest
 import torch
 from safetensors.numpy import load_file
+from shared.combinations import VARIANT
 from shared.models.chat_fixtures import TEMPLATES, FakeBoundary, talk, write_rows
-from shared.paths import PYTHON_SOURCES
 from shared.training.loading import collate, rows_of
 from shared.training.scripted_island import Lab, flags, handlers, lab, poison
 from shared.training.updates import train
@@ -73,6 +70,7 @@ def test_an_island_alone_trains_scores_and_publishes(
     assert "optimizer steps: 26, batch size 2, a snapshot every 300 s" in out
     assert "learning rate 0.01, weight decay 0, LoRA target modules: down_proj, " in out
     assert "16 bytes per trainable parameter" in out
+    assert "GB of tensors (weights " in out and "peak memory: " in out
     assert (lab.model / "model.safetensors").read_bytes() == base_bytes
     assert lab.manifest()["score"] == {
         "eval_loss": evals["after"]["loss"],
@@ -84,14 +82,6 @@ def test_an_island_alone_trains_scores_and_publishes(
 def test_an_island_finds_its_micro_batch(lab: Lab) -> None:
     steps = lab.run("--micro-batch-size", "auto", "--grad-accum", "5", "--local-steps", "2")
     assert [row["micro_batch"] for row in steps] == [4, 4], "a power of two, of five rows"
-
-
-def test_estimate_and_peak_of_memory_are_told(
-    llama_folder: Path, rows_file: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert main(flags(llama_folder, rows_file, tmp_path, "--local-steps", "1")) == 0
-    out = capsys.readouterr().out
-    assert "GB of tensors (weights " in out and "peak memory: " in out
 
 
 def test_deterministic_takes_the_librarys_slower_ways(lab: Lab) -> None:
@@ -190,6 +180,7 @@ def test_the_result_has_the_template_that_it_was_trained_with(lab: Lab) -> None:
     assert (lab.out / "adapter" / "chat_template.jinja").read_text() == template.read_text()
 
 
+@VARIANT
 def test_a_smaller_micro_batch_after_a_snapshot_keeps_the_steps(lab: Lab) -> None:
     whole = lab.run("--local-steps", "4", folder="whole")
     lab.run("--local-steps", "2")
@@ -435,30 +426,6 @@ def test_a_step_that_a_signal_finds_running_is_told_to_the_syncer(lab: Lab) -> N
     boundary, rows = lab.join(code=81)
     assert boundary.steps == 3 and boundary.tokens == rows[-1]["tokens"]
     assert boundary.calls[-2:] == [("leave", "preempted"), ("close",)]
-
-
-def test_a_process_ends_by_term_with_81(
-    llama_folder: Path, rows_file: Path, tmp_path: Path
-) -> None:
-    command = [
-        sys.executable,
-        "-m",
-        "yeto.learner",
-        *flags(llama_folder, rows_file, tmp_path, "--epochs", "1000000", "--threads", "1"),
-    ]
-    environment = {**os.environ, "PYTHONPATH": str(PYTHON_SOURCES), "PYTHONUNBUFFERED": "1"}
-    process = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True)
-    try:
-        assert process.stdout is not None
-        for line in process.stdout:
-            if line.startswith("step 3/"):
-                break
-        process.send_signal(signal.SIGTERM)
-        process.stdout.read()
-        assert process.wait(timeout=300) == 81
-    finally:
-        process.kill()
-        process.wait()
 
 
 def test_the_base_is_untouched_by_training(

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 import torch
+from shared.combinations import VARIANT
 from shared.models.family_fixtures import PUBLISHED, make_published, open_published
 from shared.models.model_fixtures import load, make_family, make_options
 from shared.training.forked_ranks import on_ranks
@@ -169,6 +170,7 @@ def test_unsharded_weights_move_to_the_device_one_at_a_time(tmp_path, quantized)
     assert counted.peak < 2 / 8 * sum(parameter.nbytes for parameter in model.parameters())
 
 
+@VARIANT
 @pytest.mark.parametrize("dtype", ["fp32", "fp16"])
 def test_nf4_casts_one_layer_at_a_time_and_gives_the_same_codes(tmp_path, dtype):
     folder = make_published(tmp_path, "llama", num_hidden_layers=24, intermediate_size=256)
@@ -198,6 +200,7 @@ def test_a_loaded_model_will_not_fetch_kernels_from_the_hub(llama_folder):
     assert load(llama_folder).base.use_kernels is False
 
 
+@VARIANT
 @pytest.mark.parametrize("family", ["llama", "gpt2"])
 def test_dora_starts_from_the_same_values_with_fsdp(tmp_path, family):
     """PEFT takes the magnitudes from weights that no rank has at that time."""

@@ -22,6 +22,7 @@ shutil.disk_usage = lambda _: types.SimpleNamespace(free=int(sys.argv[1]))
 sys.exit(preflight.main(sys.argv[2:]))"""
 
 
+@pytest.mark.slow(reason="six processes import the Hub's client")
 def test_the_disk_must_hold_what_the_cache_of_the_hub_lacks(hub: Hub, tmp_path: Path) -> None:
     commit = hub.add("org/name", {"a.safetensors": b"a" * 700, "b.safetensors": b"b" * 300})
     env = hub.environment(tmp_path / "hub")

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from safetensors.torch import load_file
+from shared.combinations import VARIANT, variant
 from shared.models.chat_fixtures import FakeBoundary, talk, write_rows
 from shared.paths import PYTHON_SOURCES
 from shared.training.forked_ranks import together
@@ -24,6 +25,7 @@ from yeto.learner.loop import Loop
 MOMENTS = "snapshots/step-000000004/optimizer-0.safetensors"
 
 
+@VARIANT
 @pytest.mark.parametrize("tuning", ["lora", "full"])
 def test_the_update_does_not_depend_on_the_number_of_ranks(
     llama_folder: Path, rows_file: Path, tmp_path: Path, tuning: str
@@ -45,7 +47,7 @@ def test_the_update_does_not_depend_on_the_number_of_ranks(
             assert a["loss"] == pytest.approx(b["loss"], rel=1e-6)
 
 
-@pytest.mark.parametrize("shard", ["ddp", "fsdp"])
+@pytest.mark.parametrize("shard", ["ddp", variant("fsdp")])
 def test_all_ranks_share_the_evaluation(llama_folder, rows_file, tmp_path, monkeypatch, shard):
     """The session's values are zeros, so all ranks must score those and then get their own back."""
 
@@ -79,6 +81,7 @@ def test_all_ranks_share_the_evaluation(llama_folder, rows_file, tmp_path, monke
     assert passes == [9, 6, 6 if shard == "fsdp" else 3]
 
 
+@VARIANT
 def test_a_signal_during_the_evaluation_ends_all(llama_folder, rows_file, tmp_path, monkeypatch):
     def evaluate(self, batches):
         os.kill(os.getpid(), signal.SIGTERM)  # Only rank 0 heeds it.
@@ -91,6 +94,7 @@ def test_a_signal_during_the_evaluation_ends_all(llama_folder, rows_file, tmp_pa
     assert not metrics_of(tmp_path)
 
 
+@VARIANT
 def test_a_signal_to_the_first_rank_ends_all(
     llama_folder: Path, rows_file: Path, tmp_path: Path
 ) -> None:
@@ -99,6 +103,7 @@ def test_a_signal_to_the_first_rank_ends_all(
     assert (tmp_path / "snapshots" / "step-000000003" / "rng-1.bin").is_file()
 
 
+@VARIANT
 def test_a_signal_in_the_middle_of_a_step_finds_all_ranks_in_it(
     llama_folder: Path, rows_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -118,6 +123,7 @@ def test_a_signal_in_the_middle_of_a_step_finds_all_ranks_in_it(
     assert (tmp_path / "snapshots" / "step-000000003" / "rng-1.bin").is_file()
 
 
+@pytest.mark.slow(reason="imports PyTorch in two other processes")
 def test_ranks_do_not_outlive_the_first(
     llama_folder: Path, rows_file: Path, tmp_path: Path
 ) -> None:

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import torch
 from safetensors.torch import load_file
+from shared.combinations import VARIANT
 from shared.models.chat_fixtures import FakeBoundary
 from shared.training.forked_ranks import on_ranks, together
 from shared.training.scripted_island import metrics_of, poison
@@ -27,6 +28,7 @@ from yeto.learner.snapshot import State, Writer, newest
 importlib.import_module("torch.distributed.fsdp")  # here, and not again in every forked rank
 
 
+@VARIANT
 @pytest.mark.parametrize("tuning", ["lora", "full"])
 def test_a_shared_out_model_gets_the_update_of_one_process(
     llama_folder: Path, rows_file: Path, tmp_path: Path, tuning: str
@@ -79,6 +81,7 @@ def test_a_shared_out_model_is_judged_asked_and_saved_whole(
     assert manifest["score"]["eval_loss"] == two[-2]["loss"]
 
 
+@VARIANT
 def test_all_ranks_judge_what_the_first_has_received(
     llama_folder: Path,
     rows_file: Path,
@@ -100,6 +103,7 @@ def test_all_ranks_judge_what_the_first_has_received(
     assert scores["after"] < scores["before"]
 
 
+@VARIANT
 def test_four_ranks_go_on_as_two_three_and_one(
     llama_folder: Path, rows_file: Path, tmp_path: Path
 ) -> None:
@@ -119,6 +123,7 @@ def test_four_ranks_go_on_as_two_three_and_one(
                  last_state(broken).tensors["params-0.safetensors"]) <= 1e-6  # fmt: skip
 
 
+@VARIANT
 def test_a_step_that_is_not_finite_on_one_rank_changes_none(
     llama_folder: Path, rows_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from shared.combinations import VARIANT
 from shared.models.chat_fixtures import make_model, talk, write_rows
 from shared.runs.syncer_process import Syncer
 from shared.stranger.wire import key_of
@@ -34,6 +35,7 @@ def line(folder: Path, seat: int, ranks: int, *more: str) -> list[str]:
     )  # fmt: skip
 
 
+@VARIANT
 def test_slices_of_two_and_then_three_ranks_are_the_whole_of_one(tmp_path: Path) -> None:
     make_model(tmp_path / "model")
     write_rows(tmp_path / "rows.jsonl", [talk(f"Question {i}?", f"Answer {i}.") for i in range(48)])
@@ -55,6 +57,7 @@ def test_slices_of_two_and_then_three_ranks_are_the_whole_of_one(tmp_path: Path)
     assert models[0] == models[1]
 
 
+@VARIANT
 def test_work_of_two_ranks_outlives_the_run_and_is_pushed_by_three(tmp_path: Path) -> None:
     """No round comes before the stop: what was trained by then is in the snapshot alone."""
     make_model(tmp_path / "model")

@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 import torch
 from safetensors.torch import load_file
+from shared.combinations import VARIANT, variant
 from shared.models.chat_fixtures import TEMPLATES
 from shared.training.loading import make_options
 from shared.training.scripted_island import flags, metrics_of
@@ -174,8 +175,10 @@ def test_a_full_disk_stops_no_training(
     "more",
     [
         ["--lora-dropout", "0.2"],
-        ["--packing", "on", "--seq-len", "96", "--loader-threads", "0", "--optimizer", "sgd"],
-        ["--tuning", "full", "--inner-lr", "0.001", "--loader-threads", "4"],
+        variant(
+            ["--packing", "on", "--seq-len", "96", "--loader-threads", "0", "--optimizer", "sgd"]
+        ),
+        variant(["--tuning", "full", "--inner-lr", "0.001", "--loader-threads", "4"]),
     ],
 )
 def test_a_killed_island_goes_on_bit_for_bit(
@@ -195,6 +198,7 @@ def test_a_killed_island_goes_on_bit_for_bit(
     assert counts(broken) == counts(whole)
 
 
+@VARIANT
 def test_what_is_lost_is_said_and_totals_stay_exact(
     llama_folder: Path, rows_file: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -329,6 +333,7 @@ def test_the_exchange_is_kept_and_given_to_the_next_process(
     assert given == [None, b"exchange"]
 
 
+@VARIANT
 def test_a_finished_island_is_made_longer(
     llama_folder: Path, rows_file: Path, tmp_path: Path
 ) -> None:
@@ -348,6 +353,7 @@ def test_another_recipe_is_refused_by_name(
     assert "--inner-lr: 0.01 → 0.5" in err and "--seed: 0 → 4" in err
 
 
+@VARIANT
 def test_other_data_are_refused_by_name(
     llama_folder: Path, rows_file: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -367,6 +373,7 @@ def test_other_data_are_refused_by_name(
     assert re.search(r"the chat template: \w+ → \w+", capfd.readouterr().err)
 
 
+@VARIANT
 def test_weights_alone_are_no_snapshot_unless_allowed(
     llama_folder: Path, rows_file: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -390,6 +397,7 @@ def test_weights_alone_are_no_snapshot_unless_allowed(
         assert all(torch.equal(begun[key], ended[key]) for key in ended)
 
 
+@VARIANT
 def test_an_island_of_a_run_returns_to_its_parent_only_once(
     llama_folder: Path, rows_file: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -405,6 +413,7 @@ def test_an_island_of_a_run_returns_to_its_parent_only_once(
     assert list(losses(tmp_path / "b")) == [4, 5, 6, 7, 8]
 
 
+@VARIANT
 def test_going_back_in_a_run_leaves_its_newer_snapshots_aside(
     llama_folder: Path, rows_file: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -146,6 +146,7 @@ def test_a_failed_copy_is_repeated_and_files_of_others_are_not_pruned(place, tmp
 # ---- islands
 
 
+@pytest.mark.slow(reason="imports PyTorch in another process, and starts an S3 server")
 def test_an_island_goes_on_from_the_store_when_its_disk_is_gone(
     s3: S3,
     llama_folder: Path,

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 import torch
+from shared.combinations import VARIANT
 from shared.models.family_fixtures import make_published, open_published
 from shared.models.model_fixtures import load, make_family, make_options
 from shared.training.meta_counter import Counted
@@ -258,10 +259,7 @@ def test_a_row_of_32768_tokens_of_gpt_oss_needs_less_than_3_gb(window):
     assert count(64, 8, 64, (0, 32768), window, sinks=True).peak < 3 * GB
 
 
-LONG = pytest.param(8192, marks=pytest.mark.slow(reason="many blocks on the meta device"))
-
-
-@pytest.mark.parametrize("length", [4096, LONG])
+@VARIANT
 @pytest.mark.parametrize(
     "layer",
     [
@@ -270,7 +268,8 @@ LONG = pytest.param(8192, marks=pytest.mark.slow(reason="many blocks on the meta
         pytest.param(dict(heads=16, groups=2, width=512), id="Gemma 4"),
     ],
 )
-def test_long_rows_need_linear_memory_without_a_fused_kernel(layer, length):
+def test_long_rows_need_linear_memory_without_a_fused_kernel(layer):
+    length = 8192
     assert count(ends=(0, length), **layer).peak < 1.5 * GB + 100_000 * length
 
 

@@ -13,6 +13,7 @@ import pytest
 import torch
 from peft import LoraConfig, PeftModel, get_peft_model
 from shared import engine_envs
+from shared.combinations import slow_except
 from shared.models.family_fixtures import make_published, open_published
 from shared.models.family_runs import HELDOUT, YETO
 from shared.models.model_fixtures import load, make_options, stir
@@ -37,7 +38,7 @@ RANK, NF4, RL = "--lora-expert-r=3", "--base-quantization=nf4", "--training-mode
 SLOW = pytest.mark.slow(reason="another family or variant")
 OTHERS = """qwen3_next qwen3_5_moe deepseek_v3 deepseek_v4 kimi_k25 glm4_moe glm_moe_dsa minimax_m2
     laguna nemotron_h granitemoehybrid lfm2_moe gemma4""".split()
-FAMILIES = ["qwen3_moe", "gpt_oss", "llama4", *(pytest.param(one, marks=SLOW) for one in OTHERS)]
+FAMILIES = slow_except(["qwen3_moe", "gpt_oss", "llama4", *OTHERS], "qwen3_moe")
 CHANGES = {
     "qwen3_moe": {"moe_intermediate_size": 24},  # No matrix is square.
     "gpt_oss": {"intermediate_size": 200},  # The pieces of a merge end inside an expert.
@@ -143,7 +144,7 @@ def test_the_cpu_kernel_of_bitsandbytes_unpacks_the_same_values():
 @pytest.mark.parametrize(
     ("family", "flags", "ranks"),
     [
-        ("qwen3_moe", "--gradient-checkpointing=on", 2),
+        pytest.param("qwen3_moe", "--gradient-checkpointing=on", 2, marks=SLOW),
         pytest.param("gpt_oss", "--dtype=bf16 --nf4-double=off", 3, marks=SLOW),
         pytest.param("qwen2", "--dora --lora-targets=q_proj,up_proj", 2, marks=SLOW),
         pytest.param("qwen3_5_moe", "--dtype=fp16", 2, marks=SLOW),

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 import torch
+from shared.combinations import slow_except
 from shared.models.model_fixtures import (
     FAMILIES,
     load,
@@ -80,7 +81,7 @@ def test_packed_rows_have_the_loss_and_gradients_of_rows_alone(made: Any, family
         assert float((got - want).norm()) <= 1e-4 * float(want.norm())
 
 
-@pytest.mark.parametrize("family", PROVEN)
+@pytest.mark.parametrize("family", slow_except(PROVEN, "llama", "gpt2"))
 def test_the_adapter_opens_in_peft(made: Any, family: str, tmp_path: Path) -> None:
     from peft import PeftModel
     from transformers import AutoModelForCausalLM
@@ -93,7 +94,7 @@ def test_the_adapter_opens_in_peft(made: Any, family: str, tmp_path: Path) -> No
     torch.testing.assert_close(ours, theirs, rtol=1e-4, atol=1e-4)
 
 
-@pytest.mark.parametrize("family", PROVEN)
+@pytest.mark.parametrize("family", slow_except(PROVEN, "llama", "gpt2"))
 def test_the_whole_model_opens_in_transformers(made: Any, family: str, tmp_path: Path) -> None:
     from transformers import AutoModelForCausalLM
 

@@ -12,6 +12,7 @@ from functools import cache
 import pytest
 import torch
 from safetensors.torch import load_file, save_file
+from shared.combinations import VARIANT, slow_except
 from shared.models.family_fixtures import make_published, open_published
 from shared.models.family_runs import HELDOUT, UNTRAINED, YETO, Run, heldout_loss
 from shared.models.model_fixtures import load, make_options, stir
@@ -67,6 +68,7 @@ def test_a_run_of_the_first_release_keeps_its_tensors(base, family, flags, diges
     assert hashlib.sha256(text.encode()).hexdigest()[:12] == digest
 
 
+@VARIANT
 @pytest.mark.parametrize("tuning", ["lora", "full"])
 def test_a_run_of_the_first_release_delivers_the_published_class(base, tmp_path, tuning):
     run = Run("qwen3_5", base("qwen3_5"), tuning, "fp32", tmp_path)
@@ -74,7 +76,7 @@ def test_a_run_of_the_first_release_delivers_the_published_class(base, tmp_path,
     run.check()
 
 
-@pytest.mark.parametrize("family", ["qwen3_5", "gemma3", "lfm2_moe"])
+@pytest.mark.parametrize("family", slow_except(["qwen3_5", "gemma3", "lfm2_moe"], "gemma3"))
 def test_a_branch_starts_where_an_adapter_of_the_first_release_ended(base, tmp_path, family):
     """The adapters have other names, idle layers in a tower, and blocks without a layer."""
     old = load(base(family), *FIRST)
@@ -97,6 +99,7 @@ def test_an_adapter_on_other_layers_is_not_completed(base):
     assert list(adapted.adopt(dict(zip(fewer.names, fewer.tensors, strict=True)))) == fewer.names
 
 
+@VARIANT
 @pytest.mark.parametrize(
     ("family", "flags"),
     [
@@ -141,6 +144,7 @@ def test_a_target_that_cannot_work_is_left_out_with_a_warning(base, capsys):
     assert "o_a_proj cannot have an adapter" in "".join(capsys.readouterr())
 
 
+@VARIANT
 @pytest.mark.parametrize("family", ["qwen3_5", "deepseek_v4"])
 def test_a_merge_rounds_the_layers_that_nf4_training_rounded(base, tmp_path, family):
     adapted, saved = delivered(base(family), tmp_path, "--base-quantization", "nf4")

@@ -13,6 +13,7 @@ import os
 import re
 
 import pytest
+from shared.combinations import VARIANT, pairs, slow_except
 from shared.models.family_fixtures import PUBLISHED, make_published
 from shared.models.family_runs import Run
 from shared.models.model_fixtures import load
@@ -26,10 +27,9 @@ from yeto.tasks.causal_lm.whole_model import WholeModel
 
 pytestmark = pytest.mark.usefixtures("warm_children")  # For the check of `yeto merge`.
 PAGE = ROOT / "docs/reference/models.md"
-MATRIX = pytest.mark.slow(reason="make test runs three of the families")
-QUICK = ("qwen3_5", "gemma3", "nemotron_h")
-VARIANTS = [(tuning, dtype) for tuning in ("lora", "full") for dtype in ("fp32", "bf16")]
-SHARDED = [variant for variant in VARIANTS if variant != ("full", "fp32")]
+QUICK = "qwen3_5"
+# Every family trains LoRA in both precisions, and all weights with FSDP. These train the rest too.
+IN_DEPTH = (QUICK, "gemma3", "nemotron_h")
 
 
 def catalogue():
@@ -51,15 +51,23 @@ def expect_row(family, cells):
     assert pattern.search(PAGE.read_text())[0] == row, "see the head of this file"
 
 
-@pytest.mark.parametrize(
-    "family", [pytest.param(name, marks=[] if name in QUICK else MATRIX) for name in PUBLISHED]
-)
+def train_and_check(family, base, tuning):
+    for dtype, flags in (("fp32", []), ("bf16", ["--gradient-checkpointing", "on"])):
+        run = Run(family, base, tuning, dtype, base.parent / f"{tuning}-{dtype}")
+        assert main(run.flags(*flags)) == 0
+        run.check()
+
+
+@VARIANT
+@pytest.mark.parametrize("family", IN_DEPTH)
+def test_all_weights_are_trained_and_delivered(family, tmp_path):
+    train_and_check(family, make_published(tmp_path / "base", family), "full")
+
+
+@pytest.mark.parametrize("family", slow_except(PUBLISHED, QUICK))
 def test_a_family_is_trained_and_delivered(family, tmp_path):
     base = make_published(tmp_path / "base", family)
-    for tuning, dtype in VARIANTS:
-        run = Run(family, base, tuning, dtype, tmp_path / f"{tuning}-{dtype}")
-        assert main(run.flags(*["--gradient-checkpointing", "on"] * (dtype == "bf16"))) == 0
-        run.check()
+    train_and_check(family, base, "lora")
     adapter = json.loads((tmp_path / "lora-fp32/adapter/adapter_config.json").read_text())
     full = load(base, "--tuning", "full")
     exports = WholeModel(full, open_base(str(base), fetch_weights=True)).write_layout(tmp_path)
@@ -74,12 +82,13 @@ def sharded(request, tmp_path_factory):
     import torch.distributed.fsdp  # noqa: F401  here, and not again in each rank
 
     items = [item for item in request.session.items if "sharded" in item.fixturenames]
-    runs = []
-    for family in [item.callspec.params["family"] for item in items]:
+    runs = {}
+    for item in items:
+        family, tuning, dtype = map(item.callspec.getparam, ("family", "tuning", "dtype"))
         root = tmp_path_factory.mktemp(family)
         base = make_published(root / "base", family)
-        runs += [Run(family, base, *variant, root / "-".join(variant)) for variant in SHARDED]
-    lines = [run.flags("--ranks", "2", "--shard", "fsdp") for run in runs]
+        runs[family, tuning, dtype] = Run(family, base, tuning, dtype, root / "out")
+    lines = [run.flags("--ranks", "2", "--shard", "fsdp") for run in runs.values()]
 
     def train(group):
         """All runs use this process group, which they neither measure nor close."""
@@ -92,14 +101,16 @@ def sharded(request, tmp_path_factory):
     return runs
 
 
+@VARIANT
 @pytest.mark.parametrize(
-    "family", [pytest.param(name, marks=[] if name == QUICK[0] else MATRIX) for name in PUBLISHED]
+    ("family", "tuning", "dtype"),
+    [
+        *((family, "full", "bf16") for family in PUBLISHED),
+        *pairs(IN_DEPTH, ["lora"], ["fp32", "bf16"]),
+    ],
 )
-def test_a_family_is_trained_and_delivered_with_fsdp(family, sharded):
-    runs = [run for run in sharded if run.family == family]
-    assert len(runs) == len(SHARDED)
-    for run in runs:
-        run.check()
+def test_a_family_is_trained_and_delivered_with_fsdp(family, tuning, dtype, sharded):
+    sharded[family, tuning, dtype].check()
 
 
 def test_every_short_name_has_a_proven_family_or_is_marked():

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 import torch
+from shared.combinations import variant
 from shared.models.family_fixtures import make_published, open_published
 from shared.paths import ROOT
 from shared.training.meta_counter import Counted
@@ -33,9 +34,7 @@ def count_layer(length):
     return counted
 
 
-@pytest.mark.parametrize(
-    "length", [2048, pytest.param(8192, marks=pytest.mark.slow(reason="a longer row"))]
-)
+@pytest.mark.parametrize("length", [1024, variant(8192)])
 def test_the_reference_code_allocates_the_same_for_each_token(length):
     short, long = count_layer(512), count_layer(length)
     assert long.allocated / length < 1.02 * short.allocated / 512

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import torch
+from shared.combinations import VARIANT, slow_except
 from shared.models.family_fixtures import PUBLISHED, SHORT_LIMITS, make_published, open_published
 from shared.models.model_fixtures import make_bin, split_bin
 from shared.paths import ROOT
@@ -24,13 +25,9 @@ from yeto.tasks.causal_lm.task import CausalLM
 
 CPU = torch.device("cpu")
 UNPACKED = {"llama4", "deepseek_v4"}
-QUICK = {"qwen3_5", "lfm2", "nemotron_h", "gemma4", "gpt_oss", "glm_moe_dsa", *UNPACKED}
-WIDE = pytest.mark.slow(reason="the other families have the same kinds of layers")
 
 
-@pytest.mark.parametrize(
-    "family", [name if name in QUICK else pytest.param(name, marks=WIDE) for name in PUBLISHED]
-)
+@pytest.mark.parametrize("family", slow_except(PUBLISHED, "qwen3_5", "gpt_oss", "llama4"))
 def test_rows_have_the_loss_and_gradients_that_they_have_alone(family, tmp_path):
     folder = make_published(tmp_path, family, **SHORT_LIMITS.get(family, {}))
     whole = make_bin((70, 2, 300, 23))
@@ -87,6 +84,7 @@ def test_the_real_smollm2_is_packed_in_bf16():
     assert model.config._attn_implementation == attention.OWN
 
 
+@VARIANT
 @pytest.mark.parametrize(("before", "after"), [(False, True), (True, False), (True, True)])
 def test_a_resumed_island_keeps_its_steps_whatever_the_check_decides(
     before, after, llama_folder, rows_file, tmp_path, monkeypatch

@@ -4,6 +4,7 @@
 import numpy as np
 import pytest
 import torch
+from shared.combinations import slow_except
 from shared.models.family_fixtures import PUBLISHED, SHORT_LIMITS, make_published, open_published
 from shared.models.model_fixtures import load, make_bin, split_bin, stir
 from torch.nn import functional
@@ -19,8 +20,6 @@ from yeto.tasks.causal_lm.loss import TargetLoss
 CPU = torch.device("cpu")
 # These have their own masks, or are not packed at all.
 UNSHARED = {"glm_moe_dsa", "deepseek_v4", "llama4"}
-QUICK = {"llama", "gemma4", "gpt_oss", "qwen3_5", "glm_moe_dsa"}
-WIDE = pytest.mark.slow(reason="the other families have the same kinds of layers")
 COMPUTED = 70 + (90 - 30) + (80 - 60) + 1 + 9
 
 
@@ -58,9 +57,7 @@ def trained(model):
     return [parameter for parameter in model.parameters() if parameter.requires_grad]
 
 
-@pytest.mark.parametrize(
-    "family", [name if name in QUICK else pytest.param(name, marks=WIDE) for name in PUBLISHED]
-)
+@pytest.mark.parametrize("family", slow_except(PUBLISHED, "llama", "qwen3_5"))
 def test_similar_rows_have_the_loss_and_gradients_that_they_have_alone(family, tmp_path):
     folder = make_published(tmp_path, family, **SHORT_LIMITS.get(family, {}))
     plain, model, whole = open_published(folder), open_published(folder), similar_rows()

@@ -8,16 +8,12 @@ import pytest
 import torch
 from peft import PeftModel
 from safetensors.torch import load_file
-from shared.models.published import download
-from shared.runs.islands import islands
-from transformers import AutoModelForCausalLM, AutoTokenizer
-
-# isort: split
-# test_islands has put these on the path.
 from shared.models.chat_fixtures import talk, write_rows
 from shared.models.family_fixtures import make_published, open_published
-from shared.models.published import train
+from shared.models.published import download, train
 from shared.models.stop_tokens import FLAGS, make_untrained, stop_probability
+from shared.runs.islands import islands
+from transformers import AutoModelForCausalLM, AutoTokenizer
 
 __all__ = ["islands"]  # a fixture
 pytestmark = pytest.mark.slow(reason="launches with PyTorch, and downloads 1.3 GB")

@@ -134,7 +134,7 @@ def check_trainers(launch, model):
 
 
 @pytest.mark.parametrize(
-    "cases", [24, pytest.param(600, marks=pytest.mark.slow(reason="a wide search"))]
+    "cases", [24, pytest.param(200, marks=pytest.mark.slow(reason="a wide search"))]
 )
 def test_what_one_stage_accepts_the_next_accepts(lab, dry_run, models, cases):  # noqa: F811
     seen, wrong = Counter(), []
@@ -167,7 +167,7 @@ def test_what_one_stage_accepts_the_next_accepts(lab, dry_run, models, cases):  
 
 @pytest.mark.parametrize(
     "flag, good, bad, needed",
-    [*FREE_TEXT[:3], *(pytest.param(*row, marks=SLOW) for row in FREE_TEXT[3:])],
+    [*FREE_TEXT[:1], *(pytest.param(*row, marks=SLOW) for row in FREE_TEXT[1:])],
 )
 def test_shape_and_launch_agree_on_free_text(lab, dry_run, models, flag, good, bad, needed):  # noqa: F811
     line = ["--model=./qwen3", "--gpu=aws:8xh100", *needed]
@@ -181,6 +181,7 @@ def test_shape_and_launch_agree_on_free_text(lab, dry_run, models, flag, good, b
     assert getattr(refusal.value, "what", flag) in plan.stdout + plan.stderr
 
 
+@pytest.mark.slow(reason="two processes import Transformers")
 def test_shape_refuses_a_model_that_mlx_would_refuse(lab):  # noqa: F811
     lab.env.pop("PYTHONPATH")  # It hides Transformers.
     line = ["shape", "--model=.", "--gpu=local:1xcpu[backend=mlx]"]

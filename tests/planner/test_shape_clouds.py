@@ -170,7 +170,8 @@ def test_traffic_with_a_bucket_is_free_only_in_its_region(sky: Sky) -> None:
 
 
 def test_the_store_bridge_tells_the_region_of_a_bucket_only_on_aws(monkeypatch: Any) -> None:
-    store = pytest.importorskip("yeto.bridge.store")
+    from yeto.bridge import store
+
     monkeypatch.setenv("YETO_S3_REGIONS", "bucket=eu-north-1")
     monkeypatch.setattr(store.aws, "endpoint", lambda: "")
     assert store.METHODS["region"](url="s3://bucket") == {"region": "eu-north-1"}

@@ -159,17 +159,10 @@ def test_shape_counts_the_data_as_a_launch_does(islands):
     assert "the size of the data is unknown" in str(missing["warnings"])
 
 
+@pytest.mark.slow(reason="launches two islands")
 @pytest.mark.parametrize(
     ("backend", "flags"),
-    [
-        ("numpy", ["--lockstep", "--wire-dtype=q4"]),
-        ("numpy", ["--outer=direct"]),
-        pytest.param(
-            "torch",
-            ["--lockstep", "--wire-dtype=q4"],
-            marks=pytest.mark.slow(reason="it imports PyTorch"),
-        ),
-    ],
+    [("numpy", ["--outer=direct"]), ("torch", ["--lockstep", "--wire-dtype=q4"])],
 )
 def test_a_real_run_sends_the_bytes_of_its_plan(islands, backend, flags):
     steps, interval, rank = 96, 6, 64

@@ -13,6 +13,7 @@ import numpy as np
 import pytest
 import torch
 from safetensors.torch import load_file
+from shared.combinations import VARIANT
 from shared.models.chat_fixtures import make_model, talk
 from shared.models.model_fixtures import stir
 from shared.models.vision_fixtures import (
@@ -200,6 +201,7 @@ def test_losses_and_gradients_are_those_of_trl(line, llama_folder, parent, tmp_p
         expect_same(found, *expected)
 
 
+@VARIANT
 def test_prompt_and_reference_are_computed_once(line, parent):
     def passes(more="", adapter=None):
         trainer, step = start(line(PAIRS[:1], more), adapter)
@@ -233,11 +235,8 @@ def test_the_policy_comes_back_after_an_error(line, tmp_path):
     assert all(map(torch.equal, policy, model.tensors)) and not any(tmp_path.glob("weights/*"))
 
 
-@pytest.mark.parametrize(
-    "rows",
-    [PAIRS, pytest.param(LABELLED, marks=pytest.mark.slow(reason="a variant"))],
-    ids=["branched", "full"],
-)
+@VARIANT
+@pytest.mark.parametrize("rows", [PAIRS, LABELLED], ids=["branched", "full"])
 def test_a_resumed_island_keeps_the_reference(line, parent, tmp_path, rows):
     """The second process gets neither the parent nor the sums of the first."""
     more = "--local-steps 4 --micro-batch-size 1" + " --tuning full" * (rows is LABELLED)
@@ -251,9 +250,10 @@ def test_a_resumed_island_keeps_the_reference(line, parent, tmp_path, rows):
     assert losses(tmp_path / "out") == pytest.approx(expected, rel=1e-5)
 
 
-@pytest.mark.slow(reason="a matrix of islands with several processes")
-@pytest.mark.parametrize("tuning", ["lora", "full"])
-@pytest.mark.parametrize("rows", [PAIRS, LABELLED], ids=["dpo", "kto"])
+@pytest.mark.slow(reason="islands with several processes")
+@pytest.mark.parametrize(
+    ("rows", "tuning"), [(PAIRS, "full"), (LABELLED, "lora")], ids=["dpo", "kto"]
+)
 def test_ranks_and_sharding_change_nothing(line, tmp_path, rows, tuning):
     """With three sequences per step, one rank has a pass without data. The ranks' held-out
     batches have four sequences and one."""
@@ -343,7 +343,8 @@ def test_what_cannot_work_is_refused(line, rows, more, message):
         check(parse(line(rows, more)))
 
 
-@pytest.mark.slow(reason="its tokenizer workers import Transformers")
+@VARIANT
+@pytest.mark.usefixtures("warm_image_workers")
 @pytest.mark.parametrize("family", VISION_FAMILIES)
 def test_pairs_with_images_equal_the_whole_model(line, tmp_path, family):
     """Two prompts differ only in their pixels, and one has no image."""

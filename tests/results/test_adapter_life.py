@@ -10,18 +10,16 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from shared import warm_start
 from shared.models.chat_fixtures import make_model
-from shared.runs.backend import NUMPY, WITH_NUMPY
 from shared.runs.doc_page import DocPage
 
-SLOW = pytest.mark.slow(reason="the same page again, with a dozen starts of PyTorch")
 
-
-@pytest.mark.parametrize("backend", [NUMPY, pytest.param((), marks=SLOW)], ids=["numpy", "torch"])
-def test_the_page_works(tmp_path: Path, backend: tuple[str, ...]) -> None:
+@pytest.mark.slow(reason="two runs, and a dozen commands that start PyTorch")
+def test_the_page_works(tmp_path: Path) -> None:
     model = make_model(tmp_path / "model", "smollm2")
-    words = " ".join([str(model), *backend])  # the shell splits $MODEL, which only launches use
-    page = DocPage("guide/adapters.md", tmp_path / "empty", MODEL=words, PYTHONPATH=WITH_NUMPY)
+    variables = {"MODEL": str(model), "PYTHONPATH": warm_start.python_path()}
+    page = DocPage("guide/adapters.md", tmp_path / "empty", **variables)
     page.write_files()
     assert len(page.commands()) >= 19
     try:

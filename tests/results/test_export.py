@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 import torch
+from shared.combinations import VARIANT
 from shared.hub_server import Hub, hub
 from shared.runs.islands import Islands, RunOf, islands
 from shared.s3_server import S3, s3
@@ -184,6 +185,7 @@ def test_a_whole_model_is_exported_as_it_was_delivered(life: Life, tmp_path: Pat
     assert "no adapter to merge" in refused["errors"][0]["what"]
 
 
+@VARIANT
 def test_a_run_delivers_to_the_hub(islands: Islands, tmp_path: Path, hub: Hub) -> None:
     islands.env |= {k: v for k, v in hub.environment(tmp_path).items() if k.startswith("HF_")}
     islands.env["HF_TOKEN"] = "hf_x"
@@ -198,6 +200,7 @@ def test_a_run_delivers_to_the_hub(islands: Islands, tmp_path: Path, hub: Hub) -
     assert "summary.json" in sent and hub.files["org/far"] == {}
 
 
+@VARIANT
 def test_a_run_delivers_to_a_store_again_when_it_has_gone_on(islands: Islands, s3: S3) -> None:
     islands.env |= {k: v for k, v in s3.environment().items() if k.startswith("AWS_")}
     run = islands.launch("store", 1, "--local-steps", "4", output="s3://runs/result")

@@ -247,6 +247,7 @@ def test_greedy_takes_the_first_of_equal_logits():
     assert [one.id for one in tokens] == [1, 2] * 10
 
 
+@pytest.mark.usefixtures("warm_image_workers")
 @slow
 def test_rows_with_images_have_the_loss_of_transformers(tmp_path):
     from shared.models.vision_fixtures import make_vision_model, picture, whole_processor

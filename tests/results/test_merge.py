@@ -18,12 +18,14 @@ from typing import Any
 import pytest
 import torch
 from safetensors.torch import load_file, save_file
+from shared import engine_envs
+from shared.combinations import VARIANT, pairs, variant
 from shared.models.merging import IDS, adapted, logits, open_model, yeto
 from shared.models.model_fixtures import load, make_family, make_options, stir
 from shared.models.saved_models import provenance
 from shared.paths import ROOT
 
-FAMILIES = ["llama", "qwen2", "qwen3", "gemma2", "gemma3_text", "gpt2", "mixtral", "qwen3_moe"]
+OTHER_FAMILIES = ["qwen2", "qwen3", "gemma2", "gemma3_text", "mixtral", "qwen3_moe"]
 # Adapters of experts are in tests/models/test_experts.py.
 ATTENTION = {"target_modules": ["q_proj", "k_proj", "v_proj", "o_proj"]}
 FORMS: dict[str, dict[str, Any]] = {
@@ -78,15 +80,14 @@ def bases(tmp_path_factory: pytest.TempPathFactory) -> Any:
     return get
 
 
-def merge_case(family: str, form: str) -> Any:
-    """`make test` merges LoRA into every family, and every form into both layouts of a layer."""
-    quick = form == "lora" or family in ("llama", "gpt2")
-    marks = [] if quick else [pytest.mark.slow(reason="the rest of a wide matrix")]
-    return pytest.param(family, form, marks=marks)
+# GPT-2 stores its layers transposed, so it is in the quick suite too.
+MERGES = [
+    *pairs(["llama", "gpt2"], FORMS, [torch.float32, torch.bfloat16]),
+    *(variant(*case) for case in pairs(OTHER_FAMILIES, FORMS, [torch.float32, torch.bfloat16])),
+]
 
 
-@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16], ids=["fp32", "bf16"])
-@pytest.mark.parametrize(("family", "form"), [merge_case(a, b) for a in FAMILIES for b in FORMS])
+@pytest.mark.parametrize(("family", "form", "dtype"), MERGES, ids=str)
 def test_every_tensor_is_pefts(
     bases: Any, family: str, form: str, dtype: torch.dtype, tmp_path: Path
 ) -> None:
@@ -134,7 +135,7 @@ TIED = {
 }
 
 
-@pytest.mark.parametrize("family", ["llama", "gemma2"])
+@pytest.mark.parametrize("family", ["llama", variant("gemma2")])
 @pytest.mark.parametrize("trained", TIED)
 def test_a_tied_base_keeps_the_logits(family: str, trained: str, tmp_path: Path) -> None:
     base = make_family(tmp_path / "base", family, tie_word_embeddings=True)
@@ -184,6 +185,7 @@ def stir_all(model: Any) -> None:
                 parameter.add_(0.1 * torch.randn_like(parameter))
 
 
+@VARIANT
 def test_an_adapter_that_was_trained_on_nf4_goes_into_either_base(tmp_path: Path) -> None:
     from yeto.learner.base import open_base
     from yeto.legacy.training import publish
@@ -262,6 +264,7 @@ print(done.returncode, resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss)
 """
 
 
+@pytest.mark.slow(reason="writes 1.4 GB")
 def test_memory_does_not_grow_with_the_model(tmp_path: Path) -> None:
     base = make_family(tmp_path / "base", "llama", hidden_size=64, num_attention_heads=4)
     tensors = load_file(base / "model.safetensors")
@@ -316,13 +319,37 @@ def test_the_demos_model_is_merged_as_by_peft(tmp_path: Path) -> None:
         torch.testing.assert_close(logits(merged, ids), before, rtol=1e-3, atol=1e-3)
 
 
-def test_vllm_answers_with_a_merged_model_as_base_and_adapter_do(tmp_path: Path) -> None:
-    pytest.importorskip("vllm", reason="vllm is not installed (PyPI has no CPU build)")
-    from vllm import LLM, SamplingParams
+VLLM_LOGPROBS = """
+import json, pathlib, sys
+from vllm import LLM, SamplingParams
+served = LLM(
+    "out", dtype="float32", max_model_len=64, enforce_eager=True, gpu_memory_utilization=0.1,
+    kv_cache_memory_bytes=1 << 26, distributed_executor_backend="uni",
+)
+greedy = SamplingParams(temperature=0, max_tokens=1, logprobs=5)
+(answer,) = served.generate({"prompt_token_ids": json.loads(sys.argv[1])}, greedy)
+likeliest = [(token, one.logprob) for token, one in answer.outputs[0].logprobs[0].items()]
+pathlib.Path("logprobs.json").write_text(json.dumps(likeliest))
+"""
+VLLM_VARIABLES = {
+    "VLLM_HOST_IP": "127.0.0.1",
+    "VLLM_NO_USAGE_STATS": "1",
+    "VLLM_CPU_OMP_THREADS_BIND": "nobind",
+    "VLLM_ENABLE_V1_MULTIPROCESSING": "0",
+    "GLOO_SOCKET_IFNAME": "lo",
+    "TRITON_INTERPRET": "0",
+}
 
-    model = adapted(demo_model(), tmp_path / "adapter", torch.float32)
-    yeto("--adapter", tmp_path / "adapter", "--out", tmp_path / "out", "--dtype", "fp32")
-    served = LLM(str(tmp_path / "out"), dtype="float32", max_model_len=64, enforce_eager=True)
-    greedy = SamplingParams(temperature=0, max_tokens=1)
-    (answer,) = served.generate({"prompt_token_ids": IDS[0].tolist()}, greedy)
-    assert list(answer.outputs[0].token_ids) == [int(logits(model)[0, -1].argmax())]
+
+@pytest.mark.slow(reason="starts vLLM")
+def test_vllm_answers_with_a_merged_model_as_base_and_adapter_do(tmp_path: Path) -> None:
+    base = make_family(tmp_path / "base", "llama", hidden_size=128)  # Heads of 32, as vLLM needs.
+    model = adapted(base, tmp_path / "adapter")
+    yeto("--adapter", tmp_path / "adapter", "--out", tmp_path / "out")
+    python = engine_envs.engine_python("vllm")
+    command = [*engine_envs.LOOPBACK_ONLY, python, "-c", VLLM_LOGPROBS, str(IDS[0].tolist())]
+    subprocess.run(command, cwd=tmp_path, env=os.environ | VLLM_VARIABLES, check=True, timeout=900)
+    found = dict(json.loads((tmp_path / "logprobs.json").read_text()))
+    logprobs, tokens = logits(model)[0, -1].log_softmax(0).topk(5)
+    wanted = dict(zip(tokens.tolist(), logprobs.tolist(), strict=True))
+    assert found == pytest.approx(wanted, abs=1e-4)

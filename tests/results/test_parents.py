@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from shared.combinations import VARIANT
 from shared.hub_server import Hub, hub
 from shared.runs.islands import Islands, RunOf, islands
 from shared.runs.resuming import ENDLESS, steps_of
@@ -39,6 +40,7 @@ def refusal(islands: Islands, *flags: str) -> str:
     return done.stderr
 
 
+@VARIANT
 def test_a_branch_begins_with_its_parents_weights_and_names_it(islands: Islands, hub: Hub) -> None:
     parent = finished(islands, "parent", "--local-steps", "8", "--inner-lr", "0.01")
     known = manifest_of(parent.output)
@@ -97,6 +99,7 @@ def test_a_branch_begins_with_its_parents_weights_and_names_it(islands: Islands,
     )
 
 
+@VARIANT
 def test_a_training_goes_on_from_a_snapshot_only_as_it_was(islands: Islands) -> None:
     first = islands.launch("first", 1, *ENDLESS)
     first.wait_for_step(2)

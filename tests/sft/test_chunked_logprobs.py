@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Chunked log-probs against PyTorch's log_softmax on whole logits."""
 
-import sys
 from pathlib import Path
 
 import pytest
@@ -34,7 +33,7 @@ def test_values_and_gradients_are_those_of_whole_logits(size, targets, bias, sof
         assert (one - other).norm() <= (1e-5 if dtype == torch.float32 else 1e-2) * other.norm()
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@pytest.mark.slow(reason="computes 620 MB of logits")
 def test_host_memory_does_not_grow_with_the_response():
     """Whole logits would take 620 MB. Chunks of this size come from the heap, which fragments if
     each one leaves something behind."""

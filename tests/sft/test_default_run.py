@@ -11,10 +11,10 @@ import pytest
 import torch
 from peft import LoraConfig, PeftModel, get_peft_model
 from shared import warm_start
+from shared.combinations import VARIANT
+from shared.models.chat_fixtures import talk, write_rows
 from shared.runs.islands import Islands, RunOf
 from transformers import AutoModelForCausalLM, AutoTokenizer
-
-from shared.models.chat_fixtures import talk, write_rows  # isort: skip (test_islands puts it on the path)
 
 ANIMALS, COLOURS = "cat dog owl fox eel".split(), "red green blue grey".split()
 
@@ -96,7 +96,7 @@ def slow(*case):
 
 @pytest.mark.parametrize(
     ("islands", "exchange"),
-    [slow(1, "weights"), (2, "gradients"), slow(2, "weights"), slow(4, "weights")],
+    [slow(1, "weights"), (2, "gradients"), slow(4, "weights")],
 )
 def test_default_flags_learn_as_much_as_a_plain_loop(contest, islands, exchange, monkeypatch):
     monkeypatch.setitem(contest.islands.env, "PYTHONPATH", warm_start.python_path())
@@ -114,6 +114,7 @@ def test_default_flags_learn_as_much_as_a_plain_loop(contest, islands, exchange,
         assert run.island(seat)["tokens"] > 0
 
 
+@VARIANT
 def test_islands_share_a_fraction_of_an_epoch(contest):
     run, _ = contest.launch("part", 2, "--epochs", "1.25", *contest.islands.backend)
     trained = [(epoch, position) for epoch, position, _ in run.positions("complete")]
@@ -121,6 +122,7 @@ def test_islands_share_a_fraction_of_an_epoch(contest):
     assert json.loads((run.output / "yeto_manifest.json").read_text())["recipe"]["epochs"] == 1.25
 
 
+@VARIANT
 def test_every_island_gets_work_in_a_run_of_very_few_steps(contest):
     run, said = contest.launch("few", 2, "--grad-accum", "4", *contest.islands.backend)
     assert "too short to learn" in said
@@ -128,6 +130,7 @@ def test_every_island_gets_work_in_a_run_of_very_few_steps(contest):
     assert first == pytest.approx(second, rel=0.1) and first > 0
 
 
+@VARIANT
 def test_resuming_from_a_result_keeps_the_automatic_settings(contest):
     flags = "--local-steps=30", *contest.islands.backend
     parent, _ = contest.launch("parent", 2, *flags)

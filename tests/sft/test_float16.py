@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 import torch
+from shared.combinations import variant
 from shared.models.model_fixtures import load, make_bin, make_options, stir
 from shared.training.scripted_island import flags, metrics_of
 from shared.training.snapshots import counts, last_digests
@@ -47,7 +48,7 @@ def test_gradients_are_those_of_float32(
     assert apart <= 0.01**2 * sum(float(a.square().sum()) for a in wide)
 
 
-@pytest.mark.parametrize("tuning", [[], FULL])
+@pytest.mark.parametrize("tuning", [[], variant(FULL)])
 def test_an_island_learns_in_float16(
     llama_folder: Path, rows_file: Path, tmp_path: Path, tuning: list[str]
 ) -> None:

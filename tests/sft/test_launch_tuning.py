@@ -14,25 +14,16 @@ from shared.runs.islands import Islands, islands
 
 assert islands  # a fixture
 
-NF4 = pytest.mark.slow(reason="tests/sft/test_tuning.py trains and saves on NF4 too")
-FSDP = pytest.mark.slow(reason="test_sliced_island.py runs FSDP against a real syncer too")
 
-
+@pytest.mark.slow(reason="test_tuning.py and test_shard.py have quick tests of the parts")
 @pytest.mark.parametrize(
     ("flags", "ranks", "result"),
     [
-        pytest.param(["--inner-lr", "0.01", "--eval-worker"], 2, "adapter", id="lora"),
-        pytest.param(
-            ["--inner-lr", "0.01", "--base-quantization", "nf4"], 1, "adapter", id="nf4", marks=NF4
-        ),
-        pytest.param(
-            ["--inner-lr", "0.001", "--tuning", "full", "--shard", "fsdp"],
-            2,
-            "model",
-            id="full",
-            marks=FSDP,
-        ),
+        (["--inner-lr", "0.01", "--eval-worker"], 2, "adapter"),
+        (["--inner-lr", "0.01", "--base-quantization", "nf4"], 1, "adapter"),
+        (["--inner-lr", "0.001", "--tuning", "full", "--shard", "fsdp"], 2, "model"),
     ],
+    ids=["lora", "nf4", "full"],
 )
 def test_a_run_trains_and_delivers(
     islands: Islands, flags: list[str], ranks: int, result: str

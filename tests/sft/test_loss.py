@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 import torch
+from shared.combinations import pairs
 from shared.paths import PYTHON_SOURCES, TESTS
 from shared.training.loss_inputs import WIDTH, Model, _Out, make_batch
 from shared.training.meta_counter import Counted
@@ -32,9 +33,9 @@ FORMS: list[dict[str, Any]] = [
 ]
 
 
-@pytest.mark.parametrize("vocabulary", [7, 1000, 50_000])
-@pytest.mark.parametrize("form", FORMS)
-@pytest.mark.parametrize("fractional", [False, True])
+@pytest.mark.parametrize(
+    ("vocabulary", "form", "fractional"), pairs([7, 1000, 50_000], FORMS, [False, True])
+)
 def test_chunked_equals_plain(vocabulary: int, form: dict[str, Any], fractional: bool) -> None:
     model = Model(vocabulary, bias=vocabulary != 1000, **form)
     batch = make_batch(vocabulary, fractional)
@@ -94,6 +95,7 @@ print(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before)
 """
 
 
+@pytest.mark.slow(reason="imports PyTorch in another process")
 @pytest.mark.parametrize("form", FORMS[:2])
 def test_at_most_three_chunks_of_logits_exist(form: dict[str, Any]) -> None:
     """Full logits would be 400 MB; also with a head that is trained."""

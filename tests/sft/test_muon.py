@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 import torch
+from shared.combinations import VARIANT
 from shared.training.forked_ranks import together
 from shared.training.loading import load, make_options
 from shared.training.sharding import FULL, apart, last_state, line
@@ -74,6 +75,7 @@ def test_only_hidden_matrices_get_muon(name, dimensions, hidden):
     assert is_hidden_matrix(name, tensor_kind(name), torch.empty([2] * dimensions)) == hidden
 
 
+@VARIANT
 def test_a_run_with_fsdp_resumes_on_one_rank_as_if_never_stopped(llama_folder, rows_file, tmp_path):
     more = ["--optimizer", "muon", "--schedule", "constant", "--warmup", "0", *FULL]
     for out, ranks, steps in (("whole", 1, 3), ("resumed", 2, 2), ("resumed", 1, 3)):

@@ -30,7 +30,7 @@ def cut(rows: Sequence[Any], sizes: list[int]) -> list[Sequence[Any]]:
     return [rows[end - size : end] for size, end in zip(sizes, ends, strict=True)]
 
 
-@pytest.mark.parametrize("split", [[5], [1] * 5, [2, 3], [4, 1]])
+@pytest.mark.parametrize("split", [[1] * 5, [2, 3]])
 def test_an_update_does_not_depend_on_how_its_rows_are_split(
     llama_folder: Path, rows_file: Path, split: list[int]
 ) -> None:

@@ -8,6 +8,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
+from shared.combinations import variant
 from shared.models.model_fixtures import make_options
 from shared.training.meta_counter import Counted
 from transformers import AutoConfig, AutoModelForCausalLM
@@ -69,8 +70,9 @@ def meta_updates(monkeypatch):
     monkeypatch.setattr(torch, "_fused_sgd_", lambda *_, **__: None)  # it has no meta kernel
 
 
-@pytest.mark.parametrize("name", ["adamw", "sgd"])
-@pytest.mark.parametrize("sliced", [False, True])
+@pytest.mark.parametrize(
+    ("name", "sliced"), [("adamw", False), variant("adamw", True), variant("sgd", True)]
+)
 def test_an_update_needs_only_gradients_moments_and_what_the_trial_reserves(
     llama_3b, meta_updates, tmp_path, name, sliced
 ):

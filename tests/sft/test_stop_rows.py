@@ -4,13 +4,14 @@ compared with the model's context."""
 
 import json
 import subprocess
-import sys
 
 import pytest
 import torch
 from peft import PeftModel
+from shared.combinations import VARIANT
 from shared.models.chat_fixtures import talk, write_rows
 from shared.models.family_fixtures import PUBLISHED, make_published, open_published
+from shared.models.family_runs import YETO
 from shared.models.model_fixtures import make_family, make_options, stir
 from shared.models.stop_tokens import FLAGS, UNUSED, make_untrained, stop_probability
 from shared.training.scripted_island import handlers
@@ -28,6 +29,7 @@ pytestmark = pytest.mark.usefixtures("warm_children")  # For the check of `yeto 
 __all__ = ["handlers"]  # a fixture
 
 
+@VARIANT
 @pytest.mark.parametrize("tied", [True, False])
 def test_an_adapter_learns_to_stop_also_after_a_plain_one(tmp_path, tied, capsys):
     base, rows, stop = make_untrained(tmp_path / "base", tied)
@@ -88,7 +90,7 @@ def test_the_rows_of_each_family_are_loaded_and_merged(tmp_path, family):
     stir(ours)
     ours.model.save_pretrained(adapter, save_embedding_layers=False)
     line = ["merge", f"--adapter={adapter}", f"--out={tmp_path}/merged", "--dtype=fp32"]
-    subprocess.run([sys.executable, "-m", "yeto", *line], check=True)
+    subprocess.run([YETO, *line], check=True)
     inputs = {"input_ids": torch.arange(40, 50)[None], "use_cache": False}
     expected = PeftModel.from_pretrained(open_published(base), adapter)(**inputs).logits
     for model in (ours.model.eval(), open_published(tmp_path / "merged")):

@@ -54,6 +54,7 @@ def test_first_values_do_not_depend_on_the_precision_of_the_base(
         assert all(torch.equal(first, other[name]) for other in found[1:])
 
 
+@pytest.mark.slow(reason="imports PyTorch in two other processes")
 def test_two_processes_and_seats_start_from_equal_bits(llama_folder: Path, rows_file: Path) -> None:
     code = (
         "import sys, hashlib; sys.path[:0] = sys.argv[1:3]\n"

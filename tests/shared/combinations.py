@@ -4,6 +4,22 @@ from collections.abc import Iterable
 from itertools import combinations, product
 from typing import Any
 
+import pytest
+
+VARIANT = pytest.mark.slow(reason="a quick test covers the main case of this feature")
+
+
+def variant(*arguments: Any) -> Any:
+    """A case for `parametrize` that runs only in the slow suite."""
+    return pytest.param(*arguments, marks=VARIANT)
+
+
+def slow_except(values: Iterable[Any], *quick: Any) -> list[Any]:
+    """The values of one parameter, of which only `quick` run in the quick suite."""
+    values = list(values)
+    assert all(value in values for value in quick), f"{quick} are not all among {values}"
+    return [value if value in quick else variant(value) for value in values]
+
 
 def pairs(*value_lists: Iterable[Any]) -> list[tuple[Any, ...]]:
     """Cases with one value per list, in which any two values of different lists meet.

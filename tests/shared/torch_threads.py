@@ -2,6 +2,7 @@
 """Makes PyTorch safe for tests that fork learners from their own process."""
 
 import os
+from contextlib import suppress
 
 import torch
 
@@ -12,3 +13,10 @@ def use_one_thread():
     # A fork replaces the pool at its first use, without a lock. If two of Transformers' loading
     # threads get there first, one fails with "Invalid thread pool".
     os.register_at_fork(after_in_child=lambda: torch.set_num_threads(1))
+
+
+def schedule_as_batch() -> None:
+    """On a busy machine, gloo's ranks use less CPU time if a thread that wakes up does not preempt
+    the running one. Later threads and child processes inherit the policy."""
+    with suppress(AttributeError, OSError):  # Other kernels lack it.
+        os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))

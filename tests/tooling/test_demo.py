@@ -2,7 +2,7 @@
 """Goal: the demo shows the run's own figures and fails when it should.
 
 Method: the real scripts/demo.py against a small stand-in for `yeto` that plays one run per
-`launch`: a few status answers, then a delivered summary.
+`launch`: a few status answers, then a delivered summary. One test uses the real `yeto`.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import os
 import pty
+import re
 import signal
 import subprocess
 import sys
@@ -18,6 +19,9 @@ from typing import Any
 
 import pytest
 from shared.paths import ROOT
+from shared.runs.islands import Islands, islands
+
+assert islands  # a fixture
 
 STAND_IN = """#!{python}
 import json, os, pathlib, sys
@@ -134,6 +138,31 @@ def test_shows_accuracy_answers_and_bytes_per_island(demo: Demo) -> None:
         ", 1:15 left  loss unknown  170 tokens/s  islands 0:running",
     ):
         assert part in text
+
+
+WITH_TINY_INPUTS = """
+import pathlib, sys
+sys.path.insert(0, sys.argv[1])
+import demo
+demo.ROOT, demo.ROWS, demo.HELD_OUT, model = map(pathlib.Path, sys.argv[2:])
+demo.demo_model.fetch = lambda: model
+sys.exit(demo.main())
+"""
+
+
+def test_the_real_program_takes_the_commands_and_gives_every_figure(islands: Islands) -> None:
+    """A tiny random model answers nothing right, so only the demo's last check fails."""
+    islands.use_torch()
+    islands.rows.write_text("\n".join(islands.rows.read_text().splitlines()[:8]))
+    paths = ROOT / "scripts", islands.folder, islands.rows, islands.heldout, islands.model
+    command = [sys.executable, "-c", WITH_TINY_INPUTS, *map(str, paths)]
+    done = subprocess.run(command, env=islands.env, capture_output=True, text=True, timeout=900)
+    assert done.returncode == 1 and "accuracy went from 0% to 0%" in done.stderr, done
+    progress, report = done.stdout.split("\nAccuracy")
+    assert "] 100%" in progress and "unknown" not in report, done.stdout
+    assert re.findall(r"^  island (\d)", report, re.MULTILINE) == ["0", "1"]
+    for name in ("summary.json", "loss.png", "loss.html", "syncer.jsonl"):
+        assert name in report
 
 
 def test_terminal_gets_one_redrawn_line(demo: Demo) -> None:

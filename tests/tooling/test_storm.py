@@ -144,6 +144,7 @@ def test_every_kind_of_fault_comes_and_no_learner_twice_at_once(count: int) -> N
             assert second.at >= first.at + first.duration + 1.5
 
 
+@pytest.mark.slow(reason="runs a benchmark with a syncer and four learners")
 def test_storm_of_a_few_seconds_keeps_its_promises(tmp_path: Path) -> None:
     # `make test` has built them and names them in the environment.
     named = all(f"{name.upper()}_BIN" in os.environ for name in bench.HELPERS)

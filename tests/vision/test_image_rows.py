@@ -19,6 +19,7 @@ import pyarrow
 import pytest
 from PIL import Image
 from pyarrow import parquet
+from shared.combinations import VARIANT
 from shared.models.vision_fixtures import (
     VISION_FAMILIES,
     make_vision_model,
@@ -39,7 +40,7 @@ from yeto.text.render import Renderer
 from yeto.text.sample import Encoder, TextOptions
 from yeto.text.tokenizer import open_tokenizer
 
-SLOW = pytest.mark.slow(reason="each token cache imports Transformers in a new process")
+pytestmark = pytest.mark.usefixtures("warm_image_workers")
 WIDE, TALL = picture(24, 8), picture(8, 20, 1)
 PLACE = {"type": "image"}
 
@@ -219,7 +220,7 @@ def test_the_fast_check_of_a_jpeg_agrees_with_reading_it(orientation, progressiv
         checked_size(file.getvalue()[:-50])
 
 
-@SLOW
+@VARIANT
 def test_captions_and_pairs_of_turns_need_their_column_named(model, tmp_path):
     WIDE.save(tmp_path / "wide.png")
     write(tmp_path / "metadata.jsonl", {"file_name": "wide.png", "text": "Noise."})
@@ -310,7 +311,7 @@ def test_rl_prompts_differ_by_their_images(model, folder, tmp_path):
         read(3)
 
 
-@SLOW
+@VARIANT
 def test_both_sides_of_a_pair_have_the_image(model, folder):
     prompt, good = TRL_ROW["messages"]
     bad = good | {"content": "A cat."}
@@ -328,7 +329,7 @@ def test_both_sides_of_a_pair_have_the_image(model, folder):
         assert found.cache.image_file(row, 0) == png(WIDE)
 
 
-@SLOW
+@VARIANT
 def test_the_digest_follows_pixels_and_settings_but_not_the_folder(model, tmp_path):
     def digest(name, image, model=model, *flags):
         (tmp_path / name).mkdir(exist_ok=True)
@@ -350,7 +351,7 @@ def test_the_digest_follows_pixels_and_settings_but_not_the_folder(model, tmp_pa
         digest("b", WIDE, other)
 
 
-@SLOW
+@VARIANT
 def test_a_url_is_fetched_only_if_allowed(model, folder):
     asked = []
 
@@ -372,7 +373,7 @@ def test_a_url_is_fetched_only_if_allowed(model, folder):
     assert findings(found)["urls.jsonl:2"].endswith("/no.png cannot be read: HTTP status 404")
 
 
-@SLOW
+@VARIANT
 def test_check_and_preview_show_images(model, flags, tmp_path):
     def yeto(*words):
         program = os.environ.get("YETO_BIN", Path(sys.executable).with_name("yeto"))

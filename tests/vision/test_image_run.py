@@ -18,6 +18,7 @@ def ok(done):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.usefixtures("warm_image_workers")
 @pytest.mark.slow(reason="it starts two PyTorch islands twice")
 def test_two_islands_resume_and_their_export_has_the_trained_image_size(islands: Islands) -> None:
     folder = islands.folder

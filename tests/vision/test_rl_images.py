@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 import torch
 from shared import engine_envs
+from shared.combinations import slow_except
 from shared.models.vision_fixtures import VISION_FAMILIES, make_vision_model, picture
 from shared.rl import rl_image_checks
 from shared.rl.isolation import run_isolated
@@ -27,7 +28,7 @@ from yeto.text.processor import ImageProcessor
 slow = pytest.mark.slow(reason="a server that takes long to start")
 
 
-@pytest.mark.parametrize("family", VISION_FAMILIES)
+@pytest.mark.parametrize("family", slow_except(VISION_FAMILIES, "qwen3_vl"))
 def test_a_batch_of_responses_is_generated_and_scored_with_its_images(family, tmp_path):
     job = Job(tmp_path, family)
     model, policy = Model(job.base, "cpu", "float32"), job.release(0)
@@ -56,7 +57,8 @@ def test_a_batch_of_responses_is_generated_and_scored_with_its_images(family, tm
     job.expect_equal(policy, groups, 1e-4)
 
 
-@pytest.mark.parametrize("flags", [[], pytest.param(["--train-vision=all"], marks=slow)])
+@slow
+@pytest.mark.parametrize("flags", [[], ["--train-vision=all"]])
 def test_the_hf_server_takes_images_and_the_probe_has_one(flags, tmp_path, warm_children):
     asyncio.run(check_engine(Job(tmp_path, "qwen3_vl", *flags)))
 

@@ -4,12 +4,14 @@
 import random
 from dataclasses import replace
 from functools import cache, partial
+from itertools import cycle
 from queue import SimpleQueue
 
 import numpy as np
 import pytest
 import torch
 from safetensors.torch import load_file, save_file
+from shared.combinations import slow_except, variant
 from shared.models.family_fixtures import make_published, open_published
 from shared.models.model_fixtures import make_options, stir
 from shared.models.vision_fixtures import (
@@ -33,6 +35,7 @@ from yeto.tasks.vision.inputs import VisionInputs
 from yeto.text.processor import ImageProcessor
 
 slow = pytest.mark.slow(reason="a matrix of families and flags")
+TRAIN_ALL = "--tuning full --train-vision all --gradient-checkpointing on"
 FAMILIES = [*VISION_FAMILIES, *(pytest.param(name, marks=slow) for name in VARIANTS)]
 
 
@@ -77,15 +80,16 @@ def assert_same(found, expected):
         assert (ours - theirs).norm() <= 1e-4 * theirs.norm() + rounding
 
 
-@pytest.mark.parametrize("family", FAMILIES)
 @pytest.mark.parametrize(
-    "flags",
+    ("family", "flags"),
     [
-        "",
-        pytest.param("--tuning full", marks=slow),
-        pytest.param("--tuning full --train-vision all --gradient-checkpointing on", marks=slow),
-        pytest.param("--base-quantization nf4 --train-vision all", marks=slow),
-        pytest.param("--train-vision projector", marks=slow),
+        ("qwen3_5", ""),
+        ("gemma3", ""),
+        *(variant(family, "") for family in ("qwen3_vl", "gemma4", "gemma4_unified", "idefics3")),
+        *(variant(family, TRAIN_ALL) for family in (*VISION_FAMILIES, *VARIANTS)),
+        variant("gemma4", "--tuning full"),
+        variant("qwen3_vl_moe", "--base-quantization nf4 --train-vision all"),
+        variant("smolvlm", "--train-vision projector"),
     ],
 )
 def test_loss_and_gradients_equal_the_whole_model(models, family, flags):
@@ -114,8 +118,7 @@ def test_fallbacks_for_head_and_attention_see_the_images(models, family):
 
 
 @slow
-@pytest.mark.parametrize("family", VISION_FAMILIES)
-@pytest.mark.parametrize("tuning", ["lora", "full"])
+@pytest.mark.parametrize(("family", "tuning"), list(zip(VISION_FAMILIES, cycle(["lora", "full"]))))
 def test_bf16_rounds_about_as_much_as_in_the_whole_model(models, family, tuning):
     def flat(found):
         return torch.cat([one.flatten() for one in found[1:]])
@@ -200,7 +203,7 @@ def test_announced_images_are_decoded_ahead_once_and_only_a_few(models, monkeypa
     expect("")
 
 
-@pytest.mark.parametrize("family", FAMILIES)
+@pytest.mark.parametrize("family", slow_except([*VISION_FAMILIES, *VARIANTS], "qwen3_5"))
 def test_tokens_and_pixels_equal_those_of_the_saved_processor(models, family, tmp_path):
     sizes = random.Random(0)
     for limit in (None, 150 if "gemma4" in family else 6):

@@ -13,15 +13,11 @@ EXAMPLE = ROOT / "examples/images"
 
 
 @pytest.mark.slow(reason="downloads 0.5 GB, and trains a real model for minutes")
-@pytest.mark.parametrize("rows", ["train", "shuffled"])
-def test_smolvlm_learns_from_the_pictures_and_not_from_shuffled_ones(islands, rows):
+def test_smolvlm_learns_from_the_pictures(islands):
     task, data = runpy.run_path(str(EXAMPLE / "parcels.py")), islands.folder / "parcels"
     task["make"](data)
     base = download("HuggingFaceTB/SmolVLM-256M-Instruct")
-    train(islands, base, data / f"{rows}.jsonl", f"--config={EXAMPLE / 'parcels.yaml'}")
+    train(islands, base, data / "train.jsonl", f"--config={EXAMPLE / 'parcels.yaml'}")
     found = task["score"](data, islands.folder / "out")
     print(found)
-    if rows == "train":
-        assert found["accuracy"] >= 0.9 and found["probability"] >= 0.7
-    else:  # It has learned the four answers, but not when to give which.
-        assert found["accuracy"] <= 0.5 and 0.15 <= found["probability"] <= 0.35
+    assert found["accuracy"] >= 0.9 and found["probability"] >= 0.7

@@ -16,7 +16,7 @@ from shared.training.scripted_island import metrics_of
 from yeto.learner.cli import main
 from yeto.tasks.vision.encoder import Encoder
 
-pytestmark = pytest.mark.usefixtures("warm_children")  # For the check of `yeto merge`.
+pytestmark = pytest.mark.usefixtures("warm_image_workers")
 slow = pytest.mark.slow(reason="a matrix of families, flags and ranks")
 
 

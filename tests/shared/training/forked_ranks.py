@@ -7,6 +7,7 @@ import traceback
 from collections.abc import Callable
 from typing import Any
 
+from shared.torch_threads import schedule_as_batch
 from shared.training.snapshots import island
 from yeto.backends.torch import distributed
 from yeto.learner.ranks import Ranks
@@ -51,6 +52,7 @@ def forked(ranks: int, main: Callable[[int], int]) -> list[int]:
     for rank in range(ranks):
         pid = os.fork()
         if pid == 0:
+            schedule_as_batch()
             os.environ.update(place, RANK=str(rank), LOCAL_RANK=str(rank))
             os._exit(main(rank))
         pids.append(pid)

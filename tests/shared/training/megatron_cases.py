@@ -15,6 +15,7 @@ import pytest
 import torch
 
 from shared.fork_server import serve
+from shared.torch_threads import schedule_as_batch
 from yeto.backends.megatron.checkpoint import Checkpoint
 from yeto.backends.megatron.trainer import MegatronTrainer
 from yeto.backends.torch.trainer import TorchTrainer
@@ -233,4 +234,5 @@ def _import_cases():
 
 
 if __name__ == "__main__":
+    schedule_as_batch()
     serve(_import_cases)

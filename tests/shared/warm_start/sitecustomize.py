@@ -10,6 +10,8 @@ MODULES = {
     "yeto.rl.commands", "yeto.rl.engines.hf_server", "yeto.rl.rollout", "yeto.rl.teacher_island",
     "yeto.self_test", "yeto.self_test.megatron", "yeto.self_test.rl", "yeto.tasks.diffusion",
 }  # fmt: skip
+if "YETO_TEST_WARM_TEXT_WORKERS" in os.environ:  # Without images, they start faster by themselves.
+    MODULES.add("yeto.text")
 
 
 def stand_in():
