@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from public_names import members, modules, public_names
+from shared.releases import stored_files
 
 import yeto
 
@@ -110,9 +111,10 @@ def test_only_a_stored_run_of_the_first_release_gets_its_recipe(tmp_path):
     def version(*flags):
         return saved_recipe_version(parse(["--model=m", "--data=d", *flags]))
 
-    assert version(f"--run-dir={tmp_path}") == 3
-    for pattern, wanted in (("cdee151/runs/*", 1), ("f520d8c/runs/sft.*", 2)):
-        (run,) = Path(__file__).parent.glob(pattern)
+    assert version(f"--run-dir={tmp_path}") == 4
+    runs = ("cdee151", "stopped", 1), ("f520d8c", "sft", 2), ("57f95b6", "gradients", 3)
+    for release, name, wanted in runs:
+        (run,) = stored_files(release).glob(f"runs/{name}.*")
         assert version(f"--run-dir={run}", f"--out-dir={tmp_path}") == wanted
         assert version(f"--run-dir={tmp_path}", f"--out-dir={run}/islands/0") == wanted
 
@@ -131,6 +133,15 @@ def test_old_constants_are_importable(line):
     else:
         found = {name for name in names if hasattr(import_module(module), name)}
     assert set(names) <= found
+
+
+def test_the_stores_package_still_offers_its_classes(tmp_path):
+    from yeto.rl import ports
+    from yeto.rl.stores import FolderStore, Store, open_store
+
+    FolderStore(tmp_path).put("key", b"value")
+    assert open_store(tmp_path).get("key", 5) == b"value"
+    assert Store is ports.Store
 
 
 def test_constants_that_follow_from_tables_have_their_old_values():

@@ -39,6 +39,11 @@ def read(source, **flags):
         ("", "train.jsonl", "test/a.jsonl dev.csv", False),
         ("#split=x", "data/x-00000-of-00001.jsonl", "data/train-00000-of-00001.jsonl", False),
         ("", "train/a.jsonl", "more.jsonl", True),
+        ("", "train-01-of-02.jsonl", "more.jsonl", True),
+        ("", "nutrition.jsonl strength_training.jsonl", "", False),
+        ("", "nutrition/a.jsonl strength_training/b.jsonl", "", False),
+        ("", "chat_train.jsonl", "chat_test.jsonl more.jsonl", True),
+        ("", "my_training/a.jsonl", "test.jsonl", False),
         ("", "a.jsonl", "b.xlsx", True),
         ("", "training/test.jsonl training/train.jsonl", "", True),
         ("/*.jsonl", "test.jsonl train.jsonl", "", True),
@@ -65,14 +70,32 @@ def test_an_earlier_run_keeps_all_its_files(tmp_path):
         read(f"{tmp_path}#split=validation")
 
 
+@pytest.mark.parametrize(
+    ("names", "in_version_3", "in_version_4"),
+    [
+        ("test valid", "test valid", "test valid"),
+        ("train valid", "train", "valid"),
+        ("more valid", "more", "more valid"),
+        ("more strength_training", "strength_training", "more strength_training"),
+    ],
+)
+def test_held_out_data_does_not_ask_for_a_train_split(names, in_version_3, in_version_4):
+    files = [f"{name}.jsonl" for name in names.split()]
+    for version, wanted in ((3, in_version_3), (4, in_version_4)):
+        chosen = data.choose_split(files, "", "", False, held_out=True, recipe_version=version)[1]
+        assert chosen == [f"{name}.jsonl" for name in wanted.split()]
+
+
 def test_a_node_that_gets_only_the_chosen_files_reads_them_all():
     rng, words = random.Random(0), ["train", "test", "val", "data", "x", "1_dev", "train-test"]
+    words.append("my_training")
     ends = [".csv", ".jpg", "-00000-of-00001.csv"]
     for _ in range(2000):
         names = sorted(
             {"/".join(rng.choices(words, k=rng.randint(1, 3))) + rng.choice(ends) for _ in range(4)}
         )
         how = rng.choice(["", "train", "test"]), "", rng.random() < 0.5
+        how += rng.random() < 0.3, rng.choice([3, 4])  # Held out, and the recipe version.
         try:
             _, chosen, others, unassigned = data.choose_split(names, *how)
         except data.DataError:

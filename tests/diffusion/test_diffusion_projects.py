@@ -51,7 +51,7 @@ def roles(examples):
 def load(pipelines):
     """As `read`, but without a size flag, and for any recipe version."""
 
-    def examples_of(place, *flags, model="sd15", version=3):
+    def examples_of(place, *flags, model="sd15", version=4):
         options = diffusion_options(pipelines(model), place, *flags).with_recipe_version(version)
         return Examples(options, open_pipeline(Choice.of(options), fetch_weights=False))
 
@@ -219,6 +219,14 @@ def test_one_split_and_one_table_count_but_a_resumed_run_keeps_its_data(load, tm
         "train/a.csv:2 (train/1.png)", "train/metadata.csv:2 (train/1.png)", "test/2.png",
         "train/mask/1.png",
     ]  # fmt: skip
+
+
+def test_a_topic_is_no_split_and_held_out_images_need_no_train_split(load, tmp_path):
+    write(tmp_path, "a/strength_training/1.png", "a/yoga/2.png", "b/val/3.png", "b/test/4.png")
+    flags = "--resolution=64", "--instance-prompt=x", f"--val-data={tmp_path}/b"
+    for version, trained in ((3, 1), (4, 2)):
+        examples = load(tmp_path / "a", *flags, version=version)
+        assert (len(examples.training), len(examples.heldout)) == (trained, 2)
 
 
 def test_several_control_images_keep_their_order(read, tmp_path):

@@ -19,7 +19,7 @@ TRAINERS = {"torch", "mlx", "megatron", "native", "miles", "verl", "unsplit"}
 def names_in(rule):
     _, when, needs, what, hint = rule
     text = " ".join([when, needs, *re.findall(r"{(.*?)}", what + hint)])
-    return set(re.findall(r"[@a-z][\w.-]*", re.sub(r"(?<!<)=[^ |]*", "", text)))
+    return set(re.findall(r"[@a-z][\w.-]*", re.sub(r"(?<!<)[=:][^ |]*", "", text)))
 
 
 def test_rules_name_only_known_flags_and_facts():

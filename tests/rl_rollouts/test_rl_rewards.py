@@ -436,3 +436,13 @@ def test_functions_may_take_environments_or_only_keywords():
     assert "the environment has no `points`" in bad.error
     with pytest.raises(YetoError, match="the run has no environment"):
         Run(code).check()
+
+
+def test_a_trl_function_may_read_a_column_called_environments():
+    code = """
+        def f(completions, environments, **kwargs):
+            return [float(name in str(text)) for text, name in zip(completions, environments)]
+    """
+    run = Run(code, row=SUM | {"environments": "forest"})
+    assert "(TRL)" in run.check()[0]
+    assert run.rewards("a forest", "a desert") == [1, 0]

@@ -3,6 +3,7 @@
 """The rollout worker between a real buffer and a fake engine in a real process."""
 
 import asyncio
+import gc
 from types import SimpleNamespace
 
 import pytest
@@ -11,6 +12,7 @@ from shared.rl.rl_prompt_fixtures import write_jsonl
 
 from yeto.learner.base import open_model
 from yeto.learner.options import parse
+from yeto.rl import rollout
 from yeto.rl.buffer import BufferReader, BufferSettings
 from yeto.rl.engines import Pool
 from yeto.rl.prompts import Prompts
@@ -51,3 +53,31 @@ async def test_concurrency_limits_responses_in_flight(flag, most, fake, llama_fo
     await asyncio.wait([task])
     assert (max(counts), len(counts)) == (most, 16)
     assert f"--batch-size={flag.replace('auto', '64')}" in fake.calls("start")[0]["arguments"]
+
+
+@pytest.mark.parametrize("is_stopped", [True, False])
+def test_an_island_reports_an_error_of_its_worker_unless_it_is_being_stopped(
+    is_stopped, llama_folder, tmp_path, monkeypatch, caplog
+):
+    prompts = write_jsonl(tmp_path / "p.jsonl", [{"prompt": f"{n} + 1 ="} for n in range(8)])
+    places = f"--model={llama_folder}", f"--data={prompts}", f"--out-dir={tmp_path}"
+    options = parse(["--training-mode=rl", "--rollout-max-response-len=4", *places])
+
+    async def serve():
+        async def fail(worker):
+            try:
+                if is_stopped:
+                    island.cancel()
+                    await asyncio.Event().wait()
+            finally:
+                raise ConnectionError("the engine has ended")
+
+        monkeypatch.setattr(RolloutWorker, "run", fail)
+        base = open_model(options, fetch_weights=False)
+        island = asyncio.create_task(rollout._serve(options, base))
+        with pytest.raises(asyncio.CancelledError if is_stopped else ConnectionError):
+            await island
+
+    asyncio.run(serve())
+    gc.collect()
+    assert "never retrieved" not in caplog.text

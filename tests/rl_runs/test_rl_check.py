@@ -53,6 +53,12 @@ def test_only_the_default_rate_of_a_new_run_has_a_warmup():
         assert not options_of(*RL, flag).warmup_steps
 
 
+def test_a_run_that_is_mostly_warmup_gets_a_warning(checked):
+    for flags, count in (("--rl-rounds=19", 1), ("--rl-rounds=20", 0), ("--lr=3e-4", 0)):
+        warnings = checked("--reward-function=regex:1", flags)["warnings"]
+        assert sum("too short to learn" in text for text in warnings) == count
+
+
 def test_a_short_limit_for_reasoning_gets_a_warning(checked, tmp_path):
     for end, count in (("<think>", 1), ("<think></think>", 0)):
         write_jsonl(tmp_path / "p.jsonl", [{"prompt": f"{n} + 1 = {end}"} for n in range(4)])

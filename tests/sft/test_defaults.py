@@ -10,6 +10,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from shared.combinations import VARIANT, variant
 from shared.models.chat_fixtures import make_model, talk, write_rows
 
 from yeto.learner.base import open_model
@@ -19,7 +20,13 @@ from yeto.learner.dataset import open_dataset
 from yeto.learner.metrics import Progress, read_metrics
 from yeto.learner.options import parse
 from yeto.learner.signals import SIGNALS
-from yeto.learner.step_size import ONE_EXAMPLE, StepSize, _global_size_for, _size_for
+from yeto.learner.step_size import (
+    ONE_EXAMPLE,
+    StepSize,
+    _global_size_for,
+    _size_for,
+    _with_min_sequences,
+)
 from yeto.learner.token_data import TokenData
 
 
@@ -66,8 +73,9 @@ def train(inputs, out: Path, flags: str) -> list[dict]:
     return [row for row in read_metrics(out / "metrics.jsonl") if "event" not in row]
 
 
-@pytest.mark.parametrize("packing", [True, False])
-@pytest.mark.parametrize("islands", [1, 2, 8])
+@pytest.mark.parametrize(
+    ("islands", "packing"), [(1, False), (2, True), variant(8, True), variant(8, False)]
+)
 def test_each_island_makes_as_many_steps_as_announced_and_as_trl(inputs, islands, packing):
     flags = f"--epochs auto --seats {islands}"
     found = check(inputs, flags)
@@ -131,7 +139,7 @@ def test_a_run_that_is_too_short_to_learn_gets_a_warning(inputs, flags, advice):
     assert any(advice in warning for warning in check(inputs, flags)["warnings"])
 
 
-@pytest.mark.parametrize("packing", ["auto", "off"])
+@pytest.mark.parametrize("packing", ["auto", variant("off")])
 def test_the_rate_reaches_its_peak_and_progress_its_end(inputs, tmp_path, capsys, packing):
     steps = train(inputs, tmp_path, f"--epochs 0.3 --packing {packing}")
     out = capsys.readouterr().out
@@ -167,6 +175,7 @@ def test_a_snapshot_of_the_first_release_keeps_its_batches_and_its_ramp(inputs, 
         assert [row[key] for row in resumed] == [row[key] for row in whole]
 
 
+@VARIANT
 def test_short_steps_resume_exactly_and_with_other_ranks(inputs, tmp_path):
     flags = "--schedule constant --warmup 0"
     whole = train(inputs, tmp_path / "whole", f"{flags} --max-steps 6")
@@ -198,8 +207,14 @@ def test_the_global_batch_grows_with_the_data(rows, length, size):
     assert _global_size_for(options, plan, packing=True) == size
 
 
-@pytest.mark.parametrize("fleet", ["", "--seats 8 --ranks 2", "--seats 3 --micro-batch-size 8"])
-@pytest.mark.parametrize("exchange", ["weights", "gradients"])
+@pytest.mark.parametrize(
+    ("fleet", "exchange"),
+    [
+        ("", "gradients"),
+        ("--seats 8 --ranks 2", "weights"),
+        ("--seats 3 --micro-batch-size 8", "gradients"),
+    ],
+)
 def test_the_global_batch_and_epochs_do_not_depend_on_the_fleet(inputs, fleet, exchange):
     flags = f"--epochs auto --seq-len 128 --exchange {exchange} {fleet}"
     found = check(inputs, flags)
@@ -217,6 +232,7 @@ def test_batch_flags_count_one_island_or_all(inputs):
         assert len(steps_of(inputs, flags, share=(0, seats))[0].bins) == size
 
 
+@VARIANT
 def test_without_a_syncer_the_exchange_is_neither_used_nor_recorded(inputs, tmp_path, capsys):
     assert len(train(inputs, tmp_path, "--max-steps 2 --exchange gradients")) == 2
     (file,) = tmp_path.glob("snapshots/step-*/MANIFEST.json")
@@ -245,3 +261,23 @@ def test_a_backend_with_only_its_own_step_cannot_exchange_gradients(inputs, monk
 def test_a_scaled_learning_rate_sees_each_example_once(inputs):
     found = check(inputs, "--epochs auto --seats 4 --lr-scale 2")
     assert found["epochs"] == 1 and "peak learning rate 0.0006" in found["training"]
+
+
+@pytest.mark.parametrize(
+    ("flags", "examples"),
+    [
+        ("--exchange gradients --min-global-batch-size 2", 4),
+        ("--exchange gradients --min-global-batch-size 16", 16),
+        ("--exchange gradients --min-global-batch-size 999", 200),
+        ("--exchange weights --min-global-batch-size 16", 8),
+    ],
+)
+def test_the_automatic_batch_has_a_lower_limit(inputs, flags, examples):
+    assert f"about {examples} examples" in check(inputs, f"--seats 2 {flags}")["training"]
+
+
+def test_a_step_with_enough_examples_is_only_divided_into_more_sequences():
+    rows = SimpleNamespace(lengths={"samples": 32_000, "sample_tokens": 3_200_000})
+    # 64 examples of 100 tokens; each sequence has space for half an example more.
+    assert _with_min_sequences(StepSize(8, 850), 16, rows) == StepSize(16, 450)
+    assert _with_min_sequences(StepSize(8, 850), 128, rows) == StepSize(128, ONE_EXAMPLE)
