@@ -12,6 +12,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from shared.combinations import VARIANT, slow_except
 from shared.data.data_command import FAMILIES, Data, data, marked
 from shared.models.chat_fixtures import make_tokenizer, talk, write_rows
 from shared.paths import ROOT
@@ -19,7 +20,7 @@ from shared.paths import ROOT
 assert data  # fixtures
 
 
-@pytest.mark.parametrize("shape", FAMILIES)
+@pytest.mark.parametrize("shape", slow_except(FAMILIES, "qwen"))
 def test_preview_marks_what_is_trained(data: Data, shape: str) -> None:
     """The answer, its stop token, and nothing else; the cache says the same."""
     rows = write_rows(
@@ -154,6 +155,7 @@ def test_data_without_an_answer_is_refused_with_causes(data: Data) -> None:
         )
 
 
+@VARIANT
 def test_one_cache_for_any_number_of_workers(data: Data) -> None:
     """With real workers, one of them killed."""
     rows = data.rows(*({"messages": talk(f"{i}?", "word " * (i % 90))} for i in range(2500)))

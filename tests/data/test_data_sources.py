@@ -18,6 +18,7 @@ from typing import Any
 import pyarrow
 import pytest
 from pyarrow import ipc, parquet
+from shared.combinations import VARIANT
 from shared.hub_server import Hub, hub
 from shared.models.chat_fixtures import make_model, make_tokenizer, talk
 from shared.runs.backend import NUMPY, NUMPY_ONLY
@@ -90,6 +91,7 @@ def test_a_table_in_a_store_or_on_the_hub_is_read_as_a_local_one(
     assert shown.count("⟦007") == 3
 
 
+@VARIANT
 def test_machines_share_a_token_cache_through_a_store(
     environment: dict[str, str], s3: S3, tmp_path: Path
 ) -> None:

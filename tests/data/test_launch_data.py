@@ -15,6 +15,7 @@ from pathlib import Path
 import pyarrow
 import pytest
 from pyarrow import parquet
+from shared.combinations import VARIANT
 from shared.hub_server import Hub, hub
 from shared.models.chat_fixtures import talk, write_rows
 from shared.runs.islands import Islands, RunOf
@@ -49,6 +50,7 @@ def launch(islands: Islands, *words: str) -> list[str]:
     return ["launch", *gpu, *data, *FLAGS, *islands.backend]
 
 
+@VARIANT
 def test_a_run_mixes_rows_of_every_kind(islands: Islands) -> None:
     words = ("folder#weight=0.5", "part-*.jsonl.gz#weight=0.25", "rows.parquet#weight=0.25")
     done = islands(*launch(islands, *words), "--epoch-rows", "40", "--output", "out")
@@ -75,6 +77,7 @@ def test_a_check_refuses_what_the_rows_do_not_allow(islands: Islands) -> None:
     assert "--epoch-rows needs sources with weights" in done.stderr
 
 
+@pytest.mark.slow(reason="three checks import PyTorch")
 def test_a_model_of_the_hub_is_pinned(islands: Islands, hub: Hub) -> None:
     islands.use_torch()  # Transformers could fetch another commit by itself
     files = {path.name: path.read_bytes() for path in (islands.folder / "model").iterdir()}

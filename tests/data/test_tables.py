@@ -205,6 +205,7 @@ def test_a_row_above_the_limit_is_skipped_to_its_end(read, cell):
     assert list(result.by_line) == [2, 4 + cell.count("\n")]
 
 
+@pytest.mark.slow(reason="reads a large file")
 def test_memory_depends_on_the_row_and_not_on_the_file(tmp_path):
     row_bytes = 1 << 20
     path = tmp_path / "rows.csv"

@@ -400,6 +400,7 @@ def test_an_animation_is_a_clip_for_a_video_model(read, tmp_path, name):
     assert numbers(clip) == [0, 1, 1, 1, 2]
 
 
+@pytest.mark.slow(reason="starts an S3 server")
 def test_a_bucket_gives_what_its_folder_gives(read, s3, tmp_path, monkeypatch):
     for name, value in s3.environment().items():
         monkeypatch.setenv(name, value)

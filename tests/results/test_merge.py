@@ -320,7 +320,7 @@ def test_the_demos_model_is_merged_as_by_peft(tmp_path: Path) -> None:
 
 
 VLLM_LOGPROBS = """
-import json, pathlib, sys
+import json, os, pathlib, sys
 from vllm import LLM, SamplingParams
 served = LLM(
     "out", dtype="float32", max_model_len=64, enforce_eager=True, gpu_memory_utilization=0.1,
@@ -330,6 +330,7 @@ greedy = SamplingParams(temperature=0, max_tokens=1, logprobs=5)
 (answer,) = served.generate({"prompt_token_ids": json.loads(sys.argv[1])}, greedy)
 likeliest = [(token, one.logprob) for token, one in answer.outputs[0].logprobs[0].items()]
 pathlib.Path("logprobs.json").write_text(json.dumps(likeliest))
+os._exit(0)  # How vLLM shuts down is not the subject.
 """
 VLLM_VARIABLES = {
     "VLLM_HOST_IP": "127.0.0.1",
@@ -338,6 +339,7 @@ VLLM_VARIABLES = {
     "VLLM_ENABLE_V1_MULTIPROCESSING": "0",
     "GLOO_SOCKET_IFNAME": "lo",
     "TRITON_INTERPRET": "0",
+    "TORCHDYNAMO_DISABLE": "1",
 }
 
 

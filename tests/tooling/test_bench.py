@@ -12,7 +12,7 @@ import pytest
 
 import bench
 
-FIGURE = {"figure": "merge/x", "value": 1.07, "unit": "x triad", "goal": 1.0, "aim": 1.2,
+FIGURE = {"figure": "sample/x", "value": 1.07, "unit": "x triad", "goal": 1.0, "aim": 1.2,
           "pass": True, "n": 5, "spread": 0.06}  # fmt: skip
 LESS = FIGURE | {"figure": "storm/y", "goal": None, "limit": 2.5}
 
@@ -120,11 +120,11 @@ def test_rows_of_other_benchmarks_stay() -> None:
     def with_commit(figure: dict[str, Any], commit: str) -> dict[str, Any]:
         return figure | {"commit": commit}
 
-    both = [with_commit(FIGURE, "one"), with_commit(FIGURE | {"figure": "merge/gone"}, "one")]
+    both = [with_commit(FIGURE, "one"), with_commit(FIGURE | {"figure": "sample/gone"}, "one")]
     first = bench.markdown([*both, with_commit(LESS, "one")], "")
     rows = bench.markdown([with_commit(FIGURE, "two")], first).splitlines()[2:]
     assert [(bench.row_name(row), "two" in row) for row in rows] == [
-        ("merge/x", True),
+        ("sample/x", True),
         ("storm/y", False),
     ]
 
@@ -133,16 +133,16 @@ def test_rows_of_other_benchmarks_stay() -> None:
 def test_an_update_with_arguments_keeps_the_rows_that_were_not_measured(
     arguments: list[str], kept: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    old = [FIGURE | {"figure": name, "commit": "one"} for name in ("merge/other", "merge/x")]
+    old = [FIGURE | {"figure": name, "commit": "one"} for name in ("sample/other", "sample/x")]
     readme = tmp_path / "README.md"
     readme.write_text(f"{bench.BEGIN}\n{bench.markdown(old, '')}\n{bench.END}\n")
     monkeypatch.setattr(bench, "README", readme)
-    monkeypatch.setattr(bench, "build", lambda *_: [bench.Benchmark("merge", [], 1, {})])
+    monkeypatch.setattr(bench, "build", lambda *_: [bench.Benchmark("sample", [], 1, {})])
     monkeypatch.setattr(bench, "run_one", lambda *_: [FIGURE | {"commit": "two"}])
-    assert bench.run_all(["merge"], True, False, arguments) == 0
+    assert bench.run_all(["sample"], True, False, arguments) == 0
     rows = readme.read_text().splitlines()[3:-1]
     found = [(bench.row_name(row), "| two |" in row) for row in rows]
-    assert found == [("merge/other", False)] * kept + [("merge/x", True)]
+    assert found == [("sample/other", False)] * kept + [("sample/x", True)]
 
 
 def test_only_the_marked_part_of_the_readme_is_written() -> None:
@@ -155,8 +155,8 @@ def test_only_the_marked_part_of_the_readme_is_written() -> None:
 
 @pytest.mark.parametrize("met", [True, None, False])
 def test_an_unlisted_figure_gets_a_row_only_if_it_misses_its_goal(met: bool | None) -> None:
-    figure = FIGURE | {"figure": "planner/shape_flops", "pass": met, "commit": "abc"}
-    assert ("shape_flops" in bench.markdown([figure], "")) == (met is False)
+    figure = FIGURE | {"figure": "dashboard/full_read", "pass": met, "commit": "abc"}
+    assert ("full_read" in bench.markdown([figure], "")) == (met is False)
 
 
 def test_readme_has_the_marks() -> None:
