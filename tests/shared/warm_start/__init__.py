@@ -4,7 +4,7 @@
 With `python_path()` in its PYTHONPATH, `python -m yeto.learner` has a server fork a process that
 runs the command with its arguments, variables, files and network. The started process forwards
 signals and exits as the forked one does. SIGSTOP is not forwarded, and the process tree differs.
-The tests of the guides and those of `COLD_STARTS` in tests/conftest.py start processes as users do.
+The tests of `COLD_STARTS` in tests/conftest.py start processes as users do.
 """
 
 import atexit
