@@ -23,7 +23,7 @@ import boto3
 import pytest
 from moto import settings
 from shared.clouds.bridge_fixtures import Bridge
-from shared.clouds.sky_fixtures import ROWS, SECRET, Clouds, make_home, with_sdk
+from shared.clouds.sky_fixtures import ROWS, SECRET, Clouds, make_home, shared_sdk, with_sdk
 from shared.paths import ROOT, SHARED
 from werkzeug.serving import make_server
 
@@ -55,6 +55,7 @@ state.set_enabled_clouds({list(ROWS)}, sky.clouds.CloudCapability.COMPUTE, "defa
 state.set_allowed_clouds({list(ROWS)}, "default")
 """
 CLOUDS = Clouds()
+slow = pytest.mark.slow(reason="starts SkyPilot's API server")
 
 
 @pytest.fixture(scope="module")
@@ -105,6 +106,15 @@ def elsewhere(url: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Br
     child.close()
 
 
+@pytest.fixture(scope="module")
+def sdk(url: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., Any]]:
+    """For code that needs no server. Like a head, it has no default region."""
+    head = make_home(tmp_path_factory.mktemp("head"), url)
+    del head["AWS_DEFAULT_REGION"]
+    with shared_sdk(head) as call:
+        yield call
+
+
 def request(cloud: str, name: str, dry_run: bool = True, **changes: Any) -> dict[str, Any]:
     offer = dict(zip(("region", "zone", "instance_type", "accelerator"), ROWS[cloud], strict=True))
     offer |= {"cloud": cloud, "count": 1, "nodes": 1, **changes}
@@ -134,6 +144,7 @@ def rent_by_hand(ec2: Any, name: str) -> list[str]:
     return [one["InstanceId"] for one in made["Instances"]]
 
 
+@slow
 @pytest.mark.parametrize("cloud", ROWS)
 def test_dry_run_has_a_price_and_no_foreign_key(
     bridge: Bridge, environment: dict[str, str], cloud: str
@@ -151,6 +162,7 @@ def test_dry_run_has_a_price_and_no_foreign_key(
     assert ("yeto-expires" in text) == (cloud in ("aws", "gcp", "azure"))
 
 
+@slow
 def test_a_model_store_is_mounted_to_be_read(bridge: Bridge, environment: dict[str, str]) -> None:
     for name, volumes in (("with-abc123-l0-a0", {"/mnt/m": "fs-7"}), ("bare-abc123-l0-a0", {})):
         bridge.call("create", **request("nebius", name, volumes=volumes))
@@ -159,6 +171,7 @@ def test_a_model_store_is_mounted_to_be_read(bridge: Bridge, environment: dict[s
             assert (word in path.read_text()) == bool(volumes), word
 
 
+@slow
 def test_verda_is_asked_for_the_newest_cuda_that_it_boots(bridge, environment, monkeypatch):
     old, new = "ubuntu-24.04-cuda-12.8-open-docker", "24.04.cuda13.0.docker"
     boots = [old, new, "24.04.base", "24.04.cuda13.2.docker.cc", "retired-cuda-13.1-docker"]
@@ -171,6 +184,7 @@ def test_verda_is_asked_for_the_newest_cuda_that_it_boots(bridge, environment, m
         assert f"ImageId: {image or new}\n" in path.read_text()
 
 
+@slow
 def test_spot_nodes_and_a_head_are_priced(bridge: Bridge) -> None:
     """H-6."""
     island = request("aws", "y-abc123-l1-a1", spot=True, nodes=3)
@@ -179,6 +193,7 @@ def test_spot_nodes_and_a_head_are_priced(bridge: Bridge) -> None:
     assert bridge.call("create", **head)["usd_h"] == 0.1
 
 
+@slow
 def test_bad_requests_are_no_lack_of_stock(bridge: Bridge) -> None:
     name = "y-abc123-head-a0"
     for bad in (
@@ -192,6 +207,7 @@ def test_bad_requests_are_no_lack_of_stock(bridge: Bridge) -> None:
         assert refused(bridge, "create", **bad).code == "E_CLOUD_RULE", bad
 
 
+@slow
 def test_a_refusal_of_the_cloud_keeps_its_meaning(
     bridge: Bridge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -201,6 +217,7 @@ def test_a_refusal_of_the_cloud_keeps_its_meaning(
     assert "VcpuLimitExceeded" in bridge.call("log", cloud="aws", name=name, id="")["text"]
 
 
+@slow
 def test_a_launch_that_lost_the_race_for_a_security_group_is_repeated(bridge, monkeypatch):
     race = {"AuthorizeSecurityGroupIngress": "InvalidPermission.Duplicate"}
     monkeypatch.setattr(CLOUDS, "refusals_once", race)
@@ -210,11 +227,8 @@ def test_a_launch_that_lost_the_race_for_a_security_group_is_repeated(bridge, mo
     assert not race
 
 
-def test_aws_needs_no_default_region_which_a_head_lacks(environment, tmp_path):
-    head = make_home(tmp_path, environment["AWS_ENDPOINT_URL"])
-    del head["AWS_DEFAULT_REGION"]
-    code = "from yeto.bridge.sky import methods\nresult = methods.check('aws')"
-    assert with_sdk(head, code) == {}
+def test_aws_needs_no_default_region_which_a_head_lacks(sdk):
+    assert sdk("from yeto.bridge.sky import methods\nresult = methods.check('aws')") == {}
 
 
 NOISY = """
@@ -248,8 +262,8 @@ for error, log in (
 """
 
 
-def test_skypilots_own_failures_are_named_and_its_noise_is_dropped(environment):
-    printed, setup, network, image, stock = with_sdk(environment, NOISY)
+def test_skypilots_own_failures_are_named_and_its_noise_is_dropped(sdk):
+    printed, setup, network, image, stock = sdk(NOISY)
     assert printed == 0
     assert setup[0] == "E_SETUP" and setup[1].endswith("| disk full")
     assert setup[2] == 1, "the machine has no timer yet, so it is terminated"
@@ -258,6 +272,7 @@ def test_skypilots_own_failures_are_named_and_its_noise_is_dropped(environment):
     assert stock[:2] == ["E_NO_CAPACITY", "aws reports: no sold out"]
 
 
+@slow
 def test_a_launch_whose_bridge_died_is_found_and_ended(
     bridge: Bridge, elsewhere: Bridge, environment: dict[str, str], ec2: Any
 ) -> None:
@@ -285,6 +300,7 @@ def test_a_launch_whose_bridge_died_is_found_and_ended(
     assert bridge.call("find", cloud="aws", prefix="half") == {"machines": []}
 
 
+@slow
 def test_a_machine_of_a_lost_head_is_adopted_and_ended(
     bridge: Bridge, elsewhere: Bridge, ec2: Any
 ) -> None:
@@ -316,6 +332,7 @@ def test_without_labels_the_name_finds_it(elsewhere: Bridge) -> None:
     assert [one["id"] for one in CLOUDS.verda] == hosts[1:]
 
 
+@slow
 def test_a_silent_cloud_is_not_an_empty_one(bridge: Bridge) -> None:
     """V-4."""
     machine = {"cloud": "lambda", "name": "y-abc123-head-a0", "id": ""}
@@ -324,6 +341,7 @@ def test_a_silent_cloud_is_not_an_empty_one(bridge: Bridge) -> None:
     assert refused(bridge, "find", cloud="lambda", prefix="").code == "E_UNREACHABLE"
 
 
+@slow
 def test_a_spot_order_on_verda_leaves_no_disk_and_a_refusal_has_its_reason(bridge):
     order = request("verda", "spot-abc123-l0-a0", spot=True) | {"dry_run": False}
     error = refused(bridge, "create", **order)
@@ -353,6 +371,7 @@ def test_disks_on_verda_are_found_and_deleted_only_if_they_are_ours(elsewhere, m
     assert CLOUDS.verda_volumes == dict(others) and not CLOUDS.verda
 
 
+@pytest.mark.slow(reason="imports SkyPilot again")
 def test_check_and_credentials_give_names_and_the_next_step(elsewhere: Bridge) -> None:
     """S-2, FB-19."""
     assert elsewhere.call("check", cloud="verda") == {}
@@ -430,6 +449,7 @@ result += [doctor._clock({"date": "Wed, 01 Jan 2020 00:00:00 GMT"}).verdict]
 """
 
 
+@pytest.mark.slow(reason="imports SkyPilot again")
 def test_doctor_moves_the_server_off_its_second_port_and_sees_a_wrong_clock(
     url: str, tmp_path: Path
 ) -> None:
@@ -439,6 +459,7 @@ def test_doctor_moves_the_server_off_its_second_port_and_sees_a_wrong_clock(
     assert moved[1] == "fixed" and moved[2].endswith(f"listen on {port}") and clock == "bad"
 
 
+@slow
 def test_doctor_knows_its_own_server(bridge: Bridge) -> None:
     assert "the SkyPilot server is using" in bridge.call("ports", fix=True)["findings"][0]["found"]
 
@@ -462,8 +483,8 @@ with Stubber(ec2) as aws:
 """
 
 
-def test_offers_say_which_regions_and_zones_the_account_has(url: str, tmp_path: Path) -> None:
-    known, refused = with_sdk(make_home(tmp_path, url), OPT_IN)
+def test_offers_say_which_regions_and_zones_the_account_has(sdk):
+    known, refused = sdk(OPT_IN)
     assert known == [True, None, True, None] and refused == [None] * 4
 
 
@@ -513,8 +534,8 @@ def test_h3_verda_tells_prices_and_stock(
     assert [one["score"] for one in answers] == [9, 0, 0]
 
 
-def test_h3_runpod_and_nebius_tell_prices_and_stock(environment: dict[str, str]) -> None:
-    found = with_sdk(environment, (SHARED / "clouds/vendor_doubles.py").read_text())
+def test_h3_runpod_and_nebius_tell_prices_and_stock(sdk):
+    found = sdk((SHARED / "clouds/vendor_doubles.py").read_text())
     assert found["runpod prices"] == [[2.4, 1, "RunPod's API"]]
     assert [one["score"] for one in found["runpod stock"]] == [9, 6, 3, 0, None]
     assert found["runpod stock"][1]["zones"] == [{"zone": "US-CA-1", "score": 6}]
@@ -544,7 +565,7 @@ result = [task.to_yaml_config() for task in sent]
 
 
 def test_start_sends_one_task_without_the_ticket(
-    environment: dict[str, str], tmp_path: Path
+    sdk: Callable[..., Any], environment: dict[str, str], tmp_path: Path
 ) -> None:
     """S-2, S-4: the task is recorded, and its script run here as on the second node."""
     folder = tmp_path / "folder"
@@ -552,7 +573,7 @@ def test_start_sends_one_task_without_the_ticket(
     (folder / "boot.sh").write_text('echo "$1 $2 $(stat -c %a ticket) ${PWD#"$HOME"}"')
     (folder / "ticket").write_text(SECRET)
     (folder / "ticket").chmod(0o600)
-    (task,) = with_sdk(environment | {"FOLDER": str(folder)}, START)
+    (task,) = sdk(START, FOLDER=str(folder))
     assert SECRET not in json.dumps(task) and task["num_nodes"] == 2
     node = {"HOME": str(tmp_path), "SKYPILOT_NODE_RANK": "1", "SKYPILOT_NODE_IPS": "one\ntwo"}
     for expected in (b"1 one 600 /.yeto/nodes/y-abc123-l0-a1\n", b""):
@@ -560,14 +581,14 @@ def test_start_sends_one_task_without_the_ticket(
         assert subprocess.check_output(command, cwd=folder, env=environment | node) == expected
 
 
-def test_a_machine_does_not_end_itself_while_a_large_model_is_uploaded(environment, tmp_path):
+def test_a_machine_does_not_end_itself_while_a_large_model_is_uploaded(sdk, tmp_path):
     folder = tmp_path / "folder"
     folder.mkdir()
     (folder / "boot.sh").touch()
     with open(folder / "weights", "wb") as sparse:
         sparse.truncate(140 * 10**9)
     minutes = "result = [call.args[1] for call in methods.sdk.autostop.call_args_list]\n"
-    during, after, _ = with_sdk(environment | {"FOLDER": str(folder)}, START + minutes)
+    during, after, _ = sdk(START + minutes, FOLDER=str(folder))
     assert during == 30 + 233 and after <= 30
 
 
@@ -582,8 +603,8 @@ for cloud, size in (("aws", 150), ("aws", 412), ("gcp", 412), ("nebius", 412), (
 """
 
 
-def test_the_disk_for_full_tuning_of_8b_writes_a_snapshot_before_the_next(environment):
-    small, large, *others = with_sdk(environment, DISKS)
+def test_the_disk_for_full_tuning_of_8b_writes_a_snapshot_before_the_next(sdk):
+    small, large, *others = sdk(DISKS)
     assert 98e9 / (large << 20) < 300 < 98e9 / (small << 20) and others == [True, True, False]
 
 
@@ -598,11 +619,11 @@ for cloud, has in result.items():
 """
 
 
-def test_our_table_of_clouds_is_what_the_sdk_declares(environment: dict[str, str]) -> None:
+def test_our_table_of_clouds_is_what_the_sdk_declares(sdk):
     """V-6."""
     with open(ROOT / "src/yeto/fleet/catalogue/clouds.csv") as file:
         table = {row["cloud"]: row for row in csv.DictReader(file)}
-    for cloud, has in with_sdk(environment, DECLARED).items():
+    for cloud, has in sdk(DECLARED).items():
         ours = [table[cloud][column] == "yes" for column in ("several_nodes", "spot", "image")]
         # Verda takes the name of one of its own images, but no Docker image.
         image = "IMAGE_ID" in has and ("DOCKER_IMAGE" in has or cloud == "verda")

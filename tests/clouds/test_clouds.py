@@ -20,6 +20,7 @@ from shared.runs.cli_fakes import until
 from shared.runs.lab import ENDLESS, Lab, kill_all, lab, processes_with
 
 assert cloud and lab  # fixtures
+slow = pytest.mark.slow(reason="starts a head node or PyTorch, or checks many launches")
 
 
 def test_an_image_is_used_or_the_launch_says_where_it_is_not(lab: Lab, cloud: Path) -> None:
@@ -73,6 +74,7 @@ def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> 
     assert not any(cloud.iterdir()) and not (lab.home / "runs").exists()
 
 
+@slow
 def test_offers_and_ports_are_checked_before_the_question(lab: Lab, cloud: Path) -> None:
     def launch(fleet: str, *flags: str) -> subprocess.CompletedProcess[str]:
         line = [word for word in LAUNCH if word != "--offline"]
@@ -90,6 +92,7 @@ def test_offers_and_ports_are_checked_before_the_question(lab: Lab, cloud: Path)
     until(lambda: "lsof -i :8169" in launch(good, *here).stderr, "the port is found in use")
 
 
+@slow
 def test_a_rented_fleet_outlasts_a_notice_delivers_and_is_gone(lab: Lab, cloud: Path) -> None:
     """V-2, V-5, K-11 (a whole model comes from the checkpoint), K-12, FB-10."""
     lab.use_torch()
@@ -151,6 +154,7 @@ def test_a_rented_island_finds_the_next_head_and_is_kept_until_down(lab: Lab, cl
     assert not machines(cloud) and not run.output.exists()
 
 
+@slow
 def test_ctrl_c_leaves_a_head_that_can_be_forgotten_and_ended(lab: Lab, cloud: Path) -> None:
     """C-10, FB-06, FB-20."""
     (cloud / "slow").touch()
@@ -188,6 +192,7 @@ def test_h3_hosts_of_ones_own_cost_what_hosts_yaml_says(lab: Lab, cloud: Path) -
     assert "2.50 $/h, which is above --budget 2" in refusal
 
 
+@slow
 def test_cards_that_pytorch_cannot_use_make_a_machine_unfit(lab: Lab, cloud: Path) -> None:
     """FB-17."""
     lab.use_torch()
@@ -197,7 +202,7 @@ def test_cards_that_pytorch_cannot_use_make_a_machine_unfit(lab: Lab, cloud: Pat
     assert "cannot train on GPU 0" in run.json("state.json")["error"]
 
 
-@pytest.mark.parametrize("head_lives", [True, False])
+@pytest.mark.parametrize("head_lives", [True, pytest.param(False, marks=slow)])
 def test_down_needs_no_head(lab: Lab, cloud: Path, head_lives: bool) -> None:
     """FB-21, FB-23."""
     run = lab.launch("paid", "aws:1xl4", *ENDLESS, "--offline", "-y")
@@ -213,6 +218,7 @@ def test_down_needs_no_head(lab: Lab, cloud: Path, head_lives: bool) -> None:
     assert not machines(cloud) and run.status()["state"] == "DOWN"
 
 
+@slow
 def test_flags_about_machines_reach_the_cloud(lab: Lab, cloud: Path) -> None:
     flags = "--on-demand --disk-size=321 --syncer-memory=48 --offer-timeout=7 --retry-until-up"
     flags += " --learner-image=ami-0,us-west-2=ami-1"

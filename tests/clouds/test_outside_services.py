@@ -20,6 +20,7 @@ def judge(sample):
         raise RuntimeError("no verdict")
     return sum(token < 160 for token in sample.response_ids) / len(sample.response_ids)
 """
+slow = pytest.mark.slow(reason="starts a run several times")
 
 
 def without_obstore(yeto):
@@ -28,6 +29,7 @@ def without_obstore(yeto):
     yeto.env["PYTHONPATH"] += f"{os.pathsep}{yeto.folder / 'modules'}"
 
 
+@slow
 def test_a_run_waits_for_its_judge_and_at_a_restart_for_its_store(numpy_rl):
     folder, away = numpy_rl.lab.folder, numpy_rl.scored.with_suffix(".jsonl.away")
     (folder / "rewards.py").write_text(JUDGE)
@@ -57,6 +59,7 @@ def test_a_run_waits_for_its_judge_and_at_a_restart_for_its_store(numpy_rl):
     assert run.ledger()["failed"] == 0 and run.island(0)["restarts"] == 1
 
 
+@slow
 def test_an_island_waits_for_the_hub_when_it_starts_with_an_empty_cache(islands, hub, tmp_path):
     hub.add("org/tiny", {path.name: path.read_bytes() for path in islands.model.iterdir()})
     islands.env |= {k: v for k, v in hub.environment(tmp_path / "hf").items() if k[:3] == "HF_"}
@@ -73,6 +76,7 @@ def test_an_island_waits_for_the_hub_when_it_starts_with_an_empty_cache(islands,
     assert run.island(0)["restarts"] == 1
 
 
+@pytest.mark.slow(reason="checks sixteen launches")
 def test_every_store_flag_refuses_the_same_places_at_launch(islands):
     without_obstore(islands)
     line = ("launch", "--gpu=local:1xcpu", f"--model={islands.model}", f"--data={islands.rows}")
@@ -116,6 +120,7 @@ def test_a_store_inside_the_output_is_refused(islands):
         assert done.returncode and "is inside --output" in done.stderr, (flag, done.stderr)
 
 
+@slow
 def test_folders_need_no_obstore_and_a_second_delivery_spares_other_files(islands, tmp_path):
     without_obstore(islands)
     stores = ("--control-store=control", "--snapshot-store=copies", "--cache-store=tokens")

@@ -91,6 +91,7 @@ def machine(tmp_path):
     return Machine(tmp_path)
 
 
+@pytest.mark.slow(reason="it runs pip")
 def test_a_bridge_installs_the_clouds_that_have_credentials_one_by_one(machine):
     for name in (".aws", ".nebius", ".runpod"):
         (machine.home / name).mkdir()

@@ -25,6 +25,9 @@ from shared.dashboard_checks import (
 from shared.runs.lab import ENDLESS, lab, processes_with  # noqa: F401
 
 EVENT_FILES = ("events/syncer.jsonl", "journal.jsonl", "islands/1/metrics.jsonl", "state.json")
+pytestmark = pytest.mark.slow(
+    reason="whole runs in a browser; test_dashboard_page.py has quick cases"
+)
 
 
 def test_a_run_with_a_killed_island_is_shown_live_and_after_its_end(lab):  # noqa: F811

@@ -176,6 +176,7 @@ LINES = st.builds(
 )
 
 
+@pytest.mark.slow(reason="draws 200 random histories")
 @seed(23)
 @settings(max_examples=200, deadline=None, database=None)
 @given(st.lists(LINES, max_size=8))

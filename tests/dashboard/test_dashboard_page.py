@@ -28,6 +28,7 @@ from shared.releases import stored_files
 
 MARKUP = "</script><!--<img src=x onerror=alert(1)><b id=injected>"
 YETO = [os.environ.get("YETO_BIN", "yeto")]
+slow = pytest.mark.slow(reason="opens more pages in the browser")
 
 
 @pytest.fixture(scope="module")
@@ -119,6 +120,7 @@ def test_faults_are_explained_and_text_stays_text(tmp_path, browser):
         expect_every_tab_fits_a_phone(page)
 
 
+@slow
 def test_runs_are_compared_and_zoomed_over_every_axis(tmp_path, browser):
     large, small = GeneratedRun(tmp_path, "large", 10, 20), GeneratedRun(tmp_path, "small", 1, 10)
     large.train(20)
@@ -174,6 +176,7 @@ def expect_zoom_and_log_scale(page):
     assert 2e-4 < scale(rates, "y")["max"] < 4e-4
 
 
+@slow
 def test_sample_grids_may_be_missing_or_late_and_are_only_read_from_their_folder(tmp_path, browser):
     run = GeneratedRun(tmp_path, "paint", 1, 3, model_kind="diffusion")
     run.metrics(0, run.step(3, images_s=2.5))
@@ -227,6 +230,7 @@ def test_the_server_only_reads_and_only_for_its_user(tmp_path):
     assert files == {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()}
 
 
+@slow
 def test_a_long_history_is_previewed_until_it_has_been_read(tmp_path):
     run = GeneratedRun(tmp_path, "long", 2, 8000)
     run.train(8000)
@@ -270,6 +274,7 @@ def test_mistakes_say_what_to_do(tmp_path):
     assert not list(tmp_path.glob("*page*"))
 
 
+@slow
 def test_named_metrics_reach_the_status_and_the_page_with_their_headline(tmp_path, browser):
     run = GeneratedRun(tmp_path, "pairs", 1, 2, training_mode="dpo")
 

@@ -23,6 +23,7 @@ KEY = "0123456789planted0api0key0123456789abcde"
 PORT = 8642
 SHORT = ("--local-steps", "12", "--log-every", "1")
 SECRET_FLAGS = ("--env", "NOTE=planted-in-env", "--cache-dir", "planted-in-path")
+slow = pytest.mark.slow(reason="starts W&B's client several times")
 
 
 class Site:
@@ -117,6 +118,7 @@ def site(lab):
     return Site(lab)
 
 
+@slow
 def test_wandb_runs_continue_after_restarts_and_get_each_row_once(site):
     site.start_server()
     flags = ("--wandb", "--wandb-project", "tuning", "--wandb-entity", "team", *SECRET_FLAGS)
@@ -145,6 +147,7 @@ def test_wandb_runs_continue_after_restarts_and_get_each_row_once(site):
     site.expect_all_rows(run, 2)
 
 
+@slow
 def test_an_offline_run_that_was_resumed_is_delivered_by_wandb_sync(site):
     site.lab.env["WANDB_MODE"] = "offline"
     run = site.lab.launch("off", 1, *SHORT, "--wandb", *SECRET_FLAGS)
@@ -194,6 +197,7 @@ def test_a_bare_tape_adds_only_what_is_new_even_if_it_has_lost_lines(site):
     assert site.column("syncer", "global_step") == list(range(2, 500, 2))
 
 
+@slow
 def test_a_launch_is_refused_for_what_would_keep_wandb_from_working(site):
     def refusal(*flags):
         done = site.lab(

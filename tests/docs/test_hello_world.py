@@ -15,6 +15,7 @@ from shared.models.chat_fixtures import make_model
 from shared.runs.doc_page import DocPage
 
 
+@pytest.mark.slow(reason="trains with PyTorch; test_guide_pages.py has a quick first run")
 @pytest.mark.usefixtures("warm_children")
 def test_the_page_works(tmp_path: Path) -> None:
     model = make_model(tmp_path / "model", "smollm2")

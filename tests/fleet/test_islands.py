@@ -12,10 +12,12 @@ import os
 import signal
 from itertools import product
 
+import pytest
 from shared.runs.cli_fakes import is_alive
 from shared.runs.islands import Islands, RunOf, islands
 
 assert islands  # fixtures
+slow = pytest.mark.slow(reason="waits for a timeout, or starts two runs")
 
 
 def test_run_survives_killed_and_stopped_processes(islands: Islands) -> None:
@@ -71,6 +73,7 @@ def test_run_survives_killed_and_stopped_processes(islands: Islands) -> None:
     assert summary["tokens"] > 0
 
 
+@slow
 def test_an_island_trains_on_while_its_syncer_is_stopped_for_20_seconds(islands: Islands) -> None:
     """With its own share of the rows: those that it has leased of so few would not last."""
     run = islands.launch("frozen", 1, "--epochs", "100000", "--data-sharding", "static")
@@ -86,6 +89,7 @@ def test_an_island_trains_on_while_its_syncer_is_stopped_for_20_seconds(islands:
     assert not log.with_name("0-a1.log").exists(), "it is the same process"
 
 
+@slow
 def test_stop_run_sweeps_delivers_and_stops(islands: Islands) -> None:
     run = islands.launch("endless", 2, "--epochs", "100000", "--min-round-ms", "200")
     run.wait_for_step(3)

@@ -25,15 +25,9 @@ assert islands and lab and rl  # fixtures
 WEIGHTS = "adapter_model.safetensors"
 
 
-@pytest.mark.parametrize(
-    "backend",
-    ["numpy", pytest.param("torch", marks=pytest.mark.slow(reason="it starts PyTorch five times"))],
-)
-def test_a_moved_run_trains_the_same_weights_as_one_that_stayed(
-    islands: Islands, backend: str
-) -> None:
-    if backend == "torch":
-        islands.use_torch()
+@pytest.mark.slow(reason="it starts PyTorch five times")
+def test_a_moved_run_trains_the_same_weights_as_one_that_stayed(islands: Islands) -> None:
+    islands.use_torch()
     venv, installed = islands.folder / "old-venv", (islands.program, dict(islands.env))
     venv.mkdir()
     islands.program = shutil.copy(islands.program, venv / "yeto")
@@ -81,6 +75,7 @@ def test_a_moved_run_trains_the_same_weights_as_one_that_stayed(
     assert (copy / "security").stat().st_mode & 0o777 == 0o700
 
 
+@pytest.mark.slow(reason="a variant of test_resume_run.py")
 def test_other_inputs_are_refused_by_name_and_a_failed_delivery_is_repeated(
     islands: Islands,
 ) -> None:

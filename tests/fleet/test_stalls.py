@@ -114,6 +114,7 @@ def test_a_syncer_that_cannot_start_again_ends_the_run(sft):
     expect_stalled(run)
 
 
+@pytest.mark.slow(reason="waits for the stall timeout, like the quick cases")
 def test_an_island_that_hangs_in_an_evaluation_is_restarted(sft):
     (sft.folder / "paced.py.hang").touch()
     run = sft.launch("score", 1, "--local-steps=40", "--eval-every=0.25", *QUICK)

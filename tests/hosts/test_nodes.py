@@ -9,6 +9,7 @@ import subprocess
 import venv
 from pathlib import Path
 
+import pytest
 from shared.runs.cli_fakes import is_alive
 from shared.runs.islands import Islands, islands
 from shared.runs.lab import ENDLESS, Lab, lab
@@ -51,6 +52,7 @@ def test_a_machine_joins_by_a_ticket_once_trains_and_leaves(lab: Lab) -> None:
     run.expect_end("STOPPED")
 
 
+@pytest.mark.slow(reason="starts an S3 server and many clients")
 def test_down_from_elsewhere_fences_the_controller(islands: Islands, s3: S3) -> None:
     """FB-21, FB-22, R-2, on S3. S-3: its key, which nodes get for the rows, stands nowhere."""
     own = {name: islands.env[name] for name in ("YETO_HOME", "PYTHONPATH")}

@@ -24,6 +24,7 @@ assert lab  # a fixture
 
 README = (ROOT / "README.md").read_text()
 FIT = '#!/bin/sh\n[ "$2" = yeto.preflight ] && exit 0\n'  # begins a stand-in for Python
+slow = pytest.mark.slow(reason="installs Yeto on a host, or waits for a lost one")
 
 
 def idle_python(lab: Lab) -> str:
@@ -31,6 +32,7 @@ def idle_python(lab: Lab) -> str:
     return str(write_program(lab.folder / "idle", FIT + "exec sleep 600\n"))
 
 
+@slow
 def test_the_readme_runs_on_a_laptop_and_on_hosts_that_get_the_wheel(lab: Lab) -> None:
     """S-1: all of it over TLS. G-3: the second host is asked what it has."""
     lab.add_host("box1", **without_yeto(lab))
@@ -70,6 +72,7 @@ def test_an_island_of_two_hosts_trains_under_torchrun_and_recovers_as_one(lab: L
     assert lab.is_clean("box1", "box2")
 
 
+@slow
 def test_a_host_that_vanishes_stops_nobody_and_is_named_until_it_is_clean(lab: Lab) -> None:
     """FB-02, FB-11, V-4, K-12; FB-12: exit 255 is the transport's, a changed key is refused."""
     lab.add_host("box1")
@@ -103,6 +106,7 @@ def test_a_host_that_vanishes_stops_nobody_and_is_named_until_it_is_clean(lab: L
     assert lab("down", "cut").returncode == 0
 
 
+@slow
 def test_a_head_goes_on_without_its_submitter_and_another_without_it(lab: Lab) -> None:
     """K-14, K-10, R-4, FB-23."""
     lab.add_host("box1")

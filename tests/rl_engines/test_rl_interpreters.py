@@ -223,6 +223,7 @@ def copy_of_yeto(folder):
     return folder / "yeto/rl/environments/locks"
 
 
+@slow
 def test_a_trainer_finds_the_environment_of_an_image_and_sees_only_yeto_there(tmp_path, home):
     parser = DockerfileParser(str(ROOT / "docker"))
     assert parser.baseimage == "python:3.11-bookworm"

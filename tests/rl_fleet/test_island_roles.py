@@ -9,6 +9,7 @@ import os
 import signal
 import sys
 
+import pytest
 from shared.runs.cli_fakes import is_alive, write_program
 from shared.runs.islands import Islands, islands
 
@@ -29,6 +30,7 @@ while True:
 """
 
 
+@pytest.mark.slow(reason="waits for several restarts")
 def test_rollout_islands_are_watched_restarted_and_ended_with_the_run(islands: Islands) -> None:
     fleet = "local:1xcpu,local:1xcpu,local:1xcpu|local:2xcpu"
     flags = ("--stall-timeout=8", "--lease-ms=8000", "--controller-poll=1", "--start-quorum=1")

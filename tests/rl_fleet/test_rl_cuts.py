@@ -89,6 +89,7 @@ def expect_policy(run, result, step):
     succeed(run.islands, "verify", result, "--deep")
 
 
+@slow
 def test_a_remote_trainer_whose_judge_stays_away_delivers_its_last_round(numpy_rl, lab):
     run = start(numpy_rl, *ON_HOST, "--recover-timeout", "0")
     assert "no trained round is saved" in lab("export", "cuts", "--out", "early").stderr
@@ -124,6 +125,7 @@ def test_a_run_that_loses_its_last_rollout_island_delivers_its_last_round(numpy_
     assert "no result" not in run.logs() + lab("status", "cuts").stdout
 
 
+@slow
 def test_a_killed_trainer_continues_from_its_cut_in_a_new_folder(numpy_rl, lab):
     run = start(numpy_rl, *ON_HOST, *OFTEN)
     saved = run.until(lambda: newest(run.folder), "a cut")

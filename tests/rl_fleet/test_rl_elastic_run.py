@@ -17,7 +17,7 @@ from shared.rl.rl_runs import lab, numpy_rl, rl  # noqa: F401
 from shared.runs.cli_fakes import read_proc, write_program
 
 ENGINE = "--host=127.0.0.1"
-slow = pytest.mark.slow(reason="it starts the trainer and its engines several times")
+pytestmark = pytest.mark.slow(reason="each starts the trainer and its engines several times")
 
 
 class Elastic:
@@ -130,7 +130,6 @@ def test_a_move_in_each_direction_loses_no_sample_and_changes_no_weight(numpy_rl
     assert taped == [event["decision"] for event in run.events("rl_elastic")]
 
 
-@slow
 def test_a_move_that_is_killed_half_way_ends_in_the_old_or_the_new_split(rl):  # noqa: F811
     elastic = Elastic(rl, 2, "--rl-cut-every", "1")
     run, held = elastic.run, (elastic.folder / "held").exists
@@ -158,7 +157,6 @@ def test_a_move_that_is_killed_half_way_ends_in_the_old_or_the_new_split(rl):  #
     assert run.island(0)["attempt"] == 4 and not elastic.decisions("failed")
 
 
-@slow
 def test_a_trainer_that_dies_in_a_move_returns_to_the_old_split_for_good(rl):  # noqa: F811
     elastic = Elastic(rl, 2)
     elastic.set("slow-loss", "break-two-ranks")
@@ -170,7 +168,6 @@ def test_a_trainer_that_dies_in_a_move_returns_to_the_old_split_for_good(rl):  #
     elastic.expect_nothing_lost([1])
 
 
-@slow
 def test_an_engine_that_cannot_start_returns_the_devices_to_the_trainer(rl):  # noqa: F811
     broken = rl.lab.folder / "broken"
     script = f'#!/bin/sh\n[ -e {broken} ] && echo no GPU && exit 1\nexec {sys.executable} "$@"\n'
@@ -185,7 +182,6 @@ def test_an_engine_that_cannot_start_returns_the_devices_to_the_trainer(rl):  # 
     elastic.expect_nothing_lost([2])
 
 
-@slow
 def test_sharded_weights_move_unchanged_and_a_run_stops_during_a_move(rl):  # noqa: F811
     elastic = Elastic(rl, 2, "--shard", "fsdp", "--tuning", "full", cores=4)
     elastic.await_decision("moved")
@@ -195,7 +191,6 @@ def test_sharded_weights_move_unchanged_and_a_run_stops_during_a_move(rl):  # no
     assert (elastic.run.output / "model.safetensors").exists()
 
 
-@slow
 @pytest.mark.parametrize("backend", ["verl", "miles"])
 def test_a_framework_resumes_with_another_number_of_ranks(rl, backend):  # noqa: F811
     flags = ("--rl-backend", backend, "--rl-trainer-python", engine_python(backend))
@@ -204,7 +199,6 @@ def test_a_framework_resumes_with_another_number_of_ranks(rl, backend):  # noqa:
     elastic.expect_nothing_lost([1, 2])
 
 
-@slow
 @pytest.mark.parametrize("mode", ["strict", "async"])
 def test_one_of_two_trainer_islands_moves(rl, mode):  # noqa: F811
     elastic = Elastic(rl, 2, "--rl-sync-mode", mode, islands=2)

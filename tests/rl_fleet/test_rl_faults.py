@@ -17,6 +17,7 @@ from shared.rl.rl_runs import numpy_rl as rl  # noqa: F401
 WITH_TORCH = pytest.mark.slow(reason="it imports PyTorch in every process, for its state in a cut")
 ENDLESS = 100_000
 TRAINER, ROLLOUT, ENGINE = "yeto.learner", "yeto.rl.rollout", "--host=127.0.0.1"
+slow = pytest.mark.slow(reason="a whole run with another fault")
 
 
 def weights(run):
@@ -35,6 +36,7 @@ def stop(run):
     return run.rounds()[-1]["step"]
 
 
+@slow
 def test_stop_run_while_the_trainer_restarts_delivers_what_it_had_trained(rl):  # noqa: F811
     run = rl.tiny("restarting", ENDLESS, "--lr", "1e-4", "--rl-cut-every", "1")
     run.await_round(4)
@@ -69,6 +71,7 @@ def test_a_killed_trainer_trains_every_finished_group_once(rl):  # noqa: F811
     torch.testing.assert_close(weights(killed), weights(whole), atol=1e-3, rtol=0)
 
 
+@slow
 def test_a_run_outlives_the_death_of_each_of_its_processes(rl):  # noqa: F811
     run = rl.tiny(
         "storm", ENDLESS, "--rl-rollout-fleet", "2*local:1xcpu", "--rl-cut-every", "2",
@@ -101,6 +104,7 @@ def test_a_stopped_run_resumes_with_the_same_weights_as_a_whole_one(rl):  # noqa
     torch.testing.assert_close(weights(run), weights(whole), atol=1e-4, rtol=0)
 
 
+@slow
 def test_a_trainer_that_lost_its_disk_resumes_from_the_checkpoint_store(rl):  # noqa: F811
     stores = (
         "--rl-store",
@@ -120,6 +124,7 @@ def test_a_trainer_that_lost_its_disk_resumes_from_the_checkpoint_store(rl):  # 
     assert run.ledger()["trained"] <= 4 * stop(run) == run.ledger()["trained"]
 
 
+@slow
 def test_a_trained_run_without_a_cut_is_not_started_again_from_round_zero(rl):  # noqa: F811
     one_group = ("--rollout-concurrency", "8", "--rl-stale-groups", "drop")
     run = rl.tiny("uncut", 2, *one_group)
@@ -132,6 +137,7 @@ def test_a_trained_run_without_a_cut_is_not_started_again_from_round_zero(rl):  
     assert "no snapshot to continue from" in run.logs() and len(run.rounds()) == 2
 
 
+@slow
 def test_a_damaged_release_is_refused_by_name_and_published_again(rl):  # noqa: F811
     run = rl.tiny("damage", ENDLESS, *DECOUPLED, "--rl-max-policy-age", "0", "--lr", "1e-4")
     advance(run)
@@ -151,6 +157,7 @@ def test_a_damaged_release_is_refused_by_name_and_published_again(rl):  # noqa: 
     assert re.search(r"refused release v\d+-\w+; publishing it again", run.logs())
 
 
+@slow
 def test_everybody_waits_while_the_store_is_away_and_says_so(rl):  # noqa: F811
     store = rl.lab.folder / "store"
     run = rl.tiny("outage", ENDLESS, *DECOUPLED, "--rl-store", store, "--lr", "1e-4")
@@ -166,6 +173,7 @@ def test_everybody_waits_while_the_store_is_away_and_says_so(rl):  # noqa: F811
     assert (ledger["trained"], ledger["duplicate"], ledger["invalid"]) == (4 * rounds, 0, 0)
 
 
+@slow
 def test_a_run_stops_while_it_waits_for_a_frozen_rollout_island(rl):  # noqa: F811
     run = rl.tiny("frozen", ENDLESS, *DECOUPLED, "--val-data", "held_out.jsonl", "--lr", "1e-4")
     advance(run)
@@ -178,6 +186,7 @@ def test_a_run_stops_while_it_waits_for_a_frozen_rollout_island(rl):  # noqa: F8
     run.expect_end("STOPPED")
 
 
+@slow
 def test_down_leaves_no_engine_or_reward_process(rl):  # noqa: F811
     run = rl.tiny("down", ENDLESS, "--lr", "1e-4")
     advance(run)
@@ -185,6 +194,7 @@ def test_down_leaves_no_engine_or_reward_process(rl):  # noqa: F811
     run.until(lambda: not run.processes(), "the end of all processes")
 
 
+@slow
 @pytest.mark.parametrize(
     ("reward", "flags", "state", "said"),
     [

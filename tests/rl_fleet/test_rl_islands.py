@@ -90,6 +90,7 @@ def test_two_strict_islands_equal_one_island_with_the_joint_batch(tmp_path, mode
     assert any(a["failed_episodes"] != b["failed_episodes"] for a, b in pairs)
 
 
+@pytest.mark.slow(reason="three trainers and their engines")
 def test_two_async_islands_keep_training_while_the_third_is_killed_and_returns(
     tmp_path, model, capsys
 ):

@@ -5,6 +5,7 @@ import json
 import os
 import signal
 
+import pytest
 import torch
 from safetensors.torch import load_file
 from shared.rl.rl_runs import lab  # noqa: F401
@@ -13,6 +14,9 @@ from shared.rl.rl_runs import numpy_rl as rl  # noqa: F401
 ENDLESS = 100_000
 TWO = ("--gpu", "2*local:1xcpu")
 STRICT = ("--rl-sync-mode", "strict", "--rl-keep-releases", "1000")
+pytestmark = pytest.mark.slow(
+    reason="several trainers and engines; test_rl_islands.py has quick cases"
+)
 
 
 def weights(folder):

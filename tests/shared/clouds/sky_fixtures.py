@@ -10,7 +10,8 @@ import socket
 import subprocess
 import sys
 import threading
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -139,6 +140,47 @@ def with_sdk(environment: dict[str, str], code: str) -> Any:
     text = f"import gc\ngc.disable()\n{text}\ngc.freeze()"  # a short process need not collect
     output = subprocess.check_output([PYTHON, "-c", text], env=environment, timeout=900)
     return json.loads(output.splitlines()[-1])
+
+
+FORKING_SDK = """
+import gc, json, os, sys
+gc.disable()
+answers = os.fdopen(os.dup(1), "w")
+os.dup2(2, 1)
+import yeto.bridge.sky, sky
+gc.freeze()
+for line in sys.stdin:
+    if (pid := os.fork()) == 0:
+        code, variables = json.loads(line)
+        os.environ.update(variables)
+        names = {"json": json, "sky": sky, "yeto": yeto}
+        exec(code, names)
+        print(json.dumps([names["result"]]), file=answers, flush=True)
+        os._exit(0)
+    if os.waitpid(pid, 0)[1]:
+        print("[]", file=answers, flush=True)
+"""
+
+
+@contextmanager
+def shared_sdk(environment: dict[str, str]) -> Iterator[Callable[..., Any]]:
+    """Yields `call(code, **variables)`. It works like `with_sdk`, but in a fork of one import."""
+    with subprocess.Popen(
+        [PYTHON, "-c", FORKING_SDK],
+        env=environment,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as server:
+
+        def call(code: str, **variables: str) -> Any:
+            assert server.stdout
+            print(json.dumps([code, variables]), file=server.stdin, flush=True)
+            answer = json.loads(server.stdout.readline())
+            assert answer, "the code failed; its traceback is in the captured stderr"
+            return answer[0]
+
+        yield call
 
 
 class Clouds:
