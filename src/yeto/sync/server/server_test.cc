@@ -201,7 +201,7 @@ class ServerTest : public ::testing::Test {
                                                          ledger["waiting"].get<std::uint64_t>())
         << ledger;
     EXPECT_EQ(ledger["waiting"], 0) << ledger;
-    EXPECT_GT(ledger["merged"], 0) << ledger;
+    EXPECT_GT(ledger["merged"].get<std::uint64_t>(), 0U) << ledger;
   }
   // Every image a learner holds has the digest the tape gives for that version.
   void expect_digests_as_on_tape() const {
@@ -398,8 +398,8 @@ TEST_F(ServerTest, TwoLearnersTrainToTheEnd) {
   EXPECT_EQ(end["total_steps"], 8);
   EXPECT_EQ(end["seats"].size(), 2U);
   EXPECT_EQ(end["seats"][0]["state"], "done");
-  EXPECT_GT(end["seats"][0]["bytes_pushed"], 0);
-  EXPECT_GT(end["seats"][1]["bytes_received"], 0);
+  EXPECT_GT(end["seats"][0]["bytes_pushed"].get<std::uint64_t>(), 0U);
+  EXPECT_GT(end["seats"][1]["bytes_received"].get<std::uint64_t>(), 0U);
   EXPECT_EQ(end["fragments"].size(), 2U);
   EXPECT_TRUE(end["error"].is_null()) << end["error"];
   expect_ledger_balances();
