@@ -5,6 +5,7 @@ import shutil
 from unittest.mock import Mock
 
 import pytest
+from shared.combinations import VARIANT
 from shared.training.scripted_island import flags
 
 from yeto.learner.cli import main
@@ -44,6 +45,7 @@ def test_a_second_start_skips_the_checks_and_trains_the_same(start, tmp_path, ca
     assert log.count("attention: yeto_rows (scaled_dot") == log.count("compute them once") == 2
 
 
+@VARIANT
 def test_a_change_repeats_them(start, tmp_path, monkeypatch):
     assert start() == start("--dtype=bf16") == start("--dora") == 3
     (tmp_path / "model/model.safetensors").touch()

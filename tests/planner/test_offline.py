@@ -5,6 +5,7 @@ import json
 import sys
 
 import pytest
+from shared.combinations import variant
 from shared.runs.islands import islands
 from shared.runs.packet_recorder import record
 
@@ -33,7 +34,9 @@ def test_the_recorder_sees_connections_and_lookups_of_a_grandchild(host, seen):
     assert seen in record(["sh", "-c", '"$0" -c "$1"; true', sys.executable, code])["packets"]
 
 
-@pytest.mark.parametrize("command", ["shape", "launch --dry-run", "shape --apply --dry-run"])
+@pytest.mark.parametrize(
+    "command", [variant("shape"), "launch --dry-run", variant("shape --apply --dry-run")]
+)
 def test_local_data_is_counted(islands, command):
     line = f"{command} {LOCAL} {' '.join(islands.backend)} --budget=40 {BUCKETS} --wandb -o json"
     assert json.loads(offline(islands, line))["cost"]["job"]["usd"] < 1
@@ -46,8 +49,8 @@ def test_local_data_is_counted(islands, command):
         "--model=qwen35-9b --data=org/rows --gpu=aws:8xh100 --output=hf://org/result",
         "--model=./model --data=s3://bucket/rows.jsonl --gpu=ssh:8x910b@box.test",
         f"{LOCAL} --cache-store=s3://bucket/cache --gpu=aws:1xl4",
-        f"--model=qwen3-8b --data=org/prompts {RL}",
-        "--model-kind=diffusion --model=flux --data=org/photos --budget=40",
+        variant(f"--model=qwen3-8b --data=org/prompts {RL}"),
+        variant("--model-kind=diffusion --model=flux --data=org/photos --budget=40"),
     ],
 )
 def test_what_is_elsewhere_is_not_read(islands, command, job):

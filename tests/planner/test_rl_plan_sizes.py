@@ -9,6 +9,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
+from shared.combinations import VARIANT
 from shared.rl.rl_trainer_fixtures import native, rl_options
 from transformers import AutoConfig, AutoModelForCausalLM
 
@@ -164,6 +165,7 @@ def test_the_teacher_gets_the_memory_that_was_planned(planned, llama_folder, tmp
     assert 13.5 < 80 * teacher.memory_fraction < taken
 
 
+@VARIANT
 def test_a_teachers_island_is_sized_for_the_teacher_alone(planned, llama_folder, tmp_path):
     AutoConfig.for_model("llama", num_hidden_layers=240).save_pretrained(tmp_path / "teacher")
     flags = (f"--teacher={tmp_path}/teacher", "--rollout-max-response-len=512", "--dtype=bf16")

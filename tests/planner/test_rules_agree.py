@@ -133,10 +133,9 @@ def check_trainers(launch, model):
     return reports
 
 
-@pytest.mark.parametrize(
-    "cases", [24, pytest.param(200, marks=pytest.mark.slow(reason="a wide search"))]
-)
-def test_what_one_stage_accepts_the_next_accepts(lab, dry_run, models, cases):  # noqa: F811
+@pytest.mark.slow(reason="a random search")
+def test_what_one_stage_accepts_the_next_accepts(lab, dry_run, models):  # noqa: F811
+    cases = 200
     seen, wrong = Counter(), []
     for case in range(cases):
         rng = random.Random(case)

@@ -8,6 +8,7 @@ from datetime import UTC, date, datetime
 
 import pytest
 from shared.clouds.rented_fleet import LAUNCH, cloud
+from shared.combinations import VARIANT
 from shared.runs.lab import lab
 from shared.runs.shape_fixtures import answer, model, shape
 
@@ -86,6 +87,7 @@ def test_the_best_single_machine_is_shown_as_it_would_be_planned(model):
     assert answer(*job[:2])["cost"]["single_machine"]["tokens_per_s"] > 0
 
 
+@VARIANT
 def test_twenty_photos_get_one_gpu_even_if_the_model_cannot_be_read(model, tmp_path):
     (tmp_path / "photos").mkdir()
     for number in range(20):
@@ -119,6 +121,7 @@ def test_substitutes_are_on_other_clouds_and_on_demand(model, job):
         assert clouds(island) <= {"aws", "gcp"} and all("spot" in slot for slot in slots(island))
 
 
+@VARIANT
 def test_the_printed_line_sizes_the_fleet_and_keeps_the_substitutes_with_a_key(lab, cloud):
     flags = [word for word in LAUNCH[1:] if word not in ("--data", "rows.jsonl")]
     text = lab("shape", *flags, "--budget=40", "--clouds=aws,lambda,runpod").stdout

@@ -7,6 +7,7 @@ import shlex
 from pathlib import Path
 
 import pytest
+from shared.combinations import VARIANT
 from shared.rl.rl_runs import rl  # noqa: F401
 from shared.runs.lab import lab  # noqa: F401
 from shared.runs.shape_fixtures import CONFIG, answer, model, shape
@@ -68,6 +69,7 @@ def test_the_search_finds_the_best_split_of_a_machine(model):
     assert found["rl"]["rounds_per_h"] in speeds
 
 
+@VARIANT
 def test_a_found_fleet_gives_the_same_plan_when_it_is_named(model):
     found = plan(model, "--budget=110", STORE, *LONG, "--min-islands=2", "--top=2")
     assert found["rl"]["placement"] == "decoupled" and len(found["next_best"]) == 1
@@ -79,6 +81,7 @@ def test_a_found_fleet_gives_the_same_plan_when_it_is_named(model):
     assert capped["rl"]["rounds_per_h"] == found["rl"]["rounds_per_h"]
 
 
+@VARIANT
 def test_the_last_rollout_island_is_worth_renting(model):
     found = plan(model, "--budget=300", "--clouds=lambda", STORE, *LONG)
     trainer, *rollouts = (island["slot"] for island in found["islands"])
