@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 """Short lists of test cases that stand in for the product of several settings."""
 
 from collections.abc import Iterable

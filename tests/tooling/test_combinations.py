@@ -1,3 +1,4 @@
+# SPDX-License-Identifier: Apache-2.0
 """`pairs` covers every pair of values with few cases."""
 
 from itertools import combinations, product
