@@ -253,6 +253,7 @@ def lines_of(found, topic):
     return [line.partition(": ")[2] for line in found["rl"]["plan"] if line.startswith(topic + ":")]
 
 
+@pytest.mark.slow(reason="the check imports PyTorch")
 def test_two_gpu_islands_are_planned_with_the_command_line_of_miles(project):
     found = project(
         "launch --training-mode rl --gpu aws:8xa100@us-east-1,aws:8xa100@us-west-2 "
