@@ -385,6 +385,7 @@ def test_check_and_credentials_give_names_and_the_next_step(elsewhere: Bridge) -
     assert elsewhere.call("credentials", cloud="aws") == {"files": [".aws/credentials"], "env": []}
 
 
+@pytest.mark.slow(reason="checks many offers")
 def test_an_offer_is_checked_without_a_server(
     elsewhere: Bridge, monkeypatch: pytest.MonkeyPatch
 ) -> None:

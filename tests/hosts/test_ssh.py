@@ -159,6 +159,7 @@ def test_a_head_goes_on_without_its_submitter_and_another_without_it(lab: Lab) -
     assert lab.is_clean("box1", "box2")
 
 
+@slow
 def test_a_host_serves_one_run_and_a_node_without_anybody_ends(lab: Lab) -> None:
     """FB-12: the first connects are refused. K-13, FB-21."""
     lab.add_host("box1", YETO_PYTHON=idle_python(lab))

@@ -26,10 +26,6 @@ from yeto.rl.samples import VersionSpan
 slow = pytest.mark.slow(reason="a wide matrix, or a server that takes long to start")
 
 
-def test_hf_serves_every_kind_of_release(tmp_path, warm_children):
-    asyncio.run(fixtures.check_everything(tmp_path))
-
-
 @slow
 @pytest.mark.parametrize("name", ["hf", "vllm", "sglang", "locked_sglang"])
 @pytest.mark.usefixtures("warm_children")

@@ -18,8 +18,6 @@ from yeto.rl.releases import Fetcher, Publisher
 from yeto.rl.samples import Episode, Group
 from yeto.rl.stores import open_store
 
-slow = pytest.mark.slow(reason="a variant of another test")
-
 
 def test_the_probe_is_a_response_and_stays_the_same_after_a_resume(llama_folder, tmp_path):
     ours = native(llama_folder, stirred=False)
@@ -41,9 +39,8 @@ def test_the_probe_is_a_response_and_stays_the_same_after_a_resume(llama_folder,
     assert Fetcher(store, tmp_path / "reader").fetch(release.key).probe == probe
 
 
-@pytest.mark.parametrize(
-    ("stale", "cause"), [(2, "its earlier weights"), pytest.param(1, "the base model", marks=slow)]
-)
+@pytest.mark.slow(reason="starts an engine twice")
+@pytest.mark.parametrize(("stale", "cause"), [(2, "its earlier weights"), (1, "the base model")])
 def test_a_load_without_effect_is_caught_in_bf16_and_after_the_restart(
     llama_folder, tmp_path, warm_children, monkeypatch, stale, cause
 ):

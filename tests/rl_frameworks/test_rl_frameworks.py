@@ -76,7 +76,7 @@ def run(tmp_path_factory):
 
 
 @rows(
-    row("verl", "tied", 1, *LORA, *RECOMPUTE, slow=False),
+    row("verl", "tied", 1, *LORA, *RECOMPUTE),
     row("verl", "tied", 2, *FULL, "--micro-batch-size", 4),
     row("verl", "llama", 2, *LORA, "--lora-targets", "q_proj,down_proj", "--packing", "off"),
     row("verl", "moe", 2, *FULL, "--deterministic", "--threads", 2),
@@ -205,12 +205,14 @@ megatron_layouts = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.slow(reason="imports verl; test_rl_verl_run.py has the quick case")
 @megatron_layouts
 def test_verl_parses_the_megatron_configuration(run, tuning, model, sizes):
     flags = (*MEGATRON, "--dtype", "bf16", "--ranks", 4, *tuning, *sizes)
     run("verl", "verl_parses", model, 1, flags)
 
 
+@pytest.mark.slow(reason="imports verl; test_rl_verl_run.py has the quick case")
 def test_an_option_that_verl_does_not_know_is_refused(run):
     flags = ("--rl-backend-arg", "engine.no_such_key=1")
     run("verl", "refuses", "tied", 1, flags, "verl refuses its configuration.*no_such_key")
@@ -234,5 +236,6 @@ def test_options_for_miles_are_passed_on_unless_they_are_ours_or_unknown(run, fl
     run("miles", "refuses", "moe", 1, unknown, "Miles refuses its arguments")
 
 
+@pytest.mark.slow(reason="imports verl; test_rl_verl_run.py has the quick case")
 def test_the_safeguards_of_the_loss_are_those_of_verl(run):
     run("verl", "verl_has_the_same_losses", "tied", 1, ())

@@ -380,6 +380,7 @@ def test_a_local_variable_called_label_needs_no_column(tmp_path):
     assert "Miles" in check_rewards(options, open_prompts(options))[0]
 
 
+@pytest.mark.slow(reason="computes until a time limit")
 def test_unfinished_reasoning_and_an_answer_that_cannot_be_evaluated_get_zero():
     run = Run(names=["math"])
     found = run.rewards(

@@ -27,7 +27,7 @@ async def test_concurrency_limits_responses_in_flight(flag, most, fake, llama_fo
     write_jsonl(folder / "p.jsonl", [{"prompt": f"{n} + 1 =", "answer": n} for n in range(8)])
     options = parse([
         "--training-mode=rl", f"--model={llama_folder}", f"--data={folder}/p.jsonl", "--device=cpu",
-        f"--rollout-concurrency={flag}", "--n-samples-per-prompt=2", "--reward-function=math",
+        f"--rollout-concurrency={flag}", "--n-samples-per-prompt=2", "--reward-function=regex:1",
         f"--rollout-python={fake.python}", f"--out-dir={folder}", "--rollout-max-response-len=4",
     ])  # fmt: skip
     base, store = open_model(options, fetch_weights=False), open_store(folder / "store")

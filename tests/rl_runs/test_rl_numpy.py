@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The NumPy policy that the fault tests use is a real one: it learns, and PEFT agrees."""
 
+import pytest
 import torch
 from peft import PeftModel
 from safetensors.torch import load_file
@@ -8,6 +9,7 @@ from shared.rl.rl_runs import lab, numpy_rl  # noqa: F401
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
 
+@pytest.mark.slow(reason="a run of two ranks that checks a stand-in")
 def test_the_policy_learns_on_two_ranks_and_peft_reads_what_it_learned(numpy_rl):  # noqa: F811
     run = numpy_rl.tiny("learn", 25, "--ranks", "2", "--lr", "0.03", "--val-data", "held_out.jsonl")
     run.expect_end("SUCCEEDED")

@@ -44,6 +44,7 @@ def export_best(run):
     return json.loads((run.islands.folder / "best/yeto_manifest.json").read_text())["rl"]
 
 
+@pytest.mark.slow(reason="a run of many rounds")
 @pytest.mark.parametrize("flags", [(), (*HELD_OUT, "--ranks", "2")], ids=["training", "held-out"])
 def test_a_collapse_is_reported_and_the_best_version_is_kept(numpy_rl, flags):
     run = start(numpy_rl, "--rl-keep-releases", "1000", *flags)
@@ -74,6 +75,7 @@ def test_a_sharded_model_saves_its_best_version_while_it_trains(rl):
     assert run.islands("verify", "best", "--deep").returncode == 0
 
 
+@pytest.mark.slow(reason="starts a run three times")
 def test_a_stop_is_clean_and_a_resume_counts_tokens_once(numpy_rl):
     run = start(numpy_rl)
     run.await_round(3)

@@ -12,8 +12,8 @@ from shared.runs.cli_fakes import read_proc
 from shared.runs.lab import processes_with
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
-slow = pytest.mark.slow(reason="a variant of another test")
 OWN_ISLAND = ("--teacher-island", "local:1xcpu")
+pytestmark = pytest.mark.slow(reason="whole runs; test_rl_teacher.py has the quick cases")
 
 
 def load(folder, layers):
@@ -51,10 +51,7 @@ def exact_kl(student, teacher, tokenizer):
     return torch.cat(found).mean().item()
 
 
-@pytest.mark.parametrize(
-    ("kind", "flags"),
-    [("numpy_rl", ()), ("numpy_rl", OWN_ISLAND), pytest.param("rl", (), marks=slow)],
-)
+@pytest.mark.parametrize(("kind", "flags"), [("numpy_rl", OWN_ISLAND), ("rl", ())])
 def test_a_teacher_alone_lowers_the_held_out_kl(request, kind, flags):
     runs, layers = request.getfixturevalue(kind), kind == "rl"
     teacher, base = make_teacher(runs), runs.lab.model
@@ -76,7 +73,6 @@ def test_a_teacher_alone_lowers_the_held_out_kl(request, kind, flags):
     assert f"version 20: teacher KL {reported[1]:.3f}" in run.logs()
 
 
-@slow
 def test_a_killed_teacher_returns_and_a_changed_one_is_refused(numpy_rl):  # noqa: F811
     teacher = make_teacher(numpy_rl)
     run = numpy_rl.tiny(
@@ -99,7 +95,6 @@ def test_a_killed_teacher_returns_and_a_changed_one_is_refused(numpy_rl):  # noq
     assert "the teacher has changed" in numpy_rl.lab(*resume, str(numpy_rl.lab.model)).stderr
 
 
-@slow
 def test_a_teachers_island_on_a_host_is_recovered_and_moved(numpy_rl):  # noqa: F811
     teacher, yeto = make_teacher(numpy_rl), numpy_rl.lab
     yeto.add_host("box1")
@@ -125,7 +120,6 @@ def test_a_teachers_island_on_a_host_is_recovered_and_moved(numpy_rl):  # noqa: 
     assert {line["rl"]["failed_episodes"] for line in run.rounds()} == {0}
 
 
-@slow
 def test_a_local_teacher_is_copied_to_the_trainers_host(numpy_rl):  # noqa: F811
     teacher = make_teacher(numpy_rl)
     numpy_rl.lab.add_host("box1")
@@ -138,7 +132,6 @@ def test_a_local_teacher_is_copied_to_the_trainers_host(numpy_rl):  # noqa: F811
     assert run.rounds()[0]["rl"]["components"]["teacher/kl"] > 0.3
 
 
-@slow
 def test_strict_partitioned_trainers_share_the_teachers_island(numpy_rl):  # noqa: F811
     flags = ("--gpu", "2*local:2xcpu", "--rl-rollout-gpus=1", "--rl-sync-mode=strict", *OWN_ISLAND)
     run = numpy_rl.tiny("shared", 3, "--teacher", make_teacher(numpy_rl), *flags)

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""vLLM, SGLang, Miles, verl and Megatron-Core for tests on CPU. As a script, this installs them.
+"""vLLM, SGLang, Miles, verl and Megatron-Core for tests on CPU.
+
+As a script, this installs those of the quick suite. The others are installed at their first use.
 
 Each is a folder of the packages in tests/engines/NAME*.txt, placed before the packages of the
 running Python, whose PyTorch it shares. The folders are in the user's cache under the digest of
@@ -20,6 +22,7 @@ from pathlib import Path
 
 ENGINES = ("vllm", "sglang")
 FRAMEWORKS = ("miles", "verl")
+QUICK_SUITE = ("vllm", *FRAMEWORKS, "megatron", "kernels")
 LISTS = Path(__file__).resolve().parent.parent / "engines"
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "yeto" / "test-engines"
 # Put this before a command to give it a network with nothing but loopback.
@@ -79,4 +82,4 @@ def engine_python(name):
 
 if __name__ == "__main__":
     with ThreadPoolExecutor(4) as pool:  # One downloads while another unpacks.
-        print(*pool.map(engine_python, (*ENGINES, *FRAMEWORKS, "megatron", "kernels")), sep="\n")
+        print(*pool.map(engine_python, QUICK_SUITE), sep="\n")

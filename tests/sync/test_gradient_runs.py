@@ -205,6 +205,7 @@ def test_every_row_is_settled_once_despite_nan_and_a_killed_island(islands):
     assert skipped and sum(step["samples"] for step in steps_of(run)) >= 2 * ROWS - skipped
 
 
+@pytest.mark.slow(reason="a run with several restarts or islands")
 def test_the_batch_stays_the_same_across_a_killed_syncer_and_a_resume(islands):
     flags = "--epochs 100000 --lr 0.01 --warmup 0 --log-every 1 --global-batch-size 7 --quorum all"
     run = launch(islands, "2*local:1xcpu", f"{flags} --micro-batch-size 1")
@@ -244,6 +245,7 @@ def test_status_and_dashboard_show_the_stale_share(islands):
     )
 
 
+@pytest.mark.slow(reason="a run with several restarts or islands")
 def test_an_island_without_a_quota_delivers_the_result_too(islands):
     run = launch(islands, "3*local:1xcpu", "--lockstep --global-batch-size 1 --local-steps 2")
     run.expect_end("SUCCEEDED")

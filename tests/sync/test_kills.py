@@ -53,6 +53,7 @@ def line(folder: Path, *more: str) -> list[str]:
     )  # fmt: skip
 
 
+@pytest.mark.slow(reason="kills an island twenty times")
 def test_rows_of_a_killed_island_settle_once(syncer: Syncer) -> None:
     syncer.start("--data-leases", learners="1", data_epochs="1", sync_interval_steps="3")
     draw = random.Random(7)

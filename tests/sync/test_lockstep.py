@@ -18,10 +18,10 @@ class TRAINER(NumpyTrainer):
         time.sleep(0.1)
         return super().step(batch, lr)
 """
-variant = pytest.mark.slow(reason="another limit")
 
 
-@pytest.mark.parametrize("limit", ["--epochs=5", pytest.param("--total-steps=40", marks=variant)])
+@pytest.mark.slow(reason="two runs; test_gradient_runs.py has a quick case in lockstep")
+@pytest.mark.parametrize("limit", ["--epochs=5", "--total-steps=40"])
 def test_a_slower_run_delivers_the_same_weights(islands, limit):
     (islands.folder / "slowed.py").write_text(SLOW_BACKEND)
     islands.env["PYTHONPATH"] += f"{os.pathsep}{islands.folder}"

@@ -216,8 +216,8 @@ def check_key_is_hidden(scratch):
     assert key not in (scratch / "engine-0.log").read_text()
 
 
-async def check_everything(folder, *flags, before_kill=None, seeded=True):
-    """The server is killed at the end only if there is a function to call before that."""
+async def check_everything(folder, *flags, before_kill, seeded=True):
+    """The server is killed at the end of the checks, after a call of `before_kill`."""
     base = make_base(folder / "base")
     adapters = [make_adapter(base, folder / f"adapter-{n}", n) for n in (1, 2)]
     models = [make_full(base, folder / f"full-{n}", n) for n in (3, 4)]
@@ -235,10 +235,9 @@ async def check_everything(folder, *flags, before_kill=None, seeded=True):
         await check_activation(engine, adapters[1])
         check_key_is_hidden(folder / "scratch")
         assert engine.note == "" and engine._slots[0].activations == 10  # It was never restarted.
-        if before_kill:
-            before_kill()
-            await check_activation(engine, adapters[0])
-            await check_killed_server(engine, adapters[0])
+        before_kill()
+        await check_activation(engine, adapters[0])
+        await check_killed_server(engine, adapters[0])
     assert not servers()
 
 

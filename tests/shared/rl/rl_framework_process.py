@@ -7,7 +7,6 @@ from importlib import import_module
 
 from shared.engine_envs import engine_python, install
 from shared.fork_server import ForkServer, serve
-from shared.torch_threads import schedule_as_batch
 
 # Ranks of verl are started as by torchrun. Miles starts its own from one driver.
 FORKS_RANKS = {"verl": True, "miles": False}
@@ -32,5 +31,4 @@ def _import_cases():
 
 
 if __name__ == "__main__":
-    schedule_as_batch()
     serve(_import_cases)
