@@ -95,6 +95,7 @@ def test_the_parser_accepts_every_command(page: Path, tmp_path: Path) -> None:
         assert not errors, f"{shlex.join(words)}: {errors}"
 
 
+@pytest.mark.slow(reason="plans every example")
 def test_every_example_with_a_known_model_has_a_plan(tmp_path: Path) -> None:
     """With --offline and an empty home, the planner has only its table of models and prices."""
     table = (ROOT / "src/yeto/fleet/catalogue/models.csv").read_text()

@@ -42,6 +42,7 @@ def page(tmp_path: Path) -> Iterator[DocPage]:
     kill_all(f"YETO_HOME={tmp_path}/")
 
 
+@pytest.mark.slow(reason="starts a syncer three times, with its islands")
 def test_the_page_works(page: DocPage) -> None:
     page.type_all()
     status = json.loads((page.folder / "status.json").read_text())

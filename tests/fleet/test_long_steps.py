@@ -34,6 +34,7 @@ def loss(tokens):
 """
 
 
+@pytest.mark.slow(reason="waits for the stall timeout")
 def test_a_long_step_is_restarted_only_when_it_hangs(islands):
     (islands.folder / "long_step.py").write_text(BACKEND)
     islands.env["PYTHONPATH"] += f"{os.pathsep}{islands.folder}"

@@ -108,6 +108,7 @@ def test_other_inputs_are_refused_by_name_and_a_failed_delivery_is_repeated(
     assert not (run.folder / "resumed.json").exists()
 
 
+@pytest.mark.slow(reason="runs a job and its copy")
 def test_copies_of_an_active_run_leave_its_processes_alone(islands: Islands) -> None:
     run = islands.launch("twin", 1, *ENDLESS)
     run.wait_for_step(2)

@@ -19,7 +19,6 @@ from shared.runs.lab import kill_all, lab, processes_with
 from shared.runs.resuming import succeed
 
 assert lab and rl and numpy_rl  # fixtures
-slow = pytest.mark.slow(reason="starts a trainer several times, or waits for a time-out")
 
 ENDLESS = 100000
 ON_HOST = ("--gpu", "ssh:1xcpu@box1")
@@ -34,6 +33,7 @@ def judge(completion_ids, log, **_):
     time.sleep(0.1)
     return [sum(ids) % 7 / 6 for ids in completion_ids]
 """
+pytestmark = pytest.mark.slow(reason="whole runs with faults; test_rl_faults.py has a quick case")
 
 
 def start(rl, *flags):
@@ -89,7 +89,6 @@ def expect_policy(run, result, step):
     succeed(run.islands, "verify", result, "--deep")
 
 
-@slow
 def test_a_remote_trainer_whose_judge_stays_away_delivers_its_last_round(numpy_rl, lab):
     run = start(numpy_rl, *ON_HOST, "--recover-timeout", "0")
     assert "no trained round is saved" in lab("export", "cuts", "--out", "early").stderr
@@ -125,7 +124,6 @@ def test_a_run_that_loses_its_last_rollout_island_delivers_its_last_round(numpy_
     assert "no result" not in run.logs() + lab("status", "cuts").stdout
 
 
-@slow
 def test_a_killed_trainer_continues_from_its_cut_in_a_new_folder(numpy_rl, lab):
     run = start(numpy_rl, *ON_HOST, *OFTEN)
     saved = run.until(lambda: newest(run.folder), "a cut")
@@ -137,7 +135,6 @@ def test_a_killed_trainer_continues_from_its_cut_in_a_new_folder(numpy_rl, lab):
     assert len(list((run.folder / "islands/0/snapshots").iterdir())) == 2
 
 
-@slow
 @pytest.mark.parametrize("mode", ["async", "strict"])
 def test_one_of_two_trainers_gets_its_cut_back_and_their_merge_is_delivered(numpy_rl, lab, mode):
     fleet = ("--gpu", "ssh:1xcpu@box1,ssh:1xcpu@box2", "--rl-sync-mode", mode)
@@ -155,7 +152,6 @@ def test_one_of_two_trainers_gets_its_cut_back_and_their_merge_is_delivered(nump
     assert manifest["checkpoint"]["global_step"] == run.step()
 
 
-@slow
 def test_a_cost_limit_that_is_reached_while_the_trainer_restarts_delivers_its_cut(numpy_rl, lab):
     # A dollar a second, and ten minutes are reserved for the end.
     (lab.home / "hosts.yaml").write_text("- {host: box1, gpu: 1xcpu, price: 3600}\n")
@@ -172,7 +168,6 @@ def test_a_cost_limit_that_is_reached_while_the_trainer_restarts_delivers_its_cu
     expect_policy(run, run.output, newest(run.folder))
 
 
-@slow
 def test_the_loss_of_head_and_trainer_together_costs_no_stored_cut(numpy_rl, lab):
     store = lab.folder / "store"
     run = start(numpy_rl, *ON_HEAD, *OFTEN, "--control-store", store)
@@ -192,7 +187,6 @@ def test_the_loss_of_head_and_trainer_together_costs_no_stored_cut(numpy_rl, lab
     assert rounds_of(run.output) == newest(store, manifests) > saved
 
 
-@slow
 def test_without_a_store_the_cut_comes_here_and_goes_to_the_next_head(numpy_rl, lab):
     run = start(numpy_rl, *ON_HEAD)
     succeed(lab, "stop-run", "cuts")
@@ -202,7 +196,6 @@ def test_without_a_store_the_cut_comes_here_and_goes_to_the_next_head(numpy_rl, 
     assert resumed_from(run) == last
 
 
-@slow
 def test_an_orphaned_node_keeps_its_cut_for_the_next_one(numpy_rl, lab):
     run = start(
         numpy_rl, *ON_HOST, "--orphan-timeout", "15", "--lease-ms", "15000", "--max-alone", "1"
@@ -217,7 +210,6 @@ def test_an_orphaned_node_keeps_its_cut_for_the_next_one(numpy_rl, lab):
     assert resumed_from(run) == saved and not newest(home, rescued)
 
 
-@slow
 def test_a_sharded_trainer_of_two_nodes_resumes_and_delivers_all_shards(rl, lab):
     stores = ("--rl-store", lab.folder / "samples", "--rl-checkpoint-store", lab.folder / "copies")
     layout = ("--gpu", "local:2x1xcpu", "--tuning", "full", "--shard", "fsdp")

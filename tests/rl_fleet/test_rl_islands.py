@@ -184,6 +184,7 @@ def test_strict_islands_hold_one_policy_whenever_one_or_the_syncer_is_killed(
     assert ledger(fleet, capsys) == [2 * max(one) for one in found]
 
 
+@pytest.mark.slow(reason="restarts a trainer")
 def test_a_run_ends_when_more_rewards_fail_than_the_limit_allows(tmp_path, model):
     """About 7 % fail, which the default limit allows."""
     flags = ("--rl-rounds=4", "--rollout-batch-size=16", "--reward-function=rewards:mixed")

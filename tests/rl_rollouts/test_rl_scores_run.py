@@ -18,6 +18,7 @@ def right(sample):
 """
 
 
+@pytest.mark.slow(reason="a whole run; test_rl_scores.py has the quick cases")
 def test_status_and_summary_show_what_a_score_consists_of(numpy_rl):  # noqa: F811
     folder = numpy_rl.lab.folder
     (folder / "judge.py").write_text(JUDGE)

@@ -38,6 +38,7 @@ def test_trace_shows_rounds_and_replays() -> None:
     assert lines[:-1] == second.stdout.splitlines()[:-1]
 
 
+@pytest.mark.slow(reason="a long simulation")
 def test_plan_reports_rates_and_draws_a_timeline(tmp_path: Path) -> None:
     html, png = tmp_path / "plan.html", tmp_path / "plan.png"
     more = ["--mtbf", "20m", "--hours", "0.5", "--step", "0.5s"]
