@@ -35,7 +35,8 @@ function(yeto_run_build_step folder)
   execute_process(COMMAND ${ARGN} WORKING_DIRECTORY "${folder}"
     RESULT_VARIABLE failed OUTPUT_VARIABLE output ERROR_VARIABLE output)
   if(failed)
-    message(FATAL_ERROR "${output}\nThe downloaded ${LIB_TITLE} did not build in ${folder}.")
+    message(NOTICE "${output}")
+    message(FATAL_ERROR "The downloaded ${LIB_TITLE} did not build in ${folder}.")
   endif()
 endfunction()
 

@@ -89,11 +89,15 @@ def debian_files(apt, name, package, folder):
     unpacked.mkdir(parents=True)
     subprocess.run([*apt, "source", "--download-only", package], cwd=folder, check=True)
     (archive,) = (path for path in folder.glob("*.orig.tar.*") if path.suffix != ".asc")
-    if name not in ("asio", "chartjs"):
+    if name not in ("asio", "zlib", "chartjs"):
         return [archive]
     subprocess.run(["tar", "-xf", archive, "--strip-components=1", "-C", unpacked], check=True)
     if name == "asio":
         return [Path(shutil.make_archive(folder / "nested", "gztar", folder, "top"))]
+    if name == "zlib":  # Debian removes a file for Windows that the CMake project lists.
+        (unpacked / "win32").mkdir()
+        (unpacked / "win32/zlib1.rc").touch()
+        return [Path(shutil.make_archive(folder / "whole", "gztar", unpacked.parent, name))]
     return [Path("/usr/share/javascript/chart.js/chart.min.js"), unpacked / "LICENSE.md"]
 
 

@@ -81,6 +81,7 @@ def machine(tmp_path, packed, build_env):
     return Machine(tmp_path, packed, build_env)
 
 
+@pytest.mark.slow(reason="a variant of packing, with a build by pip")
 def test_an_editable_installation_runs_and_is_packed_like_any_other(tmp_path, packed, build_env):
     clone, python = tmp_path / "yeto", tmp_path / "venv/bin/python"
     shutil.copytree(ROOT / "python/yeto", clone / "python/yeto")
