@@ -438,6 +438,7 @@ def test_the_check_reports_the_same_as_for_torch(lab: Lab, heldout_file, capsys)
     for backend in ("mlx", "torch"):
         assert main([*line, f"--island-backend={backend}"]) == 0
         reports.append(json.loads(capsys.readouterr().out))
+    del reports[1]["cuda_packages"]  # MLX uses none of them.
     assert reports[0] == reports[1]
 
 
