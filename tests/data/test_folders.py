@@ -42,6 +42,8 @@ def read(source, **flags):
         ("", "train-01-of-02.jsonl", "more.jsonl", True),
         ("", "nutrition.jsonl strength_training.jsonl", "", False),
         ("", "nutrition/a.jsonl strength_training/b.jsonl", "", False),
+        ("", "nutrition.jsonl strength_training.jsonl", "blood_testing.jsonl", False),
+        ("", "chat_train/a.jsonl", "chat_test/b.jsonl more.jsonl", True),
         ("", "chat_train.jsonl", "chat_test.jsonl more.jsonl", True),
         ("", "my_training/a.jsonl", "test.jsonl", False),
         ("", "a.jsonl", "b.xlsx", True),
@@ -75,7 +77,7 @@ def test_an_earlier_run_keeps_all_its_files(tmp_path):
     [
         ("test valid", "test valid", "test valid"),
         ("train valid", "train", "valid"),
-        ("more valid", "more", "more valid"),
+        ("more valid", "more", "valid"),
         ("more strength_training", "strength_training", "more strength_training"),
     ],
 )
@@ -88,7 +90,7 @@ def test_held_out_data_does_not_ask_for_a_train_split(names, in_version_3, in_ve
 
 def test_a_node_that_gets_only_the_chosen_files_reads_them_all():
     rng, words = random.Random(0), ["train", "test", "val", "data", "x", "1_dev", "train-test"]
-    words.append("my_training")
+    words += ["my_training", "my_test", "blood_testing"]
     ends = [".csv", ".jpg", "-00000-of-00001.csv"]
     for _ in range(2000):
         names = sorted(

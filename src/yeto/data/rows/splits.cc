@@ -2,6 +2,7 @@
 #include "yeto/data/rows/splits.h"
 
 #include <algorithm>
+#include <map>
 #include <set>
 
 #include "yeto/base/format.h"
@@ -73,18 +74,43 @@ SplitNames splits_by_file(const std::string& name, FolderKind kind) {
   return splits_in(name.substr(name.rfind('/') + 1));
 }
 
-// True for train/a.jsonl and train-01-of-02.jsonl, but not for strength_training.jsonl.
-bool is_called_train(const std::string& name) {
+// True for train/a.jsonl and test-01-of-02.jsonl, but not for strength_training.jsonl. A plain
+// "training" may be a topic too.
+bool is_called_a_split(const std::string& name) {
   return std::ranges::any_of(split(name, '/'), [](const std::string& part) {
     std::vector<std::string> words = words_in_path(part.substr(0, part.find('.')));
     std::erase(words, "of");
-    return words.size() == 1 && words.front() == "train";
+    return words.size() == 1 && (words.front() == "train" || is_named_held_out(words.front()));
   });
 }
 
-// Whether a file with these splits shows that its folder is meant to have splits.
-bool is_clear_split(const std::string& name, const SplitNames& splits) {
-  return !splits.empty() && (splits != SplitNames{"train"} || is_called_train(name));
+// The words beside a split's name: "chat" for chat_train.jsonl and for chat_test/a.jsonl.
+std::vector<std::string> topic_of(const std::string& name) {
+  for (const std::filesystem::path& part : std::filesystem::path(name).replace_extension()) {
+    std::vector<std::string> words = words_in_path(part.string());
+    if (std::erase_if(words, [](const std::string& one) { return !splits_in(one).empty(); }) > 0) {
+      return words;
+    }
+  }
+  return {};
+}
+
+// Whether the names show that the folder is meant to have splits. strength_training.jsonl and
+// blood_testing.jsonl do not.
+bool has_clear_splits(const std::vector<std::string>& names, const std::vector<SplitNames>& splits,
+                      FolderKind kind) {
+  std::map<std::vector<std::string>, SplitNames> by_topic;
+  for (std::size_t i = 0; i < names.size(); ++i) {
+    if (splits[i].empty()) {
+      continue;
+    }
+    const SplitNames& first = by_topic.try_emplace(topic_of(names[i]), splits[i]).first->second;
+    if (first != splits[i] || is_called_a_split(names[i]) ||
+        !splits_by_shard(names[i], kind).empty()) {
+      return true;
+    }
+  }
+  return false;
 }
 
 // The Hub stops at the first rule that finds any split, so a test.jsonl would hide the data.jsonl
@@ -94,17 +120,16 @@ std::vector<SplitNames> assign_splits(const std::vector<std::string>& names, Rec
                                       FolderKind kind) {
   std::vector<SplitNames> out(names.size());
   bool has_train = false;
-  bool is_clear = !version.has(Behavior::kClearSplitsOnly);
   for (const auto rule : {splits_by_shard, splits_by_folder, splits_by_file}) {
     for (std::size_t i = 0; i < names.size(); ++i) {
       if (out[i].empty()) {
         out[i] = rule(names[i], kind);
-        is_clear |= is_clear_split(names[i], out[i]);
         has_train |= std::ranges::any_of(
             out[i], [](const std::string& one) { return one.starts_with("train"); });
       }
     }
-    if (has_train && is_clear) {
+    if (has_train &&
+        (!version.has(Behavior::kClearSplitsOnly) || has_clear_splits(names, out, kind))) {
       return out;
     }
   }
@@ -114,23 +139,15 @@ std::vector<SplitNames> assign_splits(const std::vector<std::string>& names, Rec
   return out;
 }
 
-// All files, except those that are named as training data beside a held-out split.
+// The files of the validation and test splits, or all files if there are no such splits.
 Split choose_held_out(const std::vector<std::string>& names, FolderKind kind) {
-  std::vector<SplitNames> named;
-  bool has_held_out = false;
+  Split out{"validation", {}, {}, {}};
   for (const std::string& name : names) {
     SplitNames splits = splits_by_folder(name, kind);
     splits.merge(splits_by_file(name, kind));
-    has_held_out |= splits.size() > splits.count("train");
-    named.push_back(std::move(splits));
+    (splits.size() > splits.count("train") ? out.chosen : out.other_splits).push_back(name);
   }
-  Split out;
-  out.name = has_held_out ? "validation" : "";
-  for (std::size_t i = 0; i < names.size(); ++i) {
-    const bool is_left_out = has_held_out && named[i] == SplitNames{"train"};
-    (is_left_out ? out.other_splits : out.chosen).push_back(names[i]);
-  }
-  return out;
+  return out.chosen.empty() ? Split{"", names, {}, {}} : out;
 }
 
 }  // namespace
