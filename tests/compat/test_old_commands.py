@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import pytest
 from shared import warm_start
+from shared.engine_envs import LOOPBACK_ONLY
 from shared.releases import stored_files
 
 
@@ -57,8 +58,9 @@ def inputs(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def yeto(inputs: Path, line: str) -> str:
     variables = {"YETO_HOME": str(inputs / "home"), "PYTHONPATH": warm_start.python_path()}
+    prefix = LOOPBACK_ONLY if "--offline" in line else []
     done = subprocess.run(
-        [os.environ["YETO_BIN"], *line.split()],
+        [*prefix, os.environ["YETO_BIN"], *line.split()],
         cwd=inputs,
         env=os.environ | variables,
         capture_output=True,
@@ -139,6 +141,17 @@ def test_a_new_run_gives_each_device_of_unequal_islands_a_micro_batch(inputs: Pa
     assert plan_of(report) == Plan(96, 24, 3e-4, "gradients")
 
 
+def test_the_planner_counts_a_micro_batch_for_each_rented_device(inputs: Path) -> None:
+    def worth_with_gradients(flags: str) -> float:
+        job = f"--model model --gpu 2*nebius:1xh100@eu-north1 {MICRO_BATCH} {flags}"
+        text = yeto(inputs, f"shape --offline {job}")
+        (worth,) = re.findall(r"gradients(?::| would be) worth ([\d,.]+)", text)
+        return float(worth.replace(",", ""))
+
+    expected = worth_with_gradients("--global-batch-size 16")
+    assert worth_with_gradients("") == pytest.approx(expected, rel=0.02)
+
+
 @pytest.mark.parametrize("version", [2, 3, 4])
 def test_a_held_out_folder_needs_no_train_split(inputs: Path, version: int) -> None:
     line = f"--gpu local:1xcpu --data rows.jsonl --val-data heldout --recipe-version {version}"
@@ -161,3 +174,5 @@ def test_a_resumed_run_keeps_its_rows_and_batch(
     yeto(inputs, f"verify {name} --deep --data topics --data heldout")
     again = f"{job} --local-steps 4 --resume-from {name} --allow-weights-only"
     assert plan_of(dry_run(inputs, again)) == plan
+    smaller_passes = again.replace("--micro-batch-size 4", "--micro-batch-size 2")
+    assert plan_of(dry_run(inputs, smaller_passes)) == plan

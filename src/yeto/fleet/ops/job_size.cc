@@ -31,6 +31,9 @@ DataSize data_size_of(const Launch& launch, const ModelShape& model) {
   if (out.batch && check.gradient_batch_tokens && !model.is_diffusion()) {
     out.sample_tokens = *check.gradient_batch_tokens / *out.batch;
   }
+  if (const std::int64_t rows = check.trainable_rows.value_or(0); rows > 0 && check.tokens) {
+    out.example_tokens = static_cast<double>(*check.tokens) / static_cast<double>(rows);
+  }
   if (check.steps) {
     out.steps = static_cast<double>(*check.steps);
   }

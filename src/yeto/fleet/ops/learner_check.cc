@@ -10,6 +10,7 @@
 #include "yeto/data/build/report.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/run/commands.h"
+#include "yeto/fleet/shape/exchange.h"
 #include "yeto/fleet/spec/conflicts.h"
 
 namespace yeto::fleet::ops {
@@ -122,11 +123,14 @@ void freeze_stop_tokens_if_mixed(RunRecord& record) {
 void set_min_global_batch(Launch& launch) {
   RunRecord& record = launch.record;
   FlagValues& flags = record.flags;
-  const bool is_batch_given = flags.has("global-batch-size") ||
-                              flags.has("min-global-batch-size") || flags.has("batch-tokens") ||
-                              flags.text("grad-accum") != "auto";
-  if (is_batch_given || !config::exchanges_gradients(flags) || config::is_rl(flags) ||
-      config::is_diffusion(flags) || !config::recipe_has(flags, Behavior::kMicroBatchMinimum)) {
+  if (!config::exchanges_gradients(flags) || !batch_follows_micro_batch(flags)) {
+    return;
+  }
+  if (launch.start && launch.start->mode == "resume") {  // The batch must stay the parent's.
+    const std::string before = told_by(launch.start->parent, "min_global_batch_size").value_or("");
+    if (number_of(before)) {
+      set_by_rule(flags, "min-global-batch-size", before);
+    }
     return;
   }
   double sequences = 0;

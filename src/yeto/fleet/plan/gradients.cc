@@ -71,7 +71,10 @@ Together step_together(std::span<const Pace> islands, const Exchange& exchange,
   out.round_trip_s /= rate;
   out.batch = exchange.batch > 0 ? exchange.batch : std::round(own_tokens / exchange.sample_tokens);
   out.batch_min = kSamplesPerGpuMin * gpus;
-  const double tokens = std::max(out.batch, 1.0) * exchange.sample_tokens;
+  const double least = exchange.samples_per_gpu * gpus;
+  const double tokens =
+      std::max(std::max(out.batch, 1.0) * exchange.sample_tokens, least * exchange.example_tokens);
+  out.batch = std::max(out.batch, least);
   const double computing_s = tokens / (rate * std::clamp(out.batch / gpus, 1 / gpus, 1.0));
   if (out.batch >= out.batch_min && !exchange.lockstep && exchange.max_lag > 0) {
     out.stale_share = std::min(out.round_trip_s / computing_s, 0.5);

@@ -43,6 +43,9 @@ struct Exchange {
   bool gradients = false;
   double batch = 0;  // Samples of a gradient step; 0: the islands' own steps together.
   double sample_tokens = 1;
+  // The batch has at least so many samples for each GPU, which then shrink down to one example.
+  double samples_per_gpu = 0;
+  double example_tokens = 1;
   double bytes_both() const { return values * (bytes_up + bytes_down); }
 };
 

@@ -4,6 +4,7 @@
 #include <algorithm>
 
 #include "yeto/base/format.h"
+#include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/spec/backends.h"
 
@@ -99,6 +100,14 @@ ExchangeChoice exchange_on_own_machines(const FlagValues& flags) {
   return {true, "all islands are on this machine, so they can share every step"};
 }
 
+bool batch_follows_micro_batch(const FlagValues& flags) {
+  const bool is_batch_given = flags.has("global-batch-size") ||
+                              flags.has("min-global-batch-size") || flags.has("batch-tokens") ||
+                              flags.text("grad-accum") != "auto";
+  return !is_batch_given && !config::is_rl(flags) && !config::is_diffusion(flags) &&
+         config::recipe_has(flags, Behavior::kMicroBatchMinimum);
+}
+
 void allow_exchanges(const FlagValues& flags, ShapeAnswer& answer, TrafficFreedom& freedom) {
   std::optional<ExchangeChoice> choice = exchange_by_flags(flags);
   const DataSize& data = answer.data;
@@ -118,6 +127,11 @@ void allow_exchanges(const FlagValues& flags, ShapeAnswer& answer, TrafficFreedo
   Workload gradients = workload_with(flags, "gradients", answer);
   gradients.exchange.batch = batch;
   gradients.exchange.sample_tokens = data.sample_tokens.value_or(job.train.seq_len);
+  if (batch_follows_micro_batch(flags)) {
+    Exchange& exchange = gradients.exchange;
+    exchange.samples_per_gpu = number_of(flags.text("micro-batch-size")).value_or(0);
+    exchange.example_tokens = std::min(exchange.sample_tokens, data.example_tokens.value_or(1));
+  }
   freedom.gradients = {gradients.exchange, gradients.copies.checkpoint_every_s,
                        head_usd_h(flags, gradients, job.syncer_cloud), choice.has_value()};
   job.exchange = workload_with(flags, "weights", answer).exchange;

@@ -22,6 +22,9 @@ std::optional<ExchangeChoice> exchange_by_flags(const FlagValues& flags);
 // For a launch on the user's own machines, which makes no estimate.
 ExchangeChoice exchange_on_own_machines(const FlagValues& flags);
 
+// Whether, with gradients, the automatic global batch grows to one micro-batch for each device.
+bool batch_follows_micro_batch(const FlagValues& flags);
+
 // Says in `freedom` which exchanges the planner may choose, and gives the job that of weights.
 void allow_exchanges(const FlagValues& flags, ShapeAnswer& answer, TrafficFreedom& freedom);
 

@@ -18,12 +18,13 @@ struct ShapeAnswer;
 
 // What has been counted of the data.
 struct DataSize {
-  std::optional<double> tokens = {};         // Of all epochs.
-  std::optional<double> steps = {};          // Optimizer steps per island.
-  std::optional<double> examples = {};       // The images or clips of a diffusion job.
-  std::optional<double> batch = {};          // The global batch of gradient exchange, in samples.
-  std::optional<double> sample_tokens = {};  // Their mean length, for text.
-  std::optional<double> image_tokens = {};   // As in TrainShape.
+  std::optional<double> tokens = {};          // Of all epochs.
+  std::optional<double> steps = {};           // Optimizer steps per island.
+  std::optional<double> examples = {};        // The images or clips of a diffusion job.
+  std::optional<double> batch = {};           // The global batch of gradient exchange, in samples.
+  std::optional<double> sample_tokens = {};   // Their mean length, for text.
+  std::optional<double> example_tokens = {};  // The mean length of a row of text.
+  std::optional<double> image_tokens = {};    // As in TrainShape.
   std::optional<double> image_share = {};
 };
 
