@@ -177,6 +177,9 @@ Status Plan::Impl::refill(std::size_t bins) {
 void Plan::Impl::arrange(const Positions& range) {
   found_.resize(range.count);
   order_.fill(range, found_);
+  for (const std::uint32_t sample : found_) {  // In a shuffled order, each one misses the cache.
+    __builtin_prefetch(&samples_->all()[sample]);
+  }
   Item item;
   item.piece.epoch = static_cast<std::uint32_t>(range.epoch);
   item.piece.position = range.first;

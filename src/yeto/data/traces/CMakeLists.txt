@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(data/traces
   SOURCES rationale_json.cc report_json.cc
-  WARM atif.cc conversation.cc convert.cc events.cc pattern.cc row_file.cc trace_file.cc
-  HOT redactor.cc word_finder.cc
+  WARM atif.cc convert.cc events.cc pattern.cc row_file.cc trace_file.cc
+  HOT conversation.cc redactor.cc word_finder.cc
   DEPS bridge data/rows
   PRIVATE_LIBS yeto::dep::json yeto::dep::pcre2
   TESTS redactor_test.cc traces_test.cc
