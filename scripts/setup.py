@@ -18,6 +18,7 @@ Standard library only.
 from __future__ import annotations
 
 import argparse
+import atexit
 import fcntl
 import os
 import shutil
@@ -148,6 +149,14 @@ def install_yeto(
     say.doing(f"yeto installed ({time.monotonic() - begin:.0f} s)")
 
 
+def precompile_imports() -> None:
+    """Python compiles a library at its first import. This does so with the processor time that the
+    C++ compiler leaves, and ends with the set-up at the latest."""
+    code = "import os; os.nice(19); import peft, aiohttp.web, matplotlib.figure"
+    process = subprocess.Popen([str(PYTHON), "-c", code], stderr=subprocess.DEVNULL)
+    atexit.register(process.terminate)
+
+
 def runtime_packages(profile: str, say: Reporter) -> None:
     if profile == "build":
         return
@@ -155,6 +164,7 @@ def runtime_packages(profile: str, say: Reporter) -> None:
     python_packages("train", [TORCH, *extras(["rl"])], say)
     if profile == "demo":
         run([str(PYTHON), "scripts/demo_model.py"], "downloading the demo's model")
+        precompile_imports()
     if profile in ("diffusion", *TEST_PROFILES):
         python_packages("diffusion", [TORCH, *extras(["diffusion"])], say)
     if profile in TEST_PROFILES:

@@ -10,8 +10,9 @@ namespace yeto {
 
 std::string vformat(fmt::string_view text, fmt::format_args args);
 
+// Forwarding references would instantiate it again for each mix of variables and temporaries.
 template <class... Args>
-std::string strf(fmt::format_string<Args...> text, Args&&... args) {
+std::string strf(fmt::format_string<const Args&...> text, const Args&... args) {
   return ::yeto::vformat(text, fmt::make_format_args(args...));
 }
 

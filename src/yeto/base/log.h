@@ -19,7 +19,8 @@ bool log_enabled(LogLevel level);
 void set_log_level(LogLevel level);
 
 template <class... Args>
-void log(LogLevel level, std::string_view who, fmt::format_string<Args...> text, Args&&... args) {
+void log(LogLevel level, std::string_view who, fmt::format_string<const Args&...> text,
+         const Args&... args) {
   if (log_enabled(level)) {
     log_line(level, who, ::yeto::vformat(text, fmt::make_format_args(args...)));
   }

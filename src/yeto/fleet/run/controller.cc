@@ -53,7 +53,7 @@ std::map<int, int> highest_attempts(std::span<const JournalEntry> entries) {
 }
 
 template <class... Args>
-void say(LogLevel level, fmt::format_string<Args...> text, Args&&... args) {
+void say(LogLevel level, fmt::format_string<const Args&...> text, const Args&... args) {
   log_line(level, "controller", ::yeto::vformat(text, fmt::make_format_args(args...)));
 }
 
