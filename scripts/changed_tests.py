@@ -47,8 +47,9 @@ SUBJECTS = {
         "bridge/sky bridge/modal bridge/provider bridge/credentials",
     ),
     "compat": paths(
-        "base config artifact lineage wire data/tokens sync/jobs rl/buffer fleet/run",
-        "legacy _api _core py.typed",
+        "base config artifact lineage wire data/tokens sync/jobs rl/buffer fleet/run "
+        "data/rows fleet/ops fleet/shape/exchange",
+        "legacy _api _core py.typed learner/options learner/step_size",
         "python/src include",
     ),
     "dashboard": paths(python="report bridge/wandb"),
@@ -57,10 +58,11 @@ SUBJECTS = {
     "docs": paths("config/flags base/*.def", other="*.md docs examples"),
     "fleet": paths("fleet/run fleet/control fleet/ops fleet/sim", "bridge/notify"),
     "gpu": paths("fleet/plan/memory", "backends/torch tasks/causal_lm rl/trainers"),
-    "hosts": paths("fleet/node fleet/providers fleet/relay", "wheel host"),
+    "hosts": paths("fleet/node fleet/providers fleet/relay", "wheel host", "docker/join"),
     "install": paths(
-        python="wheel node_install",
-        other="cmake CMakeLists.txt pyproject.toml scripts/dist .github",
+        "fleet/control/boot",
+        "wheel node_install",
+        "cmake CMakeLists.txt pyproject.toml environment.yml scripts/setup scripts/dist .github",
     ),
     "layering": paths(other="*"),
     "learner": paths("sync/boundary", "learner preflight backends/torch"),
