@@ -62,8 +62,9 @@ RECIPES_HEAD = """\
 
 Generated from `src/yeto/base/recipe_behaviors.def` by `make docs`.
 
-Defaults and rules for data change only with a new `--recipe-version`. A new run gets the latest
-one, and a resumed run keeps its own. Pass the flag to keep what a script trains after an upgrade.
+Since 0.3.0, defaults and rules for data change only with a new `--recipe-version`.
+A new run gets the latest one, and a resumed run keeps its own.
+Pass the flag to keep what a script trains after an upgrade.
 Corrections of wrong results apply to all versions.
 
 Versions 1 and 2 are those of the two releases 0.1.0, 3 is that of 0.2.0, and 4 that of 0.3.0.
