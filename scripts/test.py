@@ -52,6 +52,7 @@ TIMES = ROOT / "tests" / "times"  # Of each test file, by stage.
 PYTEST_NO_TESTS = 5  # Its exit code.
 # The cloud lab is a stage, because its machines would leave other tests too little CPU time.
 LAB = "tests/cloud_lab"
+INSTALLS = ("tests/install", "tests/hosts")
 PROGRESS_SECONDS = 60
 TAIL_LINES = 80
 FUZZ_SECONDS = 10  # a turn of one target; `make check-all` gives each one turn
@@ -59,8 +60,6 @@ FUZZ_INPUTS = 10_000_000  # all targets together, by `make fuzz`
 MODULES = changed_tests.modules()
 # Their results must have the same bits on every processor.
 NUMERIC_MODULES = ["tensor", "codec", "merge"]
-# Their tests simulate hours of a run, which takes minutes without optimisation.
-SIMULATORS = ["sync/sim", "rl/sim", "fleet/sim"]
 # Those whose tests have threads.
 TSAN_MODULES = "base net sync/server sync/link sync/boundary fleet/relay fleet/control".split()
 
@@ -301,11 +300,11 @@ def fuzz_until(least: int, names: list[str], turn: Callable[[str], int]) -> Coun
     return Count(len(names) - len(failures), len(failures), failures=failures)
 
 
-def stage_fuzz(least: int = 1) -> Count:
-    folder = ROOT / "build" / "fuzz"
-    logged("fuzz", ["cmake", "--preset", "fuzz"])
+def stage_fuzz(preset: str, least: int = 1) -> Count:
+    folder = ROOT / "build" / preset
+    logged(preset, ["cmake", "--preset", preset])
     names = fuzz_targets(folder)
-    build("fuzz", names)
+    build(preset, names)
     programs = {name: next(p for p in folder.rglob(name) if p.is_file()) for name in names}
     return fuzz_until(least, names, lambda name: run_fuzz(name, programs[name]))
 
@@ -348,8 +347,7 @@ class Suites:
 
     def sanitizers(self, labels: list[str]) -> list[Stage]:
         parts = [
-            ("asan", "dev", [one for one in labels if one not in SIMULATORS]),
-            ("sim-asan", "asan", [one for one in labels if one in SIMULATORS]),
+            ("asan", "dev", labels),
             ("tsan", "tsan", [one for one in labels if one in TSAN_MODULES]),
         ]
         return [self.cpp(name, preset, chosen) for name, preset, chosen in parts if chosen]
@@ -367,19 +365,20 @@ class Suites:
     def check_all(self) -> list[Stage]:
         return [
             self.python("python-slow", "slow and not release"),
-            # Python tests often wait, and these two do not depend on timing.
+            # Python tests often wait, and this does not depend on timing.
             Stage("tidy", partial(linter, "tidy", "clang_tidy.py"), background=True),
-            Stage("includes", partial(build, "separate", ["all"]), background=True),
             self.cpp("searches", "wheel", MODULES, full_search=True),
             *self.sanitizers([*MODULES, "c"]),
-            Stage("fuzz", stage_fuzz),
+            Stage("fuzz", partial(stage_fuzz, "dev")),
         ]
 
     def check_release(self) -> list[Stage]:
         return [
-            self.python("installs", "release", f"--deselect={LAB}"),
+            self.python("installs", "release", *INSTALLS),
+            self.python("learning", "release", *(f"--deselect={one}" for one in (*INSTALLS, LAB))),
             self.python("cloud-lab", "release", LAB),
             Stage("aarch64", partial(stage_aarch64, self.record / "aarch64"), ("wheel",)),
+            Stage("includes", partial(build, "separate", ["all"])),
         ]
 
     def changed(self, base: str) -> list[Stage]:
@@ -416,7 +415,7 @@ def stages_of(arguments: argparse.Namespace) -> list[Stage]:
     wheel = Stage("wheel", stage_wheel)  # It has no record: the installed one may be outdated.
     if not arguments.stages:
         return [wheel, *stages]
-    fuzz = Stage("fuzz-inputs", partial(stage_fuzz, FUZZ_INPUTS))
+    fuzz = Stage("fuzz-inputs", partial(stage_fuzz, "fuzz", FUZZ_INPUTS))
     known = {stage.name: stage for stage in chain([wheel], *fixed.values(), stages, [fuzz])}
     wanted = arguments.stages.split(",")
     if unknown := [name for name in wanted if name not in known]:
@@ -476,7 +475,7 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     suite = parser.add_mutually_exclusive_group()
     for name, text in (
         ("check-all", "slow tests, long searches, sanitizers, clang-tidy and fuzzers"),
-        ("check-release", "clean installations, the cloud lab and the ARM build"),
+        ("check-release", "clean installations, long training runs, the cloud lab and the ARM build"),
     ):
         suite.add_argument(f"--{name}", dest="suite", action="store_const", const=name, help=text)
     suite.add_argument(

@@ -10,13 +10,12 @@ from pathlib import Path
 
 import pytest
 
+os.environ.setdefault("YETO_BIN", str(Path(sys.executable).with_name("yeto")))
 os.environ["HF_HUB_OFFLINE"] = "1"
 os.environ["YETO_HOME"] = _HOME = tempfile.mkdtemp(prefix="yeto-tests-")  # token caches
 os.environ["TOKENIZERS_PARALLELISM"] = "false"
 os.environ["OPENBLAS_NUM_THREADS"] = "1"  # else every process that imports NumPy starts a pool
-os.environ["OMP_NUM_THREADS"] = (
-    "1"  # on a busy machine, threads spin while they wait for each other
-)
+os.environ["OMP_NUM_THREADS"] = "1"  # on a busy machine, waiting threads spin
 os.environ["TRITON_INTERPRET"] = "1"  # read at its import, where it is installed
 
 pytest.register_assert_rewrite("shared")
@@ -40,10 +39,8 @@ COLD_STARTS = {
 @pytest.fixture(autouse=True)
 def settings_of_slow_tests(request, monkeypatch):
     names = {name.removeprefix("test_") for name in (request.path.stem, request.node.originalname)}
-    if names & COLD_STARTS and request.node.get_closest_marker("slow"):
-        monkeypatch.setattr(
-            "shared.warm_start.python_path", lambda: ""
-        )  # Processes start as for users.
+    if names & COLD_STARTS and any(map(request.node.get_closest_marker, ("slow", "release"))):
+        monkeypatch.setattr("shared.warm_start.python_path", lambda: "")
 
 
 @pytest.hookimpl(wrapper=True)

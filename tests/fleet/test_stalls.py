@@ -25,7 +25,7 @@ from numpy_backend import NumpyTrainer
 
 class TRAINER(NumpyTrainer):
     def step(self, batch, lr):
-        time.sleep(0.05)
+        time.sleep(0.05)  # The run must last long enough to be disturbed.
         self.has_stepped = True
         return super().step(batch, lr)
 
@@ -43,7 +43,7 @@ async def judge(sample):
     return len(sample.response) % 5
 
 async def slow(sample):
-    await asyncio.sleep(50)
+    await asyncio.sleep(50)  # Slow, but alive: longer than the stall timeout.
     return len(sample.response) % 5
 """
 

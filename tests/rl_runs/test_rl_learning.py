@@ -12,7 +12,7 @@ ROUNDS = 12
 LEARNED = 0.75
 
 
-@pytest.mark.slow(reason="trains a real model for minutes")
+@pytest.mark.release(reason="trains a real model for minutes")
 def test_the_score_rises_although_engine_and_trainer_are_killed(rl):  # noqa: F811
     model = runpy.run_path(str(ROOT / "scripts" / "demo_model.py"))["fetch"]()
     run = rl.start(

@@ -9,7 +9,7 @@ import pytest
 from shared.rl.rl_runs import EXAMPLE, RlRun, lab  # noqa: F401
 from shared.runs.cli_fakes import until
 
-pytestmark = pytest.mark.slow(reason="trains a model from scratch, for minutes")
+pytestmark = pytest.mark.release(reason="trains a model from scratch, for minutes")
 TASK = EXAMPLE / "arithmetic"
 
 

@@ -27,7 +27,7 @@ def word_problem(draw):
     return {"prompt": [{"role": "user", "content": text}], "answer": str(first + more)}
 
 
-@pytest.mark.slow(reason="two islands generate and train with a real model for many minutes")
+@pytest.mark.release(reason="two islands generate and train with a real model for many minutes")
 def test_two_islands_train_on_word_problems(rl, monkeypatch):  # noqa: F811
     monkeypatch.setattr("shared.runs.islands.LIMIT_S", 3600)
     model = runpy.run_path(str(ROOT / "scripts" / "demo_model.py"))["fetch"]()

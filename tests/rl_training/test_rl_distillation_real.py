@@ -29,7 +29,7 @@ def exact_kl(student, teacher, prompts):
     return (own.exp() * (own - theirs)).sum(-1)[running].mean().item()
 
 
-@pytest.mark.slow(reason="downloads 1 GB, and trains a real model for minutes")
+@pytest.mark.release(reason="downloads 1 GB, and trains a real model for minutes")
 def test_a_larger_model_lowers_the_held_out_kl(rl):  # noqa: F811
     folders = download(STUDENT), download(TEACHER)
     rl.lab.env["HF_HUB_OFFLINE"] = "1"  # The lab has no network.

@@ -12,7 +12,7 @@ __all__ = ["islands"]  # a fixture
 EXAMPLE = ROOT / "examples/images"
 
 
-@pytest.mark.slow(reason="downloads 0.5 GB, and trains a real model for minutes")
+@pytest.mark.release(reason="downloads 0.5 GB, and trains a real model for minutes")
 def test_smolvlm_learns_from_the_pictures(islands):
     task, data = runpy.run_path(str(EXAMPLE / "parcels.py")), islands.folder / "parcels"
     task["make"](data)
