@@ -31,8 +31,9 @@ set(YETO_COMMON_LIBRARIES yeto::dep::expected yeto::dep::fmt yeto::dep::json yet
 function(yeto_share_header_code target)
   target_compile_options(${target} PRIVATE
     "SHELL:-Xclang -fmodules-codegen" "SHELL:-Xclang -building-pch-with-obj")
-  # Some of that code is never used, and calls functions that no library has.
-  target_link_options(${target} INTERFACE LINKER:--gc-sections LINKER:--exclude-libs,lib${target}.a)
+  # Some of that code is never used, and calls functions that no library has. Without start-stop-gc,
+  # GNU ld would keep it for libFuzzer's tables.
+  target_link_options(${target} INTERFACE LINKER:--gc-sections,-z,start-stop-gc LINKER:--exclude-libs,lib${target}.a)
   # Its precompiled header holds paths of this clone, so it is not cached. The objects made with it
   # are: ccache reads the .sum file in its place, and still checks what each source includes.
   set_target_properties(${target} PROPERTIES CXX_COMPILER_LAUNCHER "")

@@ -458,7 +458,7 @@ TEST_F(SecurityTest, TwoRunsOnOnePortNeverMix) {
 
 TEST_F(SecurityTest, AFloodOfStrangersDoesNotKeepLearnersOut) {
   // A learner's own TLS handshake must fit into it.
-  options_.first_frame_timeout = (kEmulated ? 4000 : 100) * kMillisecond;
+  options_.first_frame_timeout = (kEmulated ? 4000 : (kSanitized ? 1000 : 100)) * kMillisecond;
   options_.max_unadmitted = 8;
   for (const bool tls : {false, true}) {
     if (tls) {
