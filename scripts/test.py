@@ -60,6 +60,8 @@ FUZZ_INPUTS = 10_000_000  # all targets together, by `make fuzz`
 MODULES = changed_tests.modules()
 # Their results must have the same bits on every processor.
 NUMERIC_MODULES = ["tensor", "codec", "merge"]
+# Their tests simulate hours of a run, which takes too long without optimisation.
+SIMULATORS = ["sync/sim", "rl/sim", "fleet/sim"]
 # Those whose tests have threads.
 TSAN_MODULES = "base net sync/server sync/link sync/boundary fleet/relay fleet/control".split()
 
@@ -347,7 +349,8 @@ class Suites:
 
     def sanitizers(self, labels: list[str]) -> list[Stage]:
         parts = [
-            ("asan", "dev", labels),
+            ("asan", "dev", [one for one in labels if one not in SIMULATORS]),
+            ("sim-asan", "asan", [one for one in labels if one in SIMULATORS]),
             ("tsan", "tsan", [one for one in labels if one in TSAN_MODULES]),
         ]
         return [self.cpp(name, preset, chosen) for name, preset, chosen in parts if chosen]
@@ -368,7 +371,7 @@ class Suites:
             # Python tests often wait, and this does not depend on timing.
             Stage("tidy", partial(linter, "tidy", "clang_tidy.py"), background=True),
             self.cpp("searches", "wheel", MODULES, full_search=True),
-            *self.sanitizers([*MODULES, "c"]),
+            *self.sanitizers([one for one in (*MODULES, "c") if one not in SIMULATORS]),
             Stage("fuzz", partial(stage_fuzz, "dev")),
         ]
 
@@ -378,6 +381,7 @@ class Suites:
             self.python("learning", "release", *(f"--deselect={one}" for one in (*INSTALLS, LAB))),
             self.python("cloud-lab", "release", LAB),
             Stage("aarch64", partial(stage_aarch64, self.record / "aarch64"), ("wheel",)),
+            *self.sanitizers(SIMULATORS),
             Stage("includes", partial(build, "separate", ["all"])),
         ]
 
@@ -475,7 +479,10 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     suite = parser.add_mutually_exclusive_group()
     for name, text in (
         ("check-all", "slow tests, long searches, sanitizers, clang-tidy and fuzzers"),
-        ("check-release", "clean installations, long training runs, the cloud lab and the ARM build"),
+        (
+            "check-release",
+            "clean installations, long training runs, the cloud lab and the ARM build",
+        ),
     ):
         suite.add_argument(f"--{name}", dest="suite", action="store_const", const=name, help=text)
     suite.add_argument(
