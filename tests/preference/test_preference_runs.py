@@ -85,7 +85,7 @@ def test_a_fleet_continues_from_an_sft_adapter(islands, mode, exchange):
     assert islands("merge", "--adapter=out", "--out=merged").returncode == 0
 
 
-@pytest.mark.slow(reason="trains SmolLM2-135M for minutes")
+@pytest.mark.release(reason="trains SmolLM2-135M for minutes")
 def test_the_example_learns(islands, monkeypatch):
     monkeypatch.syspath_prepend(EXAMPLE.parents[1])
     from scripts import demo_model
