@@ -86,8 +86,8 @@ bool is_called_a_split(const std::string& name) {
 
 // The words beside a split's name: "chat" for chat_train.jsonl and for chat_test/a.jsonl.
 std::vector<std::string> topic_of(const std::string& name) {
-  for (const std::filesystem::path& part : std::filesystem::path(name).replace_extension()) {
-    std::vector<std::string> words = words_in_path(part.string());
+  for (const std::string& part : split(name.substr(0, name.rfind('.')), '/')) {
+    std::vector<std::string> words = words_in_path(part);
     if (std::erase_if(words, [](const std::string& one) { return !splits_in(one).empty(); }) > 0) {
       return words;
     }
