@@ -32,7 +32,6 @@ ROWS = [{"messages": talk(f"{i}+{i}?", f"{2 * i}")} for i in range(5)]
 
 @pytest.fixture
 def environment(hub: Hub, s3: S3, tmp_path: Path) -> dict[str, str]:
-    assert os.environ.get("YETO_BIN"), "YETO_BIN must name the yeto executable"
     make_tokenizer("llama").save_pretrained(tmp_path / "model")
     places = {"YETO_HOME": str(tmp_path / "home"), "NO_COLOR": "1", "PYTHONPATH": NUMPY_ONLY}
     return s3.environment() | hub.environment(tmp_path / "hub") | places

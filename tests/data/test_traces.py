@@ -30,7 +30,6 @@ class Folder:
     """`yeto` in a folder of its own, without a network."""
 
     def __init__(self, path: Path) -> None:
-        assert os.environ.get("YETO_BIN"), "YETO_BIN must name the yeto executable"
         self.program = str(Path(os.environ["YETO_BIN"]).resolve())
         self.path = path
         self.env = dict(os.environ, YETO_HOME=str(path / "home"), NO_COLOR="1", HF_HUB_OFFLINE="1")
