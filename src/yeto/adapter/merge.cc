@@ -4,7 +4,6 @@
 #include <fcntl.h>
 
 #include <algorithm>
-#include <array>
 #include <atomic>
 #include <cerrno>
 #include <map>
@@ -12,7 +11,7 @@
 #include <sstream>
 #include <utility>
 
-#include "yeto/adapter/stop_token.h"
+#include "yeto/adapter/model_files.h"
 #include "yeto/adapter/tensor_maker.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/base/files.h"
@@ -26,20 +25,6 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr std::string_view kProgressName = "merge_progress.txt";
-constexpr std::string_view kNamedTemplates = "additional_chat_templates";
-constexpr std::array<std::string_view, 8> kTokenizerNames = {
-    "added_tokens", "chat_template",      "merges",    "sentencepiece",
-    "spiece",       "special_tokens_map", "tokenizer", "vocab"};
-
-bool is_tokenizer(const std::string& name) {
-  return std::ranges::any_of(kTokenizerNames, [&](auto start) { return name.starts_with(start); });
-}
-bool is_processor(const std::string& name) { return name.ends_with("processor_config.json"); }
-// What else a model needs beside its weights and configuration.
-bool is_companion(const std::string& name) {
-  return name == kGenerationConfigName || is_processor(name) || name.ends_with(".py") ||
-         name.starts_with("LICENSE") || name.starts_with("NOTICE");
-}
 
 // The draft is synced as a whole before it counts.
 Status write_draft_file(const fs::path& path, std::string_view text) {
@@ -265,42 +250,8 @@ class Merge {
     const ConfigChanges changes{job_.dtype,
                                 job_.plan.tied == "untie" ? std::optional(false) : std::nullopt,
                                 job_.plan.vocabulary};
-    YETO_TRY(write_draft_file(folder / "config.json", changed_config(job_.config, changes)));
     YETO_TRY(weights::write_index(folder, job_.shards));
-    YETO_TRY(copy_some(job_.base.path(), folder, is_companion));
-    YETO_TRY(copy_some(options_.adapter, folder, is_processor));  // It has the trained image size.
-    if (!job_.generation_config.empty()) {
-      YETO_TRY(write_draft_file(folder / kGenerationConfigName, job_.generation_config));
-    }
-    // A tokenizer's files belong together, so all are from one place.
-    const bool own = fs::exists(options_.adapter / "tokenizer_config.json");
-    const fs::path& tokenizer = own ? options_.adapter : job_.base.path();
-    YETO_TRY(copy_some(tokenizer, folder, is_tokenizer));
-    if (std::error_code error; fs::is_directory(tokenizer / kNamedTemplates, error)) {
-      fs::create_directory(folder / kNamedTemplates, error);  // A failure shows in the next step.
-      YETO_TRY(copy_some(tokenizer / kNamedTemplates, folder / kNamedTemplates,
-                         [](const std::string& name) { return name.ends_with(".jinja"); }));
-    }
-    const std::string of_base = read_chat_template(job_.base.path());
-    if (!of_base.empty() && read_chat_template(folder).empty()) {
-      return write_draft_file(folder / kChatTemplateName, of_base);
-    }
-    return Unit{};
-  }
-
-  // Links are followed: the Hub's cache is made of them.
-  static Status copy_some(const fs::path& from, const fs::path& to,
-                          bool (*wanted)(const std::string&)) {
-    std::error_code error;
-    for (fs::directory_iterator at(from, error), end; !error && at != end; at.increment(error)) {
-      const std::string name = at->path().filename().string();
-      if (wanted(name) && at->is_regular_file()) {
-        YETO_ASSIGN(const std::string text, read_text_file(at->path()));
-        YETO_TRY(write_draft_file(to / name, text));
-      }
-    }
-    return error ? Status(fail(io_error("cannot list folder", from.string(), error.value())))
-                 : Unit{};
+    return write_model_files(options_.adapter, job_.base.path(), folder, changes);
   }
 
   artifact::Manifest manifest_of(const Sha256& base) const {
