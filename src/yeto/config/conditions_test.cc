@@ -107,6 +107,8 @@ constexpr ConditionCase kConditionCases[] = {
      "--link=1Gbit,1ms --syncer-link=1Gbit --step=2s --tokens-per-step=9 --mtbf=1h --hours=2 "
      "--everything --timeline=a.html --seed=2",
      "--seeds=1..2", "without --params", "--params=1M"},
+    {kMerge, "--llama-cpp=l --gguf-check=1", "--adapter=a --out=o", "without --gguf",
+     "--adapter=a --out=o --gguf=f16"},
 };
 
 TEST(Conditions, EveryConditionalFlagWarnsOnlyWhereItHasNoEffect) {

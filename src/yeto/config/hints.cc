@@ -20,9 +20,7 @@ struct Hint {
 };
 
 constexpr std::string_view kGguf =
-    "Yeto writes safetensors, not GGUF: merge into a folder with --out DIR (yeto export also needs "
-    "--merge), then run llama.cpp's converter: python convert_hf_to_gguf.py DIR --outfile "
-    "model.gguf";
+    "to get a GGUF file, run: yeto merge --adapter RESULT --out DIR --gguf q8_0";
 
 // The first row counts whose flag the command has. Without a text, the hint is "use --FLAG".
 // clang-format off
