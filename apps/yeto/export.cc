@@ -29,6 +29,10 @@ Status check_flags(const config::FlagValues& values) {
                 "--version best is copied as it was saved and cannot be resharded", "--max-shard",
                 "remove --max-shard");
   }
+  if (values.given("rounding") && values.text("version") == "best" && !values.on("merge")) {
+    return fail(ErrorCode::kConflict, "--version best is copied as it was saved", "--rounding",
+                "remove --rounding");
+  }
   if (values.text("style") == "mlx" && values.on("merge")) {
     return fail(ErrorCode::kConflict, "--style mlx and --merge exclude each other", "",
                 "remove --style; mlx-lm loads a merged model as it is");
@@ -90,6 +94,7 @@ ops::Outcome<int> run_export(const VerbLine& line) {
   options.base = line.values.text("base");
   options.key = shared.key ? &*shared.key : nullptr;
   options.shard_bytes_max = shared.shard_bytes_max;
+  options.rounding = shared.rounding;
   options.workers = shared.workers;
   options.go_on = [] { return !interrupted(); };
   if (line.values.on("merge")) {

@@ -15,6 +15,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
 #include "yeto/bridge/cancel_scope.h"
+#include "yeto/fleet/ops/find_result.h"
 
 namespace yeto::apps {
 namespace {
@@ -57,29 +58,37 @@ class ProgressLine {
 ops::Outcome<int> run_merge(const VerbLine& line) {
   catch_interrupt();
   const bridge::CancelScope scope(interrupted);
-  YETO_ASSIGN(const adapter::MergeOptions options, merge_options(line.values));
+  YETO_ASSIGN(adapter::MergeOptions options, merge_options(line.values));
   const std::int64_t prompts = line.values.integer("check");
   // A missing Python is reported before the work, not after it.
   YETO_ASSIGN(const std::string python, prompts > 0 ? find_python() : Result<std::string>(""));
+  YETO_ASSIGN(options.adapter,
+              ops::find_result(line.values.text("adapter", line.name), terminal()));
   YETO_ASSIGN(const adapter::MergeJob job, adapter::prepare_merge(options));
+  if (prompts > 0 && job.whole_model) {
+    return fail(ErrorCode::kConflict, "--check needs an adapter, but this is a whole model",
+                options.adapter.string(),
+                "remove --check; yeto eval --against compares two models");
+  }
   adapter::MergeReport report;
   report.folder = options.out.string();
   report.written = !line.values.on("dry-run");
   if (report.written) {
-    YETO_TRY(merge_visibly(job, options));
+    YETO_ASSIGN(const artifact::Manifest manifest, merge_visibly(job, options));
+    report.merge = *manifest.merge;
     report.signer = options.key ? std::optional(options.key->public_key()) : std::nullopt;
     if (prompts > 0) {
       YETO_ASSIGN(report.check, adapter::check_logits(python, job, options, prompts));
     }
   }
   print_answer(line.json ? merge_json(job, report) : merge_text(job, report));
+  YETO_TRY(check_verdict(report));
   return 0;
 }
 
 Result<adapter::MergeOptions> merge_options(const config::FlagValues& values) {
   YETO_TRY(adapter::refuse_gguf(values.text("out")));
   adapter::MergeOptions out;
-  out.adapter = values.text("adapter");
   out.base = values.text("base");
   out.out = values.text("out");
   for (const DType dtype : {DType::kF32, DType::kBf16, DType::kF16}) {
@@ -87,6 +96,7 @@ Result<adapter::MergeOptions> merge_options(const config::FlagValues& values) {
       out.dtype = dtype;
     }
   }
+  out.rounding = adapter::rounding_named(values.text("rounding"));
   out.shard_bytes_max = static_cast<std::uint64_t>(values.integer("max-shard"));
   out.tied = values.text("tied") == "both"     ? adapter::TiedRule::kBoth
              : values.text("tied") == "refuse" ? adapter::TiedRule::kRefuse

@@ -22,6 +22,7 @@ void bind_mem(nanobind::module_& module);
 void bind_rl_buffer(nanobind::module_& module);
 void bind_sim(nanobind::module_& module);
 void bind_rl_delta(nanobind::module_& module);
+void bind_rounding(nanobind::module_& module);
 void bind_weights(nanobind::module_& module);
 
 }  // namespace yeto::python

@@ -46,5 +46,6 @@ NB_MODULE(_core, module) {
   yeto::python::bind_rl_buffer(module);
   yeto::python::bind_sim(module);
   yeto::python::bind_rl_delta(module);
+  yeto::python::bind_rounding(module);
   yeto::python::bind_weights(module);
 }

@@ -284,6 +284,16 @@ def nf4_dequantize(codes: Any, scales: Any, scale_codes: Any, mean: float, value
 def nf4_scale_levels() -> Any:
     """float32 [256]: what the scale codes stand for."""
 
+class _Rounder:
+    """Rounds trained values to 16 bits. `rounding` is a value of --rounding."""
+
+    def __init__(self, rounding: str) -> None: ...
+    def encode(self, tensor: str, first: int, trained: Any, base: Any, bf16: bool) -> Any:
+        """The bf16 or fp16 bytes (uint8 [2n]) of a tensor's values from position `first` on.
+        `trained` is float32 [n], and `base` has as many of their earlier values as are known."""
+    def summary(self) -> str | None:
+        """Says how much of the update is kept so far. None if nothing was rounded."""
+
 class ArtifactError(RuntimeError):
     """A folder cannot be sealed. Its text begins with `error[CODE]`."""
 

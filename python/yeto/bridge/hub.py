@@ -342,6 +342,21 @@ def model(id: str, revision: str) -> dict[str, Any]:
     return {"path": str(path), "commit": path.name}
 
 
+def _model_without_weights(id: str, revision: str) -> dict[str, Any]:
+    return {"path": str(download_model(id, revision or None, MODEL_FILES, weights=False))}
+
+
+def _result(id: str, revision: str) -> dict[str, Any]:
+    """As `model`, for an adapter too, and with all files that a manifest lists."""
+    found = model(id, revision)
+    names = ["adapter_model.safetensors"]
+    with suppress(OSError, ValueError, LookupError, TypeError):  # Its reader reports any damage.
+        names += map(glob.escape, parse_json(Path(found["path"], _MANIFEST).read_bytes())["files"])
+    with _guarded(id, "model"):
+        snapshot_download(id, revision=found["commit"], allow_patterns=names)
+    return found
+
+
 def model_config(id: str, revision: str) -> dict[str, Any]:
     """The path of a model's config.json in the Hub's cache, downloaded if missing."""
     with _guarded(id, "model"):
@@ -539,6 +554,8 @@ METHODS = {
     "resolve": resolve,
     "fetch": fetch,
     "model": model,
+    "model_without_weights": _model_without_weights,
+    "result": _result,
     "model_config": model_config,
     "repository": repository,
     "check_download": check_download,

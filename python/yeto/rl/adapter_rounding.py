@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Merging an adapter into 16-bit weights drops most of a small update. The engine then samples
-from another policy than the trained one, which importance sampling corrects for."""
+"""Merging an adapter into 16-bit weights adds noise that can exceed a small update. The engine then
+samples from another policy than the trained one, which importance sampling corrects for."""
 
 from dataclasses import replace
 
@@ -29,7 +29,7 @@ def correct_for_rounding(
                 effect = 'with importance_sampling = "off", nothing corrects for it'
             log.warning(
                 "every version of the adapter is merged into 16-bit weights, which is slow and "
-                f"rounds away small updates; {effect}. The cause: {cause}"
+                f"adds rounding noise; {effect}. The cause: {cause}"
             )
             break
     return spec

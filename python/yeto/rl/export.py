@@ -305,9 +305,13 @@ def _write_weights(tensors: dict[str, Any], folder: Path) -> None:
         import torch
         from huggingface_hub import save_torch_state_dict
 
+        from yeto.backends.torch._rounding import ResultRounding
+
         settings = _read_json(config := folder / "config.json")
         dtype = getattr(torch, settings.get("dtype") or settings.get("torch_dtype") or "float32")
-        save_torch_state_dict({name: one.to(dtype) for name, one in tensors.items()}, folder)
+        rounding = ResultRounding()
+        converted = {name: rounding.convert(name, one, dtype) for name, one in tensors.items()}
+        save_torch_state_dict(converted, folder)
     for path in folder.glob("*.safetensors"):
         shutil.copymode(config, path)  # safetensors makes its files readable for the owner only.
 

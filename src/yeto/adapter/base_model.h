@@ -2,6 +2,7 @@
 // Finds the model that an adapter belongs to. Thread-safe.
 #pragma once
 
+#include <cstdint>
 #include <filesystem>
 #include <string>
 
@@ -9,8 +10,16 @@
 
 namespace yeto::adapter {
 
+enum class ModelParts : std::uint8_t { kAll, kWithoutWeights };
+
 // The folder of a model. `place` is that folder, or a model of the Hub as org/name or
 // org/name@revision, which comes from its cache or is downloaded. kNotFound; errors of the Hub.
-Result<std::filesystem::path> find_model(const std::string& place);
+Result<std::filesystem::path> find_model(const std::string& place,
+                                         ModelParts parts = ModelParts::kAll);
+
+// Whether `place` has the form org/name[@revision], and is not a path on this machine.
+bool is_hub_id(const std::string& place);
+// The folder in the Hub's cache with an adapter or a model, and all files that its manifest lists.
+Result<std::filesystem::path> fetch_result(const std::string& hub_id);
 
 }  // namespace yeto::adapter

@@ -39,6 +39,9 @@ Status write_draft_file(const fs::path& path, std::string_view text) {
 class BaseCheck {
  public:
   explicit BaseCheck(const MergeJob& job) : expected_(job.manifest.base.tree_sha256) {
+    if (job.whole_model) {
+      return;  // Its files were compared with its manifest.
+    }
     thread_ = JoiningThread([this, &job] {
       found_ = artifact::base_digest(job.base.path(), job.base.files(),
                                      artifact::ran_base_code(job.manifest), &stopped_);
@@ -74,10 +77,13 @@ class BaseCheck {
 struct Progress {
   Sha256 inputs{};
   bool changed = false;  // some value differs from the base's
+  RoundingSums sums;
   artifact::Files files;
 
   std::string text() const {
     std::string out = strf("{} {}\n", hex(inputs), changed ? 1 : 0);
+    out += strf("{:.17g} {:.17g} {:.17g} {} {}\n", sums.update_squares, sums.error_squares,
+                sums.error_times_update, sums.nearest_values, sums.stochastic_values);
     for (const auto& [name, file] : files) {
       out += strf("{} {} {}\n", hex(file.sha256), file.bytes, name);
     }
@@ -87,7 +93,9 @@ struct Progress {
   bool read(const std::string& text) {
     std::istringstream lines(text);
     std::string digest;
-    if (!(lines >> digest >> changed) || digest != hex(inputs)) {
+    lines >> digest >> changed >> sums.update_squares >> sums.error_squares >>
+        sums.error_times_update >> sums.nearest_values >> sums.stochastic_values;
+    if (!lines || digest != hex(inputs)) {
       return false;
     }
     artifact::FileEntry file;
@@ -108,7 +116,7 @@ Sha256 inputs_of(const MergeJob& job, const MergeOptions& options) {
   Sha256Stream digest;
   const auto add = [&](std::string_view text) { digest.update(as_bytes_view(text)); };
   add(job.manifest.parent ? hex(job.manifest.parent->tree_sha256.value_or(Sha256{})) : "");
-  add(strf(" {} {}\n", options.nf4_base, job.plan.tied));
+  add(strf(" {} {} {}\n", options.nf4_base, job.plan.tied, static_cast<int>(options.rounding)));
   for (const weights::Shard& shard : job.shards) {
     add(shard.name);
     digest.update(shard.head.bytes);
@@ -160,6 +168,7 @@ class Merge {
       }
       progress_.files.clear();
       progress_.changed = false;
+      progress_.sums = {};
       draft.discard();
     }
     return artifact::Draft::begin(options_.out);
@@ -205,18 +214,21 @@ class Merge {
         bytes_ += progress_.files[shard.name].bytes;
       }
     }
-    if (!changed_ && !options_.allow_unchanged) {
+    if (!changed_ && !options_.allow_unchanged && !job_.whole_model) {
       return fail(ErrorCode::kModel,
                   strf("the adapter's changes are too small to alter any weight in {}",
                        dtype_word(job_.dtype)),
                   options_.adapter.string(), "use --dtype fp32, or train longer");
     }
     YETO_TRY(write_small_files(folder));
-    YETO_ASSIGN(const Sha256 base, check.wait(job_.base.path()));
+    artifact::Manifest manifest = result_manifest();
+    if (!job_.whole_model) {
+      YETO_ASSIGN(manifest.base.tree_sha256, check.wait(job_.base.path()));
+    }
     std::error_code ignored;
     fs::remove(folder / kProgressName, ignored);
     return draft.publish(
-        manifest_of(base),
+        std::move(manifest),
         {.digested = progress_.files, .rules = {}, .key = options_.key ? &*options_.key : nullptr});
   }
 
@@ -226,7 +238,8 @@ class Merge {
     std::vector<std::unique_ptr<TensorMaker>> makers;
     std::vector<std::size_t> ends;  // of each tensor's pieces
     for (const weights::TensorInfo& tensor : tensors) {
-      makers.push_back(std::make_unique<TensorMaker>(*by_name_.at(tensor.name), changed_));
+      makers.push_back(
+          std::make_unique<TensorMaker>(*by_name_.at(tensor.name), options_.rounding, changed_));
       ends.push_back((ends.empty() ? 0 : ends.back()) + makers.back()->pieces());
     }
     weights::Pieces pieces;
@@ -243,7 +256,13 @@ class Merge {
       return weights::Piece{
           shard.head.bytes.size() + tensors[at].begin + own * makers[at]->piece_bytes(), bytes};
     };
-    return weights::write_pieces(folder / shard.name, shard.head.bytes, pieces, options_.workers);
+    YETO_ASSIGN(
+        const weights::FileDigest written,
+        weights::write_pieces(folder / shard.name, shard.head.bytes, pieces, options_.workers));
+    for (const std::unique_ptr<TensorMaker>& maker : makers) {
+      progress_.sums += maker->rounding_sums();
+    }
+    return written;
   }
 
   Status write_small_files(const fs::path& folder) const {
@@ -251,13 +270,15 @@ class Merge {
                                 job_.plan.tied == "untie" ? std::optional(false) : std::nullopt,
                                 job_.plan.vocabulary};
     YETO_TRY(weights::write_index(folder, job_.shards));
-    return write_model_files(options_.adapter, job_.base.path(), folder, changes);
+    return write_model_files(options_.adapter, job_.base_files, folder, changes);
   }
 
-  artifact::Manifest manifest_of(const Sha256& base) const {
+  artifact::Manifest result_manifest() const {
     artifact::Manifest out = job_.manifest;
     out.kind = "merged-model";
-    out.base.tree_sha256 = base;
+    out.merge->rounding = progress_.sums.method();
+    out.merge->update_kept = progress_.sums.kept();
+    out.merge->rounding_noise = progress_.sums.noise();
     if (!job_.plan.tied.empty()) {
       out.merge->tied = job_.plan.tied;
     }

@@ -13,6 +13,7 @@
 #include <vector>
 
 #include "yeto/adapter/merge_plan.h"
+#include "yeto/adapter/rounding.h"
 #include "yeto/artifact/manifest.h"
 #include "yeto/artifact/signature.h"
 #include "yeto/base/result.h"
@@ -22,14 +23,15 @@ namespace yeto::adapter {
 // "bf16", "fp16" or "fp32".
 std::string_view dtype_word(DType dtype);
 
-// Yeto writes no GGUF. kUsage, with the commands that convert, for a name that ends in ".gguf".
+// kUsage, with the command that converts, for a name that ends in ".gguf".
 Status refuse_gguf(std::string_view target);
 
 struct MergeOptions {
-  std::filesystem::path adapter;
-  std::string base;  // a folder, or a model of the Hub; empty: what the adapter says
+  std::filesystem::path adapter;  // Or a whole model, which is copied with repaired files.
+  std::string base;               // a folder, or a model of the Hub; empty: what the adapter says
   std::filesystem::path out;
   std::optional<DType> dtype;  // of the result; none: each tensor keeps its own
+  Rounding rounding = Rounding::kAuto;
   std::uint64_t shard_bytes_max = 5'000'000'000;
   TiedRule tied = TiedRule::kUntie;
   bool allow_unchanged = false;  // Otherwise an adapter that changes no weight is refused.
@@ -45,10 +47,11 @@ struct MergeOptions {
 struct MergeJob {
   PeftAdapter adapter;
   artifact::Manifest manifest;  // of the result, as far as it follows from the adapter's
+  bool whole_model = false;     // There is no adapter, and `base` is the trained model itself.
   weights::ModelFolder base;
+  std::filesystem::path base_files;  // Has the tokenizer and configuration from before training.
   ModelConfig config;
   MergePlan plan;
-  std::string generation_config;  // The file's text; empty if the base's is copied.
   std::vector<weights::Shard> shards;
   std::uint64_t bytes = 0;         // of all tensors
   DType dtype = DType::kF32;       // of most of them

@@ -46,6 +46,7 @@ struct MergedTensor {
   std::vector<Change> changes;
   std::optional<bool> nf4;
   std::uint64_t nf4_parts = 1;  // So many equal runs of its values were quantized separately.
+  bool trained_whole = false;   // It is from a whole model, so its update is not known.
 };
 
 struct MergePlan {

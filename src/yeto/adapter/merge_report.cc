@@ -25,12 +25,30 @@ Result<LogitCheck> check_logits(const std::string& python, const MergeJob& job,
   }
   try {
     const Json json = parse_json(run.out);
-    return LogitCheck{json.at("prompts"), json.at("tokens"), json.at("largest"), json.at("mean"),
-                      json.at("equal_argmax")};
+    const auto if_known = [&](const char* key) {
+      return json.at(key).is_null() ? std::nullopt : std::optional(json.at(key).get<double>());
+    };
+    return LogitCheck{json.at("prompts"),         json.at("tokens"),
+                      json.at("largest"),         json.at("mean"),
+                      json.at("equal_argmax"),    if_known("effect_kept"),
+                      if_known("relative_error"), json.at("passed")};
   } catch (const Json::exception& problem) {
     return fail(ErrorCode::kProtocol,
                 std::string("cannot parse the result of the logit comparison: ") + problem.what());
   }
+}
+
+Status check_verdict(const MergeReport& report) {
+  if (!report.check || report.check->passed) {
+    return Unit{};
+  }
+  return fail(ErrorCode::kModel,
+              "the merged model was written, but it does not behave like base model plus adapter",
+              report.folder,
+              report.merge.tied == "both" ? "merge again without --tied both"
+              : report.merge.rounding == "nearest"
+                  ? "merge again with --rounding stochastic"
+                  : "serve the adapter itself, or merge and serve with --dtype fp32");
 }
 
 std::string merge_text(const MergeJob& job, const MergeReport& report) {
@@ -38,12 +56,20 @@ std::string merge_text(const MergeJob& job, const MergeReport& report) {
   for (const std::string& note : job.notes) {
     out += strf("note: {}\n", note);
   }
-  out += strf(
-      "{}: {} of {} tensors {} by the adapter; {} merged, {} replaced; {} of {} in {} file{}\n",
-      report.folder, job.plan.changed(), job.plan.tensors.size(),
-      report.written ? "changed" : "to be changed", job.plan.merged, job.plan.replaced,
-      human_bytes(static_cast<double>(job.bytes)), dtype_word(job.dtype), job.shards.size(),
-      job.shards.size() == 1 ? "" : "s");
+  std::string tensors =
+      strf("{} of {} tensors {} by the adapter; {} merged, {} replaced", job.plan.changed(),
+           job.plan.tensors.size(), report.written ? "changed" : "to be changed", job.plan.merged,
+           job.plan.replaced);
+  if (job.whole_model) {
+    tensors = strf("{} tensors {} from a whole model", job.plan.tensors.size(),
+                   report.written ? "copied" : "to be copied");
+  }
+  out += strf("{}: {}; {} of {} in {} file{}\n", report.folder, tensors,
+              human_bytes(static_cast<double>(job.bytes)), dtype_word(job.dtype), job.shards.size(),
+              job.shards.size() == 1 ? "" : "s");
+  if (const artifact::MergePart& merge = report.merge; merge.rounding) {
+    out += rounding_text(*merge.rounding, merge.update_kept, merge.rounding_noise) + "\n";
+  }
   if (report.signer) {
     out += strf("signed by the key {}\n", hex(*report.signer));
   }
@@ -53,6 +79,15 @@ std::string merge_text(const MergeJob& job, const MergeReport& report) {
         "same top token at {:.1f} % of {} positions\n",
         report.check->prompts, report.check->largest, report.check->mean,
         100 * report.check->equal_argmax, report.check->tokens);
+    out += strf("check {}: ", report.check->passed ? "passed" : "failed");
+    if (report.check->effect_kept && report.check->relative_error) {
+      out += strf(
+          "{:.0f} % of the adapter's effect on the logits is kept; the error is {:.2f} times "
+          "that effect\n",
+          100 * *report.check->effect_kept, *report.check->relative_error);
+    } else {
+      out += "the adapter has no measurable effect on these prompts\n";
+    }
   }
   return out;
 }
@@ -77,6 +112,9 @@ std::string merge_json(const MergeJob& job, const MergeReport& report) {
               {"trained_on", or_null(merge.trained_on)},
               {"merged_into", or_null(merge.merged_into)},
               {"tied", or_null(job.plan.tied)},
+              {"rounding", or_null(report.merge.rounding)},
+              {"update_kept", or_null(report.merge.update_kept)},
+              {"rounding_noise", or_null(report.merge.rounding_noise)},
               {"signer", report.signer ? Json(hex(*report.signer)) : Json()},
               {"notes", job.notes},
               {"check", nullptr}};
@@ -85,7 +123,10 @@ std::string merge_json(const MergeJob& job, const MergeReport& report) {
                     {"tokens", report.check->tokens},
                     {"largest", report.check->largest},
                     {"mean", report.check->mean},
-                    {"equal_argmax", report.check->equal_argmax}};
+                    {"equal_argmax", report.check->equal_argmax},
+                    {"effect_kept", or_null(report.check->effect_kept)},
+                    {"relative_error", or_null(report.check->relative_error)},
+                    {"passed", report.check->passed}};
   }
   return json_document(out);
 }

@@ -13,6 +13,11 @@ struct LogitCheck {
   double largest = 0;
   double mean = 0;
   double equal_argmax = 0;  // A share of the tokens.
+  // The share of the adapter's effect on the logits that the merged model has, and its error over
+  // that effect. Unknown if the adapter has no effect on the prompts.
+  std::optional<double> effect_kept;
+  std::optional<double> relative_error;
+  bool passed = false;
 };
 // Runs both models in Python after the merge. kSetup if that fails; kProtocol.
 Result<LogitCheck> check_logits(const std::string& python, const MergeJob& job,
@@ -21,9 +26,12 @@ Result<LogitCheck> check_logits(const std::string& python, const MergeJob& job,
 struct MergeReport {
   std::string folder;
   std::optional<artifact::PublicKey> signer;
+  artifact::MergePart merge;  // Of the written manifest.
   std::optional<LogitCheck> check;
   bool written = false;
 };
+// kModel if the report has a check that failed.
+Status check_verdict(const MergeReport& report);
 std::string merge_text(const MergeJob& job, const MergeReport& report);
 std::string merge_json(const MergeJob& job, const MergeReport& report);
 

@@ -149,27 +149,7 @@ Status check_unchanged(const fs::path& folder, const artifact::Manifest& manifes
   return Unit{};
 }
 
-}  // namespace
-
-std::string_view dtype_word(DType dtype) {
-  return dtype == DType::kBf16 ? "bf16" : dtype == DType::kF16 ? "fp16" : "fp32";
-}
-
-Status refuse_gguf(std::string_view target) {
-  if (!plain_name(target.substr(0, target.find_last_not_of('/') + 1)).ends_with(".gguf")) {
-    return Unit{};
-  }
-  return fail(ErrorCode::kUsage, "Yeto writes a folder of safetensors files, not GGUF",
-              strf("--out {}", target),
-              "merge into a folder with --out DIR (yeto export also needs --merge), then run "
-              "llama.cpp's converter: python convert_hf_to_gguf.py DIR --outfile model.gguf");
-}
-
-Result<MergeJob> prepare_merge(const MergeOptions& options) {
-  YETO_TRY(artifact::check_target(options.out));
-  YETO_TRY(artifact::refuse_diffusion_merge(
-      artifact::read_manifest(options.adapter).value_or(artifact::Manifest{})));
-  MergeJob job;
+Status plan_adapter_merge(const MergeOptions& options, MergeJob& job) {
   YETO_ASSIGN(job.adapter, open_adapter(options.adapter));
   YETO_ASSIGN(const artifact::Manifest trained, artifact::read_adapter_manifest(options.adapter));
   YETO_TRY(check_unchanged(options.adapter, trained));
@@ -180,12 +160,97 @@ Result<MergeJob> prepare_merge(const MergeOptions& options) {
   if (!job.manifest.base.id) {
     label_base(place, folder, job.manifest.base);
   }
+  job.base_files = folder;
   YETO_ASSIGN(job.config, read_model_config(folder));
   YETO_ASSIGN(job.base, open_base(folder, job.config));
   MergeRules rules{options.dtype, options.tied, {}, options.allow_unchanged};
   YETO_ASSIGN(rules.nf4, choose_values(options, trained, job));
   rules.nf4_experts = artifact::recipe_version_of(trained).has(Behavior::kQuantizedExperts);
   YETO_ASSIGN(job.plan, plan_merge(job.base, job.config, job.adapter, rules));
+  add_notes(job);
+  return Unit{};
+}
+
+// A manifest has no paths, so only a base model of the Hub is found without --base.
+Status find_base_files(const MergeOptions& options, const artifact::BasePart& base, MergeJob& job) {
+  job.base_files = options.adapter;
+  if (!options.base.empty()) {
+    YETO_ASSIGN(job.base_files, find_model(options.base, ModelParts::kWithoutWeights));
+    YETO_ASSIGN(const ModelConfig config, read_model_config(job.base_files));
+    if (!job.config.type.starts_with(config.type)) {  // It may be the base's text model alone.
+      return fail(
+          ErrorCode::kModel,
+          strf("the model is of type {}, but its base is of type {}", job.config.type, config.type),
+          options.base, "pass the model that it was trained from with --base PATH");
+    }
+  } else if (base.id) {
+    const Result<fs::path> found = find_model(own_base({}, base), ModelParts::kWithoutWeights);
+    job.base_files = found.value_or(options.adapter);
+    if (!found) {
+      job.notes.push_back(strf(
+          "the base model {} was not found; if this model is from Yeto 0.2 or older, pass --base "
+          "to restore its tokenizer files",
+          *base.id));
+    }
+  }
+  return Unit{};
+}
+
+// A whole model keeps its tensors, unless --dtype converts them.
+Status plan_model_copy(const MergeOptions& options, MergeJob& job) {
+  if (options.nf4_base || options.tied != TiedRule::kUntie) {
+    return fail(ErrorCode::kConflict,
+                "--nf4-base and --tied need an adapter, but this is a whole model",
+                options.adapter.string(), "remove them");
+  }
+  artifact::Manifest trained;
+  if (fs::exists(options.adapter / artifact::kManifestName)) {
+    YETO_ASSIGN(trained, artifact::read_manifest(options.adapter));
+    YETO_TRY(check_unchanged(options.adapter, trained));
+    job.manifest = artifact::child_of(trained, "merge");
+  }
+  job.manifest.merge.emplace();
+  YETO_ASSIGN(job.config, read_model_config(options.adapter));
+  YETO_ASSIGN(job.base, open_base(options.adapter, job.config));
+  for (const weights::TensorRef& source : job.base.tensors()) {
+    MergedTensor tensor{*source.info, source, {}, nullptr, {}, {}};
+    tensor.trained_whole = true;
+    if (options.dtype && is_weight_dtype(tensor.info.dtype)) {
+      tensor.info.dtype = *options.dtype;
+    }
+    job.plan.tensors.push_back(std::move(tensor));
+  }
+  if (trained.merge && !trained.merge->update_kept && trained.merge->merged_into &&
+      most_common(tensors_of(job.base)) != DType::kF32) {
+    job.notes.emplace_back(
+        "an earlier release merged this model, and may have rounded away a small update; merge "
+        "its adapter again to keep the update");
+  }
+  return find_base_files(options, trained.base, job);
+}
+
+}  // namespace
+
+std::string_view dtype_word(DType dtype) {
+  return dtype == DType::kBf16 ? "bf16" : dtype == DType::kF16 ? "fp16" : "fp32";
+}
+
+Status refuse_gguf(std::string_view target) {
+  if (!plain_name(target.substr(0, target.find_last_not_of('/') + 1)).ends_with(".gguf")) {
+    return Unit{};
+  }
+  return fail(ErrorCode::kUsage, "--out is a directory, not a GGUF file", strf("--out {}", target),
+              "to get a GGUF file, run: yeto merge RESULT --out DIR --gguf q8_0");
+}
+
+Result<MergeJob> prepare_merge(const MergeOptions& options) {
+  YETO_TRY(artifact::check_target(options.out));
+  YETO_TRY(artifact::refuse_diffusion_merge(
+      artifact::read_manifest(options.adapter).value_or(artifact::Manifest{})));
+  MergeJob job;
+  job.whole_model =
+      !fs::exists(options.adapter / kAdapterConfig) && fs::exists(options.adapter / "config.json");
+  YETO_TRY(job.whole_model ? plan_model_copy(options, job) : plan_adapter_merge(options, job));
   std::vector<weights::TensorInfo> infos;
   for (const MergedTensor& tensor : job.plan.tensors) {
     infos.push_back(tensor.info);
@@ -194,9 +259,7 @@ Result<MergeJob> prepare_merge(const MergeOptions& options) {
   YETO_TRY(artifact::check_room(options.out, job.bytes));
   job.dtype = most_common(infos);
   YETO_ASSIGN(job.shards, weights::plan_shards(std::move(infos), options.shard_bytes_max));
-  add_notes(job);
-  YETO_ASSIGN(Generation generation, choose_generation(options.adapter, folder));
-  job.generation_config = std::move(generation.config);
+  YETO_ASSIGN(Generation generation, choose_generation(options.adapter, job.base_files));
   if (!generation.note.empty()) {
     job.notes.push_back(std::move(generation.note));
   }

@@ -118,8 +118,9 @@ struct TensorMaker::Whole {
   std::vector<weights::Nf4Rounding> nf4;  // of each part
 };
 
-TensorMaker::TensorMaker(const MergedTensor& tensor, std::atomic<bool>& changed)
+TensorMaker::TensorMaker(const MergedTensor& tensor, Rounding rounding, std::atomic<bool>& changed)
     : tensor_(tensor),
+      rounding_(rounding),
       changed_(changed),
       as_is_(tensor.changes.empty() && !tensor.nf4 && !tensor.before &&
              tensor.info.dtype == tensor.source.info->dtype) {
@@ -141,6 +142,15 @@ TensorMaker::TensorMaker(const MergedTensor& tensor, std::atomic<bool>& changed)
   }
   pieces_ = (rows_ + piece_rows_ - 1) / piece_rows_;
   pieces_left_ = pieces_;
+  piece_sums_.resize(as_is_ ? 0 : pieces_);
+}
+
+RoundingSums TensorMaker::rounding_sums() const {
+  RoundingSums total;
+  for (const RoundingSums& sums : piece_sums_) {
+    total += sums;
+  }
+  return total;
 }
 
 TensorMaker::Rows TensorMaker::rows_of(std::size_t piece) const {
@@ -168,13 +178,13 @@ Result<ByteView> TensorMaker::make(std::size_t piece, Workspace& work) {
   std::call_once(prepared_, [this] { prepare(); });
   const std::shared_ptr<const Whole> whole = whole_;
   load(*whole, rows, work);
+  load_base(rows, work);
   for (std::size_t i = 0; i < tensor_.changes.size(); ++i) {
     add_change(tensor_.changes[i], whole->right[i], rows, work);
   }
   scale_outputs(*whole, rows, work);
   work.out.resize(rows.count * row_bytes_);
-  if (!encode_values(tensor_.info.dtype, work.values, work.out) &&
-      !artifact::is_clipping_bound(tensor_.info.name)) {
+  if (!encode(piece, work) && !artifact::is_clipping_bound(tensor_.info.name)) {
     return fail(not_finite(work));
   }
   if (tensor_.before && !changed_ && !equals_base(rows, work)) {
@@ -281,6 +291,29 @@ void TensorMaker::load(const Whole& whole, Rows rows, Workspace& work) const {
                                       std::span(work.values).subspan(at, count));
               });
   }
+}
+
+// Call it between load and add_change.
+void TensorMaker::load_base(Rows rows, Workspace& work) const {
+  if (!tensor_.before) {
+    work.base.clear();
+  } else if (tensor_.before->info == tensor_.source.info && tensor_.token_rows == nullptr) {
+    work.base = work.values;  // They may have passed through NF4, which is no part of the update.
+  } else {
+    read_base_values(*tensor_.before, rows.first * columns_, work.values.size(), work.base);
+  }
+}
+
+// False if a value is not finite.
+bool TensorMaker::encode(std::size_t piece, Workspace& work) {
+  if (!tensor_.before && !tensor_.trained_whole) {
+    return encode_values(tensor_.info.dtype, work.values, work.out);
+  }
+  const TrainedValues values{tensor_.info.name, rows_of(piece).first * columns_, work.values,
+                             work.base};
+  const auto sums = work.rounder.encode(values, tensor_.info.dtype, rounding_, work.out);
+  piece_sums_[piece] = sums.value_or(RoundingSums{});
+  return sums.has_value();
 }
 
 void TensorMaker::add_change(const Change& change, const std::vector<float>& right, Rows rows,

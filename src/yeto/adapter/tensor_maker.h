@@ -11,6 +11,7 @@
 #include <vector>
 
 #include "yeto/adapter/merge_plan.h"
+#include "yeto/adapter/rounding.h"
 #include "yeto/base/bytes.h"
 #include "yeto/base/result.h"
 
@@ -19,6 +20,8 @@ namespace yeto::adapter {
 // What one thread works with.
 struct Workspace {
   std::vector<float> values;  // the rows
+  std::vector<float> base;    // The same rows before training, as far as they existed.
+  Rounder rounder;
   Bytes out;
   Bytes before;
   const weights::TensorRef* given = nullptr;  // whose bytes were given out as they are, and which
@@ -28,8 +31,8 @@ struct Workspace {
 // Thread-safe.
 class TensorMaker {
  public:
-  // Both must outlive the maker. `changed` becomes true once a value is not the base's.
-  TensorMaker(const MergedTensor& tensor, std::atomic<bool>& changed);
+  // The references must outlive the maker. `changed` becomes true once a value is not the base's.
+  TensorMaker(const MergedTensor& tensor, Rounding rounding, std::atomic<bool>& changed);
 
   std::size_t pieces() const { return pieces_; }
   // Of every piece but the last.
@@ -37,6 +40,8 @@ class TensorMaker {
   // The bytes of a piece, until the next call with the same workspace. Each piece is made once.
   // kModel, with the tensor, for values that are not finite.
   Result<ByteView> make(std::size_t piece, Workspace& work);
+  // Call it after all pieces are made. The order in which they were made has no effect.
+  RoundingSums rounding_sums() const;
 
  private:
   struct Rows {
@@ -55,6 +60,8 @@ class TensorMaker {
   void prepare_nf4(Whole& whole) const;
   void prepare_columns(Whole& whole) const;
   void load(const Whole& whole, Rows rows, Workspace& work) const;
+  void load_base(Rows rows, Workspace& work) const;
+  bool encode(std::size_t piece, Workspace& work);
   void add_change(const Change& change, const std::vector<float>& right, Rows rows,
                   Workspace& work) const;
   void scale_outputs(const Whole& whole, Rows rows, Workspace& work) const;
@@ -62,6 +69,8 @@ class TensorMaker {
   Error not_finite(const Workspace& work) const;
 
   const MergedTensor& tensor_;
+  const Rounding rounding_;
+  std::vector<RoundingSums> piece_sums_;
   std::atomic<bool>& changed_;
   const bool as_is_;  // the source's own bytes; they count as rows of one byte
   std::uint64_t rows_ = 0;

@@ -122,6 +122,10 @@ struct MergePart {
   Text trained_on;   // what the adapter was trained on: "nf4", "bf16", "fp32" …
   Text merged_into;  // what its change was added to
   Text tied;         // what became of a shared head: "shared", "untie" or "both"
+  // See adapter::RoundingSums.
+  Text rounding;
+  Real update_kept;
+  Real rounding_noise;
   Others others;
 };
 

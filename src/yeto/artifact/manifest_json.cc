@@ -110,6 +110,9 @@ void keys(F& f, P& part) {
   f("trained_on", part.trained_on);
   f("merged_into", part.merged_into);
   f("tied", part.tied);
+  f("rounding", part.rounding, kOmitIfUnknown);
+  f("update_kept", part.update_kept, kOmitIfUnknown);
+  f("rounding_noise", part.rounding_noise, kOmitIfUnknown);
 }
 template <class F, Of<Manifest> P>
 void keys(F& f, P& part) {

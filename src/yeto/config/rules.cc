@@ -237,7 +237,7 @@ int expert_rank(const FlagValues& flags) {
   if (const std::optional<double> given = number("lora-expert-r")) {
     return static_cast<int>(*given);
   }
-  // In RL every version of such an adapter would be merged, which rounds away small updates.
+  // In RL every version of such an adapter would be merged, which is slow and adds noise.
   constexpr Rule kByDefault{.of = "",
                             .needs =
                                 "recipe-version:ExpertLora training-mode!=rl island-backend!=mlx "

@@ -26,7 +26,12 @@ Result<artifact::Manifest> export_merged(const DeliveryRequest& request,
   delivery.notes = job.notes;
   delivery.merged = job.plan.merged;
   delivery.replaced = job.plan.replaced;
-  return request.run_merge(job, merge);
+  YETO_ASSIGN(artifact::Manifest merged, request.run_merge(job, merge));
+  if (const artifact::MergePart& part = *merged.merge; part.rounding) {
+    delivery.notes.push_back(
+        adapter::rounding_text(*part.rounding, part.update_kept, part.rounding_noise));
+  }
+  return merged;
 }
 
 Result<artifact::Manifest> export_for_mlx(const ExportOptions& options,

@@ -22,8 +22,8 @@
 #include "yeto/export/cut.h"
 #include "yeto/export/source.h"
 #include "yeto/export/stored_layout.h"
+#include "yeto/export/weight_rounding.h"
 #include "yeto/store/remote_store.h"
-#include "yeto/tensor/values.h"
 #include "yeto/weights/model_folder.h"
 #include "yeto/weights/piece_file.h"
 
@@ -93,7 +93,7 @@ std::vector<Slice> slices_of(const std::vector<weights::TensorInfo>& tensors) {
 
 template <class Values>
 Status write_shard(const Values& tensors, const StoredLayout& layout, const weights::Shard& shard,
-                   const fs::path& folder, const ExportOptions& options) {
+                   const fs::path& folder, const ExportOptions& options, WeightRounding& rounding) {
   std::vector<std::pair<std::vector<float>, Bytes>> buffers(options.workers);  // of each worker
   const std::vector<Slice> slices = slices_of(shard.head.tensors);
   weights::Pieces pieces;
@@ -120,7 +120,7 @@ Status write_shard(const Values& tensors, const StoredLayout& layout, const weig
     values.resize(slice.count);
     bytes.resize(slice.count * width);
     tensors.read(origin.trained, origin.first + slice.first, values);
-    if (!encode_values(slice.tensor->dtype, values, bytes)) {
+    if (!rounding.encode(*slice.tensor, slice.first, values, bytes, worker)) {
       return fail(ErrorCode::kDamaged,
                   strf("{} has NaN or infinite values in {}", slice.tensor->name,
                        dtype_name(slice.tensor->dtype)),
@@ -196,6 +196,11 @@ Status check_kind(const artifact::Manifest& manifest, const ExportOptions& optio
     return fail(ErrorCode::kConflict, "--base requires --merge for an adapter", "",
                 "add --merge, or remove --base");
   }
+  if (options.rounding != adapter::Rounding::kAuto && !options.adapter_only &&
+      manifest.kind.ends_with("adapter")) {
+    return fail(ErrorCode::kConflict, "an adapter is exported in fp32, so nothing is rounded", "",
+                "add --merge, or remove --rounding");
+  }
   return Unit{};
 }
 
@@ -210,9 +215,15 @@ Status write_weights(const Values& values, const std::vector<weights::TensorInfo
       layout.tensors.empty()
           ? plan_files(tensors, manifest.kind.ends_with("adapter"), options.shard_bytes_max, folder)
           : weights::plan_shards(layout.tensors, options.shard_bytes_max));
-  for (const weights::Shard& shard : shards) {
-    YETO_TRY(write_shard(values, layout, shard, folder, options));
+  std::vector<weights::TensorRef> base;
+  if (!options.base.empty() && !manifest.kind.ends_with("adapter")) {
+    YETO_ASSIGN(base, tensors_in_base(options.base, manifest.base));
   }
+  WeightRounding rounding(options.rounding, base, options.workers);
+  for (const weights::Shard& shard : shards) {
+    YETO_TRY(write_shard(values, layout, shard, folder, options, rounding));
+  }
+  rounding.log_summary();
   return weights::write_index(folder, shards);
 }
 

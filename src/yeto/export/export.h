@@ -9,6 +9,7 @@
 #include <functional>
 #include <string>
 
+#include "yeto/adapter/rounding.h"
 #include "yeto/artifact/manifest.h"
 #include "yeto/artifact/signature.h"
 #include "yeto/base/result.h"
@@ -32,6 +33,8 @@ struct ExportOptions {
   // is exported instead of the checkpoint.
   std::vector<std::string> cuts = {};
   std::string base = {};  // For the large frozen parts of a whole model. Empty: the recorded one.
+  // For a whole model. A checkpoint lacks the base's values, so kAuto is stochastic.
+  adapter::Rounding rounding = adapter::Rounding::kAuto;
 };
 
 // Makes `out`, a new or empty folder; it is there whole or not at all. An adapter is written as

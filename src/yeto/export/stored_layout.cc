@@ -60,21 +60,6 @@ Result<std::vector<weights::TensorRef>> tensors_in_file(const std::filesystem::p
   return out;
 }
 
-Result<std::vector<weights::TensorRef>> tensors_in_base(const std::string& place,
-                                                        const artifact::BasePart& base) {
-  log(LogLevel::kInfo, "export", "copying the tensors that were not trained from {}", place);
-  YETO_ASSIGN(const std::filesystem::path folder, adapter::find_model(place));
-  for (const bool with_code : {false, true}) {
-    YETO_ASSIGN(const Sha256 digest, artifact::model_digest(folder, with_code));
-    if (base.tree_sha256.value_or(digest) == digest) {
-      YETO_ASSIGN(const weights::ModelFolder model, weights::ModelFolder::open(folder));
-      return model.tensors();
-    }
-  }
-  return fail(ErrorCode::kModel, "this is not the base model that the run started from", place,
-              "pass that model with --base PATH");
-}
-
 Status add_frozen(const std::vector<std::string>& names,
                   const std::vector<weights::TensorRef>& available, StoredLayout& out) {
   std::set<std::string> missing(names.begin(), names.end());
@@ -88,6 +73,21 @@ Status add_frozen(const std::vector<std::string>& names,
 }
 
 }  // namespace
+
+Result<std::vector<weights::TensorRef>> tensors_in_base(const std::string& place,
+                                                        const artifact::BasePart& base) {
+  log(LogLevel::kInfo, "export", "reading the base model {}", place);
+  YETO_ASSIGN(const std::filesystem::path folder, adapter::find_model(place));
+  for (const bool with_code : {false, true}) {
+    YETO_ASSIGN(const Sha256 digest, artifact::model_digest(folder, with_code));
+    if (base.tree_sha256.value_or(digest) == digest) {
+      YETO_ASSIGN(const weights::ModelFolder model, weights::ModelFolder::open(folder));
+      return model.tensors();
+    }
+  }
+  return fail(ErrorCode::kModel, "this is not the base model that the run started from", place,
+              "pass that model with --base PATH");
+}
 
 Result<StoredLayout> take_stored_layout(const std::filesystem::path& folder,
                                         const std::vector<weights::TensorInfo>& trained,

@@ -22,6 +22,10 @@ struct StoredLayout {
   std::map<std::string, weights::TensorRef> frozen;
 };
 
+// The tensors of the model at `place`, which may be downloaded. kModel if it is not `base`.
+Result<std::vector<weights::TensorRef>> tensors_in_base(const std::string& place,
+                                                        const artifact::BasePart& base);
+
 // Takes the layout's files out of an unpacked description. Frozen tensors that it lacks come from
 // the base model, which is `base_place` or else the recorded one, and may be downloaded.
 // kDamaged; kNotFound without that model, and kModel if it is another one.

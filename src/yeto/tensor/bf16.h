@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // f32 ↔ bf16: round to nearest even, NaN stays NaN (quiet, sign kept), infinities and signed zeros
-// stay. The only place that rounds to bf16; integer arithmetic, so the same bits on every machine.
+// stay. Integer arithmetic, so the same bits on every machine.
 // Thread-safe. Always inlined: loops compiled for one instruction set must not share a function
 // with others.
 #pragma once

@@ -79,6 +79,15 @@ struct AdamStep {
   float look_ahead = 0.0F;
 };
 
+// A 16-bit format, and the random numbers with which values are rounded to it.
+struct StochasticRounding {
+  std::uint32_t dropped_bits = 0;  // A mask of the f32 mantissa bits that the format lacks.
+  float min_normal = 0.0F;         // 0 if the format has the exponents of f32.
+  float max_finite = 0.0F;         // Larger values and NaN are not rounded.
+  std::uint32_t seed = 0;
+  std::uint32_t first = 0;  // The position of the first value in its tensor.
+};
+
 // The loops of a quantized codec.
 struct BlockKernels {
   // Whole blocks from the start of an image; the last one is filled up with zeros. A block with a
@@ -122,6 +131,9 @@ struct Kernels {
   BlockKernels q2;
   // Also writes the look-ahead weights to `ahead`.
   bool (*adamw)(const AdamStep& step, float* ahead, std::size_t count);
+  // Each value becomes one of its two neighbours in the format, so that its mean is the value.
+  void (*round_stochastic)(const float* x, float* out, const StochasticRounding& rule,
+                           std::size_t count);
 };
 
 // Those in use.

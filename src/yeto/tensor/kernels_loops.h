@@ -9,6 +9,7 @@
 
 #include "yeto/tensor/kernels_loops_adamw.h"
 #include "yeto/tensor/kernels_loops_blocks.h"
+#include "yeto/tensor/kernels_loops_rounding.h"
 #include "yeto/tensor/kernels_loops_step.h"
 
 namespace yeto {
@@ -45,7 +46,8 @@ constexpr Kernels table_of(const char* name) {
           decode_bf16,
           block_table<Q4>(),
           block_table<Q2>(),
-          adamw};
+          adamw,
+          round_stochastic};
 }
 
 }  // namespace

@@ -4,7 +4,6 @@
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass
-from functools import reduce
 from pathlib import Path
 
 import torch
@@ -40,9 +39,7 @@ class Saver:
 
     @property
     def saved_dtype(self) -> torch.dtype:
-        if self.options.tuning != "full":
-            return torch.float32
-        return reduce(torch.promote_types, WholeModel(self.adapted, self.base).dtypes())
+        return torch.float32  # Gathering in 16 bits would round small updates away.
 
     def save(self, folder: Path, trained: bool, gathered: Mapping[str, torch.Tensor]) -> None:
         adapted = self.adapted

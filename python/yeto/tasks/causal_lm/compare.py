@@ -9,6 +9,7 @@ Prints one JSON object. `yeto merge --check N` runs it.
 import argparse
 import json
 import sys
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,9 @@ from yeto.backends.pretrained import auto_class
 from yeto.backends.torch import nf4
 from yeto.learner.targets import quantizes_experts
 from yeto.tasks.causal_lm import experts
+from yeto.tasks.causal_lm._adapter_effect import judge_merge
 from yeto.tasks.causal_lm.layers import plain_layers
+from yeto.text.tokenizer import optional_json
 
 PROMPTS = (
     "The capital of France is",
@@ -54,11 +57,18 @@ def as_trained(base: Path, adapter: Path, rows: int) -> Any:
     """The base with the adapter beside it, in 4 bits and with added rows if training had them."""
     from peft import PeftModel
 
+    return PeftModel.from_pretrained(_open_base(base, adapter, rows, _manifest(adapter)), adapter)
+
+
+def _manifest(folder: Path) -> dict[str, Any]:
+    return optional_json(folder / "yeto_manifest.json")
+
+
+def _open_base(base: Path, adapter: Path, rows: int, trained: dict[str, Any]) -> Any:
+    """The base with `rows` tokens, quantized as the manifest `trained` says."""
     model = _open(base, adapter)
     if model.get_input_embeddings().num_embeddings != rows:
         model.resize_token_embeddings(rows, mean_resizing=False)
-    manifest = adapter / "yeto_manifest.json"
-    trained = json.loads(manifest.read_text()) if manifest.is_file() else {}
     packed = (trained.get("adapter") or {}).get("base_quant") or {}
     if packed.get("kind") == "nf4":
         doubled, host = packed.get("double") is not False, torch.device("cpu")
@@ -67,7 +77,7 @@ def as_trained(base: Path, adapter: Path, rows: int) -> Any:
             for module, name in experts.fused_weights(model).values():
                 weight = getattr(module, name)
                 weight.data = experts.quantize(name, weight, doubled, host).unpack()
-    return PeftModel.from_pretrained(model, adapter)
+    return model
 
 
 def logits_of(model: Any, texts: list[torch.Tensor]) -> list[torch.Tensor]:
@@ -77,14 +87,25 @@ def logits_of(model: Any, texts: list[torch.Tensor]) -> list[torch.Tensor]:
 
 
 def compare(base: Path, adapter: Path, merged: Path, prompts: int) -> dict[str, Any]:
-    from transformers import AutoTokenizer
+    from peft import PeftModel
+    from transformers import AutoConfig, AutoTokenizer
 
     tokenizer = AutoTokenizer.from_pretrained(merged)
     texts = [tokenizer(text, return_tensors="pt")["input_ids"] for text in PROMPTS[:prompts]]
     model = _open(merged, adapter)
     found, rows = logits_of(model, texts), model.get_input_embeddings().num_embeddings
     del model  # one of the two is in memory at a time
-    wanted = logits_of(as_trained(base, adapter, rows), texts)
+    # The verdict is about the merge, so it uses the weights that the adapter was merged into.
+    merge = _manifest(merged).get("merge") or {}
+    other_base = merge.get("trained_on") == "nf4" and merge.get("merged_into") != "nf4"
+    model = _open_base(base, adapter, rows, {} if other_base else _manifest(adapter))
+    before = logits_of(model, texts)
+    wanted = logits_of(PeftModel.from_pretrained(model, adapter), texts)
+    del model
+    base_tokens = AutoConfig.from_pretrained(base).get_text_config().vocab_size
+    verdict = judge_merge(torch.cat(before)[:, :base_tokens], torch.cat(wanted), torch.cat(found))
+    if other_base:
+        wanted = logits_of(as_trained(base, adapter, rows), texts)
     apart = torch.cat([(a - b).abs() for a, b in zip(found, wanted, strict=True)])
     equal = torch.cat([a.argmax(-1) == b.argmax(-1) for a, b in zip(found, wanted, strict=True)])
     return {
@@ -93,6 +114,7 @@ def compare(base: Path, adapter: Path, merged: Path, prompts: int) -> dict[str, 
         "largest": float(apart.max()),
         "mean": float(apart.mean()),
         "equal_argmax": float(equal.float().mean()),
+        **asdict(verdict),
     }
 
 

@@ -18,9 +18,11 @@ from typing import Any
 
 import torch
 
+from yeto.backends.torch._rounding import ResultRounding
 from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
+from yeto.learner.log import log
 from yeto.tasks.causal_lm.model import tensor_kind
 
 SHARD_BYTES = "5GB"
@@ -198,11 +200,12 @@ class WholeModel:
 
         self.write_config(folder)
         files = _WeightFiles(folder, convert_file_size_to_int(SHARD_BYTES))
+        rounding = ResultRounding()
         changed = False
         for name, value in self._stored_values(values):
             before = self._read(name) if name in self._files else None
             dtype = stored_dtype(self._base) if before is None else before.dtype
-            value = value.detach().to("cpu", dtype, copy=True).contiguous()
+            value = rounding.convert(name, value, dtype, before)
             check_tensor(folder, name, value, None)
             changed = changed or (before is not None and not torch.equal(before, value))
             files.add(name, value)
@@ -217,12 +220,15 @@ class WholeModel:
         for name in self._untrained:
             files.add(name, self._read(name))
         files.close()
+        if summary := rounding.summary():
+            log.info(f"the saved weights are {summary}")
 
     def write_for_engine(
         self, folder: Path, values: Mapping[str, torch.Tensor], dtype: torch.dtype
     ) -> None:
         """As `write`, but in `dtype` and without any check. Tensors that the base stores in a
-        higher precision than the others keep it."""
+        higher precision than the others keep it. It rounds to nearest, as the trainer's forward
+        pass does, so that the engine samples from the policy that is trained."""
         from transformers.utils.hub import convert_file_size_to_int
 
         self.write_config(folder, dtype)

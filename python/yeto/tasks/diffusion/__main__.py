@@ -169,7 +169,13 @@ def export(words: list[str]) -> None:
 
     values = _adapter_flags(words)
     places = Path(values["adapter"]), Path(values["out"])
-    written = export(*places, values["style"], values["dtype"], values.get("diffusion_adapter"))
+    written = export(
+        *places,
+        values["style"],
+        values["dtype"],
+        values.get("diffusion_adapter"),
+        values["rounding"],
+    )
     _say(*map(str, written))
 
 

@@ -2,11 +2,13 @@
 """Writes an adapter with the module names that Diffusers, ComfyUI or kohya's scripts expect."""
 
 import re
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 
 import numpy as np
 
+from yeto import _core
 from yeto.errors import YetoError
 from yeto.tasks.diffusion import adapter
 from yeto.tasks.diffusion.adapter import Factors
@@ -17,11 +19,15 @@ _BLOCK_NUMBER = re.compile(r"(.*(?:blocks|layers|refiner))\.(\d+)\.")
 _NOISE_RANGES = {"transformer": "_high_noise", "transformer_2": "_low_noise"}
 
 
-def export(folder: Path, out: Path, style: str, dtype: str, family_file: str | None) -> list[Path]:
+def export(
+    folder: Path, out: Path, style: str, dtype: str, family_file: str | None, rounding: str = "auto"
+) -> list[Path]:
     """One file for each denoiser. Raises YetoError."""
     family = find_family(adapter.read_settings(folder).pipeline, {}, family_file)
     name = "pytorch_lora_weights" if style == "diffusers" else "lora"
-    return _write(styled_files(folder, family, style, dtype), out, name)
+    if rounding != "auto" and dtype != "fp16":
+        raise YetoError("E_CONFLICT", "--rounding requires --dtype fp16", hint="remove --rounding")
+    return _write(styled_files(folder, family, style, dtype, rounding), out, name)
 
 
 def _write(files: Mapping[str, bytes], out: Path, name: str) -> list[Path]:
@@ -41,7 +47,9 @@ def add_comfyui_files(folder: Path) -> None:
         )
 
 
-def styled_files(folder: Path, family: Family, style: str, dtype: str) -> dict[str, bytes]:
+def styled_files(
+    folder: Path, family: Family, style: str, dtype: str, rounding: str = "auto"
+) -> dict[str, bytes]:
     """The content of each denoiser's file, by the ending of its name. Raises YetoError."""
     if style != "diffusers" and style not in family.export_styles:
         hint = f"use --style {' or '.join(['diffusers', *family.export_styles])}"
@@ -50,13 +58,32 @@ def styled_files(folder: Path, family: Family, style: str, dtype: str) -> dict[s
     if trigger := adapter.read_settings(folder).trigger_word:
         metadata["modelspec.trigger_phrase"] = trigger
     factors, out = adapter.read_factors(folder), {}
-    kind = np.float16 if dtype == "fp16" else np.float32
     for denoiser, modules in factors.items():
         tensors = {
-            n: np.asarray(t, kind, order="C") for n, t in styled(family, modules, style).items()
+            n: np.asarray(t, np.float32, order="C")
+            for n, t in styled(family, modules, style).items()
         }
+        if dtype == "fp16":
+            tensors = _to_fp16(tensors, rounding)
         ending = f"{_NOISE_RANGES[denoiser] if len(factors) > 1 else ''}.safetensors"
         out[ending] = adapter.serialize(tensors, metadata)
+    return out
+
+
+def _to_fp16(tensors: Mapping[str, np.ndarray], rounding: str) -> dict[str, np.ndarray]:
+    """Prints how much of the B matrices is kept: they start at zero, so they carry the update."""
+    b_rounder = _core._Rounder(rounding)
+    other_rounder = _core._Rounder(rounding)
+    out = {}
+    for name, tensor in tensors.items():
+        is_b = name.endswith((".lora_B.weight", ".lora_up.weight"))
+        rounder = b_rounder if is_b else other_rounder
+        flat = tensor.reshape(-1)
+        encoded = rounder.encode(name, 0, flat, np.zeros_like(flat), bf16=False)
+        out[name] = encoded.view(np.float16).reshape(tensor.shape)
+        if not np.isfinite(out[name]).all():
+            raise YetoError("E_MODEL", "the values overflow fp16", name, "use --dtype fp32")
+    sys.stderr.write(f"the adapter's file is {b_rounder.summary()}\n")  # stdout lists the files.
     return out
 
 

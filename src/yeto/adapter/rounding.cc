@@ -1,0 +1,158 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/adapter/rounding.h"
+
+#include <algorithm>
+#include <cmath>
+
+#include "yeto/adapter/tensor_names.h"
+#include "yeto/base/digest.h"
+#include "yeto/base/format.h"
+#include "yeto/tensor/kernels.h"
+#include "yeto/tensor/values.h"
+
+namespace yeto::adapter {
+namespace {
+
+// Stochastic rounding has at least twice the squared error, so a smaller loss is not worth it.
+constexpr double kNoticeableLoss = 0.01;
+constexpr double kLossToWarnOf = 0.05;
+
+constexpr StochasticRounding kToBf16 = {.dropped_bits = 0xffffU, .max_finite = 0x1.fep127F};
+constexpr StochasticRounding kToF16 = {
+    .dropped_bits = 0x1fffU, .min_normal = 0x1p-14F, .max_finite = 65504.0F};
+
+// An embedding and a head that are tied must stay equal where the files store both.
+std::uint32_t rounding_seed(std::string_view tensor) {
+  const std::string name = canonical_name("", tensor);
+  const bool may_be_tied = is_embedding(name) || is_head(name);
+  const Sha256 digest = sha256(as_bytes_view(may_be_tied ? std::string_view("embedding") : tensor));
+  std::uint32_t seed = 0;
+  for (const std::uint8_t byte : std::span(digest).first(sizeof(seed))) {
+    seed = seed << 8U | byte;
+  }
+  return seed;
+}
+
+// out = left − right. Returns the sum of its squares.
+double subtract(const float* left, const float* right, std::span<float> out) {
+  Lanes squares{};
+  if (!out.empty()) {
+    const Sources sources{.at = {left, right}, .weight = {1.0F, -1.0F}, .count = 2};
+    kernels().sum_f32(out.data(), sources, false, out.size(), squares.data());
+  }
+  return fold(squares);
+}
+
+bool nearest_loses_update(const RoundingSums& sums) {
+  // The error can exceed the update only if the base values are not 16-bit numbers. Their low bits
+  // then act as random numbers, and rounding to nearest is right on average.
+  const bool base_is_finer = sums.error_squares > 2 * sums.update_squares;
+  return !base_is_finer && std::abs(sums.kept().value_or(1) - 1) > kNoticeableLoss;
+}
+
+}  // namespace
+
+Rounding rounding_named(std::string_view word) {
+  if (word == "nearest") {
+    return Rounding::kNearest;
+  }
+  return word == "stochastic" ? Rounding::kStochastic : Rounding::kAuto;
+}
+
+RoundingSums& RoundingSums::operator+=(const RoundingSums& other) {
+  update_squares += other.update_squares;
+  error_squares += other.error_squares;
+  error_times_update += other.error_times_update;
+  nearest_values += other.nearest_values;
+  stochastic_values += other.stochastic_values;
+  return *this;
+}
+
+std::optional<double> RoundingSums::kept() const {
+  return update_squares > 0 ? std::optional(1 + error_times_update / update_squares) : std::nullopt;
+}
+
+std::optional<double> RoundingSums::noise() const {
+  if (update_squares == 0) {
+    return std::nullopt;
+  }
+  const double along = error_times_update / update_squares;
+  return std::sqrt(std::max(0.0, error_squares / update_squares - along * along));
+}
+
+std::optional<std::string> RoundingSums::method() const {
+  if (stochastic_values > 0) {
+    return nearest_values > 0 ? "mixed" : "stochastic";
+  }
+  return nearest_values > 0 ? std::optional<std::string>("nearest") : std::nullopt;
+}
+
+std::string rounding_text(std::string_view method, std::optional<double> kept,
+                          std::optional<double> noise) {
+  const char* const how = method == "nearest"      ? "to nearest"
+                          : method == "stochastic" ? "stochastically"
+                                                   : "stochastically where needed";
+  if (!kept || !noise) {
+    return strf("rounded to 16 bits {}; the share of the update that is kept is unknown", how);
+  }
+  std::string text = strf(
+      "rounded to 16 bits {}: {:.1f} % of the update is kept, with noise of {:.2f} times its "
+      "norm",
+      how, 100 * *kept, *noise);
+  if (method == "nearest" && *kept < 1 - kLossToWarnOf) {
+    text += ". Warning: part of the training is lost; --rounding stochastic keeps it";
+  }
+  return text;
+}
+
+void read_base_values(const weights::TensorRef& tensor, std::uint64_t first, std::uint64_t count,
+                      std::vector<float>& out) {
+  const std::uint64_t width = dtype_bytes(tensor.info->dtype);
+  const std::uint64_t size = tensor.bytes().size() / width;
+  const std::uint64_t begin = std::min(first, size);
+  out.resize(std::min(count, size - begin));
+  const ByteView bytes = tensor.bytes().subspan(begin * width, out.size() * width);
+  decode_values(tensor.info->dtype, bytes, out);
+  tensor.file.release(bytes);
+}
+
+std::optional<RoundingSums> Rounder::encode(const TrainedValues& values, DType dtype,
+                                            Rounding rounding, MutableByteView out) {
+  YETO_CHECK(values.base.size() <= values.trained.size(), "more base values than trained ones");
+  if (!encode_values(dtype, values.trained, out)) {
+    return std::nullopt;
+  }
+  RoundingSums sums;
+  update_.resize(values.base.size());
+  sums.update_squares = subtract(values.trained.data(), values.base.data(), update_);
+  if (dtype == DType::kF32) {
+    return sums;
+  }
+  rounded_.resize(values.trained.size());
+  if (rounding == Rounding::kNearest || (rounding == Rounding::kAuto && !values.base.empty())) {
+    decode_values(dtype, out, rounded_);
+    measure_error(values, sums);
+    if (rounding == Rounding::kNearest || !nearest_loses_update(sums)) {
+      sums.nearest_values = rounded_.size();
+      return sums;
+    }
+  }
+  StochasticRounding rule = dtype == DType::kBf16 ? kToBf16 : kToF16;
+  rule.seed = rounding_seed(values.tensor);
+  rule.first = static_cast<std::uint32_t>(values.first);
+  kernels().round_stochastic(values.trained.data(), rounded_.data(), rule, rounded_.size());
+  encode_values(dtype, rounded_, out);
+  measure_error(values, sums);
+  sums.stochastic_values = rounded_.size();
+  return sums;
+}
+
+void Rounder::measure_error(const TrainedValues& values, RoundingSums& sums) {
+  error_.resize(update_.size());
+  sums.error_squares = subtract(rounded_.data(), values.trained.data(), error_);
+  Lanes products{};
+  kernels().dots_f32(products.data(), error_.data(), update_.data(), error_.size());
+  sums.error_times_update = fold(products);
+}
+
+}  // namespace yeto::adapter
