@@ -86,6 +86,7 @@ SUBJECTS = {
     "rl_training": paths(
         python="rl/adapter rl/algorithms rl/best rl/export rl/teacher rl/trainers rl/update"
     ),
+    "serving": paths("adapter", "_gguf backends/serving", "bench/serving"),
     "sft": paths(python="backends/__ backends/torch tasks/__ tasks/causal_lm learner"),
     "storage": paths("store bridge", "bridge rl/stores"),
     "sync": paths("sync wire net codec merge tensor", other="python/src tests/golden"),

@@ -53,6 +53,17 @@ class ProgressLine {
   std::atomic<bool> shown_ = false;
 };
 
+Result<adapter::GgufOptions> gguf_options(const config::FlagValues& values) {
+  adapter::GgufOptions out;
+  out.type = values.text("gguf");
+  out.llama_cpp = values.text("llama-cpp");
+  out.prompts = values.integer("gguf-check");
+  YETO_ASSIGN(out.python, find_python());
+  out.on_message = [](std::string_view text) { std::fwrite(text.data(), 1, text.size(), stderr); };
+  out.cancelled = interrupted;
+  return out;
+}
+
 }  // namespace
 
 ops::Outcome<int> run_merge(const VerbLine& line) {
@@ -73,6 +84,11 @@ ops::Outcome<int> run_merge(const VerbLine& line) {
   adapter::MergeReport report;
   report.folder = options.out.string();
   report.written = !line.values.on("dry-run");
+  adapter::GgufOptions gguf;
+  if (line.values.has("gguf")) {
+    YETO_ASSIGN(gguf, gguf_options(line.values));
+    YETO_ASSIGN(report.gguf, adapter::plan_gguf(job, options, gguf));
+  }
   if (report.written) {
     YETO_ASSIGN(const artifact::Manifest manifest, merge_visibly(job, options));
     report.merge = *manifest.merge;
@@ -80,9 +96,15 @@ ops::Outcome<int> run_merge(const VerbLine& line) {
     if (prompts > 0) {
       YETO_ASSIGN(report.check, adapter::check_logits(python, job, options, prompts));
     }
+    if (report.gguf) {
+      YETO_TRY(check_verdict(report));
+      YETO_ASSIGN(report.gguf, adapter::write_gguf(*report.gguf, gguf));
+    }
   }
   print_answer(line.json ? merge_json(job, report) : merge_text(job, report));
-  YETO_TRY(check_verdict(report));
+  if (const Status verdict = check_verdict(report); !verdict) {
+    return exit_code(fail(verdict.error()), false);  // The report stays the only JSON value.
+  }
   return 0;
 }
 

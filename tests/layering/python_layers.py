@@ -29,6 +29,7 @@ LAYERS = {
     "preflight": 7,
     "self_test": 8,
     "_inference": 8,
+    "_gguf": 8,
     "__main__": 7,
     "wheel": 8,
 }

@@ -272,9 +272,9 @@ def test_the_report_counts_merged_and_replaced_tensors(llamas, tmp_path):
 @pytest.mark.parametrize("command", ["merge --adapter adapter", "export run --merge", "export run"])
 @pytest.mark.parametrize(
     "asked",
-    ["--out o --gguf", "--out o --format gguf", "--format=gguf", "--out o.gguf", "--out o.GGUF/"],
+    ["--out o --to-gguf", "--out o --format gguf", "--format=gguf", "--out o.gguf", "--out o.GGUF/"],
 )
 def test_gguf_is_refused_with_the_command_that_converts(command, asked, tmp_path):
     done = run(*command.split(), *asked.split(), cwd=tmp_path)
-    assert done.returncode == 64 and "convert_hf_to_gguf.py" in done.stderr, done.stderr
+    assert done.returncode == 64 and "--gguf q8_0" in done.stderr, done.stderr
     assert not list(tmp_path.iterdir())

@@ -89,6 +89,9 @@ std::string merge_text(const MergeJob& job, const MergeReport& report) {
       out += "the adapter has no measurable effect on these prompts\n";
     }
   }
+  if (report.gguf) {
+    out += report.gguf->text;
+  }
   return out;
 }
 
@@ -117,6 +120,7 @@ std::string merge_json(const MergeJob& job, const MergeReport& report) {
               {"rounding_noise", or_null(report.merge.rounding_noise)},
               {"signer", report.signer ? Json(hex(*report.signer)) : Json()},
               {"notes", job.notes},
+              {"gguf", report.gguf ? parse_json(report.gguf->json) : Json()},
               {"check", nullptr}};
   if (report.check) {
     out["check"] = {{"prompts", report.check->prompts},

@@ -2,6 +2,7 @@
 // What `yeto merge` reports, and its comparison of logits.
 #pragma once
 
+#include "yeto/adapter/gguf.h"
 #include "yeto/adapter/merge.h"
 
 namespace yeto::adapter {
@@ -28,6 +29,7 @@ struct MergeReport {
   std::optional<artifact::PublicKey> signer;
   artifact::MergePart merge;  // Of the written manifest.
   std::optional<LogitCheck> check;
+  std::optional<GgufReport> gguf;
   bool written = false;
 };
 // kModel if the report has a check that failed.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The lines of JSON-RPC 2.0. Internal to this room; pure functions.
+// The lines of JSON-RPC 2.0. Pure functions.
 #pragma once
 
 #include <cstdint>

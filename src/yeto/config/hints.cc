@@ -20,7 +20,7 @@ struct Hint {
 };
 
 constexpr std::string_view kGguf =
-    "to get a GGUF file, run: yeto merge --adapter RESULT --out DIR --gguf q8_0";
+    "to get a GGUF file, run: yeto merge RESULT --out DIR --gguf q8_0";
 
 // The first row counts whose flag the command has. Without a text, the hint is "use --FLAG".
 // clang-format off

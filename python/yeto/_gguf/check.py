@@ -1,0 +1,137 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Compares the GGUF model in llama-server with the trained one: token IDs, stopping and answers."""
+
+from datetime import datetime
+from itertools import zip_longest
+from pathlib import Path
+
+from yeto._gguf.chat import conversation, stop_id, takes_system
+from yeto._gguf.convert import is_low_bit
+from yeto._gguf.report import Agreement, Check, Report
+from yeto._gguf.request import Request
+from yeto._gguf.server import Answer, Server, serve
+from yeto._gguf.tools import ToolError
+from yeto.errors import YetoError, first_line
+from yeto.host import host_bytes
+from yeto.rl.chat import ChatTokenizer
+from yeto.text.tokenizer import open_tokenizer, optional_json
+
+_ANSWER_TOKENS = 16
+# In nats per token. docs/benchmarks/training.md has the values of correct conversions.
+_KL_NEGLIGIBLE = 1e-3
+_KL_LIMIT = 0.05
+_KL_LIMIT_LOW_BIT = 1.0
+_BYTES_PER_PARAMETER = 5  # Float32, and a quarter more while the model loads.
+
+
+def check_model(request: Request, report: Report) -> Check:
+    """Runs the report's server command, and adds to its notes. Raises E_MODEL on a difference."""
+    from yeto.tasks.causal_lm.compare import PROMPTS
+
+    chat = _trained_tokenizer(request)
+    stop = stop_id(chat)
+    stop_text = None if stop is None else chat.tokenizer.text_of(stop)
+    try:
+        with serve(report.server_command) as server:
+            prompts = []
+            for index, text in enumerate(PROMPTS[: request.prompts]):
+                trained, served = _prompt_ids(chat, server, text.strip(), long=index % 2 == 1)
+                _require_equal_ids(request, chat, trained, served)
+                prompts.append(trained)
+            if stop is not None and not server.stops_at(stop, prompts[0]):
+                hint = f"give llama-server --override-kv tokenizer.ggml.eos_token_id=int:{stop}"
+                raise _failure(request, f"llama.cpp does not stop at {stop_text}", hint)
+            answers = [server.answer(prompt, _ANSWER_TOKENS) for prompt in prompts]
+    except ToolError as error:
+        hint = "use a llama-server that is as new as the converter"
+        raise _failure(request, f"llama-server cannot run it: {error}", hint) from None
+    return Check(len(prompts), stop_text, _compare_answers(request, answers, report.notes))
+
+
+def _failure(request: Request, problem: str, hint: str) -> YetoError:
+    what = f"the GGUF file was written, but {problem}"
+    hint += f"; the merged model in {request.merged} is complete"
+    return YetoError("E_MODEL", what, str(request.model), hint)
+
+
+def _trained_tokenizer(request: Request) -> ChatTokenizer:
+    """The source's own, if it has one. Only the merged template is sure to have the arguments of
+    training as its defaults."""
+    if not Path(request.source, "tokenizer.json").is_file():
+        return ChatTokenizer(request.merged)
+    return ChatTokenizer(request.source, open_tokenizer(request.merged).template)
+
+
+def _prompt_ids(
+    chat: ChatTokenizer, server: Server, text: str, long: bool
+) -> tuple[list[int], list[int]]:
+    """As in training, and as served. A long prompt has a system message and an earlier turn."""
+    if not chat.has_template:
+        return chat.encode_plain(text), server.tokenize(text)
+    messages = conversation(text)
+    if long:
+        system = "Be brief." if takes_system(chat) else None
+        messages = conversation("It's 1234.5 km to Zürich?", "Yes.", text, system=system)
+    now = datetime.now()  # Training has a fixed date, and a server has today's.
+    date = {"strftime_now": now.strftime, "date_string": now.strftime("%d %b %Y")}
+    trained = chat.encode(chat.render(messages, arguments=date))
+    return trained, server.tokenize(server.post("/apply-template", messages=messages)["prompt"])
+
+
+def _require_equal_ids(
+    request: Request, chat: ChatTokenizer, trained: list[int], served: list[int]
+) -> None:
+    for position, (expected, found) in enumerate(zip_longest(trained, served)):
+        if expected != found:
+            ours, theirs = (
+                [chat.tokenizer.backend.id_to_token(token) for token in ids[position:][:4]]
+                for ids in (trained, served)
+            )
+            problem = (
+                f"llama.cpp gives a prompt other token IDs: {theirs} at position {position}, "
+                f"where training has {ours}"
+            )
+            hint = "measure the effect with yeto eval --url, or serve it with another program"
+            raise _failure(request, problem, hint)
+
+
+def _compare_answers(request: Request, answers: list[Answer], notes: list[str]) -> Agreement | None:
+    from yeto._gguf.answers import agreement
+
+    answers = [answer for answer in answers if answer.tokens]
+    needed = _BYTES_PER_PARAMETER * request.parameters
+    if needed > host_bytes():
+        notes.append(f"answers were not compared: that needs {needed / 1e9:.0f} GB of memory")
+        return None
+    if not answers:
+        notes.append("answers were not compared: llama-server gave no probabilities")
+        return None
+    try:
+        found = agreement(request, answers)
+    except ValueError as error:  # For example, the model has custom code.
+        problem = f"the trained model cannot be loaded for the comparison: {first_line(error)}"
+        raise _failure(request, problem, "--gguf-check 0 skips the comparison") from None
+    _judge(request, found, notes)
+    return found
+
+
+def _judge(request: Request, found: Agreement, notes: list[str]) -> None:
+    merge = optional_json(Path(request.merged, "yeto_manifest.json"))["merge"]
+    is_qlora = bool(request.base) and merge["trained_on"] == "nf4"
+    base_differs = is_qlora and "nf4" not in merge["merged_into"]
+    hint = "use a type with more bits, or serve it with another program"
+    if base_differs:
+        hint = f"merge with --nf4-base, {hint}"
+    limit = _KL_LIMIT_LOW_BIT if is_low_bit(request.type) or base_differs else _KL_LIMIT
+    if found.kl > limit:
+        problem = f"its answers differ: {found.text()} (the limit is {limit:g})"
+        raise _failure(request, problem, hint)
+    if found.kl_from_base is None or found.kl < _KL_NEGLIGIBLE:
+        return
+    if found.kl_from_base < found.kl / 2:
+        raise _failure(request, f"it answers like the base model: {found.text()}", hint)
+    if found.kl_from_base < 2 * found.kl:
+        notes.append(
+            "on these prompts, rounding changes the model more than training did; "
+            "measure your own task with yeto eval --url"
+        )

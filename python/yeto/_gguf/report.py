@@ -1,0 +1,67 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What `yeto merge` prints about GGUF. The fields are the keys of its JSON."""
+
+import shlex
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True)
+class Agreement:
+    """Of the GGUF model's greedy answers with the trained model."""
+
+    answers: int
+    equal_answers: int
+    tokens: int
+    equal_argmax: float
+    kl: float
+    kl_from_base: float | None  # None if the source is a whole model.
+
+    def text(self) -> str:
+        text = (
+            f"{self.equal_answers} of {self.answers} greedy answers are equal; same top token at "
+            f"{100 * self.equal_argmax:.1f} % of {self.tokens} positions; "
+            f"KL divergence {self.kl:.2g} from the trained model"
+        )
+        if self.kl_from_base is not None:
+            text += f", {self.kl_from_base:.2g} from its base"
+        return text
+
+
+@dataclass(frozen=True)
+class Check:
+    """A check that passed."""
+
+    prompts: int
+    stop_token: str | None
+    agreement: Agreement | None  # None if the answers could not be compared; a note says why.
+
+
+@dataclass
+class Report:
+    type: str
+    file: str
+    modelfile: str
+    converter: str
+    bytes: int | None = None  # None in a dry run.
+    projector: str | None = None
+    server_command: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    check: Check | None = None
+
+    def text(self) -> str:
+        if self.bytes is None:
+            return f"{self.file}: to be written by {self.converter}\n"
+        lines = [f"{self.file}: {self.bytes / 1e6:,.1f} MB of {self.type}"]
+        if self.check:
+            lines.append(f"GGUF check passed: same token IDs on {self.check.prompts} prompts")
+            if self.check.stop_token:
+                lines[-1] += f"; stops at {self.check.stop_token}"
+            if self.check.agreement:
+                lines.append(f"  {self.check.agreement.text()}")
+        lines += [f"note: {note}" for note in self.notes]
+        lines += [
+            "serve it with one of:",
+            f"  {shlex.join(self.server_command)}",
+            f"  ollama create my-model -f {shlex.quote(self.modelfile)} && ollama run my-model",
+        ]
+        return "\n".join(lines) + "\n"
