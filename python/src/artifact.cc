@@ -3,6 +3,7 @@
 #include <nanobind/nanobind.h>
 #include <nanobind/stl/optional.h>
 #include <nanobind/stl/string.h>
+#include <nanobind/stl/string_view.h>
 #include <nanobind/stl/vector.h>
 
 #include <algorithm>
@@ -10,8 +11,11 @@
 #include <utility>
 
 #include "bindings.h"
+#include "yeto/adapter/json_edit.h"
+#include "yeto/adapter/model_files.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/trained.h"
+#include "yeto/artifact/usage.h"
 
 namespace nb = nanobind;
 
@@ -113,6 +117,13 @@ void seal_trained(const std::string& folder, nb::handle setup, nb::handle proven
   seal_or_raise(folder, artifact::complete_trained(std::move(out), run_dir.value_or("")));
 }
 
+void write_text_files(const std::string& result, const std::string& base, const std::string& folder,
+                      const std::vector<std::string>& template_args) {
+  if (const Status done = adapter::write_text_files(result, base, folder, template_args); !done) {
+    raise_error(artifact_error_type, done.error());
+  }
+}
+
 }  // namespace
 
 void bind_artifact(nb::module_& module) {
@@ -120,6 +131,9 @@ void bind_artifact(nb::module_& module) {
       make_error_type(module, "ArtifactError", "An artifact cannot be written or verified.");
   module.def("seal", &seal, nb::arg("folder"), nb::arg("manifest"));
   module.def("seal_trained", &seal_trained);
+  module.def("_write_text_files", &write_text_files);
+  module.def("_edit_json", &adapter::edit_json);
+  module.def("_untied_head_warning", &artifact::untied_head_warning);
 }
 
 }  // namespace yeto::python

@@ -308,6 +308,23 @@ def seal_trained(folder: str, setup: object, provenance: object, contents: objec
     """Like `seal`, with a manifest that is made from the three dataclasses of
     `yeto.learner.manifest`. Raises ArtifactError."""
 
+def _tensors_for_merge(adapter: str, model: str) -> list[str]:
+    """The names of the model's tensors that a merge of the adapter needs. Only headers are read.
+    Raises ValueError if names or shapes do not fit."""
+
+def _canonical_name(model_type: str, name: str) -> str:
+    """The name that a tensor has whichever class of Transformers holds it."""
+
+def _write_text_files(result: str, base: str, folder: str, template_args: list[str], /) -> None:
+    """Writes the tokenizer, template, processor and generation files of `base` into `folder`, with
+    the changes that `result` holds. See adapter/model_files.h. Raises ArtifactError."""
+
+def _edit_json(original: str, wanted: str, /) -> str:
+    """A text with the value of `wanted`, whose unchanged members have the bytes of `original`."""
+
+def _untied_head_warning(model_type: str, /) -> str:
+    """Which servers ignore a separate LM head in this type of model; empty if none does."""
+
 def recipe_changes(before: str, now: str) -> list[str]:
     """Why a training cannot go on: `field: old → new (reason)` for each difference of two recipes
     that counts. Both are JSON objects; what only one of them tells is not compared."""

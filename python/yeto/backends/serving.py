@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The tokenizer and generation config of a result, with which a server gets the token ids of
-training and stops at the trained stop token."""
+"""The tokenizer, processor and generation files of a result, with which a server gets the token ids
+of training and stops at the trained stop token. This module finds what training changed, and
+src/yeto/adapter/model_files.h applies that to the base's files."""
 
 import json
 import shutil
@@ -11,6 +12,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from yeto import _core
+from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.log import log
 from yeto.learner.stop_tokens import GENERATION_CONFIG, generation_config, missing_stop_ids
@@ -18,7 +21,7 @@ from yeto.text.tokenizer import TextTokenizer, open_tokenizer, optional_json
 
 # The class that takes tokenizer.json as it is, by its name in Transformers 4 and 5.
 _PLAIN_CLASS = "PreTrainedTokenizerFast"
-_BOS_PREFIX = "{{ bos_token }}{# The model was trained with this token first. #}\n"
+_TOKENIZER_CONFIG = "tokenizer_config.json"
 
 
 def stop_token_notes(base: BaseFolder, tokenizer: Any, trained: Sequence[int]) -> list[str]:
@@ -34,12 +37,14 @@ def stop_token_notes(base: BaseFolder, tokenizer: Any, trained: Sequence[int]) -
 @dataclass(frozen=True)
 class ServingFiles:
     """`tokenizer` is that of `load_tokenizer`, and is changed by the first `write`. `stop_ids` are
-    the trained ones, and `chat` says whether rows were rendered with the chat template."""
+    the trained ones, and `chat` says whether rows were rendered with the chat template.
+    `template_args` are the values of --template-arg, which become the template's defaults."""
 
     base: BaseFolder
     tokenizer: Any
     stop_ids: Sequence[int] = ()
     chat: bool = False
+    template_args: Sequence[str] = ()
 
     def write(self, folder: Path) -> None:
         """Writes the files into a folder, replacing those that it has."""
@@ -49,31 +54,78 @@ class ServingFiles:
 
     @cached_property
     def _files(self) -> dict[Path, bytes]:
-        trained = open_tokenizer(str(self.base.path))
-        # The class may have built the model anew, without options such as ignore_merges.
-        self.tokenizer.backend_tokenizer.model = trained.backend.model
-        self._begin_as_trained(trained)
-        stops = self._end_as_trained()
-        with tempfile.TemporaryDirectory() as temporary:
+        with tempfile.TemporaryDirectory() as changes, tempfile.TemporaryDirectory() as temporary:
             folder = Path(temporary)
-            self.tokenizer.save_pretrained(folder)
-            if self._class_changes_ids(trained):
-                self._name_plain_class(folder)
-            _write_json(folder / GENERATION_CONFIG, generation_config(self.base, stops))
+            settings = self._write_changes(Path(changes))
+            arguments = list(self.template_args)
+            try:
+                _core._write_text_files(changes, str(self.base.path), temporary, arguments)
+            except _core.ArtifactError as error:
+                what = str(error).splitlines()[0].partition(": ")[2]
+                raise YetoError(error.code, what, str(self.base.path)) from error
+            if "tokenizer_class" in settings:
+                self._warn_if_class_is_ignored(folder)
+            if "auto_map" in optional_json(folder / _TOKENIZER_CONFIG):
+                for name in self.base.code_files():
+                    shutil.copyfile(self.base.path / name, folder / name)
             files = sorted(path for path in folder.rglob("*") if path.is_file())
             return {path.relative_to(folder): path.read_bytes() for path in files}
 
-    def _begin_as_trained(self, trained: TextTokenizer) -> None:
+    def _write_changes(self, folder: Path) -> dict[str, Any]:
+        """Writes files with only what may differ from the base's. Returns the tokenizer config."""
+        tokenizer = self.tokenizer
+        trained = open_tokenizer(str(self.base.path))
+        wants_bos = trained.begin_id is not None
+        has_bos = tokenizer.encode("a")[:1] == [tokenizer.bos_token_id]
+        if has_bos != wants_bos:
+            tokenizer.add_bos_token = wants_bos
+        if has_bos != wants_bos or not (self.base.path / "tokenizer.json").is_file():
+            # The class may have built the model anew, without options such as ignore_merges.
+            tokenizer.backend_tokenizer.model = trained.backend.model
+            tokenizer.backend_tokenizer.save(str(folder / "tokenizer.json"))
+        tokenizer.chat_template = tokenizer.chat_template or trained.template
+        if wants_bos and self.chat:
+            self._begin_templates_with_bos()
+        stops = self._end_as_trained()
+        _write_json(folder / GENERATION_CONFIG, generation_config(self.base, stops))
+        settings = self._changed_settings(trained)
+        _write_json(folder / _TOKENIZER_CONFIG, settings)
+        return settings
+
+    def _changed_settings(self, trained: TextTokenizer) -> dict[str, Any]:
+        tokenizer = self.tokenizer
+        named: dict[str, Any] = tokenizer.special_tokens_map
+        if self._class_changes_ids(trained):  # The replaced class had defaults for all of these.
+            settings = named | {
+                "tokenizer_class": _PLAIN_CLASS,
+                "model_input_names": tokenizer.model_input_names,
+                "padding_side": tokenizer.padding_side,
+            }
+        else:
+            settings = {
+                name: named.get(name)
+                for name, before in trained.named.items()
+                if named.get(name) != before
+            }
+        first_new_id = trained.vocabulary
+        settings["added_tokens_decoder"] = {
+            token_id: token.__getstate__()
+            for token_id, token in tokenizer.added_tokens_decoder.items()
+            if token_id >= first_new_id
+        }
+        settings["chat_template"] = tokenizer.chat_template
+        return settings
+
+    def _begin_templates_with_bos(self) -> None:
         """Training puts the BOS token before every example, also where the template has none."""
-        tokenizer, wanted = self.tokenizer, trained.begin_id is not None
-        if (tokenizer.encode("a")[:1] == [tokenizer.bos_token_id]) != wanted:
-            tokenizer.add_bos_token = wanted
-        if not (wanted and self.chat):
-            return
+        tokenizer = self.tokenizer
 
         def with_bos(source: str) -> str:
-            has_bos = "bos_token" in source or tokenizer.bos_token in source
-            return source if has_bos else _BOS_PREFIX + source
+            if "bos_token" in source or tokenizer.bos_token in source:
+                return source
+            # Jinja strips the indentation of a tag only at the start of a line.
+            line_break = "{##}\n" if source[:1].isspace() else ""
+            return "{{ bos_token }}" + line_break + source
 
         templates = tokenizer.chat_template
         if isinstance(templates, dict):
@@ -104,17 +156,10 @@ class ServingFiles:
         rebuilt = kind.from_pretrained(self.base.path).backend_tokenizer
         return bool(_rules(rebuilt) != _rules(trained.backend))
 
-    def _name_plain_class(self, folder: Path) -> None:
+    def _warn_if_class_is_ignored(self, folder: Path) -> None:
+        """For some model types, Transformers ignores the class that the files name."""
         from transformers import AutoTokenizer, PreTrainedTokenizerFast
 
-        path = folder / "tokenizer_config.json"
-        config = optional_json(path) | {"tokenizer_class": _PLAIN_CLASS}
-        config.pop("auto_map", None)
-        for default in ("model_input_names", "padding_side"):  # The replaced class had set them.
-            config[default] = getattr(self.tokenizer, default)
-        _write_json(path, config)
-
-        # For some model types, Transformers ignores the class that the files name.
         model_config = Path(shutil.copyfile(self.base.path / "config.json", folder / "config.json"))
         served = type(AutoTokenizer.from_pretrained(folder, trust_remote_code=False))
         model_config.unlink()

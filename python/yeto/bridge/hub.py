@@ -74,6 +74,8 @@ MODEL_FILES = ["*.safetensors", "*.json", "*.jinja", "*.txt", "*.model", "*.py",
 SILENCE_S = 300  # without a byte either way; a head is paid for while it delivers
 
 WEIGHTS_NAME = re.compile(r"\.safetensors(\.index\.json)?$")
+_MODEL_CARD = "MODEL_CARD.md"
+_README = "README.md"
 _MANIFEST, _SIGNATURE = "yeto_manifest.json", "yeto_manifest.sig"
 # What a result may have at the top of a repository. Its exact files are known only at the end.
 _RESULT_NAME = re.compile(
@@ -452,6 +454,12 @@ class _Repository:
         digest = large.sha256 if large else hashlib.sha256(self._read(name)).hexdigest()
         return bool(digest == self._uploaded[name])
 
+    def has_foreign_readme(self) -> bool:
+        """Whether there is a README.md other than the copy of an uploaded model card."""
+        if _README not in self.files:
+            return False
+        return hashlib.sha256(self._read(_README)).hexdigest() != self._uploaded.get(_MODEL_CARD)
+
     def refuse_foreign(self, names: list[str]) -> None:
         if foreign := sorted(name for name in names if not self.is_own(name)):
             shown = ", ".join(foreign[:5]) + ", ..." * (len(foreign) > 5)
@@ -472,7 +480,11 @@ def upload(id: str, branch: str, folder: str, public: bool) -> dict[str, Any]:
     with _guarded(id, "repository"):
         api.create_repo(id, private=not public, exist_ok=True)
         there = _Repository(id, branch)
-        there.refuse_foreign([name for name in there.files if name in files])
+        replaced = there.files.keys() & files.keys()
+        if _MODEL_CARD in files and not there.has_foreign_readme():
+            files.setdefault(_README, files[_MODEL_CARD])  # The Hub shows only this name.
+            replaced.discard(_README)
+        there.refuse_foreign(list(replaced))
         stale = [name for name in there.files if name not in files and there.is_own(name)]
         if branch:
             api.create_branch(id, branch=branch, exist_ok=True)

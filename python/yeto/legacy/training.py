@@ -56,7 +56,10 @@ class _LoadedTask(CausalLM):
         dataset = getattr(parts.data, "_dataset", parts.data)
         self.data = _Data(options, dataset, parts.packing)
         stops = trained_stop_ids(options, parts.base, dataset)
-        serving = ServingFiles(parts.base, parts.tokenizer, stops, uses_chat_template(dataset))
+        arguments = options.recipe.get("template_arg", ())
+        serving = ServingFiles(
+            parts.base, parts.tokenizer, stops, uses_chat_template(dataset), arguments
+        )
         self._saver = Saver(parts.adapted, options, parts.base, serving)
 
 

@@ -7,15 +7,15 @@ torchvision for it.
 
 import json
 import math
-import shutil
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from yeto import _core
 from yeto.errors import YetoError, first_line, install_hint
-from yeto.text.tokenizer import optional_json
+from yeto.text.tokenizer import TEMPLATE_FOLDER, optional_json
 
 Size = tuple[int, int]  # Width and height in pixels.
 
@@ -217,13 +217,16 @@ class ImageProcessor:
                 config = self._changed(config)
             elif "image_processor" in config:
                 config["image_processor"] = self._changed(config["image_processor"])
-            (folder / path.name).write_text(json.dumps(config, indent=2) + "\n", encoding="utf-8")
-        # AutoProcessor would prefer this file to the template that was trained.
-        legacy = "chat_template.json"
-        if (folder / "chat_template.jinja").is_file():
-            (folder / legacy).unlink(missing_ok=True)
-        elif (self._folder / legacy).is_file():
-            shutil.copyfile(self._folder / legacy, folder / legacy)
+            _write_edited(path, config, folder)
+        # AutoProcessor prefers this file to the template that was trained.
+        legacy = self._folder / "chat_template.json"
+        if (folder / TEMPLATE_FOLDER).exists():  # It refuses a folder with both.
+            (folder / legacy.name).unlink(missing_ok=True)
+        elif legacy.is_file():
+            config = optional_json(legacy)
+            if (trained := folder / "chat_template.jinja").is_file():
+                config["chat_template"] = trained.read_text(encoding="utf-8")
+            _write_edited(legacy, config, folder)
 
     def _files(self) -> list[Path]:
         return sorted(self._folder.glob("*processor_config.json"))
@@ -231,6 +234,12 @@ class ImageProcessor:
     def _changed(self, config: dict[str, Any]) -> dict[str, Any]:
         older = ("min_pixels", "max_pixels")  # They would win over Qwen's "size".
         return {key: config[key] for key in config if key not in older} | self.overrides
+
+
+def _write_edited(original: Path, config: dict[str, Any], folder: Path) -> None:
+    """Copies a JSON file into `folder`, and edits the keys in which `config` differs."""
+    text = _core._edit_json(original.read_bytes().decode(), json.dumps(config))
+    (folder / original.name).write_bytes(text.encode())
 
 
 def _family_of(folder: Path) -> _Family:

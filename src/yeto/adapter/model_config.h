@@ -27,6 +27,10 @@ inline constexpr const char* kChatTemplateName = "chat_template.jinja";
 // the one named "default". Empty if there is none.
 std::string read_chat_template(const std::filesystem::path& folder);
 
+// The text of a whole model's config.json, laid out as its base's, and with the RoPE settings also
+// under the keys of Transformers 4. `base` is `trained` if it is unknown.
+std::string repaired_config(const ModelConfig& trained, const ModelConfig& base);
+
 struct ConfigChanges {
   DType dtype = DType::kF32;  // of the stored weights
   std::optional<bool> tied;

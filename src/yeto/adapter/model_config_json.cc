@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <array>
 
+#include "yeto/adapter/json_edit.h"
 #include "yeto/adapter/model_config.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
@@ -47,6 +48,30 @@ void set_dtype(Json& config, DType dtype) {
     if (config.contains(key)) {
       config[key] = torch_name(dtype);
     }
+  }
+}
+
+// Transformers 4 ignores "rope_parameters", and would silently use its defaults.
+void add_old_rope_keys(Json& config) {
+  const auto copy = [&](const Json& from, const char* key, const char* old_key) {
+    if (from.contains(key)) {
+      config.emplace(old_key, from[key]);
+    }
+  };
+  const std::string type = text_in(config, "model_type");
+  Json rope = member(config, "rope_parameters");
+  if (type.starts_with("gemma3")) {
+    copy(member(rope, "sliding_attention"), "rope_theta", "rope_local_base_freq");
+    rope = Json(member(rope, "full_attention"));
+  }
+  if (!rope.contains("rope_theta")) {
+    return;
+  }
+  const bool is_neox = type == "gpt_neox";
+  copy(rope, "rope_theta", is_neox ? "rotary_emb_base" : "rope_theta");
+  copy(rope, "partial_rotary_factor", is_neox ? "rotary_pct" : "partial_rotary_factor");
+  if (text_in(rope, "rope_type") != "default" || rope.contains("mrope_section")) {
+    config.emplace("rope_scaling", rope);
   }
 }
 
@@ -100,6 +125,22 @@ std::string read_chat_template(const std::filesystem::path& folder) {
   return one.is_string() ? one.get<std::string>() : "";
 }
 
+std::string repaired_config(const ModelConfig& trained, const ModelConfig& base) {
+  Json json = parse_json(trained.text);
+  Json original = parse_json(base.text);
+  const bool is_base_known = trained.text != base.text && trained.type == base.type;
+  Json* part = part_with(json, "rope_parameters");
+  if (part != nullptr && !(is_base_known && part_with(original, "rope_parameters") != nullptr)) {
+    add_old_rope_keys(*part);
+  }
+  if (!is_base_known) {
+    return edit_json(trained.text, json_document(json));
+  }
+  json.erase("transformers_version");
+  original.update(json, /*merge_objects=*/true);
+  return edit_json(base.text, json_document(original));
+}
+
 std::string changed_config(const ModelConfig& config, const ConfigChanges& changes) {
   Json json = parse_json(config.text);
   if (!json.contains(kDtypes[0]) && !json.contains(kDtypes[1])) {
@@ -123,7 +164,7 @@ std::string changed_config(const ModelConfig& config, const ConfigChanges& chang
       }
     }
   }
-  return json_document(json);
+  return edit_json(config.text, json_document(json));
 }
 
 }  // namespace yeto::adapter

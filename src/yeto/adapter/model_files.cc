@@ -1,72 +1,126 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/adapter/model_files.h"
 
-#include <algorithm>
-#include <array>
-
 #include "yeto/adapter/stop_token.h"
+#include "yeto/adapter/text_files.h"
+#include "yeto/artifact/trained.h"
 #include "yeto/base/files.h"
+#include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 
 namespace yeto::adapter {
 namespace {
 
 namespace fs = std::filesystem;
 
-constexpr std::string_view kNamedTemplates = "additional_chat_templates";
-constexpr std::array<std::string_view, 8> kTokenizerNames = {
-    "added_tokens", "chat_template",      "merges",    "sentencepiece",
-    "spiece",       "special_tokens_map", "tokenizer", "vocab"};
-
-bool is_tokenizer(const std::string& name) {
-  return std::ranges::any_of(kTokenizerNames, [&](auto start) { return name.starts_with(start); });
+// The base's class names stay, because Transformers 5 has renamed some classes.
+void apply_processor_settings(const Json& trained, Json& settings) {
+  if (trained.contains("size")) {  // These two would win over Qwen's "size".
+    settings.erase("min_pixels");
+    settings.erase("max_pixels");
+  }
+  for (const auto& [key, value] : trained.items()) {
+    if (key.ends_with("_processor") && member(settings, key.c_str()).is_object()) {
+      apply_processor_settings(value, settings[key]);
+    } else if (!key.ends_with("processor_type") || !settings.contains(key)) {
+      settings[key] = value;
+    }
+  }
 }
-bool is_processor(const std::string& name) { return name.ends_with("processor_config.json"); }
-// What else a model needs beside its weights and configuration.
-bool is_companion(const std::string& name) {
-  return name == kGenerationConfigName || is_processor(name) || name.ends_with(".py") ||
-         name.starts_with("LICENSE") || name.starts_with("NOTICE");
+
+void apply_processors(const TextFiles& trained, TextFiles& files) {
+  const auto apply = [&](const std::string& name, const Json& changes) {
+    Json settings = parse_json(files.object(name));
+    apply_processor_settings(changes, settings);
+    files.edit(name, json_document(settings));
+  };
+  // Transformers 5 saves these files as parts of processor_config.json.
+  constexpr std::pair<const char*, const char*> kParts[] = {
+      {"image_processor", "preprocessor_config.json"},
+      {"video_processor", "video_preprocessor_config.json"}};
+  for (const auto& [name, text] : trained.texts) {
+    if (!is_processor_file(name)) {
+      continue;
+    }
+    Json changes = parse_json(trained.object(name));
+    for (const auto& [key, file] : kParts) {
+      if (changes.contains(key) && files.has(file) && !trained.has(file)) {
+        apply(file, changes[key]);
+        if (!parse_json(files.object(name)).contains(key)) {
+          changes.erase(key);
+        }
+      }
+    }
+    apply(name, changes);
+  }
 }
 
-// Links are followed: the Hub's cache is made of them.
-Status copy_some(const fs::path& from, const fs::path& to, bool (*wanted)(const std::string&)) {
+void apply_generation(const Generation& generation, TextFiles& files) {
+  if (generation.config.empty()) {
+    return;
+  }
+  Json wanted = parse_json(generation.config);
+  if (const Json before = parse_json(files.object(kGenerationConfigName));
+      before.contains("transformers_version")) {
+    wanted["transformers_version"] = before["transformers_version"];
+  }
+  files.texts.try_emplace(kGenerationConfigName, generation.config);
+  files.edit(kGenerationConfigName, json_document(wanted));
+}
+
+Status copy_code_and_licences(const fs::path& from, const fs::path& to) {
   std::error_code error;
-  for (fs::directory_iterator at(from, error), end; !error && at != end; at.increment(error)) {
-    const std::string name = at->path().filename().string();
-    if (wanted(name) && at->is_regular_file()) {
-      YETO_ASSIGN(const std::string text, read_text_file(at->path()));
+  for (const fs::directory_entry& entry : fs::directory_iterator(from, error)) {
+    const std::string name = entry.path().filename().string();
+    const bool wanted =
+        name.ends_with(".py") || name.starts_with("LICENSE") || name.starts_with("NOTICE");
+    if (wanted && entry.is_regular_file()) {
+      YETO_ASSIGN(const std::string text, read_text_file(entry.path()));
       YETO_TRY(write_file_atomic(to / name, text));
     }
   }
-  return error ? Status(fail(io_error("cannot list folder", from.string(), error.value())))
-               : Unit{};
+  if (error) {
+    return fail(io_error("cannot list folder", from.string(), error.value()));
+  }
+  return Unit{};
+}
+
+artifact::Manifest manifest_or_empty(const fs::path& folder) {
+  return artifact::read_manifest(folder).value_or(artifact::Manifest{});
 }
 
 }  // namespace
 
+Status write_text_files(const fs::path& result, const fs::path& base, const fs::path& folder,
+                        const std::vector<std::string>& template_args) {
+  YETO_ASSIGN(const TextFiles trained, TextFiles::read(result));
+  YETO_ASSIGN(TextFiles files, TextFiles::read(base));
+  YETO_ASSIGN(const Generation generation, choose_generation(result, base));
+  const bool trained_by_yeto = !manifest_or_empty(result).recipe.empty();
+  try {
+    apply_tokenizer(trained, trained_by_yeto, files);
+    apply_templates(trained, template_args, files);
+    apply_processors(trained, files);
+    apply_generation(generation, files);
+  } catch (const Json::exception& problem) {
+    return fail(ErrorCode::kModel, strf("a tokenizer file is malformed: {}", problem.what()),
+                strf("{} or {}", result.string(), base.string()),
+                "download or save the tokenizer again");
+  }
+  return files.write(folder);
+}
+
 Status write_model_files(const fs::path& result, const fs::path& base, const fs::path& folder,
                          const ConfigChanges& changes) {
-  YETO_ASSIGN(const ModelConfig config, read_model_config(base));
+  YETO_ASSIGN(ModelConfig config, read_model_config(base));
+  if (!fs::exists(result / artifact::kAdapterConfig)) {
+    YETO_ASSIGN(const ModelConfig trained, read_model_config(result));
+    config.text = repaired_config(trained, config);
+  }
   YETO_TRY(write_file_atomic(folder / "config.json", changed_config(config, changes)));
-  YETO_ASSIGN(const Generation generation, choose_generation(result, base));
-  YETO_TRY(copy_some(base, folder, is_companion));
-  YETO_TRY(copy_some(result, folder, is_processor));  // It has the trained image size.
-  if (!generation.config.empty()) {
-    YETO_TRY(write_file_atomic(folder / kGenerationConfigName, generation.config));
-  }
-  // A tokenizer's files belong together, so all are from one place.
-  const bool own = fs::exists(result / "tokenizer_config.json");
-  const fs::path& tokenizer = own ? result : base;
-  YETO_TRY(copy_some(tokenizer, folder, is_tokenizer));
-  if (std::error_code error; fs::is_directory(tokenizer / kNamedTemplates, error)) {
-    fs::create_directory(folder / kNamedTemplates, error);  // A failure shows in the next step.
-    YETO_TRY(copy_some(tokenizer / kNamedTemplates, folder / kNamedTemplates,
-                       [](const std::string& name) { return name.ends_with(".jinja"); }));
-  }
-  const std::string of_base = read_chat_template(base);
-  if (!of_base.empty() && read_chat_template(folder).empty()) {
-    return write_file_atomic(folder / kChatTemplateName, of_base);
-  }
-  return Unit{};
+  YETO_TRY(copy_code_and_licences(base, folder));
+  return write_text_files(result, base, folder,
+                          artifact::template_args_of(manifest_or_empty(result)));
 }
 
 }  // namespace yeto::adapter

@@ -9,6 +9,7 @@
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/pipeline.h"
 #include "yeto/artifact/trained.h"
+#include "yeto/artifact/usage.h"
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/tensor/values.h"
@@ -124,6 +125,9 @@ void add_notes(MergeJob& job) {
   if (job.plan.tied == "untie") {
     job.notes.emplace_back(
         "the embedding and the LM head are tied in the base model and untied in the merged model");
+    if (std::string warning = artifact::untied_head_warning(job.config.type); !warning.empty()) {
+      job.notes.push_back(std::move(warning));
+    }
   }
   if (!job.manifest.base.tree_sha256) {
     job.notes.emplace_back(

@@ -12,6 +12,7 @@
 #include <utility>
 #include <vector>
 
+#include "yeto/artifact/usage.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
 #include "yeto/config/flags.h"
@@ -203,6 +204,10 @@ Status check_room(const fs::path& target, std::uint64_t bytes) {
 }
 
 Result<Manifest> seal(const fs::path& folder, Manifest manifest, const SealOptions& options) {
+  if (const std::string card = model_card(folder, manifest);
+      !card.empty() && !options.digested.contains(kModelCardName)) {
+    YETO_TRY(write_file_atomic(folder / kModelCardName, card));
+  }
   YETO_ASSIGN(manifest.files, digest_new_files(folder, options));
   // A recipe that is inherited from a manifest of release 0.1.0 may hold the paths of TLS files.
   for (const config::FlagSpec& flag : config::flag_table()) {

@@ -80,4 +80,9 @@ RecipeVersion recipe_version_of(const Manifest& manifest) {
       recipe_value<std::string>(manifest, "recipe_version").value_or(""));
 }
 
+std::vector<std::string> template_args_of(const Manifest& manifest) {
+  return recipe_value<std::vector<std::string>>(manifest, "template_arg")
+      .value_or(std::vector<std::string>{});
+}
+
 }  // namespace yeto::artifact

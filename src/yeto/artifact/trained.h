@@ -17,4 +17,7 @@ Manifest complete_trained(Manifest manifest, const std::filesystem::path& run_di
 // The --recipe-version that the result was trained with.
 RecipeVersion recipe_version_of(const Manifest& manifest);
 
+// Its --template-arg values, as NAME=VALUE.
+std::vector<std::string> template_args_of(const Manifest& manifest);
+
 }  // namespace yeto::artifact

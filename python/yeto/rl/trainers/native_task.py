@@ -124,7 +124,8 @@ class PolicyTask(CausalModel):
         return 1 / 2 if linear_attention.install(self.model.base) else 1 / 32
 
     def set_chat(self, stop_ids: Sequence[int], uses_template: bool) -> None:
-        serving = ServingFiles(self._base, self.tokenizer, stop_ids, uses_template)
+        arguments = self._options.recipe.get("template_arg", ())
+        serving = ServingFiles(self._base, self.tokenizer, stop_ids, uses_template, arguments)
         self._saver = replace(self._saver, serving=serving)
 
     @contextmanager

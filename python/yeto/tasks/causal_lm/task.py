@@ -152,7 +152,8 @@ class CausalLM(CausalModel, Task):
         model = self.model
         for note in stop_token_notes(base, tokenizer, stops) + rows.notes:
             log.info(note)
-        serving = ServingFiles(base, tokenizer, stops, uses_chat_template(dataset))
+        arguments = options.recipe.get("template_arg", ())
+        serving = ServingFiles(base, tokenizer, stops, uses_chat_template(dataset), arguments)
         self._saver = artifact.Saver(model, options, base, serving)
         data = TokenData(options, dataset, self._plans_packed())
         self.data, self.longest = data, data.longest

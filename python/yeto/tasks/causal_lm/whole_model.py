@@ -18,6 +18,8 @@ from typing import Any
 
 import torch
 
+from yeto import _core
+from yeto.backends.pretrained import load_config
 from yeto.backends.torch._rounding import ResultRounding
 from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
@@ -181,14 +183,20 @@ class WholeModel:
         if not (config.get("dtype") or config.get("torch_dtype")):
             smallest = min(self.dtypes(), key=lambda one: one.itemsize)
             config["dtype"] = str(smallest).removeprefix("torch.")
-        text = (config.get("text_config") or config, model.config.get_text_config())
-        for part, loaded in ((config, model.config), text):
+        before = load_config(base)
+        text_part = config.get("text_config") or config
+        for part, original, loaded in (
+            (config, before, model.config),
+            (text_part, before.get_text_config(), model.config.get_text_config()),
+        ):
             for key in _CHANGED_SETTINGS:
-                if hasattr(loaded, key) and (key in part or key == "tie_word_embeddings"):
+                if getattr(loaded, key, None) != getattr(original, key, None):
                     part[key] = getattr(loaded, key)
             for key in part.keys() & {"dtype", "torch_dtype"} if dtype else ():
                 part[key] = str(dtype).removeprefix("torch.")
-        _write_json(folder / "config.json", config)
+        stored = (base.path / "config.json").read_bytes().decode()
+        edited = _core._edit_json(stored, json.dumps(config, indent=2))
+        (folder / "config.json").write_bytes(edited.encode())
         patterns = (*_PROCESSOR_FILES, "generation_config.json", *base.code_files())
         for path in (path for pattern in patterns for path in base.path.glob(pattern)):
             shutil.copyfile(path, folder / path.name)

@@ -6,6 +6,7 @@
 #include <fstream>
 
 #include "yeto/artifact/best.h"
+#include "yeto/artifact/usage.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
@@ -505,6 +506,11 @@ std::string result_text(const RunStatus& run) {
   out += run.artifact.empty() ? "" : strf("  artifact: {}\n", run.artifact);
   if (!run.artifact.empty() && !run.counts_images) {
     out += strf("  try it: yeto chat {0}, or yeto eval {0} --data FILE\n", run.name);
+    // The run's folder has a copy of a result that was uploaded.
+    std::error_code ignored;
+    const bool is_local = std::filesystem::is_directory(run.artifact, ignored);
+    out += artifact::serving_lines(is_local ? run.artifact : run.paths.artifacts().string(),
+                                   run.name + "-merged");
   }
   return out + best_version_text(run);
 }

@@ -1,0 +1,260 @@
+// SPDX-License-Identifier: Apache-2.0
+#include <algorithm>
+#include <optional>
+#include <set>
+#include <vector>
+
+#include "yeto/artifact/trained.h"
+#include "yeto/artifact/usage.h"
+#include "yeto/base/files.h"
+#include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
+#include "yeto/base/shell.h"
+#include "yeto/weights/safetensors.h"
+
+namespace yeto::artifact {
+namespace {
+
+namespace fs = std::filesystem;
+
+constexpr int kVllmRanks[] = {8, 16, 32, 64, 128, 256, 320, 512};
+
+struct Usage {
+  bool is_adapter = false;
+  bool is_multimodal = false;
+  bool runs_code = false;
+  std::string base;
+  std::string revision;
+  int vllm_rank = 0;             // 0 if the adapter's rank is too high.
+  std::uint64_t vocabulary = 0;  // The rows of a fully trained embedding or head, if there is one.
+  std::string needs_merge;       // What servers skip or refuse in the adapter.
+  std::string warning;
+};
+
+bool has_any(std::string_view name, std::initializer_list<std::string_view> parts) {
+  return std::ranges::any_of(parts, [&](auto part) { return name.find(part) != name.npos; });
+}
+
+bool is_vision_tensor(std::string_view name) {
+  return has_any(name, {"vision", ".visual.", "projector", ".connector."});
+}
+
+// What the tensor is, unless both vLLM and SGLang apply it. See their lora/ packages.
+std::string unserved_kind(std::string_view name) {
+  if (has_any(name, {"trainable_tokens"})) {
+    return "trained stop token";
+  }
+  if (has_any(name, {"lora_magnitude"})) {
+    return "DoRA weights";
+  }
+  if (is_vision_tensor(name)) {
+    return "vision layers";
+  }
+  if (!has_any(name, {".lora_"})) {
+    return "fully trained modules";
+  }
+  if (has_any(name, {"expert"})) {
+    return "LoRA on experts";
+  }
+  const bool is_usual =
+      has_any(name, {".self_attn.", ".mlp."}) &&
+      has_any(name, {".q_proj.", ".k_proj.", ".v_proj.", ".qkv_proj.", ".o_proj.", ".gate_proj.",
+                     ".up_proj.", ".gate_up_proj.", ".down_proj."});
+  return is_usual ? "" : "LoRA on uncommon layers";
+}
+
+// SGLang fuses projections, and cannot do without the second of each of these pairs.
+bool lacks_fused_partner(std::string name, const weights::SafetensorsView& file) {
+  constexpr std::pair<std::string_view, std::string_view> kPairs[] = {{".q_proj.", ".v_proj."},
+                                                                      {".k_proj.", ".q_proj."},
+                                                                      {".v_proj.", ".q_proj."},
+                                                                      {".up_proj.", ".gate_proj."}};
+  for (const auto& [own, partner] : kPairs) {
+    if (const std::size_t at = name.find(own); at != std::string::npos) {
+      return file.find(name.replace(at, own.size(), partner)) == nullptr;
+    }
+  }
+  return false;
+}
+
+Usage adapter_usage(const Json& config, const weights::SafetensorsView& file) {
+  Usage usage;
+  usage.is_adapter = true;
+  usage.base = text_in(config, "base_model_name_or_path");
+  std::set<std::string> unserved;
+  for (const weights::TensorInfo& tensor : file.tensors()) {
+    const std::string& name = tensor.name;
+    if (const std::string kind = unserved_kind(name); !kind.empty()) {
+      unserved.insert(kind);
+    } else if (lacks_fused_partner(name, file)) {
+      unserved.insert("LoRA on a part of a fused layer");
+    }
+    usage.is_multimodal |= has_any(name, {".language_model.", ".text_model."});
+    if (tensor.shape.size() == 2 && !is_vision_tensor(name) &&
+        !has_any(name, {".lora_", "trainable_tokens"})) {
+      usage.vocabulary = std::max(usage.vocabulary, tensor.shape[0]);
+    }
+  }
+  const auto* rank = std::ranges::lower_bound(kVllmRanks, number_in(config, "r").value_or(0));
+  if (rank == std::end(kVllmRanks)) {
+    unserved.insert("high rank");
+  } else {
+    usage.vllm_rank = *rank;
+  }
+  if (member(config, "use_rslora") == Json(true)) {  // Only earlier releases saved it.
+    unserved.insert("rsLoRA scale");
+  }
+  for (const std::string& kind : unserved) {
+    usage.needs_merge += (usage.needs_merge.empty() ? "" : " and ") + kind;
+  }
+  return usage;
+}
+
+Usage whole_model_usage(const Json& config) {
+  Usage usage;
+  usage.is_multimodal = config.contains("vision_config") && !config.contains("auto_map");
+  if (member(config, "tie_word_embeddings") == Json(false)) {
+    usage.warning = untied_head_warning(text_in(config, "model_type"));
+  }
+  return usage;
+}
+
+std::optional<Usage> usage_of(const fs::path& folder, const Manifest& manifest) {
+  const auto has = [&](std::string_view name) {
+    std::error_code ignored;
+    return fs::exists(folder / name, ignored);
+  };
+  const auto settings = [&](std::string_view name) {
+    return try_parse_json(read_text_file(folder / name).value_or(""));
+  };
+  if (!has("tokenizer_config.json")) {
+    return std::nullopt;
+  }
+  Usage usage;
+  if (const auto file = weights::SafetensorsFile::open(folder / kAdapterWeights)) {
+    usage = adapter_usage(settings(kAdapterConfig), file->view());
+  } else if (has("model.safetensors") || has("model.safetensors.index.json")) {
+    usage = whole_model_usage(settings("config.json"));
+  } else {
+    return std::nullopt;
+  }
+  usage.runs_code = ran_base_code(manifest);
+  if (usage.is_adapter && manifest.base.source == "hub") {
+    usage.base = manifest.base.id.value_or(usage.base);
+    usage.revision = manifest.base.revision.value_or("");
+  }
+  return usage;
+}
+
+std::string merge_reason(const Usage& usage) {
+  return strf("vLLM and SGLang may skip or refuse this adapter's {}", usage.needs_merge);
+}
+
+// `folder` and `merged` are quoted for the shell.
+std::string serve_command(const Usage& usage, const std::string& folder,
+                          const std::string& merged) {
+  const std::string code = usage.runs_code ? " --trust-remote-code" : "";
+  if (!usage.is_adapter) {
+    return strf("vllm serve {}{}", folder, code);
+  }
+  if (!usage.needs_merge.empty()) {
+    return strf("yeto merge {0} --out {1} && vllm serve {1}{2}", folder, merged, code);
+  }
+  const std::string revision =
+      usage.revision.empty() ? "" : " --revision " + shell_quote(usage.revision);
+  return strf(
+      "vllm serve {0}{1}{2} --tokenizer {3} --generation-config {3} --enable-lora "
+      "--max-lora-rank {4} --lora-modules tuned={3}",
+      shell_quote(usage.base), revision, code, folder, usage.vllm_rank);
+}
+
+std::string python_example(const Usage& usage) {
+  const char* loader = usage.is_multimodal ? "AutoModelForImageTextToText" : "AutoModelForCausalLM";
+  const char* code = usage.runs_code ? ", trust_remote_code=True" : "";
+  const std::string tokenizer = strf("tokenizer = AutoTokenizer.from_pretrained(\".\"{})\n", code);
+  if (!usage.is_adapter) {
+    return strf(
+        "from transformers import {0}, AutoTokenizer\n\n"
+        "{1}model = {0}.from_pretrained(\".\"{2})\n",
+        loader, tokenizer, code);
+  }
+  const std::string revision =
+      usage.revision.empty() ? "" : ", revision=" + compact_json(usage.revision);
+  std::string text = strf(
+      "from peft import PeftModel\n"
+      "from transformers import {0}, AutoTokenizer, GenerationConfig\n\n"
+      "{1}base = {0}.from_pretrained({2}{3}{4})\n"
+      "base.generation_config = GenerationConfig.from_pretrained(\".\")\n",
+      loader, tokenizer, compact_json(usage.base), revision, code);
+  if (usage.vocabulary > 0) {
+    text += strf("base.resize_token_embeddings({}, mean_resizing=False)\n", usage.vocabulary);
+  }
+  return text + "model = PeftModel.from_pretrained(base, \".\")\n";
+}
+
+std::string card_header(const Usage& usage, const BasePart& base) {
+  std::string text = strf("---\nlibrary_name: {}\n", usage.is_adapter ? "peft" : "transformers");
+  if (base.source == "hub" && base.id) {  // The Hub refuses a card that names a local folder.
+    text += strf("base_model: {}\n", compact_json(*base.id));
+  }
+  return text +
+         strf(
+             "---\n\n# {} {}\n\n`{}` records how it was made. Run the examples in this folder.\n\n",
+             usage.is_adapter ? "LoRA adapter for" : "Fine-tuned", base.id.value_or("model"),
+             kManifestName);
+}
+
+}  // namespace
+
+std::string untied_head_warning(std::string_view model_type) {
+  const bool is_old = model_type == "gemma" || model_type == "gemma2";
+  if (!is_old && !model_type.starts_with("gemma3")) {
+    return "";
+  }
+  return strf(
+      "an untied LM head of a {} model is silently ignored by {}, even after a merge; to "
+      "serve the model there, train with --tuning full and without --untie",
+      model_type, is_old ? "SGLang, llama.cpp and Ollama" : "SGLang");
+}
+
+std::string model_card(const fs::path& folder, const Manifest& manifest) {
+  const std::optional<Usage> usage = usage_of(folder, manifest);
+  if (!usage) {
+    return "";
+  }
+  std::string text = card_header(*usage, manifest.base);
+  text += strf("## Load it\n\n```python\n{}```\n\n## Serve it\n\n", python_example(*usage));
+  if (!usage->warning.empty()) {
+    text += strf("**Warning:** {}.\n\n", usage->warning);
+  }
+  if (!usage->needs_merge.empty()) {
+    text += strf("**Merge it before serving:** {}.\n\n", merge_reason(*usage));
+  } else if (usage->is_adapter) {
+    text += "Requests must name the model `tuned`; the server also offers the base model.\n\n";
+  }
+  text += strf("```sh\n{}\n```\n\n", serve_command(*usage, ".", "../merged-model"));
+  text += "For llama.cpp and Ollama:\n\n```sh\nyeto merge . --out ../converted --gguf q8_0\n```\n";
+  if (std::ranges::count(template_args_of(manifest), "enable_thinking=false") > 0) {
+    text +=
+        "\nIt was trained without thinking. llama-server overrides that default of the chat "
+        "template, so start it with `--reasoning off`.\n";
+  }
+  return text;
+}
+
+std::string serving_lines(const fs::path& folder, const std::string& merged) {
+  const Result<Manifest> manifest = read_manifest(folder);
+  const std::optional<Usage> usage = manifest ? usage_of(folder, *manifest) : std::nullopt;
+  if (!usage) {
+    return "";
+  }
+  std::string text = usage->warning.empty() ? "" : strf("  warning: {}\n", usage->warning);
+  if (!usage->needs_merge.empty()) {
+    text += strf("  merge it before serving: {}\n", merge_reason(*usage));
+  }
+  const bool is_beside_base = usage->is_adapter && usage->needs_merge.empty();
+  return text + strf("  serve it{}: {}\n", is_beside_base ? " as the model \"tuned\"" : "",
+                     serve_command(*usage, shell_quote(folder.string()), shell_quote(merged)));
+}
+
+}  // namespace yeto::artifact
