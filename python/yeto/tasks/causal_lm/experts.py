@@ -12,6 +12,7 @@ import torch
 
 from yeto.backends.torch.nf4 import Nf4Weight
 from yeto.errors import YetoError
+from yeto.learner._lora_scale import plain_alpha
 from yeto.learner.capabilities import expert_rank
 from yeto.learner.options import Options
 from yeto.tasks.causal_lm.layers import trained_by_text
@@ -48,7 +49,7 @@ def lora_settings(model: Any, options: Options) -> dict[str, Any]:
         return {}
     # PEFT applies these patterns, but its check looks for them only among modules.
     warnings.filterwarnings("ignore", r"The following \w+_pattern keys .*experts\.")
-    alpha = options.lora_alpha * (rank / options.lora_r) ** (0.5 if options.rslora else 1)
+    alpha = plain_alpha(options) * (rank / options.lora_r)
     return {
         "target_parameters": targets,
         "rank_pattern": dict.fromkeys(targets, rank),

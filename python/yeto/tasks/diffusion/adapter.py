@@ -14,6 +14,7 @@ from safetensors import SafetensorError
 from safetensors.numpy import load_file, save
 
 from yeto.errors import YetoError, first_line
+from yeto.learner._lora_scale import plain_alpha
 from yeto.learner.options import Options
 from yeto.learner.tensor_file import pack_header, parse_header
 from yeto.tasks.diffusion.family import Size
@@ -55,11 +56,10 @@ class Settings:
 
 def write_config(folder: Path, options: Options, settings: Settings, targets: list[str]) -> None:
     """All files but the weights."""
-    alpha = int(options.lora_alpha) if options.lora_alpha.is_integer() else options.lora_alpha
     lora = {
         "r": options.lora_r,
-        "lora_alpha": alpha,
-        "use_rslora": options.rslora,
+        "lora_alpha": plain_alpha(options),
+        "use_rslora": False,
         "target_modules": targets,
     }
     files = {
