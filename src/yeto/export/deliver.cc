@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/export/deliver.h"
 
+#include <utility>
+
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/send.h"
 #include "yeto/base/format.h"
@@ -34,10 +36,11 @@ Result<artifact::Manifest> export_merged(const DeliveryRequest& request,
   return merged;
 }
 
-Result<artifact::Manifest> export_for_mlx(const ExportOptions& options,
-                                          const std::filesystem::path& out, Delivery& delivery) {
+Result<artifact::Manifest> export_for_mlx(ExportOptions options, const std::filesystem::path& out,
+                                          Delivery& delivery) {
   YETO_TRY(artifact::check_target(out));
   YETO_ASSIGN(const auto folder, TemporaryFolder::make());
+  const std::string base = std::exchange(options.base, "");
   YETO_ASSIGN(const artifact::Manifest exported,
               export_checkpoint(options, folder.path() / "adapter"));
   if (exported.adapter && exported.adapter->base_quant.kind == "nf4") {
@@ -45,7 +48,7 @@ Result<artifact::Manifest> export_for_mlx(const ExportOptions& options,
         "the adapter was trained on NF4 weights, which mlx-lm does not have; for exactly the "
         "trained model, export with --merge --nf4-base");
   }
-  return write_mlx_adapter(folder.path() / "adapter", out, options.key);
+  return write_mlx_adapter(folder.path() / "adapter", out, base, options.key);
 }
 
 Result<artifact::Manifest> export_as_requested(const DeliveryRequest& request,

@@ -77,12 +77,17 @@ Status add_frozen(const std::vector<std::string>& names,
 Result<std::vector<weights::TensorRef>> tensors_in_base(const std::string& place,
                                                         const artifact::BasePart& base) {
   log(LogLevel::kInfo, "export", "reading the base model {}", place);
+  YETO_ASSIGN(const weights::ModelFolder model, open_run_base(place, base));
+  return model.tensors();
+}
+
+Result<weights::ModelFolder> open_run_base(const std::string& place,
+                                           const artifact::BasePart& base) {
   YETO_ASSIGN(const std::filesystem::path folder, adapter::find_model(place));
   for (const bool with_code : {false, true}) {
     YETO_ASSIGN(const Sha256 digest, artifact::model_digest(folder, with_code));
     if (base.tree_sha256.value_or(digest) == digest) {
-      YETO_ASSIGN(const weights::ModelFolder model, weights::ModelFolder::open(folder));
-      return model.tensors();
+      return weights::ModelFolder::open(folder);
     }
   }
   return fail(ErrorCode::kModel, "this is not the base model that the run started from", place,

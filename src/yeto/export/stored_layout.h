@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// How the trained tensors of a whole model become those of its files, where the two differ: they
+// How the trained tensors of a result become those of its files, where the two differ: they
 // are renamed, fused experts are split, and what was frozen is added. Internal to this module.
 #pragma once
 
@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "yeto/artifact/manifest.h"
+#include "yeto/weights/model_folder.h"
 #include "yeto/weights/safetensors.h"
 
 namespace yeto::exporting {
@@ -25,6 +26,10 @@ struct StoredLayout {
 // The tensors of the model at `place`, which may be downloaded. kModel if it is not `base`.
 Result<std::vector<weights::TensorRef>> tensors_in_base(const std::string& place,
                                                         const artifact::BasePart& base);
+
+// The model at `place`, which may be downloaded. kNotFound; kModel if it is not `base`.
+Result<weights::ModelFolder> open_run_base(const std::string& place,
+                                           const artifact::BasePart& base);
 
 // Takes the layout's files out of an unpacked description. Frozen tensors that it lacks come from
 // the base model, which is `base_place` or else the recorded one, and may be downloaded.
