@@ -18,6 +18,7 @@
 #include "yeto/data/build/preview_reader.h"
 #include "yeto/data/build/report.h"
 #include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/lineage/branch.h"
 
 namespace yeto::apps {
 namespace {
@@ -40,6 +41,17 @@ data::FlagTexts data_flags(const config::FlagValues& values) {
   return out;
 }
 
+Result<data::BuildRecipe> build_recipe(config::FlagValues values) {
+  if (!values.has("branch-from") || !config::recipe_has(values, Behavior::kWholeParent)) {
+    return data::recipe_of(data_flags(values));
+  }
+  YETO_ASSIGN(const lineage::Parent parent, lineage::open_local_parent(values.text("branch-from")));
+  lineage::inherit_data_flags(parent, values);
+  YETO_ASSIGN(data::BuildRecipe recipe, data::recipe_of(data_flags(values)));
+  recipe.parent = parent.folder.string();
+  return recipe;
+}
+
 // What --seq-len and --overlong leave. kData if that is nothing.
 Result<std::shared_ptr<const data::Samples>> samples_of(const data::BuiltCache& built,
                                                         const VerbLine& line) {
@@ -57,7 +69,7 @@ Result<std::shared_ptr<const data::Samples>> samples_of(const data::BuiltCache& 
 
 Result<data::BuiltCache> build(const VerbLine& line) {
   const data::FlagTexts flags = data_flags(line.values);
-  YETO_ASSIGN(const data::BuildRecipe recipe, data::recipe_of(flags));
+  YETO_ASSIGN(const data::BuildRecipe recipe, build_recipe(line.values));
   YETO_ASSIGN(const data::BuildSettings settings, data::settings_of(flags));
   data::ProgressPrinter printer(stderr, ::isatty(STDERR_FILENO) != 0);
   data::BuildHooks hooks;
@@ -113,7 +125,7 @@ Result<data::PreviewSelection> selection_of(const config::FlagValues& values) {
 // Text is printed row by row; JSON and HTML are written at the end.
 Result<std::string> preview(const VerbLine& line) {
   YETO_ASSIGN(const data::PreviewSelection selection, selection_of(line.values));
-  YETO_ASSIGN(const data::BuildRecipe recipe, data::recipe_of(data_flags(line.values)));
+  YETO_ASSIGN(const data::BuildRecipe recipe, build_recipe(line.values));
   data::EncodeOptions options;
   options.still_wanted = [] {
     return interrupted() ? Status(fail(ErrorCode::kClosed, "interrupted")) : Status(Unit{});

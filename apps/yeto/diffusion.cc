@@ -8,6 +8,7 @@
 #include "yeto/config/shared_rules.h"
 #include "yeto/fleet/ops/sample.h"
 #include "yeto/fleet/spec/conflicts.h"
+#include "yeto/lineage/branch.h"
 
 namespace yeto::apps {
 namespace {
@@ -37,6 +38,14 @@ ops::Outcome<int> run_media_data(config::Verb verb, const VerbLine& line) {
   for (const auto& [name, setting] : line.values.all()) {
     if (setting.origin == "default") {
       values.forget(config::FlagName::unchecked(name));
+    }
+  }
+  if (values.has("branch-from")) {
+    // The LoRA file of another tool records no image size.
+    const std::filesystem::path place = values.text("branch-from");
+    if (std::error_code problem; !std::filesystem::is_regular_file(place, problem)) {
+      YETO_ASSIGN(const lineage::Parent parent, lineage::open_local_parent(place.string()));
+      lineage::inherit_data_flags(parent, values);
     }
   }
   std::vector<std::string> flags = config::forward_argv(values, config::kToLearner);

@@ -18,6 +18,7 @@
 #include "yeto/config/conditions.h"
 #include "yeto/config/shared_rules.h"
 #include "yeto/config/trainer_choice.h"
+#include "yeto/lineage/branch.h"
 
 namespace nb = nanobind;
 
@@ -28,7 +29,7 @@ using config::FlagSpec;
 using config::FlagType;
 
 bool is_learner_flag(const FlagSpec& flag) {
-  return (flag.verbs & config::kLearner) != 0 && flag.name != "help";
+  return (flag.verbs & config::kLearner) != 0 && flag.name != "help" && flag.name != "branch-from";
 }
 
 bool builds_token_cache(const FlagSpec& flag) {
@@ -211,6 +212,23 @@ bool version_has_behavior(int version, const std::string& name) {
   return RecipeVersion(version).has(*behavior);
 }
 
+// Replaces --branch-from by the flags that `yeto launch` would give the learner for it.
+Status resolve_branch(config::FlagValues& values) {
+  if (values.has("resume-from")) {
+    return fail(ErrorCode::kConflict, "--resume-from and --branch-from exclude each other", "",
+                "--resume-from continues a run, and --branch-from starts a new one");
+  }
+  YETO_ASSIGN(const lineage::Parent parent, lineage::open_local_parent(values.text("branch-from")));
+  const auto can_train = [](const config::FlagValues& flags) {
+    return !config::choose_trainer(flags, {}).refusal;
+  };
+  YETO_TRY(lineage::inherit_flags(parent, can_train, values));
+  values.forget("branch-from");
+  values.set("resume-from", {parent.folder.string(), "", "rule"});
+  values.set("allow-weights-only", {"true", "", "rule"});
+  return Unit{};
+}
+
 nb::dict parse_learner(const std::vector<nb::bytes>& words) {
   std::vector<std::string> argv;
   argv.reserve(words.size());
@@ -220,10 +238,18 @@ nb::dict parse_learner(const std::vector<nb::bytes>& words) {
     // no argument can hold.
     std::ranges::replace(argv.back(), '\n', '\0');
   }
-  const config::ParsedLine line = config::parse_line(config::kLearner, argv);
+  config::ParsedLine line = config::parse_line(config::kLearner, argv);
   nb::dict values;
   nb::list errors;
   std::vector<config::FlagError> found = line.errors;
+  if (found.empty() && !line.help && line.values.has("branch-from")) {
+    if (const Status resolved = resolve_branch(line.values); !resolved) {
+      const Error& error = resolved.error();
+      const std::string what = error.what + (error.where.empty() ? "" : ": " + error.where);
+      errors.append(
+          nb::make_tuple(std::string(error_name(error.code)), decoded(what), decoded(error.hint)));
+    }
+  }
   found = found.empty() ? config::tls_conflicts(line.values) : found;
   found = found.empty() ? config::kind_conflicts(config::kLearner, line.values) : found;
   found = found.empty() ? config::broken_rules("flags", line.values) : found;

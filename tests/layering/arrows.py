@@ -50,7 +50,7 @@ FLOORS: dict[str, int] = {
     "sync/sim": 6,
     "rl/sim": 5,
     "adapter": 5,
-    "lineage": 5,
+    "lineage": 6,
     "fleet/catalogue": 4,
     "fleet/spec": 5,
     "export": 6,

@@ -4,7 +4,7 @@
 import contextlib
 import math
 import os
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +13,7 @@ from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.outage import TRANSIENT, retrying_hub
 from yeto.learner.tensor_file import parse_header
+from yeto.text._parent_files import with_parent_files
 from yeto.text.tokenizer import CONFIGS, optional_json, tree_digest
 from yeto.text.tokenizer import FILES as TOKENIZER_FILES
 
@@ -46,7 +47,10 @@ class StoredTensor:
 class BaseFolder:
     """A local folder with config, tokenizer and safetensors weights. `tensors` maps each weight
     to its shape; it is empty if the weights lie on the hub and are not fetched yet. `code`
-    says that the Python files beside them may run."""
+    says that the Python files beside them may run.
+
+    For a branch, `path` has the parent's tokenizer files, `parent_vocabulary` is the parent's
+    number of embedding rows, and `origin` is the model that results refer to."""
 
     path: Path
     source: str  # "local" or "hub"
@@ -56,6 +60,12 @@ class BaseFolder:
     weight_files: tuple[str, ...]
     tensors: dict[str, tuple[int, ...]]
     code: bool = False
+    origin: "BaseFolder | None" = None
+    parent_vocabulary: int | None = None
+
+    @property
+    def original(self) -> "BaseFolder":
+        return self.origin or self
 
     @property
     def parameters(self) -> int | None:
@@ -64,13 +74,15 @@ class BaseFolder:
 
     @property
     def vocabulary(self) -> int | None:
+        if self.parent_vocabulary:
+            return self.parent_vocabulary
         text_config = self.config.get("text_config", {})
         return self.config.get("vocab_size") or text_config.get("vocab_size")
 
     @property
     def name(self) -> str:
         """What a manifest calls this base."""
-        return self.id if self.source == "hub" else self.path.name
+        return self.id if self.source == "hub" else self.original.path.name
 
     @property
     def reference(self) -> str:
@@ -78,10 +90,11 @@ class BaseFolder:
         is used on the machine that launched the run."""
         if self.source == "hub":
             return self.id
-        return str(Path(os.environ.get("YETO_BASE_FOLDER") or self.path.resolve()))
+        return str(Path(os.environ.get("YETO_BASE_FOLDER") or self.original.path.resolve()))
 
     def tokenizer_digest(self) -> str:
-        return tree_digest(self.path, [n for n in TOKENIZER_FILES if (self.path / n).is_file()])
+        path = self.original.path
+        return tree_digest(path, [n for n in TOKENIZER_FILES if (path / n).is_file()])
 
     def code_files(self) -> list[str]:
         """The Python files that may run with the model."""
@@ -89,6 +102,8 @@ class BaseFolder:
 
     def digest(self) -> str:
         """Content of everything that was read: weights, config, tokenizer and code."""
+        if self.origin:
+            return self.origin.digest()
         small = [n for n in (*TOKENIZER_FILES, *CONFIGS) if (self.path / n).is_file()]
         small += self.code_files()
         if (self.path / _INDEX).is_file():
@@ -102,7 +117,7 @@ def stored_tensor_names(base: BaseFolder) -> list[str]:
 
 
 def open_model(options: Options, *, fetch_weights: bool) -> BaseFolder:
-    """The base model that the options name."""
+    """The base model that the options name, with the tokenizer files of the run's parent."""
     code, revision = options.trust_remote_code, options.model_revision
     base = open_base(options.model, fetch_weights=fetch_weights, code=code, revision=revision)
     if options.recipe_has("WeightTypeCheck"):
@@ -111,7 +126,20 @@ def open_model(options: Options, *, fetch_weights: bool) -> BaseFolder:
             is_weight = name.endswith(("weight", "weight_packed", "_proj", "_blocks"))
             if is_weight and tensor.dtype not in _FLOATS:
                 raise _quantized(f"{name} is stored as {tensor.dtype}", tensor.path)
-    return base
+    return _as_parent_saw_it(base, options)
+
+
+def _as_parent_saw_it(base: BaseFolder, options: Options) -> BaseFolder:
+    from yeto.learner._parent import find_parent  # It imports this module.
+
+    parent = find_parent(options)
+    if parent is None:
+        return base
+    path = base.path
+    if not options.base_tokenizer:
+        path = with_parent_files(path, parent.folder, options.recipe.get("image_max_tokens"))
+    rows = parent.vocabulary(base.vocabulary) if base.vocabulary else None
+    return replace(base, path=path, origin=base, parent_vocabulary=rows)
 
 
 def stored_tensors(base: BaseFolder) -> dict[str, StoredTensor]:

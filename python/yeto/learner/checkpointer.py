@@ -13,6 +13,7 @@ from typing import Any
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
 from yeto.learner import snapshot
+from yeto.learner._parent import PARENT_FILE, find_parent
 from yeto.learner.exchange import Exchange
 from yeto.learner.log import log
 from yeto.learner.manifest import trained_by
@@ -76,11 +77,16 @@ class Checkpointer:
             state = self._named(Path(source))
             self._ranks.first(lambda: self._leave_newer(state.step))
             return state
+        has_parent = find_parent(self._options) is not None  # Before a snapshot is downloaded.
         found, skipped = self._ranks.first(lambda: retrying_store(self._newest))
         for text in skipped:
             log.info(f"skipping a damaged snapshot: {text}")
         if found is None:
             return None
+        if PARENT_FILE in found.manifest["files"] and not has_parent:
+            what = "the snapshot belongs to a branch, but the model was loaded without its parent"
+            hint = "start the learner again: it now finds the parent's files in this snapshot"
+            raise YetoError("E_CONFLICT", what, str(found.path), hint)
         _compare(found.manifest["recipe"], self._common, found.path)
         state = self._load(found)
         lost = "the number of later steps is unknown"
@@ -272,7 +278,8 @@ def trainer_state_in(state: State, names: Sequence[str], rank: int) -> TrainerSt
         raise YetoError(
             "E_DAMAGED",
             f"the snapshot's tensors do not match the model's, starting with {odd[0]}",
-            hint="resume with the same model, --tuning, --lora-targets and --lora-expert-r",
+            hint="resume with the same model, --tuning, --lora-targets, --lora-expert-r, "
+            "--train-modules and --train-vision",
         )
     generators = state.tensors.get(f"rng-{rank}.bin", {})
     return TrainerState(parameters, state.tensors.get(MOMENTS), state.facts, generators)

@@ -2,6 +2,7 @@
 """An island from its flags to its published adapter, in the order in which it happens."""
 
 import gc
+import os
 import weakref
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
@@ -10,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.learner._start_model import remove_start_model
 from yeto.learner.backend import load_backend
 from yeto.learner.checkpointer import (
     APART_S,
@@ -30,7 +32,7 @@ from yeto.learner.loop import End, Loop, Tools
 from yeto.learner.manifest import Provenance
 from yeto.learner.metrics import NAME, Metrics, Progress, log_interval, read_metrics, score_text
 from yeto.learner.options import Options
-from yeto.learner.publish import publish_description, publish_trained
+from yeto.learner.publish import _describe_trained, publish_trained
 from yeto.learner.ranks import Ranks, follows
 from yeto.learner.recipe import contract, recipe
 from yeto.learner.reference import (
@@ -111,6 +113,8 @@ def run_process(
         watcher.close()
         gc.unfreeze()
         ranks.close(failed)
+        if os.environ.get("LOCAL_RANK", "0") == "0":
+            remove_start_model(options)
         metrics.close()
         stop.close()
 
@@ -177,6 +181,8 @@ class Island:
         self._cursor: str | None = None
         self._exchange = Exchange()
         self._reference_terms: dict[str, str] = {}
+        if parameters.inherited and ranks.rank == 0:
+            self._loop.snapshot_files |= parameters.inherited.snapshot_files()
         state = self._checkpointer.find()
         if trainer.has_reference:
             self._set_reference(state)
@@ -282,6 +288,8 @@ class Island:
                 optimizer_recipe(options, trainer), lambda out: weak.take_gradient(out)
             )
         terms = contract(options, self._digests) | self._reference_terms
+        if self._parameters.inherited:
+            terms |= self._parameters.inherited.contract()
         return connect(options, self._parameters, terms, self._ranks, self._exchange, source)
 
     def _describe(self) -> None:
@@ -292,10 +300,9 @@ class Island:
         path = Path(run_dir) / "description.safetensors"
         if path.exists():
             return
-        trainer, provenance = self._trainer, self._provenance(None, None, None)
         try:
-            publish_description(
-                path, self._options, provenance, trainer.contents(), trainer.save_config
+            _describe_trained(
+                path, self._options, self._provenance(None, None, None), self._trainer
             )
         except YetoError as error:
             log.warning(f"yeto export will not work on this run's checkpoint\n{error.text()}")

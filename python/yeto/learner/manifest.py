@@ -83,8 +83,11 @@ class _Setup:
 def seal(folder: Path, options: Options, provenance: Provenance, contents: Contents) -> None:
     """Checks the weights and writes the manifest. Raises YetoError (E_DAMAGED, E_IO)."""
     base = provenance.base
+    recipe = trained_by(options)
+    if (origin := getattr(base, "origin", None)) and origin.path != base.path:
+        recipe["parent_tokenizer"] = True
     setup = _Setup(
-        recipe=trained_by(options),
+        recipe=recipe,
         run_id=options.run_id or None,
         run_dir=options.run_dir,
         base_id=base.name,

@@ -4,11 +4,14 @@
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import numpy as np
 
 from yeto.learner.ranks import Ranks
+
+if TYPE_CHECKING:
+    from yeto.learner._inheritance import Inheritance
 
 T = TypeVar("T")
 
@@ -55,6 +58,7 @@ class Parameters:
     tensors: list[Any]
     slices: list[Slice]
     device: Any  # its text is shown in the status
+    inherited: "Inheritance | None" = None  # Set if the run has a parent.
 
     def __init__(self, arrays: Mapping[str, np.ndarray]) -> None:
         self.names = sorted(arrays)
@@ -103,6 +107,8 @@ class Parameters:
 
     def adopt(self, stored: Mapping[str, Any]) -> dict[str, Any]:
         """Weights that another run saved, under this run's names."""
+        if self.inherited and self.inherited.parent.is_whole:
+            return dict(zip(self.names, self.tensors, strict=True)) | self.inherited.first_values()
         return dict(stored)
 
     def broadcast(self, indices: Sequence[int], ranks: Ranks) -> None:

@@ -79,12 +79,35 @@ def publish_trained(
     out_dir: Path, options: Options, provenance: Provenance, trainer: TrainerBase, ranks: Ranks
 ) -> Path:
     """Publishes a trainer's weights. Rank 0 writes; all ranks call this if the model is sharded."""
-    arguments = out_dir, options, provenance, trainer.contents(), trainer.save
+
+    def save(folder: Path, trained: bool) -> None:
+        trainer.save(folder, trained)
+        if inherited := trainer.parameters().inherited:
+            inherited.complete(folder)
+
+    arguments = out_dir, options, provenance, trainer.contents(), save
     if not trainer.parameters().sharded:
         return publish_artifact(*arguments)
     with trainer.gathered(out_dir):
         folder: Path = ranks.first(lambda: publish_artifact(*arguments))
     return folder
+
+
+def _describe_trained(
+    path: Path, options: Options, provenance: Provenance, trainer: TrainerBase
+) -> None:
+    """`publish_description` for a trainer, with the tensors that it keeps frozen."""
+    parameters = trainer.parameters()
+
+    def save_config(folder: Path) -> bool:
+        saved = trainer.save_config(folder)
+        if saved and parameters.inherited:
+            tensors = zip(parameters.names, parameters.tensors, strict=True)
+            shapes = {name: tuple(tensor.shape) for name, tensor in tensors}
+            parameters.inherited.complete_description(folder, shapes)
+        return saved
+
+    publish_description(path, options, provenance, trainer.contents(), save_config)
 
 
 def publish_description(

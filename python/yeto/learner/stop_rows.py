@@ -15,6 +15,7 @@ import numpy as np
 
 from yeto.errors import YetoError
 from yeto.learner import targets
+from yeto.learner._parent import find_parent
 from yeto.learner.base import BaseFolder, StoredTensor, stored_tensors
 from yeto.learner.options import Options
 from yeto.learner.snapshot import DESCRIPTION_IN_CUT
@@ -43,6 +44,9 @@ def choose_stop_rows(
     """Raises YetoError as `inherited_rows` does."""
     if inherited := inherited_rows(options):
         return StopRows(inherited, [])
+    if (parent := find_parent(options)) and parent.changes_vocabulary:
+        return StopRows([], [])
+    base = base.original  # A parent's files may list a stop token that it did not train.
     named = {*options.train_modules, *options.lora_targets.split(",")}
     if options.tuning == "full" or named & targets.HEADS:
         return StopRows([], [])
@@ -63,6 +67,8 @@ def choose_stop_rows(
 
 def parent_rows(options: Options) -> list[int]:
     """The token ids of the adapter that the run starts from."""
+    if (parent := find_parent(options)) and parent.token_rows:
+        return parent.rows_of("lm_head") or parent.rows_of("embed_tokens")
     if options.resume_from is None:
         return []
     config = optional_json(Path(options.resume_from, "adapter_config.json"))
@@ -83,9 +89,12 @@ def _packed_config(description: Path) -> dict[str, Any]:
 
 
 def inherited_rows(options: Options) -> list[int]:
-    """As `parent_rows`, but raises YetoError (E_CONFLICT) if this run cannot train them."""
+    """As `parent_rows`, but none if this run keeps them frozen. Recipe versions that cannot do
+    that raise YetoError (E_CONFLICT)."""
     ids = parent_rows(options)
     if ids and (obstacle := _obstacle(options)):
+        if (parent := find_parent(options)) and parent.token_rows:
+            return []
         what = f"the adapter has trained rows of the LM head, but {obstacle}"
         hint = "merge it with yeto merge, and pass the merged model as --model"
         raise YetoError("E_CONFLICT", what, str(options.resume_from), hint)

@@ -29,7 +29,7 @@ from yeto.text.tokenizer import file_digest
 DESCRIPTION = "description.safetensors"  # In the run's folder and in the trainer's store.
 DESCRIPTION_IN_CUT = snapshot.DESCRIPTION_IN_CUT
 _LAYOUT_FILES = "yeto_export_*"
-_DESCRIPTION_BYTES_MAX = 1 << 30
+_DESCRIPTION_BYTES_MAX = 1 << 36
 _MANIFEST = "yeto_manifest.json"
 _ADAPTER_CONFIG, _ADAPTER_WEIGHTS = "adapter_config.json", "adapter_model.safetensors"
 

@@ -14,7 +14,7 @@ from yeto.learner.island import Process, run_process
 from yeto.learner.log import log
 from yeto.learner.manifest import Provenance, RlProvenance
 from yeto.learner.options import Options
-from yeto.learner.publish import publish_description, publish_trained
+from yeto.learner.publish import _describe_trained, publish_trained
 from yeto.learner.recipe import contract, recipe
 from yeto.learner.reference import (
     REFERENCE_FILE,
@@ -223,7 +223,7 @@ class TrainerIsland:
         path = self._description
         if self._ranks.rank == 0 and not path.exists():
             provenance = self._provenance(None, final=False)
-            publish_description(path, options, provenance, trainer.contents(), trainer.save_config)
+            _describe_trained(path, options, provenance, trainer)
         saved, facts = Exchange(), cut.facts if cut else {}
         if cut is not None and sync.several:
             self._load(cut)
@@ -231,6 +231,10 @@ class TrainerIsland:
         terms = contract(options, self._digests) | {"loss": self._spec.sha256}
         if self._updater.reference is not None and options.recipe_has("RlReferenceCheck"):
             terms["kl-reference"] = reference_digest(self._updater.reference)
+        if inherited := self._parameters.inherited:
+            terms |= inherited.contract()
+            if self._ranks.rank == 0:
+                loop.cut_files |= inherited.snapshot_files()
         sync.connect(terms, saved, facts.get("steps", 0))
         ready = sync.wait_ready()
         loop.joined_at = ready["global_step"]

@@ -185,7 +185,7 @@ def _encoder(options: Any) -> Encoder:
     from yeto.text.sample import Encoder, TextOptions
     from yeto.text.tokenizer import open_tokenizer
 
-    names = {field.name for field in dataclasses.fields(TextOptions)} | {"model"}
+    names = {field.name for field in dataclasses.fields(TextOptions)} | {"model", "parent"}
     if not isinstance(options, dict) or "model" not in options or set(options) - names:
         raise YetoError(
             "E_USAGE",
@@ -194,6 +194,13 @@ def _encoder(options: Any) -> Encoder:
             "known: " + ", ".join(sorted(names)),
         )
     model = options.pop("model")
+    if parent := options.pop("parent", None):
+        from pathlib import Path
+
+        from yeto.text._parent_files import with_parent_files
+
+        folder = Path(open_tokenizer(model).place)
+        model = str(with_parent_files(folder, Path(parent), options.get("image_max_tokens")))
     return Encoder(open_tokenizer(model), TextOptions(**options))
 
 

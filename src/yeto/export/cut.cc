@@ -50,7 +50,7 @@ Result<Cut> open_cut_folder(const fs::path& folder) {
                : fail(ErrorCode::kDamaged, name + " does not match its checksum", folder.string());
   };
   const auto file_of = [](std::size_t rank) { return strf("params-{}.safetensors", rank); };
-  YETO_ASSIGN(out.description, read_text_file(folder / kCutDescription));
+  YETO_ASSIGN(out.description, read_text_file(folder / kCutDescription, std::size_t{1} << 36));
   // All are opened before any is read, because a trainer that continues prunes its cuts.
   while (out.ranks.empty() || digests.contains(file_of(out.ranks.size()))) {
     YETO_ASSIGN(auto file, weights::SafetensorsFile::open(folder / file_of(out.ranks.size())));

@@ -210,13 +210,21 @@ Status write_weights(const Values& values, const std::vector<weights::TensorInfo
                      const ExportOptions& options) {
   YETO_ASSIGN(const StoredLayout layout,
               take_stored_layout(folder, tensors, manifest.base, options.base));
-  YETO_ASSIGN(
-      const std::vector<weights::Shard> shards,
-      layout.tensors.empty()
-          ? plan_files(tensors, manifest.kind.ends_with("adapter"), options.shard_bytes_max, folder)
-          : weights::plan_shards(layout.tensors, options.shard_bytes_max));
+  const bool is_adapter = manifest.kind.ends_with("adapter");
+  for (const auto& [name, tensor] : layout.frozen) {
+    if (is_adapter && tensor.info->dtype != DType::kF32) {
+      return fail(ErrorCode::kDamaged, strf("the frozen tensor {} is not float32", name),
+                  options.checkpoint, "use another checkpoint of the run");
+    }
+  }
+  const std::vector<weights::TensorInfo>& stored =
+      layout.tensors.empty() ? tensors : layout.tensors;
+  YETO_ASSIGN(const std::vector<weights::Shard> shards,
+              is_adapter || layout.tensors.empty()
+                  ? plan_files(stored, is_adapter, options.shard_bytes_max, folder)
+                  : weights::plan_shards(stored, options.shard_bytes_max));
   std::vector<weights::TensorRef> base;
-  if (!options.base.empty() && !manifest.kind.ends_with("adapter")) {
+  if (!options.base.empty() && !is_adapter) {
     YETO_ASSIGN(base, tensors_in_base(options.base, manifest.base));
   }
   WeightRounding rounding(options.rounding, base, options.workers);

@@ -15,7 +15,10 @@ from yeto.backends.mlx.config import choose_targets, read_config
 from yeto.backends.pretrained import load_tokenizer, quiet_libraries
 from yeto.backends.serving import ServingFiles, stop_token_notes
 from yeto.errors import YetoError, install_hint
-from yeto.learner.base import open_model
+from yeto.learner._inheritance import Inheritance, TrainedModules, split_parent
+from yeto.learner._parent import find_parent
+from yeto.learner._start_model import start_model
+from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.batches import Step
 from yeto.learner.capabilities import limits_of
 from yeto.learner.check import check_inputs
@@ -39,6 +42,15 @@ def _check_file_limit() -> None:
     if hard != resource.RLIM_INFINITY and hard < _OPEN_FILES:
         what = f"mlx-lm needs a limit of {_OPEN_FILES} open files, but the hard limit is {hard}"
         raise YetoError("E_SETUP", what, hint="raise the limit that ulimit -Hn shows")
+
+
+def _inherit(options: Options, base: BaseFolder, config: Any) -> Inheritance | None:
+    parent = find_parent(options)
+    if parent is None:
+        return None
+    _, layers = choose_targets(config, options.lora_targets)
+    modules = TrainedModules(dict.fromkeys(layers, options.lora_r))
+    return split_parent(parent, options, base, modules, weights={})
 
 
 class MlxTrainer(Trainer):
@@ -67,6 +79,8 @@ class MlxTrainer(Trainer):
         findings["warnings"] += choose_stop_rows(
             options, base, tokenizer, findings["stop_ids"]
         ).notes
+        if inherited := _inherit(options, base, config):
+            findings["warnings"] += inherited.notes()
         if "recipe" in findings:
             findings["recipe"]["targets"] = ",".join(modules)
         return findings
@@ -86,6 +100,9 @@ class MlxTrainer(Trainer):
         return device == "cpu" or index == 0
 
     def __init__(self, options: Options, ranks: Ranks) -> None:
+        import mlx.core as mx
+
+        from yeto.backends.mlx.device import choose_device
         from yeto.backends.mlx.engine import Engine
 
         self._options = options
@@ -101,9 +118,12 @@ class MlxTrainer(Trainer):
         for note in stop_token_notes(base, tokenizer, stops) + rows.notes:
             log.info(note)
         self._serving = ServingFiles(base, tokenizer, stops, uses_chat_template(dataset))
-        self.engine = Engine(options, base, config)
+        inherited = _inherit(options, base, config)
+        start = start_model(options, base, inherited, choose_device(options)[1] == mx.float32)
+        self.engine = Engine(options, start, read_config(options, start))
         self._parameters = Parameters(self.engine.adapter.tensors)
         self._parameters.device = self.engine.device
+        self._parameters.inherited = inherited
 
     def prepare(self, emit: Callable[[dict[str, Any]], None]) -> None:
         self.engine.fit_to_memory(self.data.longest[: self.data.training.size.sequences])

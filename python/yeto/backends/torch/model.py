@@ -12,6 +12,7 @@ from yeto.backends.torch.mirrors import Mirrors
 from yeto.backends.torch.offload import restore
 from yeto.backends.torch.shard import Shards
 from yeto.learner import lora_init
+from yeto.learner._inheritance import Inheritance
 from yeto.learner.parameters import Parameters, Slice
 from yeto.learner.ranks import Ranks
 
@@ -48,8 +49,12 @@ class TrainableModel(Parameters):
     parameters: list[Any] = field(default_factory=list)
     migrate: Callable[[Mapping[str, Any]], dict[str, Any]] = dict
     stored: bool = False  # `tensors` are not the model's, but laid out as in the base's files.
+    inherited: Inheritance | None = None
 
     def adopt(self, stored: Mapping[str, Any]) -> dict[str, Any]:
+        if self.inherited and self.inherited.parent.is_whole:
+            values = super().adopt(stored)
+            return {name: torch.as_tensor(one).detach().cpu() for name, one in values.items()}
         return self.migrate(stored)
 
     @property

@@ -12,6 +12,7 @@ from typing import Any, ClassVar
 import aiohttp
 
 from yeto.errors import first_line
+from yeto.learner._parent import find_parent
 from yeto.learner.stop_rows import parent_rows
 from yeto.rl.engines.settings import Settings
 from yeto.rl.images import PromptImages
@@ -86,6 +87,8 @@ class Server(ABC):
         # Engines have skipped the adapters of experts silently, and a probe misses a small update.
         plain = not (options.dora or options.train_modules or options.lora_expert_r)
         plain = plain and not (options.train_vision or parent_rows(options))
+        if plain and (parent := find_parent(options)):
+            plain = parent.is_plain
         return settings.gets_adapters and plain and cls.supports_lora(settings)
 
     @classmethod

@@ -20,6 +20,7 @@ from yeto.backends.serving import ServingFiles
 from yeto.backends.torch.devices import choose_device, device_kind
 from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
+from yeto.learner._start_model import start_model
 from yeto.learner.base import open_model
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
@@ -86,6 +87,10 @@ class FrameworkTrainer(PolicyTrainer):
         if options.tuning == "full" and self.backend.island_backend == "megatron":
             host = WholeModel(host, self.base).as_stored()
         self.host = host = _HostCopy(**vars(host))
+        # What the framework loads.
+        self.start_base = start_model(
+            options, self.base, host.inherited, self.dtype == torch.float32
+        )
         self._tensors = {n: t.detach() for n, t in zip(host.names, host.tensors, strict=True)}
         self._tokenizer = load_tokenizer(self.base)
         self._saver = Saver(host, options, self.base, ServingFiles(self.base, self._tokenizer))

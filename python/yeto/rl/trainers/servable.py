@@ -68,6 +68,8 @@ class ServableWeights:
         config.save_pretrained(folder)
         host = {name: tensor.detach().cpu() for name, tensor in tensors.items()}
         save_file(host, folder / WEIGHTS, {"format": "pt"})
+        if self._model.inherited:
+            self._model.inherited.complete(folder)
 
     def _merge(self, adapter: Path, folder: Path) -> None:
         """`yeto merge` streams the base from its files, so it does not matter how it is sharded."""

@@ -10,6 +10,8 @@ from yeto.backends.pretrained import load_config, load_tokenizer, quiet_librarie
 from yeto.backends.serving import stop_token_notes
 from yeto.errors import YetoError
 from yeto.learner import targets
+from yeto.learner._inheritance import check_with_files
+from yeto.learner._parent import find_parent
 from yeto.learner.base import BaseFolder, open_model, stored_tensor_names
 from yeto.learner.check import check_inputs
 from yeto.learner.options import Options
@@ -66,8 +68,23 @@ def check_model(options: Options) -> CheckedModel:
     else:
         config, notes = _config_without_torch(base)
         notes += _unchecked_targets(options, base)
+    notes += _parent_notes(options, base)
     tokenizer = load_tokenizer(base, options.trains_vocabulary, config)
     return CheckedModel(base, config, tokenizer, chosen, notes + _tensor_notes(options, base))
+
+
+def _parent_notes(options: Options, base: BaseFolder) -> list[str]:
+    """Raises YetoError if the parent's tensors do not fit."""
+    parent = find_parent(options)
+    if parent is None:
+        return []
+    if not find_spec("torch"):
+        check_with_files(parent, base)
+        return [] if base.tensors else [left_to_islands("the shape of each tensor of the parent")]
+    from yeto.tasks.causal_lm.model import _inherit
+
+    inherited = _inherit(options, base, inherited_rows(options))
+    return inherited.notes() if inherited else []
 
 
 def _tensor_notes(options: Options, base: BaseFolder) -> list[str]:

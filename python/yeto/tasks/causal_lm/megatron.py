@@ -15,7 +15,9 @@ from yeto.backends.megatron.reference import compare_with_transformers
 from yeto.backends.megatron.stage import Stage, join_groups
 from yeto.backends.megatron.task import SplitModel
 from yeto.backends.pretrained import token_count
+from yeto.backends.torch.devices import choose_device
 from yeto.backends.torch.model import set_first_values
+from yeto.learner._start_model import start_model
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.log import log
 from yeto.learner.options import Options
@@ -23,6 +25,7 @@ from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm.batch import Batch, pack
 from yeto.tasks.causal_lm.megatron_attention import attention_class
 from yeto.tasks.causal_lm.model import (
+    _inherit,
     describe,
     empty_model,
     load_skeleton,
@@ -42,8 +45,10 @@ class MegatronCausalModel(CausalModel):
 
     def _load_weights(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
         check_vocabulary(options, base, token_count(self.tokenizer))
+        float32 = choose_device(options)[1] == torch.float32
+        start = start_model(options, base, _inherit(options, base), float32)
         join_groups(options, ranks)
-        self.stage = stage = Stage(options, base, attention_class(options.attention_backend))
+        self.stage = stage = Stage(options, start, attention_class(options.attention_backend))
         if options.tuning == "full":
             self.model = _with_master_weights(options, base, stage, ranks)
         else:

@@ -16,7 +16,12 @@ from yeto.backends.torch.model import TrainableModel, base_of, set_first_values
 from yeto.backends.torch.shard import Shards, own_rows
 from yeto.errors import YetoError, first_line
 from yeto.learner import targets
+from yeto.learner._inheritance import Inheritance, TrainedModules, split_parent
+from yeto.learner._lora_scale import plain_alpha
+from yeto.learner._parent import find_parent
+from yeto.learner._start_model import start_model
 from yeto.learner.base import BaseFolder
+from yeto.learner.capabilities import expert_rank
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
@@ -40,6 +45,10 @@ def load_adapted(
     `images` says that some examples have images."""
     device, dtype = choose_device(options)
     full = options.tuning == "full"
+    inherited = _inherit(options, base, token_ids)
+    if inherited and not inherited.modules.token_rows:
+        token_ids = ()
+    base = start_model(options, base, inherited, dtype == torch.float32)
     shared_out = (ranks or Ranks()).share(_is_shared_out(options, base, device, dtype, images))
     placement = Placement(
         device,
@@ -103,6 +112,7 @@ def load_adapted(
         slices,
         parameters if slices else [],
         dict if full else partial(first_recipe.migrate, own=named, former=former),
+        inherited=inherited,
     )
     adapted.set_checkpointing(options.gradient_checkpointing == "on")
     model.train()
@@ -112,9 +122,7 @@ def load_adapted(
 def empty_model(options: Options, base: BaseFolder) -> tuple[Any, list[str]]:
     """The model on the meta device, in which what is trained requires a gradient, and the target
     modules of its adapter."""
-    config = load_config(base)
-    with torch.device("meta"):
-        model = auto_class(config, base.tensors).from_config(config, trust_remote_code=base.code)
+    model = _meta_model(base)
     _settle_ties(model, options)
     if options.tuning == "full":
         _freeze_others(model, layers.trained_by_text(model), options)
@@ -134,7 +142,10 @@ def load_skeleton(options: Options, base: BaseFolder, dtype: torch.dtype) -> Tra
     set_first_values(named, options.seed, host)
     names = sorted(named)
     tensors, kinds = [named[name] for name in names], [tensor_kind(name) for name in names]
-    return TrainableModel(model, names, tensors, kinds, chosen, host, dtype, None, False)
+    inherited = _inherit(options, base)
+    return TrainableModel(
+        model, names, tensors, kinds, chosen, host, dtype, None, False, inherited=inherited
+    )
 
 
 def check_targets(options: Options, base: BaseFolder) -> list[str]:
@@ -144,11 +155,49 @@ def check_targets(options: Options, base: BaseFolder) -> list[str]:
     is_named = options.lora_targets not in targets.PRESETS or options.lora_expert_r
     if options.tuning == "full" or not (is_named or compared):
         return []
-    config = load_config(base)
-    with torch.device("meta"):
-        model = auto_class(config, base.tensors).from_config(config, trust_remote_code=base.code)
+    model = _meta_model(base)
     experts.lora_settings(model, options)
     return sorted(_choose_targets(model, options).modules)
+
+
+def _meta_model(base: BaseFolder) -> Any:
+    config = load_config(base)
+    with torch.device("meta"):
+        return auto_class(config, base.tensors).from_config(config, trust_remote_code=base.code)
+
+
+def _inherit(
+    options: Options, base: BaseFolder, token_ids: Sequence[int] = ()
+) -> Inheritance | None:
+    """Compares the run's parent with what `add_adapter` will train, without loading weights."""
+    parent = find_parent(options)
+    if parent is None:
+        return None
+    model = _meta_model(base)
+    _settle_ties(model, options)
+    selected = _choose_targets(model, options).layers
+    lora = dict.fromkeys(selected, options.lora_r)
+    if experts.lora_settings(model, options):
+        for path, (module, name) in experts.fused_weights(model).items():
+            lora[path.rpartition(".")[0]] = expert_rank(options) * len(getattr(module, name))
+    leaves = _full_copies(model, options)
+    copies = [name for name, _ in model.named_modules() if targets.matches(leaves, name)]
+    rows: list[str] = []
+    if token_ids:
+        from yeto.tasks.causal_lm.token_rows import token_indices  # It imports PEFT.
+
+        rows = list(token_indices(model, token_ids, selected) or ())
+    if parent.token_rows:  # They are trained only if they are the very rows that Yeto would train.
+        rows = [name for name in rows if len(parent.token_rows) == 1 and parent.rows_of(name)]
+    weights = {name: tuple(value.shape) for name, value in model.state_dict().items()}
+    return split_parent(parent, options, base, TrainedModules(lora, copies, rows), weights)
+
+
+def _full_copies(model: Any, options: Options) -> list[str]:
+    """PEFT's `modules_to_save`."""
+    full = {"embed_tokens": model.get_input_embeddings(), "lm_head": model.get_output_embeddings()}
+    copies = [_leaf(model, full[name]) for name in options.train_modules]
+    return copies + vision.full_copies(model, options.train_vision)
 
 
 def _choose_targets(
@@ -293,19 +342,16 @@ def add_adapter(
         # With FSDP, `Placement` has quantized them already.
         blocks = [name for name in blocks if not model.get_submodule(name).weight.is_meta]
         nf4.quantize_model(model, blocks, options.nf4_double, device, dtype)
-    full = {"embed_tokens": model.get_input_embeddings(), "lm_head": model.get_output_embeddings()}
-    alpha: Any = int(options.lora_alpha) if options.lora_alpha.is_integer() else options.lora_alpha
+    alpha: Any = plain_alpha(options)
     for_experts = experts.lora_settings(model, options)
-    copies = [_leaf(model, full[name]) for name in options.train_modules]
     config = LoraConfig(
         r=options.lora_r,
         lora_alpha=alpha,
         lora_dropout=options.lora_dropout,
         target_modules=chosen.modules,
         exclude_modules=chosen.excluded,
-        modules_to_save=copies + vision.full_copies(model, options.train_vision) or None,
+        modules_to_save=_full_copies(model, options) or None,
         trainable_token_indices=token_rows.token_indices(model, token_ids, chosen.layers),
-        use_rslora=options.rslora,
         use_dora=options.dora,
         fan_in_fan_out=Conv1D in kinds.values(),
         bias="none",

@@ -2,9 +2,11 @@
 """The check before launch, from configuration files and data alone. Needs no PyTorch."""
 
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.learner.base import weight_shapes
 from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
 from yeto.tasks.diffusion import model_check
@@ -21,6 +23,28 @@ def check_objective(options: Options, base: PipelineFolder) -> None:
         raise YetoError("E_CONFLICT", what, hint="remove --flow-shift")
 
 
+def _check_parent(options: Options, base: PipelineFolder) -> None:
+    """Refuses an adapter to start from that has other tensors than this run."""
+    path = Path(options.resume_from or "", "adapter_model.safetensors")
+    if options.resume_from is None or not path.is_file():
+        return
+    own = {}
+    for part in base.family.denoisers:
+        for layer in choose_targets(options.lora_targets, base, part, options.recipe_version):
+            outputs, inputs = base.tensors[f"{part}.{layer}.weight"]
+            own[f"{part}.{layer}.lora_A.weight"] = (options.lora_r, inputs)
+            own[f"{part}.{layer}.lora_B.weight"] = (outputs, options.lora_r)
+    stored = weight_shapes(path)
+    for name in sorted(own.keys() | stored.keys()):
+        if own.get(name) != stored.get(name):
+            what = (
+                f"the adapter does not fit: {name} is {stored.get(name, 'missing')} in it, and "
+                f"{own.get(name, 'missing')} in this run"
+            )
+            hint = "use the model, --lora-targets and --recipe-version that it was trained with"
+            raise YetoError("E_MODEL", what, options.resume_from, hint)
+
+
 def check(
     options: Options, listed: int = LISTED, tensors: bool = True, launches: bool = True
 ) -> dict[str, Any]:
@@ -32,6 +56,7 @@ def check(
     if base.tensors:
         for denoiser in base.family.denoisers:
             choose_targets(options.lora_targets, base, denoiser)
+        _check_parent(options, base)
     of_model = model_check.model_warnings(options, base, compare=tensors)
     examples = Examples(options, base)
     entries = (one.entry for one in examples.training + examples.heldout)

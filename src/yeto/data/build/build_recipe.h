@@ -34,7 +34,8 @@ struct BuildRecipe {
   double val_fraction = 0;
   std::uint64_t val_rows = 0;
   std::uint64_t val_seed = 0;
-  std::string model;                         // folder or Hub id; its tokenizer files are read
+  std::string model;   // folder or Hub id; its tokenizer files are read
+  std::string parent;  // An adapter whose tokenizer files replace those; may be empty.
   std::optional<std::string> chat_template;  // text that replaces the tokenizer's own
   std::string template_args = "{}";          // JSON
   std::string mask_mode = "auto";

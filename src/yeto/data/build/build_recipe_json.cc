@@ -47,6 +47,10 @@ Json masks_json(const BuildRecipe& recipe) {
   if (recipe.allow_special_tokens) {
     out["allow_special_tokens"] = true;
   }
+  // It changes no token, but a cache that was built without the check lacks its notes.
+  if (recipe.rows.has(Behavior::kPromptBoundaryCheck)) {
+    out["check_prompt_boundary"] = true;
+  }
   return out;
 }
 
@@ -74,6 +78,9 @@ std::string worker_settings(const BuildRecipe& recipe) {
   out["mask_mode"] = recipe.mask_mode;
   out.erase("mode");
   out["model"] = recipe.model;
+  if (!recipe.parent.empty()) {
+    out["parent"] = recipe.parent;
+  }
   out["chat_template"] = recipe.chat_template ? Json(*recipe.chat_template) : Json(nullptr);
   out["template_args"] = parse_json(recipe.template_args);
   if (recipe.image_max_tokens > 0) {

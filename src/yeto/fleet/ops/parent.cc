@@ -2,7 +2,6 @@
 // What `yeto launch` does about --resume-from and --branch-from: the parent is brought here,
 // checked and compared before any model is loaded, and a copy of it stays with the run.
 #include <algorithm>
-#include <cstdlib>
 #include <filesystem>
 
 #include "yeto/adapter/base_model.h"
@@ -11,10 +10,13 @@
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/config/conditions.h"
+#include "yeto/config/trainer_choice.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/shape/response_length.h"
 #include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/spec/backends.h"
+#include "yeto/lineage/branch.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -50,44 +52,20 @@ Status check_islands(const lineage::Parent& parent, std::size_t islands) {
   return Unit{};
 }
 
-// Whether the flag has the value that the adapter's configuration gives it.
-bool has_value(const FlagValues& flags, FlagName name, const std::string& value) {
-  if (name == "lora-alpha") {
-    return flags.number(name) == std::strtod(value.c_str(), nullptr);
-  }
-  return lineage::same_modules(flags.text(name, "false"), value);
-}
-
-// Values of an adapter mean nothing in one of another form.
-Status take_form(const lineage::Parent& parent, FlagValues& flags) {
-  const std::string where = parent.folder.string();
-  if (parent.snapshot || parent.form.empty()) {
-    return fail(ErrorCode::kConflict, "--branch-from takes an adapter, this is a snapshot", where,
-                "pass the run's adapter; yeto export NAME --out DIR writes it");
-  }
-  if (flags.text("tuning") == "full") {
-    return fail(ErrorCode::kConflict, "an adapter cannot be trained further with --tuning full",
-                where, "merge the adapter with yeto merge and pass the result as --model");
-  }
-  constexpr const char* kRemove = "remove the flag: the adapter keeps its LoRA settings";
-  if (flags.given("train-modules") && !parent.form.contains("train-modules")) {
-    return fail(ErrorCode::kConflict, "the adapter was trained without --train-modules", where,
-                kRemove);
-  }
-  for (const auto& [stored_name, value] : parent.form) {
-    const FlagName name = FlagName::unchecked(stored_name);
-    const std::string now = flags.text(name, "false");
-    if (name == "lora-targets" && told_by(parent, "lora_targets") == strf("\"{}\"", now)) {
-      continue;  // the word that the parent's list was made from
+Status take_form(const lineage::Parent& parent, const RunRecord& record, FlagValues& flags) {
+  const auto can_train = [&](const FlagValues& wanted) {
+    for (int seat = 0; seat < record.trainer_seats() && seat < std::ssize(record.islands); ++seat) {
+      for (const Slot& slot : machines_for(record, seat)) {
+        FlagValues own = wanted;
+        apply_backend(own, slot);
+        if (config::choose_trainer(own, {}).refusal) {
+          return false;
+        }
+      }
     }
-    if (flags.given(name) && !has_value(flags, name, value)) {
-      return fail(ErrorCode::kConflict,
-                  strf("--{} {}: the adapter was trained with {}", name, now, value), where,
-                  kRemove);
-    }
-    set_by_rule(flags, name, value);
-  }
-  return Unit{};
+    return true;
+  };
+  return lineage::inherit_flags(parent, can_train, flags);
 }
 
 // Converts a diffusion LoRA of another tool into an adapter in `scratch`, and returns that folder.
@@ -121,6 +99,11 @@ Result<std::string> import_lora_file(Launch& launch, const std::string& place,
   return scratch.string();
 }
 
+bool keeps_template(const FlagValues& flags) {
+  return config::recipe_has(flags, Behavior::kWholeParent) && !flags.has("chat-template") &&
+         !flags.on("base-tokenizer");
+}
+
 void add_merges(const FlagValues& flags, lineage::Recipe& recipe) {
   for (const auto& [field, value] : merge_recipe(flags)) {
     recipe.fields[field].text = value;
@@ -128,13 +111,14 @@ void add_merges(const FlagValues& flags, lineage::Recipe& recipe) {
 }
 
 // The refusals of a parent for `changes`. Their hints offer only what would be accepted.
-std::vector<FlagError> refusals_of(const StartingPoint& begin, FlagValues flags,
+std::vector<FlagError> refusals_of(const StartingPoint& begin, const RunRecord& record,
                                    const std::vector<lineage::Change>& changes) {
+  FlagValues flags = record.flags;
   const bool allowed = flags.on("allow-weights-only");
   const bool same_model =
       std::ranges::find(changes, "base", &lineage::Change::field) == changes.end();
   std::string branch;
-  if (begin.mode == "resume" && same_model && take_form(begin.parent, flags)) {
+  if (begin.mode == "resume" && same_model && take_form(begin.parent, record, flags)) {
     branch = strf(", or start a new training with --branch-from in place of --resume-from{}",
                   allowed ? " and --allow-weights-only" : "");
   }
@@ -217,7 +201,7 @@ Status find_parent(Launch& launch, const Registry& registry) {
   // Of an adapter that Yeto did not train, only the LoRA settings are known.
   const bool is_foreign = !out.parent.form.empty() && out.parent.manifest.recipe.empty();
   if (branch || is_foreign) {
-    YETO_TRY(take_form(out.parent, flags));
+    YETO_TRY(take_form(out.parent, launch.record, flags));
   } else if (out.parent.snapshot) {
     YETO_TRY(check_islands(out.parent, launch.record.islands.size() - launch.record.specs.size()));
   }
@@ -237,6 +221,11 @@ Status find_parent(Launch& launch, const Registry& registry) {
   }
   if (!branch && !out.parent.recipe.fields.empty() && !flags.given("recipe-version")) {
     take_recipe_version(out.parent, flags);
+  }
+  // The same training reads its rows as before, not with the files that it delivered.
+  if (!branch && !is_foreign && !out.parent.snapshot && !config::is_diffusion(flags) &&
+      !told_by(out.parent, "parent_tokenizer")) {
+    set_by_rule(flags, "base-tokenizer", "true");
   }
   // A rented fleet has been priced for weights by now, so there the user has to name the exchange.
   if (!branch && told_by(out.parent, "exchange") == "\"gradients\"" && !launch.estimate &&
@@ -278,6 +267,13 @@ Checked compare_with_parent(StartingPoint& begin, const RunRecord& record,
     if (change.field == "targets") {
       continue;  // It only tells whether two values of --lora-targets mean the same.
     }
+    if (change.field == "parent_tokenizer") {
+      continue;  // The digests of the data and the template cover it.
+    }
+    if (change.field == "template_sha256" && begin.mode == "branch" &&
+        keeps_template(record.flags)) {
+      continue;  // Delivery may have added defaults to its text.
+    }
     const bool strict = begin.mode == "resume" || change.field == "base";
     if (strict && !change.reason.empty()) {
       refused.push_back(change);
@@ -286,7 +282,7 @@ Checked compare_with_parent(StartingPoint& begin, const RunRecord& record,
     begin.child.parent->differences.push_back({change.field, change.before, change.after});
     notes.push_back("changed since the parent: " + change.text());
   }
-  return fail_if_any({refusals_of(begin, record.flags, refused)});
+  return fail_if_any({refusals_of(begin, record, refused)});
 }
 
 Status keep_parent(const StartingPoint& begin, const RunPaths& paths, FlagValues& flags) {

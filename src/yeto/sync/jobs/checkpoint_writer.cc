@@ -56,7 +56,8 @@ Status CheckpointWriter::write_description(checkpoint::Manifest& manifest) {
   if (description_.empty()) {
     return Unit{};
   }
-  const Result<std::string> text = read_text_file(description_);
+  // It may hold gigabytes of frozen tensors.
+  const Result<std::string> text = read_text_file(description_, std::size_t{1} << 36);
   if (text) {
     YETO_ASSIGN(manifest.description, checkpoint::write_description(*store_, as_bytes_view(*text)));
   } else if (text.error().code != ErrorCode::kNotFound) {

@@ -16,15 +16,19 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+import torch
 import torch.distributed as dist
 
+from yeto.backends.torch.devices import choose_device
 from yeto.errors import YetoError
+from yeto.learner._start_model import start_model
 from yeto.learner.base import open_model
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.rl.engines.settings import device_of
 from yeto.rl.trainers.miles.job import Arrays, Job, Rank
 from yeto.rl.trainers.miles.versions import miles_module
+from yeto.tasks.causal_lm.model import _inherit
 
 _LOOPBACK = "127.0.0.1"
 _START_SECONDS = 86400  # Other nodes first download the model. --setup-timeout bounds that.
@@ -74,7 +78,9 @@ def start_actors(options: Options) -> Actors:
     devices = range(int(os.environ["LOCAL_WORLD_SIZE"]))
     if rank == 0:
         return RayActors(count, devices, os.environ["MASTER_ADDR"], store)
-    os.environ[_OWN_MODEL] = str(open_model(options, fetch_weights=True).path)
+    base = open_model(options, fetch_weights=True)
+    float32 = choose_device(options)[1] == torch.float32
+    os.environ[_OWN_MODEL] = str(start_model(options, base, _inherit(options, base), float32).path)
     while not store.check(["ray"]):  # It raises if the driver's node has ended.
         time.sleep(1)  # Polls, since the driver may download the model for any time.
     address, os.environ["RAY_AUTH_TOKEN"] = store.get("ray").decode().split()

@@ -51,10 +51,12 @@ class MilesTrainer(FrameworkTrainer):
 
     def start(self) -> None:
         options, kind = self.options, self.backend.island_backend
-        words = FRAMEWORK.command_line(options, self.base, kind)
+        words = FRAMEWORK.command_line(options, self.start_base, kind)
         shapes = {name: tuple(tensor.shape) for name, tensor in self._tensors.items()}
         rounded = frozenset(self._servable.whole.rounded() if self._copies_on_demand else ())
-        self._actors.start(Job(words, options, self.base, self.spec, self.dtype, shapes, rounded))
+        self._actors.start(
+            Job(words, options, self.start_base, self.spec, self.dtype, shapes, rounded)
+        )
         if kind == "fsdp":
             self.check_packing(lambda: not all(self._actors.call("packs")))
 

@@ -30,7 +30,7 @@ class FsdpEngine(FSDPEngineWithLMHead):
         trainer, reference = self.trainer, self.engine_config.forward_only
         for argument in filter(_REPLACED.search, trainer.options.rl_backend_arg or ()):
             log.warning(f"--rl-backend-arg {argument} has no effect: Yeto supplies the kernels")
-        policy = FsdpPolicy(trainer.options, trainer.base, trainer.dtype, reference)
+        policy = FsdpPolicy(trainer.options, trainer.start_base, trainer.dtype, reference)
         if self.model_config.enable_gradient_checkpointing:
             policy.gradient_checkpointing_enable()
         return policy

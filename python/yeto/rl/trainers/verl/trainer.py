@@ -37,7 +37,7 @@ class VerlTrainer(FrameworkTrainer, TorchRanks):
             )
         self._fsdp = self.backend.island_backend == "fsdp"
         import_engine(self.backend.island_backend)
-        overrides = command_line(options, self.base, self.backend.island_backend)
+        overrides = command_line(options, self.start_base, self.backend.island_backend)
         if self._fsdp and options.tuning == "lora":  # Only the model can tell these.
             adapter = self.host.model.peft_config[ADAPTER]
             overrides.append(f"model.target_modules={hydra_value(adapter.target_modules)}")

@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The model that a branch loads: its base with the parent's frozen tensors merged in. Only the
+weight files that change are written again; the others are links."""
+
+import fcntl
+import json
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterable
+from dataclasses import replace
+from pathlib import Path
+
+from yeto import _core
+from yeto.errors import YetoError
+from yeto.learner._inheritance import Inheritance
+from yeto.learner.base import BaseFolder, open_base, read_header, stored_tensors
+from yeto.learner.log import log
+from yeto.learner.options import Options
+
+_FOLDER = "start-model"
+_INDEX = "model.safetensors.index.json"
+
+
+def start_model(
+    options: Options, base: BaseFolder, inherited: Inheritance | None, float32: bool
+) -> BaseFolder:
+    """`base` itself if nothing is frozen. With `float32` nothing is rounded to the stored type.
+    The processes of a machine share one folder. Raises YetoError."""
+    if inherited is None or not inherited.merged:
+        return base
+    for note in inherited.notes():
+        log.info(note)
+    root = Path(options.out_dir, _FOLDER).absolute()
+    dtype = "fp32" if float32 else "auto"
+    folder = root / f"{base.path.name}-{inherited.digest[:16]}-{dtype}"
+    try:
+        root.mkdir(parents=True, exist_ok=True)
+        with open(root / "lock", "wb") as lock, tempfile.TemporaryDirectory(dir=root) as scratch:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not folder.is_dir():
+                _write(base, inherited, dtype, Path(scratch)).rename(folder)
+    except OSError as error:
+        what = f"the model with the parent's frozen tensors cannot be written: {error.strerror}"
+        raise YetoError("E_IO", what, str(root), "free disk space, or raise --disk-size") from error
+    opened = open_base(str(folder), fetch_weights=True, code=base.code)
+    return replace(opened, id=base.id, origin=base.original)
+
+
+def remove_start_model(options: Options) -> None:
+    shutil.rmtree(Path(options.out_dir, _FOLDER), ignore_errors=True)
+
+
+def _write(base: BaseFolder, inherited: Inheritance, dtype: str, scratch: Path) -> Path:
+    adapter = scratch / "adapter"
+    adapter.mkdir()
+    inherited.write_merged_part(adapter)
+    stored = stored_tensors(base)
+    needed = _core._tensors_for_merge(str(adapter), str(base.path))
+    changed = {stored[name].path.name for name in needed if name in stored}
+    part = _link(base, changed, scratch / "part")
+    _write_index(part)
+
+    merged = scratch / "merged"
+    command = [sys.executable, "-m", "yeto", "merge", f"--adapter={adapter}", f"--base={part}"]
+    command += [f"--out={merged}", f"--dtype={dtype}", "--allow-unchanged"]
+    done = subprocess.run(command, capture_output=True, text=True, errors="replace")
+    if done.returncode != 0:
+        what = "the parent's frozen tensors cannot be merged into the model"
+        raise YetoError("E_MODEL", what, done.stderr.strip())
+
+    model = _link(base, set(base.weight_files) - changed, scratch / "model")
+    (merged / "config.json").replace(model / "config.json")
+    for path in merged.glob("*.safetensors"):
+        path.rename(model / f"merged-{path.name}")
+    _write_index(model)
+    return model
+
+
+def _link(base: BaseFolder, weight_files: Iterable[str], folder: Path) -> Path:
+    """Makes a folder of links to these weight files and to all that is not weights."""
+    folder.mkdir()
+    names = {path.name for path in base.path.iterdir() if ".safetensors" not in path.name}
+    for name in {*names, *weight_files}:
+        (folder / name).symlink_to((base.path / name).absolute())
+    return folder
+
+
+def _write_index(folder: Path) -> None:
+    files = sorted(folder.glob("*.safetensors"))
+    weight_map = {name: path.name for path in files for name in read_header(path)}
+    text = json.dumps({"metadata": {}, "weight_map": weight_map})
+    (folder / _INDEX).write_text(text, encoding="utf-8")

@@ -1,0 +1,81 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A model folder with the tokenizer, templates and image size of an adapter."""
+
+import filecmp
+import hashlib
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from yeto import _core, home
+from yeto.errors import YetoError
+from yeto.text.tokenizer import (
+    CONFIGS,
+    FILES,
+    PROCESSOR_FILES,
+    TEMPLATE_FOLDER,
+    optional_json,
+    tree_digest,
+)
+
+
+def with_parent_files(model: Path, parent: Path, image_max_tokens: int | str | None) -> Path:
+    """A cached folder that has the adapter's text files, and links to the model's other files; or
+    `model` if the adapter changes nothing. Raises YetoError."""
+    if not any((parent / name).exists() for name in (*FILES, *PROCESSOR_FILES, *CONFIGS)):
+        return model
+    recipe = optional_json(parent / "yeto_manifest.json").get("recipe") or {}
+    with cache_draft() as draft:
+        try:
+            _core._write_text_files(
+                str(parent), str(model), str(draft), recipe.get("template_arg") or []
+            )
+        except _core.ArtifactError as error:
+            what = "the parent's tokenizer files cannot be read"
+            hint = "repair them, or pass --base-tokenizer to use the model's"
+            raise YetoError("E_MODEL", what, str(error).strip(), hint) from error
+        if image_max_tokens and str(image_max_tokens) != recipe.get("image_max_tokens"):
+            for path in model.glob("*processor_config.json"):  # The flag can only lower a limit.
+                shutil.copyfile(path, draft / path.name)
+        names = [path.relative_to(draft).as_posix() for path in draft.rglob("*") if path.is_file()]
+        equal, _, _ = filecmp.cmpfiles(draft, model, names, shallow=False)
+        if len(equal) == len(names):
+            return model
+        key = hashlib.sha256(tree_digest(draft, names).encode())
+        for path in sorted(model.absolute().iterdir()):
+            if path.name not in (*names, *FILES, TEMPLATE_FOLDER, "tekken.json"):
+                (draft / path.name).symlink_to(path)
+                key.update(os.fsencode(path))
+        return keep_draft(draft, key.hexdigest())
+
+
+def cache_root() -> Path:
+    return Path(home(), "cache", "parents")
+
+
+@contextmanager
+def cache_draft() -> Iterator[Path]:
+    """An empty folder that is removed unless `keep_draft` is called. Raises YetoError (E_IO)."""
+    try:
+        cache_root().mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=cache_root()) as temporary:
+            draft = Path(temporary, "draft")
+            draft.mkdir()
+            yield draft
+    except OSError as error:
+        what = f"the parent's files cannot be cached: {error.strerror}"
+        hint = "free disk space, or set YETO_HOME to a writable folder"
+        raise YetoError("E_IO", what, str(cache_root()), hint) from error
+
+
+def keep_draft(draft: Path, key: str) -> Path:
+    folder = cache_root() / key
+    try:
+        draft.rename(folder)
+    except OSError:
+        if not folder.is_dir():  # Otherwise an earlier call has made the same.
+            raise
+    return folder
