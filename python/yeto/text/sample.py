@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 from yeto.errors import YetoError
-from yeto.text import omissions, special
+from yeto.text import _prompt_boundary, omissions, special
 from yeto.text.choice import Templates
 from yeto.text.conversation import (
     IMAGE_MARK,
@@ -48,6 +48,7 @@ class TextOptions:
     # For a resumed run of release 0.1.0: the same ids and spans as then, and no further notes.
     first_release: bool = False
     image_max_tokens: int | None = None
+    check_prompt_boundary: bool = False
 
     def __post_init__(self) -> None:
         """Raises YetoError (E_USAGE) for a value that no flag can have."""
@@ -115,6 +116,7 @@ class _Text(NamedTuple):
     stops: Collection[int] = ()
     hidden: special.Hidden | None = None
     images: Sequence[tuple[int, int, RowImage]] | None = None  # With their characters.
+    prompt_ends: Sequence[int] = ()  # The characters at which a server would start to generate.
 
 
 class Encoder:
@@ -140,6 +142,7 @@ class Encoder:
             ),
         )
         self.template = self.templates.default
+        self._boundary = _prompt_boundary.PromptBoundary(tokenizer.backend)
         self._special = special.SpecialText(
             tokenizer, self.template.markers if self.template else ()
         )
@@ -177,7 +180,8 @@ class Encoder:
             for end_id, spelling in self._end_spellings:
                 if bare.endswith(spelling, len(prompt)):
                     text, end = bare, end_id
-        return [_Text(text, [Piece(len(prompt), len(text), TEXT, 0)], end)]
+        pieces = [Piece(len(prompt), len(text), TEXT, 0)]
+        return [_Text(text, pieces, end, prompt_ends=[len(prompt)])]
 
     @cached_property
     def _end_spellings(self) -> list[tuple[int, str]]:
@@ -216,7 +220,11 @@ class Encoder:
                 else template.locate(talk, tools, trained)
             )
             result.differing += found.differing
-            texts.append(_Text(found.text, found.pieces, None, template.closing_ids, hidden))
+            ends = []
+            if options.train_on != "all":
+                ends = _prompt_boundary.prompt_ends(found, template.generation_prompt)
+            stops = template.closing_ids
+            texts.append(_Text(found.text, found.pieces, None, stops, hidden, prompt_ends=ends))
             if images:
                 count = sum(message["content"].count(IMAGE_MARK) for message in talk)
                 texts[-1] = self._expanded(texts[-1], images[:count])
@@ -240,7 +248,8 @@ class Encoder:
 
         pieces = [replace(one, begin=moved(one.begin), end=moved(one.end)) for one in item.pieces]
         placed = [(*place, image) for place, image in zip(ranges, images, strict=True)]
-        return item._replace(text=text, pieces=pieces, images=placed)
+        ends = [moved(end) for end in item.prompt_ends]
+        return item._replace(text=text, pieces=pieces, images=placed, prompt_ends=ends)
 
     def _talks(self, messages: list[Message]) -> list[tuple[list[Message], tuple[int, ...]]]:
         """The conversation of each sample, and the indices of its trained answers."""
@@ -275,6 +284,7 @@ class Encoder:
     def _tokens(self, item: _Text) -> Tokens:
         backend, text = self.tokenizer.backend, item.text
         places = {place for piece in item.pieces for place in (piece.begin, piece.end)}
+        places.update(item.prompt_ends)
         if item.images:
             places.update(place for image in item.images for place in image[:2])
         if item.hidden:
@@ -292,8 +302,15 @@ class Encoder:
         edges = {start: len(prompt), len(text): len(ids)}
         return Tokens(ids, {place: Edge(token, token) for place, token in edges.items()})
 
+    def _note_boundary(self, item: _Text, tokens: Tokens, result: Result) -> None:
+        note = self._boundary.check(item.text, tokens, item.prompt_ends, is_chat=item.end is None)
+        if note and _prompt_boundary.RULE not in dict(result.notes):
+            result.notes.append((_prompt_boundary.RULE, note))
+
     def _sample(self, item: _Text, result: Result) -> Sample:
         tokens = self._tokens(item)
+        if self.options.check_prompt_boundary:
+            self._note_boundary(item, tokens, result)
         ids = tokens.ids
         spans, straddling = self._spans(item, tokens)
         if item.end is not None and (not ids or ids[-1] != item.end):

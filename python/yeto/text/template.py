@@ -73,6 +73,7 @@ class ChatTemplate:
             renderer, self._dialect, list(added.values()), ends, options.first_release
         )
         self.markers = {*self._frame.markers, *self._frame.stops}
+        self.generation_prompt = self._frame.prompt
         self.stop_texts = self._frame.stops
         # Ends generation; some templates close earlier turns with yet another token.
         self.stop_ids = tokenizer.end_ids | _ids(added, {self._frame.answer_stop})

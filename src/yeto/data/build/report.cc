@@ -23,6 +23,7 @@ constexpr std::pair<Rule, std::string_view> kRuleWarnings[] = {
     {Rule::kTemplate, "dropped"},
     {Rule::kMask, "dropped"},
     {Rule::kTemplateOmits, "kept with a part missing"},
+    {Rule::kPromptBoundary, "whose prompt is tokenized differently alone"},
     {Rule::kSpecialToken, "with text that spells a special token"}};
 
 double share(std::uint64_t part, std::uint64_t whole) {
