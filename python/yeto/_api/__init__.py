@@ -33,7 +33,9 @@ def shape(**flags: Unpack[ShapeFlags]) -> dict[str, Any]:
 
 
 def merge(
-    adapter: str | PathLike[str], out: str | PathLike[str], **flags: Unpack[MergeFlags]
+    adapter: Run | str | PathLike[str], out: str | PathLike[str], **flags: Unpack[MergeFlags]
 ) -> dict[str, Any]:
-    """Merges a LoRA adapter into its base model, and returns the report of `yeto merge -o json`."""
-    return call("merge", {"adapter": adapter, "out": out, **flags})
+    """Merges a LoRA adapter into its base model, and returns the report of `yeto merge -o json`.
+    `adapter` is a run or its name, a folder, or a Hub ID with an optional @revision."""
+    source = adapter.folder if isinstance(adapter, Run) else adapter
+    return call("merge", {"adapter": source, "out": out, **flags})

@@ -19,7 +19,7 @@ class Request:
 
     command: str
     learner_flags: list[str]  # The given flags that training has too.
-    result: str
+    result: str  # The folder that the executable has found; empty with only --url.
     o: str
     device: str
     engine: str
@@ -43,7 +43,11 @@ class Request:
     tasks: str = ""
     num_fewshot: int | None = None
     apply_chat_template: bool = False
+    url: str = ""
+    served_model: str = ""
+    request_timeout: float = 600  # Seconds.
     help: bool = False
+    given: str = ""  # The names of the flags that the user set, separated by spaces.
 
     def print_json(self, value: object) -> None:
         print(json.dumps(value, indent=2 if self.o == "json" else None), flush=True)
@@ -52,6 +56,7 @@ class Request:
 def read_request(words: Sequence[str]) -> Request:
     command, *rest = words
     types = {name: flag["type"] for name, flag in flags_of(command).items()}
+    types["request-timeout"] = "float"  # The executable has turned a duration into seconds.
     own = (word.split("=", 1) for word in rest if not word.startswith("--"))
     values: dict[str, Any] = {
         name.replace("-", "_"): _READERS.get(types.get(name, ""), str)(text) for name, text in own

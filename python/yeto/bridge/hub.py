@@ -324,6 +324,8 @@ def download_model(id: str, revision: str | None, patterns: list[str], weights: 
     with _guarded(f"{id}@{revision}" if revision else id, "model"):
         folder = download(patterns, ["*.safetensors", "original/*", "onnx/*"])
         revision, names = folder.name, ["model.safetensors"]
+        if (folder / "adapter_config.json").exists() and not (folder / "config.json").exists():
+            names = ["adapter_model.safetensors"]
         if weights:
             with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
                 index = parse_json((folder / "model.safetensors.index.json").read_bytes())
@@ -351,7 +353,7 @@ def _model_without_weights(id: str, revision: str) -> dict[str, Any]:
 def _result(id: str, revision: str) -> dict[str, Any]:
     """As `model`, for an adapter too, and with all files that a manifest lists."""
     found = model(id, revision)
-    names = ["adapter_model.safetensors"]
+    names = ["adapter_model.safetensors", "*config.json"]  # The client warns if nothing matches.
     with suppress(OSError, ValueError, LookupError, TypeError):  # Its reader reports any damage.
         names += map(glob.escape, parse_json(Path(found["path"], _MANIFEST).read_bytes())["files"])
     with _guarded(id, "model"):

@@ -279,23 +279,25 @@ safe to repeat, and exits with 1 if a host cannot be confirmed as clean.
 "  yeto rl-ssh stop rl\n"},
 
 {kEval, "eval", "compare a result with its base model, on your data or on lm-eval tasks",
-"yeto eval RESULT --data SRC [flags] | yeto eval RESULT --tasks TASK,... [flags]",
-R"(RESULT is an adapter, a model, or the name of a run. Runs on this machine, and reports loss, exact
-match, preference accuracy or reward, with 95 % confidence intervals. With --val-rows or
---val-fraction it uses only the rows that a run with that flag holds out. Flags for templates and
-masks default to those that the result was trained with.
+"yeto eval RESULT --data SRC|--tasks TASK,... [flags] | yeto eval --url URL --data SRC [flags]",
+R"(RESULT is a run, or an adapter or model in a directory or on the Hub (org/name[@revision]). Runs on
+this machine, and reports loss, exact match, preference accuracy or reward, with 95 % confidence
+intervals. With --val-rows or --val-fraction it uses only the rows that a run with that flag holds
+out. Flags for templates and masks default to those that the result was trained with. --url asks a
+server, alone or side by side with RESULT.
 )",
 R"(  yeto eval ./adapter --data heldout.jsonl
   yeto eval my-run --data problems.jsonl --reward-function math --engine vllm
   yeto eval ./merged --tasks hellaswag,arc_easy
+  yeto eval my-run --data heldout.jsonl --url http://localhost:8000/v1
 )",
-"data tasks reward-function max-rows loss-only max-new-tokens temperature base against engine out"},
+"data tasks reward-function max-rows loss-only max-new-tokens temperature base against url engine out"},
 
 {kChat, "chat", "talk to an adapter, a model or the result of a run",
 "yeto chat RESULT [flags]",
-R"(RESULT is an adapter, a model, or the name of a run. Runs on this machine, with the result's chat
-template and stop tokens. Piped input is one message. In a terminal, /clear starts a new
-conversation, Ctrl-C stops an answer, and Ctrl-D exits.
+R"(RESULT is a run, or an adapter or model in a directory or on the Hub (org/name[@revision]). Runs on
+this machine, with the result's chat template and stop tokens. Piped input is one message. In a
+terminal, /clear starts a new conversation, Ctrl-C stops an answer, and Ctrl-D exits.
 )",
 R"(  yeto chat ./adapter
   echo 'Where is my parcel?' | yeto chat my-run --compare
@@ -313,13 +315,13 @@ R"(  yeto export yeto --out ./adapter
 )"},
 
 {kMerge, "merge", "merge a LoRA adapter into its base model",
-"yeto merge --adapter DIR --out DIR [--base MODEL] [flags]",
-R"(The result is a standard model directory, written atomically. The base model is streamed, so memory
+"yeto merge SOURCE --out DIR [--base MODEL] [flags]",
+R"(SOURCE is a run, or an adapter or model in a directory or on the Hub (org/name[@revision]).
+The result is a standard model directory, written atomically. The base model is streamed, so memory
 use depends only on the size of the adapter. PEFT adapters work too.
 )",
-R"(  yeto merge --adapter ./adapter --out ./merged
-  yeto merge --adapter ./adapter --base ./SmolLM2-135M-Instruct --out ./merged \
-      --dtype bf16 --check 8
+R"(  yeto merge my-run --out ./merged
+  yeto merge ./adapter --base ./SmolLM2-135M-Instruct --out ./merged --dtype bf16 --check 8
 )"},
 
 {kPlot, "plot", "plot the loss or reward curves of a run",

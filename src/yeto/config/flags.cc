@@ -432,6 +432,19 @@ class LineReader {
     }
   }
 
+  void check_result_word() {
+    const bool has_word = !out_.positionals.empty() && !out_.positionals.front().empty();
+    if (has_word && out_.values.has("adapter")) {
+      refuse(ErrorCode::kUsage, "--adapter",
+             strf("both \"{}\" and --adapter name what to merge", out_.positionals.front()))
+          .hints = {"yeto merge SOURCE --out DIR"};
+    } else if (!has_word && !out_.values.has("adapter") && !out_.values.has("url")) {
+      refuse(ErrorCode::kUsage, "",
+             strf("yeto {} needs a run, a directory or a Hub ID", verb_name(verb_)))
+          .hints = {strf("yeto {} ./adapter", verb_name(verb_))};
+    }
+  }
+
   void check_words() {
     if (verb_ == kCodexTraces) {
       if (out_.positionals.empty() && !out_.help) {
@@ -450,16 +463,20 @@ class LineReader {
     const bool needs_run =
         (verb_ & (kLogs | kStopRun | kDown | kPlot | kRlInspect | kDashboardExport |
                   kDashboardMirror | (kSshCommands & ~kSshLaunch))) != 0;
-    const bool folder = (verb_ & (kVerify | kSign | kInference)) != 0;
+    const bool folder = (verb_ & (kVerify | kSign)) != 0;
+    const bool result = (verb_ & (kMerge | kInference)) != 0;
     const std::size_t most =
-        needs_run || folder || (verb_ & (kStatus | kExport | kRlExport | kDashboardServe)) != 0 ? 1
-                                                                                                : 0;
+        needs_run || folder || result ||
+                (verb_ & (kStatus | kExport | kRlExport | kDashboardServe)) != 0
+            ? 1
+            : 0;
     for (std::size_t i = most; i < out_.positionals.size(); ++i) {
       const std::string& word = out_.positionals[i];
       FlagError& error = refuse(ErrorCode::kUsage, "", strf("unexpected argument \"{}\"", word));
       error.why = strf("yeto {} takes {}", verb_name(verb_),
                        most == 0 ? "only flags"
                        : folder  ? "one directory"
+                       : result  ? "one run, directory or Hub ID"
                                  : "one run name");
       if (find_flag(verb_, word) != nullptr) {
         error.hints = {strf("did you mean --{}", word)};
@@ -468,6 +485,9 @@ class LineReader {
                  !hint.empty() && word.find('=') != word.npos) {
         error.hints = {hint};  // verl's settings are written NAME=VALUE.
       }
+    }
+    if (result && !out_.help) {
+      check_result_word();
     }
     if ((needs_run || folder) && out_.positionals.empty() && !out_.help) {
       refuse(ErrorCode::kUsage, "",

@@ -66,12 +66,6 @@ bool is_folder(const fs::path& path) {
   return fs::is_directory(path, error);
 }
 
-std::string with_home(const std::string& place) {
-  const char* const home = std::getenv("HOME");
-  const bool mine = place == "~" || place.starts_with("~/");
-  return mine && home != nullptr ? home + place.substr(1) : place;
-}
-
 Status add_files(const std::vector<std::string>& paths, Source& source) {
   for (const std::string& path : paths) {
     YETO_ASSIGN(SourceFile file, file_named(path, path));
@@ -228,6 +222,12 @@ Status refuse_missing(const std::string& place, const SourceWord& word) {
 }
 
 }  // namespace
+
+std::string with_home(const std::string& place) {
+  const char* const home = std::getenv("HOME");
+  const bool mine = place == "~" || place.starts_with("~/");
+  return mine && home != nullptr ? home + place.substr(1) : place;
+}
 
 std::string data_suffix(std::string_view name) {
   const std::string last = last_suffix(name);

@@ -40,4 +40,7 @@ std::string name_list(const std::vector<std::string>& names);
 // Fills in the files of a word that names something on this machine. False if it does not.
 Result<bool> find_local(Source& source);
 
+// Replaces a leading ~, which a shell leaves alone in --flag=~/path.
+std::string with_home(const std::string& place);
+
 }  // namespace yeto::data

@@ -1,0 +1,20 @@
+// SPDX-License-Identifier: Apache-2.0
+// Finds the adapter or model that `yeto merge`, `yeto chat` and `yeto eval` are given.
+#pragma once
+
+#include <filesystem>
+#include <string>
+
+#include "yeto/base/result.h"
+#include "yeto/fleet/ops/context.h"
+
+namespace yeto::fleet::ops {
+
+// Returns the folder with its files. `source` is the first of these that exists:
+//   1. a folder with an adapter or a model,
+//   2. a run, by its name or its folder, which stands for what it has delivered,
+//   3. a Hub repository, [hf://]org/name[@revision], which is downloaded into the Hub's cache.
+// The first needs no Python. Fails with kNotFound, or with an error of the Hub.
+Result<std::filesystem::path> find_result(const std::string& source, const Context& context);
+
+}  // namespace yeto::fleet::ops
