@@ -16,6 +16,7 @@
 #include "bindings.h"
 #include "yeto/artifact/pipeline.h"
 #include "yeto/base/clock.h"
+#include "yeto/bridge/cancel_scope.h"
 #include "yeto/data/build/build.h"
 #include "yeto/data/build/cache_folder.h"
 #include "yeto/data/build/prompt_table.h"
@@ -25,7 +26,9 @@
 #include "yeto/data/rows/json_tree.h"
 #include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/raw_rows.h"
+#include "yeto/data/rows/row_stream.h"
 #include "yeto/data/rows/splits.h"
+#include "yeto/data/tokens/held_out.h"
 
 namespace nb = nanobind;
 
@@ -156,6 +159,32 @@ nb::object decoded_text(const std::string& text) {
   return nb::steal(PyUnicode_DecodeUTF8(text.data(), std::ssize(text), "replace"));
 }
 
+Result<std::string> visit_rows(const data::FlagTexts& flags, bool images,
+                               const nb::callable& visit) {
+  YETO_ASSIGN(data::BuildRecipe recipe, data::recipe_of(flags));
+  YETO_ASSIGN(const data::BuildSettings settings, data::settings_of(flags));
+  if (!images) {
+    recipe.rows.images = {};
+  }
+  const auto find = [&] {
+    const nb::gil_scoped_release free;
+    const bridge::CancelScope scope(signalled);
+    return data::find_sources(recipe.rows);
+  };
+  YETO_ASSIGN(const std::vector<data::Source> sources, find());
+  YETO_ASSIGN(const auto rows, data::RowStream::open(recipe.rows, sources));
+  for (;;) {
+    YETO_ASSIGN(const std::optional<data::NormalRow> row, rows->next());
+    if (!row) {
+      break;
+    }
+    visit(decoded_text(row->place.text), row->json, row->label == data::Label::kRejected,
+          data::held_out_key(row->digest, recipe.val_seed));
+  }
+  YETO_TRY(rows->report().judge(settings.strict, settings.dropped_max));
+  return rows->report().text(3);
+}
+
 nb::tuple table_of(const data::Table& table) {
   nb::list rows;
   for (const data::TableRow& row : table.rows) {
@@ -198,6 +227,10 @@ void bind_prompts(nb::module_& module) {
         return read_prompts(flags_of(recipe), fd, module);
       },
       nb::arg("recipe"), nb::arg("fd"));
+  module.def(
+      "_visit_rows", [module](const nb::dict& recipe, bool images, const nb::callable& visit) {
+        return decoded_text(or_build_error(visit_rows(flags_of(recipe), images, visit), module));
+      });
   module.def(
       "shuffled",
       [](std::uint64_t count, std::uint64_t position, std::uint64_t seed, std::uint32_t source) {

@@ -17,7 +17,9 @@ import pytest
 import torch
 from peft import LoraConfig, PeftModel, get_peft_model
 from shared import engine_envs
+from shared.hub_server import hub
 from shared.models.chat_fixtures import make_model, talk, write_rows
+from shared.openai_server import completion, server
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
 from yeto._api.command import program
@@ -27,12 +29,15 @@ from yeto._inference.intervals import compare
 from yeto._inference.models import Models, fitting_answers
 from yeto._inference.request import Request
 from yeto._inference.rows import read_rows
+from yeto._inference.server_rows import ServerReader
 from yeto.errors import YetoError
 from yeto.learner.options import Options
 from yeto.rl.engines import hf_decoder
 from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.ports import Sampling
 from yeto.rl.rewards.conventions import answer_of
+
+__all__ = ["hub", "server"]
 
 slow = pytest.mark.slow(reason="starts one more engine")
 pytestmark = pytest.mark.usefixtures("warm_children")
@@ -230,9 +235,95 @@ def test_rows_that_were_trained_get_a_note(base, tmp_path):
     assert not read(rows, "--val-rows=2").notes and not read([{"text": "another"}]).notes
 
 
-def test_a_note_says_that_thinking_is_off(qwen_folder, tmp_path):
+def test_a_completion_is_asked_with_the_tokens_of_its_prompt_alone(llama_folder, tmp_path):
+    parts = [("Say:", " this"), ("Say: ", "this"), ("Say: t", "his")]
+    rows = [{"prompt": prompt, "completion": answer} for prompt, answer in parts]
+    found = read_rows(models_of(llama_folder, tmp_path, rows))
+    tokenizer = AutoTokenizer.from_pretrained(llama_folder)
+    asked = [(one.prompt.ids, one.reference) for one in found.questions]
+    assert asked == [(tokenizer.encode(prompt), answer) for prompt, answer in parts]
+    assert "than in training: 2, such as" in found.notes[-1] and "jsonl:2" in found.notes[-1]
+
+
+@slow
+@pytest.mark.parametrize("shape", ["qwen", "llama3", "smollm2"])
+def test_a_conversation_is_asked_as_transformers_renders_it(tmp_path, shape):
+    folder = make_model(tmp_path / "model", shape)
+    tools = [{"type": "function", "function": {"name": "f", "parameters": {}}}]
+    rows = [
+        {"messages": talk("a", "b", "c", "\nd", system="s")},
+        {"messages": talk("a", "b"), "tools": tools},
+        {"messages": talk("a", "b"), "chat_template_kwargs": {"enable_thinking": False}},
+    ]
+    render = partial(
+        AutoTokenizer.from_pretrained(folder).apply_chat_template, add_generation_prompt=True
+    )
+    questions = read_rows(models_of(folder, tmp_path, rows, seq_len=2000)).questions
+    for row, question in zip(rows, questions, strict=True):
+        arguments = row.get("chat_template_kwargs", {})
+        wanted = render(row["messages"][:-1], tools=row.get("tools"), **arguments)
+        assert question.prompt.ids == wanted.input_ids
+
+
+@slow
+def test_a_row_of_token_ids_is_cut_before_its_answer(base, tmp_path):
+    row = {"input_ids": [5, 6, 7, 8], "labels": [-100, -100, 7, 8]}
+    (question,) = read_rows(models_of(base, tmp_path, [row])).questions
+    assert question.prompt.ids == [5, 6]
+
+
+@slow
+@pytest.mark.parametrize("flag", ["--val-rows=3", "--val-fraction=0.3"])
+def test_a_server_alone_gets_the_rows_that_training_holds_out(base, tmp_path, flag):
+    rows = [{"messages": talk(f"q{n}", "a")} for n in range(20)]
+    models = models_of(base, tmp_path, rows, flag, "--val-seed=5")
+    alone = ServerReader(models.request, models.options).read().questions
+    assert [one.prompt.place for one in alone] == [row[0].place for row in read_rows(models).scored]
+
+
+@slow
+def test_a_server_is_compared_with_the_result(base, adapter, server, tmp_path):
+    plain = Plain(base, adapter)
+
+    def respond(body):
+        messages = body["messages"]
+        if len(messages) > 1:
+            return completion("wrong", usage={"prompt_tokens": 1})
+        usage = {"prompt_tokens": len(plain.prompt(messages))}
+        return completion(plain.answer(messages), usage=usage)
+
+    server.respond = respond
+    flags = "--data", write_rows(tmp_path / "rows.jsonl", TALKS), "--url", server.url
+    report = yeto("eval", adapter, *flags, "--max-new-tokens=6", "--json")
+    assert report["models"] == {"base": f"mine at {server.url}", "result": str(adapter)}
+    loss, found = report["metrics"]["loss"], report["server"]
+    assert loss["base"] is None and loss["result"]["value"] > 0 and "loss" in found["unknown"]
+    assert found["different_answers"] == found["different_prompt_lengths"] == 1
+    server.respond = lambda body: completion("12")
+    source = "def f(sample): return len(sample.response_ids)"
+    text = rewarded(adapter, tmp_path, [0], source, "--url", server.url).stdout
+    assert (
+        "server result difference reward 1 3.000 6.000 +3.000 answer_tokens 1 unknown"
+        in " ".join(text.split())
+    )
+
+
+@slow
+def test_chat_and_eval_take_hub_ids(base, adapter, hub, tmp_path, monkeypatch):
+    for name, value in hub.environment(tmp_path / "hf").items():
+        monkeypatch.setenv(name, value)
+    for name, folder in ("org/mine", base), ("org/mine@tuned", adapter):
+        hub.add(name, {path.name: path.read_bytes() for path in folder.iterdir()})
+    plain = Plain(base, adapter)
+    check_evaluation(plain, "org/mine@tuned", tmp_path, "--against=hf://org/mine")
+    answers = yeto("chat", "org/mine@tuned", "--max-new-tokens=6", "--json", text="hello")
+    assert answers["result"]["content"] == plain.answer(talk("hello"))
+
+
+def test_thinking_stays_on_for_a_reference_without_reasoning(qwen_folder, tmp_path):
     rows = [{"question": "q", "answer": 4.0}]
-    assert "thinking is off" in read_rows(models_of(qwen_folder, tmp_path, rows)).notes[-1]
+    found = read_rows(models_of(qwen_folder, tmp_path, rows))
+    assert "thinking is on" in found.notes[-1] and found.questions[0].prompt.content.endswith(CHAT)
     models = models_of(qwen_folder, tmp_path, rows, "--rl-prompt-format=chat")
     (question,) = read_rows(models).questions
     assert models.chat.reasons_after(question.prompt.ids)
@@ -256,11 +347,16 @@ def test_rows_with_images_have_the_loss_of_transformers(tmp_path):
     folder, image = make_vision_model(tmp_path / "model", "idefics3"), picture(40, 30)
     image.save(tmp_path / "a.png")
     row = {"messages": talk("<image>what?", "noise"), "images": ["a.png"]}
-    ((example,),) = read_rows(models_of(folder, tmp_path, [row])).scored
+    rows = read_rows(models_of(folder, tmp_path, [row]))
+    ((example,),), (question,) = rows.scored, rows.questions
     ids, ((begin, end, _),) = torch.tensor([example.ids.tolist()]), example.spans
     labels = torch.full_like(ids, -100)
     labels[:, begin:end] = ids[:, begin:end]
-    pixels = whole_processor(folder).image_processor([[image]], return_tensors="pt")
+    content = [{"type": "image"}, {"type": "text", "text": "what?"}]
+    processor = whole_processor(folder)
+    text = processor.apply_chat_template(talk(content), add_generation_prompt=True)
+    assert question.prompt.ids == list(processor(text=text, images=[image]).input_ids[0])
+    pixels = processor.image_processor([[image]], return_tensors="pt")
     loss = AutoModelForImageTextToText.from_pretrained(folder)(ids, labels=labels, **pixels).loss
     report = yeto("eval", folder, "--data", tmp_path / "rows.jsonl", "--max-new-tokens=2", "--json")
     assert report["metrics"]["loss"]["result"]["value"] == pytest.approx(loss.item(), abs=1e-5)

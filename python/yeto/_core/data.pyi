@@ -240,6 +240,14 @@ def read_prompts(recipe: dict[str, Any], fd: int) -> dict[str, Any]:
     Raises `DataError`.
     """
 
+def _visit_rows(
+    recipe: dict[str, Any], images: bool, visit: Callable[[str, str, bool, int], None], /
+) -> str:
+    """Calls `visit(place, JSON, is_rejected, held-out key)` for each row of data/rows/row.h, and
+    of a pair for its chosen side. It needs no tokenizer. Rows with images are dropped unless
+    `images` is set. Returns the report of the data check. Raises `DataError`.
+    """
+
 def find_media(text: bytes) -> dict[str, Any]:
     """A --data value of a diffusion run: {"place", "names": its files, which are none for the Hub,
     "weight", "repeat", "rows", "split", "config"}. Raises `DataError`."""

@@ -11,7 +11,7 @@ from typing import Any
 
 from yeto._api.command import call
 from yeto._inference.request import Request, say
-from yeto._inference.results import Result, find_result
+from yeto._inference.results import Result, learner_options, open_result
 from yeto.errors import YetoError
 from yeto.host import host_bytes
 from yeto.learner.base import BaseFolder, open_base, weight_shapes
@@ -50,15 +50,15 @@ class Models:
     def __init__(self, request: Request, scratch: Path) -> None:
         self.request, self.scratch = request, scratch
         self.notes: list[str] = []
-        self.result = find_result(request.result)
-        self.options = self.result.options(request)
+        self.result = open_result(request.result)
+        self.options = learner_options(request, self.result.recipe)
         own = self._side("result", self.result)
         folder = self.result.text_folder(own.model.path, scratch / "tokenizer")
         self.text = replace(own.model, path=folder)
         recipe = self.options.recipe
         path = recipe.get("chat_template")
         self.template = Path(path).read_text(encoding="utf-8") if path else None
-        self.template_args = dict(map(_template_arg, recipe.get("template_arg", ())))
+        self.template_args = dict(map(template_arg, recipe.get("template_arg", ())))
         special = "allow_special_tokens" in recipe
         self.chat = ChatTokenizer(folder, self.template, self.template_args, special)
         self.sides = [*filter(None, [self._baseline(own)]), own]
@@ -115,8 +115,8 @@ class Models:
     def _baseline(self, own: Side) -> Side | None:
         request, code = self.request, self.options.trust_remote_code
         if request.against:
-            side = self._side("base", find_result(request.against))
-        elif not request.compare:
+            side = self._side("base", open_result(request.against))
+        elif request.url or not request.compare:
             return None
         elif base := own.model if own.adapter else self.result.base(request.base, code):
             side = Side("base", base)
@@ -137,7 +137,7 @@ class Models:
         return side
 
 
-def _template_arg(text: str) -> tuple[str, Any]:
+def template_arg(text: str) -> tuple[str, Any]:
     name, equals, value = text.partition("=")
     if not (name and equals):
         raise YetoError("E_TYPE", f"--template-arg takes NAME=VALUE, not {text!r}")

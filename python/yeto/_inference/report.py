@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The answer of `yeto eval`. Its fields are the keys of `-o json`."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import chain, zip_longest
 
@@ -12,7 +13,7 @@ _SHOWN_CHARACTERS = 200
 @dataclass(frozen=True)
 class Answer:
     text: str  # With its reasoning.
-    tokens: int | None  # lm-eval reports neither of these two.
+    tokens: int | None  # lm-eval reports neither of these two, and a server need not count.
     cut: bool | None
     exact_match: bool | None
     reward: float | None
@@ -32,6 +33,17 @@ class Record:
 
 
 @dataclass
+class ServerReport:
+    side: str  # "result" if the server is evaluated alone, and otherwise "base".
+    url: str
+    model: str
+    unknown: list[str] = field(default_factory=list)  # The metrics that it cannot give.
+    # Numbers of rows, in a comparison with a local result.
+    different_answers: int | None = None
+    different_prompt_lengths: int | None = None
+
+
+@dataclass
 class Report:
     models: dict[str, str]  # By side.
     notes: list[str]
@@ -40,21 +52,32 @@ class Report:
     cut_answers: dict[str, int] = field(default_factory=dict)
     metrics: dict[str, Metric] = field(default_factory=dict)
     examples: list[Record] = field(default_factory=list)
+    server: ServerReport | None = None
+
+    def label(self, side: str) -> str:
+        """What the text calls a side."""
+        return "server" if self.server and self.server.side == side else side
 
     def text(self) -> str:
-        head = [f"{name:<8}{source}" for name, source in self.models.items()]
+        head = [f"{self.label(name):<8}{source}" for name, source in self.models.items()]
         head += [f"data    read as {self.data_kind}"] * bool(self.data_kind)
         notes = [note if note.startswith(" ") else f"note: {note}" for note in self.notes]
-        parts = [head, *map(_example_lines, self.examples), self._table(), notes]
+        examples = [_example_lines(one, self.label) for one in self.examples]
+        parts = [head, *examples, self._table(), notes]
         return "\n\n".join("\n".join(lines) for lines in parts if lines)
 
     def _table(self) -> list[str]:
         compares = "base" in self.models
         columns = [*self.models, *["difference"] * compares]
-        table = [["", "rows", *columns]]
+        table = [["", "rows", *map(self.label, columns)]]
+        unknown = self.server.unknown if self.server else []
+        if not compares:
+            table += [[name, "", "unknown"] for name in unknown]
         for name, metric in self.metrics.items():
             digits = 1 if name == "answer_tokens" else 3
             cells = [_cell(getattr(metric, one), digits, one == "difference") for one in columns]
+            if name in unknown:
+                cells[0] = "unknown"
             table.append([name, str(metric.rows or ""), *cells])
         widths = [max(map(len, column)) for column in zip(*table, strict=True)]
         lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in table]
@@ -84,14 +107,14 @@ def _cell(estimate: Estimate | None, digits: int, is_difference: bool) -> str:
     return f"{estimate.value:{form}} [{estimate.low:{form}}, {estimate.high:{form}}]{star}"
 
 
-def _example_lines(record: Record) -> list[str]:
+def _example_lines(record: Record, label: Callable[[str], str]) -> list[str]:
     texts = {"prompt": _shortened(record.prompt)}
     if record.reference is not None:
         texts["reference"] = _shortened(record.reference)
     for side, (answer, *_) in record.answers.items():
         reward = "" if answer.reward is None else f"  [reward {answer.reward:g}]"
         reward += "  [no reward]" * bool(answer.error)
-        texts[side] = _shortened(answer.text) + "  [cut]" * bool(answer.cut) + reward
+        texts[label(side)] = _shortened(answer.text) + "  [cut]" * bool(answer.cut) + reward
     return [f"── {record.row}", *(f"{name:<11}{text}" for name, text in texts.items())]
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds a result, its base model, and the tokenizer and flags that it was trained with."""
+"""A result, its base model, and the tokenizer and flags that it was trained with."""
 
 import io
 import shlex
@@ -17,7 +17,6 @@ from yeto.learner.options import Options, parse
 from yeto.text.tokenizer import FILES, TEMPLATE_FOLDER, optional_json
 
 _MANIFEST = "yeto_manifest.json"
-_MARKS = (_MANIFEST, "adapter_config.json", "config.json", "model_index.json")
 # None of these may name code or a file, because a manifest can come from anyone.
 _INHERITED = """template_arg reasoning train_on train_reasoning train_tool_calls val_seed
     allow_special_tokens image_max_tokens rl_prompt_format rollout_stop""".split()
@@ -90,29 +89,34 @@ class Result:
             (folder / name).symlink_to(path.absolute())
         return folder
 
-    def options(self, request: Request) -> Options:
-        """For the readers, rewards and engines: the given flags, and else those of training."""
 
-        def key(word: str) -> list[str]:
-            return word.split("=")[: 2 if word.startswith("--template-arg") else 1]
+def learner_options(request: Request, recipe: dict[str, Any]) -> Options:
+    """For the readers, rewards and engines: the given flags, and else those of training."""
 
-        words = []
-        for name in filter(self.recipe.get, _INHERITED):
-            flag, value = "--" + name.replace("_", "-"), self.recipe[name]
-            values = value if isinstance(value, list) else [value]
-            words += [flag if one is True else f"{flag}={one}" for one in values]
-        words = [word for word in words if key(word) not in map(key, request.learner_flags)]
-        words += [f"--data={source}" for source in (request.data or "unused").split("\n")]
-        words += [f"--model={self.folder}", "--training-mode=rl", "--check", "--overlong=drop"]
-        words += [f"--device={request.device}", f"--rollout-engine={request.engine}"]
-        with redirect_stderr(io.StringIO()):  # The executable has warned about the given flags.
-            return parse([*words, *request.learner_flags])
+    def key(word: str) -> list[str]:
+        return word.split("=")[: 2 if word.startswith("--template-arg") else 1]
+
+    words = []
+    for name in filter(recipe.get, _INHERITED):
+        flag, value = "--" + name.replace("_", "-"), recipe[name]
+        values = value if isinstance(value, list) else [value]
+        words += [flag if one is True else f"{flag}={one}" for one in values]
+    words = [word for word in words if key(word) not in map(key, request.learner_flags)]
+    words += [f"--data={source}" for source in (request.data or "unused").split("\n")]
+    words += [
+        f"--model={request.result or 'unused'}",
+        "--training-mode=rl",
+        "--check",
+        "--overlong=drop",
+    ]
+    words += [f"--device={request.device}", f"--rollout-engine={request.engine}"]
+    with redirect_stderr(io.StringIO()):  # The executable has warned about the given flags.
+        return parse([*words, *request.learner_flags])
 
 
-def find_result(name: str) -> Result:
-    """A folder with a result comes before a run of the same name."""
-    folder = Path(name).expanduser()
-    result = Result((folder if _is_result(folder) else _delivered_by(name)).absolute())
+def open_result(name: str) -> Result:
+    """`name` is a folder that src/yeto/fleet/ops/find_result.h has found."""
+    result = Result(Path(name).absolute())
     kind, path = result.manifest.get("kind") or "", shlex.quote(str(result.folder))
     if kind.startswith("diffusion") or (result.folder / "model_index.json").exists():
         hint = f"yeto diffusion sample --adapter {path if kind else 'DIR'} --prompt TEXT --out DIR"
@@ -121,26 +125,3 @@ def find_result(name: str) -> Result:
         hint = "use the PEFT adapter that it was converted from"
         raise YetoError("E_MODEL", f"{name} is in the format of mlx-lm", hint=hint)
     return result
-
-
-def _is_result(folder: Path) -> bool:
-    return any((folder / mark).is_file() for mark in _MARKS)
-
-
-def _delivered_by(name: str) -> Path:
-    try:
-        run = Run(name)
-    except YetoError as error:
-        if error.code != "E_NOT_FOUND":
-            raise
-        what = f"{name} is neither a run, nor a directory with an adapter or a model"
-        hint = "yeto status lists the runs; a directory needs adapter_config.json or config.json"
-        raise YetoError("E_NOT_FOUND", what, hint=hint) from None
-    status = run.status()
-    for folder in filter(None, [run.folder / "artifacts", status["artifact"]]):
-        if _is_result(Path(folder)):
-            return Path(folder)
-    hint = f"save its newest weights with yeto export {name} --out DIR, and use that directory"
-    hint = f"download it from {status['artifact']}" if status["artifact"] else hint
-    what = f"run {name} is {status['state']} and has no result on this machine"
-    raise YetoError("E_NOT_FOUND", what, hint=hint)

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `yeto eval` scores and asks. The rows are read, rendered and masked as in training."""
+"""What `yeto eval` scores and asks. For the loss, rows are rendered and masked as in training.
+For an answer, the prompt is rendered and tokenized alone, as a server does it."""
 
-import hashlib
 import json
+from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -14,6 +15,16 @@ from numpy.typing import NDArray
 
 from yeto._core.data import DataError
 from yeto._inference.models import Models
+from yeto._inference.questions import (
+    Query,
+    Question,
+    SplitRow,
+    digest,
+    file_and_line,
+    split_row,
+    visit_rows,
+)
+from yeto._inference.request import Request
 from yeto.errors import YetoError
 from yeto.learner.dataset import Dataset, open_dataset, plan
 from yeto.learner.options import Options
@@ -24,7 +35,8 @@ from yeto.rl.rewards.conventions import answer_of
 from yeto.rl.rewards.reasoning import final_answer
 from yeto.rl.samples import Prompt
 from yeto.tasks.preference import MODES as PREFERENCE_MODES
-from yeto.text.images import RowImage
+from yeto.text.conversation import THINK_CLOSE, RowRefused
+from yeto.text.images import ImageReader, RowImage
 from yeto.text.processor import ImageProcessor
 
 _MODES = {"sft": ["sft"], "preference": list(PREFERENCE_MODES)}
@@ -53,7 +65,7 @@ class Example:
     def key(self) -> bytes:
         """Equal for copies of an example."""
         images = self.data.cache.row_images(self.index) if self.data.images else ()
-        return _digest(self.ids.tobytes(), self.spans, self.is_rejected, images)
+        return digest(self.ids.tobytes(), self.spans, self.is_rejected, images)
 
     def images(self, start: int) -> PromptImages | None:
         """For the hf engine, which scores or generates from the token `start` on."""
@@ -63,23 +75,6 @@ class Example:
             for number, (_, size) in enumerate(cache.row_images(self.index) if reader else ())
         ]
         return PromptImages(reader, files, start, ()) if reader and files else None
-
-
-@dataclass(frozen=True)
-class Question:
-    prompt: Prompt
-    reference: str | None
-    reference_tokens: int = 0
-
-    @property
-    def key(self) -> bytes:
-        """Equal for copies of a question, which are not independent evidence."""
-        files = self.prompt.images.files if self.prompt.images else ()
-        return _digest(self.prompt.ids, self.reference, [one.key for one in files])
-
-
-def _digest(*parts: object) -> bytes:
-    return hashlib.sha256(repr(parts).encode()).digest()
 
 
 @dataclass
@@ -97,38 +92,64 @@ class Rows:
 
 
 def read_rows(models: Models) -> Rows:
-    try:
-        return _Reader(models).read()
-    except DataError as error:
-        raise YetoError(error.code, error.what, error.where, error.hint, error.exit_code) from None
+    return _ModelReader(models).read()
 
 
-class _Reader:
-    def __init__(self, models: Models) -> None:
-        self._models, self._request, self._chat = models, models.request, models.chat
-        self._options: Options = replace(
-            models.options,
-            seq_len=models.length_max,
-            rollout_max_prompt_len=models.length_max,
-            rollout_max_response_len=1,  # The context may cut an answer, but drops no prompt.
-            eval_rows=2**62,
-        )
+class Reader(ABC):
+    """Finds out which kind the rows are. Subclasses read them with or without a tokenizer."""
+
+    def __init__(self, request: Request, options: Options, was_rl: bool = False) -> None:
+        self._request = request
+        self._options: Options = replace(options, eval_rows=2**62)
+        self._was_rl = was_rl
         recipe = self._options.recipe
         self._held_out = any(float(recipe.get(name, 0)) for name in ("val_rows", "val_fraction"))
 
     def read(self) -> Rows:
+        try:
+            rows = self._first_kind_that_fits()
+        except DataError as error:
+            raise YetoError(
+                error.code, error.what, error.where, error.hint, error.exit_code
+            ) from None
+        if self._options.reward_function and rows.kind != "prompts":
+            rows.questions = list(self._with_columns(rows.questions))
+        return rows
+
+    @abstractmethod
+    def _open_prompts(self) -> Prompts: ...
+
+    @abstractmethod
+    def _check_mode(self, mode: str) -> None:
+        """Raises E_DATA if no row suits this --training-mode."""
+
+    @abstractmethod
+    def _examples(self, kind: str, mode: str) -> Rows:
+        """Follows a successful `_check_mode`."""
+
+    def _overlap(self, sources: list[dict[str, Any]]) -> list[str]:
+        """Without a result, nothing is known about what was trained."""
+        return []
+
+    def _recipe(self, mode: str, **changes: str) -> dict[str, Any]:
+        recipe = self._options.recipe | {"training_mode": mode} | changes
+        if mode != "sft":  # A preference is about the last answer.
+            recipe.pop("train_on", None)
+        return recipe
+
+    def _first_kind_that_fits(self) -> Rows:
         """If no reader takes the rows, the error is that of the first."""
         kind, errors = self._request.data_kind, list[Exception]()
         may_be_prompts = kind == "auto" and not self._request.loss_only
-        was_rl = self._models.result.recipe.get("training_mode") == "rl"
+        was_rl = self._was_rl
         is_told = any(word.startswith("--rl-prompt-format") for word in self._request.learner_flags)
         if kind == "prompts" or (may_be_prompts and (is_told or was_rl and self._are_problems())):
             return self._prompts()
         for name in _MODES if kind == "auto" else [kind]:
             for mode in _MODES[name]:
                 try:  # Rows of the right kind with too many faults must not reach the next reader.
-                    self._dataset(mode, max_dropped="100")
-                except DataError as error:
+                    self._check_mode(mode)
+                except (DataError, YetoError) as error:
                     if error.code != "E_DATA":
                         raise
                     errors.append(error)
@@ -143,7 +164,7 @@ class _Reader:
         rows = PromptRows(options)
         for index in range(len(rows.table["offsets"]) - 1):
             place, name, columns, *_ = json.loads(rows.read(index))
-            yield place, name, columns
+            yield file_and_line(place), name, columns
 
     def _are_problems(self, answer_needed: bool = True) -> bool:
         """Whether the first row is a prompt of RL, and not an example with a response."""
@@ -158,7 +179,7 @@ class _Reader:
         return False
 
     def _prompts(self) -> Rows:
-        prompts = Prompts(self._options, self._models.text)
+        prompts = self._open_prompts()
         if self._options.reward_function:
             check_rewards(self._options, prompts)
         notes = [line.replace(" per epoch", "") for line in prompts.describe()]
@@ -167,8 +188,50 @@ class _Reader:
             answer = one.columns["answer"] if prompts.maps_answer else answer_of(one.columns)
             is_text = answer is None or isinstance(answer, str)
             text = answer if is_text else json.dumps(answer, ensure_ascii=False)
-            rows.questions.append(Question(one, text or None))
+            images = one.images.files if one.images else ()
+            arguments = one.columns.get("chat_template_kwargs")
+            query = Query(one.content, one.columns.get("tools"), arguments, images)
+            rows.questions.append(Question(one, query, text or None))
         return rows
+
+    def _with_columns(self, questions: list[Question]) -> Iterator[Question]:
+        """Rewards get the row's columns and messages. `answer` defaults to the reference."""
+        recipe = {k: v for k, v in self._options.recipe.items() if k != "data_columns"}
+        raw = {row[0]: row for row in self._raw_rows(replace(self._options, recipe=recipe))}
+        absent = {key: None for _, _, columns in raw.values() for key in columns}
+        for one in questions:
+            _, name, columns = raw[one.prompt.place]
+            value = columns.get(name)
+            messages = _before_answer(value) or (value if isinstance(value, list) else None)
+            columns = {key: cell for key, cell in (absent | columns).items() if key != "prompt"}
+            # Beside a response, `label` is a class or KTO's verdict, and not the answer.
+            if (answer := answer_of(columns | {"label": None})) is None:
+                answer = columns["answer"] = (final_answer(one.reference or "") or "").strip()
+            if answer_of(columns) != answer:
+                columns["ground_truth"] = answer
+            content = messages or one.prompt.content
+            yield replace(one, prompt=replace(one.prompt, columns=columns, content=content))
+
+
+class _ModelReader(Reader):
+    def __init__(self, models: Models) -> None:
+        options = replace(
+            models.options,
+            seq_len=models.length_max,
+            rollout_max_prompt_len=models.length_max,
+            rollout_max_response_len=1,  # The context may cut an answer, but drops no prompt.
+        )
+        was_rl = models.result.recipe.get("training_mode") == "rl"
+        super().__init__(models.request, options, was_rl)
+        self._models = models
+        self._chat = models.chat
+        self._images = ImageReader(models.text.path, options.recipe.get("image_max_tokens"))
+
+    def _open_prompts(self) -> Prompts:
+        return Prompts(self._options, self._models.text)
+
+    def _check_mode(self, mode: str) -> None:
+        self._dataset(mode, max_dropped="100")
 
     def _overlap(self, sources: list[dict[str, Any]]) -> list[str]:
         """A note if the rows may have been trained. Only a manifest's first source is certain to
@@ -189,9 +252,7 @@ class _Reader:
         return [note]
 
     def _dataset(self, mode: str, **changes: str) -> Dataset:
-        recipe = self._options.recipe | {"training_mode": mode} | changes
-        if mode != "sft":  # A preference is about the last answer.
-            recipe.pop("train_on", None)
+        recipe = self._recipe(mode, **changes)
         options = replace(self._options, training_mode=mode, recipe=recipe)
         return open_dataset(options, self._models.text.path)
 
@@ -219,49 +280,82 @@ class _Reader:
         notes = data.lines() + [f"rows left out as {limit}: {too_long:,}"] * bool(too_long)
         rows = Rows(kind, notes + self._overlap(data.sources()), data.processor, scored)
         if not self._request.loss_only:
-            last, _ = self._select(self._dataset(mode, **_LAST_ANSWER))
-            good = ([one for one in row if not one.is_rejected] for row in last)
-            rows.questions = list(filter(None, (self._question(row[-1]) for row in good if row)))
-        thinks = self._chat.reasons_after
-        may_think = thinks([]) and self._models.template_args.get("enable_thinking", True)
-        if may_think and (count := sum(not thinks(one.prompt.ids) for one in rows.questions)):
-            rows.notes.append(
-                f"thinking is off in {count:,} prompts, whose references have no reasoning; "
-                "with --rl-prompt-format chat, rows of a question and an answer are asked with it"
-            )
-        if self._options.reward_function:
-            rows.questions = list(self._with_columns(rows.questions))
+            self._add_questions(rows, mode)
         return rows
 
-    def _question(self, example: Example) -> Question | None:
+    def _add_questions(self, rows: Rows, mode: str) -> None:
+        selected, _ = self._select(self._dataset(mode, **_LAST_ANSWER))
+        examples = {one.place: one for row in selected for one in row if not one.is_rejected}
+        differing: list[Question] = []
+        refused: list[str] = []
+
+        def add(place: str, row_json: str, is_rejected: bool, key: int) -> None:
+            if is_rejected or not (example := examples.pop(file_and_line(place), None)):
+                return
+            try:
+                question = self._question(example, row_json)
+            except (RowRefused, YetoError) as error:
+                refused.append(f"{place}: {getattr(error, 'what', error)}")
+                return
+            if question:
+                rows.questions.append(question)
+                if question.prompt.ids != example.ids[: len(question.prompt.ids)].tolist():
+                    differing.append(question)
+
+        visit_rows(self._recipe(mode, **_LAST_ANSWER), self._images, add)
+        if examples:
+            what = "a row was not found again; did the data change while it was read?"
+            raise YetoError("E_DATA", what, next(iter(examples)), "run the command again")
+        if refused:
+            rows.notes.append(
+                f"prompts that cannot be asked: {len(refused):,}, such as {refused[0]}"
+            )
+        if differing:
+            rows.notes.append(
+                f"prompts that have other tokens alone than in training: {len(differing):,}, such "
+                f"as {differing[0].prompt.place}; their answers may be worse than the loss suggests"
+            )
+        plain = [one for one in rows.questions if THINK_CLOSE not in (one.reference or "")]
+        chats = [one for one in plain if not isinstance(one.query.content, str)]
+        if count := sum(self._chat.reasons_after(one.prompt.ids) for one in chats):
+            switch = self._chat.template.switch if self._chat.template else None
+            note = f"thinking is on in {count:,} prompts whose references have no reasoning"
+            rows.notes.append(f"{note}; {switch} turns it off" if switch else note)
+
+    def _question(self, example: Example, row_json: str) -> Question | None:
         """The last answer is the reference, and all before it the prompt. Plain text has none."""
         ids, spans, chat = example.ids.tolist(), example.spans, self._chat
         # A message's own switch may train an earlier answer too.
         ends = [i + 1 for i, (_, end, _) in enumerate(spans[:-1]) if ids[end - 1] in chat.stop_ids]
-        if (start := spans[max(ends, default=0)][0]) <= 1:
-            return None
+        start = spans[max(ends, default=0)][0]
         before, answer = ids[:start], ids[start : spans[-1][1]]
-        text = chat.decode(before, special=True)
-        prompt = Prompt(before, text, {}, example.place, images=example.images(start))
-        return Question(prompt, chat.decode_response(before, answer), len(answer))
+        trained_text = chat.decode(before, special=True)
+        strip_reasoning = self._options.recipe.get("reasoning") == "strip"
+        if row := split_row(row_json, self._images, strip_reasoning):
+            asked = self._encode_alone(row)
+            query = row.query()
+        elif start > 1:  # A row of token ids has no text to tokenize again.
+            asked = before
+            query = Query(trained_text)
+        else:
+            return None
+        text = chat.decode(asked, special=True)
+        reference = chat.decode_response(before, answer)
+        if text.startswith(trained_text) and (shared := text[len(trained_text) :]):
+            # The answer's first token holds the end of the prompt too.
+            reference = reference.lstrip().removeprefix(shared.strip())
+        prompt = Prompt(asked, text, {}, example.place, images=example.images(len(asked)))
+        return Question(prompt, query, reference, len(answer))
 
-    def _with_columns(self, questions: list[Question]) -> Iterator[Question]:
-        """Rewards get the row's columns and messages. `answer` defaults to the reference."""
-        recipe = {k: v for k, v in self._options.recipe.items() if k != "data_columns"}
-        raw = {row[0]: row for row in self._raw_rows(replace(self._options, recipe=recipe))}
-        absent = {key: None for _, _, columns in raw.values() for key in columns}
-        for one in questions:
-            _, name, columns = raw[one.prompt.place]
-            value = columns.get(name)
-            messages = _before_answer(value) or (value if isinstance(value, list) else None)
-            columns = {key: cell for key, cell in (absent | columns).items() if key != "prompt"}
-            # Beside a response, `label` is a class or KTO's verdict, and not the answer.
-            if (answer := answer_of(columns | {"label": None})) is None:
-                answer = columns["answer"] = (final_answer(one.reference or "") or "").strip()
-            if answer_of(columns) != answer:
-                columns["ground_truth"] = answer
-            content = messages or one.prompt.content
-            yield replace(one, prompt=replace(one.prompt, columns=columns, content=content))
+    def _encode_alone(self, row: SplitRow) -> list[int]:
+        def expand(text: str) -> str:
+            return self._images.expand(text, row.images)[0] if row.images else text
+
+        chat = self._chat
+        if isinstance(row.prompt, str):
+            return chat.encode_plain(row.prompt)
+        messages = chat.dialect.messages(row.prompt)
+        return chat.encode_chat(messages, row.tools, arguments=row.template_args, expand=expand)
 
 
 def _before_answer(value: Any) -> list[Any] | None:

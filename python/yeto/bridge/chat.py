@@ -2,7 +2,7 @@
 """One question to an OpenAI-compatible endpoint, by the standard library alone.
 
 The key is OPENAI_API_KEY of the environment; local servers need none. Proxies and certificates are
-those of the environment.
+those of the environment. Redirects are not followed, because they would take the key along.
 """
 
 import json
@@ -11,8 +11,11 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable
+from contextlib import suppress
+from http.client import HTTPException
 from typing import Any
 
+from yeto.bridge.notify import _NoRedirect
 from yeto.errors import YetoError
 
 TRIES = 5
@@ -20,6 +23,7 @@ TIMEOUT_S = 90.0
 ANSWER_BYTES_MAX = 16 << 20
 # Too many requests, and what servers say while they start or are overloaded.
 PASSING = {408, 409, 425, 429, 500, 502, 503, 504}
+_RETRY_AFTER_MAX_S = 60
 
 
 def endpoint(url: str) -> str:
@@ -27,9 +31,34 @@ def endpoint(url: str) -> str:
     return base if base.endswith("/chat/completions") else f"{base}/chat/completions"
 
 
+def _key() -> str:
+    key = os.environ.get("OPENAI_API_KEY", "").strip()
+    if not (key.isascii() and key.isprintable()):  # The HTTP library's error would show the key.
+        what = "OPENAI_API_KEY contains a control character or one that is not ASCII"
+        raise YetoError("E_CREDENTIALS", what, hint="set it to the key alone")
+    return key
+
+
+def _without_key(text: str) -> str:
+    """Some servers repeat a wrong key in their error."""
+    if key := _key():
+        text = text.replace(key, "***").replace(json.dumps(key)[1:-1], "***")
+    return text
+
+
+def _describe(problem: urllib.error.HTTPError) -> str:
+    said = ""
+    with suppress(OSError, HTTPException), problem:
+        said = problem.read(ANSWER_BYTES_MAX).decode(errors="replace").strip()
+    return _without_key(f"HTTP {problem.code}: {said or problem.reason}")[:2000]
+
+
 def refusal(url: str, problem: urllib.error.HTTPError) -> YetoError:
-    said = problem.read(2000).decode(errors="replace").strip()
-    what = f"the endpoint returned HTTP {problem.code}: {said or problem.reason}"
+    what = f"the endpoint returned {_describe(problem)}"
+    if 300 <= problem.code < 400:
+        target = _without_key(problem.headers.get("Location", "another URL"))
+        hint = "redirects are not followed; give the final URL"
+        return YetoError("E_PROTOCOL", f"the endpoint redirects to {target}", url, hint)
     if problem.code in (401, 403):
         return YetoError("E_CREDENTIALS", what, url, "set OPENAI_API_KEY")
     return YetoError(
@@ -37,25 +66,40 @@ def refusal(url: str, problem: urllib.error.HTTPError) -> YetoError:
     )
 
 
-def ask(url: str, body: dict[str, Any]) -> Any:
-    """The answer as JSON. Passing troubles are waited out, longer each time."""
-    headers = {"Content-Type": "application/json"}
-    if key := os.environ.get("OPENAI_API_KEY"):
+def ask(
+    url: str,
+    body: dict[str, Any] | None,
+    timeout_s: float | None = None,
+    on_retry: Callable[[str], None] | None = None,
+) -> Any:
+    """The JSON response to a POST of `body`, or to a GET without one. Temporary failures are
+    retried after growing pauses, and `on_retry` is told of each. Raises YetoError."""
+    headers = {"Content-Type": "application/json", "User-Agent": "yeto"}
+    if key := _key():
         headers["Authorization"] = f"Bearer {key}"
+    data = None if body is None else json.dumps(body).encode()
+    opener = urllib.request.build_opener(_NoRedirect)
     last = ""
     for attempt in range(TRIES):
-        if attempt > 0:
-            time.sleep(2.0 ** (attempt - 1))
-        request = urllib.request.Request(url, json.dumps(body).encode(), headers)
+        pause_s = 2.0**attempt
+        request = urllib.request.Request(url, data, headers)
         try:
-            with urllib.request.urlopen(request, timeout=TIMEOUT_S) as answer:
+            with opener.open(request, timeout=timeout_s or TIMEOUT_S) as answer:
                 return json.loads(answer.read(ANSWER_BYTES_MAX))
         except urllib.error.HTTPError as problem:
             if problem.code not in PASSING:
-                raise refusal(url, problem) from problem
-            last = f"HTTP {problem.code}"
-        except (OSError, ValueError) as problem:
-            last = str(problem)
+                raise refusal(url, problem) from None
+            last = _describe(problem)
+            if (wanted := problem.headers.get("Retry-After", "")).isdecimal():
+                pause_s = min(int(wanted), _RETRY_AFTER_MAX_S)
+        except json.JSONDecodeError:  # A broken connection can look like this too.
+            last = "the response is not JSON"
+        except (OSError, HTTPException, ValueError) as problem:
+            last = _without_key(str(getattr(problem, "reason", problem)))
+        if attempt + 1 < TRIES:
+            if on_retry:
+                on_retry(last)
+            time.sleep(pause_s)
     raise YetoError("E_UNREACHABLE", f"the endpoint did not respond: {last}", url)
 
 

@@ -48,7 +48,7 @@ class ChatTokenizer:
             self.stop_ids = sorted(self.template.stop_ids)
             sources = [source, tokenizer.tool_template if template is None else None]
             self._renderers = [Renderer(one, tokenizer.named | given) for one in sources if one]
-            self._arguments_as_text = find_dialect(self._renderers[-1]).arguments_as_text
+            self.dialect = find_dialect(self._renderers[-1])
         markers = self.template.markers if self.template else ()
         self._special = None if allow_special_tokens else SpecialText(tokenizer, markers)
 
@@ -126,7 +126,7 @@ class ChatTokenizer:
 
     def _message(self, message: Message) -> dict[str, Any]:
         out = {**message, "content": message_text(message)}
-        if isinstance(out.get("tool_calls"), list) and not self._arguments_as_text:
+        if isinstance(out.get("tool_calls"), list) and not self.dialect.arguments_as_text:
             out["tool_calls"] = [_with_parsed_arguments(call) for call in out["tool_calls"]]
         return out
 

@@ -82,21 +82,13 @@ class Prompts:
         read = read or PromptRows(options)
         self._table = table = read.table
         self._mixing, self._read = read.mixing, read.read
-        self._images = ImageReader(base.path, options.recipe.get("image_max_tokens"))
-        sees = read.has_images and not self._images.refusal  # Otherwise the rows are named below.
-        self.processor = self._images.processor if sees else None
+        self._open_model(base, read.has_images)
+        sees = self.processor is not None
         self.image_tokens_max = 0  # Of one image, among the rows that have been read.
         self._read_mappings()
         if "strict" in options.recipe and options.recipe_has("ExtendedStrict"):
             for fault in self._unused_system_prompts():
                 raise fault
-        path = options.recipe.get("chat_template")
-        self.chat = ChatTokenizer(
-            base.path,
-            Path(path).read_text(encoding="utf-8") if path else None,
-            json.loads(table["template_args"]),
-            "allow_special_tokens" in options.recipe,
-        )
         self._ends = ends = np.cumsum([source["rows"] for source in table["sources"]])
         self._datasets = self._dataset_names(False) | self._dataset_names(True)
         train, heldout = self._split()
@@ -117,6 +109,19 @@ class Prompts:
                 "hold out fewer rows, or raise the length limits; equal prompts are all held out "
                 "together, and with an agent or environment equal rows are",
             )
+
+    def _open_model(self, base: BaseFolder, has_images: bool) -> None:
+        options = self._options
+        self._images = ImageReader(base.path, options.recipe.get("image_max_tokens"))
+        sees = has_images and not self._images.refusal  # Otherwise `_check` names the rows.
+        self.processor = self._images.processor if sees else None
+        path = options.recipe.get("chat_template")
+        self.chat = ChatTokenizer(
+            base.path,
+            Path(path).read_text(encoding="utf-8") if path else None,
+            json.loads(self._table["template_args"]),
+            "allow_special_tokens" in options.recipe,
+        )
 
     def __len__(self) -> int:
         """The positions of one epoch."""

@@ -122,20 +122,23 @@ class ImageReader:
     def _image(self, place: dict[str, Any]) -> RowImage:
         if self.refusal:
             raise RowRefused("media", f"the row has an image, but {self.refusal}")
-        processor = self.processor
-        from yeto.media.images import MediaError, checked_size
+        return _checked_image(place, self.processor.expansion)
 
-        try:
-            data = _load(place)
-            size = checked_size(data)
-            return RowImage(data, size, processor.expansion(size))
-        except MediaError as error:
-            problem = f"is {error.rule}: {error}"
-        except OSError as error:
-            problem = f"cannot be read: {error.strerror or error}"
-        except ValueError as error:
-            problem = f"cannot be used: {error}"
-        raise RowRefused(RULE, f"the image {place['name']} {problem}")
+
+def _checked_image(place: dict[str, Any], expansion: Callable[[tuple[int, int]], str]) -> RowImage:
+    from yeto.media.images import MediaError, checked_size
+
+    try:
+        data = _load(place)
+        size = checked_size(data)
+        return RowImage(data, size, expansion(size))
+    except MediaError as error:
+        problem = f"is {error.rule}: {error}"
+    except OSError as error:
+        problem = f"cannot be read: {error.strerror or error}"
+    except ValueError as error:
+        problem = f"cannot be used: {error}"
+    raise RowRefused(RULE, f"the image {place['name']} {problem}")
 
 
 def prompt_images(

@@ -42,7 +42,7 @@ class Rewards:
         self,
         pool: Pool,
         weights: Sequence[float],
-        chat: ChatTokenizer,
+        chat: ChatTokenizer | None,  # None if the episodes have text, but no tokens.
         limit_reward: float = 0.0,
         multi_turn: bool = False,
     ) -> None:
@@ -71,7 +71,7 @@ class Rewards:
     async def score(self, prompt: Prompt, episodes: Sequence[Episode]) -> list[Episode]:
         text = prompt.content
         if not isinstance(text, str):
-            text = self._chat.decode(prompt.ids, special=True)
+            text = self._chat.decode(prompt.ids, special=True) if self._chat else ""
         samples = [_sample(prompt, text, one, self._chat) for one in episodes if not one.error]
         has_trained = any(sample.policy_version for sample in samples)
         calls = [guard.run(samples, has_trained) for guard in self._guards]
@@ -135,7 +135,7 @@ class Rewards:
 
 @asynccontextmanager
 async def open_rewards(
-    options: Options, chat: ChatTokenizer, prompts: int | None = None
+    options: Options, chat: ChatTokenizer | None, prompts: int | None = None
 ) -> AsyncIterator[Rewards]:
     """Starts a worker and imports the functions there. Raises YetoError if one cannot be used.
     The number of `prompts` tells functions how many rounds a run of --epochs has."""
@@ -257,7 +257,9 @@ def _tagged_response(episode: Episode, chat: ChatTokenizer) -> str:
     return with_tags(episode.text, raw, before, episode.finish == "length")
 
 
-def _sample(prompt: Prompt, prompt_text: str, episode: Episode, chat: ChatTokenizer) -> Sample:
+def _sample(
+    prompt: Prompt, prompt_text: str, episode: Episode, chat: ChatTokenizer | None
+) -> Sample:
     ids, mask, version = [], [], 0
     if episode.samples and episode.samples[-1].versions:
         last = episode.samples[-1]
@@ -275,5 +277,5 @@ def _sample(prompt: Prompt, prompt_text: str, episode: Episode, chat: ChatTokeni
         loss_mask=mask,
         policy_version=int(version),
         prompt_text=prompt_text,
-        tagged_response=_tagged_response(episode, chat),
+        tagged_response=_tagged_response(episode, chat) if chat else episode.text,
     )
