@@ -142,7 +142,8 @@ Status check_unchanged(const fs::path& folder, const artifact::Manifest& manifes
     return Unit{};  // its digests were taken just now
   }
   for (const auto& [name, wanted] : manifest.files) {
-    YETO_ASSIGN(const artifact::Files found, artifact::digest_files(folder, {name}));
+    YETO_ASSIGN(const artifact::Files found,
+                artifact::digest_files(folder, {name}, artifact::Links::kFollow));
     if (found.at(name) != wanted) {
       return fail(ErrorCode::kDamaged, strf("{} does not match the adapter's manifest", name),
                   folder.string(),

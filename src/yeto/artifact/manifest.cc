@@ -162,10 +162,11 @@ Result<std::vector<std::string>> list_files(const fs::path& folder) {
   return names;
 }
 
-Result<Files> digest_files(const fs::path& folder, const std::vector<std::string>& names) {
+Result<Files> digest_files(const fs::path& folder, const std::vector<std::string>& names,
+                           Links links) {
   Files files;
   for (const std::string& name : names) {
-    YETO_ASSIGN(files[name], digest_file(folder / name));
+    YETO_ASSIGN(files[name], digest_file(folder / name, links == Links::kFollow ? 0 : O_NOFOLLOW));
   }
   return files;
 }
@@ -202,8 +203,8 @@ Result<Manifest> read_adapter_manifest(const fs::path& folder) {
   if (manifest || manifest.error().code != ErrorCode::kNotFound) {
     return manifest;
   }
-  Result<Files> files =
-      digest_files(folder, {std::string(kAdapterConfig), std::string(kAdapterWeights)});
+  Result<Files> files = digest_files(
+      folder, {std::string(kAdapterConfig), std::string(kAdapterWeights)}, Links::kFollow);
   if (!files) {
     return manifest;
   }

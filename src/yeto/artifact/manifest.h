@@ -166,10 +166,11 @@ Sha256 tree_digest(const Files& files);
 // The files below a folder but manifest and signature, sorted. kDamaged for links, special files
 // and names with control characters.
 Result<std::vector<std::string>> list_files(const std::filesystem::path& folder);
+enum class Links { kRefuse, kFollow };  // A folder of the Hub's cache is made of links.
 // Reads the named files. kNotFound for one that is missing; kDamaged for one that changes
 // meanwhile.
 Result<Files> digest_files(const std::filesystem::path& folder,
-                           const std::vector<std::string>& names);
+                           const std::vector<std::string>& names, Links links = Links::kRefuse);
 
 enum class Depth { kSizes, kBytes };
 // Compares the files of a folder with its manifest: names, sizes, and with kBytes their digests.
