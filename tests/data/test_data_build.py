@@ -14,7 +14,7 @@ from yeto.text.selftest import TALKS
 
 @pytest.fixture
 def recipe(tmp_path: Path) -> dict[str, Any]:
-    make_tokenizer("llama3").save_pretrained(tmp_path / "model")
+    make_tokenizer("llama3", joins_newlines=False).save_pretrained(tmp_path / "model")
     rows = write_rows(tmp_path / "rows.jsonl", [talk(f"{i}?", f"{i}!") for i in range(9)])
     return {
         "model": str(tmp_path / "model"),

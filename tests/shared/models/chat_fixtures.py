@@ -136,8 +136,9 @@ for _name, _shape in SHAPES.items():
     _FAMILIES[_name] = {**vars(_shape), "bos": _shape.bos if _shape.begins else None}
 
 
-def make_tokenizer(shape: str) -> PreTrainedTokenizerFast:
-    """A byte-level tokenizer with the special tokens and the template of `shape`."""
+def make_tokenizer(shape: str, joins_newlines: bool = True) -> PreTrainedTokenizerFast:
+    """A byte-level tokenizer with the special tokens and the template of `shape`. With
+    `joins_newlines`, a prompt that ends in a blank line is noted by the rule prompt-boundary."""
     family = _FAMILIES[shape.split("-")[0]]
     vocabulary = {
         symbol: index for index, symbol in enumerate(sorted(pre_tokenizers.ByteLevel.alphabet()))
@@ -145,7 +146,8 @@ def make_tokenizer(shape: str) -> PreTrainedTokenizerFast:
     merges = []
     for merge in _MERGES:
         left, right = merge.split(" ")
-        merges.append((left, right))
+        if joins_newlines or merge != "Ċ Ċ":
+            merges.append((left, right))
         vocabulary.setdefault(left + right, len(vocabulary))
     backend = Tokenizer(models.BPE(vocab=vocabulary, merges=merges))
     if family.get("nfc"):
