@@ -23,7 +23,7 @@ from yeto.rl.releases import Fetcher
 from yeto.rl.releases.manifest import is_file_name, read_manifest, release_keys, version_of
 from yeto.rl.stores import open_store, trainer_store
 from yeto.terminal import show_controls
-from yeto.text.tokenizer import file_digest
+from yeto.text.tokenizer import file_digest, open_tokenizer
 
 # A run's description holds an artifact's files other than the weights; see learner/publish.py.
 DESCRIPTION = "description.safetensors"  # In the run's folder and in the trainer's store.
@@ -325,9 +325,7 @@ def _add_tokenizer(flags: argparse.Namespace, folder: Path) -> None:
     if not (base := flags.base or flags.model):
         what = "the run has no description, so its tokenizer is unknown"
         raise YetoError("E_NOT_FOUND", what, flags.place, "name the base model with --base")
-    from transformers import AutoTokenizer
-
-    AutoTokenizer.from_pretrained(base, trust_remote_code=False).save_pretrained(folder)
+    _core._write_text_files(str(folder), open_tokenizer(base).place, str(folder), [])
 
 
 def _frozen_base(flags: argparse.Namespace) -> list[str]:

@@ -117,7 +117,8 @@ class MlxTrainer(Trainer):
         rows = choose_stop_rows(options, base, tokenizer, stops)
         for note in stop_token_notes(base, tokenizer, stops) + rows.notes:
             log.info(note)
-        self._serving = ServingFiles(base, tokenizer, stops, uses_chat_template(dataset))
+        arguments = options.recipe.get("template_arg", ())
+        self._serving = ServingFiles(base, tokenizer, stops, uses_chat_template(dataset), arguments)
         inherited = _inherit(options, base, config)
         start = start_model(options, base, inherited, choose_device(options)[1] == mx.float32)
         self.engine = Engine(options, start, read_config(options, start))

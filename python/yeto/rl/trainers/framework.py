@@ -93,6 +93,8 @@ class FrameworkTrainer(PolicyTrainer):
         )
         self._tensors = {n: t.detach() for n, t in zip(host.names, host.tensors, strict=True)}
         self._tokenizer = load_tokenizer(self.base)
+        if template := options.recipe.get("chat_template"):  # It is saved with the result.
+            self._tokenizer.chat_template = Path(template).read_text(encoding="utf-8")
         self._saver = Saver(host, options, self.base, ServingFiles(self.base, self._tokenizer))
         self._servable = ServableWeights(options, host, self.base)
         self.release_kind = self._servable.kind
@@ -218,7 +220,8 @@ class FrameworkTrainer(PolicyTrainer):
         return self._saver.save_config(folder)
 
     def set_chat(self, stop_ids: Sequence[int], uses_template: bool) -> None:
-        serving = ServingFiles(self.base, self._tokenizer, stop_ids, uses_template)
+        arguments = self.options.recipe.get("template_arg", ())
+        serving = ServingFiles(self.base, self._tokenizer, stop_ids, uses_template, arguments)
         self._saver = replace(self._saver, serving=serving)
 
     def export(self, folder: Path, ids: Sequence[int]) -> Probe:

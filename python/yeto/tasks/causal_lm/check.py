@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from typing import Any
 
+from yeto import _core
 from yeto.backends.pretrained import load_config, load_tokenizer, quiet_libraries
 from yeto.backends.serving import stop_token_notes
 from yeto.errors import YetoError
@@ -69,6 +70,8 @@ def check_model(options: Options) -> CheckedModel:
         config, notes = _config_without_torch(base)
         notes += _unchecked_targets(options, base)
     notes += _parent_notes(options, base)
+    if options.untie and (warning := _core._untied_head_warning(base.config.get("model_type", ""))):
+        notes.append(warning)
     tokenizer = load_tokenizer(base, options.trains_vocabulary, config)
     return CheckedModel(base, config, tokenizer, chosen, notes + _tensor_notes(options, base))
 
