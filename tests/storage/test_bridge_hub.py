@@ -332,3 +332,16 @@ def test_unused_copies_of_weights_are_not_downloaded_or_counted(hub, tmp_path, c
     subprocess.run([sys.executable, "-c", program], env=env, cwd=PYTHON_SOURCES, check=True)
     (folder,) = tmp_path.glob("hub/*/snapshots/*")
     assert list(folder.rglob("*.safetensors")) == [folder / used]
+
+
+def test_the_model_card_is_the_readme_until_somebody_edits_that(hub: Hub, tmp_path: Path) -> None:
+    env = hub.environment(tmp_path / "home") | {"HF_TOKEN": "hf_x"}
+    folder = tmp_path / "result"
+    folder.mkdir()
+    for card in (b"first", b"second"):
+        (folder / "MODEL_CARD.md").write_bytes(card)
+        upload(env, folder)
+        assert hub.files["org/made"]["README.md"] == card
+    hub.files["org/made"]["README.md"] = b"by hand"
+    upload(env, folder)
+    assert hub.files["org/made"]["README.md"] == b"by hand"
