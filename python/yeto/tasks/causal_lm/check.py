@@ -4,6 +4,7 @@ that only submits does not have; what it cannot check then becomes a warning."""
 
 from dataclasses import dataclass
 from importlib.util import find_spec
+from pathlib import Path
 from typing import Any
 
 from yeto import _core
@@ -12,7 +13,7 @@ from yeto.backends.serving import stop_token_notes
 from yeto.errors import YetoError
 from yeto.learner import targets
 from yeto.learner._inheritance import check_with_files
-from yeto.learner._parent import find_parent
+from yeto.learner._parent import WEIGHTS, find_parent
 from yeto.learner.base import BaseFolder, open_model, stored_tensor_names
 from yeto.learner.check import check_inputs
 from yeto.learner.options import Options
@@ -80,7 +81,13 @@ def _parent_notes(options: Options, base: BaseFolder) -> list[str]:
     """Raises YetoError if the parent's tensors do not fit."""
     parent = find_parent(options)
     if parent is None:
-        return []
+        is_adapter = options.resume_from and Path(options.resume_from, WEIGHTS).is_file()
+        if not is_adapter or options.recipe_has("WholeParent"):
+            return []
+        return [
+            f"--recipe-version {options.recipe_version} uses the base model's tokenizer and chat "
+            "template, and may drop the adapter's vision tensors; the current version keeps them"
+        ]
     if not find_spec("torch"):
         check_with_files(parent, base)
         return [] if base.tensors else [left_to_islands("the shape of each tensor of the parent")]
