@@ -7,6 +7,7 @@ to that server and to a Hub on loopback.
 """
 
 import json
+import re
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,6 +17,7 @@ import pytest
 import torch
 from shared.combinations import VARIANT
 from shared.hub_server import Hub, hub
+from shared.models.merging import open_model
 from shared.runs.islands import Islands, RunOf, islands
 from shared.s3_server import S3, s3
 
@@ -171,6 +173,26 @@ def test_refusals_say_what_is_wrong(life: Life, flags: list[str], code: int, wha
     error = life.export(*flags, code=code)["errors"][0]
     assert what in error["what"], error
     assert not (life.islands.folder / "x").exists()
+
+
+@pytest.mark.slow(reason="trains and exports a second run")
+def test_a_sharded_bf16_model_keeps_updates_that_nearest_would_lose(islands, tmp_path):
+    islands.use_torch()
+    base = islands.model
+    open_model(base).bfloat16().save_pretrained(base)
+    flags = ["--tuning", "full", "--local-steps", "4", "--inner-lr", "4e-6", "--shard", "fsdp"]
+    run = islands.launch("half", "local:2x1xcpu", *flags)
+    assert run.wait_for_end()["state"] == "SUCCEEDED"
+
+    def percent_kept(text):
+        return float(re.search(r"([\d.]+) % of the update is kept", text)[1])
+
+    assert percent_kept(islands("logs", "half").stdout) == pytest.approx(100, abs=10)
+    assert islands("export", "half", "--out", str(tmp_path / "default")).returncode == 0
+    exported = files_of(tmp_path / "default")["model.safetensors"]
+    assert exported == files_of(run.output)["model.safetensors"]
+    nearest = ["--out", str(tmp_path / "nearest"), "--rounding=nearest", f"--base={base}"]
+    assert percent_kept(islands("export", "half", *nearest).stderr) < 50
 
 
 @pytest.mark.slow(reason="trains and exports a second run")

@@ -100,7 +100,11 @@ class Models:
         flags = dict(adapter=side.adapter.folder, base=settings.base, out=out, nf4_base=nf4)
         flags |= dict(dtype=DTYPES[settings.dtype], allow_unchanged=True)
         try:
-            call("merge", flags, *["--dry-run"] * (not merges))
+            report = call("merge", flags, *["--dry-run"] * (not merges))
+            if report["rounding"] and report["update_kept"] is not None:
+                say(
+                    f"rounding to {report['dtype']} keeps {report['update_kept']:.1%} of the update"
+                )
         except YetoError as error:
             if merges or error.code != "E_DELIVERY":  # The last check is for disk space.
                 raise

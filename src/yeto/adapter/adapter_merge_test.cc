@@ -198,10 +198,35 @@ TEST_F(MergeTest, LeftoversOfOtherInputsOrDamagedOnesAreNotTaken) {
 }
 
 TEST_F(MergeTest, WorkersDoNotChangeTheBytes) {
+  constexpr std::uint64_t kRows = 20'000;  // Several pieces.
+  model_[1] = random_tensor(model_[1].name, {kRows, kHidden});
+  trained_[1] = random_tensor(trained_[1].name, {kRows, kRank});
+  put_base();
+  put_adapter();
+  options_.dtype = DType::kBf16;
+  options_.rounding = Rounding::kStochastic;
   const Sha256 one = *merge()->tree_sha256;
   fs::remove_all(options_.out);
   options_.workers = 3;
   EXPECT_EQ(merge()->tree_sha256, one);
+}
+
+TEST_F(MergeTest, AResumedMergeReportsTheRoundingOfAllFiles) {
+  options_.dtype = DType::kBf16;
+  options_.shard_bytes_max = 1;
+  const Result<artifact::Manifest> whole = merge();
+  ASSERT_TRUE(whole && whole->merge->update_kept);
+  fs::remove_all(options_.out);
+  // The norm comes last, after the adapted tensor.
+  const std::uint64_t before_norm = prepare_merge(options_)->bytes - 2 * kHidden;
+  options_.go_on = [&](std::uint64_t done) { return done < before_norm; };
+  ASSERT_FALSE(merge());
+  options_.go_on = [&](std::uint64_t done) { return done >= before_norm; };
+  options_.resume = true;
+  const Result<artifact::Manifest> resumed = merge();
+  ASSERT_TRUE(resumed) << resumed.error().text();
+  EXPECT_EQ(resumed->merge->update_kept, whole->merge->update_kept);
+  EXPECT_EQ(resumed->merge->rounding_noise, whole->merge->rounding_noise);
 }
 
 // A file may not grow beyond a limit: the system answers as it does when a disk is full.

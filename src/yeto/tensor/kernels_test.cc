@@ -506,5 +506,20 @@ TEST(Kernels, AreChosenByNameAndTheBestIsTheDefault) {
   EXPECT_EQ(&kernels(), named == nullptr ? tables.back() : named);
 }
 
+TEST(Kernels, StochasticRoundingDependsOnlyOnSeedAndPosition) {
+  const Values values = wild_values(1001, 5);
+  const StochasticRounding rule = {
+      .dropped_bits = 0x1fffU, .min_normal = 0x1p-14F, .max_finite = 65504.0F, .seed = 7};
+  for (const Kernels* table : supported_kernels()) {
+    Values together(values.size());
+    table->round_stochastic(values.data(), together.data(), rule, values.size());
+    for (StochasticRounding single = rule; single.first < values.size(); ++single.first) {
+      float alone = 0;
+      kernels_base()->round_stochastic(&values[single.first], &alone, single, 1);
+      ASSERT_EQ(together[single.first], alone) << table->name << " at " << single.first;
+    }
+  }
+}
+
 }  // namespace
 }  // namespace yeto

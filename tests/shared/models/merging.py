@@ -14,16 +14,20 @@ from shared import warm_start
 IDS = torch.arange(40, 70)[None]
 
 
-def yeto(*args: str | Path, code: int = 0) -> dict[str, Any]:
-    """The answer in JSON, or with `code` the first refusal."""
-    done = subprocess.run(
-        [os.environ["YETO_BIN"], "merge", *map(str, args), "-o", "json"],
+def run_merge(*args):
+    return subprocess.run(
+        [os.environ["YETO_BIN"], "merge", *map(str, args)],
         env=dict(os.environ, HF_HUB_OFFLINE="1", PYTHONPATH=warm_start.python_path()),
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
         check=False,
     )
+
+
+def yeto(*args: str | Path, code: int = 0) -> dict[str, Any]:
+    """The answer in JSON, or with `code` the first refusal."""
+    done = run_merge(*args, "-o", "json")
     assert done.returncode == code, done.stdout + done.stderr
     answer = json.loads(done.stdout)
     return answer if code == 0 else answer["errors"][0]
@@ -56,3 +60,10 @@ def adapted(base: Path, folder: Path, dtype: Any = "auto", **config: Any) -> Any
 def logits(model: Any, ids: torch.Tensor = IDS) -> torch.Tensor:
     with torch.no_grad():
         return model(input_ids=ids).logits.float()
+
+
+def share_kept(base, exact, rounded):
+    """<rounded - base, update> / <update, update> over the tensors of `base`."""
+    update = torch.cat([(exact[name].double() - base[name]).flatten() for name in base])
+    applied = torch.cat([(rounded[name].double() - base[name]).flatten() for name in base])
+    return float(applied @ update / (update @ update))

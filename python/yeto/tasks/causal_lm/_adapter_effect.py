@@ -6,10 +6,10 @@ from dataclasses import dataclass
 import torch
 
 _SHARE_TOLERANCE = 0.1
-_STANDARD_ERRORS = 3
-# Root mean squares of logit differences: that of float32, and that of computing in bf16.
-_MEASURABLE_EFFECT = 1e-4
-_HARMLESS_ERROR = 0.1
+# Noise in the weights moves all positions alike, so this much of it may look like a bias.
+_NOISE_ALLOWANCE = 0.5
+_FLOAT32_NOISE = 1e-5  # As a share of the logits.
+_HARMLESS_ERROR = 0.1  # Computing in bf16 changes the logits about this much.
 
 
 @dataclass(frozen=True)
@@ -28,19 +28,23 @@ def judge_merge(base: torch.Tensor, adapted: torch.Tensor, merged: torch.Tensor)
     is larger than the effect and not harmless."""
     effect = _centered(adapted[:, : base.shape[1]] - base)
     error = _centered(merged - adapted)
-    effect_size = float(effect.square().mean().sqrt())
-    error_size = float(error.square().mean().sqrt())
-    if not torch.isfinite(error).all() or not effect_size > _MEASURABLE_EFFECT:
+    effect_size = _root_mean_square(effect)
+    error_size = _root_mean_square(error)
+    is_measurable = effect_size > _FLOAT32_NOISE * _root_mean_square(base)
+    if not (is_measurable and torch.isfinite(error).all()):
         return Verdict(None, None, error_size <= _HARMLESS_ERROR)
 
-    # Least squares for error = bias * effect, with each position as one sample.
-    products = (error[:, : base.shape[1]] * effect).sum(dim=1)
-    squares = effect.square().sum(dim=1)
-    bias = float(products.sum() / squares.sum())
-    standard_error = float((products - bias * squares).norm() / squares.sum())
-    is_biased = abs(bias) > _SHARE_TOLERANCE + _STANDARD_ERRORS * standard_error
+    # Least squares for error = bias * effect + noise.
+    shared_error = error[:, : base.shape[1]]
+    bias = float((shared_error * effect).sum() / effect.square().sum())
+    noise = _root_mean_square(shared_error - bias * effect) / effect_size
+    is_biased = abs(bias) > _SHARE_TOLERANCE + _NOISE_ALLOWANCE * noise
     is_noisy = error_size > max(effect_size, _HARMLESS_ERROR)
     return Verdict(1 + bias, error_size / effect_size, not (is_biased or is_noisy))
+
+
+def _root_mean_square(values: torch.Tensor) -> float:
+    return float(values.square().mean().sqrt())
 
 
 def _centered(logits: torch.Tensor) -> torch.Tensor:
