@@ -16,6 +16,7 @@ import numpy as np
 from safetensors.numpy import load_file, save_file
 
 from yeto.errors import YetoError
+from yeto.learner._lora_scale import plain_alpha
 from yeto.learner.lora_init import initial_values
 from yeto.learner.options import Options
 
@@ -51,7 +52,7 @@ class Adapter:
     ) -> None:
         self._options, self.modules = options, modules
         rank = options.lora_r
-        self.scale = options.lora_alpha / (math.sqrt(rank) if options.rslora else rank)
+        self.scale = plain_alpha(options) / rank
         self.layers: dict[str, LoraLinear] = {}
         self._shapes: dict[str, tuple[int, int]] = {}
         for name, (base, (outputs, inputs)) in bases.items():
@@ -82,19 +83,19 @@ class Adapter:
 
     def save(self, folder: Path, base_reference: str, trained: bool) -> None:
         """Writes PEFT's two files, and reads the weights back. Raises YetoError (E_DAMAGED)."""
-        options, alpha = self._options, self._options.lora_alpha
+        options = self._options
         config = {
             "base_model_name_or_path": base_reference,
             "bias": "none",
             "inference_mode": True,
-            "lora_alpha": int(alpha) if alpha.is_integer() else alpha,
+            "lora_alpha": plain_alpha(options),
             "lora_dropout": options.lora_dropout,
             "peft_type": "LORA",
             "r": options.lora_r,
             "target_modules": self.modules,
             "task_type": "CAUSAL_LM",
             "use_dora": False,
-            "use_rslora": options.rslora,
+            "use_rslora": False,
         }
         config_file, weights = folder / "adapter_config.json", folder / "adapter_model.safetensors"
         config_file.write_text(json.dumps(config, indent=2), encoding="utf-8")
