@@ -7,7 +7,7 @@ yeto_group(foundation base bridge store tensor codec merge rl/delta wire weights
 yeto_group(data data/rows data/tokens data/plan data/build data/traces)
 yeto_group(protocol net sync/session sync/round sync/broadcast sync/core sync/client sync/link)
 yeto_group(syncer sync/jobs sync/server sync/boundary sync/sim rl/buffer rl/sim)
-yeto_group(results artifact lineage adapter export)
+yeto_group(results artifact adapter lineage export)
 yeto_group(runs fleet/plan fleet/run)
 yeto_group(machines fleet/rent fleet/relay fleet/providers fleet/node fleet/control)
 yeto_group(reports fleet/view fleet/shape)
