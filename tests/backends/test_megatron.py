@@ -17,6 +17,7 @@ from shared.engine_envs import install, megatron_path
 from shared.fork_server import ForkServer
 from shared.models.chat_fixtures import talk, write_rows
 from shared.models.model_fixtures import make_family
+from shared.models.parents import expect_continued, learner_flags, make_parent
 from shared.paths import SHARED
 from shared.training.forked_ranks import codes, forked
 from shared.training.scripted_island import metrics_of
@@ -422,3 +423,11 @@ def test_stages_differ_by_at_most_one_layer():
     stages = stage_layers(61, 8)
     assert [layer for own in stages for layer in own] == list(range(61))
     assert {len(own) for own in stages} == {7, 8} and len(stages[-1]) == 7
+
+
+@rows(row("rows", TP), row("new_tables", PP), row("table_lora", TP), row("experts", EP))
+def test_a_branch_starts_as_its_parent(run, tmp_path, name, flags):
+    base, parent = make_parent(tmp_path, name, 1)
+    own = ["--island-backend=megatron", DP, f"--branch-from={parent}", *flags]
+    run("island", [*learner_flags(base, tmp_path / "out"), *own])
+    expect_continued(base, parent, tmp_path / "out")

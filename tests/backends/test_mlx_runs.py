@@ -12,6 +12,8 @@ import sys
 import numpy as np
 import pytest
 import torch
+from shared.models.model_fixtures import make_family
+from shared.models.parents import save_random_adapter
 from shared.runs.islands import Islands, RunOf, islands
 from shared.runs.lab import ENDLESS, Lab, lab
 from shared.runs.mixed_fleets import on_start
@@ -77,6 +79,35 @@ def test_a_run_without_torch_gives_an_adapter_for_peft_and_for_mlx_lm(islands: I
 def test_mlx_lm_loads_a_dora_adapter_of_a_torch_run(islands: Islands) -> None:
     islands.use_torch()
     run = islands.launch("dora", 1, "--dora", "--local-steps=8", "--inner-lr=0.01")
+    run.expect_end("SUCCEEDED")
+    expect_mlx_lm_to_equal_peft(islands, run)
+
+
+@pytest.mark.slow(reason="it starts PyTorch twice")
+@pytest.mark.parametrize(
+    ("family", "table", "dora"),
+    [
+        ("qwen3_moe", "embed_tokens", False),
+        ("mixtral", "lm_head", False),
+        ("qwen3", "embed_tokens", True),
+    ],
+)
+def test_mlx_lm_loads_token_rows_and_experts(islands: Islands, family, table, dora) -> None:
+    from transformers import AutoModelForCausalLM
+
+    islands.use_torch()
+    tied = table == "embed_tokens"
+    islands.model = make_family(islands.folder / "base", family, tie_word_embeddings=tied)
+    path = islands.model / "config.json"
+    config = json.loads(path.read_text())
+    older = {"rope_theta": config["rope_parameters"]["rope_theta"], "num_experts": 4}
+    path.write_text(json.dumps(config | older))  # mlx-lm reads the keys of Transformers 4.
+    lora = {"r": 4, "target_modules": ["q_proj"], "use_dora": dora}
+    lora["trainable_token_indices"] = {table: [41, 6, 7, 8, 9]}  # More than the rank.
+    model = AutoModelForCausalLM.from_pretrained(islands.model)
+    save_random_adapter(model, lora, islands.folder / "parent")
+    flags = ["--branch-from=parent", "--local-steps=8", "--inner-lr=0.01"]
+    run = islands.launch("rows", 1, *flags, f"--lora-expert-r={0 if dora else 2}")
     run.expect_end("SUCCEEDED")
     expect_mlx_lm_to_equal_peft(islands, run)
 

@@ -14,7 +14,7 @@ import pytest
 import torch
 from PIL import Image
 from safetensors import safe_open
-from safetensors.torch import load_file
+from safetensors.torch import load_file, save_file
 from shared.browser import chromium, dashboard_server, loopback_only, new_page
 from shared.dashboard_checks import curves, expect_figures_of_ended_run, open_tab
 from shared.paths import ROOT
@@ -246,6 +246,15 @@ def test_two_ranks_make_the_update_of_one_and_a_run_moves_resumes_and_branches(i
     RunOf(islands, "child", islands.folder / "child").expect_end("SUCCEEDED")
     parent, child = (load_file(islands.folder / name / WEIGHTS) for name in ("first", "child"))
     torch.testing.assert_close(parent, child, atol=1e-5, rtol=0)
+    dry_run = "launch", *branch[:-1], "--branch-from=child", "--dry-run", "-o", "json"
+    assert "--resolution=64" in ok(islands(*dry_run))
+    save_file(
+        {name: child[name].clone() for name in sorted(child)[2:]},
+        islands.folder / "child" / WEIGHTS,
+    )
+    (islands.folder / "child" / "yeto_manifest.json").unlink()
+    refused = islands(*dry_run)
+    assert "the adapter does not fit" in refused.stdout + refused.stderr
 
 
 @pytest.mark.slow(reason="it starts PyTorch three times")

@@ -31,7 +31,7 @@ def test_experts_are_trained_exported_merged_and_continued_by_rl(rl):
 
     ok(yeto("export", "run", "--out=exported"))
     torch.testing.assert_close(load_file(yeto.folder / "exported" / WEIGHTS), trained)
-    assert "adapter of experts" in yeto("export", "run", "--out=mlx", "--style=mlx").stderr
+    ok(yeto("export", "run", "--out=mlx", "--style=mlx"))
     merge = "merge --adapter=exported --out=merged --nf4-base --dtype=fp32 --check=2 -o json"
     assert json.loads(yeto(*merge.split()).stdout)["check"]["largest"] < 1e-4
 

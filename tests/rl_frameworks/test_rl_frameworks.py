@@ -10,6 +10,7 @@ import pytest
 from safetensors.torch import load, save_file
 from shared.models.family_fixtures import PUBLISHED, make_published
 from shared.models.model_fixtures import make_family
+from shared.models.parents import make_parent
 from shared.rl.rl_framework_cases import family_trains
 from shared.rl.rl_framework_process import FrameworkProcess
 
@@ -239,3 +240,18 @@ def test_options_for_miles_are_passed_on_unless_they_are_ours_or_unknown(run, fl
 @pytest.mark.slow(reason="imports verl; test_rl_verl_run.py has the quick case")
 def test_the_safeguards_of_the_loss_are_those_of_verl(run):
     run("verl", "verl_has_the_same_losses", "tied", 1, ())
+
+
+@rows(
+    row("verl", "rows", 2),
+    row("verl", "rslora", 1),
+    row("verl", "experts", 1),
+    row("verl", "new_tables", 1),
+    row("miles", "rows", 2, *TP),
+    row("miles", "pattern", 1),
+    row("miles", "table_lora", 1),
+    row("miles", "new_tables", 1),
+)
+def test_a_branch_starts_as_its_parent(run, tmp_path, name, model, ranks, flags):
+    base, parent = make_parent(tmp_path, model, 1)
+    run(name, "starts_as_parent", base, ranks, flags, parent, tmp_path)

@@ -53,9 +53,11 @@ def test_on_gpus_the_native_backend_trains_and_merges(llama_folder, branch, monk
 
 
 @pytest.mark.parametrize("flag", ["--rl-backend=verl", "--island-backend=megatron"])
-def test_other_backends_are_refused(llama_folder, branch, flag):
+def test_other_backends_are_refused_in_recipe_version_3(llama_folder, branch, flag):
     with pytest.raises(YetoError, match="keeps the head frozen"):
-        choose_backend(rl_options(llama_folder, *branch, "--device=cuda", flag))
+        choose_backend(
+            rl_options(llama_folder, *branch, "--device=cuda", "--recipe-version=3", flag)
+        )
 
 
 def test_a_cut_names_the_rows_too(llama_folder, tmp_path, branch):

@@ -46,8 +46,9 @@ def test_an_adapter_learns_to_stop_also_after_a_plain_one(tmp_path, tied, capsys
     )
     assert stop_probability(base, adapter, tmp_path / "b") > 0.8
     assert inherited_rows(make_options(base, f"--resume-from={adapter}")) == [stop]
-    with pytest.raises(YetoError, match="mlx backend"):
-        inherited_rows(make_options(base, f"--resume-from={adapter}", "--island-backend=mlx"))
+    assert not inherited_rows(
+        make_options(base, f"--resume-from={adapter}", "--island-backend=mlx")
+    )
 
 
 def test_earlier_runs_and_other_backends_keep_their_tensors_and_warn(tmp_path):

@@ -11,6 +11,7 @@ import pytest
 import torch
 
 from shared.models.family_fixtures import open_published
+from shared.models.parents import open_with_peft
 from shared.rl.plain_round import IDS, WARM, PlainRound
 from shared.rl.rl_trainer_fixtures import (
     distance,
@@ -24,6 +25,7 @@ from yeto.errors import YetoError
 from yeto.learner.checkpointer import Checkpointer, trainer_state_in
 from yeto.learner.exchange import Exchange
 from yeto.learner.ranks import Ranks
+from yeto.learner.trainer import TrainerState
 from yeto.rl.algorithms import load_spec
 from yeto.rl.algorithms.loss import TokenLoss, Tokens
 from yeto.rl.trainers import find_trainer
@@ -59,9 +61,9 @@ def import_framework(name):
 
 
 @contextmanager
-def framework(base, flags):
+def framework(base, flags, out_dir="unused"):
     """The trainer and its updater, as an island starts them."""
-    options = rl_options(base, *RECIPE, *flags)
+    options = replace(rl_options(base, *RECIPE, *flags), out_dir=str(out_dir))
     kind, spec = find_trainer(options), load_spec(options)
     kind.import_libraries(options)
     ranks, failed = kind.start_ranks(options, []), True
@@ -273,6 +275,16 @@ def family_trains(flags, base, folder):
 def scores_match(flags, base, tolerance=5e-5):
     with framework(base, flags) as (trainer, _):
         expect_scores(trainer, open_plain(base), samples_of(make_round()), False, float(tolerance))
+
+
+def starts_as_parent(flags, base, parent, folder):
+    """Also its release, by which the engines sample."""
+    with framework(base, [*flags, f"--branch-from={parent}"], folder / "out") as (trainer, _):
+        trainer.load_state_dict(TrainerState(trainer.parameters().adopt({}), None))
+        samples = samples_of(make_round())
+        expect_scores(trainer, open_with_peft(base, parent), samples)
+        trainer.export(folder / "release", IDS)
+        expect_scores(trainer, open_with_peft(base, folder / "release"), samples)
 
 
 def refuses(flags, base, message):
