@@ -4,6 +4,7 @@
 import json
 import os
 import pty
+import re
 import shutil
 import signal
 import subprocess
@@ -135,6 +136,16 @@ def test_loss_and_answers_are_those_of_peft(base, adapter, tmp_path):
 def test_an_adapter_that_engines_cannot_apply_is_merged(base, tmp_path, config):
     adapter = make_adapter(base, tmp_path / "adapter", **config)
     check_evaluation(Plain(base, adapter), adapter, tmp_path)
+
+
+@slow
+def test_a_temporary_merge_into_bf16_keeps_a_small_update(base, tmp_path):
+    half = shutil.copytree(base, tmp_path / "half")
+    AutoModelForCausalLM.from_pretrained(base).bfloat16().save_pretrained(half)
+    adapter = make_adapter(half, tmp_path / "a", lora_alpha=0.01, alpha_pattern={"v_proj": 0.02})
+    done = yeto("chat", adapter, "--dtype=bf16", "--max-new-tokens=1", text="hello\n")
+    kept = re.search(r"rounding to bf16 keeps ([\d.]+)%", done.stderr)
+    assert float(kept[1]) == pytest.approx(100, abs=10)
 
 
 @slow
@@ -354,7 +365,8 @@ def test_rows_with_images_have_the_loss_of_transformers(tmp_path):
     labels[:, begin:end] = ids[:, begin:end]
     content = [{"type": "image"}, {"type": "text", "text": "what?"}]
     processor = whole_processor(folder)
-    text = processor.apply_chat_template(talk(content), add_generation_prompt=True)
+    tokenizer = AutoTokenizer.from_pretrained(folder)
+    text = tokenizer.apply_chat_template(talk(content), add_generation_prompt=True, tokenize=False)
     assert question.prompt.ids == list(processor(text=text, images=[image]).input_ids[0])
     pixels = processor.image_processor([[image]], return_tensors="pt")
     loss = AutoModelForImageTextToText.from_pretrained(folder)(ids, labels=labels, **pixels).loss
