@@ -66,13 +66,17 @@ def install(name):
     return _cached(name, pins, fill)
 
 
+def find_conda():
+    return shutil.which("micromamba") or shutil.which("conda")
+
+
 def conda_programs(name):
     """The folder with the programs of llama.cpp or ollama. Their libraries conflict, so each has an
     environment of its own."""
     package = CONDA_PACKAGES[name]
 
     def fill(folder):
-        conda = shutil.which("micromamba") or shutil.which("conda")
+        conda = find_conda()
         assert conda, f"installing {name} needs micromamba or conda"
         create = [conda, "create", "-qy", "--override-channels", "-c", "conda-forge"]
         subprocess.run([*create, "-p", folder, package], check=True)

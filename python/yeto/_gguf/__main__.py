@@ -8,6 +8,7 @@ Each returns the parameters of the next.
 import json
 import signal
 import sys
+import warnings
 from dataclasses import asdict
 from importlib.util import find_spec
 from pathlib import Path
@@ -58,7 +59,7 @@ def check(request: Json, report: Json) -> Json:
 
 def _write_files(request: Request, tools: Tools, report: Report, draft: Path) -> None:
     # These need the packages that `plan` looks for.
-    from yeto._gguf.chat import thinking_is_off
+    from yeto._gguf.chat import template_kwargs
     from yeto._gguf.modelfile import modelfile
     from yeto.rl.chat import ChatTokenizer
     from yeto.text.tokenizer import optional_json
@@ -76,8 +77,8 @@ def _write_files(request: Request, tools: Tools, report: Report, draft: Path) ->
     generation = optional_json(Path(request.merged, "generation_config.json"))
     text, report.notes = modelfile(file.name, chat, chat.decode(bos, special=True), generation)
     (draft / request.modelfile.name).write_text(text, encoding="utf-8")
-    if thinking_is_off(chat):
-        report.server_command += ["--chat-template-kwargs", '{"enable_thinking": false}']
+    if kwargs := template_kwargs(chat):
+        report.server_command += ["--chat-template-kwargs", json.dumps(kwargs)]
 
     if optional_json(Path(request.merged, "config.json")).get("vision_config"):
         projector = draft / request.projector.name
@@ -93,6 +94,7 @@ def _reply(report: Report) -> Json:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # The executable reports an interruption.
+    warnings.simplefilter("ignore", FutureWarning)  # Those between PEFT and Transformers.
     methods: dict[str, rpc.Method] = {"plan": plan, "write": write, "check": check}
     with rpc.take_stdout() as replies:
         replies.write(json.dumps(rpc.answer(lambda: methods, sys.argv[1].encode())).encode())

@@ -33,9 +33,12 @@ def stop_id(chat: ChatTokenizer) -> int | None:
     return chat.tokenizer.end_id
 
 
-def thinking_is_off(chat: ChatTokenizer) -> bool:
-    """llama-server turns thinking on, whatever the template's default is."""
+def template_kwargs(chat: ChatTokenizer) -> dict[str, bool]:
+    """llama-server always sets enable_thinking, so it must be told the template's default."""
     if not chat.has_template:
-        return False
+        return {}
     messages = conversation("Hi")
-    return chat.render(messages) != chat.render(messages, arguments={"enable_thinking": True})
+    choices = [{"enable_thinking": value} for value in (True, False)]
+    default = chat.render(messages)
+    matches = [one for one in choices if chat.render(messages, arguments=one) == default]
+    return matches[0] if len(matches) == 1 else {}

@@ -118,7 +118,7 @@ def _compare_answers(request: Request, answers: list[Answer], notes: list[str]) 
 def _judge(request: Request, found: Agreement, notes: list[str]) -> None:
     merge = optional_json(Path(request.merged, "yeto_manifest.json"))["merge"]
     is_qlora = bool(request.base) and merge["trained_on"] == "nf4"
-    base_differs = is_qlora and "nf4" not in merge["merged_into"]
+    base_differs = is_qlora and merge["merged_into"] != "nf4"
     hint = "use a type with more bits, or serve it with another program"
     if base_differs:
         hint = f"merge with --nf4-base, {hint}"

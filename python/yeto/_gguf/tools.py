@@ -3,6 +3,7 @@
 
 import ctypes
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -17,6 +18,7 @@ _CONVERTER = "convert_hf_to_gguf.py"
 _CLONE = "git clone --depth 1 https://github.com/ggml-org/llama.cpp ~/llama.cpp"
 _INSTALL = "brew install llama.cpp, or conda install -c conda-forge llama.cpp, or build the clone"
 _LAYOUTS = ("", "bin", "build/bin", "libexec")
+_CAUSE = re.compile(r"error loading|failed to quantize:|GGML_ASSERT|what\(\):")
 _PR_SET_PDEATHSIG = 1
 
 
@@ -101,7 +103,7 @@ class ToolError(Exception):
     def __init__(self, output: str) -> None:
         self.output = output
         lines = output.strip().splitlines() or ["it ended without a message"]
-        causes = [one for one in lines if "error loading" in one or "failed to quantize:" in one]
+        causes = [one for one in lines if _CAUSE.search(one)]
         super().__init__(causes[0] if causes else lines[-1])
 
 

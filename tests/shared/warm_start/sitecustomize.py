@@ -14,7 +14,7 @@ if "YETO_TEST_WARM_TEXT_WORKERS" in os.environ:  # Without images, they start fa
     MODULES.add("yeto.text")
 
 
-def stand_in():
+def stand_in(argv, path):
     """Returns if the server declines, and the command then runs as usual."""
     import json
     import signal
@@ -22,7 +22,7 @@ def stand_in():
 
     files = [int(fd) for fd in os.listdir("/proc/self/fd") if os.path.exists(f"/proc/self/fd/{fd}")]
     request = dict(
-        pid=os.getpid(), argv=sys.orig_argv, env=dict(os.environ), cwd=os.getcwd(), path=sys.path,
+        pid=os.getpid(), argv=argv, env=dict(os.environ), cwd=os.getcwd(), path=path,
         prefix=sys.prefix, files=files,
     )  # fmt: skip
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as server:
@@ -42,5 +42,10 @@ def stand_in():
 
 
 if sys.orig_argv[1:2] == ["-m"] and sys.orig_argv[2] in MODULES:
-    stand_in()
+    stand_in(sys.orig_argv, sys.path)
+elif sys.orig_argv[1:4] == ["-P", "-m", "yeto._gguf"]:
+    stand_in([sys.executable, *sys.orig_argv[2:]], sys.path)
+elif sys.argv[0].endswith("_to_gguf.py"):  # The converters of llama.cpp.
+    folder, module = os.path.split(sys.argv[0].removesuffix(".py"))
+    stand_in([sys.executable, "-m", module, *sys.argv[1:]], [folder, *sys.path])
 gc.set_threshold(500_000)  # A quarter of the time of imports is garbage collection.

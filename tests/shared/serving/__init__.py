@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Serves results with the real programs, for tests/serving and bench/serving."""

@@ -1,0 +1,59 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`python ask_transformers.py JOB REPLIES` answers with Transformers 4 or 5, without Yeto."""
+
+import json
+import sys
+from pathlib import Path
+
+import torch
+import transformers
+
+
+def _with_parts(message: dict) -> dict:
+    """From the form of the OpenAI API to that of a processor."""
+    parts = [
+        {"type": "image", "url": part["image_url"]["url"]} if "image_url" in part else part
+        for part in message["content"]
+    ]
+    return message | {"content": parts}
+
+
+def main(job: dict) -> list[tuple[str, int, bool]]:
+    files = job["adapter"] or job["model"]
+    tokenizer = transformers.AutoTokenizer.from_pretrained(files)
+    encoder = tokenizer
+    loader = transformers.AutoModelForCausalLM
+    questions = job["questions"]
+    if isinstance(questions[0][0]["content"], list):
+        encoder = transformers.AutoProcessor.from_pretrained(files)
+        loader = transformers.AutoModelForImageTextToText
+        questions = [list(map(_with_parts, messages)) for messages in questions]
+    model = loader.from_pretrained(job["model"], dtype=torch.float32)
+    model.generation_config = transformers.GenerationConfig.from_pretrained(files)
+    if job["adapter"]:
+        from peft import PeftModel
+
+        if len(tokenizer) > model.get_input_embeddings().num_embeddings:
+            model.resize_token_embeddings(len(tokenizer))
+        model = PeftModel.from_pretrained(model, job["adapter"])
+    replies = []
+    for messages in questions:
+        inputs = encoder.apply_chat_template(
+            messages,
+            add_generation_prompt=True,
+            tokenize=True,
+            return_dict=True,
+            return_tensors="pt",
+        )
+        length = inputs["input_ids"].shape[1]
+        ids = model.generate(**inputs, do_sample=False, max_new_tokens=job["max_tokens"])[
+            0, length:
+        ]
+        text = tokenizer.decode(ids, skip_special_tokens=True)
+        replies.append((text, length, len(ids) < job["max_tokens"]))
+    return replies
+
+
+if __name__ == "__main__":
+    job_file, replies_file = map(Path, sys.argv[1:])
+    replies_file.write_text(json.dumps(main(json.loads(job_file.read_text()))))
