@@ -134,7 +134,8 @@ def vllm(served: Served, questions: Questions) -> list[Reply]:
 
 def ask_vllm(command: list, name: str, questions: Questions) -> list[Reply]:
     """Runs a `vllm serve` command with the flags for a small machine without a GPU."""
-    command = [engine_python("vllm"), "-m", "vllm.entrypoints.cli.main", *command[1:]]
+    module = "vllm.entrypoints.openai.api_server"  # `vllm` itself does not start in this build.
+    command = [engine_python("vllm"), "-m", module, "--model", *command[2:]]
     command += ["--enforce-eager", "--max-model-len=256", "--max-num-seqs=1"]
     command += [f"--kv-cache-memory-bytes={1 << 28}", "--gpu-memory-utilization=0.1"]
     command += ["--max-num-batched-tokens=256", f"--port={ask_server.PORT}"]
