@@ -151,7 +151,7 @@ def test_an_artifact_becomes_one_commit_of_the_hub(life: Life, tmp_path: Path, h
     assert told["sent"] == f"hub:org/greeter@{hub.commit('org/greeter')}"
     manifest = (tmp_path / "a" / "yeto_manifest.json").read_bytes()
     files = files_of(tmp_path / "a") | {"yeto_manifest.json": manifest}
-    assert hub.files["org/greeter"] == files
+    assert hub.files["org/greeter"] == files | {"README.md": files["MODEL_CARD.md"]}
 
 
 @pytest.mark.parametrize(
@@ -217,7 +217,8 @@ def test_a_run_delivers_to_the_hub(islands: Islands, tmp_path: Path, hub: Hub) -
     assert run.json("state.json")["artifact"] == "hf://org/far@new"
     sent, kept = hub.files["org/far@new"], run.folder / "artifacts"
     assert sent == files_of(kept) | {
-        "yeto_manifest.json": (kept / "yeto_manifest.json").read_bytes()
+        "yeto_manifest.json": (kept / "yeto_manifest.json").read_bytes(),
+        "README.md": (kept / "MODEL_CARD.md").read_bytes(),
     }
     assert "summary.json" in sent and hub.files["org/far"] == {}
 

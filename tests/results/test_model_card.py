@@ -107,6 +107,14 @@ def test_the_card_says_why_to_merge_first(base, config, reason, tmp_path):
     assert example(tmp_path, "sh").startswith("yeto merge . --out")
 
 
+def test_the_card_names_no_file_that_the_result_lacks(base, tmp_path, monkeypatch):
+    trained, result = delivered(base, tmp_path)
+    (result / "generation_config.json").unlink()  # The first release wrote none.
+    seal(result)
+    assert "--generation-config" not in card(result)
+    expect_same_logits(trained.model, loaded_by_card(result, monkeypatch))
+
+
 def test_the_card_pins_a_base_on_the_hub(base, tmp_path):
     _, result = delivered(base, tmp_path)
     seal(result, base={"source": "hub", "id": "org/model", "revision": "abc"})

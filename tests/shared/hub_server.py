@@ -114,6 +114,8 @@ class Answers(BaseHTTPRequestHandler):
             name = f"{asked['organization']}/{asked['name']}"
             self.hub.add(name, self.hub.files.get(name, {}))
             self.tell({"url": f"{self.hub.url}/{name}"})
+        elif self.path == "/api/validate-yaml":  # For the metadata of a README.md.
+            self.tell({})
         elif made := re.fullmatch(r"/api/models/([^/]+/[^/]+)/branch/(.+)", self.path):
             name = f"{made[1]}@{made[2]}"
             self.hub.add(name, dict(self.hub.files.get(name, self.hub.files[made[1]])))

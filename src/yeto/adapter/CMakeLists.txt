@@ -7,4 +7,5 @@ yeto_room(adapter
   HOT rounding.cc tensor_maker.cc
   DEPS bridge tensor weights artifact
   PRIVATE_LIBS yeto::dep::json
-  TESTS adapter_merge_test.cc)
+  TESTS adapter_merge_test.cc
+  FUZZ json_edit_fuzz.cc)

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/adapter/json_edit.h"
 
+#include <map>
 #include <optional>
 #include <vector>
 
@@ -126,6 +127,11 @@ std::string edit_json(std::string_view original, std::string_view wanted) {
   }
   const std::vector<MemberSpan> spans = member_spans(original);
   const std::string lead = member_lead(original, spans);
+  const std::vector<MemberSpan> wanted_spans = member_spans(wanted);
+  std::map<std::string_view, std::string_view> values;  // The last of a repeated key counts.
+  for (const MemberSpan& span : wanted_spans) {
+    values[span.key] = span.value(wanted);
+  }
   std::string members;  // Each has a comma in front.
   for (const MemberSpan& span : spans) {
     if (!after.contains(span.key)) {
@@ -136,12 +142,12 @@ std::string edit_json(std::string_view original, std::string_view wanted) {
     if (before[span.key] == after[span.key]) {
       members += span.value(original);
     } else if (before[span.key].is_object()) {
-      members += edit_json(span.value(original), member_text(wanted, span.key));
+      members += edit_json(span.value(original), values[span.key]);
     } else {
-      members += laid_out(member_text(wanted, span.key), lead);
+      members += laid_out(values[span.key], lead);
     }
   }
-  for (const MemberSpan& span : member_spans(wanted)) {
+  for (const MemberSpan& span : wanted_spans) {
     if (!before.contains(span.key)) {
       members += "," + lead + Json(span.key).dump() + ": " + laid_out(span.value(wanted), lead);
     }

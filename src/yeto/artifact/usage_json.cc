@@ -23,6 +23,7 @@ struct Usage {
   bool is_adapter = false;
   bool is_multimodal = false;
   bool runs_code = false;
+  bool has_generation_config = false;
   std::string base;
   std::string revision;
   int vllm_rank = 0;             // 0 if the adapter's rank is too high.
@@ -138,6 +139,7 @@ std::optional<Usage> usage_of(const fs::path& folder, const Manifest& manifest) 
   } else {
     return std::nullopt;
   }
+  usage.has_generation_config = has("generation_config.json");
   usage.runs_code = ran_base_code(manifest);
   if (usage.is_adapter && manifest.base.source == "hub") {
     usage.base = manifest.base.id.value_or(usage.base);
@@ -150,22 +152,31 @@ std::string merge_reason(const Usage& usage) {
   return strf("vLLM and SGLang may skip or refuse this adapter's {}", usage.needs_merge);
 }
 
-// `folder` and `merged` are quoted for the shell.
+// vLLM takes a value with a comma for JSON.
+std::string vllm_lora_module(const std::string& folder) {
+  return has_any(folder, {","}) ? compact_json({{"name", "tuned"}, {"path", folder}})
+                                : "tuned=" + folder;
+}
+
 std::string serve_command(const Usage& usage, const std::string& folder,
                           const std::string& merged) {
   const std::string code = usage.runs_code ? " --trust-remote-code" : "";
+  const std::string path = shell_quote(folder);
   if (!usage.is_adapter) {
-    return strf("vllm serve {}{}", folder, code);
+    return strf("vllm serve {}{}", path, code);
   }
   if (!usage.needs_merge.empty()) {
-    return strf("yeto merge {0} --out {1} && vllm serve {1}{2}", folder, merged, code);
+    return strf("yeto merge {0} --out {1} && vllm serve {1}{2}", path, shell_quote(merged), code);
   }
-  const std::string revision =
-      usage.revision.empty() ? "" : " --revision " + shell_quote(usage.revision);
-  return strf(
-      "vllm serve {0}{1}{2} --tokenizer {3} --generation-config {3} --enable-lora "
-      "--max-lora-rank {4} --lora-modules tuned={3}",
-      shell_quote(usage.base), revision, code, folder, usage.vllm_rank);
+  std::string command = strf("vllm serve {}{}", shell_quote(usage.base), code);
+  if (!usage.revision.empty()) {
+    command += " --revision " + shell_quote(usage.revision);
+  }
+  if (usage.has_generation_config) {
+    command += " --generation-config " + path;
+  }
+  return command + strf(" --tokenizer {} --enable-lora --max-lora-rank {} --lora-modules {}", path,
+                        usage.vllm_rank, shell_quote(vllm_lora_module(folder)));
 }
 
 std::string python_example(const Usage& usage) {
@@ -183,9 +194,11 @@ std::string python_example(const Usage& usage) {
   std::string text = strf(
       "from peft import PeftModel\n"
       "from transformers import {0}, AutoTokenizer, GenerationConfig\n\n"
-      "{1}base = {0}.from_pretrained({2}{3}{4})\n"
-      "base.generation_config = GenerationConfig.from_pretrained(\".\")\n",
+      "{1}base = {0}.from_pretrained({2}{3}{4})\n",
       loader, tokenizer, compact_json(usage.base), revision, code);
+  if (usage.has_generation_config) {
+    text += "base.generation_config = GenerationConfig.from_pretrained(\".\")\n";
+  }
   if (usage.vocabulary > 0) {
     text += strf("base.resize_token_embeddings({}, mean_resizing=False)\n", usage.vocabulary);
   }
@@ -254,7 +267,7 @@ std::string serving_lines(const fs::path& folder, const std::string& merged) {
   }
   const bool is_beside_base = usage->is_adapter && usage->needs_merge.empty();
   return text + strf("  serve it{}: {}\n", is_beside_base ? " as the model \"tuned\"" : "",
-                     serve_command(*usage, shell_quote(folder.string()), shell_quote(merged)));
+                     serve_command(*usage, folder.string(), merged));
 }
 
 }  // namespace yeto::artifact
