@@ -11,6 +11,7 @@ from safetensors.torch import load_file, save_file
 from shared.models.merging import adapted, open_model, run_merge, share_kept, yeto
 from shared.models.model_fixtures import make_family
 
+from yeto import YetoError, merge
 from yeto.backends.torch._rounding import ResultRounding
 from yeto.tasks.causal_lm._adapter_effect import judge_merge
 from yeto.tasks.diffusion.export import _to_fp16
@@ -173,6 +174,21 @@ def test_a_whole_model_of_another_trainer_is_copied(small, tmp_path):
     torch.testing.assert_close(weights(tmp_path / "copy"), weights(small.base), rtol=0, atol=0)
     refusal = yeto(small.base, "--out", tmp_path / "checked", "--check=1", code=64)
     assert "--check needs an adapter" in refusal["what"]
+
+
+def test_a_whole_model_takes_files_only_from_its_own_base(small, tmp_path):
+    yeto(small.adapter, "--out", tmp_path / "whole")
+    yeto(tmp_path / "whole", "--out", tmp_path / "right", "--base", small.base)
+    other = make_family(tmp_path / "other", "llama")
+    refusal = yeto(tmp_path / "whole", "--out", tmp_path / "wrong", "--base", other, code=65)
+    assert "not the base model" in refusal["what"]
+
+
+@pytest.mark.slow(reason="loads three models in a new process")
+def test_a_failed_check_is_a_model_error_in_python(small, tmp_path):
+    with pytest.raises(YetoError, match="does not behave like") as caught:
+        merge(small.adapter, tmp_path / "out", rounding="nearest", check=8)
+    assert caught.value.code == "E_MODEL"
 
 
 def test_a_diffusion_export_keeps_factors_below_the_smallest_fp16(capsys):

@@ -58,6 +58,9 @@ def call(command: str, flags: Mapping[str, object], *names: str) -> Any:
         raise YetoError("E_IO", what, hint="see its messages above") from None
     if isinstance(answer, dict) and (errors := answer.get("errors") or answer.get("refusals")):
         raise error_of(errors, code)
+    if code and command == "merge":  # It prints its report also if --check fails.
+        what = f"the merged model does not behave like base model plus adapter: {answer['check']}"
+        raise YetoError("E_MODEL", what, answer["folder"], "see the messages above")
     if code and command != "shape":  # That plan says that it misses the wanted tokens.
         raise YetoError("E_IO", f"yeto {command} exited with {code}: {answer}", exit_code=code)
     return answer

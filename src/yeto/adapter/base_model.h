@@ -4,8 +4,10 @@
 
 #include <cstdint>
 #include <filesystem>
+#include <optional>
 #include <string>
 
+#include "yeto/base/digest.h"
 #include "yeto/base/result.h"
 
 namespace yeto::adapter {
@@ -16,6 +18,10 @@ enum class ModelParts : std::uint8_t { kAll, kWithoutWeights };
 // org/name@revision, which comes from its cache or is downloaded. kNotFound; errors of the Hub.
 Result<std::filesystem::path> find_model(const std::string& place,
                                          ModelParts parts = ModelParts::kAll);
+
+// As find_model, and kModel if its files do not have the recorded digest.
+Result<std::filesystem::path> find_recorded_model(const std::string& place,
+                                                  const std::optional<Sha256>& recorded);
 
 // Whether `place` has the form org/name[@revision], and is not a path on this machine.
 bool is_hub_id(const std::string& place);

@@ -2,6 +2,7 @@
 #include <algorithm>
 
 #include "yeto/adapter/base_model.h"
+#include "yeto/artifact/pipeline.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/bridge/bridge.h"
 
@@ -42,6 +43,19 @@ Result<fs::path> find_model(const std::string& place, ModelParts parts) {
                 place, "pass its folder or Hub id with --base PATH");
   }
   return fetch_repository(parts == ModelParts::kAll ? "model" : "model_without_weights", place);
+}
+
+Result<fs::path> find_recorded_model(const std::string& place,
+                                     const std::optional<Sha256>& recorded) {
+  YETO_ASSIGN(fs::path folder, find_model(place));
+  for (const bool with_code : {false, true}) {
+    YETO_ASSIGN(const Sha256 digest, artifact::model_digest(folder, with_code));
+    if (recorded.value_or(digest) == digest) {
+      return folder;
+    }
+  }
+  return fail(ErrorCode::kModel, "this is not the base model that the run started from", place,
+              "pass that model with --base PATH");
 }
 
 bool is_hub_id(const std::string& place) {

@@ -10,6 +10,7 @@
 #include "yeto/artifact/pipeline.h"
 #include "yeto/artifact/trained.h"
 #include "yeto/artifact/usage.h"
+#include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/tensor/values.h"
@@ -176,25 +177,27 @@ Status plan_adapter_merge(const MergeOptions& options, MergeJob& job) {
   return Unit{};
 }
 
+bool has_tokenizer_of_transformers5(const fs::path& folder) {
+  const Result<std::string> config = read_text_file(folder / "tokenizer_config.json");
+  return config && config->find(R"("backend":)") != std::string::npos;
+}
+
 // A manifest has no paths, so only a base model of the Hub is found without --base.
 Status find_base_files(const MergeOptions& options, const artifact::BasePart& base, MergeJob& job) {
   job.base_files = options.adapter;
-  if (!options.base.empty()) {
+  if (!options.base.empty() && base.tree_sha256) {
+    YETO_ASSIGN(job.base_files, find_recorded_model(options.base, base.tree_sha256));
+  } else if (!options.base.empty()) {
     YETO_ASSIGN(job.base_files, find_model(options.base, ModelParts::kWithoutWeights));
-    YETO_ASSIGN(const ModelConfig config, read_model_config(job.base_files));
-    if (!job.config.type.starts_with(config.type)) {  // It may be the base's text model alone.
-      return fail(
-          ErrorCode::kModel,
-          strf("the model is of type {}, but its base is of type {}", job.config.type, config.type),
-          options.base, "pass the model that it was trained from with --base PATH");
-    }
-  } else if (base.id) {
+    job.notes.emplace_back(
+        "the model records no digest of its base, so --base was not checked; settings that only "
+        "the base has are added");
+  } else if (base.id && has_tokenizer_of_transformers5(options.adapter)) {
     const Result<fs::path> found = find_model(own_base({}, base), ModelParts::kWithoutWeights);
     job.base_files = found.value_or(options.adapter);
     if (!found) {
       job.notes.push_back(strf(
-          "the base model {} was not found; if this model is from Yeto 0.2 or older, pass --base "
-          "to restore its tokenizer files",
+          "the base model {} was not found; pass it with --base to restore its tokenizer files",
           *base.id));
     }
   }

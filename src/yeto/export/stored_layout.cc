@@ -5,7 +5,6 @@
 
 #include "yeto/adapter/base_model.h"
 #include "yeto/artifact/description.h"
-#include "yeto/artifact/pipeline.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
@@ -83,15 +82,10 @@ Result<std::vector<weights::TensorRef>> tensors_in_base(const std::string& place
 
 Result<weights::ModelFolder> open_run_base(const std::string& place,
                                            const artifact::BasePart& base) {
-  YETO_ASSIGN(const std::filesystem::path folder, adapter::find_model(place));
-  for (const bool with_code : {false, true}) {
-    YETO_ASSIGN(const Sha256 digest, artifact::model_digest(folder, with_code));
-    if (base.tree_sha256.value_or(digest) == digest) {
-      return weights::ModelFolder::open(folder);
-    }
-  }
-  return fail(ErrorCode::kModel, "this is not the base model that the run started from", place,
-              "pass that model with --base PATH");
+  YETO_ASSIGN(const std::filesystem::path folder,
+              adapter::find_recorded_model(place, base.tree_sha256));
+  YETO_ASSIGN(const weights::ModelFolder model, weights::ModelFolder::open(folder));
+  return model.tensors();
 }
 
 Result<StoredLayout> take_stored_layout(const std::filesystem::path& folder,

@@ -67,7 +67,11 @@ Result<fs::path> find_result(const std::string& source, const Context& context) 
     return result_of_run(source, *run, context);
   }
   if (artifact::is_on_hub(source) || adapter::is_hub_id(source)) {
-    return download_result(source);
+    Result<fs::path> folder = download_result(source);
+    if (!folder && !artifact::is_on_hub(source)) {  // It may be a mistyped path.
+      folder.error().what += strf("; there is no directory or run {} either", source);
+    }
+    return folder;
   }
   return fail(
       ErrorCode::kNotFound,
