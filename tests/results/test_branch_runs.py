@@ -50,6 +50,14 @@ def test_a_mixed_fleet_with_a_remote_island_delivers_and_exports_the_frozen_part
     ok(lab("merge", "--adapter=exported", "--out=merged"))
 
 
+def test_the_ranks_of_a_sharded_island_share_the_frozen_part(lab):
+    lab.use_torch()
+    base, parent = make_parent(lab.folder, "new_rows", 1)
+    flags = ["--gpu=local:2xcpu[ranks=2]", "--shard=fsdp", f"--branch-from={parent}"]
+    run, _ = launch(lab, "child", base, *flags)
+    expect_continued(base, parent, run.folder / "islands/0", run.output)
+
+
 def test_a_launch_keeps_the_template_and_both_results_can_be_resumed(lab):
     lab.use_torch()
     base, _ = make_parent(lab.folder, "plain", 2)

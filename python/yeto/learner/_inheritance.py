@@ -27,6 +27,7 @@ from yeto.learner._parent import (
     PREFIX,
     WEIGHTS,
     Parent,
+    find_parent,
     has_row_per_token,
     is_in_text_block,
     is_in_tower,
@@ -140,19 +141,6 @@ class Inheritance:
         save_file(_values(self.frozen), folder / "yeto_export_frozen.bin")
         self._complete_config(folder)
 
-    def snapshot_files(self) -> dict[str, bytes]:
-        """What a snapshot needs to be resumed without the parent."""
-        has_text_files = self.base.path != self.base.original.path
-        if not (self.merged or has_text_files or self.parent.changes_vocabulary):
-            return {}
-        patterns = [CONFIG]
-        if has_text_files:
-            patterns += [*FILES, "*_config.json", f"{TEMPLATE_FOLDER}/*", "yeto_manifest.json"]
-        folder = self.parent.folder
-        paths = (path for pattern in patterns for path in folder.glob(pattern))
-        files = {path.relative_to(folder).as_posix(): path.read_bytes() for path in paths}
-        return {PARENT_FILE: pack(files | {WEIGHTS: save(_values(self.merged))})}
-
     def _token_rows(self, tensors: Collection[str]) -> dict[str, list[int]]:
         modules = [module_of(name) for name in tensors if _ROWS in name]
         return {module: self.parent.rows_of(module) for module in modules}
@@ -214,6 +202,26 @@ def split_parent(
     if out.merged or not weights:
         check_with_files(parent, base)
     return out
+
+
+def parent_files(
+    options: Options, base: BaseFolder, inherited: Inheritance | None
+) -> dict[str, bytes]:
+    """What a snapshot needs to be resumed without the parent. A backend of the user's own inherits
+    only the text files."""
+    parent = find_parent(options)
+    if parent is None:
+        return {}
+    tensors = inherited.merged if inherited else {}
+    has_text_files = base.path != base.original.path
+    if not (tensors or has_text_files or parent.changes_vocabulary):
+        return {}
+    patterns = [CONFIG]
+    if has_text_files:
+        patterns += [*FILES, "*_config.json", f"{TEMPLATE_FOLDER}/*", "yeto_manifest.json"]
+    paths = (path for pattern in patterns for path in parent.folder.glob(pattern))
+    files = {path.relative_to(parent.folder).as_posix(): path.read_bytes() for path in paths}
+    return {PARENT_FILE: pack(files | {WEIGHTS: save(_values(tensors))})}
 
 
 def check_with_files(parent: Parent, base: BaseFolder) -> None:

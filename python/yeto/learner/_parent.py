@@ -14,11 +14,11 @@ from typing import Any
 import numpy as np
 
 from yeto.errors import YetoError
-from yeto.learner import snapshot, targets
-from yeto.learner.base import StoredTensor, read_header
+from yeto.learner import targets
 from yeto.learner.options import Options
+from yeto.learner.tensor_file import StoredTensor, read_header
 from yeto.text._parent_files import cache_draft, cache_root, keep_draft
-from yeto.text.tokenizer import optional_json
+from yeto.text.tokenizer import file_digest, optional_json
 
 CONFIG = "adapter_config.json"
 WEIGHTS = "adapter_model.safetensors"
@@ -110,7 +110,7 @@ def find_parent(options: Options) -> Parent | None:
         return _from_snapshots([source])
     if not options.out_dir:
         return None
-    return _from_snapshots(path for _, path in snapshot.folders(Path(options.out_dir, "snapshots")))
+    return _from_snapshots(Path(options.out_dir, "snapshots").glob("step-" + "[0-9]" * 9))
 
 
 def module_of(name: str) -> str:
@@ -154,20 +154,18 @@ def pack(files: Mapping[str, bytes]) -> bytes:
 
 
 def _from_snapshots(folders: Iterable[Path]) -> Parent | None:
-    for folder in folders:
+    for folder in sorted(folders, reverse=True):
         try:
-            with zipfile.ZipFile(folder / PARENT_FILE) as archive:
-                key = optional_json(folder / snapshot.MANIFEST)["files"][PARENT_FILE]["sha256"]
-                unpacked = cache_root() / bytes.fromhex(key).hex()
-                if not unpacked.is_dir():
-                    snapshot.check(folder)
-                    with cache_draft() as draft:
-                        archive.extractall(draft)
-                        keep_draft(draft, unpacked.name)
-            return Parent(unpacked, is_whole=False)
-        except (OSError, LookupError, ValueError, zipfile.BadZipFile):
+            files = optional_json(folder / "MANIFEST.json")["files"]
+            key = bytes.fromhex(files[PARENT_FILE]["sha256"]).hex()
+            if (cache_root() / key).is_dir():
+                return Parent(cache_root() / key, is_whole=False)
+            if file_digest(folder / PARENT_FILE)[1] != key:
+                continue
+            archive = zipfile.ZipFile(folder / PARENT_FILE)
+        except (OSError, LookupError, TypeError, ValueError, YetoError, zipfile.BadZipFile):
             continue  # It has no parent, or is damaged, which loading it reports.
-        except YetoError as error:
-            if error.code == "E_IO":
-                raise
+        with archive, cache_draft() as draft:
+            archive.extractall(draft)
+            return Parent(keep_draft(draft, key), is_whole=False)
     return None

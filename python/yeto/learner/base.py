@@ -9,38 +9,19 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError, first_line
+from yeto.learner._parent import find_parent
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.outage import TRANSIENT, retrying_hub
-from yeto.learner.tensor_file import parse_header
+from yeto.learner.tensor_file import StoredTensor as StoredTensor
+from yeto.learner.tensor_file import read_header as read_header
 from yeto.text._parent_files import with_parent_files
 from yeto.text.tokenizer import CONFIGS, optional_json, tree_digest
 from yeto.text.tokenizer import FILES as TOKENIZER_FILES
 
 _INDEX = "model.safetensors.index.json"
 _SMALL_PATTERNS = ["*.json", "*.jinja", "*.txt", "*.model"]
-_AGAIN = "download the model again"
-# How files begin that are often mistaken for weights, and what to do about them.
-_OTHER_FILES = {
-    b"version ": ("a Git LFS pointer", "download its content with git lfs pull"),
-    b"PK\x03\x04": ("a PyTorch pickle or a ZIP archive", "save the model as safetensors"),
-    b"GGUF": ("a GGUF file", "use the model's safetensors release"),
-    b"<!DOC": ("a web page", _AGAIN),
-    b"<!doc": ("a web page", _AGAIN),
-    b"<html": ("a web page", _AGAIN),
-    bytes(8): ("blank at its start, as after an unfinished download", _AGAIN),
-}
 _FLOATS = ("F64", "F32", "BF16", "F16")
-
-
-@dataclass(frozen=True)
-class StoredTensor:
-    """`dtype` is safetensors' name for it, and `offset` counts bytes from the file's start."""
-
-    path: Path
-    dtype: str
-    shape: tuple[int, ...]
-    offset: int
 
 
 @dataclass(frozen=True)
@@ -130,8 +111,6 @@ def open_model(options: Options, *, fetch_weights: bool) -> BaseFolder:
 
 
 def _as_parent_saw_it(base: BaseFolder, options: Options) -> BaseFolder:
-    from yeto.learner._parent import find_parent  # It imports this module.
-
     parent = find_parent(options)
     if parent is None:
         return base
@@ -277,35 +256,3 @@ def _weights(folder: Path) -> tuple[tuple[str, ...], dict[str, tuple[int, ...]]]
 def weight_shapes(path: Path) -> dict[str, tuple[int, ...]]:
     """The shapes in a safetensors file, whose length must be what its header says."""
     return {name: tensor.shape for name, tensor in read_header(path).items()}
-
-
-def read_header(path: Path) -> dict[str, StoredTensor]:
-    """The tensors of a safetensors file. Raises YetoError (E_MODEL) with the cause of damage."""
-    try:
-        with open(path, "rb") as handle:
-            first = handle.read(8)
-            for mark, (kind, hint) in _OTHER_FILES.items():
-                if first.startswith(mark):
-                    raise YetoError("E_MODEL", f"the weight file is {kind}", str(path), hint)
-            start, header = parse_header(handle)
-        return {
-            name: StoredTensor(
-                path, one["dtype"], tuple(one["shape"]), start + one["data_offsets"][0]
-            )
-            for name, one in header.items()
-        }
-    except FileNotFoundError as error:
-        raise YetoError(
-            "E_MODEL",
-            f"the weight file {path.name} is missing",
-            str(path.parent),
-            "download the model again",
-        ) from error
-    except OSError as error:
-        raise YetoError(
-            "E_MODEL", f"the weight file cannot be read: {error.strerror}", str(path)
-        ) from error
-    except (ValueError, LookupError, TypeError) as error:
-        raise YetoError(
-            "E_MODEL", f"the weight file is damaged: {error}", str(path), "download the model again"
-        ) from error

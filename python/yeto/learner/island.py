@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.learner._inheritance import parent_files
 from yeto.learner._start_model import remove_start_model
 from yeto.learner.backend import load_backend
 from yeto.learner.checkpointer import (
@@ -181,8 +182,8 @@ class Island:
         self._cursor: str | None = None
         self._exchange = Exchange()
         self._reference_terms: dict[str, str] = {}
-        if parameters.inherited and ranks.rank == 0:
-            self._loop.snapshot_files |= parameters.inherited.snapshot_files()
+        if ranks.rank == 0:
+            self._loop.snapshot_files |= parent_files(options, trainer.base, parameters.inherited)
         state = self._checkpointer.find()
         if trainer.has_reference:
             self._set_reference(state)

@@ -4,14 +4,11 @@
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import numpy as np
 
 from yeto.learner.ranks import Ranks
-
-if TYPE_CHECKING:
-    from yeto.learner._inheritance import Inheritance
 
 T = TypeVar("T")
 
@@ -58,7 +55,7 @@ class Parameters:
     tensors: list[Any]
     slices: list[Slice]
     device: Any  # its text is shown in the status
-    inherited: "Inheritance | None" = None  # Set if the run has a parent.
+    inherited: Any = None  # The `Inheritance` of a branch, whose module imports this one.
 
     def __init__(self, arrays: Mapping[str, np.ndarray]) -> None:
         self.names = sorted(arrays)

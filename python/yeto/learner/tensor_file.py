@@ -3,11 +3,67 @@
 
 import json
 import os
+from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, BinaryIO
 
+from yeto.errors import YetoError
 from yeto.json_text import parse_json
 
 _HEADER_BYTES_MAX = 100_000_000  # The limit of the format.
+_AGAIN = "download the model again"
+# How files begin that are often mistaken for weights, and what to do about them.
+_OTHER_FILES = {
+    b"version ": ("a Git LFS pointer", "download its content with git lfs pull"),
+    b"PK\x03\x04": ("a PyTorch pickle or a ZIP archive", "save the model as safetensors"),
+    b"GGUF": ("a GGUF file", "use the model's safetensors release"),
+    b"<!DOC": ("a web page", _AGAIN),
+    b"<!doc": ("a web page", _AGAIN),
+    b"<html": ("a web page", _AGAIN),
+    bytes(8): ("blank at its start, as after an unfinished download", _AGAIN),
+}
+
+
+@dataclass(frozen=True)
+class StoredTensor:
+    """`dtype` is safetensors' name for it, and `offset` counts bytes from the file's start."""
+
+    path: Path
+    dtype: str
+    shape: tuple[int, ...]
+    offset: int
+
+
+def read_header(path: Path) -> dict[str, StoredTensor]:
+    """The tensors of a safetensors file. Raises YetoError (E_MODEL) with the cause of damage."""
+    try:
+        with open(path, "rb") as handle:
+            first = handle.read(8)
+            for mark, (kind, hint) in _OTHER_FILES.items():
+                if first.startswith(mark):
+                    raise YetoError("E_MODEL", f"the weight file is {kind}", str(path), hint)
+            start, header = parse_header(handle)
+        return {
+            name: StoredTensor(
+                path, one["dtype"], tuple(one["shape"]), start + one["data_offsets"][0]
+            )
+            for name, one in header.items()
+        }
+    except FileNotFoundError as error:
+        raise YetoError(
+            "E_MODEL",
+            f"the weight file {path.name} is missing",
+            str(path.parent),
+            "download the model again",
+        ) from error
+    except OSError as error:
+        raise YetoError(
+            "E_MODEL", f"the weight file cannot be read: {error.strerror}", str(path)
+        ) from error
+    except (ValueError, LookupError, TypeError) as error:
+        raise YetoError(
+            "E_MODEL", f"the weight file is damaged: {error}", str(path), "download the model again"
+        ) from error
 
 
 def parse_header(file: BinaryIO) -> tuple[int, dict[str, Any]]:

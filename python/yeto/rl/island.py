@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from pathlib import Path
 
 from yeto.errors import YetoError
+from yeto.learner._inheritance import parent_files
 from yeto.learner.checkpointer import PARAMS, Checkpointer, exchange_in, trainer_state_in
 from yeto.learner.exchange import Exchange
 from yeto.learner.island import Process, run_process
@@ -233,8 +234,8 @@ class TrainerIsland:
             terms["kl-reference"] = reference_digest(self._updater.reference)
         if inherited := self._parameters.inherited:
             terms |= inherited.contract()
-            if self._ranks.rank == 0:
-                loop.cut_files |= inherited.snapshot_files()
+        if self._ranks.rank == 0:
+            loop.cut_files |= parent_files(options, trainer.base, inherited)
         sync.connect(terms, saved, facts.get("steps", 0))
         ready = sync.wait_ready()
         loop.joined_at = ready["global_step"]

@@ -279,6 +279,7 @@ def scores_match(flags, base, tolerance=5e-5):
 
 def starts_as_parent(flags, base, parent, folder):
     """Also its release, by which the engines sample."""
+    base, parent, folder = map(Path, (base, parent, folder))
     with framework(base, [*flags, f"--branch-from={parent}"], folder / "out") as (trainer, _):
         trainer.load_state_dict(TrainerState(trainer.parameters().adopt({}), None))
         samples = samples_of(make_round())

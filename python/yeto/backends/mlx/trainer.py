@@ -49,7 +49,7 @@ def _inherit(options: Options, base: BaseFolder, config: Any) -> Inheritance | N
     if parent is None:
         return None
     _, layers = choose_targets(config, options.lora_targets)
-    modules = TrainedModules(dict.fromkeys(layers, options.lora_r))
+    modules = TrainedModules(dict.fromkeys(layers, int(options.lora_r)))
     return split_parent(parent, options, base, modules, weights={})
 
 

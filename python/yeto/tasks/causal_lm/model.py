@@ -176,7 +176,7 @@ def _inherit(
     model = _meta_model(base)
     _settle_ties(model, options)
     selected = _choose_targets(model, options).layers
-    lora = dict.fromkeys(selected, options.lora_r)
+    lora = dict.fromkeys(selected, int(options.lora_r))
     if experts.lora_settings(model, options):
         for path, (module, name) in experts.fused_weights(model).items():
             lora[path.rpartition(".")[0]] = expert_rank(options) * len(getattr(module, name))
