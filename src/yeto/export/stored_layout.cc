@@ -84,8 +84,7 @@ Result<weights::ModelFolder> open_run_base(const std::string& place,
                                            const artifact::BasePart& base) {
   YETO_ASSIGN(const std::filesystem::path folder,
               adapter::find_recorded_model(place, base.tree_sha256));
-  YETO_ASSIGN(const weights::ModelFolder model, weights::ModelFolder::open(folder));
-  return model.tensors();
+  return weights::ModelFolder::open(folder);
 }
 
 Result<StoredLayout> take_stored_layout(const std::filesystem::path& folder,
