@@ -132,7 +132,10 @@ void bind_artifact(nb::module_& module) {
   module.def("seal", &seal, nb::arg("folder"), nb::arg("manifest"));
   module.def("seal_trained", &seal_trained);
   module.def("_write_text_files", &write_text_files);
-  module.def("_edit_json", &adapter::edit_json);
+  module.def("_edit_json", [](std::string_view original, std::string_view wanted) {
+    return adapter::unquote_non_finite(
+        adapter::edit_json(adapter::quote_non_finite(original), adapter::quote_non_finite(wanted)));
+  });
   module.def("_untied_head_warning", &artifact::untied_head_warning);
 }
 

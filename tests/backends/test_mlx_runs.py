@@ -45,6 +45,7 @@ def expect_mlx_lm_to_equal_peft(islands: Islands, run: RunOf) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
     assert json.loads(done.stdout)["kind"] == "mlx-lora"
     assert islands("verify", "for-mlx").returncode == 0
+    assert not (islands.folder / "for-mlx/MODEL_CARD.md").exists()  # Its examples are for PEFT.
     command = [sys.executable, "-c", MLX_LOGITS, str(islands.model), "for-mlx"]
     subprocess.run(command, cwd=islands.folder, check=True, timeout=300)
     base, ids = AutoModelForCausalLM.from_pretrained(islands.model), torch.tensor([IDS])

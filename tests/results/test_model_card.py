@@ -12,6 +12,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from peft import PeftModel
 from shared.models.chat_fixtures import make_model
 from shared.models.merging import adapted, logits, open_model, yeto
 from shared.models.model_fixtures import load, make_options, stir
@@ -23,6 +24,7 @@ from yeto import _core
 from yeto.backends.pretrained import load_tokenizer
 from yeto.backends.serving import ServingFiles
 from yeto.learner.base import open_base
+from yeto.rl.engines.sglang import _as_plain_lora
 from yeto.tasks.causal_lm.artifact import Saver
 from yeto.tasks.causal_lm.check import check_model
 
@@ -131,6 +133,14 @@ def test_rslora_is_delivered_as_the_equal_plain_adapter(base, tmp_path, monkeypa
     recorded = json.loads((result / "yeto_manifest.json").read_text())["adapter"]
     assert recorded["rslora"] and recorded["alpha"] == 6
     expect_same_logits(trained.model, loaded_by_card(result, monkeypatch))
+
+
+def test_sglang_gets_an_older_rslora_adapter_as_plain_lora(base, tmp_path):
+    trained = adapted(base, tmp_path, use_rslora=True)
+    with _as_plain_lora(tmp_path) as folder:
+        plain = PeftModel.from_pretrained(open_model(base), folder)
+    assert not plain.peft_config["default"].use_rslora
+    expect_same_logits(trained, plain)
 
 
 def test_untying_gemma_warns_at_launch_and_after_a_merge(base, tmp_path):

@@ -6,6 +6,7 @@ byte for byte, and opened by Transformers 4 and 5.
 """
 
 import json
+import math
 import shutil
 import subprocess
 from pathlib import Path
@@ -152,6 +153,35 @@ def test_a_malformed_tokenizer_is_refused(base, name, text, tmp_path):
     (tmp_path / "adapter" / name).write_text(text)
     refusal = yeto(tmp_path / "adapter", "--out", tmp_path / "out", code=65)
     assert "tokenizer" in refusal["why"] and not (tmp_path / "out").exists()
+
+
+def test_infinity_and_nan_as_python_writes_them_are_kept(base, tmp_path):
+    model = shutil.copytree(base, tmp_path / "base")
+    for name in (CONFIG, "config.json", "generation_config.json"):
+        edit(model / name, limits=[-math.inf, math.inf, math.nan, 'a " NaN'])
+    _, result = delivered(model, tmp_path, "--tuning=full")
+    assert not changed_files(model, result)
+    out = merged(result, tmp_path / "merged", "--dtype=bf16")
+    assert changed_files(model, out) == {"config.json"}
+    assert "[-Infinity, Infinity, NaN, " in (out / "config.json").read_text()
+
+
+@pytest.mark.parametrize("flag", ["--check", "--local-steps=2"])
+def test_a_file_that_cannot_be_saved_is_refused_before_training(base, flag, tmp_path, capsys):
+    model = shutil.copytree(base, tmp_path / "base")
+    (model / "video_preprocessor_config.json").write_text("[")
+    rows = write_rows(tmp_path / "rows.jsonl", [talk("q", "a")])
+    assert main(flags(model, rows, tmp_path / "out", flag)) == 65
+    output = "".join(capsys.readouterr())
+    assert "video_preprocessor_config.json is not a JSON object" in output
+    assert "loss" not in output
+
+
+def test_a_whole_model_keeps_its_own_code(base, tmp_path):
+    for name in ("base", "tuned"):
+        (shutil.copytree(base, tmp_path / name) / "modeling.py").write_text(name)
+    out = merged(tmp_path / "tuned", tmp_path / "merged", "--base", tmp_path / "base")
+    assert (out / "modeling.py").read_text() == "tuned"
 
 
 def test_the_image_size_of_a_processor_from_transformers_5_goes_into_the_bases_file(tmp_path):

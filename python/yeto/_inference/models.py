@@ -167,7 +167,7 @@ def _plain_lora(side: Side) -> dict[str, Any] | None:
             return None
     targets = ",".join(sorted({name.rpartition(".")[2] for name in layers}))
     targets = _TARGETS.get(targets, targets)
-    return dict(lora_r=config["r"], rslora=bool(config.get("use_rslora")), lora_targets=targets)
+    return dict(lora_r=config["r"], lora_targets=targets)
 
 
 class Serving:

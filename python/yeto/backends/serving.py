@@ -46,6 +46,9 @@ class ServingFiles:
     chat: bool = False
     template_args: Sequence[str] = ()
 
+    def __post_init__(self) -> None:
+        _check_text_files(self.base)
+
     def write(self, folder: Path) -> None:
         """Writes the files into a folder, replacing those that it has."""
         for name, content in self._files.items():
@@ -57,12 +60,7 @@ class ServingFiles:
         with tempfile.TemporaryDirectory() as changes, tempfile.TemporaryDirectory() as temporary:
             folder = Path(temporary)
             settings = self._write_changes(Path(changes))
-            arguments = list(self.template_args)
-            try:
-                _core._write_text_files(changes, str(self.base.path), temporary, arguments)
-            except _core.ArtifactError as error:
-                what = str(error).splitlines()[0].partition(": ")[2]
-                raise YetoError(error.code, what, str(self.base.path)) from error
+            _write_text_files(Path(changes), self.base, folder, self.template_args)
             if "tokenizer_class" in settings:
                 self._warn_if_class_is_ignored(folder)
             if "auto_map" in optional_json(folder / _TOKENIZER_CONFIG):
@@ -169,6 +167,21 @@ class ServingFiles:
                 "whose rules differ from the tokenizer.json used in training; to get the trained "
                 f"token ids, load the tokenizer with {_PLAIN_CLASS} or from the adapter's folder"
             )
+
+
+def _check_text_files(base: BaseFolder) -> None:
+    """Raises YetoError before training if the base's files could not be saved with a result."""
+    with tempfile.TemporaryDirectory() as folder:
+        _write_text_files(base.path, base, Path(folder), ())
+
+
+def _write_text_files(changes: Path, base: BaseFolder, out: Path, arguments: Sequence[str]) -> None:
+    try:
+        _core._write_text_files(str(changes), str(base.path), str(out), list(arguments))
+    except _core.ArtifactError as error:
+        what = str(error).splitlines()[0].partition(": ")[2]
+        hint = "download the model again" if error.code == "E_MODEL" else "free disk space"
+        raise YetoError(error.code, what, str(base.path), hint) from error
 
 
 def _rules(backend: Any) -> Any:

@@ -26,6 +26,9 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
     YETO_CHECK(try_parse_json(edited) == value, "the edited text has another value");
     YETO_CHECK(adapter::edit_json(edited, wanted) == edited, "an unchanged value changed bytes");
   }
+  YETO_CHECK(text.find("float") != std::string_view::npos ||
+                 adapter::unquote_non_finite(adapter::quote_non_finite(text)) == text,
+             "quoting NaN and Infinity cannot be undone");
   const std::string set = adapter::with_member(std::string(original), "a", "7");
   const std::string_view found = adapter::member_text(set, "a");
   if (try_parse_json(original).is_object()) {

@@ -13,7 +13,7 @@
 namespace yeto::adapter {
 
 struct ModelConfig {
-  std::string text;            // the whole file
+  std::string text;            // the whole file, after quote_non_finite
   std::string type;            // "llama"
   std::optional<bool> tied;    // embedding and head are one tensor; none: the model's own default
   std::string quantised;       // what its weights are said to be packed by, such as "gptq"

@@ -88,7 +88,7 @@ Result<ModelConfig> read_model_config(const std::filesystem::path& folder) {
     return fail(ErrorCode::kModel, strf("the model's {} cannot be read", kName), where,
                 "pass a model folder in Hugging Face Transformers format");
   }
-  out.text = std::move(*text);
+  out.text = quote_non_finite(*text);
   const Json config = try_parse_json(out.text);
   if (!config.is_object()) {
     return fail(ErrorCode::kModel, strf("the model's {} is not a JSON object", kName), where);
@@ -111,7 +111,8 @@ std::string read_chat_template(const std::filesystem::path& folder) {
   if (const Result<std::string> text = read_text_file(folder / kChatTemplateName)) {
     return *text;
   }
-  const Json config = try_parse_json(read_text_file(folder / "tokenizer_config.json").value_or(""));
+  const Json config = try_parse_json(
+      quote_non_finite(read_text_file(folder / "tokenizer_config.json").value_or("")));
   const auto member = [](const Json& object, const char* key) {
     return object.is_object() ? object.value(key, Json()) : Json();
   };
@@ -164,7 +165,7 @@ std::string changed_config(const ModelConfig& config, const ConfigChanges& chang
       }
     }
   }
-  return edit_json(config.text, json_document(json));
+  return unquote_non_finite(edit_json(config.text, json_document(json)));
 }
 
 }  // namespace yeto::adapter

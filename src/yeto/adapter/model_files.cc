@@ -113,12 +113,13 @@ Status write_text_files(const fs::path& result, const fs::path& base, const fs::
 Status write_model_files(const fs::path& result, const fs::path& base, const fs::path& folder,
                          const ConfigChanges& changes) {
   YETO_ASSIGN(ModelConfig config, read_model_config(base));
+  YETO_TRY(copy_code_and_licences(base, folder));
   if (!fs::exists(result / artifact::kAdapterConfig)) {
+    YETO_TRY(copy_code_and_licences(result, folder));
     YETO_ASSIGN(const ModelConfig trained, read_model_config(result));
     config.text = repaired_config(trained, config);
   }
   YETO_TRY(write_file_atomic(folder / "config.json", changed_config(config, changes)));
-  YETO_TRY(copy_code_and_licences(base, folder));
   return write_text_files(result, base, folder,
                           artifact::template_args_of(manifest_or_empty(result)));
 }

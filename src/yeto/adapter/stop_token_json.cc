@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <utility>
 
+#include "yeto/adapter/json_edit.h"
 #include "yeto/adapter/model_config.h"
 #include "yeto/adapter/stop_token.h"
 #include "yeto/base/files.h"
@@ -25,7 +26,7 @@ Result<Json> read_settings(const fs::path& path) {
   const auto keep = [](int depth, Json::parse_event_t event, const Json& parsed) {
     return depth != 1 || event != Json::parse_event_t::key || parsed != Json("model");
   };
-  Json json = try_parse_json(*text, keep);
+  Json json = try_parse_json(quote_non_finite(*text), keep);
   if (!json.is_object()) {
     return fail(ErrorCode::kModel, strf("{} is not a JSON object", path.filename().string()),
                 path.string(), "download or save the file again");
@@ -102,8 +103,8 @@ Result<Generation> add_stop_token(const fs::path& adapter, const fs::path& base,
 Result<Generation> choose_generation(const fs::path& adapter, const fs::path& base) {
   YETO_ASSIGN(const Json own, read_settings(adapter / kGenerationConfigName));
   if (!own.is_null()) {
-    YETO_ASSIGN(std::string text, read_text_file(adapter / kGenerationConfigName));
-    return Generation{std::move(text), ""};
+    YETO_ASSIGN(const std::string text, read_text_file(adapter / kGenerationConfigName));
+    return Generation{quote_non_finite(text), ""};
   }
   const std::string token = end_token_of(adapter);
   if (!token.empty() && token != end_token_of(base)) {

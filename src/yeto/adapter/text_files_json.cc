@@ -19,6 +19,8 @@ bool is_text_file(std::string_view name) {
          (name.starts_with(kNamedTemplates) && name.ends_with(".jinja"));
 }
 
+bool is_settings_file(std::string_view name) { return name.ends_with("_config.json"); }
+
 // Links are followed, because the Hub's cache is made of them.
 Status read_text_files(const fs::path& folder, const std::string& prefix, TextFiles& files) {
   std::error_code error;
@@ -28,7 +30,11 @@ Status read_text_files(const fs::path& folder, const std::string& prefix, TextFi
       continue;
     }
     YETO_ASSIGN(files.texts[name], read_text_file(entry.path()));
-    if (name.ends_with("_config.json") && !try_parse_json(files.text(name)).is_object()) {
+    if (!is_settings_file(name)) {
+      continue;
+    }
+    files.texts[name] = quote_non_finite(files.text(name));
+    if (!try_parse_json(files.text(name)).is_object()) {
       return fail(ErrorCode::kModel, strf("{} is not a JSON object", name), entry.path().string(),
                   "download or save the file again");
     }
@@ -64,7 +70,8 @@ Status TextFiles::write(const fs::path& folder) const {
   for (const auto& [name, content] : texts) {
     std::error_code ignored;  // Writing the file reports it.
     fs::create_directories((folder / name).parent_path(), ignored);
-    YETO_TRY(write_file_atomic(folder / name, content));
+    YETO_TRY(write_file_atomic(folder / name,
+                               is_settings_file(name) ? unquote_non_finite(content) : content));
   }
   return Unit{};
 }

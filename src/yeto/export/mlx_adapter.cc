@@ -13,6 +13,7 @@
 #include "yeto/adapter/model_config.h"
 #include "yeto/adapter/peft_adapter.h"
 #include "yeto/artifact/draft.h"
+#include "yeto/artifact/usage.h"
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/export/stored_layout.h"
@@ -243,7 +244,8 @@ Result<artifact::Manifest> write_mlx_adapter(const std::filesystem::path& peft,
   YETO_ASSIGN(artifact::Draft draft, artifact::Draft::begin(out));
   YETO_TRY(artifact::copy_files(peft, draft.folder()));
   for (const std::string_view name :
-       {artifact::kAdapterWeights, artifact::kManifestName, artifact::kSignatureName}) {
+       {artifact::kAdapterWeights, artifact::kManifestName, artifact::kSignatureName,
+        std::string_view(artifact::kModelCardName)}) {
     std::error_code absent;
     std::filesystem::remove(draft.folder() / name, absent);
   }

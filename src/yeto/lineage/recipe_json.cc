@@ -8,6 +8,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/shell.h"
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 
@@ -133,10 +134,6 @@ std::string as_typed(const config::FlagSpec* flag, const Json& value) {
     return value.get<bool>() ? "on" : "off";
   }
   return value.is_string() ? value.get<std::string>() : canonical_json(value);
-}
-
-std::string shell_word(const std::string& word) {
-  return word.find_first_of(" *?()[]{}|\\$&;<>^\"") == word.npos ? word : "'" + word + "'";
 }
 
 // Empty if the recipe does not have the field.
@@ -267,7 +264,7 @@ std::string Change::remedy() const {
   }
   std::string out = "pass";
   for (const Json& one : spec->repeats&& old.is_array() ? old : Json::array({old})) {
-    out += " " + flag() + (is_switch ? "" : " " + shell_word(as_typed(spec, one)));
+    out += " " + flag() + (is_switch ? "" : " " + shell_quote(as_typed(spec, one)));
   }
   return out;
 }

@@ -13,7 +13,7 @@ import numpy as np
 from yeto.backends.chat import Chat
 from yeto.backends.mlx.config import choose_targets, read_config
 from yeto.backends.pretrained import load_tokenizer, quiet_libraries
-from yeto.backends.serving import ServingFiles, stop_token_notes
+from yeto.backends.serving import ServingFiles, _check_text_files, stop_token_notes
 from yeto.errors import YetoError, install_hint
 from yeto.learner._inheritance import Inheritance, TrainedModules, split_parent
 from yeto.learner._parent import find_parent
@@ -74,6 +74,7 @@ class MlxTrainer(Trainer):
         config = read_config(options, base)
         modules, _ = choose_targets(config, options.lora_targets)
         tokenizer = load_tokenizer(base, config=config)
+        _check_text_files(base)
         findings = check_inputs(options, base)
         findings["warnings"] += stop_token_notes(base, tokenizer, findings["stop_ids"])
         findings["warnings"] += choose_stop_rows(

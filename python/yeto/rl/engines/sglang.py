@@ -3,7 +3,10 @@
 
 import asyncio
 import json
-from collections.abc import AsyncGenerator, Sequence
+import math
+import tempfile
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from yeto.rl.engines.memory import CONTEXT_BYTES
@@ -18,8 +21,25 @@ from yeto.rl.engines.server import (
 from yeto.rl.engines.settings import Settings
 from yeto.rl.images import PromptImages
 from yeto.rl.ports import Sampling
+from yeto.text.tokenizer import optional_json
 
 _CONTEXT_MARGIN = 8  # SGLang keeps the last few positions of its context for itself.
+
+
+@contextmanager
+def _as_plain_lora(adapter: Path) -> Iterator[Path]:
+    """SGLang ignores `use_rslora`, which other trainers and earlier releases have saved."""
+    config = optional_json(adapter / "adapter_config.json")
+    if not config.get("use_rslora"):
+        yield adapter
+        return
+    config |= {"use_rslora": False, "lora_alpha": config["lora_alpha"] * math.sqrt(config["r"])}
+    with tempfile.TemporaryDirectory() as temporary:
+        folder = Path(temporary)
+        (folder / "adapter_config.json").write_text(json.dumps(config), encoding="utf-8")
+        for weights in adapter.absolute().glob("*.safetensors"):
+            (folder / weights.name).symlink_to(weights)
+        yield folder
 
 
 def _static_fraction(settings: Settings) -> float:
@@ -96,7 +116,7 @@ class Sglang(Server):
     @classmethod
     def supports_lora(cls, settings: Settings) -> bool:
         # Its LoRA layers need pinned memory, which a CPU build of PyTorch does not have.
-        return super().supports_lora(settings) and not (settings.on_cpu or settings.options.rslora)
+        return super().supports_lora(settings) and not settings.on_cpu
 
     @classmethod
     def takes_images(cls, settings: Settings) -> bool:
@@ -157,8 +177,9 @@ class Sglang(Server):
         if model:
             await self._post("/update_weights_from_disk", {"model_path": str(model)})
         if adapter:
-            body = {"lora_name": self._name_adapter(), "lora_path": str(adapter)}
-            await self._post("/load_lora_adapter", body)
+            with _as_plain_lora(adapter) as folder:
+                body = {"lora_name": self._name_adapter(), "lora_path": str(folder)}
+                await self._post("/load_lora_adapter", body)
         await self._post("/continue_generation")
 
     async def sleep(self) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 from yeto import _core
 from yeto.backends.pretrained import load_config, load_tokenizer, quiet_libraries
-from yeto.backends.serving import stop_token_notes
+from yeto.backends.serving import _check_text_files, stop_token_notes
 from yeto.errors import YetoError
 from yeto.learner import targets
 from yeto.learner._inheritance import check_with_files
@@ -74,6 +74,7 @@ def check_model(options: Options) -> CheckedModel:
     if options.untie and (warning := _core._untied_head_warning(base.config.get("model_type", ""))):
         notes.append(warning)
     tokenizer = load_tokenizer(base, options.trains_vocabulary, config)
+    _check_text_files(base)
     return CheckedModel(base, config, tokenizer, chosen, notes + _tensor_notes(options, base))
 
 

@@ -106,14 +106,6 @@ std::string trimmed(const std::string& text) {
 
 }  // namespace
 
-std::string shell_word(std::string_view text) {
-  std::string out = "'";
-  for (const char c : text) {
-    out += c == '\'' ? std::string("'\"'\"'") : std::string(1, c);
-  }
-  return out + "'";
-}
-
 // The last word is the host.
 std::vector<std::string> HostProvider::ssh(const std::string& host) const {
   std::vector<std::string> out = {

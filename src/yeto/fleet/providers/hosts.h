@@ -7,12 +7,10 @@
 #include <atomic>
 
 #include "yeto/base/capture.h"
+#include "yeto/base/shell.h"
 #include "yeto/fleet/rent/provider.h"
 
 namespace yeto::fleet {
-
-// One word for sh.
-std::string shell_word(std::string_view text);
 
 class HostProvider : public Provider {
  public:

@@ -4,6 +4,7 @@
 #include <set>
 
 #include "yeto/base/format.h"
+#include "yeto/base/shell.h"
 #include "yeto/config/config.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/conflicts.h"
@@ -275,8 +276,6 @@ std::string rl_traffic_text(const RlFigures& rl) {
 // The command that starts the plan. After a search it searches again, so that the run gets the
 // substitutes, and a fleet that suits the data that the user adds.
 std::string launch_line(const ShapeAnswer& answer) {
-  constexpr std::string_view kPlain =
-      "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-+=.,:/@%";
   FlagValues flags = without_unused_rental_flags(answer.asked);
   for (const auto& [flag, value] : flags.has("gpu") ? answer.picks : FlagTexts()) {
     flags.set(flag, {value, "", "rule"});
@@ -284,11 +283,7 @@ std::string launch_line(const ShapeAnswer& answer) {
   const std::optional<RlFigures>& rl = answer.plan.figures.rl;
   std::string out = "yeto launch";
   for (const std::string& word : config::launch_arguments(flags)) {
-    std::string quoted = "'";
-    for (const char c : word) {
-      quoted += c == '\'' ? std::string("'\\''") : std::string(1, c);
-    }
-    out += " " + (word.find_first_not_of(kPlain) == word.npos ? word : quoted + "'");
+    out += " " + shell_quote(word);
   }
   const bool rewarded = !rl || flags.has("reward-function") || flags.has("rl-env") ||
                         flags.has("teacher") || flags.has("custom-agent-function-path");
