@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 from shared.clouds.rented_fleet import DOUBLE, JOB, LAUNCH, cloud, machines
+from shared.releases import stored_files
 from shared.runs.cli_fakes import until
 from shared.runs.lab import ENDLESS, Lab, kill_all, lab, processes_with
 
@@ -32,6 +33,19 @@ def test_an_image_is_used_or_the_launch_says_where_it_is_not(lab: Lab, cloud: Pa
     assert ["image=mine" in json.dumps(one["offers"]) for one in islands] == [True, *[False] * 3]
     unused = re.findall(r"--learner-image is not used for island (\d) on (\w+)", done.stdout)
     assert unused == [("1", "lambda"), ("2", "aws"), ("3", "verda")]
+
+
+def test_the_disk_of_a_branch_has_space_for_a_copy_of_the_model(lab: Lab, cloud: Path) -> None:
+    def disk_gb(*flags: str) -> int:
+        job = ("--model=llama31-8b", "--data=rows.jsonl", "--gpu=aws:8xh100", "--offline")
+        done = lab("launch", *job, "--dry-run", *flags)
+        assert done.returncode == 0, done.stderr
+        return int(re.findall(r"disk=(\d+)", done.stdout)[0])
+
+    branch = f"--branch-from={stored_files('cdee151') / 'adapter'}"
+    assert disk_gb(branch) == disk_gb() + 16
+    assert disk_gb(branch, "--dtype=fp32") == disk_gb() + 32
+    assert disk_gb(branch, "--disk-size=200") == 200
 
 
 def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> None:

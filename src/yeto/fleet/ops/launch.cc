@@ -365,6 +365,7 @@ Outcome<Launch> prepare_run(config::ParsedLine line, const Context& context) {
   std::ranges::copy(launch.check.warnings, std::back_inserter(launch.notes));
   pin_sources(record.flags, launch.check);
   allow_for_images(record);
+  YETO_TRY(allow_for_parent(record));
   size_estimate(launch);
   if (config::exchanges_gradients(record.flags)) {
     warn_of_small_batch(launch);

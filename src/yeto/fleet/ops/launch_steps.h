@@ -70,6 +70,8 @@ std::vector<FlagError> machine_conflicts(FlagValues& flags);
 Checked place_islands(Launch& launch, const Context& context);
 // Adds disk space and set-up time for the images that the learner's check has found.
 void allow_for_images(RunRecord& record);
+// Grows automatic disks by what a branch stores. Call it after find_parent.
+Status allow_for_parent(RunRecord& record);
 // The parts of place_islands that need neither files nor the network.
 Checked arrange_islands(Launch& launch, const ChosenFleet& chosen);
 Status arrange_nodes(Launch& launch);

@@ -444,21 +444,14 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
   return Unit{};
 }
 
-}  // namespace
-
-void allow_for_images(RunRecord& record) {
+// Sizes that the user has given stay.
+void grow_disks(RunRecord& record, double bytes) {
   FlagValues& flags = record.flags;
-  const auto bytes = number_in(try_parse_json(record.check_json), "image_cache_bytes");
-  if (!bytes || !costs_money(record)) {
-    return;
-  }
-  allow_time_to_fetch(flags, *bytes);
   if (flags.given("disk-size")) {
     return;
   }
-  // The download, the token cache's copy of each image, and another one while that is written.
   const auto grown = [&](const std::string& gb) {
-    return strf("{:.0f}", number_of(gb).value_or(0) + 3 * *bytes / 1e9);
+    return strf("{:.0f}", number_of(gb).value_or(0) + bytes / 1e9);
   };
   set_by_rule(flags, "disk-size", grown(flags.text("disk-size")));
   for (auto& [seat, offers] : record.offers) {
@@ -469,6 +462,42 @@ void allow_for_images(RunRecord& record) {
       }
     }
   }
+}
+
+}  // namespace
+
+void allow_for_images(RunRecord& record) {
+  FlagValues& flags = record.flags;
+  const auto bytes = number_in(try_parse_json(record.check_json), "image_cache_bytes");
+  if (!bytes || !costs_money(record)) {
+    return;
+  }
+  allow_time_to_fetch(flags, *bytes);
+  // The download, the token cache's copy of each image, and another one while that is written.
+  grow_disks(record, 3 * *bytes);
+}
+
+Status allow_for_parent(RunRecord& record) {
+  const FlagValues& flags = record.flags;
+  if (!flags.has("resume-from") || !costs_money(record) || config::is_diffusion(flags) ||
+      !config::recipe_has(flags, Behavior::kWholeParent)) {
+    return Unit{};
+  }
+  // An adapter may be stored in 16 bits. The snapshot of a branch has its parent in fp32.
+  const std::filesystem::path parent = flags.text("resume-from");
+  const auto fp32_bytes = static_cast<double>(2 * size_of(parent / artifact::kAdapterWeights) +
+                                              size_of(parent / "parent.bin"));
+  if (fp32_bytes == 0) {
+    return Unit{};
+  }
+  // Merging the frozen tensors may rewrite every weight file.
+  YETO_ASSIGN(const Workload workload, workload_of(flags));
+  const double start_model = (workload.dtype == "fp32" ? 4 : 2) * workload.model.parameters;
+  constexpr double kCopiesPerSnapshot = 4;  // The parent's values, trained ones and two moments.
+  constexpr double kOtherCopies = 4;  // The parent, the merge's input, the result and its export.
+  const double snapshots = flags.number("snapshot-keep") + 1;
+  grow_disks(record, start_model + (snapshots * kCopiesPerSnapshot + kOtherCopies) * fp32_bytes);
+  return Unit{};
 }
 
 std::vector<Slot> machines_for(const RunRecord& record, int seat) {

@@ -101,6 +101,7 @@ Checked change_fleet(const FlagValues& given, Launch& launch, const Context& con
   YETO_TRY(place_islands(launch, context));
   if (sizes_disks) {
     allow_for_images(record);
+    YETO_TRY(allow_for_parent(record));
   }
   take("branch-from", before.flags);
   // The planner may choose how a new run trains and merges, but not this one.
