@@ -63,8 +63,8 @@ def _write(base: BaseFolder, inherited: Inheritance, dtype: str, scratch: Path) 
     _write_index(part)
 
     merged = scratch / "merged"
-    command = [sys.executable, "-m", "yeto", "merge", f"--adapter={adapter}", f"--base={part}"]
-    command += [f"--out={merged}", f"--dtype={dtype}", "--allow-unchanged"]
+    command = [sys.executable, "-P", "-m", "yeto", "merge", f"--adapter={adapter}"]
+    command += [f"--base={part}", f"--out={merged}", f"--dtype={dtype}", "--allow-unchanged"]
     done = subprocess.run(command, capture_output=True, text=True, errors="replace")
     if done.returncode != 0:
         what = "the parent's frozen tensors cannot be merged into the model"

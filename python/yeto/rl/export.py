@@ -334,7 +334,7 @@ def _frozen_base(flags: argparse.Namespace) -> list[str]:
 
 
 def _run_yeto(*arguments: str) -> None:
-    command = [sys.executable, "-m", "yeto", *arguments]
+    command = [sys.executable, "-P", "-m", "yeto", *arguments]
     done = subprocess.run(command, stdout=subprocess.DEVNULL)
     if done.returncode != 0:  # It has said why on stderr.
         raise SystemExit(done.returncode)

@@ -26,7 +26,8 @@ class Weights:
 
 async def merge_adapter(settings: Settings, adapter: Path, out: Path) -> None:
     """Writes the base model with the adapter merged into it, in the engine's precision."""
-    command = [sys.executable, "-m", "yeto", "merge", f"--adapter={adapter}", f"--out={out}"]
+    command = [sys.executable, "-P", "-m", "yeto", "merge"]
+    command += [f"--adapter={adapter}", f"--out={out}"]
     command += [f"--base={settings.base}", f"--dtype={DTYPES[settings.dtype]}"]
     command += ["--allow-unchanged"]  # Policy version 0 is the base model.
     log = out.parent / "merge.log"

@@ -73,7 +73,8 @@ class ServableWeights:
 
     def _merge(self, adapter: Path, folder: Path) -> None:
         """`yeto merge` streams the base from its files, so it does not matter how it is sharded."""
-        command = [sys.executable, "-m", "yeto", "merge", f"--adapter={adapter}", f"--out={folder}"]
+        command = [sys.executable, "-P", "-m", "yeto", "merge"]
+        command += [f"--adapter={adapter}", f"--out={folder}"]
         command += [f"--base={self._base.path}", f"--dtype={_DTYPE_FLAGS[self.dtype]}"]
         command += ["--allow-unchanged"]  # Policy version 0 is the base model.
         done = subprocess.run(command, capture_output=True, text=True, errors="replace")
