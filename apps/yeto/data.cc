@@ -42,10 +42,11 @@ data::FlagTexts data_flags(const config::FlagValues& values) {
 }
 
 Result<data::BuildRecipe> build_recipe(config::FlagValues values) {
-  if (!values.has("branch-from") || !config::recipe_has(values, Behavior::kWholeParent)) {
+  if (!values.has("branch-from") || !lineage::uses_parent_files(values)) {
     return data::recipe_of(data_flags(values));
   }
   YETO_ASSIGN(const lineage::Parent parent, lineage::open_local_parent(values.text("branch-from")));
+  YETO_TRY(lineage::check_text_files(parent, values));
   lineage::inherit_data_flags(parent, values);
   YETO_ASSIGN(data::BuildRecipe recipe, data::recipe_of(data_flags(values)));
   recipe.parent = parent.folder.string();

@@ -33,6 +33,9 @@ bool is_learner_flag(const FlagSpec& flag) {
 }
 
 bool builds_token_cache(const FlagSpec& flag) {
+  if (flag.name == "base-tokenizer") {
+    return false;  // It chooses the folder from which the learner builds the cache.
+  }
   return !flag.selects_kind() && config::find_flag(config::kDataBuild, flag.name) != nullptr;
 }
 

@@ -73,6 +73,17 @@ def test_a_launch_keeps_the_template_and_both_results_can_be_resumed(lab):
     launch(lab, "b", base, *again, "--resume-from=child")
 
 
+def test_a_branch_with_its_own_template_argument_can_be_resumed(lab):
+    lab.use_torch()
+    base, parent = make_parent(lab.folder, "plain", 2)
+    config = json.loads((parent / "adapter_config.json").read_text())
+    own = ["--gpu=local:1xcpu", "--template-arg=tone=grim", "--lora-r=4"]
+    own += [f"--lora-alpha={config['lora_alpha']}"]
+    own += [f"--lora-targets={','.join(config['target_modules'])}"]
+    launch(lab, "child", base, *own, f"--branch-from={parent}")
+    launch(lab, "again", base, *own, "--resume-from=child", "--allow-weights-only")
+
+
 @pytest.mark.parametrize(
     ("backend", "kind"),
     [("native", "new_rows"), ("verl", "rows"), ("miles", "experts")],

@@ -36,6 +36,8 @@ from shared.models.vision_fixtures import make_vision_model
 from shared.releases import stored_files
 from shared.training.scripted_island import handlers
 
+from yeto._inference.models import Models
+from yeto._inference.request import Request
 from yeto.errors import YetoError
 from yeto.learner.base import open_model
 from yeto.learner.cli import main, run_check
@@ -44,6 +46,7 @@ from yeto.learner.reference import starting_adapter
 from yeto.learner.snapshot import State
 from yeto.learner.stop_rows import inherited_rows
 from yeto.tasks.causal_lm.model import load_adapted
+from yeto.text.processor import ImageProcessor
 
 __all__ = ["handlers"]  # a fixture
 MLX = "--island-backend=mlx"
@@ -61,15 +64,20 @@ def branch(base, parent, *flags, name="child"):
     return out
 
 
-def expect_first_logits(base, parent, ids, out):
+def first_model(options, parent):
     """The values are those that an island starts with, and takes as its reference."""
-    options = parse([*learner_flags(base, out), f"--branch-from={parent}"])
     opened = open_model(options, fetch_weights=True)
     ours = load_adapted(options, opened, token_ids=inherited_rows(options))
     stored = State(0, 0, {"params-0.safetensors": load_file(parent / WEIGHTS)}, {})
     ours.assign(starting_adapter(options, ours, stored))
+    return ours.model.eval()
+
+
+def expect_first_logits(base, parent, ids, out):
+    options = parse([*learner_flags(base, out), f"--branch-from={parent}"])
+    ours = first_model(options, parent)
     expected = open_with_peft(base, parent)(ids).logits
-    torch.testing.assert_close(ours.model.eval()(ids).logits, expected, rtol=1e-4, atol=1e-4)
+    torch.testing.assert_close(ours(ids).logits, expected, rtol=1e-4, atol=1e-4)
 
 
 @cases(KINDS, range(4), quick=[(kind, at % 4) for at, kind in enumerate(KINDS)])
@@ -149,6 +157,53 @@ def test_the_preview_shows_the_parents_template(tmp_path):
     line = [YETO, "data", "preview", f"--model={base}", data_flags(tmp_path)[0]]
     shown = subprocess.check_output([*line, f"--branch-from={parent}"], text=True)
     assert "Rules: dry" in shown
+    line += [f"--branch-from={parent}", "--base-tokenizer"]
+    assert "Rules:" not in subprocess.check_output(line, text=True)
+
+
+def test_a_template_that_the_manifest_does_not_list_is_refused(tmp_path):
+    base = stored_files("cdee151") / "model"
+    parent = shutil.copytree(stored_files("cdee151") / "adapter", tmp_path / "parent")
+    added = "additional_chat_templates/default.jinja"
+    (parent / added).parent.mkdir()
+    (parent / added).write_text(TEMPLATE)
+    flags = [f"--model={base}", data_flags(tmp_path)[0], f"--branch-from={parent}"]
+    for command in (["data", "preview"], ["launch", "--gpu=local:1xcpu", "--dry-run"]):
+        done = subprocess.run([YETO, *command, *flags], capture_output=True, text=True)
+        assert done.returncode != 0 and f"does not list {added}" in done.stderr
+    for unread in ("--base-tokenizer", "--recipe-version=3"):
+        assert parse([*flags, "--check", unread]).resume_from
+    merge = [YETO, "merge", f"--adapter={parent}", f"--base={base}", f"--out={tmp_path}/merged"]
+    assert f"{added} is used" in subprocess.check_output(merge, stderr=subprocess.STDOUT, text=True)
+
+
+@cases(["table_lora", "new_rows"], [1], quick=[("table_lora", 1)])
+def test_frozen_tensors_work_in_bf16(tmp_path, kind, seed):
+    wide, parent = make_parent(tmp_path, kind, seed)
+    base = shutil.copytree(wide, tmp_path / "bf16", ignore=shutil.ignore_patterns("model*"))
+    open_published(wide).to(torch.bfloat16).save_pretrained(base)
+    child = branch(base, parent, "--dtype=bf16")
+    losses = heldout_losses(child)
+    for when, adapter in (("before", parent), ("after", child / "adapter")):
+        assert losses[when] == pytest.approx(peft_loss(base, adapter).expected, abs=0.02)
+    before, after = load_file(parent / WEIGHTS), load_file(child / "adapter" / WEIGHTS)
+    frozen = [name for name in before if "embed_tokens" in name and "_delta" not in name]
+    assert frozen and all(torch.equal(before[name], after[name]) for name in frozen)
+
+    # One loss could agree by chance, so the logits are compared too.
+    options = parse([*learner_flags(base, child), f"--branch-from={parent}", "--dtype=bf16"])
+    ours = first_model(options, parent)
+    assert ours.get_input_embeddings().weight.dtype == torch.bfloat16
+    ids = chat_ids(parent)
+    expected = open_with_peft(base, parent)(ids).logits
+    assert (ours(ids).logits - expected).norm() < 0.03 * expected.norm()
+
+
+def test_merging_frozen_tensors_imports_nothing_from_the_working_folder(tmp_path, monkeypatch):
+    base, parent = make_parent(tmp_path, "norms", 2)
+    (tmp_path / "yeto.py").write_text("raise SystemExit(1)")
+    monkeypatch.chdir(tmp_path)
+    expect_first_logits(base, parent, chat_ids(parent), tmp_path / "out")
 
 
 def image_flags(base, out, pairs=False):
@@ -208,6 +263,34 @@ def test_yetos_vision_adapter_and_image_size_are_kept_without_flags(tmp_path):
         assert image_loss(base, parent, result).expected == small
 
 
+def qwen_parent(folder, tokens):
+    """A base with Qwen's own limit, and a PEFT adapter with a limit of `tokens`."""
+    base, parent = make_vision_model(folder / "base", "qwen3_vl"), folder / "parent"
+    save_random_adapter(open_published(base), {"target_modules": ["q_proj"]}, parent)
+    config = json.loads((base / "preprocessor_config.json").read_text())
+    for place, limit in ((base, 16384), (parent, tokens)):
+        config["size"]["longest_edge"] = 16 * limit
+        (place / "preprocessor_config.json").write_text(json.dumps(config))
+    return base, parent
+
+
+@VARIANT
+def test_the_check_says_how_to_keep_the_large_images_of_a_peft_adapter(tmp_path):
+    base, parent = qwen_parent(tmp_path, 1600)
+    line = [*image_flags(base, tmp_path / "out"), f"--branch-from={parent}", "--check"]
+    assert "pass --image-max-tokens 1600" in run_check(parse(line))
+    kept = parse([*line, "--image-max-tokens=1600"])
+    assert "parent's processor" not in run_check(kept)
+    folder = open_model(kept, fetch_weights=False).path
+    assert ImageProcessor(folder, 1600).tokens((320, 320)) == 1600
+
+
+def test_eval_uses_the_image_size_of_a_peft_adapter(tmp_path):
+    base, parent = qwen_parent(tmp_path, 4)
+    request = Request("eval", [], str(parent), "table", "cpu", "hf", 128, base=str(base))
+    assert ImageProcessor(Models(request, tmp_path).text.path).tokens((32, 32)) == 4
+
+
 @pytest.mark.parametrize("backend", ["torch", "mlx", "megatron"])
 @pytest.mark.parametrize("other", [{"num_hidden_layers": 1}, {"intermediate_size": 40}])
 def test_the_check_refuses_an_adapter_of_another_model(tmp_path, backend, other):
@@ -245,3 +328,8 @@ def test_what_would_change_the_parent_is_refused(tmp_path):
     path = parent / "adapter_config.json"
     path.write_text(json.dumps(json.loads(path.read_text()) | {"init_lora_weights": "pissa"}))
     expect_refusal("changed the base model", start)
+    line = [*learner_flags(base, tmp_path / "out"), start]
+    with pytest.raises(YetoError) as caught:
+        parse(line)
+    assert "--recipe-version 3" in caught.value.hint
+    assert parse([*line, "--recipe-version=3"]).resume_from

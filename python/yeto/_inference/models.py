@@ -21,6 +21,7 @@ from yeto.rl.engines import ENGINES, Pool, check_engine, memory, open_pool
 from yeto.rl.engines.settings import ModelFacts, Settings, engine_environment
 from yeto.rl.engines.weights import DTYPES
 from yeto.rl.ports import Policy, Sampling
+from yeto.text._parent_files import with_parent_files
 from yeto.text.processor import ImageProcessor
 from yeto.text.tokenizer import open_tokenizer
 
@@ -53,9 +54,11 @@ class Models:
         self.result = open_result(request.result)
         self.options = learner_options(request, self.result.recipe)
         own = self._side("result", self.result)
-        folder = self.result.text_folder(own.model.path, scratch / "tokenizer")
-        self.text = replace(own.model, path=folder)
         recipe = self.options.recipe
+        folder = own.model.path
+        if own.adapter:
+            folder = with_parent_files(folder, own.adapter.folder, recipe.get("image_max_tokens"))
+        self.text = replace(own.model, path=folder)
         path = recipe.get("chat_template")
         self.template = Path(path).read_text(encoding="utf-8") if path else None
         self.template_args = dict(map(template_arg, recipe.get("template_arg", ())))

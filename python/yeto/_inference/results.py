@@ -14,7 +14,7 @@ from yeto._inference.request import Request
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder, open_base
 from yeto.learner.options import Options, parse
-from yeto.text.tokenizer import FILES, TEMPLATE_FOLDER, optional_json
+from yeto.text.tokenizer import optional_json
 
 _MANIFEST = "yeto_manifest.json"
 # None of these may name code or a file, because a manifest can come from anyone.
@@ -74,20 +74,6 @@ class Result:
             if record["run_id"] == run["id"] and Path(path).is_dir():
                 return path, None
         return "", None
-
-    def text_folder(self, model: Path, folder: Path) -> Path:
-        """A model folder with the delivered tokenizer, templates and stop tokens. For an adapter
-        it is made in `folder`, of links."""
-        if not self.adapter:
-            return model
-        files = {path.name: path for path in model.iterdir()}
-        if optional_json(self.folder / "tokenizer_config.json").get("chat_template"):
-            files = {name: path for name, path in files.items() if "chat_template" not in name}
-        own = (self.folder / name for name in (*FILES, TEMPLATE_FOLDER, "generation_config.json"))
-        folder.mkdir()
-        for name, path in (files | {one.name: one for one in own if one.exists()}).items():
-            (folder / name).symlink_to(path.absolute())
-        return folder
 
 
 def learner_options(request: Request, recipe: dict[str, Any]) -> Options:

@@ -18,6 +18,7 @@ from yeto.learner import targets
 from yeto.learner.options import Options
 from yeto.learner.tensor_file import StoredTensor, read_header
 from yeto.text._parent_files import cache_draft, cache_root, keep_draft
+from yeto.text.processor import _default_limit_warnings
 from yeto.text.tokenizer import file_digest, optional_json
 
 CONFIG = "adapter_config.json"
@@ -111,6 +112,16 @@ def find_parent(options: Options) -> Parent | None:
     if not options.out_dir:
         return None
     return _from_snapshots(Path(options.out_dir, "snapshots").glob("step-" + "[0-9]" * 9))
+
+
+def image_size_warnings(options: Options, model: Path) -> list[str]:
+    """For a run with images. Only another trainer's adapter can have seen larger ones."""
+    parent = find_parent(options)
+    if parent is None or options.base_tokenizer or "image_max_tokens" in options.recipe:
+        return []
+    if not parent.is_whole or optional_json(parent.folder / "yeto_manifest.json").get("recipe"):
+        return []
+    return _default_limit_warnings(model)
 
 
 def module_of(name: str) -> str:

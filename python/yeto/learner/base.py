@@ -116,7 +116,9 @@ def _as_parent_saw_it(base: BaseFolder, options: Options) -> BaseFolder:
         return base
     path = base.path
     if not options.base_tokenizer:
-        path = with_parent_files(path, parent.folder, options.recipe.get("image_max_tokens"))
+        tokens = options.recipe.get("image_max_tokens")
+        arguments = options.recipe.get("template_arg", ())
+        path = with_parent_files(path, parent.folder, tokens, arguments)
     rows = parent.vocabulary(base.vocabulary) if base.vocabulary else None
     return replace(base, path=path, origin=base, parent_vocabulary=rows)
 

@@ -5,6 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from yeto.learner._parent import image_size_warnings
 from yeto.learner.base import BaseFolder
 from yeto.learner.context import fit_context
 from yeto.learner.dataset import check_share, open_dataset, plan
@@ -77,6 +78,7 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
     if data.images:
         findings["image_cache_bytes"] = size = Path(data.summary["cache"]).stat().st_size
         findings["warnings"] += _image_warnings(data.summary, lengths, size)
+        findings["warnings"] += image_size_warnings(options, base.path)
     if options.resume_from is not None:  # launch compares this with the parent's manifest
         findings["recipe"] = {
             **trained_by(options),

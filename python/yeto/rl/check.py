@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.learner._parent import image_size_warnings
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.capabilities import require
 from yeto.learner.log import log
@@ -165,6 +166,8 @@ def _findings(options: Options) -> dict[str, Any]:
     if tokens := prompts.image_tokens_max:  # For the planner. A group shares its prompt.
         group = tokens + options.n_samples_per_prompt * options.rollout_max_response_len
         findings |= {"image_tokens_max": tokens, "image_share": tokens / group}
+        for warning in image_size_warnings(options, base.path):
+            log.warning(warning)
     if teacher is not None:
         findings["teacher_revision"] = teacher.revision
         findings["teacher_digest"] = teacher.revision or teacher.digest()

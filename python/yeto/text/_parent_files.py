@@ -6,7 +6,7 @@ import hashlib
 import os
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -22,20 +22,27 @@ from yeto.text.tokenizer import (
 )
 
 
-def with_parent_files(model: Path, parent: Path, image_max_tokens: int | str | None) -> Path:
+def with_parent_files(
+    model: Path, parent: Path, image_max_tokens: int | str | None, template_args: Iterable[str] = ()
+) -> Path:
     """A cached folder that has the adapter's text files, and links to the model's other files; or
-    `model` if the adapter changes nothing. Raises YetoError."""
-    if not any((parent / name).exists() for name in (*FILES, *PROCESSOR_FILES, *CONFIGS)):
+    `model` if the adapter changes nothing. Raises YetoError.
+
+    A run's `template_args` (NAME=VALUE) become defaults here already. So it trains with the text
+    that it delivers, and --resume-from finds the same digests.
+    """
+    text_files = (*FILES, TEMPLATE_FOLDER, *PROCESSOR_FILES, *CONFIGS)
+    if not any((parent / name).exists() for name in text_files):
         return model
     recipe = optional_json(parent / "yeto_manifest.json").get("recipe") or {}
+    arguments = recipe.get("template_arg") or []
+    arguments += sorted(template_args, key=lambda word: word.partition("=")[0])
     with cache_draft() as draft:
         try:
-            _core._write_text_files(
-                str(parent), str(model), str(draft), recipe.get("template_arg") or []
-            )
+            _core._write_text_files(str(parent), str(model), str(draft), arguments)
         except _core.ArtifactError as error:
-            what = "the parent's tokenizer files cannot be read"
-            hint = "repair them, or pass --base-tokenizer to use the model's"
+            what = "the adapter's tokenizer files cannot be read"
+            hint = "repair them; a branch can use the model's with --base-tokenizer"
             raise YetoError("E_MODEL", what, str(error).strip(), hint) from error
         if image_max_tokens and str(image_max_tokens) != recipe.get("image_max_tokens"):
             for path in model.glob("*processor_config.json"):  # The flag can only lower a limit.
@@ -66,7 +73,7 @@ def cache_draft() -> Iterator[Path]:
             draft.mkdir()
             yield draft
     except OSError as error:
-        what = f"the parent's files cannot be cached: {error.strerror}"
+        what = f"the adapter's files cannot be cached: {error.strerror}"
         hint = "free disk space, or set YETO_HOME to a writable folder"
         raise YetoError("E_IO", what, str(cache_root()), hint) from error
 

@@ -46,6 +46,10 @@ class _Family(ABC):
         """The settings with which an image has at most `tokens`, or else as few as possible."""
         return {}
 
+    def uncapped_tokens(self, processor: Any) -> int | None:
+        """The processor's own limit, if Yeto's default is lower."""
+        return None
+
     @abstractmethod
     def layout(self, processor: Any, size: Size) -> dict[str, Any]:
         """What `replace_image_token` reads of the image processor's output."""
@@ -65,6 +69,11 @@ class _Qwen(_Family):
         area = (tokens or _QWEN_TOKENS) * (images.patch_size * images.merge_size) ** 2
         # Despite their names, both are numbers of pixels.
         return {"size": {k: min(images.size[k], area) for k in ("shortest_edge", "longest_edge")}}
+
+    def uncapped_tokens(self, processor: Any) -> int | None:
+        images = processor.image_processor
+        tokens = images.size["longest_edge"] / (images.patch_size * images.merge_size) ** 2
+        return math.ceil(tokens) if tokens > _QWEN_TOKENS else None
 
     def layout(self, processor: Any, size: Size) -> dict[str, Any]:
         import numpy as np
@@ -234,6 +243,18 @@ class ImageProcessor:
     def _changed(self, config: dict[str, Any]) -> dict[str, Any]:
         older = ("min_pixels", "max_pixels")  # They would win over Qwen's "size".
         return {key: config[key] for key in config if key not in older} | self.overrides
+
+
+def _default_limit_warnings(folder: Path) -> list[str]:
+    """Says if the default limit makes images smaller than the parent's processor in `folder`."""
+    family = _family_of(folder)
+    tokens = family.uncapped_tokens(_load(folder, family))
+    if tokens is None:
+        return []
+    return [
+        f"the parent's processor allows {tokens:,} tokens per image, but this run scales images "
+        f"down to at most {_QWEN_TOKENS:,}; pass --image-max-tokens {tokens} to keep that size"
+    ]
 
 
 def _write_edited(original: Path, config: dict[str, Any], folder: Path) -> None:

@@ -6,6 +6,7 @@
 #include "yeto/adapter/base_model.h"
 #include "yeto/adapter/merge.h"
 #include "yeto/adapter/stop_token.h"
+#include "yeto/adapter/text_files.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/pipeline.h"
 #include "yeto/artifact/trained.h"
@@ -138,7 +139,8 @@ void add_notes(MergeJob& job) {
 
 // The result names its adapter by the manifest's digest. Not by check_files: a folder of the Hub's
 // cache is made of links.
-Status check_unchanged(const fs::path& folder, const artifact::Manifest& manifest) {
+Status check_unchanged(const fs::path& folder, const artifact::Manifest& manifest,
+                       std::vector<std::string>& notes) {
   if (!fs::exists(folder / artifact::kManifestName)) {
     return Unit{};  // its digests were taken just now
   }
@@ -152,13 +154,17 @@ Status check_unchanged(const fs::path& folder, const artifact::Manifest& manifes
                        artifact::kManifestName));
     }
   }
+  YETO_ASSIGN(const std::vector<std::string> unlisted, unlisted_text_files(folder));
+  for (const std::string& name : unlisted) {
+    notes.push_back(strf("{} is used, although the manifest does not list it", name));
+  }
   return Unit{};
 }
 
 Status plan_adapter_merge(const MergeOptions& options, MergeJob& job) {
   YETO_ASSIGN(job.adapter, open_adapter(options.adapter));
   YETO_ASSIGN(const artifact::Manifest trained, artifact::read_adapter_manifest(options.adapter));
-  YETO_TRY(check_unchanged(options.adapter, trained));
+  YETO_TRY(check_unchanged(options.adapter, trained, job.notes));
   job.manifest = artifact::child_of(trained, "merge");
   const std::string place =
       options.base.empty() ? own_base(job.adapter.config, trained.base) : options.base;
@@ -214,7 +220,7 @@ Status plan_model_copy(const MergeOptions& options, MergeJob& job) {
   artifact::Manifest trained;
   if (fs::exists(options.adapter / artifact::kManifestName)) {
     YETO_ASSIGN(trained, artifact::read_manifest(options.adapter));
-    YETO_TRY(check_unchanged(options.adapter, trained));
+    YETO_TRY(check_unchanged(options.adapter, trained, job.notes));
     job.manifest = artifact::child_of(trained, "merge");
   }
   job.manifest.merge.emplace();

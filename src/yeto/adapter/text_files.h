@@ -8,6 +8,7 @@
 #include <span>
 #include <string>
 #include <string_view>
+#include <vector>
 
 #include "yeto/base/result.h"
 
@@ -35,6 +36,9 @@ struct TextFiles {
   // Changes only the bytes of members that differ. Creates no file for an empty object.
   void edit(const std::string& name, std::string_view wanted);
 };
+
+// The text files in `folder` that its manifest does not list; none if it has no manifest.
+Result<std::vector<std::string>> unlisted_text_files(const std::filesystem::path& folder);
 
 // Each of these changes the base's `files` where `trained` means something else.
 // The vocabulary, added and named tokens, BOS rule and class. `trained_on_file` says that the ids

@@ -17,6 +17,12 @@ using CanTrain = std::function<bool(const config::FlagValues&)>;
 // adapter; kModel for an adapter that Yeto cannot compute.
 Status inherit_flags(const Parent& parent, const CanTrain& can_train, config::FlagValues& flags);
 
+// Whether a run with these flags takes its parent's tokenizer, template and image size.
+bool uses_parent_files(const config::FlagValues& flags);
+
+// kDamaged if the run would read a file that the adapter's manifest does not list.
+Status check_text_files(const Parent& parent, const config::FlagValues& flags);
+
 // Only the template's arguments and the image size. Given values stay.
 void inherit_data_flags(const Parent& parent, config::FlagValues& flags);
 

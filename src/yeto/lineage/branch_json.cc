@@ -7,6 +7,7 @@
 
 #include "yeto/adapter/peft_adapter.h"
 #include "yeto/adapter/tensor_names.h"
+#include "yeto/adapter/text_files.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
@@ -107,6 +108,11 @@ class FlagInheritance {
     if (!peft) {
       Error error = peft.error();
       error.what = "a run can start only from an adapter that Yeto can merge: " + error.what;
+      if (error.code == ErrorCode::kModel) {
+        error.hint += error.hint.empty() ? "" : "; ";
+        error.hint +=
+            "--recipe-version 3 skips this check, but the run may then start as a different model";
+      }
       return fail(error);
     }
     YETO_TRY(take_targets(*peft));
@@ -307,12 +313,30 @@ Status inherit_flags(const Parent& parent, const CanTrain& can_train, FlagValues
                 parent.folder.string(),
                 "merge the adapter with yeto merge and pass the result as --model");
   }
+  YETO_TRY(check_text_files(parent, flags));
   inherit_data_flags(parent, flags);
   return FlagInheritance(parent, can_train, flags).run();
 }
 
+bool uses_parent_files(const FlagValues& flags) {
+  return config::recipe_has(flags, Behavior::kWholeParent) && !flags.on("base-tokenizer");
+}
+
+Status check_text_files(const Parent& parent, const FlagValues& flags) {
+  if (!uses_parent_files(flags) || config::is_diffusion(flags)) {
+    return Unit{};
+  }
+  YETO_ASSIGN(const auto names, adapter::unlisted_text_files(parent.folder));
+  if (!names.empty()) {
+    return fail(ErrorCode::kDamaged, strf("the adapter's manifest does not list {}", names.front()),
+                parent.folder.string(),
+                "remove that file; to train with another template, pass --chat-template");
+  }
+  return Unit{};
+}
+
 void inherit_data_flags(const Parent& parent, FlagValues& flags) {
-  if (flags.on("base-tokenizer") || !config::recipe_has(flags, Behavior::kWholeParent)) {
+  if (!uses_parent_files(flags)) {
     return;
   }
   if (config::is_diffusion(flags)) {

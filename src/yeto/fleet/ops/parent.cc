@@ -100,8 +100,7 @@ Result<std::string> import_lora_file(Launch& launch, const std::string& place,
 }
 
 bool keeps_template(const FlagValues& flags) {
-  return config::recipe_has(flags, Behavior::kWholeParent) && !flags.has("chat-template") &&
-         !flags.on("base-tokenizer");
+  return lineage::uses_parent_files(flags) && !flags.has("chat-template");
 }
 
 void add_merges(const FlagValues& flags, lineage::Recipe& recipe) {
@@ -226,6 +225,9 @@ Status find_parent(Launch& launch, const Registry& registry) {
   if (!branch && !is_foreign && !out.parent.snapshot && !config::is_diffusion(flags) &&
       !told_by(out.parent, "parent_tokenizer")) {
     set_by_rule(flags, "base-tokenizer", "true");
+  }
+  if (!branch) {
+    YETO_TRY(lineage::check_text_files(out.parent, flags));
   }
   // A rented fleet has been priced for weights by now, so there the user has to name the exchange.
   if (!branch && told_by(out.parent, "exchange") == "\"gradients\"" && !launch.estimate &&
