@@ -8,6 +8,7 @@
 #include <atomic>
 #include <cstdio>
 #include <thread>
+#include <utility>
 
 #include "verbs.h"
 #include "yeto/adapter/merge_report.h"
@@ -96,9 +97,14 @@ ops::Outcome<int> run_merge(const VerbLine& line) {
     if (prompts > 0) {
       YETO_ASSIGN(report.check, adapter::check_logits(python, job, options, prompts));
     }
-    if (report.gguf) {
-      YETO_TRY(check_verdict(report));
-      YETO_ASSIGN(report.gguf, adapter::write_gguf(*report.gguf, gguf));
+    // A model that failed --check is not converted.
+    const std::optional<adapter::GgufReport> planned = std::exchange(report.gguf, std::nullopt);
+    if (planned && check_verdict(report)) {
+      Result<adapter::GgufReport> written = adapter::write_gguf(*planned, gguf);
+      if (!written && !line.json) {
+        print_answer(merge_text(job, report));
+      }
+      YETO_ASSIGN(report.gguf, std::move(written));
     }
   }
   print_answer(line.json ? merge_json(job, report) : merge_text(job, report));

@@ -37,6 +37,15 @@ def trained(tmp_path_factory):
     return Served(base, adapter=adapter)
 
 
+def path_with_server_flags(folder, flags):
+    """A PATH whose llama-server gets more flags."""
+    server = folder / "llama-server"
+    real = conda_programs("llama.cpp") / server.name
+    server.write_text(f'#!/bin/sh\nexec {real} "$@" {flags}\n')
+    server.chmod(0o755)
+    return f"{folder}:{llama_cpp_variables()['PATH']}"
+
+
 def test_llama_cpp_and_ollama_give_the_trained_answers(trained, tmp_path):
     gguf = merge(trained.adapter, tmp_path / "out", "--gguf=Q8_0")["gguf"]
     assert sorted(os.listdir(tmp_path / "out-gguf")) == ["Modelfile", "model-q8_0.gguf"]
@@ -79,14 +88,23 @@ def test_the_python_api_quantizes_a_whole_model(trained, tmp_path):
 def test_the_check_fails_if_llama_cpp_reads_the_model_differently(
     trained, tmp_path, override, problem
 ):
-    server = tmp_path / "llama-server"
-    real = conda_programs("llama.cpp") / server.name
-    server.write_text(f'#!/bin/sh\nexec {real} "$@" --override-kv {override}\n')
-    server.chmod(0o755)
-    path = f"{tmp_path}:{llama_cpp_variables()['PATH']}"
+    path = path_with_server_flags(tmp_path, f"--override-kv {override}")
     error = merge(trained.adapter, tmp_path / "out", "--gguf=f16", code=65, PATH=path)
     assert problem in error["what"]
     assert (tmp_path / "out-gguf/model-f16.gguf").exists()
+
+
+@slow
+def test_the_check_fails_if_a_small_update_is_lost(trained, tmp_path):
+    adapter = shutil.copytree(trained.adapter, tmp_path / "adapter")
+    (adapter / "yeto_manifest.json").unlink()
+    config = json.loads((adapter / "adapter_config.json").read_text())
+    (adapter / "adapter_config.json").write_text(json.dumps(config | {"lora_alpha": 1}))
+    base = merge(trained.model, tmp_path / "base", "--gguf=f16", "--gguf-check=0")["gguf"]
+    assert base["check"] is None
+    path = path_with_server_flags(tmp_path, f"-m {base['file']}")
+    error = merge(adapter, tmp_path / "out", "--gguf=q4_0", code=65, PATH=path)
+    assert "answers like the base model" in error["what"]
 
 
 @slow
@@ -112,6 +130,9 @@ def test_an_unsupported_model_stays_merged(tmp_path, architecture, problem):
     assert "does not support" in error["what"] and problem in error["what"]
     assert sorted(os.listdir(tmp_path)) == ["model", "out"]
     isolated(YETO, "verify", tmp_path / "out", "--deep")
+    assert f"yeto merge {tmp_path}/out --out NEW --gguf f16" in error["hint"][0]
+    retry = [YETO, "merge", tmp_path / "out", f"--out={tmp_path}/new", "--gguf=f16"]
+    assert "tensors copied" in isolated(*retry, code=65, **llama_cpp_variables())
 
 
 @pytest.mark.parametrize("dry_run", ["--dry-run", "--no-dry-run"])

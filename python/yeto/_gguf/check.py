@@ -41,7 +41,7 @@ def check_model(request: Request, report: Report) -> Check:
             if stop is not None and not server.stops_at(stop, prompts[0]):
                 hint = f"give llama-server --override-kv tokenizer.ggml.eos_token_id=int:{stop}"
                 raise _failure(request, f"llama.cpp does not stop at {stop_text}", hint)
-            answers = [server.answer(prompt, _ANSWER_TOKENS) for prompt in prompts]
+            answers = [server.answer(prompt, _ANSWER_TOKENS, chat.stop_ids) for prompt in prompts]
     except ToolError as error:
         hint = "use a llama-server that is as new as the converter"
         raise _failure(request, f"llama-server cannot run it: {error}", hint) from None
@@ -98,13 +98,9 @@ def _require_equal_ids(
 def _compare_answers(request: Request, answers: list[Answer], notes: list[str]) -> Agreement | None:
     from yeto._gguf.answers import agreement
 
-    answers = [answer for answer in answers if answer.tokens]
     needed = _BYTES_PER_PARAMETER * request.parameters
     if needed > host_bytes():
         notes.append(f"answers were not compared: that needs {needed / 1e9:.0f} GB of memory")
-        return None
-    if not answers:
-        notes.append("answers were not compared: llama-server gave no probabilities")
         return None
     try:
         found = agreement(request, answers)

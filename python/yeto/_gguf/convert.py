@@ -3,6 +3,7 @@
 
 import json
 import re
+import shlex
 from pathlib import Path
 
 from yeto._gguf.request import Request
@@ -62,7 +63,7 @@ def write_projector(request: Request, tools: Tools, file: Path) -> str:
         file.unlink(missing_ok=True)
         return f"the GGUF model takes only text: llama.cpp cannot convert its vision part ({error})"
     return (
-        "llama-server takes images with --mmproj, and resizes them by its own rules; "
+        "llama-server takes images with --mmproj, and prepares them by its own rules; "
         "the check and the Modelfile cover only text"
     )
 
@@ -84,8 +85,9 @@ def conversion_error(request: Request, tools: Tools, error: ToolError) -> YetoEr
         what = "this llama.cpp does not support the model's tokenizer"
     else:
         what = f"llama.cpp could not convert the model: {error}"
+    retry = ["yeto", "merge", request.merged, "--out", "NEW", "--gguf", request.type]
     hint = (
         f"the merged model in {request.merged} is complete: serve it with another program, "
-        "or update llama.cpp's converter and programs"
+        f"or update llama.cpp and run {shlex.join(retry)}"
     )
     return YetoError("E_MODEL", what, tools.converter, hint)

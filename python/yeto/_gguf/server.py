@@ -48,27 +48,28 @@ class Server:
         return list(self.post("/tokenize", content=text, add_special=True)["tokens"])
 
     def stops_at(self, token: int, prompt: list[int]) -> bool:
-        forced = [[token, 1000]]
-        reply = self.post("/completion", prompt=prompt, n_predict=2, top_k=1, logit_bias=forced)
-        return bool(reply["stop_type"] == "eos")
+        return bool(self._force(token, prompt, n_predict=2)["stop_type"] == "eos")
 
-    def answer(self, prompt: list[int], max_tokens: int) -> Answer:
-        """Greedy. It ends before a token that is only part of a character, for which llama-server
-        gives no probabilities."""
+    def answer(self, prompt: list[int], max_tokens: int, stop_ids: Sequence[int]) -> Answer:
+        """Greedy. llama-server cannot report a token that is only part of a character. So it always
+        emits a letter, and the token is chosen here, from the probabilities before that bias."""
+        letter = self.post("/tokenize", content="a")["tokens"][-1]
         answer = Answer(prompt, [], [])
         for _ in range(max_tokens):
-            ids = prompt + answer.tokens
-            reply = self.post("/completion", prompt=ids, n_predict=1, top_k=1, n_probs=_TOP_TOKENS)
-            if not (positions := reply.get("completion_probabilities")):
-                break
-            top = {one["id"]: one["logprob"] for one in positions[0]["top_logprobs"]}
+            reply = self._force(letter, prompt + answer.tokens, n_predict=1, n_probs=_TOP_TOKENS)
+            likeliest = reply["completion_probabilities"][0]["top_logprobs"]
+            top = {one["id"]: one["logprob"] for one in likeliest}
             if None in top.values():
                 raise ToolError("its logits are not finite")
-            answer.tokens.append(positions[0]["id"])
+            answer.tokens.append(likeliest[0]["id"])
             answer.top.append(top)
-            if reply["stop_type"] == "eos":
+            if answer.tokens[-1] in stop_ids:
                 break
         return answer
+
+    def _force(self, token: int, prompt: list[int], **options: int) -> Any:
+        bias = [[token, 1000]]
+        return self.post("/completion", prompt=prompt, top_k=1, logit_bias=bias, **options)
 
 
 @contextmanager
