@@ -9,6 +9,10 @@ import torch
 import transformers
 
 
+def has_images(questions: list[list[dict]]) -> bool:
+    return isinstance(questions[0][0]["content"], list)
+
+
 def _with_parts(message: dict) -> dict:
     """From the form of the OpenAI API to that of a processor."""
     parts = [
@@ -24,7 +28,7 @@ def main(job: dict) -> list[tuple[str, int, bool]]:
     encoder = tokenizer
     loader = transformers.AutoModelForCausalLM
     questions = job["questions"]
-    if isinstance(questions[0][0]["content"], list):
+    if has_images(questions):
         encoder = transformers.AutoProcessor.from_pretrained(files)
         loader = transformers.AutoModelForImageTextToText
         questions = [list(map(_with_parts, messages)) for messages in questions]

@@ -11,7 +11,14 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-from shared.engine_envs import LOOPBACK_ONLY, conda_programs, engine_python, llama_cpp_converter
+from shared.engine_envs import (
+    LISTS,
+    LOOPBACK_ONLY,
+    conda_programs,
+    engine_python,
+    install,
+    llama_cpp_converter,
+)
 from shared.serving import ask_server, ask_transformers
 
 MAX_TOKENS = 12
@@ -145,6 +152,8 @@ def ask_vllm(command: list, name: str, questions: Questions) -> list[Reply]:
         VLLM_CPU_OMP_THREADS_BIND="nobind",
         VLLM_ENABLE_V1_MULTIPROCESSING=0,
     )
+    if ask_transformers.has_images(questions):
+        variables["PYTHONPATH"] = f"{LISTS / 'vision_shims'}:{install('vision')}"
     return _replies(_serve(command, _requests(name, questions), **variables))
 
 
@@ -155,6 +164,8 @@ def sglang(served: Served, questions: Questions) -> list[Reply]:
     command += ["--device=cpu", "--attention-backend=torch_native", "--disable-overlap-schedule"]
     command += ["--max-total-tokens=4096", "--grammar-backend=none", "--skip-server-warmup"]
     command += ["--sleep-on-idle", "--max-running-requests=4"]
+    if ask_transformers.has_images(questions):
+        command.append("--enable-multimodal")
     name = "model"
     if served.adapter:
         name = "model:tuned"

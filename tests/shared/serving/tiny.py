@@ -12,6 +12,7 @@ import sentencepiece
 import torch
 import transformers
 from PIL import Image
+from safetensors.torch import load, save_file
 from tokenizers import Tokenizer
 
 from shared.models.chat_fixtures import talk, write_rows
@@ -53,6 +54,12 @@ def _save_weights(folder: Path, architecture: str, **config: object) -> None:
             torch.nn.init.normal_(weight, std=0.15)
     model.bfloat16().save_pretrained(folder)
     (folder / "config.json").write_text(text)
+    file = folder / "model.safetensors"
+    published = {
+        name.replace("vision_tower.", "vision_tower.vision_model."): tensor
+        for name, tensor in load(file.read_bytes()).items()
+    }
+    save_file(published, file, {"format": "pt"})
 
 
 def bpe_model(
@@ -63,7 +70,7 @@ def bpe_model(
     published = download("HuggingFaceTB/SmolLM2-135M-Instruct")
     tokenizer = Tokenizer.from_file(f"{published}/tokenizer.json")
     config |= dict(vocab_size=tokenizer.get_vocab_size(), bos_token_id=0, eos_token_id=2)
-    _save_weights(folder, architecture, tie_word_embeddings=True, **_SIZE | config)
+    _save_weights(folder, architecture, **_SIZE | {"tie_word_embeddings": True} | config)
     tokenizer.add_tokens(list(new))
     tokenizer.save(str(folder / "tokenizer.json"))
     _write_json(
@@ -109,13 +116,14 @@ def gemma_model(folder: Path, images: bool = False) -> Path:
 def _save_sentencepiece(folder: Path) -> None:
     words = "Help with my system user assistant red green blue".split()
     words += [*TOPICS, *TOPICS.values()]
+    newlines = ["\n" * count for count in range(1, 5)]  # vLLM looks these up.
     with open(folder / "tokenizer.model", "wb") as file:
         sentencepiece.SentencePieceTrainer.train(
             sentence_iterator=iter([*words, " ".join(words)]), model_writer=file, vocab_size=384,
             model_type="bpe", byte_fallback=True, add_dummy_prefix=False, minloglevel=2,
             normalization_rule_name="identity", remove_extra_whitespaces=False, pad_id=0, eos_id=1,
             bos_id=2, unk_id=3, bos_piece="<bos>", eos_piece="<eos>",
-            user_defined_symbols=_GEMMA_TOKENS[4:],
+            user_defined_symbols=[*_GEMMA_TOKENS[4:], *newlines],
         )  # fmt: skip
     template = _TEMPLATE.replace("OPEN", "<start_of_turn>").replace("CLOSE", "<end_of_turn>")
     added = [dict(content=token, special=True, normalized=False) for token in _GEMMA_TOKENS]
