@@ -21,6 +21,7 @@ class LaunchFlags(TypedDict, total=False):
     signing_key: Text | None
     resume_from: Text | None
     branch_from: Text | None
+    base_tokenizer: bool | None
     allow_weights_only: bool | None
     adapter_sha256: Text | None
     adapter_signer: Text | None
@@ -381,12 +382,16 @@ class ShapeFlags(LaunchFlags, total=False):
 class MergeFlags(TypedDict, total=False):
     base: Text | None
     dtype: Literal["auto", "bf16", "fp16", "fp32"] | None
+    rounding: Literal["auto", "nearest", "stochastic"] | None
     max_shard: float | str | None
     tied: Literal["untie", "both", "refuse"] | None
     nf4_base: bool | None
     allow_unchanged: bool | None
     resume: bool | None
     check: int | None
+    gguf: Text | None
+    llama_cpp: Text | None
+    gguf_check: int | None
     signing_key: Text | None
 
 class ExportFlags(TypedDict, total=False):
@@ -397,6 +402,7 @@ class ExportFlags(TypedDict, total=False):
     merge: bool | None
     base: Text | None
     dtype: Literal["auto", "bf16", "fp16", "fp32"] | None
+    rounding: Literal["auto", "nearest", "stochastic"] | None
     max_shard: float | str | None
     tied: Literal["untie", "both", "refuse"] | None
     nf4_base: bool | None
