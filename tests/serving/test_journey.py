@@ -7,7 +7,7 @@ import pytest
 from shared.models.published import download
 from shared.serving.journey import ACCURACY_KEPT, DPO_GAIN_KEPT, WAYS, Journey
 
-pytestmark = pytest.mark.slow(reason="trains SmolLM2-135M three times, and starts nine servers")
+pytestmark = pytest.mark.release(reason="trains SmolLM2-135M three times, and starts nine servers")
 
 
 @pytest.fixture(scope="module")
