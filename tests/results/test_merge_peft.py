@@ -272,7 +272,13 @@ def test_the_report_counts_merged_and_replaced_tensors(llamas, tmp_path):
 @pytest.mark.parametrize("command", ["merge --adapter adapter", "export run --merge", "export run"])
 @pytest.mark.parametrize(
     "asked",
-    ["--out o --to-gguf", "--out o --format gguf", "--format=gguf", "--out o.gguf", "--out o.GGUF/"],
+    [
+        "--out o --to-gguf",
+        "--out o --format gguf",
+        "--format=gguf",
+        "--out o.gguf",
+        "--out o.GGUF/",
+    ],
 )
 def test_gguf_is_refused_with_the_command_that_converts(command, asked, tmp_path):
     done = run(*command.split(), *asked.split(), cwd=tmp_path)
