@@ -33,14 +33,10 @@ std::uint32_t rounding_seed(std::string_view tensor) {
   return seed;
 }
 
-// out = left − right. Returns the sum of its squares.
-double subtract(const float* left, const float* right, std::span<float> out) {
-  Lanes squares{};
-  if (!out.empty()) {
-    const Sources sources{.at = {left, right}, .weight = {1.0F, -1.0F}, .count = 2};
-    kernels().sum_f32(out.data(), sources, false, out.size(), squares.data());
-  }
-  return fold(squares);
+RoundingSums measure_error(const TrainedValues& values, std::span<const float> rounded) {
+  const ErrorSums sums = kernels().error_sums(values.base.data(), values.trained.data(),
+                                              rounded.data(), values.base.size());
+  return {sums.update_squares, sums.error_squares, sums.error_times_update};
 }
 
 bool nearest_loses_update(const RoundingSums& sums) {
@@ -69,11 +65,14 @@ RoundingSums& RoundingSums::operator+=(const RoundingSums& other) {
 }
 
 std::optional<double> RoundingSums::kept() const {
-  return update_squares > 0 ? std::optional(1 + error_times_update / update_squares) : std::nullopt;
+  if (!std::isnormal(update_squares) || !std::isfinite(error_squares)) {
+    return std::nullopt;
+  }
+  return 1 + error_times_update / update_squares;
 }
 
 std::optional<double> RoundingSums::noise() const {
-  if (update_squares == 0) {
+  if (!kept()) {
     return std::nullopt;
   }
   const double along = error_times_update / update_squares;
@@ -122,16 +121,13 @@ std::optional<RoundingSums> Rounder::encode(const TrainedValues& values, DType d
   if (!encode_values(dtype, values.trained, out)) {
     return std::nullopt;
   }
-  RoundingSums sums;
-  update_.resize(values.base.size());
-  sums.update_squares = subtract(values.trained.data(), values.base.data(), update_);
   if (dtype == DType::kF32) {
-    return sums;
+    return measure_error(values, values.trained);
   }
   rounded_.resize(values.trained.size());
   if (rounding == Rounding::kNearest || (rounding == Rounding::kAuto && !values.base.empty())) {
     decode_values(dtype, out, rounded_);
-    measure_error(values, sums);
+    RoundingSums sums = measure_error(values, rounded_);
     if (rounding == Rounding::kNearest || !nearest_loses_update(sums)) {
       sums.nearest_values = rounded_.size();
       return sums;
@@ -142,17 +138,9 @@ std::optional<RoundingSums> Rounder::encode(const TrainedValues& values, DType d
   rule.first = static_cast<std::uint32_t>(values.first);
   kernels().round_stochastic(values.trained.data(), rounded_.data(), rule, rounded_.size());
   encode_values(dtype, rounded_, out);
-  measure_error(values, sums);
+  RoundingSums sums = measure_error(values, rounded_);
   sums.stochastic_values = rounded_.size();
   return sums;
-}
-
-void Rounder::measure_error(const TrainedValues& values, RoundingSums& sums) {
-  error_.resize(update_.size());
-  sums.error_squares = subtract(rounded_.data(), values.trained.data(), error_);
-  Lanes products{};
-  kernels().dots_f32(products.data(), error_.data(), update_.data(), error_.size());
-  sums.error_times_update = fold(products);
 }
 
 }  // namespace yeto::adapter

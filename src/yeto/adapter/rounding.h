@@ -67,11 +67,7 @@ class Rounder {
                                      MutableByteView out);
 
  private:
-  void measure_error(const TrainedValues& values, RoundingSums& sums);
-
-  std::vector<float> update_;
   std::vector<float> rounded_;
-  std::vector<float> error_;
 };
 
 }  // namespace yeto::adapter

@@ -88,6 +88,13 @@ struct StochasticRounding {
   std::uint32_t first = 0;  // The position of the first value in its tensor.
 };
 
+// With update = x − base and error = rounded − x.
+struct ErrorSums {
+  double update_squares;
+  double error_squares;
+  double error_times_update;
+};
+
 // The loops of a quantized codec.
 struct BlockKernels {
   // Whole blocks from the start of an image; the last one is filled up with zeros. A block with a
@@ -134,6 +141,9 @@ struct Kernels {
   // Each value becomes one of its two neighbours in the format, so that its mean is the value.
   void (*round_stochastic)(const float* x, float* out, const StochasticRounding& rule,
                            std::size_t count);
+  // The lanes are summed in f32, which is enough for up to a million values. `rounded` may be x.
+  ErrorSums (*error_sums)(const float* base, const float* x, const float* rounded,
+                          std::size_t count);
 };
 
 // Those in use.

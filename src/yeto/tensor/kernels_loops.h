@@ -47,7 +47,8 @@ constexpr Kernels table_of(const char* name) {
           block_table<Q4>(),
           block_table<Q2>(),
           adamw,
-          round_stochastic};
+          round_stochastic,
+          error_sums};
 }
 
 }  // namespace

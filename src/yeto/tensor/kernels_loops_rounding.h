@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Stochastic rounding. See kernels_loops.h.
+// Stochastic rounding, and the error of a rounding. See kernels_loops.h.
 #pragma once
 
 #include "yeto/tensor/kernels_loops_base.h"
@@ -30,6 +30,34 @@ void round_stochastic(const float* __restrict x, float* __restrict out,
     const std::uint32_t noise = random_bits(rule.seed, position) & dropped;
     out[i] = float_of(sign | bits_of(float_of((shifted + noise) & ~dropped) - shift));
   }
+}
+
+ErrorSums error_sums(const float* base, const float* x, const float* rounded, std::size_t count) {
+  float updates[kLanes] = {};
+  float errors[kLanes] = {};
+  float products[kLanes] = {};
+  const auto add = [&](std::size_t at, std::size_t lanes) YETO_ALWAYS {
+#pragma GCC unroll 1  // This is the loop to vectorise.
+    for (std::size_t lane = 0; lane < lanes; ++lane) {
+      const float update = x[at + lane] - base[at + lane];
+      const float error = rounded[at + lane] - x[at + lane];
+      updates[lane] += update * update;
+      errors[lane] += error * error;
+      products[lane] += error * update;
+    }
+  };
+  const std::size_t whole = count / kLanes * kLanes;
+  for (std::size_t at = 0; at < whole; at += kLanes) {
+    add(at, kLanes);
+  }
+  add(whole, count - whole);
+  ErrorSums sums = {0, 0, 0};
+  for (std::size_t lane = 0; lane < kLanes; ++lane) {
+    sums.update_squares += static_cast<double>(updates[lane]);
+    sums.error_squares += static_cast<double>(errors[lane]);
+    sums.error_times_update += static_cast<double>(products[lane]);
+  }
+  return sums;
 }
 
 }  // namespace

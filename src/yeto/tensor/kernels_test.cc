@@ -506,6 +506,19 @@ TEST(Kernels, AreChosenByNameAndTheBestIsTheDefault) {
   EXPECT_EQ(&kernels(), named == nullptr ? tables.back() : named);
 }
 
+TEST(Kernels, ErrorSumsAreTheSameForEveryInstructionSet) {
+  const Values base = some_values(1001, 1);
+  const Values trained = some_values(base.size(), 2);
+  const Values rounded = some_values(base.size(), 3);
+  const auto sums_of = [&](const Kernels* table) {
+    const auto sums = table->error_sums(base.data(), trained.data(), rounded.data(), base.size());
+    return std::array{sums.update_squares, sums.error_squares, sums.error_times_update};
+  };
+  for (const Kernels* table : supported_kernels()) {
+    EXPECT_EQ(sums_of(table), sums_of(kernels_base())) << table->name;
+  }
+}
+
 TEST(Kernels, StochasticRoundingDependsOnlyOnSeedAndPosition) {
   const Values values = wild_values(1001, 5);
   const StochasticRounding rule = {
