@@ -175,6 +175,12 @@ def test_temporary_failures_are_retried(server, evaluate, pauses):
     assert value(evaluate([ROW])) == 1 and pauses == [1, 7, 4]
 
 
+def test_https_for_a_plain_server_suggests_http(server, evaluate, pauses):
+    with pytest.raises(YetoError) as failure:
+        evaluate([ROW], url=server.url.replace("http:", "https:"), request_timeout=0.2)
+    assert "http://" in failure.value.hint
+
+
 def test_a_silent_server_times_out(server, evaluate):
     done = threading.Event()
     server.respond = lambda body: done.wait(60) and None

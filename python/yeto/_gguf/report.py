@@ -62,6 +62,6 @@ class Report:
         lines += [
             "serve it with one of:",
             f"  {shlex.join(self.server_command)}",
-            f"  ollama create my-model -f {shlex.quote(self.modelfile)} && ollama run my-model",
+            f"  ollama create tuned -f {shlex.quote(self.modelfile)} && ollama run tuned",
         ]
         return "\n".join(lines) + "\n"

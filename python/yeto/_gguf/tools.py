@@ -52,7 +52,7 @@ def find_tools(given: str) -> Tools:
             hints.append(f"get the converter with: {_CLONE}")
         if not all(programs):
             hints.append(f"get the programs with: {_INSTALL}")
-        hints.append("if you have llama.cpp elsewhere, name it with --llama-cpp DIR")
+        hints.append("if you have them, put the programs on PATH and pass the clone as --llama-cpp")
         what = f"--gguf needs llama.cpp, but cannot find {', '.join(missing)}"
         raise YetoError("E_SETUP", what, hint="; ".join(hints))
     return Tools(_python_for(Path(converter)), converter, *programs)

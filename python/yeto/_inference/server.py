@@ -23,6 +23,7 @@ from yeto.text.images import RowImage
 
 _DEFAULT_CONCURRENCY = 8
 _MODELS_LISTED = 20
+_LISTING_TIMEOUT_S = 10  # A wrong URL should not take as long as an answer may.
 _IMAGE_TYPES = {b"\x89PNG": "png", b"\xff\xd8\xff": "jpeg"}  # Those that all servers read.
 
 
@@ -42,7 +43,7 @@ def base_url(given: str) -> str:
     except ValueError:
         is_valid = False
     if not is_valid or not given.isascii() or " " in given:
-        raise YetoError("E_TYPE", "--url is not an HTTP URL", hint="write http://localhost:8000/v1")
+        raise YetoError("E_TYPE", "--url is not an HTTP URL", hint="write http://HOST:PORT/v1")
     if "@" in parts.netloc or parts.query or parts.fragment:
         what = "--url must not contain a user, a password or a query"
         raise YetoError("E_USAGE", what, hint="put the API key into OPENAI_API_KEY")
@@ -85,10 +86,15 @@ class Server:
         def warn(problem: str) -> None:
             say(f"warning: {self.url}: {problem}; trying again")
 
+        timeout = self._request.request_timeout
+        if body is None:
+            timeout = min(timeout, _LISTING_TIMEOUT_S)
         try:
-            return ask(f"{self.url}/{path}", body, self._request.request_timeout, warn)
+            return ask(f"{self.url}/{path}", body, timeout, warn)
         except YetoError as error:
-            if error.code == "E_UNREACHABLE":
+            if error.code == "E_UNREACHABLE" and "ssl" in error.what.lower():
+                error.hint = "check the server's certificate; a server without TLS needs http://"
+            elif error.code == "E_UNREACHABLE":
                 error.hint = (
                     "check that the server is running, and read its log; if it is slow or busy, "
                     "raise --request-timeout or lower --rollout-concurrency"

@@ -75,7 +75,7 @@ Result<fs::path> bring_here(const std::string& place, const ParentTrust& trust,
   if (!is_remote_parent(place)) {
     if (!fs::is_directory(place, problem)) {
       return fail(ErrorCode::kNotFound, "there is no such folder", place,
-                  "pass the folder of an adapter or a snapshot");
+                  "pass the folder of an adapter or a snapshot; yeto status NAME shows a run's");
     }
     return fs::canonical(place);
   }

@@ -282,7 +282,9 @@ Checked compare_with_parent(StartingPoint& begin, const RunRecord& record,
       continue;
     }
     begin.child.parent->differences.push_back({change.field, change.before, change.after});
-    notes.push_back("changed since the parent: " + change.text());
+    lineage::Change allowed = change;
+    allowed.reason.clear();  // It says why a resume would be refused.
+    notes.push_back("changed since the parent: " + allowed.text());
   }
   return fail_if_any({refusals_of(begin, record, refused)});
 }
