@@ -122,6 +122,11 @@ def _judge(request: Request, found: Agreement, notes: list[str]) -> None:
     if found.kl > limit:
         problem = f"its answers differ: {found.text()} (the limit is {limit:g})"
         raise _failure(request, problem, hint)
+    if found.kl > _KL_LIMIT:
+        notes.append(
+            "quantization changes this model noticeably; compare the server with the result on "
+            "your own rows with yeto eval --url"
+        )
     if found.kl_from_base is None or found.kl < _KL_NEGLIGIBLE:
         return
     if found.kl_from_base < found.kl / 2:
