@@ -12,6 +12,7 @@ import os
 import shlex
 import signal
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -237,7 +238,8 @@ def test_a_full_disk_is_named_though_the_run_cannot_write(islands):
         run.until(lambda: run.json("state.json")["disk_shortage"], "the controller reports it")
 
         disk.fill()
-        kill([run.island(0)["pid"]])
+        with suppress(ProcessLookupError):  # The full disk may have ended it already.
+            kill([run.island(0)["pid"]])
         status = run.status()
         assert status["islands"][0]["state"] != "RUNNING" and status["tokens_per_s"] is None
         refused = islands("stop-run", "disk")

@@ -199,6 +199,12 @@ def test_a_model_whose_tower_was_removed_is_trained_without_it(base, tmp_path):
     assert load_file(saved / "model.safetensors").keys() == kept.keys()
 
 
+def is_rounded_up_or_down(saved, trained):
+    """Whether each saved value is one of the two bf16 numbers around the trained one."""
+    exact = trained.detach().float().view(torch.int32)
+    return bool(((saved.detach().float().view(torch.int32) - exact).abs() < 1 << 16).all())
+
+
 def test_a_whole_model_has_its_processor_and_is_split_into_files(base, tmp_path, monkeypatch):
     folder = shutil.copytree(base("qwen3_5_moe"), tmp_path / "m")
     (folder / "preprocessor_config.json").write_text('{"patch_size": 2}')
@@ -208,7 +214,7 @@ def test_a_whole_model_has_its_processor_and_is_split_into_files(base, tmp_path,
     assert len(list(saved.glob("model-*-of-*.safetensors"))) > 2
     opened = open_published(saved).state_dict()
     for name, tensor in zip(adapted.names, adapted.tensors, strict=True):
-        assert torch.equal(opened[name].bfloat16(), tensor.bfloat16()), name
+        assert is_rounded_up_or_down(opened[name], tensor), name
 
 
 def test_new_tokens_and_an_untied_head_reach_a_nested_config(tmp_path, base):
@@ -221,4 +227,4 @@ def test_new_tokens_and_an_untied_head_reach_a_nested_config(tmp_path, base):
     opened = open_published(publish(tmp_path, adapted, make_options(folder, *flags), given))
     for side in ("get_input_embeddings", "get_output_embeddings"):
         ours, theirs = (getattr(model, side)().weight for model in (adapted.model, opened))
-        assert len(theirs) == 270 and torch.equal(ours.bfloat16().float(), theirs)
+        assert len(theirs) == 270 and is_rounded_up_or_down(theirs, ours)

@@ -28,7 +28,7 @@ def test_every_source_has_tests_and_every_pattern_a_source():
     ("name", "python", "labels"),
     [
         ("python/yeto/tasks/preference/loss.py", "layering preference", ""),
-        ("src/yeto/adapter/merge.cc", "layering results", "adapter"),
+        ("src/yeto/adapter/merge.cc", "layering results serving", "adapter"),
         ("src/yeto/adapter/adapter_merge_test.cc", "", "adapter"),
         ("src/yeto/adapter/README.md", "docs", ""),
         ("include/yeto.h", "compat layering", "c"),

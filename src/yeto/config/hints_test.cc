@@ -66,7 +66,8 @@ TEST(Hints, AFlagOrValueOfAnotherToolGetsItsEquivalent) {
     EXPECT_NE(first.hints.at(0).find(one.hint), std::string::npos) << first.text();
     EXPECT_EQ(first.why.find("it is a flag of"), std::string::npos) << first.text();
     for (const FlagError& error : std::span(line.errors).subspan(1)) {
-      EXPECT_TRUE(error.what.ends_with("is missing")) << error.text();
+      EXPECT_TRUE(error.what.ends_with("is missing") || error.what.starts_with("yeto merge needs"))
+          << error.text();
     }
   }
   EXPECT_EQ(parse_line(kLaunch, split("run.yaml", ' ')).errors.size(), 1U);

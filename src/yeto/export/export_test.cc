@@ -267,7 +267,11 @@ TEST_F(ExportTest, AWholeModelIsDealtOverFilesInThePrecisionOfItsBase) {
     const auto values = fragment_values(dir() / "full", i, run.state().versions[i]);
     for (const Piece& piece : layout.fragments[i].pieces) {
       Bytes rounded(piece.count * sizeof(std::uint16_t));
-      encode_values(DType::kBf16, std::span(values).subspan(piece.offset, piece.count), rounded);
+      const adapter::TrainedValues trained{layout.tensors[piece.tensor].name,
+                                           piece.first,
+                                           std::span(values).subspan(piece.offset, piece.count),
+                                           {}};
+      adapter::Rounder().encode(trained, DType::kBf16, adapter::Rounding::kStochastic, rounded);
       const weights::TensorRef* tensor = model->find(layout.tensors[piece.tensor].name);
       ASSERT_NE(tensor, nullptr);
       EXPECT_EQ(tensor->info->dtype, DType::kBf16);
