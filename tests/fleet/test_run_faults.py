@@ -239,7 +239,7 @@ def test_a_full_disk_is_named_though_the_run_cannot_write(islands):
 
         disk.fill()
         with suppress(ProcessLookupError):  # The full disk may have ended it already.
-            kill([run.island(0)["pid"]])
+            kill(filter(None, [run.island(0)["pid"]]))
         status = run.status()
         assert status["islands"][0]["state"] != "RUNNING" and status["tokens_per_s"] is None
         refused = islands("stop-run", "disk")
