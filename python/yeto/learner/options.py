@@ -52,6 +52,8 @@ _RECORDED_ONLY_IF_SET = (
     "lr_scale",
     "lora_expert_r",
     "train_vision",
+    "rl_prompt_sampling",
+    "rl_filter_metric",
 )
 
 
@@ -241,6 +243,8 @@ def _resolve_rl_auto(values: dict[str, Any]) -> None:
     is_old = not recipe_has(version, "RlLowRate")
     if values["inner_lr"] is None and values["tuning"] == "lora" and is_old:
         values["inner_lr"] = 3e-4
+    if values["rl_limit_reward"] is None and not recipe_has(version, "RlLowestLimitReward"):
+        values["rl_limit_reward"] = 0.0
     if values["rl_max_policy_age"] is None:
         colocated = not (values["rl_rollout_fleet"] or values["rl_rollout_gpus"])
         values["rl_max_policy_age"] = 0 if colocated else 2

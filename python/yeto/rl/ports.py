@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+from yeto.rl._journal import Journal
 from yeto.rl.images import PromptImages
 from yeto.rl.samples import Episode, Prompt, VersionSpan
 
@@ -23,6 +24,9 @@ class Sampling:
     top_k: int = 0  # 0: off.
     seed: int | None = None
     images: PromptImages | None = None  # Of the prompt with which the sequence begins.
+    group: str | None = None  # The same in all calls for the episodes of one group.
+    trains: bool = True  # False in evaluations, which need no exact log-probs.
+    journal: Journal | None = None  # Of the episode. A call continues the tokens that it has.
 
 
 @dataclass(frozen=True)

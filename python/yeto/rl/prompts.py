@@ -98,7 +98,7 @@ class Prompts:
         too_long = self._check([*(train if options.check else train[:checked]), *heldout])
         self._notes.append((len(too_long), f"dropped as longer than {self._limit} tokens"))
         train, heldout = (rows[~np.isin(rows, too_long)] for rows in (train, heldout))
-        self.heldout = [self._prompt(row) for row in heldout]
+        self.heldout = [replace(self._prompt(row), is_heldout=True) for row in heldout]
         parts = zip(np.split(train, np.searchsorted(train, ends)), table["sources"], strict=False)
         self._sources = [(rows, one["repeat"]) for rows, one in parts if not one["held_out"]]
         if not len(self) or (self._mixing and not all(len(rows) for rows, _ in self._sources)):

@@ -23,6 +23,7 @@ class Prompt:
     place: str  # FILE:ROW
     dataset: str = ""  # Stands for the name of the file, where several sources have the same.
     images: PromptImages | None = None
+    is_heldout: bool = False
 
     @property
     def source(self) -> str:
@@ -57,7 +58,7 @@ class Episode:
     have none if it failed. `reward` is None before scoring and after a failure, never 0."""
 
     samples: Sequence[Sample]
-    finish: str  # "stop", "length", "turns" or "error".
+    finish: str  # "stop", a limit ("length", "turns", "time"), "abandoned" or "error".
     reward: float | None = None
     components: Mapping[str, float] = field(default_factory=dict)  # Unweighted, by name.
     error: str = ""  # Why there is no reward.
@@ -65,11 +66,12 @@ class Episode:
     text: str = ""  # The response; of an agent, its last one.
     messages: Sequence[Message] = ()  # The turns after the prompt.
     metadata: Mapping[str, Any] = field(default_factory=dict)  # What an agent returned.
+    lacks_final_reward: bool = False  # `reward` is only that of its steps so far.
 
     @property
     def is_truncated(self) -> bool:
-        """Whether the limit of tokens or turns ended it."""
-        return self.finish in ("length", "turns")
+        """Whether a limit of tokens, turns or time ended it, or its client stopped waiting."""
+        return self.finish in ("length", "turns", "time", "abandoned")
 
     @property
     def generated_tokens(self) -> int:
@@ -82,6 +84,7 @@ class Group:
 
     position: int
     episodes: Sequence[Episode]
+    lost_attempts: int = 0  # Episodes that were started before these, and replaced by them.
 
 
 def plain_value(value: Any) -> Any:

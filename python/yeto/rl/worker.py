@@ -330,6 +330,8 @@ class RolloutWorker:
                 options.rollout_top_p,
                 options.rollout_top_k,
                 seed=int.from_bytes(digest[:4]) >> 1,
+                group=key,
+                trains=not heldout,
             )
             return _for_evaluation(own, options) if heldout else own
 

@@ -10,6 +10,8 @@ from yeto.rl.engines.settings import Settings, device_of
 from yeto.rl.images import PromptImages
 from yeto.rl.ports import Sampling
 
+_SAMPLING = ("max_tokens", "stop_ids", "temperature", "top_p", "top_k", "seed")
+
 
 def _files(images: PromptImages | None) -> list[object]:
     files = images.files if images else ()
@@ -37,7 +39,8 @@ class Hf(Server):
         return True
 
     async def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:
-        body = {"ids": ids, **vars(sampling), "images": _files(sampling.images)}
+        settings = {name: getattr(sampling, name) for name in _SAMPLING}
+        body = {"ids": ids, **settings, "images": _files(sampling.images)}
         async for event in self._events("/generate", body):
             yield event["tokens"]
 

@@ -21,6 +21,7 @@ import aiohttp
 
 from yeto.errors import YetoError
 from yeto.learner.log import log
+from yeto.rl._journal import Journal
 from yeto.rl.engines.launcher import Address, Launcher, hint_for, was_bad_luck
 from yeto.rl.engines.server import Refusal, Server, ServerError, Tokens
 from yeto.rl.engines.settings import ModelFacts, Settings, engine_environment, engine_name
@@ -207,7 +208,9 @@ class Pool:
         stop_ids = [int(token) for token in sampling.stop_ids]
         most = min(sampling.max_tokens, context - len(ids))
         sampling = replace(sampling, max_tokens=most, stop_ids=stop_ids)
-        response = _Response([int(token) for token in ids], sampling, on_token)
+        prompt = [int(token) for token in ids]
+        call = (sampling.journal or Journal()).begin_call(prompt, most)
+        response = _Response(prompt, sampling, on_token, call.ids, call.logprobs, call.versions)
         failed: list[Server | None] = []  # The servers of the failed attempts since the last token.
         while not (finish := response.finish):
             await self._until(lambda: any(slot.serving for slot in self._slots))
@@ -219,7 +222,7 @@ class Pool:
                 if not (sampling.images and before):
                     raise YetoError("E_PROTOCOL", f"{slot.name} {error}") from None
                 # The engine looked for images in the response so far, so that begins again.
-                response = _Response(response.prompt, sampling, on_token)
+                call.clear()
             except ServerError as error:
                 failed = [*failed, server] if len(response.ids) == before else []
                 await self._after_failure(slot, failed, error)
