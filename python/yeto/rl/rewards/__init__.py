@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from yeto.rl.samples import Episode, Group, Prompt
 
 ENVIRONMENT = "environment"  # The component of the reward that an episode brings with it.
+_AUTO_LIMIT_REWARD = f"{ENVIRONMENT}/limit_reward"  # Its part that rl/_limit_reward.py sets.
 _REWARD_MAX = 1e30  # Rewards are stored as float32.
 _CONTEXT_TOKENS = 256  # Before a response, in which its reasoning may have been opened.
 
@@ -43,7 +44,7 @@ class Rewards:
         pool: Pool,
         weights: Sequence[float],
         chat: ChatTokenizer | None,  # None if the episodes have text, but no tokens.
-        limit_reward: float = 0.0,
+        limit_reward: float | None = 0.0,  # None: auto.
         multi_turn: bool = False,
     ) -> None:
         self._limit_reward, self._multi_turn = limit_reward, multi_turn
@@ -110,8 +111,11 @@ class Rewards:
         lacks_reward = self._multi_turn or all(
             one.value is None and not one.error for one in scores
         )
-        if episode.reward is None and episode.is_truncated and lacks_reward:
-            episode = replace(episode, reward=self._limit_reward)
+        unjudged = episode.lacks_final_reward or (episode.reward is None and lacks_reward)
+        if episode.is_truncated and unjudged:
+            episode = replace(episode, reward=(episode.reward or 0.0) + (self._limit_reward or 0.0))
+            if self._limit_reward is None:
+                components[_AUTO_LIMIT_REWARD] = 0.0
         if episode.reward is not None:
             terms.append(episode.reward)
             if abs(episode.reward) < _REWARD_MAX:
@@ -186,7 +190,9 @@ def check_rewards(options: Options, prompts: Prompts) -> list[str]:
                 row.place,
                 "add ignore=COLUMN for that column to --data-columns",
             )
-    functions = asyncio.run(load()).functions
+    loaded = asyncio.run(load())
+    _check_filter_metric(options, loaded.names)
+    functions = loaded.functions
     for name, weight, function in zip(names, _weights(options), functions, strict=True):
         for column in function.columns:
             is_environment = function.convention == "TRL" and column == "environments"
@@ -207,6 +213,13 @@ def check_rewards(options: Options, prompts: Prompts) -> list[str]:
                 )
         lines.append(f"reward: {shown_name(name)} ({function.convention}), weight {weight:g}")
     return lines
+
+
+def _check_filter_metric(options: Options, names: Sequence[str]) -> None:
+    known = [*names, ENVIRONMENT] if options.is_multi_turn else names
+    if options.rl_filter_metric not in (None, *known):
+        what = f"--rl-filter-metric {options.rl_filter_metric} names no reward function of this run"
+        raise YetoError("E_CONFIG", what, hint=f"the functions are: {', '.join(known) or 'none'}")
 
 
 def replay(options: Options, prompts: Prompts, group: Group) -> list[Episode]:
