@@ -84,7 +84,8 @@ class Models:
         values = {key: one[key] for one in sources for key in names if one.get(key) is not None}
         if values.get("temperature") == 0:
             values = {"top_k": 1}  # Every engine takes this as greedy.
-        return Sampling(max_tokens, self.chat.stop_ids, seed=self.request.seed, **values)
+        seed = self.request.seed
+        return Sampling(max_tokens, self.chat.stop_ids, seed=seed, trains=False, **values)
 
     def settings(self, side: Side, options: Options | None = None) -> Settings:
         folder = side.model.path.absolute()
@@ -191,8 +192,6 @@ class Serving:
             models.options,
             rollout_max_prompt_len=longest,
             rollout_max_response_len=sampling.max_tokens,
-            rollout_top_p=sampling.top_p,
-            rollout_top_k=sampling.top_k,
         )
         self.sides = [models.servable(side) for side in models.sides]
         self._stack = AsyncExitStack()

@@ -127,8 +127,9 @@ class Sglang(Server):
         # On GPUs, seeds replace SGLang's sampling kernels by much slower code.
         settings = self.settings
         seed = sampling.seed if settings.on_cpu or settings.options.deterministic else None
-        # SGLang's ordinary log-probs are those before truncation. The others need a finite top-k.
-        truncated = sampling.top_p < 1 or sampling.top_k > 0
+        # SGLang's ordinary log-probs are those before truncation. The others need a finite top-k
+        # within --sampling-mask-max-tokens, which is set only for the sampling of training.
+        truncated = sampling.trains and (sampling.top_p < 1 or sampling.top_k > 0)
         parameters = {
             "max_new_tokens": sampling.max_tokens,
             "stop_token_ids": sampling.stop_ids,
