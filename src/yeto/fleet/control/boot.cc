@@ -115,7 +115,13 @@ for cann in "$HOME"/Ascend/cann "$HOME"/Ascend/ascend-toolkit /usr/local/Ascend/
     exec bash -c 'load() { . "$0"; }; load; exec "$@"' "$cann/set_env.sh" "$(command -v yeto)" _node $install
 done
 )sh";
+// A reward that needs the sandbox reports it if this fails.
+constexpr const char* kBubblewrap = R"sh(
+command -v bwrap >/dev/null || apt_install bubblewrap >>apt.out 2>&1 || true
+)sh";
 constexpr const char* kRlInstall = R"sh(
+. ./secrets
+rm secrets
 [ -z "$install" ] || python -m yeto.node_install "$extras"
 yeto _python -m yeto.rl.startup "$@"
 )sh";
@@ -164,6 +170,21 @@ Status add_program(const RunPaths& paths, const RunRecord& record, const Slot& s
                   strf("set -e\nbuild_notice={}\nversion={} digest={:.16} rented={}{}{}",
                        shell_word(kSourceBuildNotice), shell_word(record.version),
                        hex(all.finish()), slot.is_rented(), kInstall, then));
+}
+
+// A script that exports each NAME=VALUE.
+std::string export_script(const std::vector<std::string>& variables) {
+  std::string out;
+  for (const std::string& one : variables) {
+    out += strf("export {}\n", shell_word(one));
+  }
+  return out;
+}
+
+// The `code` reward uses the sandbox, and any code of the user's may call it.
+bool may_need_sandbox(const FlagValues& flags) {
+  return flags.has("rl-env") || flags.has("custom-agent-function-path") ||
+         (flags.has("reward-function") && flags.text("reward-function") != "math");
 }
 
 // Runs `python -m yeto.wheel` and returns its output.
@@ -221,8 +242,9 @@ Status fill_for_island(const RunPaths& paths, const RunRecord& record, const Mac
   }
   YETO_TRY(add_files(paths.root, paths.relay_address(), folder));
   const bool on_npus = slot_device(machine.slot).name == "npu";
-  const std::string script =
-      strf("{}{}exec yeto _node $install\n", kTakeTicket, on_npus ? kCann : "");
+  const bool sandbox = machine.slot.is_rented() && may_need_sandbox(record.flags);
+  const std::string script = strf("{}{}{}exec yeto _node $install\n", kTakeTicket,
+                                  sandbox ? kBubblewrap : "", on_npus ? kCann : "");
   // A cluster's nodes share one installation, and often cannot reach a package index.
   return machine.slot.is_slurm() ? put_file(folder / "boot.sh", "set -e\ninstall=" + script)
                                  : add_program(paths, record, machine.slot, script, folder);
@@ -232,10 +254,11 @@ Status fill_for_install(const RunPaths& paths, const RunRecord& record, int seat
                         const fs::path& folder) {
   const Slot& slot = record.islands.at(static_cast<std::size_t>(seat));
   const NodeSpec spec = node_spec(record, seat, slot);
-  std::string script = strf("extras={}\n", shell_word(spec.extras));
-  for (const std::string& variable : spec.env) {
-    script += strf("export {}\n", shell_word(variable));
-  }
+  YETO_TRY(add_files(paths.root, paths.code(), folder));
+  // A package index may need a variable of --reward-env.
+  const std::string secrets = record.flags.has("requirements") ? export_script(spec.secrets) : "";
+  YETO_TRY(put_file(folder / "secrets", secrets, 0600));
+  std::string script = strf("extras={}\n{}", shell_word(spec.extras), export_script(spec.env));
   script += spec.island.trains() ? "set -- trainer" : "set -- rollout";
   for (const std::string& flag : spec.flags) {
     script += " " + shell_word(flag);
@@ -289,11 +312,7 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
   if (machine.slot.is_rented()) {
     variables.push_back("YETO_HEAD_ADDRESS=" + machine.address);
   }
-  std::string secrets;
-  for (const std::string& one : variables) {
-    secrets += strf("export {}\n", shell_word(one));
-  }
-  YETO_TRY(put_file(folder / "secrets", secrets, 0600));
+  YETO_TRY(put_file(folder / "secrets", export_script(variables), 0600));
   return add_program(paths, record, machine.slot,
                      strf("extras={} sdks={}{}", extras, shell_word(sdks), kHead), folder);
 }

@@ -160,6 +160,32 @@ void add_trainer_shapes(const CheckedIslands& group, std::vector<std::string>& a
   }
 }
 
+// The value of --code-host. Empty if rewards and agents run in this installation, as under Slurm.
+std::string code_host(const RunRecord& record) {
+  // With these, a rented machine may have more packages than Yeto installs.
+  const bool is_customized =
+      record.flags.has("learner-image") ||
+      std::ranges::any_of(record.flags.list("env"),
+                          [](const std::string& one) { return one.starts_with("PYTHONPATH="); });
+  const int end = record.seats_before_teacher();
+  const bool on_trainers = record.trainer_seats() == end || record.flags.has("rl-loss-function");
+  std::string out;
+  for (const auto& [seat, offers] : record.offers) {
+    if (seat >= end || (seat < record.trainer_seats() && !on_trainers)) {
+      continue;
+    }
+    for (const PricedSlot& offer : offers) {
+      if (offer.slot.is_rented() && !is_customized && !offer.slot.has("image")) {
+        return "rented";
+      }
+      if (offer.slot.is_rented() || offer.slot.cloud == "ssh") {
+        out = "own";
+      }
+    }
+  }
+  return out;
+}
+
 // The group's flags, and what a check must know of the machines.
 void add_group_flags(const RunRecord& record, const CheckedIslands& group,
                      std::vector<std::string>& argv) {
@@ -186,6 +212,9 @@ void add_group_flags(const RunRecord& record, const CheckedIslands& group,
   }
   if (record.offers.contains(0)) {
     argv.emplace_back("--trainer-remote");
+  }
+  if (const std::string host = code_host(record); !host.empty()) {
+    argv.push_back("--code-host=" + host);
   }
 }
 

@@ -20,8 +20,9 @@ constexpr FlagName kInputFlags[] = {"model",       "teacher",          "data",
                                     "val-data",    "chat-template",    "diffusion-adapter",
                                     "model-file",  "training-adapter", "signing-key",
                                     "image-folder"};
-constexpr FlagName kCodeFlags[] = {"reward-function", "custom-agent-function-path", "rl-env",
-                                   "rl-loss-function", "rl-algorithm-spec"};
+constexpr FlagName kCodeFlags[] = {
+    "reward-function",  "custom-agent-function-path", "rl-env",
+    "rl-loss-function", "rl-algorithm-spec",          "requirements"};
 
 FlagError input_differs(FlagName flag, const std::string& what, std::string why) {
   return flag_error(ErrorCode::kConflict, config::dashed(flag),
@@ -160,11 +161,12 @@ Result<std::vector<FlagError>> compare_model(const FlagValues& flags, const sync
 }
 
 // The name and digest of each file. Folders are left out: they are named after the original paths.
+// So are the versions that launch chose for --requirements, since a resumed run keeps its own.
 Result<std::set<std::string>> packed_files(const std::filesystem::path& folder) {
   std::set<std::string> out;
   for (const FileEntry& file : files_in(folder, folder)) {
     YETO_ASSIGN(const Sha256 digest, sha256_file(folder / file.name));
-    if (!file.name.ends_with(".pyc")) {
+    if (!file.name.ends_with(".pyc") && !file.name.ends_with(".pins")) {
       out.insert(strf("{}/{}", std::filesystem::path(file.name).filename().string(), hex(digest)));
     }
   }
