@@ -27,6 +27,7 @@ from yeto._inference.server import Server, base_url
 from yeto._inference.server_rows import ServerReader
 from yeto.errors import YetoError
 from yeto.learner.options import Options
+from yeto.rl._user_packages import prepare_rewards
 from yeto.rl.agents.single_turn import SingleTurn, episode_of, stop_strings
 from yeto.rl.chat import ChatTokenizer
 from yeto.rl.engines.server import Refusal
@@ -421,6 +422,7 @@ def _evaluate_data(request: Request, models: Models | None, report: Report) -> l
         if trained and trained != "auto" and not is_given:
             value = " ".join(trained) if isinstance(trained, list) else trained
             report.notes.append(f"training had {flag} {value}, and this evaluation does not")
+    prepare_rewards(options)
     evaluation = Evaluation(request, options, rows, models, server)
     sampled = recipe.get("rollout_temperature")
     if sampled and rows.kind == "prompts" and not request.temperature:

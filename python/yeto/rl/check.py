@@ -22,12 +22,13 @@ from yeto.learner.capabilities import require
 from yeto.learner.log import log
 from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
-from yeto.rl import user_code
+from yeto.rl import _user_packages, user_code
 from yeto.rl.adapter_rounding import correct_for_rounding
 from yeto.rl.agents import check_agent
 from yeto.rl.algorithms import AlgorithmSpec, check_loss_function, load_spec
 from yeto.rl.elastic.splits import check_elastic
 from yeto.rl.engines import check_engine, check_engine_flags, engine_name
+from yeto.rl.environments import _requirements_file
 from yeto.rl.prompts import Prompts
 from yeto.rl.rewards import check_reward_flags, check_rewards
 from yeto.rl.stores import parse_store
@@ -86,7 +87,11 @@ def _packed_code(options: Options) -> Iterator[None]:
         return
     folder = Path(options.run_dir or options.out_dir) / "code"
     if not options.run_dir:
+        os.environ.pop(user_code.VARIABLE, None)  # It is set if this process has started again.
         user_code.pack(options, folder)
+        if options.requirements:
+            packed = folder / _requirements_file.FOLDER
+            _requirements_file.pack(options.requirements, packed, options.reward_env or ())
     os.environ[user_code.VARIABLE] = str(folder)
     try:
         yield
@@ -114,6 +119,8 @@ def _findings(options: Options) -> dict[str, Any]:
             trainer.append(f"trainer environment: {chosen.name}, {environment}")
     rollout = _rollout_options(options)
     check_engine_flags(rollout, base)
+    first_trainer = backend.environment(next(iter(trainers.values())))
+    targets = _user_packages.prepare_launch(options, first_trainer)
     spec = correct_for_rounding(spec, options, base)
     prompts = Prompts(options, base)
     for own in trainers.values():
@@ -128,12 +135,17 @@ def _findings(options: Options) -> dict[str, Any]:
         *prompts.describe(),
         *check_rewards(options, prompts),
         *check_agent(options, prompts.chat),
+        *_user_packages.describe(targets),
         *trainer,
         *engine,
         *(check_teacher(rollout, base, teacher, prompts) if teacher else ()),
         *check_elastic(options),
         *_check_stores(options),
     ]
+    if options.out_dir and not options.run_dir:
+        # Without --requirements, the user's own machines may have been given packages by hand.
+        refuses = options.code_host == "rented" or bool(options.requirements)
+        _user_packages.check_imports(targets, refuses)
     model = _check_model(options)
     digests, rounds = prompts.digests(), options.rl_round_count(len(prompts))
     _warn_of_long_warmup(options, rounds)

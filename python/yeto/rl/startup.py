@@ -13,6 +13,7 @@ from yeto.learner.cli import exit_code_of
 from yeto.learner.log import log
 from yeto.learner.options import Options, parse
 from yeto.learner.ranks import follows
+from yeto.rl import _user_packages
 from yeto.rl.engines.settings import engine_environment
 from yeto.rl.environments import Environment
 from yeto.rl.environments.interpreter import base_python, has_moved, move_to
@@ -26,9 +27,19 @@ def environments_of(options: Options, trains: bool) -> list[Environment]:
     return needed + ([engine_environment(options)] if generates and not options.rollout_url else [])
 
 
-def prepare_rollout(options: Options) -> None:
+def prepare_rollout(options: Options, runs_user_code: bool = True) -> None:
     for environment in environments_of(options, trains=False):
         environment.prepare()
+    if runs_user_code:
+        _prepare_user_code(options, trains=False)
+
+
+def _prepare_user_code(options: Options, trains: bool) -> list[_user_packages.Target]:
+    """Installs --requirements. It may start this process again."""
+    trainer = choose_backend(options).environment(options) if trains else None
+    targets = _user_packages.prepare_island(options, trainer)
+    _user_packages.activate(targets[0].overlay)
+    return targets
 
 
 def enter_environment(options: Options, arguments: Sequence[str]) -> None:
@@ -36,10 +47,12 @@ def enter_environment(options: Options, arguments: Sequence[str]) -> None:
     if has_moved():
         return
     trainer, *_ = [environment.prepare() for environment in environments_of(options, trains=True)]
+    last = _prepare_user_code(options, trains=True)[-1]
     if trainer and trainer.python != base_python():
         if not follows():
             log.info(f"starting the trainer in the environment of {trainer.python}")
-        move_to(trainer, ["-m", "yeto.learner", *arguments])
+        overlay = last.overlay if last.python == trainer.python else None
+        move_to(trainer, ["-m", "yeto.learner", *arguments], overlay)
 
 
 def bytes_to_download(arguments: Sequence[str], trains: bool) -> int:
@@ -55,9 +68,11 @@ def bytes_to_download(arguments: Sequence[str], trains: bool) -> int:
 def main() -> int:
     if sys.argv[1:2] not in (["trainer"], ["rollout"]):
         raise YetoError("E_USAGE", "the first argument must be trainer or rollout")
-    for environment in environments_of(parse(sys.argv[2:]), sys.argv[1] == "trainer"):
+    options, trains = parse(sys.argv[2:]), sys.argv[1] == "trainer"
+    for environment in environments_of(options, trains):
         environment.prepare()
         print(f"{environment.name}: {environment.python()}")
+    _user_packages.check_imports(_prepare_user_code(options, trains), refuses=True)
     return 0
 
 

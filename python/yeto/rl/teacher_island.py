@@ -25,7 +25,7 @@ def main() -> int:
     options = island_options(given, given.device, given.ranks)
     os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
     add_times()
-    prepare_rollout(options)
+    prepare_rollout(options, runs_user_code=False)
     return asyncio.run(until_signal(_serve(teacher_settings(options, find_teacher(options).path))))
 
 

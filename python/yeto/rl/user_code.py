@@ -28,7 +28,8 @@ if TYPE_CHECKING:
 
 VARIABLE = "YETO_RL_CODE"
 BUILT_IN = re.compile(
-    r"(math|regex|json-schema|cybergym|cybergym-fix)(?::|$)|(https?|wss?)://", re.IGNORECASE
+    r"(math|regex|json-schema|cybergym|cybergym-fix)(?::|$)|(https?|wss?)://|code(?:$|:[^a-z_])",
+    re.IGNORECASE,
 )
 BYTES_MAX = 32 << 20
 FILES_MAX = 2000
@@ -62,7 +63,7 @@ def load(name: str) -> Any:
     except (Exception, SystemExit) as error:  # The user's module may raise anything.
         hint = "fix the module; `python` must be able to import it"
         if isinstance(error, ModuleNotFoundError) and not f"{place}.".startswith(f"{error.name}."):
-            hint = f"install {error.name} beside Yeto, here and on the islands"
+            hint = f"install {error.name} with --requirements FILE"
         elif isinstance(error, ModuleNotFoundError | FileNotFoundError):
             hint = "launch from the directory that holds the module, or write PATH/FILE.py:NAME"
         what = f"{place} cannot be imported: {describe_error(error)}"
@@ -215,7 +216,7 @@ class _Copy:
                     "E_CONFIG",
                     f"the code for the islands exceeds {BYTES_MAX >> 20} MiB or {FILES_MAX} files",
                     str(path),
-                    "move data out of the package, or install the package on the islands",
+                    "move data out of the package, or install it with --requirements",
                 )
             target.parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(path, target)

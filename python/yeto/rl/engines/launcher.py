@@ -16,6 +16,7 @@ from yeto.rl.engines import memory
 from yeto.rl.engines.server import KEY_VARIABLE, Server
 from yeto.rl.engines.settings import Settings, engine_environment, engine_name
 from yeto.rl.environments import PACKAGES, toolkit
+from yeto.rl.environments._search_path import with_overlay
 from yeto.rl.environments.interpreter import base_variables
 from yeto.rl.process import Child, start_child
 
@@ -110,9 +111,8 @@ class Launcher:
         return settings
 
     def _variables(self, python: str, key: str) -> dict[str, str]:
-        variables = {
-            k: v for k, v in base_variables().items() if not _TRAINER_VARIABLES.fullmatch(k)
-        }
+        variables = with_overlay(base_variables(), None)
+        variables = {k: v for k, v in variables.items() if not _TRAINER_VARIABLES.fullmatch(k)}
         variables = {k: v for k, v in variables.items() if not _SECRETS.fullmatch(k)}
         variables.pop("PYTHONDONTWRITEBYTECODE", None)  # It would double the time of each start.
         plugins = str(Path(__file__).parent / "plugins")

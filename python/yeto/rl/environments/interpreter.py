@@ -17,6 +17,7 @@ from packaging.utils import canonicalize_name
 
 import yeto
 from yeto.errors import YetoError
+from yeto.rl.environments._search_path import active_overlay, with_overlay
 from yeto.rl.environments.build import own_root
 
 # A learner that has moved keeps its first interpreter and search path here, also for its children.
@@ -36,7 +37,7 @@ for folder in sys.path:
 spec = importlib.util.find_spec(sys.argv[1])
 has_module = bool(spec) and (bool(spec.origin) or any(
     glob.glob(os.path.join(glob.escape(p), "*", "*.py")) for p in spec.submodule_search_locations))
-print("\\n" + json.dumps([sys.implementation.cache_tag, has_module, versions]))
+print("\\n" + json.dumps([sys.implementation.cache_tag, has_module, versions, sys.path]))
 """
 
 
@@ -46,6 +47,7 @@ class Installation:
     tag: str  # Such as "cpython-311".
     has_module: bool
     versions: list[list[str]]  # Distribution and version, in the order of the search path.
+    search_path: Sequence[str] = ()
 
     @property
     def loads_our_modules(self) -> bool:
@@ -75,7 +77,7 @@ def base_variables() -> dict[str, str]:
         variables.pop("PYTHONPATH", None)
         if path := variables.pop(_BASE_PATH, None):
             variables["PYTHONPATH"] = path
-    return variables
+    return with_overlay(variables, active_overlay(variables))
 
 
 def inspect(python: str, module: str) -> Installation:
@@ -83,7 +85,7 @@ def inspect(python: str, module: str) -> Installation:
     try:
         ran = subprocess.run(
             command,
-            env=base_variables(),
+            env=with_overlay(base_variables(), None),
             stdin=subprocess.DEVNULL,
             capture_output=True,
             encoding="utf-8",
@@ -101,8 +103,10 @@ def inspect(python: str, module: str) -> Installation:
     )
 
 
-def move_to(target: Installation, arguments: Sequence[str]) -> NoReturn:
-    """Replaces this process by that interpreter, in which Yeto can be imported."""
+def move_to(
+    target: Installation, arguments: Sequence[str], overlay: Path | None = None
+) -> NoReturn:
+    """Replaces this process by that interpreter, in which Yeto and `overlay` can be imported."""
     path = os.environ.get("PYTHONPATH", "")
     ours = _links_to_yeto() if target.loads_our_modules else []
     # Frameworks run tools of their environment, and Yeto runs its own executable.
@@ -117,7 +121,7 @@ def move_to(target: Installation, arguments: Sequence[str]) -> NoReturn:
     }
     sys.stdout.flush()
     sys.stderr.flush()
-    os.execve(target.python, [target.python, *arguments], variables)
+    os.execve(target.python, [target.python, *arguments], with_overlay(variables, overlay))
 
 
 def _links_to_yeto() -> list[str]:

@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from yeto.rl.environments._search_path import with_overlay
 from yeto.rl.environments.build import own_root
 from yeto.rl.environments.interpreter import base_variables
 
@@ -99,7 +100,7 @@ class Toolkit:
 def find(python: str) -> Toolkit:
     """What this interpreter has; nothing if it does not run."""
     try:
-        answer = _output_of([python, "-P", "-c", _FIND], base_variables())
+        answer = _output_of([python, "-P", "-c", _FIND], with_overlay(base_variables(), None))
         runtimes, drivers = json.loads(answer.splitlines()[-1])
     except (OSError, ValueError, IndexError, subprocess.SubprocessError):
         return Toolkit(None, None)
