@@ -200,15 +200,22 @@ class Evaluation:
         reply = await server.answer(question, self._limit, seed)
         if reply.prompt_tokens:
             self._server_prompt_tokens[question.prompt.place] = reply.prompt_tokens
-        episode = Episode([], "length" if reply.cut else "stop")
-        if chat := self._chat:  # A reward that counts tokens must treat both sides alike.
-            ids = chat.encode(reply.text) + ([] if reply.cut else chat.stop_ids[:1])
-            new = Generation(ids, [0.0] * len(ids), [VersionSpan(0, len(ids), 0)], episode.finish)
-            episode = episode_of(question.prompt, new, self._sampling, chat)
         message = {"role": "assistant", "content": reply.text}
-        return _Generated(
-            replace(episode, text=reply.text, messages=[message]), reply.text, reply.tokens
+        episode = Episode(
+            [], "length" if reply.cut else "stop", text=reply.text, messages=[message]
         )
+        text = reply.text
+        if chat := self._chat:  # A reward that counts tokens must treat both sides alike.
+            written = chat.reasoning.with_markers(text) if chat.reasoning else text
+            ids = chat.encode(written) + ([] if reply.cut else chat.stop_ids[:1])
+            new = Generation(ids, [0.0] * len(ids), [VersionSpan(0, len(ids), 0)], episode.finish)
+            local = episode_of(question.prompt, new, self._sampling, chat)
+            if chat.reasoning:
+                return _Generated(
+                    local, chat.decode_response(question.prompt.ids, ids), reply.tokens
+                )
+            episode = replace(episode, samples=local.samples)
+        return _Generated(episode, text, reply.tokens)
 
     async def _loss(self, example: Example) -> tuple[float, float]:
         """The weighted sum over its trained tokens, and the sum of their weights."""

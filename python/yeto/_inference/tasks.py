@@ -23,6 +23,7 @@ from yeto._inference.models import LONG_ANSWER_TOKENS, Models, Side
 from yeto._inference.report import Answer, Record, Report, choose_examples
 from yeto._inference.request import say
 from yeto.errors import YetoError, first_line
+from yeto.rl.chat import ChatTokenizer
 from yeto.text.conversation import THINK_CLOSE
 
 _Output = dict[str, Any]  # Of `simple_evaluate`.
@@ -91,10 +92,23 @@ def _generated(documents: list[dict[str, Any]]) -> list[Record]:
     return list(records.values())
 
 
+def _decode_only_answers(model: HFLM, chat: ChatTokenizer, prompt: list[int]) -> None:
+    """lm-eval would drop the special tokens that mark the reasoning, and score all the text."""
+    decode = model.tok_decode
+
+    def decode_answer(tokens: int | list[int], skip_special_tokens: bool = True) -> str:
+        if isinstance(tokens, list) and skip_special_tokens:
+            return chat._decode_message(prompt, tokens)["content"]
+        return str(decode(tokens, skip_special_tokens))
+
+    model.tok_decode = decode_answer
+
+
 def _run(models: Models, side: Side, names: list[str], manager: Any) -> _Output:
     request, settings, chat = models.request, models.settings(side), models.chat
     question = [{"role": "user", "content": "?"}]
-    thinks = request.apply_chat_template and chat.reasons_after(chat.encode_chat(question))
+    prompt = chat.encode_chat(question) if request.apply_chat_template else []
+    thinks = bool(prompt) and chat.reasons_after(prompt)
     model = HFLM(
         str(settings.base),
         tokenizer=str(models.text.path),
@@ -106,6 +120,8 @@ def _run(models: Models, side: Side, names: list[str], manager: Any) -> _Output:
         chat_template_args=models.template_args,
         think_end_token=THINK_CLOSE if thinks else None,
     )
+    if prompt and chat.reasoning:
+        _decode_only_answers(model, chat, prompt)
     if side.adapter:  # In place. HFLM's `peft` would cut a padded vocabulary on this side only.
         PeftModel.from_pretrained(model.model, side.adapter.folder)
     model.tokenizer.chat_template = models.template or model.tokenizer.chat_template

@@ -9,6 +9,7 @@ from typing import Any
 
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
+from yeto.rl import _reasoning
 from yeto.rl.samples import Message
 from yeto.text.conversation import THINK_CLOSE, THINK_OPEN, RowRefused
 from yeto.text.dialect import find_dialect
@@ -51,6 +52,14 @@ class ChatTokenizer:
             self.dialect = find_dialect(self._renderers[-1])
         markers = self.template.markers if self.template else ()
         self._special = None if allow_special_tokens else SpecialText(tokenizer, markers)
+        probed = (
+            self._renderers[0].try_text(self.dialect.messages(_reasoning.PROBE)) if source else ""
+        )
+        # None for a model that writes <think>, or does not reason. It keeps its own format under
+        # another template.
+        self.reasoning = _reasoning.find_format((source or "") + (tokenizer.template or ""), probed)
+        added = tokenizer.added_tokens()
+        self.unknown_reasoning = _reasoning.unknown_markers(source or "", probed, added.values())
 
     def encode(self, text: str) -> list[int]:
         """Adds no token. Text that spells a special token becomes that token."""
@@ -67,14 +76,37 @@ class ChatTokenizer:
         return str(backend.decode(list(map(int, ids)), skip_special_tokens=not special))
 
     def decode_response(self, prompt: Sequence[int], ids: Sequence[int]) -> str:
-        """With special tokens except the stop token, and with a <think> that ends the prompt."""
-        is_open = self.decode(prompt, special=True).rstrip().endswith(THINK_OPEN)
+        """With special tokens except the stop token. Reasoning of any format is between <think>
+        and </think>, also if the prompt has opened it."""
         ids = ids[:-1] if ids and ids[-1] in self.stop_ids else ids
-        return THINK_OPEN * is_open + self.decode(ids, special=True)
+        before = self.decode(prompt, special=True)
+        text = self.decode(ids, special=True)
+        if self.reasoning:
+            text = self.reasoning.with_think_tags(before, text)
+        return THINK_OPEN + text if before.rstrip().endswith(THINK_OPEN) else text
+
+    def _decode_message(self, prompt: Sequence[int], ids: Sequence[int]) -> dict[str, str]:
+        """The assistant's message for rewards, without special tokens. Reasoning in <think> tags
+        stays in the content, where format rewards look for it."""
+        if not self.reasoning:
+            return {"role": "assistant", "content": self.decode(ids)}
+        before = self.decode(prompt, special=True)
+        reasoning, answer = self.reasoning.split(before, self.decode(ids, special=True))
+        for token in set(ids):
+            if not self.decode([token]):
+                special = self.decode([token], special=True)
+                reasoning = reasoning.replace(special, "")
+                answer = answer.replace(special, "")
+        message = {"role": "assistant", "content": answer}
+        if reasoning.strip():
+            message["reasoning_content"] = reasoning.strip()
+        return message
 
     def reasons_after(self, prompt: Sequence[int]) -> bool:
         """A template turns thinking off by ending the prompt with closed reasoning."""
         text = self.decode(prompt, special=True).rstrip()
+        if self.reasoning:
+            return self.reasoning.is_enabled(text)
         reasons = text.endswith(THINK_OPEN) or THINK_OPEN in (self.tokenizer.template or "")
         return reasons and not text.endswith(THINK_CLOSE)
 

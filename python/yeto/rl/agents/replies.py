@@ -11,7 +11,9 @@ from typing import Any, NamedTuple
 
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
+from yeto.rl._reasoning import without_partial_marker
 from yeto.rl.chat import ChatTokenizer
+from yeto.rl.rewards.reasoning import final_answer, with_tags
 from yeto.rl.samples import Message
 from yeto.text.conversation import THINK_CLOSE, THINK_OPEN
 
@@ -137,6 +139,7 @@ class ReplyParser:
     def __init__(self, chat: ChatTokenizer) -> None:
         stops = sorted((chat.decode([i], special=True) for i in chat.stop_ids), reverse=True)
         self.stop_pattern = re.compile("|".join(map(re.escape, filter(None, stops))) or "(?!)")
+        self._reasoning = chat.reasoning
         self._reasons = "Zjx7" in self._render(chat, Reply("Zjx7", "Wk"))
         call = Call("find", {"word": "Zjx7"})
         text = self._render(chat, Reply("", "", (call,)))
@@ -163,13 +166,28 @@ class ReplyParser:
         """Of an unfinished `text`: the reasoning and content that `parse` is certain to begin
         with, however the text continues."""
         starts = self._format.starts if tools and self._format else ()
-        text = without_beginning(text, (THINK_OPEN, THINK_CLOSE) if self._reasons else ())
+        if self._reasoning:
+            text = without_partial_marker(text)
+        elif self._reasons:
+            text = without_beginning(text, (THINK_OPEN, THINK_CLOSE))
         reasoning, rest = self._split_reasoning(prompt, text)
         for start in starts:
             rest = rest.partition(start)[0]
         return Reply(reasoning.strip(), without_beginning(rest, starts).strip())
 
+    def response_text(self, prompt: str, text: str) -> str:
+        """For rewards: `text` without its reasoning, unless that is in <think> tags."""
+        return self._reasoning.split(prompt, text)[1] if self._reasoning else text
+
+    def action_text(self, prompt: str, text: str, is_complete: bool) -> str:
+        """The same for an environment's step. It is empty if a limit cut off the reasoning."""
+        response = self.response_text(prompt, text)
+        has_answer = final_answer(with_tags(response, response, prompt, False)) is not None
+        return response if is_complete or has_answer else ""
+
     def _split_reasoning(self, prompt: str, text: str) -> tuple[str, str]:
+        if self._reasoning:
+            return self._reasoning.split(prompt, text)
         opened = prompt.rstrip().endswith(THINK_OPEN) or text.lstrip().startswith(THINK_OPEN)
         if not (self._reasons and opened):
             return "", text
