@@ -30,7 +30,7 @@ from yeto.learner.dataset import Dataset, open_dataset, plan
 from yeto.learner.options import Options
 from yeto.rl.images import PromptImages
 from yeto.rl.prompts import PromptRows, Prompts
-from yeto.rl.rewards import check_rewards
+from yeto.rl.rewards import _check_reasoning, check_rewards
 from yeto.rl.rewards.conventions import answer_of
 from yeto.rl.rewards.reasoning import final_answer
 from yeto.rl.samples import Prompt
@@ -92,7 +92,11 @@ class Rows:
 
 
 def read_rows(models: Models) -> Rows:
-    return _ModelReader(models).read()
+    warning = _check_reasoning(models.options, models.chat)
+    rows = _ModelReader(models).read()
+    if warning and rows.questions:
+        rows.notes.append(warning)
+    return rows
 
 
 class Reader(ABC):

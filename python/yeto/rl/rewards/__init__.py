@@ -16,13 +16,16 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from yeto.errors import YetoError
+from yeto.learner.log import log
 from yeto.rl import user_code
 from yeto.rl.outage import OutageGuard
+from yeto.rl.rewards._code_tests import check_rows
+from yeto.rl.rewards.built_in import _is_code, _reads_answer, shown_name
 from yeto.rl.rewards.built_in import load as load_built_in
-from yeto.rl.rewards.built_in import shown_name
 from yeto.rl.rewards.conventions import ANSWER, Sample, Score, answer_of
 from yeto.rl.rewards.pool import CallFailed, Pool
 from yeto.rl.rewards.reasoning import with_tags
+from yeto.rl.rewards.sandbox import check_sandbox
 
 if TYPE_CHECKING:
     from yeto.learner.options import Options
@@ -66,7 +69,7 @@ class Rewards:
         return next(filter(None, (guard.trouble for guard in self._guards)), "")
 
     def scored_at(self) -> float:
-        """When a call last succeeded, by `time.monotonic`."""
+        """When a call last succeeded or ran a program, by `time.monotonic`."""
         return self._pool.scored_at
 
     async def score(self, prompt: Prompt, episodes: Sequence[Episode]) -> list[Episode]:
@@ -143,6 +146,9 @@ async def open_rewards(
 ) -> AsyncIterator[Rewards]:
     """Starts a worker and imports the functions there. Raises YetoError if one cannot be used.
     The number of `prompts` tells functions how many rounds a run of --epochs has."""
+    # `yeto launch` also loads the functions on a machine that will not score.
+    if any(map(_is_code, options.reward_function or ())) and not options.rollout_remote:
+        await asyncio.to_thread(check_sandbox)
     rounds = options.rl_round_count(prompts) if prompts else options.rl_rounds
     weights, pool = _weights(options), Pool(options, rounds)
     try:
@@ -174,6 +180,10 @@ def check_rewards(options: Options, prompts: Prompts) -> list[str]:
         if variable not in os.environ:
             what = f"--reward-env {variable.partition('=')[0]}: this variable is not set"
             raise YetoError("E_CONFIG", what, hint="export it, and give only its name to the flag")
+    if warning := _check_reasoning(options, prompts.chat):
+        log.warning(warning)
+    if any(map(_is_code, names)):
+        check_rows(prompts._each_row())
 
     async def load() -> Rewards:
         async with open_rewards(options, prompts.chat) as rewards:
@@ -215,6 +225,23 @@ def check_rewards(options: Options, prompts: Prompts) -> list[str]:
     return lines
 
 
+def _check_reasoning(options: Options, chat: ChatTokenizer) -> str:
+    """A warning if the model's reasoning cannot be told from its answer. Raises YetoError if a
+    built-in reward depends on that."""
+    if not chat.unknown_reasoning:
+        return ""
+    unknown = f"the chat template marks reasoning in an unknown format ({chat.unknown_reasoning})"
+    for name in filter(_reads_answer, options.reward_function or ()):
+        raise YetoError(
+            "E_MODEL",
+            f"{unknown}, so the reward {shown_name(name)} would read it as the answer",
+            chat.tokenizer.place,
+            "write a reward function that takes the answer from sample.tagged_response, which "
+            "keeps these markers",
+        )
+    return f"{unknown}, so it is scored as a part of the answer"
+
+
 def _check_filter_metric(options: Options, names: Sequence[str]) -> None:
     known = [*names, ENVIRONMENT] if options.is_multi_turn else names
     if options.rl_filter_metric not in (None, *known):
@@ -230,8 +257,9 @@ def replay(options: Options, prompts: Prompts, group: Group) -> list[Episode]:
         if episode.finish == "error" or not episode.samples:
             return episode
         own = episode.components.get(ENVIRONMENT)
-        text = prompts.chat.decode(_last_response(episode)[1])
-        return replace(episode, reward=own, components={}, error="", text=text)
+        message = prompts.chat._decode_message(*_last_response(episode))
+        episode = replace(episode, text=message["content"], messages=[message])
+        return replace(episode, reward=own, components={}, error="")
 
     async def score() -> list[Episode]:
         async with open_rewards(options, prompts.chat, len(prompts)) as rewards:
@@ -266,8 +294,12 @@ def _last_response(episode: Episode) -> tuple[list[int], list[int]]:
 def _tagged_response(episode: Episode, chat: ChatTokenizer) -> str:
     context, ids = _last_response(episode)
     raw = chat.decode(ids[:-1] if ids and ids[-1] in chat.stop_ids else ids, special=True)
+    if chat.unknown_reasoning:
+        return raw
+    if chat.reasoning:
+        raw = chat.reasoning.with_think_tags(chat.decode(context, special=True), raw)
     before = chat.decode(context[-_CONTEXT_TOKENS:], special=True)
-    return with_tags(episode.text, raw, before, episode.finish == "length")
+    return with_tags(episode.text, raw, before, episode.finish not in ("stop", "turns"))
 
 
 def _sample(

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The rewards that need no code: math[:COLUMN], regex:PATTERN, json-schema:FILE, a URL, and those
-of cybergym.py."""
+"""The rewards that need no code: math[:COLUMN], code[:SECONDS], regex:PATTERN, json-schema:FILE,
+a URL, and those of cybergym.py."""
 
 import asyncio
 import json
@@ -15,8 +15,8 @@ from urllib.parse import parse_qsl, urlsplit
 from yeto.errors import YetoError, first_line, install_hint
 from yeto.json_text import parse_json
 from yeto.rl import user_code
+from yeto.rl.rewards import _code
 from yeto.rl.rewards.conventions import ANSWER, Call, Function, Sample, answer_of
-from yeto.rl.rewards.reasoning import final_answer
 
 _VARIABLE = re.compile(r"\$\{(\w+)\}")
 _SECRET_PARAMETER = re.compile("key|token|secret|pass|sig|auth|credential", re.IGNORECASE)
@@ -33,10 +33,23 @@ def shown_name(name: str) -> str:
     return url[1] + url[2] if url else name
 
 
+def _is_code(name: str) -> bool:
+    return bool(user_code.BUILT_IN.match(name)) and name.partition(":")[0] == "code"
+
+
+def _reads_answer(name: str) -> bool:
+    """Whether this is a built-in reward that must tell the answer from the reasoning."""
+    kinds = ("math", "json-schema", "cybergym", "cybergym-fix")
+    return _is_code(name) or name.partition(":")[0] in kinds
+
+
 def load(name: str, bounded: bool = False) -> tuple[Function, Call]:
     """Raises YetoError if the reward cannot be used. A `bounded` one limits its own CPU time, and
     must be called on the main thread."""
     kind, _, value = name.partition(":")
+    if kind == "code":
+        seconds = _code.time_limit(value)
+        return Function(kind, "built in"), lambda samples, _: _code.score(samples[0], seconds)
     makers = {"math": _math, "regex": _regex, "json-schema": _json_schema}
     try:
         if kind in ("cybergym", "cybergym-fix"):
@@ -105,7 +118,7 @@ def _math(column: str) -> _Reward:
         gold = parse(f"${text}$" if bare else text, parsing_timeout=None)
         if not isinstance(answer, str | int) or not gold:
             raise YetoError("E_DATA", f"the reference answer {answer!r:.80} cannot be read")
-        given = parse(final_answer(_response(sample)) or "", parsing_timeout=None)
+        given = parse(sample.final_answer, parsing_timeout=None)
         return float(verify(gold, given, timeout_seconds=None))
 
     return reward
@@ -135,7 +148,7 @@ def _json_schema(path: str) -> _Reward:
     validator = kind(schema, registry=Registry())  # This one fetches no remote reference.
 
     def reward(sample: Sample) -> float:
-        text = (final_answer(_response(sample)) or "").strip()
+        text = sample.final_answer.strip()
         if text.startswith("```") and text.endswith("```"):
             text = text[3:-3].removeprefix("json")
         try:

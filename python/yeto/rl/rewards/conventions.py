@@ -15,6 +15,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.rl.rewards.reasoning import final_answer
 
 ANSWER = "<answer>"  # In `Function.columns`: any column that `answer_of` finds.
 _SIGNATURES = (
@@ -33,13 +34,18 @@ class Sample:
     columns: Mapping[str, Any]  # The other columns of the prompt's row.
     messages: Sequence[Mapping[str, Any]] = ()  # All turns after the prompt.
     metadata: Mapping[str, Any] = field(default_factory=dict)  # What an agent returned.
-    finish: str = "stop"  # Or "length" or "turns".
+    finish: str = "stop"  # Or "length", "turns", "time" or "abandoned".
     prompt_ids: Sequence[int] = ()
     response_ids: Sequence[int] = ()  # With the stop token and tool results.
     loss_mask: Sequence[int] = ()  # For each of `response_ids`, 1 if the policy generated it.
     policy_version: int = 0
     prompt_text: str = ""  # After the chat template.
-    tagged_response: str = ""  # With its reasoning tags, also one that the prompt opened.
+    tagged_response: str = ""  # With its reasoning, of any format, between <think> and </think>.
+
+    @property
+    def final_answer(self) -> str:
+        """What follows the reasoning. It is empty if the reasoning was cut off."""
+        return final_answer(self.tagged_response or self.response) or ""
 
 
 @dataclass(frozen=True)

@@ -11,6 +11,7 @@ import signal
 import socket
 import subprocess
 import time
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from yeto.errors import YetoError
@@ -40,7 +41,9 @@ class CallFailed(Exception):
 
 
 class _Worker:
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, on_progress: Callable[[], None]) -> None:
+        self._on_progress = on_progress
+        self._sandboxes = 0  # That are running. They have their own time limit.
         self._socket, theirs = socket.socketpair()
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         lifeline, self._lifeline = os.pipe()  # The worker is killed when this end closes.
@@ -79,12 +82,12 @@ class _Worker:
     async def ask(self, request: bytes, seconds: float) -> dict[str, Any]:
         """After CallFailed the worker must be closed."""
         try:
-            async with asyncio.timeout(seconds):
+            async with asyncio.timeout(seconds) as timeout:
                 self._streams = self._streams or await asyncio.open_unix_connection(
                     sock=self._socket, limit=_REPLY_BYTES_MAX
                 )
                 self._streams[1].write(request + b"\n")
-                reply = dict(json.loads(await self._streams[0].readline()))
+                reply = await self._read_reply(self._streams[0], timeout, seconds)
         except TimeoutError:
             raise CallFailed(f"did not finish within {seconds:g} s") from None
         except (OSError, ValueError):
@@ -96,6 +99,23 @@ class _Worker:
         if "fatal" in reply:
             raise CallFailed(reply["fatal"])
         return reply
+
+    async def _read_reply(
+        self, reader: asyncio.StreamReader, timeout: asyncio.Timeout, seconds_left: float
+    ) -> dict[str, Any]:
+        """The `timeout` stands still while a sandbox runs, so that a slow program is scored and
+        not dropped."""
+        now = asyncio.get_running_loop().time
+        while True:
+            start = now()
+            timeout.reschedule(None if self._sandboxes else start + seconds_left)
+            message = dict(json.loads(await reader.readline()))
+            if "sandboxes" not in message:
+                return message
+            if not self._sandboxes:
+                seconds_left -= now() - start
+            self._sandboxes += message["sandboxes"]
+            self._on_progress()
 
     def close(self) -> None:
         with contextlib.suppress(ProcessLookupError, PermissionError):
@@ -145,12 +165,15 @@ class Pool:
             self._idle.put_nowait(worker)
         scores = [Score(**score) for score in reply["scores"]]
         if not all(score.error for score in scores):
-            self.scored_at = time.monotonic()
+            self._note_progress()
         return scores
 
     def close(self) -> None:
         for worker in list(self._workers):
             self._discard(worker)
+
+    def _note_progress(self) -> None:
+        self.scored_at = time.monotonic()
 
     def _discard(self, worker: _Worker) -> None:
         if worker in self._workers:
@@ -179,7 +202,7 @@ class Pool:
         return await self._start_worker()
 
     async def _start_worker(self) -> _Worker:
-        options, worker = self._options, _Worker(self._options)
+        options, worker = self._options, _Worker(self._options, self._note_progress)
         self._workers.add(worker)
         settings = {
             "names": options.reward_function,

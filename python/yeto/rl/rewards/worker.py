@@ -14,7 +14,7 @@ from typing import Any
 
 from yeto.errors import YetoError
 from yeto.rl import user_code
-from yeto.rl.rewards import built_in, conventions
+from yeto.rl.rewards import built_in, conventions, sandbox
 from yeto.rl.rewards.conventions import Call, Function, Sample, Score
 
 _METRICS_MAX = 16
@@ -124,6 +124,11 @@ def main(channel: int, lifeline: int) -> None:
         replies.write(json.dumps(message).encode() + b"\n")
         replies.flush()
 
+    def report_sandboxes(change: int) -> None:
+        if os.getpid() == pid:
+            reply(sandboxes=change)
+
+    sandbox._observers.append(report_sandboxes)
     # Unlike RLIMIT_AS, this ignores the address space that libraries only reserve.
     hard = resource.getrlimit(resource.RLIMIT_DATA)[1]
     limit = settings["memory"] if hard == resource.RLIM_INFINITY else min(settings["memory"], hard)
