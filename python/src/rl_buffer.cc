@@ -3,6 +3,8 @@
 #include <nanobind/nanobind.h>
 #include <nanobind/stl/map.h>
 #include <nanobind/stl/optional.h>
+#include <nanobind/stl/pair.h>
+#include <nanobind/stl/set.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/string_view.h>
 #include <nanobind/stl/unique_ptr.h>
@@ -80,11 +82,17 @@ rl::Episode episode_of(nb::handle given) {
   return episode;
 }
 
-nb::bytes encode_group(nb::handle given) {
+rl::Group group_of(nb::handle given) {
   rl::Group group{nb::cast<std::uint64_t>(given.attr("position")), {}};
+  group.lost_attempts = integer_of(nb::getattr(given, "lost_attempts", nb::int_(0)));
   for (const nb::handle episode : given.attr("episodes")) {
     group.episodes.push_back(episode_of(episode));
   }
+  return group;
+}
+
+nb::bytes encode_group(nb::handle given) {
+  const rl::Group group = group_of(given);
   return to_python(value_of(rl::encode_segment({&group, 1})));
 }
 
@@ -109,7 +117,7 @@ nb::list to_python(std::vector<rl::Group> groups) {
     for (rl::Episode& episode : group.episodes) {
       episodes.append(to_python(std::move(episode)));
     }
-    list.append(nb::make_tuple(group.position, episodes));
+    list.append(nb::make_tuple(group.position, episodes, group.lost_attempts));
   }
   return list;
 }
@@ -119,6 +127,21 @@ std::map<std::string, std::uint64_t> to_python(const rl::Ledger& ledger) {
           {"stale", ledger.stale},     {"duplicate", ledger.duplicate},
           {"failed", ledger.failed},   {"invalid", ledger.invalid},
           {"waiting", ledger.waiting}, {"received", ledger.received}};
+}
+
+std::map<std::string, std::uint64_t> to_python(const rl::Outcomes& outcomes) {
+  return {{"finished", outcomes.finished},
+          {"limit", outcomes.limit},
+          {"abandoned", outcomes.abandoned},
+          {"lost", outcomes.lost}};
+}
+
+std::map<std::string, std::uint64_t> count_outcomes(nb::handle episodes) {
+  rl::Outcomes outcomes;
+  for (const nb::handle episode : episodes) {
+    outcomes.count(text_of(episode.attr("finish")), !episode.attr("reward").is_none());
+  }
+  return to_python(outcomes);
 }
 
 nb::object next_request(rl::Poller& poller, double now) {
@@ -165,6 +188,8 @@ std::unique_ptr<rl::Reader> open_reader(nb::handle given, double timeout,
   rules.rounds = nb::cast<std::optional<std::uint32_t>>(given.attr("rounds"));
   rules.seat = integer_of(given.attr("seat"));
   rules.seats = integer_of(given.attr("seats"));
+  rules.episodes_per_group = integer_of(given.attr("episodes_per_group"));
+  rules.filter_metric = text_of(given.attr("filter_metric"));
   settings.keep_segments = nb::cast<bool>(given.attr("keep_segments"));
   settings.timeout = from_seconds(timeout);
   settings.nonce = random_u64();
@@ -181,7 +206,8 @@ nb::tuple status_of(const rl::Reader& reader) {
   const rl::Rounds& rounds = reader.rounds();
   return nb::make_tuple(to_python(rounds.ledger()), rounds.ready_groups(), reader.failed_share(),
                         reader.last_episode_error(), rounds.filtered_in_a_row(),
-                        rounds.filtered_reward(), reader.store_error(), workers);
+                        rounds.filtered_reward(), reader.store_error(), workers,
+                        to_python(rounds.episodes()));
 }
 
 void bind_reader(nb::module_& module) {
@@ -193,7 +219,13 @@ void bind_reader(nb::module_& module) {
              value_of(self.announce({std::move(key), version}));
            })
       .def("take",
-           [](Reader& self) { return to_python(self.take().value_or(std::vector<rl::Group>())); })
+           [](Reader& self) {
+             rl::Round round = self.take().value_or(rl::Round{});
+             return nb::make_tuple(to_python(std::move(round.trained)),
+                                   to_python(std::move(round.rejected)));
+           })
+      .def("set_undrawn", &Reader::set_undrawn)
+      .def("next_position", [](const Reader& self) { return self.rounds().next_position(); })
       .def("state", [](const Reader& self) { return to_python(self.state()); })
       .def("cut_is_durable",
            [](Reader& self, const nb::bytes& state) {
@@ -229,6 +261,8 @@ void bind_writer(nb::module_& module) {
           },
           nb::arg().none(), nb::arg())
       .def("set_busy", &Writer::set_busy)
+      .def("leave", &Writer::leave)
+      .def("has_spooled_groups", &Writer::has_spooled_groups)
       .def("claim", &Writer::claim)
       .def("spool_key", &Writer::spool_key)
       .def("spooled", &Writer::spooled)
@@ -243,11 +277,17 @@ void bind_all(nb::module_& module) {
   bind_reader(module);
   bind_writer(module);
   module.def("encode_group", &encode_group);
+  module.def("count_outcomes", &count_outcomes);
+  module.def("has_variance", [](nb::handle group, nb::handle metric) {
+    return rl::has_variance(group_of(group), text_of(metric));
+  });
   module.def("decode_segment", [](const nb::bytes& content, std::string_view where) {
     return to_python(value_of(rl::decode_segment(view_of(content), where)));
   });
   module.def("decode_ledger", [](const nb::bytes& content, std::string_view where) {
-    return to_python(value_of(rl::decode_control(view_of(content), where)).ledger);
+    const rl::Control control = value_of(rl::decode_control(view_of(content), where));
+    return std::pair(to_python(control.ledger),
+                     control.episodes ? std::optional(to_python(*control.episodes)) : std::nullopt);
   });
 }
 

@@ -413,8 +413,10 @@ def test_an_episode_at_a_limit_is_scored_and_a_failed_one_is_dropped():
         run.episode("9", finish="length"),
         run.episode("9", finish="turns", reward=0.5),
         run.episode("9", finish="error", error="the sandbox is away"),
+        run.episode("9", finish="turns", reward=0.25, lacks_final_reward=True),
+        run.episode("9", finish="abandoned"),
     ]
-    assert run.rewards(*episodes) == [-1, -1, 0.5, None]
+    assert run.rewards(*episodes) == [-1, -1, 0.5, None, -0.75, -1]
     for flags, reward in ((["--rl-env=a:B"], 0), ([], 1)):
         run = Run(names=["regex:9"], flags=[*flags, "--rl-limit-reward=-1"])
         assert run.rewards(episodes[1]) == [reward]

@@ -48,10 +48,15 @@ def _ratio(rows: list[tuple[float, float]]) -> Estimate:
     if all(math.isclose(total, mean * weight) for total, weight in rows):  # The spread is unknown.
         return Estimate(mean)
     squares = sum((total - mean * weight) ** 2 for total, weight in rows)
+    half = t_quantile(freedom) * math.sqrt(squares * len(rows) / freedom) / weights
+    return Estimate(mean, mean - half, mean + half)
+
+
+def t_quantile(freedom: int) -> float:
+    """Of Student's distribution, for a two-sided 95 % interval."""
     # The series of the t quantile in 1 / freedom is within 1 % from two degrees on.
     series = sum(term / freedom**i for i, term in enumerate((Z, 2.3723, 2.8225, 2.5558, 1.5895)))
-    half = (series if freedom > 1 else 12.706) * math.sqrt(squares * len(rows) / freedom) / weights
-    return Estimate(mean, mean - half, mean + half)
+    return series if freedom > 1 else 12.706
 
 
 def _wilson(rows: list[tuple[float, float]]) -> Estimate:

@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +35,8 @@ class BufferSettings:
     seat: int = 0
     seats: int = 1
     keep_segments: bool = False
+    episodes_per_group: int = 1
+    filter_metric: str = ""  # The component that must vary, instead of the reward.
 
 
 @dataclass(frozen=True)
@@ -56,6 +58,7 @@ class BufferStatus:
     filtered_reward: float | None  # Their mean reward.
     store_error: str  # Empty if the last poll succeeded.
     workers: Sequence[WorkerStatus]
+    episodes: Mapping[str, int] = field(default_factory=dict)  # By outcome.
 
 
 @dataclass(frozen=True)
@@ -96,7 +99,21 @@ class BufferReader:
     def take(self) -> list[Group] | None:
         """The next round in ascending position, which now counts as trained. A group may include
         episodes without a reward."""
-        return [_group(fields) for fields in self._core.take()] or None
+        return [_group(fields) for fields in self._core.take()[0]] or None
+
+    @contextmanager
+    def _taking(self) -> Iterator[tuple[list[Group], list[Group]]]:
+        """The trained and the rejected groups of the next round; none if it is incomplete. No
+        position is handed out meanwhile, so the caller can choose the next ones."""
+        with self._driver.lock:
+            trained, rejected = self._core.take()
+            yield list(map(_group, trained)), list(map(_group, rejected))
+
+    def _next_position(self) -> int:
+        return self._core.next_position()
+
+    def _set_undrawn(self, positions: set[int]) -> None:
+        self._core.set_undrawn(positions)
 
     def state(self) -> bytes:
         """For a cut. The policy that is saved with it must have trained every round taken."""
@@ -121,7 +138,7 @@ class BufferReader:
     def status(self) -> BufferStatus:
         fields = self._core.status()
         workers = [WorkerStatus(*worker) for worker in fields[7]]
-        return BufferStatus(_ledger(fields[0]), *fields[1:7], workers)
+        return BufferStatus(_ledger(fields[0]), *fields[1:7], workers, fields[8])
 
 
 class BufferWriter:
@@ -160,6 +177,18 @@ class BufferWriter:
         self._spool.put(key, content)
         self._core.spooled(key, len(content))
 
+    def _has_spooled_groups(self) -> bool:
+        return self._core.has_spooled_groups()
+
+    def _leave(self) -> None:
+        """Uploads the spool, and then gives the unfinished positions back to the trainer."""
+        while self._core.has_spooled_groups():
+            self._driver.poll()
+            if self._core.store_error():
+                return
+        self._core.leave()
+        self._driver.poll()
+
 
 def read_segments(store: Store, newest_first: bool = False) -> Iterator[tuple[str, Group]]:
     """Every stored group with its segment's key. A damaged segment is named in a warning."""
@@ -187,13 +216,19 @@ def read_segments(store: Store, newest_first: bool = False) -> Iterator[tuple[st
 
 def read_ledger(store: Store) -> Mapping[str, int]:
     """The ledger as the newest trainer last wrote it. E_NOT_FOUND if none has started."""
+    return _read_counts(store)[0]
+
+
+def _read_counts(store: Store) -> tuple[Mapping[str, int], Mapping[str, int] | None]:
+    """Groups by fate, and episodes by outcome unless an earlier release ran the trainer."""
     keys = store.keys()
     newest = max((key for key in keys if key.startswith("control.")), default=None)
     if newest is None:
         hint = "the ledger is written once the trainer has started"
         raise YetoError("E_NOT_FOUND", "the sample buffer has no ledger", store.url, hint)
     with _translated():
-        return _ledger(native.decode_ledger(store.get(newest, native.OBJECT_BYTES_MAX), newest))
+        groups, episodes = native.decode_ledger(store.get(newest, native.OBJECT_BYTES_MAX), newest)
+    return _ledger(groups), episodes
 
 
 class _Driver:
@@ -201,10 +236,10 @@ class _Driver:
         self._core = core
         self._folders = folders
         self._clock = clock
-        self._lock = threading.Lock()
+        self.lock = threading.Lock()
 
     def poll(self) -> None:
-        with self._lock:
+        with self.lock:
             self._core.begin_poll(self._clock())
             while request := self._core.next(self._clock()):
                 try:
@@ -239,10 +274,11 @@ def _ledger(counts: Mapping[str, int]) -> dict[str, int]:
 
 
 def _group(fields: tuple[Any, ...]) -> Group:
-    position, episodes = fields
+    position, episodes, lost_attempts = fields
     return Group(
         position,
         [Episode([_sample(*sample) for sample in samples], *rest) for samples, *rest in episodes],
+        lost_attempts,
     )
 
 

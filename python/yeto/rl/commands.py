@@ -16,7 +16,7 @@ from typing import Any
 
 from yeto.errors import EXIT_CODES, YetoError, install_hint
 from yeto.learner.log import log
-from yeto.rl.buffer import read_ledger, read_segments
+from yeto.rl.buffer import _read_counts, read_segments
 from yeto.rl.ports import Store
 from yeto.rl.releases import list_releases, verify_releases
 from yeto.rl.samples import Episode, Group
@@ -25,6 +25,12 @@ from yeto.terminal import show_controls
 from yeto.text.tokenizer import open_tokenizer
 
 _FATES = ("trained", "filtered", "stale", "duplicate", "failed", "invalid", "waiting")
+_OUTCOMES = {
+    "finished": "finished",
+    "limit": "at a limit",
+    "abandoned": "abandoned",
+    "lost": "lost",
+}
 _SHOWN_EPISODES, _SHOWN_CHARACTERS, _PARQUET_GROUP_ROWS = 20, 60, 256
 _RECENT_TRAINERS, _RECENT_GROUPS, _RECENT_GROUP_EPISODES = 4, 6, 8
 _RECENT_TOKENS, _RECENT_SAMPLE_TOKENS = 50_000, 16_384
@@ -74,9 +80,10 @@ def _urls(stores: Stores) -> str:
 
 def _ledger(arguments: argparse.Namespace, stores: Stores) -> int:
     ledgers, missing = {}, 0
+    outcomes = {}
     for island, store in stores.items():
         try:
-            ledgers[island] = read_ledger(store.child("buffer"))
+            ledgers[island], outcomes[island] = _read_counts(store.child("buffer"))
         except YetoError as error:
             if error.code != "E_NOT_FOUND" or missing + 1 == len(stores):
                 raise
@@ -85,13 +92,17 @@ def _ledger(arguments: argparse.Namespace, stores: Stores) -> int:
     total, received = sum(counts[fate] for fate in _FATES), counts["received"]
     balances = all(sum(one[f] for f in _FATES) == one["received"] for one in ledgers.values())
     each = {island: ledgers.get(island) for island in stores if len(stores) > 1}
+    known = list(filter(None, outcomes.values()))
+    episodes = {key: sum(one[key] for one in known) for key in _OUTCOMES} if known else None
     if arguments.o != "table":
-        more = {"islands": each} if each else {}
+        more = {"episodes": episodes} | ({"islands": each} if each else {})
         _print_json(arguments, "yeto.rl-ledger/1", {**counts, "balances": balances, **more})
     else:
         head = "FATE GROUPS" + "".join(f" ISLAND-{island}" for island in each)
         rows = [(f, counts[f], *(one and one[f] for one in each.values())) for f in _FATES]
         _print_table(head, rows)
+        if episodes:
+            _print("episodes: " + ", ".join(f"{n} {_OUTCOMES[key]}" for key, n in episodes.items()))
         verdict = "balances" if balances else "does NOT balance"
         _print(f"the ledger {verdict}: {received} groups received, {total} accounted for")
     return 0 if balances else EXIT_CODES["E_DAMAGED"]

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
+from yeto.rl._limit_reward import lowest_reward, with_limit_reward
 from yeto.rl.ports import Store
 from yeto.rl.rewards import ENVIRONMENT
 from yeto.rl.scores import Breakdown, Groups, break_down, score
@@ -28,6 +29,7 @@ class Request:
     version: int
     exact: bool  # If not, the trainer continues meanwhile, and a newer version will do.
     release: str | None = None  # The final merge gives the last version other weights.
+    lowest_reward: float = 0.0  # Of the run so far, for --rl-limit-reward auto.
 
     def accepts(self, version: int, release: str | None = None) -> bool:
         if self.release is not None:
@@ -56,8 +58,11 @@ def summarize(
     groups: Groups,
     sources: Sequence[str] = (),
     functions: Sequence[str] = (),
+    lost_attempts: int = 0,
 ) -> Result:
     """`sources` has each group's data source, and `functions` the names of --reward-function."""
+    lowest = lowest_reward(groups, request.lowest_reward)
+    groups = [with_limit_reward(group, lowest) for group in groups]
     rewards = [[one.reward for one in group if one.reward is not None] for group in groups]
     total, passes = score(groups), _pass_function(groups, functions)
     return Result(
@@ -70,7 +75,7 @@ def summarize(
         failed=total["failed"],
         standard_error=_standard_error([group for group in rewards if group]),
         pass_function=passes,
-        **break_down(groups, sources, passes),
+        **break_down(groups, sources, passes, lost_attempts=lost_attempts),
     )
 
 

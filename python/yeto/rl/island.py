@@ -3,7 +3,7 @@
 
 import gc
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from pathlib import Path
 
@@ -26,6 +26,8 @@ from yeto.learner.reference import (
 from yeto.learner.signals import Preempted
 from yeto.learner.snapshot import State
 from yeto.rl import user_code
+from yeto.rl._ledger import LEDGER_FILE, EpisodeLedger
+from yeto.rl._unfinished import delete_unfinished
 from yeto.rl.adapter_rounding import correct_for_rounding
 from yeto.rl.algorithms import load_spec
 from yeto.rl.attachment import demanding_samples
@@ -122,7 +124,7 @@ class TrainerIsland:
             if sync.several:
                 self._updater.first_monitored = self._updater.history.first_version
             if self._ranks.rank == 0:
-                self._open_store(cut.blobs.get(BUFFER_FILE) if cut else None)
+                self._open_store(cut.blobs if cut else {})
             del cut
             self._train()
         except Moved:
@@ -194,6 +196,8 @@ class TrainerIsland:
         loop.release_segments(finished=True)
         if loop.supply is not None:
             loop.supply.buffer.close()
+            if not stopped:
+                delete_unfinished(self._store)
 
     def _demand(self) -> AbstractContextManager[None]:
         """Within this, the island's rollout islands stay, and those of other trainers may come."""
@@ -273,7 +277,7 @@ class TrainerIsland:
         if steps and not isinstance(self._sync, StrictSync):
             log.info(f"{steps} rounds are in no snapshot, and their samples are trained again")
 
-    def _open_store(self, state: bytes | None) -> None:
+    def _open_store(self, cut_files: Mapping[str, bytes]) -> None:
         options, store = self._options, self._store
         out = self._loop.export_root = self._open_export_root()
         is_adapter = self._trainer.release_kind == "adapter"
@@ -294,7 +298,10 @@ class TrainerIsland:
 
         if self._description.exists():  # So are cuts.
             self._loop.cut_files[DESCRIPTION_IN_CUT] = self._description.read_bytes()
-        buffer = BufferReader(store.child("buffer"), settings, state)
+        buffer = BufferReader(store.child("buffer"), settings, cut_files.get(BUFFER_FILE))
+        self._loop._ledger = EpisodeLedger(
+            options, self._spec, self._prompts, buffer, cut_files.get(LEDGER_FILE)
+        )
         self._loop.supply = Supply(
             store, buffer, new_publisher, self._process.metrics.emit, handover
         )

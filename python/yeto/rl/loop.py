@@ -19,19 +19,13 @@ from yeto.learner.metrics import clock_text, resident_bytes
 from yeto.learner.options import Options
 from yeto.learner.schedule import Budget, Schedule
 from yeto.learner.signals import Preempted
+from yeto.rl._ledger import LEDGER_FILE, EpisodeLedger, Round
 from yeto.rl.best import BestPolicy
 from yeto.rl.buffer import BufferStatus
 from yeto.rl.elastic.link import Moved, SupervisorLink
 from yeto.rl.probe import Prober
 from yeto.rl.prompts import Prompts
-from yeto.rl.round_statistics import (
-    RoundStatistics,
-    explain_no_variance,
-    reward_trend,
-    round_statistics,
-    with_round,
-)
-from yeto.rl.samples import Group
+from yeto.rl.round_statistics import explain_no_variance, reward_trend, with_round
 from yeto.rl.supply import Supply
 from yeto.rl.sync import Sync
 from yeto.rl.teacher import TEACHER_KL
@@ -44,7 +38,7 @@ _SHARE_SECONDS = 5.0  # How long the other ranks wait for a word from rank 0.
 _STOP_SECONDS = 10.0  # How long a stopped run waits for the final evaluation.
 _FINAL_SECONDS = 1800.0  # How long a finished run waits for it while no rollout worker is working.
 
-Action = list[Group] | Literal["wait", "publish", "end", "signal"]
+Action = Round | Literal["wait", "publish", "end", "signal"]
 
 
 @dataclass
@@ -76,7 +70,8 @@ class Parts:
 class RoundLoop:
     def __init__(self, options: Options, parts: Parts, process: Process) -> None:
         self.counts = Counts()
-        self.supply: Supply | None = None  # The island sets these three on rank 0.
+        self.supply: Supply | None = None  # The island sets these four on rank 0.
+        self._ledger: EpisodeLedger | None = None
         self.worker: WorkerThread | None = None
         self.supervisor: SupervisorLink | None = None
         self.best: BestPolicy | None = None
@@ -170,6 +165,8 @@ class RoundLoop:
         self._last_cut, files = self.counts.steps, dict(self.cut_files)
         if self.supply is not None:
             files[BUFFER_FILE] = self._cuts[self._last_cut] = self.supply.buffer.state()
+        if self._ledger is not None:
+            files[LEDGER_FILE] = self._ledger.state()
         state = self._parts.trainer.state_dict()
         facts = asdict(self.counts) | {"joined_at": self.joined_at} | self._prober.state()
         self._parts.checkpointer.save(state, facts, self._sync.saved(), files)
@@ -204,12 +201,12 @@ class RoundLoop:
 
     def _pass_merged_rounds(self) -> int:
         """Takes the stored rounds that the policy has already, and returns the next one."""
-        assert self.supply is not None
+        assert self.supply is not None and self._ledger is not None
         steps, buffer = self.counts.steps, self.supply.buffer
         if steps < self._sync.merged_rounds:
             log.info(f"the other islands are at round {self._sync.merged_rounds}; catching up")
             buffer.poll()
-        while steps < self._sync.merged_rounds and buffer.take():
+        while steps < self._sync.merged_rounds and self._ledger.take(steps):
             steps += 1
         return steps
 
@@ -236,7 +233,7 @@ class RoundLoop:
 
     def _next_action(self, is_stopped: Callable[[], bool]) -> Action:
         supply, until = self.supply, time.monotonic() + _SHARE_SECONDS
-        assert supply is not None
+        assert supply is not None and self._ledger is not None
         while time.monotonic() < until:
             if self._process.stop.requested:
                 return "signal"
@@ -254,14 +251,17 @@ class RoundLoop:
                 self.report(None)
                 mute_progress(False)
                 return "end"
-            idle = self._ending or supply.release_key is None or supply.evaluating == "before"
-            groups = None if idle else supply.buffer.take()
-            self.report(None if groups else supply.waiting_for(status))
-            self._sync.idle(not groups and supply.is_starved(status))
-            if groups:
+            # A colocated engine cannot evaluate a version once the trainer has the devices.
+            is_colocated = self._options.rl_placement == "colocated"
+            awaits_score = supply.evaluating == "before" or (is_colocated and supply.evaluating)
+            idle = self._ending or supply.release_key is None or awaits_score
+            taken = None if idle else self._ledger.take(self.counts.steps)
+            self.report(None if taken else supply.waiting_for(status))
+            self._sync.idle(not taken and supply.is_starved(status))
+            if taken:
                 self._between_rounds = False
                 mute_progress(False)
-                return groups
+                return taken
             time.sleep(supply.poll_seconds)
             if supply.needs_release:
                 mute_progress(True)  # This may be the same release again and again.
@@ -289,6 +289,8 @@ class RoundLoop:
             self._ending = "the run was stopped"
         elif flat >= options.rl_no_variance_rounds:
             reward = status.filtered_reward if filtered else counts.reward
+            if filtered:  # No round will count these groups, but the verdict must.
+                counts.rewards = with_round(counts.rewards, reward or 0)
             learned = counts.optimizer_steps > 0
             self._ending = explain_no_variance(flat, reward or 0, counts.best_reward, learned)
             self._early_end = f"after round {counts.steps} of {self.rounds}, {self._ending}"
@@ -296,8 +298,8 @@ class RoundLoop:
             self._evaluate("after")
 
     def _evaluate(self, when: str) -> None:
-        if self.supply is not None and self._parts.prompts.heldout:
-            self.supply.evaluate(when, self.counts.steps)
+        if self.supply is not None and self._ledger is not None and self._parts.prompts.heldout:
+            self.supply.evaluate(when, self.counts.steps, self._ledger.lowest_reward)
 
     @contextmanager
     def _turn(self, interrupt: bool = True) -> Iterator[None]:
@@ -308,21 +310,22 @@ class RoundLoop:
             self._process.ranks.share(None)  # No rank may begin before the engine has left.
             yield
 
-    def _round(self, groups: list[Group]) -> None:
+    def _round(self, taken: Round) -> None:
         options, counts, ranks = self._options, self.counts, self._process.ranks
         self._between_rounds = False
         begun, version = time.monotonic(), counts.steps
         prefetching = self.supply.prefetching() if self.supply else nullcontext()
         with self._turn(interrupt=False), prefetching:
             self._sync.set_phase("train")
-            statistics = self._statistics(groups, version)
+            statistics = taken.statistics
+            self._warn(statistics.warnings, version)
             counts.rewards = with_round(counts.rewards, statistics.reward)
             if self.best is not None:
                 self.best.before_update(version, counts.rewards, self._sync.leads)
             rate = self._advance_schedule()
             update = UpdateReport(has_variance=True)
             if version >= self._sync.merged_rounds:
-                groups = list(map(self._parts.prompts.with_images, groups))
+                groups = list(map(self._parts.prompts.with_images, taken.groups))
                 self._prober.before_update(groups)
                 update = self._parts.updater.run(groups, version, rate)
             counts.steps += 1
@@ -376,15 +379,11 @@ class RoundLoop:
             step = {"loss": update.loss, "lr": rate, "grad_norm": update.grad_norm}
             self._log(step, asdict(statistics) | details, update.tokens)
 
-    def _statistics(self, groups: list[Group], version: int) -> RoundStatistics:
-        if self.supply is None:
-            return round_statistics(groups, version)
-        sources = [self._parts.prompts.at(group.position).source for group in groups]
-        found = round_statistics(groups, version, sources, self.supply.buffer.status().failed_share)
-        if (version + 1 - self._first_round).bit_count() == 1:  # Ever more rarely.
-            for warning in found.warnings:
+    def _warn(self, warnings: Sequence[str], version: int) -> None:
+        is_due = (version + 1 - self._first_round).bit_count() == 1  # Ever more rarely.
+        if self.supply is not None and is_due:
+            for warning in warnings:
                 log.warning(f"round {version + 1}: {warning}")
-        return found
 
     def _advance_schedule(self) -> float:
         rate = self._schedule.rate(0)

@@ -8,7 +8,7 @@ import re
 import sys
 import tempfile
 import weakref
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
@@ -129,9 +129,21 @@ class Prompts:
 
     def at(self, position: int) -> Prompt:
         """The prompt at a position of the shuffled order, which is new in each epoch."""
+        return self._draw(position)[1]
+
+    def _source_at(self, position: int) -> str:
+        return self._draw(position, need_ids=False)[1].source
+
+    def _usable_row_at(self, position: int) -> int:
+        if self._options.overlong == "drop":
+            return self._draw(position, need_ids=False)[0]
+        return self._row_at(position, 0)
+
+    def _draw(self, position: int, need_ids: bool = True) -> tuple[int, Prompt]:
         for redraw in range(_REDRAWS_MAX):
             try:
-                return self._prompt(self._row_at(position, redraw))
+                row = self._row_at(position, redraw)
+                return row, self._prompt(row, need_ids)
             except _TooLong:  # It is one of the rows that were not checked at the start.
                 if self._options.overlong != "drop":
                     raise
@@ -140,6 +152,13 @@ class Prompts:
     def in_order(self) -> list[Prompt]:
         """Each training prompt once, in the order of the files. It needs `options.check`."""
         return [self._prompt(row) for rows, _ in self._sources for row in rows]
+
+    def _each_row(self) -> Iterator[Prompt]:
+        """Each training and held-out prompt once, possibly without its ids."""
+        for rows, _ in self._sources:
+            for row in rows:
+                yield self._prompt(row, need_ids=False)
+        yield from self.heldout
 
     def with_images(self, group: Group) -> Group:
         """A group from the buffer, whose samples have the images of their prompt again."""

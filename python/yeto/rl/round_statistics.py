@@ -6,15 +6,16 @@ from dataclasses import dataclass
 from statistics import fmean, pstdev, stdev
 
 from yeto.errors import YetoError
+from yeto.rl._estimates import Estimate, reward_of
 from yeto.rl.samples import Group
-from yeto.rl.scores import Breakdown, break_down
+from yeto.rl.scores import Breakdown, _rewarded, break_down
 
 _TREND_ROUNDS_MIN, _TREND_ROUNDS_MAX = 5, 10
 
 
 @dataclass(frozen=True)
 class RoundStatistics(Breakdown):
-    """Over the episodes that have a reward."""
+    """Over the episodes that have a reward, whether or not they are trained."""
 
     reward: float
     reward_std: float
@@ -22,38 +23,52 @@ class RoundStatistics(Breakdown):
     response_len: float  # Generated tokens.
     response_len_max: int
     entropy: float | None  # In nats per token: minus the mean log-prob of the sampled tokens.
-    truncated: float  # The share that reached the limit of tokens or turns.
+    truncated: float  # The share that reached a limit or was abandoned.
     no_variance: float  # The share of groups whose rewards are all equal.
-    policy_lag: float  # Rounds since the oldest token of an episode was generated.
+    policy_lag: float  # Rounds since the oldest token of a trained episode was generated.
     policy_lag_max: int
     failed_episodes: int
+    generated_tokens: int = 0
+    undrawn_prompts: int = 0  # Passed over by adaptive prompt sampling.
 
 
 def round_statistics(
-    groups: Sequence[Group], version: int, sources: Sequence[str] = (), dropped: float | None = None
+    groups: Sequence[Group],
+    version: int,
+    sources: Sequence[str] = (),
+    dropped: float | None = None,
+    trained: Sequence[Group] | None = None,
 ) -> RoundStatistics:
-    """`sources` has each group's data source. `dropped` is the buffer's share of failed responses,
-    which includes the groups that never reached a round."""
+    """`sources` has each group's data source. `dropped` is the buffer's share of recent responses
+    that failed. `trained` is the part of the `groups` that is trained, by default all."""
+    by_prompt = [group.episodes for group in groups]
+    drawn = [group for group in by_prompt if group]
+    lost_attempts = sum(group.lost_attempts for group in groups)
+    reward = Estimate(by_prompt, reward_of).over_episodes()
+    assert reward is not None, "a round has an episode with a reward"
     episodes = [one for group in groups for one in group.episodes if one.reward is not None]
     rewards = [one.reward for one in episodes if one.reward is not None]
     lengths = [one.generated_tokens for one in episodes]
     lags = []
-    for one in episodes:
-        versions = [span.version for sample in one.samples for span in sample.versions]
-        lags.append(version - min([version, *versions]))
+    for group in trained or groups:
+        for one in _rewarded(group.episodes):
+            versions = [span.version for sample in one.samples for span in sample.versions]
+            lags.append(version - min([version, *versions]))
     logprobs = [sample.logprobs[sample.loss_mask] for one in episodes for sample in one.samples]
     sampled = sum(map(len, logprobs))
     return RoundStatistics(
-        reward=fmean(rewards),
+        reward=reward,
         reward_std=pstdev(rewards),
         response_len=fmean(lengths),
         response_len_max=max(lengths),
         entropy=-sum(float(part.sum()) for part in logprobs) / sampled if sampled else None,
-        no_variance=fmean(len({e.reward for e in g.episodes} - {None}) < 2 for g in groups),
+        no_variance=fmean(len({e.reward for e in group} - {None}) < 2 for group in drawn),
         policy_lag=fmean(lags),
         policy_lag_max=max(lags),
         failed_episodes=sum(len(group.episodes) for group in groups) - len(episodes),
-        **break_down([group.episodes for group in groups], sources, dropped=dropped),
+        generated_tokens=sum(one.generated_tokens for group in drawn for one in group),
+        undrawn_prompts=len(groups) - len(drawn),
+        **break_down(by_prompt, sources, dropped=dropped, lost_attempts=lost_attempts),
     )
 
 

@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from statistics import fmean
 from typing import Any, NotRequired, TypedDict
 
+from yeto._core.rl_buffer import count_outcomes
+from yeto.rl._estimates import Estimate, Measure, measured, reward_of
 from yeto.rl.samples import Episode
 
 Groups = Sequence[Sequence[Episode]]
@@ -19,7 +21,12 @@ _OTHER_SOURCES = "(other)"
 _WARNINGS = {
     "truncated": (
         0.25,
-        "were cut off at a limit; raise --rollout-max-response-len, or an agent's --rl-max-turns",
+        "were cut off at a limit; unless yeto rl samples shows that they loop or stall, raise "
+        "--rollout-max-response-len, or an agent's --rl-max-turns or --rl-episode-timeout",
+    ),
+    "abandoned": (
+        0.05,
+        "were abandoned by the agent's client, and count as cut off; raise the client's time-out",
     ),
     "dropped": (
         0.05,
@@ -54,21 +61,20 @@ class Breakdown:
     functions: dict[str, Score] = field(default_factory=dict)  # Unweighted.
     sources: dict[str, Score] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
+    outcomes: dict[str, int] | None = None  # Episodes: finished, limit, abandoned and lost.
+    reward_interval: list[float] | None = None  # The ends of a 95 % interval.
 
 
 def score(groups: Groups, function: str | None = None) -> Score:
     """Of the total reward, or of one function on the responses that it applies to."""
-    found = [
-        [one.components.get(function) if function else one.reward for one in _rewarded(group)]
-        for group in groups
-    ]
-    values = [known for group in found if (known := [one for one in group if one is not None])]
+    measure = _component(function) if function else reward_of
+    values = [known for group in groups if (known := measured(group, measure))]
     return Score(
-        reward=fmean(map(fmean, values)) if values else None,
+        reward=Estimate(groups, measure).over_prompts(),
         pass_at_k=fmean(max(group) >= 1 for group in values) if values else None,
         responses=sum(map(len, values)),
         prompts=len(values),
-        failed=sum(map(len, groups)) - sum(map(len, found)),
+        failed=sum(one.reward is None for group in groups for one in group),
     )
 
 
@@ -77,32 +83,42 @@ def break_down(
     sources: Sequence[str],
     pass_function: str | None = None,
     dropped: float | None = None,
+    lost_attempts: int = 0,
 ) -> dict[str, Any]:
     """The arguments of a `Breakdown`, with `truncated` and `components`. `sources` has each group's
     data source, if known. `dropped` replaces the share that is found in these groups."""
     episodes = [one for group in groups for one in _rewarded(group)]
+    unrewarded = 1 - len(episodes) / sum(map(len, groups))
+    outcomes = count_outcomes(one for group in groups for one in group)
+    outcomes["lost"] += lost_attempts
     shares = {
-        "truncated": fmean(one.is_truncated for one in episodes) if episodes else None,
-        "dropped": 1 - len(episodes) / sum(map(len, groups)) if dropped is None else dropped,
+        "truncated": Estimate(groups, lambda one: one.is_truncated).over_episodes(),
+        "dropped": unrewarded if dropped is None else dropped,
         "forked": fmean(len(one.samples) > 1 for one in episodes) if episodes else None,
     }
-    components = defaultdict(list)
-    for one in episodes:
-        for name, value in one.components.items():
-            components[name].append(value)
+    warned = shares | {"abandoned": outcomes["abandoned"] / max(1, len(episodes))}
+    components = dict.fromkeys(name for one in episodes for name in one.components)
     names = [name for name in components if "/" not in name]  # The others are extra metrics.
     return {
         **shares,
         "responses": len(episodes),
-        "components": {name: fmean(values) for name, values in components.items()},
+        "components": {
+            name: Estimate(groups, _component(name)).over_episodes() for name in components
+        },
+        "outcomes": outcomes,
+        "reward_interval": Estimate(groups, reward_of).interval(unrewarded),
         "functions": {name: score(groups, name) for name in names},
         "sources": _source_scores(groups, sources, names, pass_function),
         "warnings": [
-            f"{shares[name]:.0%} of the responses {text}"
+            f"{warned[name]:.0%} of the responses {text}"
             for name, (limit, text) in _WARNINGS.items()
-            if round(shares[name] or 0, 9) > limit
+            if round(warned[name] or 0, 9) > limit
         ],
     }
+
+
+def _component(name: str) -> Measure:
+    return lambda episode: episode.components.get(name)
 
 
 def _rewarded(group: Sequence[Episode]) -> list[Episode]:

@@ -40,6 +40,8 @@ def buffer_settings(options: Options, spec: AlgorithmSpec, rounds: int) -> Buffe
         seat=options.seat or 0,
         seats=options.seats,
         keep_segments=options.rl_keep_samples,
+        episodes_per_group=options.n_samples_per_prompt,
+        filter_metric=options.rl_filter_metric or "",
     )
 
 
@@ -74,6 +76,7 @@ class Supply:
         self._publish_error = ""
         self._due: tuple[str, int] | None = None  # The evaluation that is asked for: when, version.
         self._request: Request | None = None
+        self._lowest_reward = 0.0
         self._state: Mapping[str, Any] = {}
         self._state_at = 0.0
 
@@ -162,9 +165,10 @@ class Supply:
         except YetoError as error:
             log.warning(f"old releases were not deleted: {error.what}")
 
-    def evaluate(self, when: str, version: int) -> None:
+    def evaluate(self, when: str, version: int, lowest_reward: float = 0.0) -> None:
         """Asks for an evaluation, in place of one that is still under way."""
         self._due, self._request = (when, version), None
+        self._lowest_reward = lowest_reward
         self._poll_evaluation(self.buffer.status())
 
     def poll(self) -> BufferStatus:
@@ -228,6 +232,7 @@ class Supply:
             "generating": waiting_for in (_SAMPLES, _EVALUATION) if self._handover else None,
             "buffer_groups": status.ready_groups,
             "ledger": dict(status.ledger),
+            "episodes": dict(status.episodes),
             "workers": [asdict(worker) for worker in status.workers],
             "split": self.split,
             **self.course,
@@ -260,7 +265,9 @@ class Supply:
             return
         asked = self._request
         if able and (asked is None or asked.worker not in able or asked.release != key):
-            request = Request(secrets.token_hex(8), able[0], version, when != "during", key)
+            request = Request(
+                secrets.token_hex(8), able[0], version, when != "during", key, self._lowest_reward
+            )
             self._request = request if self._evaluations.ask(request) else None
 
 

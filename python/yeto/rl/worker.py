@@ -19,12 +19,15 @@ from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.rl import agents, engines, rewards
+from yeto.rl._episode_guard import EpisodeGuard
+from yeto.rl._limit_reward import lowest_reward, with_limit_reward
+from yeto.rl._progress import EpisodeProgress, GroupProgress
+from yeto.rl._unfinished import UnfinishedGroups
 from yeto.rl.activity import Activity
 from yeto.rl.buffer import BufferWriter
 from yeto.rl.elastic.planner import engine_load
 from yeto.rl.engines.pool import first_of
 from yeto.rl.evaluation import Evaluations, Request, summarize
-from yeto.rl.outage import OutageGuard
 from yeto.rl.ports import Agent, Policy, Sampling, Store
 from yeto.rl.prompts import Prompts
 from yeto.rl.releases import Fetcher
@@ -35,6 +38,7 @@ from yeto.rl.teacher import BaseTeacher, evaluates_kl, open_teacher
 # The start of the note by which a worker asks the trainer to publish a release again.
 DAMAGED_RELEASE = "refused the damaged release "
 _RETRY_SECONDS = 2.0
+_SAVE_SECONDS = 1.0  # How long a finished response may be only in memory.
 _LOAD_SECONDS = 7200.0  # Installing an engine or loading a policy, as the default --setup-timeout.
 
 
@@ -69,6 +73,8 @@ class RolloutWorker:
         self._writer = BufferWriter(
             store.child("buffer"), self.name, self._scratch / "spool", options.rl_spool_limit
         )
+        self._unfinished = UnfinishedGroups(store, self.name, options.n_samples_per_prompt)
+        self._is_fenced = False
         self._fetcher = Fetcher(store.child("releases"), self._scratch)
         self._evaluations = Evaluations(store)
         self._ports: _Ports | None = None
@@ -82,7 +88,7 @@ class RolloutWorker:
         self._note: Callable[[], str] = lambda: "starting the engine"
         self._outage: Callable[[], str] = lambda: ""
         self._trouble = ""
-        self._agent_guard = OutageGuard("the agent or environment", self._play, costly=True)
+        self._agent_guard = EpisodeGuard(self._play)
         self._has_finished_group = False
         self._activity = Activity()
         self._asleep = False  # Responses under way then wait for the trainer.
@@ -97,6 +103,7 @@ class RolloutWorker:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._poll_buffer(tasks))
+                tasks.create_task(self._keep_unfinished())
                 await self._serve()
         except ExceptionGroup as errors:
             raise first_error(errors) from None
@@ -198,6 +205,7 @@ class RolloutWorker:
                 report_progress()  # A colocated trainer waits for its turn, and cannot report it.
             orders = await asyncio.to_thread(self._writer.poll, self._serving, note, busy)
             if orders.fenced:
+                self._is_fenced = True
                 raise YetoError("E_CONFLICT", f"a newer process has replaced {self.name}")
             self._heartbeat()
             self._wanted = orders.release_key
@@ -206,14 +214,33 @@ class RolloutWorker:
             waited_for = orders.waiting_for
             if self._ports is not None and self._serving is not None and not self._turn.locked():
                 self.busy_seconds()
-                for position in self._writer.claim(self._capacity() - self._running):
-                    self._running += 1
-                    tasks.create_task(self._generate_group(self._ports, position))
+                positions = self._writer.claim(self._capacity() - self._running)
+                self._running += len(positions)
+                # A continued response has other rounding errors than an uninterrupted one.
+                continues = positions and not self._options.deterministic
+                saved = await self._unfinished.keys() if continues else []
+                for position in positions:
+                    tasks.create_task(self._generate_group(self._ports, position, saved))
             self._polled.set()
             # In Python 3.11 wait_for drops a cancellation that comes together with the event.
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._poll_seconds):
                     await self._changed.wait()
+
+    async def _keep_unfinished(self) -> None:
+        """Saves unfinished groups. When the worker ends, it does not wait for the engines."""
+        try:
+            while True:
+                await asyncio.sleep(_SAVE_SECONDS)
+                # A cancelled write would continue in its thread, and could replace the last one.
+                await asyncio.shield(self._unfinished.save())
+                if not self._writer._has_spooled_groups():
+                    await self._unfinished.delete_obsolete()
+        finally:
+            if self._serving is not None and not self._is_fenced:
+                if unsaved := await self._unfinished.save(everything=True):
+                    log.warning(f"the store did not take {unsaved} unfinished groups")
+                await asyncio.to_thread(self._writer._leave)
 
     async def _follow(self, ports: _Ports) -> None:
         """Activates the release that the trainer names, and evaluates it if asked to."""
@@ -287,28 +314,36 @@ class RolloutWorker:
     async def _evaluate(self, ports: _Ports, request: Request, version: int) -> None:
         count = self._options.rl_eval_samples
         limit = asyncio.Semaphore(max(1, ports.engine.concurrency // count))
+        progress = [GroupProgress.new(count) for _ in self._prompts.heldout]
 
         async def attempt(index: int, prompt: Prompt) -> list[Episode]:
             async with limit:  # The same seeds for every version make their scores comparable.
-                return await self._episodes(ports, prompt, count, f"held-out {index}", heldout=True)
+                return await self._episodes(ports, prompt, progress[index], f"held-out {index}")
 
         async with asyncio.TaskGroup() as tasks:
             groups = [tasks.create_task(attempt(*one)) for one in enumerate(self._prompts.heldout)]
         sources = [prompt.source for prompt in self._prompts.heldout]
         scored = [group.result() for group in groups]
-        result = summarize(request, version, scored, sources, ports.reward.names)
+        lost_attempts = sum(group.lost_attempts for group in progress)
+        result = summarize(request, version, scored, sources, ports.reward.names, lost_attempts)
         if self._options.is_teacher_only:
             result = replace(result, pass_at_k=None)
         while not await asyncio.to_thread(self._evaluations.answer, self.name, result):
             await asyncio.sleep(_RETRY_SECONDS)
         self._answered = request.id
 
-    async def _generate_group(self, ports: _Ports, position: int) -> None:
+    async def _generate_group(self, ports: _Ports, position: int, saved: Sequence[str]) -> None:
         count, prompt = self._options.n_samples_per_prompt, await self._prompt(position)
-        episodes = await self._episodes(ports, prompt, count, str(position))
+        assert self._policy is not None
+        version_min = self._policy.version - self._options.rl_max_policy_age
+        progress = await self._unfinished.begin(position, saved, version_min)
+        episodes = await self._episodes(ports, prompt, progress, str(position))
+        episodes = with_limit_reward(episodes, lowest_reward([episodes]))
         if errors := [episode.error for episode in episodes if episode.reward is None]:
             log.warning(f"{prompt.place}: {len(errors)} of {count} responses failed: {errors[0]}")
-        await asyncio.to_thread(self._writer.finish, Group(position, episodes))
+        group = Group(position, episodes, progress.lost_attempts)
+        await asyncio.to_thread(self._writer.finish, group)
+        self._unfinished.end(position)
         self.busy_seconds()
         self._running -= 1
         if not self._has_finished_group:
@@ -317,8 +352,9 @@ class RolloutWorker:
         self._changed.set()
 
     async def _episodes(
-        self, ports: _Ports, prompt: Prompt, count: int, key: str, heldout: bool = False
+        self, ports: _Ports, prompt: Prompt, progress: GroupProgress, key: str
     ) -> list[Episode]:
+        heldout = prompt.is_heldout
         options = self._options
 
         def sampling(index: int) -> Sampling:
@@ -336,9 +372,14 @@ class RolloutWorker:
             return _for_evaluation(own, options) if heldout else own
 
         has_trained = self._policy is not None and self._policy.version > 0
-        starts = [(prompt, sampling(index)) for index in range(count)]
-        with self._activity.job(options.rl_episode_timeout):
-            episodes = await self._agent_guard.run(starts, has_trained)
+        finished = [episode.finished for episode in progress.episodes]
+        starts = [
+            (episode, prompt, sampling(index))
+            for index, episode in enumerate(progress.episodes)
+            if not episode.finished
+        ]
+        played = iter(await self._agent_guard.run(starts, has_trained))
+        episodes = [episode or next(played) for episode in finished]
         if not options.is_teacher_only:
             # Calls may wait for a worker, which is work as long as those before them succeed.
             with self._activity.job(options.reward_timeout, ports.reward.scored_at):
@@ -349,10 +390,16 @@ class RolloutWorker:
         self._activity.group_ended(any(one.reward is not None for one in episodes))
         return episodes
 
-    async def _play(self, starts: list[tuple[Prompt, Sampling]]) -> list[Episode]:
+    async def _play(self, starts: list[tuple[EpisodeProgress, Prompt, Sampling]]) -> list[Episode]:
         assert self._ports is not None
-        async with asyncio.TaskGroup() as tasks:
-            runs = [tasks.create_task(self._ports.agent.run(*start)) for start in starts]
+        with self._activity.job(
+            self._options.rl_episode_timeout, clock=self._ports.engine.clock.now
+        ):
+            async with asyncio.TaskGroup() as tasks:
+                runs = [
+                    tasks.create_task(episode.play(self._ports.agent, prompt, sampling))
+                    for episode, prompt, sampling in starts
+                ]
         return [run.result() for run in runs]
 
 

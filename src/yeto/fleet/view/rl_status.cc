@@ -50,6 +50,10 @@ RlBreakdown breakdown_of(const Json& json, const char* failed) {
                   number_in(json, "forked"),          scores_of(member(json, "functions")),
                   scores_of(member(json, "sources")), {}};
   out.teacher_kl = number_in(member(json, "components"), "teacher/kl");
+  if (const Json& ends = member(json, "reward_interval");
+      ends.is_array() && ends.size() == 2 && ends[0].is_number() && ends[1].is_number()) {
+    ends.get_to(out.reward_interval);
+  }
   for (const Json& warning : member(json, "warnings")) {
     if (warning.is_string()) {
       out.warnings.push_back(warning.get<std::string>());
@@ -80,14 +84,21 @@ std::optional<RlEvaluation> evaluation_before(const std::filesystem::path& metri
   return std::nullopt;
 }
 
+std::map<std::string, std::int64_t> rl_counts(const Json& by_name) {
+  std::map<std::string, std::int64_t> counts;
+  for (const auto& item : by_name.items()) {
+    if (const auto count = whole_number<std::int64_t>(item.value())) {
+      counts[item.key()] = *count;
+    }
+  }
+  return counts;
+}
+
 void take_rl_state(const Json& state, bool over, RlStatus& out) {
   out.rounds = count_in(state, "rounds");
   out.repeated_rounds = count_in(state, "repeated_rounds");
-  for (const auto& fate : member(state, "ledger").items()) {
-    if (const auto count = whole_number<std::int64_t>(fate.value())) {
-      out.ledger[fate.key()] = *count;
-    }
-  }
+  out.ledger = rl_counts(member(state, "ledger"));
+  out.episodes = rl_counts(member(state, "episodes"));
   if (const Json& split = member(state, "split"); split.is_object()) {
     out.split = RlSplit{count_in(split, "trainer_ranks"), count_in(split, "engines"),
                         text_in(split, "state")};
@@ -180,6 +191,7 @@ RlStatus read_trainer(const std::filesystem::path& metrics, bool over) {
 RlStatus combined(std::vector<RlStatus> trainers) {
   RlStatus out = *std::ranges::max_element(trainers, {}, &RlStatus::round);
   out.ledger.clear();
+  out.episodes.clear();
   out.workers.clear();
   out.buffer_groups = out.repeated_rounds = std::nullopt;
   const auto add = [](std::optional<std::int64_t>& sum, const std::optional<std::int64_t>& more) {
@@ -188,6 +200,9 @@ RlStatus combined(std::vector<RlStatus> trainers) {
   for (const RlStatus& one : trainers) {
     for (const auto& [fate, count] : one.ledger) {
       out.ledger[fate] += count;
+    }
+    for (const auto& [outcome, count] : one.episodes) {
+      out.episodes[outcome] += count;
     }
     out.workers.insert(out.workers.end(), one.workers.begin(), one.workers.end());
     add(out.buffer_groups, one.buffer_groups);
@@ -225,6 +240,10 @@ void add_breakdown_rows(const RlBreakdown& it, const std::optional<std::int64_t>
     rows.push_back({"  responses", strf("{} scored; {} truncated, {} dropped, {} forked",
                                         scored_text(it.responses, it.failed), percent(it.truncated),
                                         percent(it.dropped), percent(it.forked))});
+  }
+  if (!it.reward_interval.empty()) {
+    rows.push_back(
+        {"  95% interval", strf("{:.3f} to {:.3f}", it.reward_interval[0], it.reward_interval[1])});
   }
   if (it.teacher_kl) {
     rows.push_back({"  teacher KL", rl_figure(it.teacher_kl, 3) + " nats per token"});
@@ -266,6 +285,11 @@ void add_trainer_rows(const RlStatus& status, bool with_heldout, Table& rows) {
     }
   }
   rows.push_back({"buffer", buffer});
+  if (auto counts = status.episodes; !counts.empty()) {
+    rows.push_back(
+        {"episodes", strf("{} finished, {} at a limit, {} abandoned, {} lost", counts["finished"],
+                          counts["limit"], counts["abandoned"], counts["lost"])});
+  }
   if (status.split) {
     rows.push_back({"split", split_text(*status.split)});
   }

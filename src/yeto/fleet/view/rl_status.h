@@ -27,6 +27,7 @@ struct RlBreakdown {
   std::vector<RlScore> functions, sources;
   std::vector<std::string> warnings;
   std::optional<double> teacher_kl = {};
+  std::vector<double> reward_interval = {};  // Its two ends, or empty.
 };
 
 // A score on the held-out prompts.
@@ -60,6 +61,7 @@ struct RlStatus {
   std::optional<double> best_reward;  // On the held-out prompts; known once the run has delivered.
   std::string waiting_for;            // Empty while the trainer trains.
   std::map<std::string, std::int64_t> ledger;
+  std::map<std::string, std::int64_t> episodes;  // By outcome.
   std::vector<RlWorker> workers;
   std::optional<std::int64_t> repeated_rounds;  // Trained again after the syncer had got them.
   // By seat, if there are several. The fields above are then those of the trainer that is furthest,

@@ -255,6 +255,7 @@ Json with_breakdown(const RlBreakdown& it, Json out) {
   out["functions"] = scores_json(it.functions);
   out["sources"] = scores_json(it.sources);
   out["warnings"] = it.warnings;
+  out["reward_interval"] = it.reward_interval.empty() ? Json() : Json(it.reward_interval);
   if (it.teacher_kl) {
     out["teacher_kl"] = *it.teacher_kl;
   }
@@ -285,21 +286,23 @@ Json rl_json(const RlStatus& rl) {
                        {"waiting_for", or_null(worker.waiting_for)},
                        {"note", or_null(worker.note)}});
   }
-  return with_breakdown(rl.breakdown, {{"round", or_null(rl.round)},
-                                       {"rounds", or_null(rl.rounds)},
-                                       {"reward", or_null(rl.reward)},
-                                       {"response_len", or_null(rl.response_len)},
-                                       {"policy_lag", or_null(rl.policy_lag)},
-                                       {"buffer_groups", or_null(rl.buffer_groups)},
-                                       {"heldout_before", evaluation_json(rl.before)},
-                                       {"heldout_latest", evaluation_json(rl.latest)},
-                                       {"heldout_reward_best", or_null(rl.best_reward)},
-                                       {"split", split_json(rl.split)},
-                                       {"waiting_for", or_null(rl.waiting_for)},
-                                       {"ledger", rl.ledger},
-                                       {"workers", workers},
-                                       {"repeated_rounds", or_null(rl.repeated_rounds)},
-                                       {"trainers", trainers}});
+  return with_breakdown(rl.breakdown,
+                        {{"round", or_null(rl.round)},
+                         {"rounds", or_null(rl.rounds)},
+                         {"reward", or_null(rl.reward)},
+                         {"response_len", or_null(rl.response_len)},
+                         {"policy_lag", or_null(rl.policy_lag)},
+                         {"buffer_groups", or_null(rl.buffer_groups)},
+                         {"heldout_before", evaluation_json(rl.before)},
+                         {"heldout_latest", evaluation_json(rl.latest)},
+                         {"heldout_reward_best", or_null(rl.best_reward)},
+                         {"split", split_json(rl.split)},
+                         {"waiting_for", or_null(rl.waiting_for)},
+                         {"ledger", rl.ledger},
+                         {"episodes", rl.episodes.empty() ? Json() : Json(rl.episodes)},
+                         {"workers", workers},
+                         {"repeated_rounds", or_null(rl.repeated_rounds)},
+                         {"trainers", trainers}});
 }
 
 Json value_json(const std::optional<Measurement>& score) {

@@ -57,6 +57,7 @@ struct Control {
   Release release;
   Ledger ledger;
   std::map<std::string, std::vector<Slot>> slots;  // By worker id, in ascending position.
+  std::optional<Outcomes> episodes = {};           // Earlier releases did not count them.
   bool operator==(const Control&) const = default;
 };
 
@@ -77,6 +78,7 @@ struct Heartbeat {
   std::string waiting_for;
   std::string note;
   bool busy = false;  // With work that may lead to samples.
+  bool left = false;  // It has stopped, so its positions can go to others at once.
   bool operator==(const Heartbeat&) const = default;
 };
 
@@ -86,7 +88,8 @@ struct SegmentProgress {
   bool operator==(const SegmentProgress&) const = default;
 };
 
-// The buffer's part of a round cut. It has no waiting groups: they are read again from the store.
+// The buffer's part of a round cut. It lacks the groups that no round has counted yet: they are
+// read again from the store.
 struct Cut {
   std::uint32_t seat = 0;
   std::uint32_t seats = 1;
@@ -95,6 +98,7 @@ struct Cut {
   std::vector<std::uint64_t> open_positions;  // Those below `next_position` that are still needed.
   Ledger ledger;
   std::map<std::string, SegmentProgress> segments;  // By key.
+  Outcomes episodes = {};
   bool operator==(const Cut&) const = default;
 };
 

@@ -16,6 +16,7 @@
 namespace yeto::rl {
 
 YETO_JSON_FIELDS(Ledger, trained, filtered, stale, duplicate, failed, invalid, waiting, received)
+YETO_JSON_FIELDS(Outcomes, finished, limit, abandoned, lost)
 YETO_JSON_FIELDS(VersionSpan, begin, end, version)
 YETO_JSON_FIELDS(Release, key, version)
 YETO_JSON_FIELDS(Slot, position, ticket, version_min)
@@ -200,6 +201,7 @@ std::vector<Group> parse_segment(ByteView bytes) {
   for (const Json& json : list.get_ref<const Json::array_t&>()) {
     Group& group = groups.emplace_back();
     json.at("position").get_to(group.position);
+    group.lost_attempts = json.value("lost_attempts", 0U);
     for (const Json& episode : json.at("episodes").get_ref<const Json::array_t&>()) {
       group.episodes.push_back(parse_episode(episode, unread));
     }
@@ -243,6 +245,9 @@ Result<Bytes> encode_segment(std::span<const Group> groups) {
     for (const Group& group : groups) {
       Json& json = list.emplace_back();
       json["position"] = group.position;
+      if (group.lost_attempts > 0) {
+        json["lost_attempts"] = group.lost_attempts;
+      }
       Json& episodes = json["episodes"] = Json::array();
       for (const Episode& episode : group.episodes) {
         episodes.push_back(describe_episode(episode, all));
@@ -277,9 +282,19 @@ Result<Bytes> encode_segment(std::span<const Group> groups) {
   return bytes;
 }
 
-Bytes encode(const Control& control) { return encode_document(control, kControlSchema); }
+Bytes encode(const Control& control) {
+  Json json = control;
+  if (control.episodes) {
+    json["episodes"] = *control.episodes;
+  }
+  return encode_document(std::move(json), kControlSchema);
+}
 
-Bytes encode(const Cut& cut) { return encode_document(cut, kCutSchema); }
+Bytes encode(const Cut& cut) {
+  Json json = cut;
+  json["episodes"] = cut.episodes;
+  return encode_document(std::move(json), kCutSchema);
+}
 
 Bytes encode(const Heartbeat& heartbeat) {
   Json json;
@@ -291,6 +306,9 @@ Bytes encode(const Heartbeat& heartbeat) {
   json["note"] = heartbeat.note;
   if (heartbeat.busy) {
     json["busy"] = true;
+  }
+  if (heartbeat.left) {
+    json["left"] = true;
   }
   Json& jobs = json["jobs"] = Json::array();
   for (const auto& [position, job] : heartbeat.jobs) {
@@ -304,8 +322,14 @@ Result<std::vector<Group>> decode_segment(ByteView bytes, std::string_view where
 }
 
 Result<Control> decode_control(ByteView bytes, std::string_view where) {
-  return checked(bytes, "trainer's control object", where,
-                 [&] { return parse_document(bytes, kControlSchema).get<Control>(); });
+  return checked(bytes, "trainer's control object", where, [&] {
+    const Json json = parse_document(bytes, kControlSchema);
+    auto control = json.get<Control>();
+    if (json.contains("episodes")) {
+      control.episodes = json.at("episodes").get<Outcomes>();
+    }
+    return control;
+  });
 }
 
 Result<Heartbeat> decode_heartbeat(ByteView bytes, std::string_view where) {
@@ -321,6 +345,7 @@ Result<Heartbeat> decode_heartbeat(ByteView bytes, std::string_view where) {
     json.at("waiting_for").get_to(heartbeat.waiting_for);
     json.at("note").get_to(heartbeat.note);
     heartbeat.busy = json.value("busy", false);
+    heartbeat.left = json.value("left", false);
     for (const Json& job : json.at("jobs").get_ref<const Json::array_t&>()) {
       job.get_to(heartbeat.jobs[job.at("position").get<std::uint64_t>()]);
     }
@@ -330,7 +355,9 @@ Result<Heartbeat> decode_heartbeat(ByteView bytes, std::string_view where) {
 
 Result<Cut> decode_cut(ByteView bytes, std::string_view where) {
   return checked(bytes, "sample buffer's saved state", where, [&] {
-    Cut cut = parse_document(bytes, kCutSchema).get<Cut>();
+    const Json json = parse_document(bytes, kCutSchema);
+    Cut cut = json.get<Cut>();
+    cut.episodes = json.value("episodes", Outcomes{});
     check_cut(cut);
     return cut;
   });

@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <set>
 
 namespace yeto::rl {
 namespace {
@@ -21,6 +22,47 @@ bool spans_cover_mask(const Sample& sample) {
 }
 
 }  // namespace
+
+void Outcomes::count(std::string_view finish, bool has_reward) {
+  if (!has_reward) {
+    ++lost;
+  } else if (finish == "stop") {
+    ++finished;
+  } else if (finish == "abandoned") {
+    ++abandoned;
+  } else {
+    ++limit;
+  }
+}
+
+Outcomes& Outcomes::operator+=(const Outcomes& other) {
+  finished += other.finished;
+  limit += other.limit;
+  abandoned += other.abandoned;
+  lost += other.lost;
+  return *this;
+}
+
+Outcomes outcomes_of(const Group& group) {
+  Outcomes outcomes{.lost = group.lost_attempts};
+  for (const Episode& episode : group.episodes) {
+    outcomes.count(episode.finish, episode.reward.has_value());
+  }
+  return outcomes;
+}
+
+bool has_variance(const Group& group, const std::string& metric) {
+  const bool all_have_metric = std::ranges::all_of(group.episodes, [&](const Episode& episode) {
+    return !episode.reward || episode.components.contains(metric);
+  });
+  std::set<double> values;
+  for (const Episode& episode : group.episodes) {
+    if (episode.reward) {
+      values.insert(all_have_metric ? episode.components.at(metric) : *episode.reward);
+    }
+  }
+  return values.size() > 1;
+}
 
 std::string_view find_defect(const Group& group) {
   for (const Episode& episode : group.episodes) {

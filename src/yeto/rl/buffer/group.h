@@ -41,8 +41,27 @@ struct Episode {
 struct Group {
   std::uint64_t position = 0;
   std::vector<Episode> episodes;
+  std::uint32_t lost_attempts = 0;  // Episodes that were started earlier, and replaced by these.
   bool operator==(const Group&) const = default;
 };
+
+// How episodes ended. Each is counted exactly once, whether or not it is trained.
+struct Outcomes {
+  std::uint64_t finished = 0;
+  std::uint64_t limit = 0;      // Of tokens, turns or time.
+  std::uint64_t abandoned = 0;  // The agent's client stopped waiting for a reply.
+  std::uint64_t lost = 0;       // It has no reward, because something other than the policy failed.
+
+  void count(std::string_view finish, bool has_reward);
+  Outcomes& operator+=(const Outcomes& other);
+  bool operator==(const Outcomes&) const = default;
+};
+
+Outcomes outcomes_of(const Group& group);
+
+// Whether the rewarded episodes differ in the component `metric`. Their total rewards are compared
+// instead if one of them lacks it.
+bool has_variance(const Group& group, const std::string& metric);
 
 // Why the group's tokens cannot be trained; empty if they can.
 std::string_view find_defect(const Group& group);

@@ -70,7 +70,7 @@ Status Reader::announce(Release release) {
   return Unit{};
 }
 
-std::optional<std::vector<Group>> Reader::take() {
+std::optional<Round> Reader::take() {
   return last_read_at_ && !fenced() ? rounds_.take() : std::nullopt;
 }
 
@@ -201,7 +201,7 @@ void Reader::receive(const std::string& key, const Result<Bytes>& content) {
     if (!segment.predates_start) {
       count_episodes(group, defect);
     }
-    rounds_.receive(std::move(group), {key, index});
+    rounds_.receive(std::move(group), {key, index, segment.predates_start});
   }
 }
 
@@ -229,7 +229,8 @@ void Reader::write_control() {
   const std::uint32_t age = std::min(release_->version, settings_.rules.max_policy_age);
   roster_.advance(elapsed, *incarnation_, release_->version - age);
   const auto was_read = [this](const std::string& key) { return segments_.contains(key); };
-  Control control{*release_, rounds_.ledger(), roster_.assign(rounds_.missing(), was_read)};
+  Control control{*release_, rounds_.ledger(), roster_.assign(rounds_.missing(), was_read),
+                  rounds_.episodes()};
   // It is also written now and then without news, which repairs a damaged copy.
   if (!written_ || has_news(control, *written_) || now() - written_at_ >= settings_.timeout / 4) {
     written_.reset();  // A put that fails may still take effect.

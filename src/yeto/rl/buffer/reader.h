@@ -10,6 +10,7 @@
 #include <optional>
 #include <set>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "yeto/rl/buffer/formats.h"
@@ -40,7 +41,8 @@ class Reader final : public Poller {
   // than the number of rounds taken.
   Status announce(Release release);
   // The next round, which now counts as trained.
-  std::optional<std::vector<Group>> take();
+  std::optional<Round> take();
+  void set_undrawn(std::set<std::uint64_t> positions) { rounds_.set_undrawn(std::move(positions)); }
   Bytes state() const;
   // The trainer will not restart from anything older than this state. kDamaged.
   Status cut_is_durable(ByteView state);

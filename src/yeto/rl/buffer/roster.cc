@@ -31,7 +31,7 @@ Status Roster::hear(const WorkerId& id, Bytes content) {
   YETO_ASSIGN(Heartbeat heartbeat, decode_heartbeat(worker.content, heartbeat_key(id)));
   if (heartbeat.beat > worker.heartbeat.beat) {
     worker.heartbeat = std::move(heartbeat);
-    worker.silent = 0;
+    worker.silent = worker.heartbeat.left ? timeout_ : 0;
   }
   return Unit{};
 }

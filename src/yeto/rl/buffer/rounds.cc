@@ -12,18 +12,18 @@ Rounds::Rounds(const RoundRules& rules, const Cut& cut, std::function<void(const
       version_(cut.version),
       next_position_(cut.next_position),
       open_(cut.open_positions.begin(), cut.open_positions.end()),
-      ledger_(cut.ledger) {}
+      ledger_(cut.ledger),
+      retired_episodes_(cut.episodes) {}
 
 void Rounds::receive(Group group, Origin origin) {
   Waiting waiting;
   std::uint32_t rewarded = 0;
-  bool has_variance = false;
   for (const Episode& episode : group.episodes) {
     if (!episode.reward) {
       continue;
     }
-    waiting.reward = rewarded++ == 0 ? *episode.reward : waiting.reward;
-    has_variance |= *episode.reward != waiting.reward;
+    ++rewarded;
+    waiting.reward += (*episode.reward - waiting.reward) / rewarded;
     for (const Sample& sample : episode.samples) {
       for (const VersionSpan& span : sample.versions) {
         waiting.version_oldest = std::min<std::uint64_t>(waiting.version_oldest, span.version);
@@ -33,9 +33,12 @@ void Rounds::receive(Group group, Origin origin) {
   }
   if (!find_defect(group).empty()) {
     waiting.rejection = &Ledger::invalid;
+    for (Episode& episode : group.episodes) {
+      episode.reward.reset();
+    }
   } else if (rewarded < std::max(rules_.min_rewarded_episodes, 1U)) {
     waiting.rejection = &Ledger::failed;
-  } else if (rules_.replace_without_variance && !has_variance) {
+  } else if (rules_.replace_without_variance && !has_variance(group, rules_.filter_metric)) {
     waiting.rejection = &Ledger::filtered;
   }
   const std::uint64_t position = group.position;
@@ -56,13 +59,18 @@ void Rounds::receive(Group group, Origin origin) {
 void Rounds::receive_invalid(const Origin& origin) {
   ++ledger_.received;
   ++ledger_.invalid;
+  retired_episodes_.lost += rules_.episodes_per_group;
   on_fate_(origin);
 }
 
 void Rounds::settle() {
   for (bool changed = true; changed;) {
     for (; open_.size() < window(); next_position_ += rules_.seats) {
-      open_.insert(next_position_);
+      if (undrawn_.contains(next_position_)) {
+        close(next_position_);
+      } else {
+        open_.insert(next_position_);
+      }
     }
     const std::size_t open_before = open_.size();
     for (const std::uint64_t position : lowest_open(window())) {
@@ -77,7 +85,8 @@ void Rounds::judge(std::uint64_t position) {
   while (waiting_.contains(position)) {
     Waiting& waiting = waiting_.lower_bound(position)->second;
     Fate fate = waiting.rejection;
-    if (fate == &Ledger::filtered) {
+    // A run that ended for lack of variance gets another chance when it is resumed.
+    if (fate == &Ledger::filtered && !waiting.origin.predates_start) {
       ++filtered_in_a_row_;
       filtered_reward_sum_ += waiting.reward;
     } else if (fate == nullptr && !std::exchange(waiting.judged, true)) {
@@ -88,7 +97,8 @@ void Rounds::judge(std::uint64_t position) {
       return;
     }
     fate = fate == nullptr ? &Ledger::stale : fate;
-    decide_first_group(position, fate);
+    waiting.rejection = fate;
+    rejected_.emplace(position, decide_first_group(position, fate));
     if (fate != &Ledger::stale || !rules_.retry_stale) {
       close(position);
     }
@@ -109,14 +119,14 @@ bool Rounds::discard_groups_from_the_future() {
     if (usable > rules_.groups_per_round) {
       --usable;
     } else {
-      decide_first_group(position, &Ledger::stale);
+      retire(decide_first_group(position, &Ledger::stale));
       discarded = true;
     }
   }
   return discarded;
 }
 
-std::optional<std::vector<Group>> Rounds::take() {
+std::optional<Round> Rounds::take() {
   settle();
   std::vector<std::uint64_t> positions = ready(candidates());
   if (positions.size() < rules_.groups_per_round) {
@@ -128,16 +138,19 @@ std::optional<std::vector<Group>> Rounds::take() {
   });
   positions.resize(rules_.groups_per_round);
   std::ranges::sort(positions);
-  std::vector<Group> groups;
+  Round round;
   for (const std::uint64_t position : positions) {
-    groups.push_back(decide_first_group(position, &Ledger::trained));
+    round.trained.push_back(retire(decide_first_group(position, &Ledger::trained)));
     close(position);
   }
   ++version_;
   filtered_in_a_row_ = 0;
   filtered_reward_sum_ = 0;
-  settle();
-  return groups;
+  const bool is_last = window() == 0;
+  while (!rejected_.empty() && (is_last || rejected_.begin()->first <= positions.back())) {
+    round.rejected.push_back(retire(std::move(rejected_.extract(rejected_.begin()).mapped())));
+  }
+  return round;
 }
 
 std::vector<Slot> Rounds::missing() const {
@@ -154,10 +167,25 @@ std::vector<Slot> Rounds::missing() const {
 }
 
 Cut Rounds::cut() const {
-  Cut cut{rules_.seat, rules_.seats, version_, next_position_, lowest_open(open_.size()), ledger_,
-          {}};
-  cut.ledger.received -= std::exchange(cut.ledger.waiting, 0);
-  return cut;
+  Ledger ledger = ledger_;
+  ledger.received -= std::exchange(ledger.waiting, 0) + rejected_.size();
+  std::set<std::uint64_t> open = open_;
+  for (const auto& [position, rejected] : rejected_) {
+    --(ledger.*rejected.rejection);
+    open.insert(position);
+  }
+  return {rules_.seat, rules_.seats, version_,         next_position_, {open.begin(), open.end()},
+          ledger,      {},           retired_episodes_};
+}
+
+Outcomes Rounds::episodes() const {
+  Outcomes all = retired_episodes_;
+  for (const auto* const groups : {&waiting_, &rejected_}) {
+    for (const auto& [position, waiting] : *groups) {
+      all += outcomes_of(waiting.group);
+    }
+  }
+  return all;
 }
 
 std::optional<double> Rounds::filtered_reward() const {
@@ -197,18 +225,23 @@ std::vector<std::uint64_t> Rounds::ready(std::size_t among) const {
   return positions;
 }
 
-Group Rounds::decide_first_group(std::uint64_t position, Fate fate) {
+Rounds::Waiting Rounds::decide_first_group(std::uint64_t position, Fate fate) {
   auto node = waiting_.extract(waiting_.lower_bound(position));
   --ledger_.waiting;
   ++(ledger_.*fate);
-  on_fate_(node.mapped().origin);
-  return std::move(node.mapped().group);
+  return std::move(node.mapped());
+}
+
+Group Rounds::retire(Waiting decided) {
+  retired_episodes_ += outcomes_of(decided.group);
+  on_fate_(decided.origin);
+  return std::move(decided.group);
 }
 
 void Rounds::close(std::uint64_t position) {
   open_.erase(position);
   while (waiting_.contains(position)) {
-    decide_first_group(position, &Ledger::duplicate);
+    retire(decide_first_group(position, &Ledger::duplicate));
   }
 }
 

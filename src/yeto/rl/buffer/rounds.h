@@ -13,6 +13,7 @@
 #include <optional>
 #include <set>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "yeto/rl/buffer/formats.h"
@@ -31,17 +32,28 @@ struct RoundRules {
   std::optional<std::uint32_t> rounds;  // Of the whole run, if that is known.
   std::uint32_t seat = 0;               // This trainer owns the positions p with p % seats == seat.
   std::uint32_t seats = 1;
+  std::uint32_t episodes_per_group = 1;  // What is lost with a group that cannot be read.
+  std::string filter_metric = {};        // For `has_variance`.
 };
 
 // Where a group is stored.
 struct Origin {
   std::string segment;
   std::uint32_t index = 0;
+  bool predates_start = false;  // It was stored before this process started.
+};
+
+// Both lists are in ascending position.
+struct Round {
+  std::vector<Group> trained;
+  // The groups that were filtered, stale, failed or defective, up to the last trained position.
+  // Together with the trained ones they are a fair sample of the policy.
+  std::vector<Group> rejected;
 };
 
 class Rounds {
  public:
-  // `on_fate` is called once for each received group, when it gets its fate.
+  // `on_fate` is called once for each received group, when a cut no longer needs it.
   Rounds(const RoundRules& rules, const Cut& cut, std::function<void(const Origin&)> on_fate);
 
   void receive(Group group, Origin origin);
@@ -49,8 +61,12 @@ class Rounds {
   void receive_invalid(const Origin& origin);
   // Judges the groups in the window, and opens new positions in place of skipped ones.
   void settle();
-  // The next round in ascending position, if it is complete. The version then rises by one.
-  std::optional<std::vector<Group>> take();
+  // The next round, if it is complete. The version then rises by one.
+  std::optional<Round> take();
+  // These positions, from `next_position` on, are passed over. It replaces the earlier ones.
+  void set_undrawn(std::set<std::uint64_t> positions) { undrawn_ = std::move(positions); }
+  // The lowest position that has not been in the window.
+  std::uint64_t next_position() const { return next_position_; }
 
   // The positions of the window that have no group, in ascending order and without tickets.
   std::vector<Slot> missing() const;
@@ -62,6 +78,8 @@ class Rounds {
   // Rounds taken so far.
   std::uint32_t version() const { return version_; }
   const Ledger& ledger() const { return ledger_; }
+  // Of all received groups.
+  Outcomes episodes() const;
   // Groups without variance since the last one that was trained or had variance; their mean reward.
   std::uint64_t filtered_in_a_row() const { return filtered_in_a_row_; }
   std::optional<double> filtered_reward() const;
@@ -71,8 +89,8 @@ class Rounds {
   struct Waiting {
     Group group;
     Origin origin;
-    Fate rejection = nullptr;  // The fate that its content earns it, if any.
-    double reward = 0;         // Of its first rewarded episode.
+    Fate rejection = nullptr;  // The fate that keeps it out of the rounds, if any.
+    double reward = 0;         // The mean of its rewarded episodes.
     std::uint64_t version_oldest = UINT32_MAX;
     std::uint64_t version_newest = 0;
     bool judged = false;
@@ -86,7 +104,8 @@ class Rounds {
   std::vector<std::uint64_t> ready(std::size_t among) const;
   void judge(std::uint64_t position);
   bool discard_groups_from_the_future();
-  Group decide_first_group(std::uint64_t position, Fate fate);
+  Waiting decide_first_group(std::uint64_t position, Fate fate);
+  Group retire(Waiting decided);
   void close(std::uint64_t position);
 
   const RoundRules rules_;
@@ -97,7 +116,12 @@ class Rounds {
   // By position, in order of arrival. After a rollback it also holds positions beyond the window:
   // at most those that were generated since the cut.
   std::multimap<std::uint64_t, Waiting> waiting_;
+  // By position: rejected groups that no round has counted yet. To a cut they are still waiting,
+  // so a restarted trainer counts them in the same round.
+  std::multimap<std::uint64_t, Waiting> rejected_;
+  std::set<std::uint64_t> undrawn_;
   Ledger ledger_;
+  Outcomes retired_episodes_;
   std::uint64_t filtered_in_a_row_ = 0;
   double filtered_reward_sum_ = 0;
 };

@@ -31,12 +31,17 @@ class Writer final : public Poller {
   // The key of the release that the engine serves, and a note for the trainer's status.
   void report(std::optional<std::string> serving_key, std::string_view note);
   void set_busy(bool busy) { heartbeat_.busy = busy; }
+  // The next poll gives the unfinished positions back to the trainer.
+  void leave() { heartbeat_.left = true; }
   // At most `most` positions to start now. Each must reach the spool, or the process must end.
   std::vector<std::uint64_t> claim(std::size_t most);
   // A new key in the spool, for a segment with the one group of this position.
   std::string spool_key(std::uint64_t position);
   // That file is now on disk. Call it also for the files that an earlier process left behind.
   void spooled(const std::string& key, std::uint64_t bytes);
+
+  // Whether finished groups are not in the store yet.
+  bool has_spooled_groups() const { return !spool_.empty(); }
 
   // The release to serve. After a rollback it is an older one, once the running groups are done.
   std::optional<std::string> release_key() const;

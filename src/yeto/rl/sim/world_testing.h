@@ -111,6 +111,7 @@ class World {
   // What a trainer's weights have seen, and so what a cut saves.
   struct History {
     std::vector<std::vector<std::uint64_t>> rounds;
+    std::set<std::pair<std::uint64_t, std::int32_t>> rejected;  // Position and id.
     GroupIds with_fate;
     std::optional<Bytes> state;
   };
@@ -379,6 +380,7 @@ class World {
     Group group{generation.position, std::vector<Episode>(2)};
     group.episodes[0].samples.push_back({{id, 1, 2}, {0, 1, 1}, {0, -1, -2}, spans});
     group.episodes[0].reward = 1;
+    group.episodes[0].finish = "stop";
     if (rewards != Rewards::kMostFail) {
       group.episodes[1].reward = rewards == Rewards::kEqual ? 1 : 0;
     }
@@ -420,8 +422,12 @@ class World {
     if (trainer.polling && !chance(0.1)) {
       return;
     }
-    if (const auto groups = trainer.reader->take()) {
-      check_round(trainer, *groups);
+    if (const auto round = trainer.reader->take()) {
+      check_round(trainer, round->trained);
+      for (const Group& group : round->rejected) {
+        check(trainer.history.rejected.emplace(group.position, id_of(group)).second,
+              "a rejected group was counted in two rounds");
+      }
       trainer.training = true;
       trainer.busy_until = now_ + up_to(4 * kSecond);
     }
@@ -514,6 +520,8 @@ class World {
     store_.finish_writes();
     const Ledger& ledger = outcome_.ledger = trainer_->reader->rounds().ledger();
     check(ledger.balances(), "the ledger does not balance");
+    check(trainer_->reader->rounds().episodes().finished == ledger.received - ledger.invalid,
+          "the one finished episode of each group was not counted once");
     // A restart that changes the rounds may leave groups that no round needs any more.
     const bool same_rounds = rules_.retry_stale && !plan_.rewards_vary;
     check(ledger.waiting == 0 || (!same_rounds && trainers_started_ > 1) || cuts_were_lost_,
@@ -559,6 +567,9 @@ class World {
     for (const std::vector<std::uint64_t>& round : trainer_->history.rounds) {
       for (const std::uint64_t position : round) {
         while (!is_trainable(rewards_of(expected, 0))) {
+          const auto& rejected = trainer_->history.rejected;
+          check(rejected.lower_bound({expected, 0}) != rejected.lower_bound({expected + 1, 0}),
+                "a rejected group was counted in no round");
           expected += rules_.seats;
         }
         check(position == expected, "the rounds differ from those of a run without faults");

@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: Apache-2.0
+"""--rl-limit-reward auto: not answering must not pay better than the worst answer.
+
+A worker applies this to one group. A round or an evaluation applies it again, with all that the
+run knows by then."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+
+from yeto.rl.rewards import _AUTO_LIMIT_REWARD, ENVIRONMENT
+from yeto.rl.samples import Episode
+
+
+def lowest_reward(groups: Iterable[Sequence[Episode]], so_far: float = 0.0) -> float:
+    """The lowest reward, in total or from the environment, of episodes that got a final one."""
+    for group in groups:
+        for episode in group:
+            if episode.reward is not None and _AUTO_LIMIT_REWARD not in episode.components:
+                so_far = min(so_far, episode.reward, episode.components.get(ENVIRONMENT, 0.0))
+    return so_far
+
+
+def with_limit_reward(episodes: Sequence[Episode], lowest: float) -> list[Episode]:
+    """Adds `lowest` to each episode without a final reward, but takes none below `lowest`: one
+    that has paid for its steps is not punished twice."""
+    return [_with_limit_reward(episode, lowest) for episode in episodes]
+
+
+def _with_limit_reward(episode: Episode, lowest: float) -> Episode:
+    added_before = episode.components.get(_AUTO_LIMIT_REWARD)
+    if added_before is None or episode.reward is None:
+        return episode
+    earned = episode.reward - added_before
+    reward = max(earned + lowest, min(earned, lowest))
+    changed = {
+        ENVIRONMENT: episode.components[ENVIRONMENT] + reward - episode.reward,
+        _AUTO_LIMIT_REWARD: reward - earned,
+    }
+    return replace(episode, reward=reward, components={**episode.components, **changed})

@@ -1,0 +1,200 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Outcomes, scores and prompt sampling, between a real buffer and a policy with a known score."""
+
+import random
+from collections import Counter
+from statistics import fmean
+from types import SimpleNamespace
+
+import pytest
+
+from yeto.learner.options import parse
+from yeto.rl._ledger import EpisodeLedger, samples_adaptively
+from yeto.rl._limit_reward import lowest_reward, with_limit_reward
+from yeto.rl.algorithms import load_spec
+from yeto.rl.buffer import BufferReader, BufferWriter
+from yeto.rl.evaluation import Request, summarize
+from yeto.rl.round_statistics import round_statistics
+from yeto.rl.samples import Episode, Group
+from yeto.rl.stores import open_store
+from yeto.rl.supply import buffer_settings
+
+ROWS = 16
+PROMPTS = SimpleNamespace(
+    _usable_row_at=lambda position: position % ROWS, _source_at=lambda position: "data"
+)
+
+
+def options_of(*flags):
+    return parse(["--training-mode=rl", "--model=m", "--data=d", "--rollout-batch-size=4", *flags])
+
+
+def answers(*rewards):
+    return [Episode([], "stop", reward, {"environment": reward}) for reward in rewards]
+
+
+def stalled(earned=0.0, finish="turns"):
+    return Episode([], finish, earned, {"environment": earned, "environment/limit_reward": 0.0})
+
+
+def half_trivial(position):
+    return answers(1, 1) if position % 2 == 0 else answers(0, 1)
+
+
+class Run:
+    def __init__(self, folder, policy, *flags):
+        self.options = options_of(*flags)
+        self.policy = policy
+        self.generated = []
+        self.store = open_store(folder / "buffer")
+        self.writer = BufferWriter(self.store, "worker", folder / "spool", 1 << 20)
+        self.restart((0, None, None))
+
+    def cut(self):
+        return self.version, self.buffer.state(), self.ledger.state()
+
+    def restart(self, cut):
+        self.version, buffer_state, ledger_state = cut
+        spec = load_spec(self.options)
+        settings = buffer_settings(self.options, spec, 1000)
+        self.buffer = BufferReader(self.store, settings, buffer_state)
+        self.ledger = EpisodeLedger(self.options, spec, PROMPTS, self.buffer, ledger_state)
+
+    def round(self):
+        self.buffer.announce(str(self.version), self.version)
+        while True:
+            self.buffer.poll()
+            self.writer.poll(str(self.version))
+            for position in self.writer.claim(100):
+                self.generated.append(position)
+                self.writer.finish(Group(position, self.policy(position)))
+            if taken := self.ledger.take(self.version):
+                self.version += 1
+                return taken
+
+    def rewards(self, rounds):
+        return [self.round().statistics.reward for _ in range(rounds)]
+
+
+@pytest.mark.parametrize("age", [0, 2])
+def test_filtered_groups_count_in_the_score_of_their_own_round(tmp_path, age):
+    run = Run(tmp_path, half_trivial, "--rl-algorithm=dapo", f"--rl-max-policy-age={age}")
+    assert run.rewards(8) == [0.75] * 8
+
+
+def test_every_episode_has_one_outcome_across_a_restart(tmp_path):
+    failed = Episode([], "error", error="away")
+    kinds = [answers(1, 1), [failed, failed], [stalled(), stalled(1, "abandoned")]]
+    flags = "--rl-algorithm=dapo", "--rl-max-policy-age=2", "--rl-prompt-sampling=uniform"
+    run = Run(tmp_path, lambda position: kinds[position % 3], *flags)
+    first = run.round().statistics
+    assert first.outcomes == {"finished": 8, "limit": 4, "abandoned": 4, "lost": 8}
+    assert (first.reward, first.truncated) == (0.75, 0.5)
+    cut = run.cut()
+    run.rewards(2)
+    run.restart(cut)
+    assert [run.round().statistics.outcomes for _ in range(3)] == [first.outcomes] * 3
+    run.writer.poll(None)
+    run.buffer.poll()
+    assert len(set(run.generated)) == len(run.generated)
+    assert sum(run.buffer.status().episodes.values()) == 2 * len(run.generated)
+
+
+def test_trivial_prompts_are_drawn_rarely_and_a_collapse_on_them_still_shows(tmp_path):
+    run = Run(tmp_path, half_trivial)
+    assert fmean(run.rewards(40)) == pytest.approx(0.75, abs=0.01)
+    assert 0 < fmean(position % 2 == 0 for position in run.generated[-100:]) < 0.2
+    run.policy = lambda position: answers(0, 0.5)
+    assert run.rewards(40)[-5:] == [0.25] * 5
+
+
+def test_a_prompt_returns_when_its_rewards_differ_again(tmp_path):
+    run = Run(tmp_path, half_trivial)
+    run.rewards(8)
+    run.policy = lambda position: answers(0, *[1] * 7)
+    run.rewards(120)
+    assert fmean(position % 2 == 0 for position in run.generated[-64:]) > 0.35
+
+
+def test_unsolved_prompts_get_more_tries_than_solved_ones(tmp_path):
+    kinds = [answers(0, 0), answers(1, 1), answers(0, 1), answers(0, 1)]
+    run = Run(tmp_path, lambda position: kinds[position % 4])
+    run.rewards(60)
+    draws = Counter(position % 4 for position in run.generated)
+    assert 2 * draws[1] < draws[0] < 0.8 * draws[2]
+
+
+@pytest.mark.parametrize("flags", [(), ("--rl-algorithm=dapo", "--rl-max-policy-age=0")])
+def test_a_restart_draws_the_same_prompts_and_shows_the_same_scores(tmp_path, flags):
+    def next_rounds():
+        rounds = [run.round() for _ in range(6)]
+        return [(one.groups, one.statistics.reward, one.statistics.sources) for one in rounds]
+
+    run = Run(tmp_path, half_trivial, *flags)
+    run.rewards(10)
+    cut = run.cut()
+    uninterrupted = next_rounds()
+    run.restart(cut)
+    assert next_rounds() == uninterrupted
+    assert len(set(run.generated)) == len(run.generated) < max(run.generated)
+
+
+@pytest.mark.parametrize("algorithm", ["grpo", "dapo"])
+def test_a_length_reward_does_not_defeat_a_named_filter(tmp_path, algorithm):
+    def policy(position):
+        return [
+            Episode([], "stop", one.reward + index / 100, {"math": one.reward})
+            for index, one in enumerate(half_trivial(position))
+        ]
+
+    run = Run(tmp_path, policy, f"--rl-algorithm={algorithm}", "--rl-filter-metric=math")
+    run.rewards(20)
+    assert fmean(position % 2 == 0 for position in run.generated[-40:]) < 0.3
+    assert bool(run.buffer.status().ledger["filtered"]) == (algorithm == "dapo")
+
+
+@pytest.mark.parametrize(
+    "flag",
+    ["--recipe-version=3", "--rl-algorithm=ppo", "--teacher=t", "--rl-prompt-sampling=uniform"],
+)
+def test_sampling_stays_uniform(flag):
+    options = options_of(flag)
+    assert not samples_adaptively(options, load_spec(options))
+
+
+def test_a_policy_that_stops_answering_scores_like_a_wrong_one_also_after_a_restart(tmp_path):
+    run = Run(tmp_path, lambda position: answers(1, -1) if position == 3 else [stalled()] * 2)
+    assert [one.reward for one in run.round().groups[0].episodes] == [-1, -1]
+    run.restart(run.cut())
+    assert run.rewards(1) == [-1]
+    request = Request("id", "worker", 0, True, lowest_reward=run.ledger.lowest_reward)
+    assert summarize(request, 0, [[stalled()] * 2]).reward == -1
+
+
+@pytest.mark.parametrize(
+    ("worst_answer", "earned", "reward"),
+    [(0.5, 0, 0), (-1, 0, -1), (-2.5, -1.5, -2.5), (-150, -200, -200), (-9, 16, 7)],
+)
+def test_the_automatic_limit_reward_keeps_step_rewards(worst_answer, earned, reward):
+    group = [stalled(earned), *answers(worst_answer)]
+    lowest = lowest_reward([group])
+    found = with_limit_reward(with_limit_reward(group, lowest / 2), lowest)
+    assert [one.reward for one in found] == [reward, worst_answer]
+
+
+@pytest.mark.parametrize("lost_share_of_wrong", [0, 0.5])
+def test_the_interval_covers_the_true_score(lost_share_of_wrong):
+    chance = random.Random(0)
+
+    def episode(success):
+        if chance.random() < success:
+            return Episode([], "stop", 1.0)
+        return Episode([], "stop", None if chance.random() < lost_share_of_wrong else 0.0)
+
+    covered = []
+    for _ in range(100):
+        successes = [chance.uniform(0.4, 1) for _ in range(16)]
+        groups = [Group(0, [episode(success) for _ in range(8)]) for success in successes]
+        low, high = round_statistics(groups, 0).reward_interval
+        covered.append(low <= 0.7 <= high and high - low < 0.45)
+    assert fmean(covered) >= 0.9
