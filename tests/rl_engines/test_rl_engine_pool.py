@@ -398,7 +398,7 @@ async def test_a_response_of_an_engine_that_must_go_continues_with_its_tokens(fa
         pids = {call["CUDA_VISIBLE_DEVICES"]: call["pid"] for call in fake.calls("start")}
         assert set(pids) == {"2", "3"} and engine.concurrency == 128
         with monkeypatch.context() as patch:
-            patch.setattr(engine, "_choose", lambda prompt: engine._slots[1])
+            patch.setattr(engine, "_usable", lambda: [engine._slots[1]])
             request = await fake.stall(engine)
         await engine.resize(1)
         assert is_gone(pids["2"]) and (engine.concurrency, engine.note) == (64, "")

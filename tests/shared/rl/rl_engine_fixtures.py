@@ -153,6 +153,16 @@ async def check_activation(engine, version):
         assert_matches(generation, *case, version)
 
 
+async def check_evaluation(engine, version):
+    """It may sample in ways that the server was not started for."""
+    plain = Sampling(6, (), seed=1, trains=False)
+    for change in ({"top_p": 0.3}, {"top_k": 1}, {"top_k": 3}, {"top_k": 1_000_000}):
+        sampling = replace(plain, **change)
+        new = await engine.generate(PROMPT, sampling)
+        expected = reference_logprobs(version.reference, [*PROMPT, *new.ids], sampling)
+        assert len(new.ids) == 6 and expected[-6:].isfinite().all(), change
+
+
 async def check_scores(engine, version):
     """As a teacher is asked: at once, and with prefixes that are in the cache."""
     sequences = [PROMPT * 8 + PROMPT[::-1] * count for count in (0, 1, 20, 20)]
@@ -226,6 +236,7 @@ async def check_everything(folder, *flags, before_kill, seeded=True):
     async with open_engines(options, base, folder / "scratch", [0], True) as engine:
         for version in (*adapters, models[0], delta, adapters[0]):
             await check_activation(engine, version)
+        await check_evaluation(engine, adapters[0])
         await check_seeds_and_stop_tokens(engine, seeded)
         await check_update_during_a_request(engine, *adapters)
         await check_update_during_a_request(engine, *models)

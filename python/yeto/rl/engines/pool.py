@@ -2,9 +2,9 @@
 """The `Engine` of an island: a pool of servers that are started, watched and restarted.
 
 Every response is streamed, so the pool always has its tokens. An activation, a sleep and the death
-of a server all do the same thing: they close the streams, and each request continues on the next
-server that is ready, with its tokens so far as part of the prompt. A stream thus belongs to one
-policy version, and no server keeps attention state from one version for the next.
+of a server all do the same thing: they close the streams, and each request continues on its
+group's server, or on another if that is lost, with its tokens so far as part of the prompt. A
+stream thus belongs to one policy version, and no server keeps attention state for the next.
 """
 
 import asyncio
@@ -22,6 +22,8 @@ import aiohttp
 from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.rl._journal import Journal
+from yeto.rl._serving_clock import ServingClock
+from yeto.rl.engines._routing import Router
 from yeto.rl.engines.launcher import Address, Launcher, hint_for, was_bad_luck
 from yeto.rl.engines.server import Refusal, Server, ServerError, Tokens
 from yeto.rl.engines.settings import ModelFacts, Settings, engine_environment, engine_name
@@ -184,6 +186,10 @@ class Pool:
         self._changed = asyncio.Event()
         self._control = asyncio.Lock()
         self._merges = 0
+        group_size = self._settings.options.n_samples_per_prompt
+        self._router: Router[_Slot] = Router(self._settings.batch_size, group_size)
+        self.clock = ServingClock()
+        self.clock.set_running(False)
         self.concurrency = self._settings.concurrency_of(count)
 
     @property
@@ -212,12 +218,14 @@ class Pool:
         call = (sampling.journal or Journal()).begin_call(prompt, most)
         response = _Response(prompt, sampling, on_token, call.ids, call.logprobs, call.versions)
         failed: list[Server | None] = []  # The servers of the failed attempts since the last token.
+        group = sampling.group or hash(tuple(prompt))
         while not (finish := response.finish):
-            await self._until(lambda: any(slot.serving for slot in self._slots))
-            slot, before = self._choose(response.prompt), len(response.ids)
-            server = slot.server
+            await self._until(self._usable)
+            before = len(response.ids)
             try:
-                await self._attempt(slot, response)
+                with self._router.route(group, self._usable()) as slot:
+                    server = slot.server
+                    await self._attempt(slot, response)
             except Refusal as error:
                 if not (sampling.images and before):
                     raise YetoError("E_PROTOCOL", f"{slot.name} {error}") from None
@@ -333,6 +341,9 @@ class Pool:
             shutil.rmtree(self._scratch / "model", ignore_errors=True)
 
     def _notify(self) -> None:
+        usable = self._usable()
+        is_serving = bool(usable) and all(slot.serving for slot in usable)
+        self.clock.set_running(is_serving or self._error is not None)  # Callers must see the error.
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -344,17 +355,15 @@ class Pool:
 
     # Requests
 
-    def _choose(self, prompt: list[int]) -> _Slot:
-        """Equal prompts go to one server, which shares their prefix, unless it is much busier."""
-        ready = [slot for slot in self._slots if slot.serving]
-        usual = ready[hash(tuple(prompt)) % len(ready)]
-        least = min(ready, key=lambda slot: len(slot.streams))
-        group = self._settings.options.n_samples_per_prompt
-        return usual if len(usual.streams) < len(least.streams) + group else least
+    def _usable(self) -> list[_Slot]:
+        """Includes servers that sleep or load, or the first to wake would get all requests."""
+        return [slot for slot in self._slots if slot.wanted and slot.activations]
 
     async def _attempt(self, slot: _Slot, response: _Response) -> None:
         """Streams tokens into the response until it is complete or the pool closes the stream."""
-        assert slot.server and slot.serving
+        await self._until(lambda: slot.serving or slot not in self._usable())
+        if not (slot.server and slot.serving):
+            return
         server, version, before = slot.server, slot.serving.policy.version, len(response.ids)
         sampling = replace(response.sampling, max_tokens=response.sampling.max_tokens - before)
 
@@ -455,6 +464,7 @@ class Pool:
                     slot.close_streams()
                     slot.server, slot.failure, slot.asleep = None, None, False
                     slot.activations = slot.events = 0
+                    self._notify()
             now = time.monotonic()
             failures = [*(at for at in failures if now - at < self._limits.restart_seconds), now]
             if hopeless and not slot.added:
