@@ -329,52 +329,6 @@ def test_kept_reasoning_forks_only_at_an_edit(play, shape, edit, samples):
     assert len(play(agent, replies, shape, rl_keep_reasoning=True).samples) == samples
 
 
-@pytest.mark.parametrize(
-    ("stream", "then", "trained"),
-    [
-        (True, "retry", ["hello"]),
-        (True, "early retry", ["hello"]),
-        (True, "ask more", ["12345678", "hello"]),
-        (False, "ask more", ["hello"]),
-    ],
-)
-def test_a_dropped_reply_is_trained_only_if_it_may_have_been_used(
-    play, monkeypatch, stream, then, trained
-):
-    stuck, dropped, generate = threading.Event(), threading.Event(), ScriptedEngine.generate
-
-    async def hang_once(engine, ids, sampling):
-        if engine.calls and not stuck.is_set():
-            stuck.set()
-            try:
-                await asyncio.Event().wait()
-            finally:
-                dropped.set()
-        return await generate(engine, ids, sampling)
-
-    async def agent(ask):
-        async with aiohttp.ClientSession() as http:
-
-            async def read():
-                body = {"messages": QUESTION, "stream": stream, "stop": "never"}
-                await (await http.post(f"{ask.client.base_url}chat/completions", json=body)).read()
-
-            first = asyncio.create_task(read())
-            assert await asyncio.to_thread(stuck.wait, 30)
-            if then == "early retry":
-                await ask()
-            first.cancel()
-            assert await asyncio.to_thread(dropped.wait, 30)
-        if then != "early retry":
-            await ask(QUESTION if then == "retry" else [user("more")])
-
-    monkeypatch.setattr(ScriptedEngine, "generate", hang_once)
-    limits = {"rl_max_turns": 1, "rollout_max_response_len": 10} if then == "retry" else {}
-    episode = play(agent, [f"1234567890{END}", f"hello{END}"], exact=False, **limits)
-    assert (episode.error, episode.finish) == ("", "stop")
-    assert [make_chat("qwen").decode(one.ids[one.loss_mask]) for one in episode.samples] == trained
-
-
 def test_a_last_reply_cut_by_the_agents_max_tokens_is_truncated(play):
     async def agent(ask):
         return json.loads((await ask(max_tokens=3)).choices[0].message.content)

@@ -5,6 +5,7 @@ import asyncio
 import subprocess
 import sys
 import threading
+import zlib
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Literal
@@ -22,7 +23,9 @@ from shared.rl.rl_agent_fixtures import (
 
 from yeto.errors import YetoError
 from yeto.rl.agents import check_agent
+from yeto.rl.agents.environments import episode_seed
 from yeto.rl.agents.tool_schema import tool_schema
+from yeto.rl.samples import Prompt
 
 assert play  # fixtures
 
@@ -33,6 +36,53 @@ def test_the_example_environment_adds_up_its_rewards(play, turns, reward, finish
     episode = play(name, ["hello", "3", "7"], {"secret": 7, "other": 1}, rl_max_turns=turns)
     assert (episode.reward, episode.finish, len(episode.samples)) == (reward, finish, 1)
     assert "6 * 7?\n\nAnswer with one number." in play.text and "not a number" in play.text
+
+
+@pytest.mark.parametrize(
+    ("result", "reward", "finish", "lacks_final_reward"),
+    [
+        (("", 1, False, False, {}), 2, "turns", True),
+        (("", 1, False, True, {}), 1, "turns", True),
+        (("", 1, True, True, {}), 1, "stop", False),
+        (("", 1, True, {"TimeLimit.truncated": True}), 1, "turns", True),
+        ({"observations": [], "reward": 0, "done": False}, 0, "turns", True),
+    ],
+)
+def test_only_an_environments_own_end_is_final(play, result, reward, finish, lacks_final_reward):
+    class Constant:
+        def reset(self): ...
+
+        def step(self, text):
+            return result
+
+    episode = play(Constant, ["a", "b"], rl_max_turns=2)
+    assert (episode.reward, episode.finish) == (reward, finish)
+    assert episode.lacks_final_reward == lacks_final_reward
+    cut = play(Constant, ["hello"], rollout_max_response_len=3)
+    assert (cut.finish, cut.lacks_final_reward) == ("length", lacks_final_reward)
+
+
+def test_files_of_the_same_name_get_different_seeds():
+    def seeds(folder, **fields):
+        places = [f"{folder}/tasks.jsonl:{line}" for line in range(1, 1001)]
+        return [episode_seed(Prompt([], "", {}, place, **fields)) for place in places]
+
+    train, heldout = seeds("train"), seeds("test", is_heldout=True)
+    assert train == seeds("/on/an/island") and train[0] == zlib.crc32(b"tasks.jsonl:1") >> 1
+    assert max(train) < 2**31 <= min(heldout) and max(heldout) < 2**32
+    assert len({*seeds("a", dataset="a"), *seeds("b", dataset="b")}) == 2000
+
+
+def test_a_row_without_a_seed_of_its_own_gets_one(play):
+    class Seeded:
+        def reset(self, seed):
+            self.seed = seed
+
+        def step(self, text):
+            return "", self.seed, True
+
+    absent, empty, own = (play(Seeded, ["a"], r).reward for r in ({}, {"seed": None}, {"seed": 0}))
+    assert empty == absent != own == 0
 
 
 class SkyrlStyle:
@@ -171,6 +221,13 @@ def test_a_class_in_the_style_of_trl_offers_its_methods_as_tools(play):
         check_agent(options, make_chat("smollm2"))
 
 
+@pytest.mark.parametrize("limit", [{}, {"rl_max_turns": 1}, {"rollout_max_response_len": 5}])
+def test_a_class_with_tools_has_not_finished_at_a_limit(play, limit):
+    episode = play(Counter, [call("step", '{"by": 1}'), "done"], {"start": 2}, **limit)
+    assert episode.reward == 0
+    assert episode.is_truncated == episode.lacks_final_reward == bool(limit)
+
+
 def test_tool_schemas_are_those_of_transformers():
     from transformers.utils import get_json_schema
 
@@ -224,6 +281,8 @@ def test_an_openenv_server_gets_the_text_once_it_has_a_free_session(play):
     with stand_in(action, answer) as url:
         episode = play(url, ["a", "b"], {"level": 3})
         assert episode.reward == 1 and "not 3" in play.text and "not a" in play.text
+        assert not episode.lacks_final_reward
+        assert play(url, ["a"], rl_max_turns=1).lacks_final_reward
         assert "does not answer as an OpenEnv server" in play(f"{url}/other", []).error
 
 

@@ -106,6 +106,7 @@ def play(name, settings, replies, count, **more):
     episodes = run_episodes(chat, engine, options, row, count, prompt)
     assert episodes[0].error == "", episodes[0].error
     (sample,) = episodes[0].samples
+    assert all(one.lacks_final_reward == one.is_truncated for one in episodes)
     print([episode.error for episode in episodes])
     return [(one.reward, one.finish) for one in episodes], chat.decode(sample.ids)
 

@@ -14,25 +14,30 @@ class Activity:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._deadlines: list[Callable[[], float]] = []
+        self._jobs: list[Callable[[], bool]] = []  # Each says whether it still counts.
         self._failed_groups = 0
         self._scored = False
 
     @contextmanager
     def job(
-        self, limit_seconds: float, renewed_at: Callable[[], float] = lambda: 0.0
+        self,
+        limit_seconds: float,
+        renewed_at: Callable[[], float] = lambda: 0.0,
+        clock: Callable[[], float] | None = None,
     ) -> Iterator[None]:
-        """The limit counts from the job's start, or from `renewed_at()` if that is later."""
-        start, counts = self._clock(), self._failed_groups < _FAILED_GROUPS_MAX
+        """The limit counts from the job's start, or from `renewed_at()` if that is later. A job may
+        have its own `clock`, such as one that stands still while the engines sleep."""
+        now = clock or self._clock
+        start, is_trusted = now(), self._failed_groups < _FAILED_GROUPS_MAX
 
-        def deadline() -> float:
-            return max(start, renewed_at()) + limit_seconds if counts else start
+        def counts() -> bool:
+            return is_trusted and now() < max(start, renewed_at()) + limit_seconds
 
-        self._deadlines.append(deadline)
+        self._jobs.append(counts)
         try:
             yield
         finally:
-            self._deadlines.remove(deadline)
+            self._jobs.remove(counts)
 
     def group_ended(self, rewarded: bool) -> None:
         self._failed_groups = 0 if rewarded else self._failed_groups + 1
@@ -41,4 +46,4 @@ class Activity:
     def poll(self) -> bool:
         """Whether a job counts now, or a group has got a reward since the last call."""
         scored, self._scored = self._scored, False
-        return scored or any(deadline() > self._clock() for deadline in self._deadlines)
+        return scored or any(counts() for counts in self._jobs)

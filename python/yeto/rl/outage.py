@@ -56,7 +56,9 @@ class OutageGuard(Generic[_Item, _Result]):
                 network, all_failed = any(map(is_network_error, errors)), len(errors) == len(items)
                 suspect = network or all_failed or backoff in self._waiting
                 if self._succeeded:
-                    away = (suspect or not self._costly) and await self._fails_too(errors)
+                    away = (suspect or self._should_probe(results)) and await self._fails_too(
+                        errors
+                    )
                 else:
                     certain = has_trained and (network or len(self._waiting) > 1)
                     patient = certain or backoff.waited < min(_DOUBT_SECONDS, backoff.timeout / 2)
@@ -70,6 +72,10 @@ class OutageGuard(Generic[_Item, _Result]):
         finally:
             self._waiting.pop(backoff, None)
         return results
+
+    def _should_probe(self, results: list[_Result]) -> bool:
+        """Whether to test the service even though nothing points to an outage."""
+        return not self._costly
 
     def _errors(self, items: list[_Item], results: list[_Result]) -> list[str]:
         """It also remembers what has succeeded."""

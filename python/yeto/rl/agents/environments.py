@@ -5,8 +5,8 @@ import asyncio
 import inspect
 import json
 import zlib
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
 from copy import deepcopy
 from typing import Any, NamedTuple, Protocol
 
@@ -19,6 +19,7 @@ from yeto.rl.agents.user_threads import UserError, UserThread
 from yeto.rl.samples import Message, Prompt
 
 _CLOSE_SECONDS = 10
+_FIRST_HELDOUT_SEED = 1 << 31
 Settings = Mapping[str, Any] | None  # Of --rl-env-arg.
 
 
@@ -26,6 +27,7 @@ class Step(NamedTuple):
     messages: Sequence[Message]  # What the model sees next.
     reward: float | None
     done: bool
+    truncated: bool = False  # It is `done` only because of a limit.
 
 
 class Environment(Protocol):
@@ -43,32 +45,68 @@ class Environment(Protocol):
 
 def environment_player(make: Callable[[UserThread], Environment]) -> Player:
     async def play(prompt: Prompt, recorder: Recorder, thread: UserThread) -> Outcome:
-        environment, rewards = make(thread), []
+        environment = make(thread)
+        steps: list[Step] = []
+        end: Outcome | None = None
+        is_final = False
         try:
-            messages, tools = await environment.reset(prompt)
-            with suppress(LimitReached):
-                while True:
-                    turn = recorder.begin(Request(messages, tools))
-                    await recorder.generate(turn)
-                    step = await environment.step(turn)
-                    rewards.append(step.reward)
-                    if step.done:
-                        break
-                    messages = [*messages, turn.message, *step.messages]
-            last, metadata = await environment.finish()
+            with _ending_at_time_limit(recorder):
+                messages, tools = await environment.reset(prompt)
+                with suppress(LimitReached):
+                    while not (steps and steps[-1].done):
+                        turn = recorder.begin(Request(messages, tools))
+                        await recorder.generate(turn)
+                        steps.append(await environment.step(turn))
+                        messages = [*messages, turn.message, *steps[-1].messages]
+                end = await environment.finish()
+                is_final = any(step.done and not step.truncated for step in steps)
+            recorder.close()
+            if end is None and recorder.has_tokens:  # Reward functions may need the metadata.
+                async with _best_effort():
+                    end = await environment.finish()
         finally:
-            with suppress(UserError, TimeoutError):
-                async with asyncio.timeout(_CLOSE_SECONDS):
+            with _ending_at_time_limit(recorder):
+                async with _best_effort():
                     await environment.close()
-        known = [reward for reward in [*rewards, last] if reward is not None]
-        return Outcome(sum(known) if known else None, metadata)
+        end = end or Outcome(None, {})
+        rewards = [*(step.reward for step in steps), end.reward]
+        known = [reward for reward in rewards if reward is not None]
+        return Outcome(sum(known) if known else None, end.metadata, is_final)
 
     return play
 
 
+@contextmanager
+def _ending_at_time_limit(recorder: Recorder) -> Iterator[None]:
+    """Absorbs the cancellation at --rl-episode-timeout, but not one that stops the worker."""
+    try:
+        yield
+    except asyncio.CancelledError:
+        task = asyncio.current_task()
+        if not (recorder.is_out_of_time and task and task.cancelling() == 1):
+            raise
+
+
+@asynccontextmanager
+async def _best_effort() -> AsyncIterator[None]:
+    with suppress(UserError, TimeoutError):
+        async with asyncio.timeout(_CLOSE_SECONDS):
+            yield
+
+
 def episode_seed(prompt: Prompt) -> int:
-    """The same for all episodes of a row on any machine, so that a group solves one task."""
-    return zlib.crc32(prompt.place.rpartition("/")[2].encode()) >> 1
+    """The same for all episodes of a row on any machine, so that a group solves one task. Training
+    rows get the lower half of the 32-bit numbers, and held-out rows the upper."""
+    place = prompt.place.rpartition("/")[2]
+    name = f"{prompt.dataset}/{place}" if prompt.dataset else place
+    seed = zlib.crc32(name.encode()) >> 1
+    return _FIRST_HELDOUT_SEED + seed if prompt.is_heldout else seed
+
+
+def _seeded_columns(prompt: Prompt) -> dict[str, Any]:
+    """A row may have its own seed. That column is None if only other rows have one."""
+    own = prompt.columns.get("seed")
+    return {**prompt.columns, "seed": episode_seed(prompt) if own is None else own}
 
 
 def observation_text(value: Any) -> str:
@@ -90,6 +128,11 @@ def first_messages(prompt: Prompt, observation: str = "", separator: str = "\n\n
 def tool_result(call: Mapping[str, Any], text: str) -> Message:
     name = call["function"]["name"]
     return {"role": "tool", "tool_call_id": call["id"], "name": name, "content": text}
+
+
+def _step_without_calls(turn: Turn) -> Step:
+    """Ends an episode with tools. A reply that was cut off may not have reached its call."""
+    return Step([], None, done=True, truncated=not turn.stopped)
 
 
 def _accepted(function: Callable[..., Any], values: Mapping[str, Any]) -> dict[str, Any]:
@@ -118,7 +161,7 @@ class StepEnvironment:
             result = await self._call(self._instance.init, first_messages(prompt))
         else:
             row = {"prompt": prompt.content, **prompt.columns}
-            values = {"seed": episode_seed(prompt), "options": row, **row}
+            values = {"options": row, **row, **_seeded_columns(prompt)}
             reset = self._instance.reset
             result = await self._call(reset, **_accepted(reset, values))
         seen = result[0] if isinstance(result, tuple) and len(result) == 2 else result
@@ -127,18 +170,23 @@ class StepEnvironment:
         return first_messages(prompt, "" if seen is None else observation_text(seen)), None
 
     async def step(self, turn: Turn) -> Step:
-        match await self._call(self._instance.step, turn.text):
+        truncated = False
+        match await self._call(self._instance.step, turn.action):
             case {"observations": seen, "reward": reward, "done": done} as result:
                 self._info = result.get("metadata")
-            case (seen, reward, done, *rest) if len(rest) <= 2:
-                done = done or (len(rest) == 2 and rest[0])  # Gymnasium's `truncated`.
-                self._info = rest[-1] if rest else {}
+            case (seen, reward, terminated, at_limit, info):  # Gymnasium.
+                self._info = info
+                done = terminated or at_limit
+                truncated = bool(at_limit and not terminated)
+            case (seen, reward, done, *rest) if len(rest) <= 1:
+                self._info = info = rest[0] if rest else {}
+                truncated = isinstance(info, Mapping) and bool(info.get("TimeLimit.truncated"))
             case other:
                 raise UserError(
                     f"step returned a {type(other).__name__}, not (observation, reward, done, info)"
                 )
         messages = seen if _is_chat(seen) else [{"role": "user", "content": observation_text(seen)}]
-        return Step(messages, checked_reward(reward), bool(done))
+        return Step(messages, checked_reward(reward), bool(done), truncated)
 
     async def finish(self) -> Outcome:
         return Outcome(None, self._info if isinstance(self._info, Mapping) else {})
@@ -175,7 +223,7 @@ class ToolEnvironment:
                 except UserError as error:
                     result = {"error": str(error.__cause__)}
             results.append(tool_result(call, str(result)))
-        return Step(results, None, not results)
+        return Step(results, None, False) if results else _step_without_calls(turn)
 
     async def finish(self) -> Outcome:
         has_reward = hasattr(self._instance, "get_reward")

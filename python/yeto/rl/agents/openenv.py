@@ -13,7 +13,8 @@ from yeto.json_text import parse_json
 from yeto.rl.agents.environments import (
     Settings,
     Step,
-    episode_seed,
+    _seeded_columns,
+    _step_without_calls,
     first_messages,
     observation_text,
     tool_result,
@@ -52,7 +53,7 @@ class OpenEnv:
         try:
             async with self._http.get(f"{self._url}/schema", raise_for_status=True) as response:
                 action = (await response.json())["action"]
-            values = {"seed": episode_seed(prompt), **prompt.columns, **self._settings}
+            values = {**_seeded_columns(prompt), **self._settings}
             first = await self._connect(values)
             fields = {k: v for k, v in action["properties"].items() if k != "metadata"}
             needed = action.get("required") or list(fields)
@@ -118,7 +119,9 @@ class OpenEnv:
         return Step([message], checked_reward(result["reward"]), result["done"])
 
     async def _call_tools(self, turn: Turn) -> Step:
-        messages, total, done = [], None, not turn.reply.calls
+        if not turn.reply.calls:
+            return _step_without_calls(turn)
+        messages, total, done = [], None, False
         calls = zip(turn.reply.calls, turn.message.get("tool_calls", ()), strict=True)
         for (name, arguments), call in calls:
             action = {"type": "call_tool", "tool_name": name, "arguments": arguments}

@@ -14,6 +14,7 @@ from yeto.errors import YetoError
 from yeto.learner.capabilities import require
 from yeto.learner.options import Options
 from yeto.rl import user_code
+from yeto.rl._serving_clock import ServingClock
 from yeto.rl.agents import environments, verifiers_player
 from yeto.rl.agents.env_arguments import env_arguments
 from yeto.rl.agents.multi_turn import MultiTurn, Player, agent_arguments, function_player
@@ -68,7 +69,9 @@ async def open_multi_turn(
     _describe(options, chat)
     parser = ReplyParser(chat)
     limits = options.rollout_max_prompt_len, options.rl_max_turns
-    model = Model(engine, chat, parser, *limits, getattr(options, "rl_keep_reasoning", False))
+    keeps_reasoning = getattr(options, "rl_keep_reasoning", False)
+    clock = getattr(engine, "clock", None) or ServingClock()  # An engine need not have one.
+    model = Model(engine, chat, parser, *limits, keeps_reasoning, clock)
     async with AsyncExitStack() as stack:
         loop = stack.enter_context(closing(UserLoop()))
         yield MultiTurn(model, await _player(options, stack), loop, options.rl_episode_timeout)

@@ -3,7 +3,7 @@
 
 A request that continues an earlier turn gets that turn's ids, followed by the ids of what the
 template writes after it. Any other request is tokenized whole and starts a new sample. Either way,
-a generated token has a loss in exactly one sample, unless the agent abandoned its reply.
+a generated token has a loss in exactly one sample, even if the client stopped waiting for it.
 """
 
 import random
@@ -19,9 +19,11 @@ from typing import Any
 import numpy as np
 
 from yeto.errors import YetoError
+from yeto.rl._journal import Call, Journal
+from yeto.rl._serving_clock import ServingClock
 from yeto.rl.agents.replies import Reply, ReplyParser, Tools, reply_in, without_beginning
 from yeto.rl.chat import ChatTokenizer
-from yeto.rl.ports import Engine, Sampling
+from yeto.rl.ports import Engine, Generation, Sampling
 from yeto.rl.samples import Episode, Message, Prompt, Sample, VersionSpan
 from yeto.text.conversation import THINK_CLOSE, THINK_OPEN
 
@@ -46,6 +48,7 @@ class Model:
     max_prompt_tokens: int
     max_turns: int
     keeps_reasoning: bool = False  # --rl-keep-reasoning
+    clock: ServingClock = field(default_factory=ServingClock)
 
 
 @dataclass(frozen=True)
@@ -92,7 +95,25 @@ class _Tokens:
         return Sample(ids, mask, logprobs, self.versions)
 
 
-@dataclass
+class _Piece(Journal):
+    """One engine call. As that call's journal, it keeps the tokens if the call is cancelled, and
+    gives them back if it is made again."""
+
+    def __init__(self, sampling: Sampling) -> None:
+        super().__init__()
+        self._sampling = sampling
+        self.call: Call | None = None
+
+    async def generate(self, engine: Engine, context: Sequence[int]) -> Generation:
+        return await engine.generate(context, replace(self._sampling, journal=self))
+
+    def begin_call(self, context: Sequence[int], max_tokens: int) -> Call:
+        if self.call is None:
+            self.call = (self._sampling.journal or Journal()).begin_call(context, max_tokens)
+        return self.call
+
+
+@dataclass(eq=False)
 class Turn:
     """One request and its reply."""
 
@@ -107,8 +128,12 @@ class Turn:
     message: dict[str, Any] = field(default_factory=dict)
     sample: _Tokens = field(default_factory=_Tokens)
     stop_string: str = ""  # The one that ended the reply.
-    interrupted: bool = False  # The client stopped reading its stream.
+    interrupted: bool = False  # The client left before the end, and has not asked again.
     echoes: Sequence[Reply] = ()  # The reply, also with its stop string, which agents may put back.
+    streamed: bool = False  # The client that left had been sent the beginning.
+    left_in_pause: bool = False  # It left while the engines were paused.
+    action: str = ""  # What an environment's `step` gets of `text`.
+    _piece: _Piece | None = None  # The engine call that has not returned.
 
     @cached_property
     def _untagged_prompt(self) -> str:
@@ -132,17 +157,32 @@ class Recorder:
         self._begun: list[Turn] = []  # Including those that are unfinished or have no tokens.
         self._generated = 0
         self._prompt_tokens = 0  # Of the longest conversation's first request.
+        self._unanswered: Turn | None = None  # The last request, unless a reply has ended since.
+        self._generating = 0  # The number of replies under way.
+        self._idle_since = model.clock.now()
         self.limit = ""  # "length" or "turns", once a request was refused or cut for it.
         self.refused = False  # Whether one was refused.
+        self.is_out_of_time = False  # Set before the player is cancelled at the time limit.
         self.engine_error: YetoError | None = None
 
-    def begin(self, request: Request) -> Turn:
-        """Finds the ids that the engine continues. Raises LimitReached, or YetoError for a request
-        that cannot be rendered."""
+    def begin(self, request: Request, is_retry: bool = False) -> Turn:
+        """Finds the ids that the engine continues. A request that repeats an interrupted one gets
+        that turn again, and one that `is_retry` also a complete one. Raises LimitReached, or
+        YetoError for a request that cannot be rendered."""
+        turn = self._repeated_turn(request, is_retry) or self._new_turn(request)
+        turn.interrupted = False
+        self._unanswered = turn
+        return turn
+
+    def _repeated_turn(self, request: Request, is_retry: bool) -> Turn | None:
+        used = {turn.parent for turn in self._begun}
+        same = [turn for turn in self._begun if turn not in used and turn.request == request]
+        if interrupted := [turn for turn in same if turn.interrupted]:
+            return interrupted[0]
+        return same[0] if same and is_retry and self.count_turns(request) == 1 else None
+
+    def _new_turn(self, request: Request) -> Turn:
         model = self._model
-        for earlier in [one for one in self._begun if one.interrupted]:
-            if _asks_the_same(earlier.request, request):
-                self._discard(earlier)
         if len(self._begun) >= model.max_turns:
             self.limit, self.refused = "turns", True
             raise LimitReached(f"the episode has had its {model.max_turns} turns (--rl-max-turns)")
@@ -153,7 +193,8 @@ class Recorder:
         if turn.parent is None:
             self._count_prompt(turn)
         else:
-            turn.parent.interrupted = False  # The agent has used all of it.
+            turn.parent.interrupted = False  # The agent has used all that it was sent.
+            turn.parent._piece = None
         if self._tokens_left(turn) <= 0:
             self.limit, self.refused = "length", True
             raise LimitReached(
@@ -163,6 +204,10 @@ class Recorder:
         self._begun.append(turn)
         return turn
 
+    def count_turns(self, request: Request) -> int:
+        """More than one if the agent draws several replies to this request."""
+        return sum(turn.request == request for turn in self._begun)
+
     def count_tokens(self, request: Request) -> int:
         """The size of a chat request's context. This uses no turn."""
         return len(self._chat_turn(request).context)
@@ -171,52 +216,86 @@ class Recorder:
         self, turn: Turn, watch: Callable[[Reply], Awaitable[None]] | None = None
     ) -> None:
         """Fills `turn` in. `watch` gets ever longer beginnings of the reply. If the call is
-        cancelled, the tokens so far are still recorded; see `abandon`."""
+        cancelled, the tokens so far are kept, and another call continues them."""
         request, parser = turn.request, self._model.parser
-        piece = _PIECE_TOKENS_MIN if watch or request.stop else self._sampling.max_tokens
         wanted = request.max_tokens or self._sampling.max_tokens
+        self._generating += 1
         try:
             while not turn.stopped:
                 left = self._tokens_left(turn)
-                count = min(piece, left, wanted - len(turn.new.ids))
+                count = min(left, wanted - len(turn.new.ids))
+                if watch or request.stop:
+                    count = min(count, _PIECE_TOKENS_MIN + len(turn.new.ids), _PIECE_TOKENS_MAX)
                 if count <= 0:
                     self.limit = "length" if left <= 0 else self.limit
                     break
                 await self._generate_piece(turn, count)
-                piece = max(piece, min(2 * piece, _PIECE_TOKENS_MAX))
                 if watch and not turn.stopped:
                     text = without_beginning(turn.text.rstrip("\ufffd"), request.stop)
                     if request.text is None:
                         await watch(parser.parse_start(turn.prompt, text, request.callable_tools))
                     else:
                         await watch(Reply("", text))
+            self._unanswered = None
         finally:
+            self._generating -= 1
+            self._idle_since = self._model.clock.now()
             self._record(turn)
 
     def abandon(self, turn: Turn, streamed: bool) -> None:
-        """The client left before the reply's end. It may act on a part that was `streamed`, so that
-        is trained unless the request is sent again. A retry can arrive before this call."""
+        """The client left before the reply's end."""
         turn.interrupted = True
-        same = [one for one in self._begun if _asks_the_same(one.request, turn.request)]
-        if not streamed or same[-1] is not turn:
-            self._discard(turn)
+        turn.streamed = streamed
+        turn.left_in_pause = not self._model.clock.is_running
+
+    def close(self) -> None:
+        """Records the tokens of cancelled engine calls, once no request can continue them."""
+        for turn in self._begun:
+            if turn._piece and (call := turn._piece.call):
+                self._add_piece(turn, Generation(call.ids, call.logprobs, call.versions, "length"))
+                self._record(turn)
+
+    @property
+    def interrupted_turns(self) -> list[Turn]:
+        return [turn for turn in self._begun if turn.interrupted]
+
+    @property
+    def abandoned_turn(self) -> Turn | None:
+        """The last request, if its client left and has got no other reply since it asked."""
+        return self._unanswered if self._unanswered in self.interrupted_turns else None
+
+    @property
+    def idle_seconds(self) -> float:
+        """For how long no reply has been under way."""
+        return 0.0 if self._generating else self._model.clock.now() - self._idle_since
+
+    @property
+    def has_tokens(self) -> bool:
+        return bool(self._turns)
 
     @property
     def is_cut_off(self) -> bool:
         """Whether a token limit, ours or the agent's, ended the last reply."""
-        return any(not (turn.stopped or turn.interrupted) for turn in self._turns[-1:])
+        return self.has_tokens and not (self._last_turn.stopped or self._last_turn.interrupted)
+
+    @property
+    def _last_turn(self) -> Turn:
+        """Not one that the agent left behind when it went on."""
+        if self._unanswered and self._unanswered.new.ids:
+            return self._unanswered
+        return ([turn for turn in self._turns if not turn.interrupted] or self._turns)[-1]
 
     def episode(self, reward: float | None, metadata: Mapping[str, Any]) -> Episode:
         if not self._turns:
-            return self.failed("the episode ended without a call of the model")
-        last = self._turns[-1]
+            return self.failed("the episode ended without a reply of the model")
+        last = self._last_turn
         messages = [*self._as_generated(last.request), last.message]
         first = next((i for i, one in enumerate(messages) if self._origin(one, i)), 0)
         return Episode(
             [tokens.sample() for tokens in self._samples],
             self.limit or ("length" if self.is_cut_off else "stop"),
             reward,
-            text=last.text,
+            text=self._model.parser.response_text(last.prompt, last.text),
             messages=messages[first:],
             metadata=metadata,
         )
@@ -333,16 +412,21 @@ class Recorder:
         return self._sampling.max_tokens - max(self._generated, after_prompt)
 
     async def _generate_piece(self, turn: Turn, count: int) -> None:
-        seed = None if self._sampling.seed is None else self._random.getrandbits(31)
-        sampling = replace(self._sampling, max_tokens=count, seed=seed)
+        if turn._piece is None:
+            seed = None if self._sampling.seed is None else self._random.getrandbits(31)
+            turn._piece = _Piece(replace(self._sampling, max_tokens=count, seed=seed))
         try:
-            new = await self._model.engine.generate([*turn.context, *turn.new.ids], sampling)
+            new = await turn._piece.generate(self._model.engine, [*turn.context, *turn.new.ids])
         except YetoError as error:
             if error.code == "E_RANGE":  # The model's context is shorter than the flags allow.
                 self._generated = self._sampling.max_tokens
                 return
             self.engine_error = error
             raise
+        self._add_piece(turn, new)
+
+    def _add_piece(self, turn: Turn, new: Generation) -> None:
+        turn._piece = None
         # Concurrent requests may have used the budget meanwhile.
         ids = list(new.ids[: max(0, self._tokens_left(turn))])
         turn.stopped = new.finish == "stop" and len(ids) == len(new.ids)
@@ -373,6 +457,7 @@ class Recorder:
 
     def _record(self, turn: Turn) -> None:
         if turn.request.text is None:
+            turn.action = self._model.parser.action_text(turn.prompt, turn.text, turn.stopped)
             texts = dict.fromkeys([turn.text, turn.text + turn.stop_string])
             parse, tools = self._model.parser.parse, turn.request.callable_tools
             turn.echoes = [parse(turn.prompt, text, tools) for text in texts]
@@ -380,19 +465,13 @@ class Recorder:
         # Mistral's templates take only ids of nine letters or digits.
         ids = ["".join(self._random.choices(string.ascii_letters, k=9)) for _ in turn.reply.calls]
         turn.message = turn.reply.message(ids)
+        if turn in self._turns:  # It has been continued.
+            others = [one for one in self._turns if one is not turn]
+            self._turns, self._samples = [], []
+            for other in others:
+                self._add_to_sample(other)
         if turn.new.ids:
             self._add_to_sample(turn)
-
-    def _discard(self, turn: Turn) -> None:
-        """Takes the turn out of the samples, and gives back what it used of the limits."""
-        self._begun = [one for one in self._begun if one is not turn]
-        self._generated -= len(turn.new.ids)
-        if not self.refused and turn.new.ids:
-            self.limit = ""
-        kept = [one for one in self._turns if one is not turn]
-        self._turns, self._samples, turn.sample = [], [], _Tokens()
-        for one in kept:
-            self._add_to_sample(one)
 
     def _add_to_sample(self, turn: Turn) -> None:
         if turn.parent and turn.parent.ends_sample:
@@ -404,10 +483,6 @@ class Recorder:
         turn.sample.extend(masked, [0.0] * len(masked), ())
         turn.sample.extend(turn.new.ids, turn.new.logprobs, turn.new.versions)
         self._turns.append(turn)
-
-
-def _asks_the_same(one: Request, other: Request) -> bool:
-    return (one.messages, one.text) == (other.messages, other.text)
 
 
 def _without_reasoning(reply: Reply) -> Reply:

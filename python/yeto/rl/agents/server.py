@@ -5,7 +5,7 @@ import asyncio
 import json
 import secrets
 from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -19,7 +19,7 @@ from yeto.rl.agents.apis.base import MODEL_NAME, Exchange, Json
 from yeto.rl.agents.apis.completions import ChatCompletion, Completion
 from yeto.rl.agents.apis.messages import Messages
 from yeto.rl.agents.apis.responses import Responses
-from yeto.rl.agents.recorder import LimitReached, Recorder, Turn
+from yeto.rl.agents.recorder import LimitReached, Recorder, Request, Turn
 from yeto.rl.agents.replies import Reply
 
 _APIS: dict[str, type[Exchange]] = {
@@ -33,13 +33,26 @@ _SAMPLING = (
     "temperature", "top_p", "top_k", "min_p", "seed", "logit_bias",
     "frequency_penalty", "presence_penalty", "repetition_penalty",
 )  # fmt: skip
+_KEEP_ALIVE_SECONDS = 1.0
+_RETRY_HEADER = "x-stainless-retry-count"  # Sent by the clients of OpenAI and Anthropic.
 
 
 @dataclass
 class _Session:
     recorder: Recorder
-    handlers: set[asyncio.Task[Any]] = field(default_factory=set)
+    handlers: dict[asyncio.Task[Any], tuple[web.Request, Request]] = field(default_factory=dict)
     stored: Json = field(default_factory=dict)  # By id; it grows only with the episode's turns.
+
+    async def end_earlier_attempt(self, request: Request, is_retry: bool) -> None:
+        """A retry can arrive before the handler of the first attempt has been cancelled, and behind
+        a proxy that connection may even stay open."""
+        same = {task: http for task, (http, asked) in self.handlers.items() if asked == request}
+        is_only_attempt = self.recorder.count_turns(request) == 1
+        for task, http in same.items():
+            is_closed = http.transport is None or http.transport.is_closing()
+            if is_closed or (is_retry and is_only_attempt):
+                task.cancel()
+                await asyncio.wait([task])
 
 
 class ChatServer:
@@ -110,9 +123,12 @@ class ChatServer:
 
     async def _complete(self, api: type[Exchange], http: web.Request) -> web.StreamResponse:
         session, exchange = await self._read(api, http)
-        handler = asyncio.create_task(_answer(http, exchange, session.recorder))
-        session.handlers.add(handler)
-        handler.add_done_callback(session.handlers.discard)
+        is_retry = http.headers.get(_RETRY_HEADER, "0") != "0"
+        await session.end_earlier_attempt(exchange.request, is_retry)
+        self._session_of(http)
+        handler = asyncio.create_task(_answer(http, exchange, session.recorder, is_retry))
+        session.handlers[handler] = http, exchange.request
+        handler.add_done_callback(session.handlers.pop)
         return await handler
 
 
@@ -127,21 +143,47 @@ def _read_body(content: bytes) -> dict[str, Any]:
     return body
 
 
-async def _answer(http: web.Request, exchange: Exchange, recorder: Recorder) -> web.StreamResponse:
-    turn = recorder.begin(exchange.request)
-    stream = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+async def _answer(
+    http: web.Request, exchange: Exchange, recorder: Recorder, is_retry: bool
+) -> web.StreamResponse:
+    turn = recorder.begin(exchange.request, is_retry)
+    kind = "text/event-stream" if exchange.streams else "application/json"
+    response = web.StreamResponse(headers={"Content-Type": kind})
+    filler = b": keep-alive\n\n" if exchange.streams else b" "
+    keep_alive = asyncio.create_task(_keep_alive(http, response, filler))
     try:
-        if not exchange.streams:
+        if exchange.streams:
+            await response.prepare(http)
+            await _stream(response, exchange, recorder, turn)
+        else:
             await recorder.generate(turn)
-            return web.json_response(exchange.response(turn))
-        await stream.prepare(http)
-        await _stream(stream, exchange, recorder, turn)
+            if not response.prepared:
+                return web.json_response(exchange.response(turn))
+            await response.write(json.dumps(exchange.response(turn)).encode())
     except asyncio.CancelledError:
         recorder.abandon(turn, exchange.streams)
         raise
     except ConnectionError:
         recorder.abandon(turn, exchange.streams)
-    return stream
+    except YetoError as error:
+        if not response.prepared:
+            raise
+        body = _error(500, error.what)
+        text = exchange.frame(body) if exchange.streams else json.dumps(body)
+        await response.write(text.encode())
+    finally:
+        keep_alive.cancel()
+    return response
+
+
+async def _keep_alive(http: web.Request, response: web.StreamResponse, filler: bytes) -> None:
+    """Most clients time out only after a silence. They skip comments between events, and white
+    space before JSON."""
+    with suppress(ConnectionError):
+        while True:
+            await asyncio.sleep(_KEEP_ALIVE_SECONDS)
+            await response.prepare(http)
+            await response.write(filler)
 
 
 async def _stream(
@@ -159,11 +201,7 @@ async def _stream(
                 sent[is_reasoning] = len(text)
 
     await send(exchange.first_events(turn))
-    try:
-        await recorder.generate(turn, send_text)
-    except YetoError as error:
-        await send([_error(500, error.what)])
-        return
+    await recorder.generate(turn, send_text)
     await send_text(turn.reply)
     await send(exchange.last_events(turn), exchange.end_of_stream)
 

@@ -32,6 +32,7 @@ class UserLoop:
     """One event loop for the coroutines of all episodes, which may share clients and locks."""
 
     def __init__(self) -> None:
+        self.replacements = 0
         self._start()
 
     def _start(self) -> None:
@@ -59,6 +60,7 @@ class UserLoop:
         ping = asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop)
         done, _ = await asyncio.wait([asyncio.wrap_future(ping)], timeout=_RESPONSE_SECONDS)
         if not done and loop is self._loop:
+            self.replacements += 1
             self._start()
 
     def close(self) -> None:

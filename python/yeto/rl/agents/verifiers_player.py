@@ -115,7 +115,8 @@ async def open_player(options: Options, server: ChatServer) -> AsyncIterator[Pla
     async def play(prompt: Prompt, recorder: Recorder, thread: UserThread) -> Outcome:
         async with server.session(recorder) as url:
             result = await process.run(url, {**prompt.columns, "prompt": prompt.content})
-        if "error" in result and not (recorder.limit and result.get("agent_failed")):
+        is_cut_short = recorder.limit or recorder.abandoned_turn
+        if "error" in result and not (is_cut_short and result.get("agent_failed")):
             raise UserError("; ".join(filter(None, [result["error"], result.get("hint")])))
         return Outcome(checked_reward(result.get("reward")), result.get("metrics") or {})
 
