@@ -7,11 +7,12 @@ import sys
 import zipfile
 
 
-def files_of(name, version, module=None, code=""):
+def files_of(name, version, module=None, code="", needs=()):
     info = f"{name.replace('-', '_')}-{version}.dist-info"
+    requires = "".join(f"Requires-Dist: {need}\n" for need in needs)
     return {
         f"{module or name}/__init__.py": code,
-        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n",
+        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n{requires}",
         f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
         f"{info}/RECORD": "",
     }
@@ -31,10 +32,10 @@ def python_with(folder, *packages):
     return str(python)
 
 
-def write_wheel(folder, name, version):
+def write_wheel(folder, name, version, **contents):
     """Returns its line in a lock file."""
     path = folder / f"{name.replace('-', '_')}-{version}-py3-none-any.whl"
     with zipfile.ZipFile(path, "w") as wheel:
-        for file, text in files_of(name, version).items():
+        for file, text in files_of(name, version, **contents).items():
             wheel.writestr(file, text)
     return f"{name}=={version} --hash=sha256:{hashlib.sha256(path.read_bytes()).hexdigest()}"

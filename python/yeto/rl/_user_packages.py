@@ -15,7 +15,7 @@ from pathlib import Path
 from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.learner.options import Options
-from yeto.rl import user_code
+from yeto.rl import _verifiers_name, user_code
 from yeto.rl._user_imports import Import, imports_of
 from yeto.rl.engines.settings import device_of, engine_name
 from yeto.rl.environments import PACKAGES, Environment, _baseline, _overlay, _requirements_file
@@ -31,9 +31,9 @@ class Target:
     """An environment that runs the user's code."""
 
     name: str  # "yeto", or a framework.
-    code: Sequence[str]  # Each as MODULE:NAME.
-    python: str | None = None  # None if it does not exist on this machine.
-    extras: Sequence[str] = _baseline.ALL_EXTRAS
+    python: str | None  # None if it does not exist on this machine.
+    extras: Sequence[str] = ()  # Those of Yeto that a new machine installs.
+    code: Sequence[str] = ()  # Each as MODULE:NAME.
     overlay: Path | None = None
 
     def baseline(self) -> _baseline.Baseline:
@@ -61,34 +61,37 @@ class Target:
 def prepare_launch(options: Options, trainer: Environment) -> list[Target]:
     """Resolves and installs the requirements for each kind of environment that the islands will
     have, and lets this process import them. It may start this process again."""
-    targets = _expected_targets(options, trainer)
-    if not options.requirements:
-        return targets
-    with _packed(options) as packed:
-        for index, target in enumerate(targets):
-            baseline = target.baseline()
-            overlay = _overlay.install(packed, baseline)
-            targets[index] = replace(target, overlay=overlay)
-            if not options.run_dir:  # A resumed run keeps its versions.
-                _overlay.record_versions(packed, baseline, overlay)
-        own = targets[0].overlay if targets[0].python else None
-        activate(own or _overlay.install(packed, _baseline.of_yeto()))
+    is_new = not options.run_dir  # A resumed run keeps its versions.
+    own = _install(options, _generating_target(options), records=is_new)
+    here = own if own.python else _install(options, Target("yeto", base_python()))
+    activate(here.overlay)
+    if trainer.name in PACKAGES:
+        _verifiers_name.remember(options.rl_env)
+    is_decoupled = options.rl_placement == "decoupled"
+    rewards, agents = _code_of(options, trains=False, generates=True)
+    _, in_trainer = _code_of(options, trains=True, generates=not is_decoupled)
+    targets = [replace(own, code=rewards + (agents if is_decoupled else []))]
+    if in_trainer and (target := _training_target(options, trainer)):
+        targets.append(_install(options, replace(target, code=in_trainer), records=is_new))
     return targets
 
 
 def prepare_island(options: Options, trainer: Environment | None) -> list[Target]:
     """Installs the requirements for Yeto's interpreter, and then for the trainer's if that is
-    another one. A rollout island has no `trainer`."""
-    moves = trainer is not None and trainer.name in PACKAGES and trainer.python() != base_python()
+    another one. A rollout island has no `trainer`. It may start this process again."""
     generates = trainer is None or options.rl_placement != "decoupled"
+    own = Target("yeto", base_python())
+    if generates or options.rl_loss_function:
+        own = _install(options, own)
+        activate(own.overlay)
+    python = trainer.python() if trainer and trainer.name in PACKAGES else own.python
+    if generates and python != own.python:
+        _verifiers_name.remember(options.rl_env)
     in_children, in_process = _code_of(options, trains=trainer is not None, generates=generates)
-    targets = [Target("yeto", in_children + ([] if moves else in_process), base_python())]
-    if trainer and moves and in_process:
-        targets.append(Target(trainer.name, in_process, trainer.python()))
-    if not options.requirements or not (generates or in_process):
-        return targets
-    with _packed(options) as packed:
-        return [replace(one, overlay=_overlay.install(packed, one.baseline())) for one in targets]
+    if trainer and python != own.python and in_process:
+        other = _install(options, Target(trainer.name, python, code=in_process))
+        return [replace(own, code=in_children), other]
+    return [replace(own, code=in_children + in_process)]
 
 
 def prepare_rewards(options: Options, run_folder: Path | None = None) -> None:
@@ -146,33 +149,50 @@ def _code_of(options: Options, trains: bool, generates: bool) -> tuple[list[str]
         in_children += [name for name in rewards if not user_code.BUILT_IN.match(name)]
         for name in (options.custom_agent_function_path, options.rl_env):
             if name and "://" not in name:
-                is_verifiers = user_code.split_name(name)[1] == "load_environment"
-                (in_children if is_verifiers else in_process).append(name)
+                (in_children if _verifiers_name.is_known(name) else in_process).append(name)
     return in_children, in_process
 
 
-def _expected_targets(options: Options, trainer: Environment) -> list[Target]:
-    """The first is Yeto's environment on the islands that generate."""
-    is_decoupled = options.rl_placement == "decoupled"
-    rewards, agents = _code_of(options, trains=False, generates=True)
-    _, in_trainer = _code_of(options, trains=True, generates=not is_decoupled)
-    python = None if options.code_host else base_python()
-    extras = ["object-store", "rl", *(["cuda"] if device_of(options) == "cuda" else [])]
-    own = Target("yeto", rewards + (agents if is_decoupled else []), python, extras)
+def _generating_target(options: Options) -> Target:
+    """Yeto's environment on the islands that generate."""
     rollout = replace(options, device=options.rollout_device or options.device)
-    if is_decoupled and engine_name(rollout) != "hf":  # As extras_for in fleet/control/inputs.cc.
-        own = replace(own, extras=["object-store", "rl-rollout"])
-    if not in_trainer:
-        return [own]
+    has_torch = options.rl_placement != "decoupled" or engine_name(rollout) == "hf"
+    return _yeto_target(rollout, has_torch)
+
+
+def _yeto_target(options: Options, has_torch: bool) -> Target:
+    if not options.code_host:
+        return Target("yeto", base_python())
+    extras = ["object-store", "rl-rollout"]  # As extras_for in src/yeto/fleet/control/inputs.cc.
+    if has_torch:
+        extras.append("cuda" if device_of(options) == "cuda" else "train")
+    return Target("yeto", None, extras)
+
+
+def _training_target(options: Options, trainer: Environment) -> Target | None:
+    """None for an interpreter that only the islands know."""
     if trainer.name not in PACKAGES:
-        return [own, Target("yeto", in_trainer, python, extras)]
-    if trainer.named and options.trainer_remote and not (python and shutil.which(trainer.named)):
-        return [own]  # Only the islands know that interpreter.
-    if options.trainer_remote and not trainer.named:
-        there = Lock(trainer.name, PACKAGES[trainer.name].flag).installed()
+        return _yeto_target(options, has_torch=True)
+    if not options.trainer_remote:
+        python = None if trainer.bytes_to_download() else trainer.python()
+    elif not trainer.named:
+        python = Lock(trainer.name, PACKAGES[trainer.name].flag).installed()
+    elif not options.code_host and shutil.which(trainer.named):  # A cluster shares its disk.
+        python = trainer.python()
     else:
-        there = None if trainer.bytes_to_download() else trainer.python()
-    return [own, Target("yeto" if there == base_python() else trainer.name, in_trainer, there)]
+        return None
+    return Target("yeto" if python == base_python() else trainer.name, python)
+
+
+def _install(options: Options, target: Target, records: bool = False) -> Target:
+    if not options.requirements:
+        return target
+    baseline = target.baseline()
+    with _packed(options) as packed:
+        overlay = _overlay.install(packed, baseline)
+        if records:
+            _overlay.record_versions(packed, baseline, overlay)
+    return replace(target, overlay=overlay)
 
 
 @contextmanager

@@ -226,7 +226,7 @@ def _decoder(arguments: argparse.Namespace) -> Decode | None:
 def _episodes(
     arguments: argparse.Namespace, stores: Stores
 ) -> Iterator[tuple[str, int, int, Episode]]:
-    rescore = _rescorer(arguments.learner_flag) if arguments.replay else None
+    rescore = _rescorer(arguments.learner_flag, arguments.run_dir) if arguments.replay else None
     segments = (one for store in stores.values() for one in read_segments(store.child("buffer")))
     for segment, group in segments:
         chosen = [
@@ -240,14 +240,16 @@ def _episodes(
             yield from ((segment, group.position, index, episodes[index]) for index in chosen)
 
 
-def _rescorer(learner_flags: Sequence[str]) -> Callable[[Group], Sequence[Episode]]:
+def _rescorer(learner_flags: Sequence[str], run: Path) -> Callable[[Group], Sequence[Episode]]:
     from yeto.learner.base import open_model
     from yeto.learner.options import parse
+    from yeto.rl._user_packages import prepare_rewards
     from yeto.rl.prompts import Prompts
     from yeto.rl.rewards import replay
 
     with redirect_stdout(sys.stderr):  # The log must not get into JSON output.
         options = parse(learner_flags)
+        prepare_rewards(options, run)
         prompts = Prompts(options, open_model(options, fetch_weights=False))
 
     def rescore(group: Group) -> Sequence[Episode]:

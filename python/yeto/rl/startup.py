@@ -17,14 +17,20 @@ from yeto.rl import _user_packages
 from yeto.rl.engines.settings import engine_environment
 from yeto.rl.environments import Environment
 from yeto.rl.environments.interpreter import base_python, has_moved, move_to
+from yeto.rl.rewards.built_in import _is_code
+from yeto.rl.rewards.sandbox import check_sandbox
 from yeto.rl.trainers import choose_backend
 
 
 def environments_of(options: Options, trains: bool) -> list[Environment]:
     """What a trainer island or a rollout island needs. The trainer's environment is the first."""
     needed = [choose_backend(options).environment(options)] if trains else []
-    generates = not trains or (options.rl_placement != "decoupled" and not follows())
+    generates = _generates(options, trains)
     return needed + ([engine_environment(options)] if generates and not options.rollout_url else [])
+
+
+def _generates(options: Options, trains: bool) -> bool:
+    return not trains or (options.rl_placement != "decoupled" and not follows())
 
 
 def prepare_rollout(options: Options, runs_user_code: bool = True) -> None:
@@ -36,10 +42,10 @@ def prepare_rollout(options: Options, runs_user_code: bool = True) -> None:
 
 def _prepare_user_code(options: Options, trains: bool) -> list[_user_packages.Target]:
     """Installs --requirements. It may start this process again."""
+    if _generates(options, trains) and any(map(_is_code, options.reward_function or ())):
+        check_sandbox()
     trainer = choose_backend(options).environment(options) if trains else None
-    targets = _user_packages.prepare_island(options, trainer)
-    _user_packages.activate(targets[0].overlay)
-    return targets
+    return _user_packages.prepare_island(options, trainer)
 
 
 def enter_environment(options: Options, arguments: Sequence[str]) -> None:

@@ -15,6 +15,7 @@ from yeto.learner.capabilities import require
 from yeto.learner.options import Options
 from yeto.rl import user_code
 from yeto.rl._serving_clock import ServingClock
+from yeto.rl._verifiers_name import is_verifiers
 from yeto.rl.agents import environments, verifiers_player
 from yeto.rl.agents.env_arguments import env_arguments
 from yeto.rl.agents.multi_turn import MultiTurn, Player, agent_arguments, function_player
@@ -33,7 +34,7 @@ _BODY_BYTES_MIN, _BODY_BYTES_PER_TOKEN = 1 << 20, 32
 def describe(options: Options, chat: ChatTokenizer | None) -> str:
     """Says what plays the episodes. Raises YetoError if it cannot work."""
     line = _describe(options, chat)
-    return line + verifiers_player.check(options) if _is_verifiers(options.rl_env) else line
+    return line + verifiers_player.check(options) if is_verifiers(options.rl_env) else line
 
 
 def _describe(options: Options, chat: ChatTokenizer | None) -> str:
@@ -51,7 +52,7 @@ def _describe(options: Options, chat: ChatTokenizer | None) -> str:
         return f"agent: {function}"
     if is_url(environment):
         return f"environment: OpenEnv server at {environment}"
-    if _is_verifiers(environment):
+    if is_verifiers(environment):
         return f"environment: {environment} of verifiers, "
     kind = _load_class(environment, settings)
     if environments.takes_steps(kind):
@@ -84,7 +85,7 @@ async def _player(options: Options, stack: AsyncExitStack) -> Player:
         if "ANTHROPIC_AUTH_TOKEN" not in os.environ:
             os.environ.setdefault("ANTHROPIC_API_KEY", "unused")
         return function_player(_load_function(name), await _server(options, stack))
-    if _is_verifiers(options.rl_env):
+    if is_verifiers(options.rl_env):
         server = await _server(options, stack)
         return await stack.enter_async_context(verifiers_player.open_player(options, server))
     settings = env_arguments(options)
@@ -103,15 +104,6 @@ async def _server(options: Options, stack: AsyncExitStack) -> ChatServer:
     server, body_bytes = ChatServer(), max(_BODY_BYTES_MIN, _BODY_BYTES_PER_TOKEN * tokens)
     await stack.enter_async_context(server.listen(body_bytes))
     return server
-
-
-def _is_verifiers(name: str | None) -> bool:
-    if not name or is_url(name):
-        return False
-    if user_code.split_name(name)[1] == "load_environment":
-        return True
-    bases = getattr(user_code.load(name), "__mro__", ())
-    return any(base.__module__.startswith("verifiers.") for base in bases[1:])
 
 
 def is_url(name: str) -> bool:

@@ -20,7 +20,7 @@ ALL_EXTRAS = ("rl", "object-store", "cuda", "megatron", "ascend")  # Of any RL i
 _FRAMEWORKS = [
     pin.partition("==")[0] for one in PACKAGES.values() if one.trains for pin in one.pins
 ]
-# Nodes install exact versions of these. Of Yeto's other dependencies, any supported version will do.
+# Nodes install exact versions of these. The others may have any version that Yeto supports.
 _PINNED = ("yeto", "torch", "transformers", "tokenizers", *_FRAMEWORKS)
 
 
