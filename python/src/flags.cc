@@ -192,6 +192,14 @@ nb::tuple chosen_trainer(const config::Facts& flags, const config::Facts& facts)
                         refusal ? error_tuple(*refusal) : nb::none());
 }
 
+int policy_age_of(const config::Facts& flags, bool has_importance_sampling) {
+  config::FlagValues values = launch_values(flags);
+  if (!values.has("recipe-version")) {  // It would count as a record of the first release.
+    values.set("recipe-version", {RecipeVersion().text(), "", "rule"});
+  }
+  return config::max_policy_age(values, config::is_colocated(values), has_importance_sampling);
+}
+
 nb::list rule_rows() {
   nb::list out;
   for (const config::Rule& rule : config::rule_table()) {
@@ -337,6 +345,8 @@ void bind_flags(nb::module_& module) {
       "expert_rank",
       [](const config::Facts& texts) { return config::expert_rank(launch_values(texts)); },
       nb::arg("flags"));
+  flags.def("_max_policy_age", &policy_age_of, nb::arg("flags"),
+            nb::arg("has_importance_sampling"));
   flags.def("rules", &rule_rows);
   flags.attr("LATEST_RECIPE_VERSION") = RecipeVersion::kLatest;
   flags.def("recipe_behaviors", &behavior_rows);

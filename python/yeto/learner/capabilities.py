@@ -8,7 +8,7 @@ from typing import Any
 
 from yeto._core import flags as table
 from yeto.errors import YetoError
-from yeto.learner.options import Options, parse
+from yeto.learner.options import Options, _flag_texts, parse
 
 
 def facts_of(options: Options, device: str, config: Mapping[str, Any] | None) -> dict[str, str]:
@@ -62,10 +62,4 @@ def limits_of(trainer: str, prefix: str = "") -> dict[str, list[Any]]:
 
 
 def _texts(options: Options) -> dict[str, str]:
-    texts = {}
-    for name, value in (vars(options) | getattr(options, "recipe", {})).items():
-        if isinstance(value, list | tuple):
-            value = ",".join(map(str, value)) or None
-        if value is not None and value is not False:
-            texts[name] = str(value).encode(errors="replace").decode()
-    return texts
+    return _flag_texts(vars(options))

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from yeto._core.flags import (
     LATEST_RECIPE_VERSION,
     JobKind,
+    _max_policy_age,
     kind_of,
     learner_flags,
     parse_learner,
@@ -69,6 +70,10 @@ class _AutomaticRate(float):
     """A value of --inner-lr auto, which is chosen again once the batch is known."""
 
 
+class _AutomaticAge(int):
+    """A value of --rl-max-policy-age auto, which is chosen again once the algorithm is known."""
+
+
 _Values: Any = make_dataclass(
     "_Values",
     ["model", "recipe", *(flag.name for flag in FLAGS if not flag.builds_token_cache)],
@@ -115,6 +120,13 @@ class Options(_Values):
         if version == self.recipe_version:
             return self
         return replace(self, recipe=self.recipe | {"recipe_version": str(version)})
+
+    def _for_algorithm(self, importance_sampling: str) -> "Options":
+        """These options with the automatic policy age for this setting of an RL algorithm."""
+        if not isinstance(self.rl_max_policy_age, _AutomaticAge):
+            return self
+        age = _automatic_age(vars(self), has_importance_sampling=importance_sampling != "off")
+        return replace(self, rl_max_policy_age=age)
 
     @property
     def kind(self) -> JobKind:
@@ -238,6 +250,24 @@ def _check_syncer(text: str) -> None:
         )
 
 
+def _flag_texts(values: dict[str, Any]) -> dict[str, str]:
+    """The attributes of `Options` as the native rules take them."""
+    texts = {}
+    for name, value in (values | values.get("recipe", {})).items():
+        if isinstance(value, list | tuple):
+            value = ",".join(map(str, value)) or None
+        if value is True:
+            texts[name] = "true"
+        elif value is not None and value is not False:
+            texts[name] = str(value).encode(errors="replace").decode()
+    return texts
+
+
+def _automatic_age(values: dict[str, Any], has_importance_sampling: bool) -> _AutomaticAge:
+    flags = _flag_texts(values | {"rl_max_policy_age": None})
+    return _AutomaticAge(_max_policy_age(flags, has_importance_sampling))
+
+
 def _resolve_rl_auto(values: dict[str, Any]) -> None:
     version = int(values["recipe"].get("recipe_version", LATEST_RECIPE_VERSION))
     is_old = not recipe_has(version, "RlLowRate")
@@ -246,8 +276,7 @@ def _resolve_rl_auto(values: dict[str, Any]) -> None:
     if values["rl_limit_reward"] is None and not recipe_has(version, "RlLowestLimitReward"):
         values["rl_limit_reward"] = 0.0
     if values["rl_max_policy_age"] is None:
-        colocated = not (values["rl_rollout_fleet"] or values["rl_rollout_gpus"])
-        values["rl_max_policy_age"] = 0 if colocated else 2
+        values["rl_max_policy_age"] = _automatic_age(values, has_importance_sampling=True)
     if values["epochs"] == "auto" or (values["epochs"] is None and values["rl_rounds"] is None):
         values["epochs"] = 1
 

@@ -103,6 +103,7 @@ def _packed_code(options: Options) -> Iterator[None]:
 
 
 def _findings(options: Options) -> dict[str, Any]:
+    options = options._for_algorithm(load_spec(options).importance_sampling)
     spec = load_spec(options)
     check_flags(options, spec)
     trainers = _trainer_options(options)
@@ -129,7 +130,8 @@ def _findings(options: Options) -> dict[str, Any]:
     _warn_of_short_responses(options, prompts)
     teacher = find_teacher(options, fetch_weights=False) if options.teacher else None
     plan = [
-        f"placement: {options.rl_placement}; {_PLACEMENTS[options.rl_placement]}",
+        f"placement: {options.rl_placement}; {_PLACEMENTS[options.rl_placement]}; "
+        f"policy age {options.rl_max_policy_age}",
         *_describe_sync(options),
         f"algorithm: {spec.describe()}",
         *prompts.describe(),

@@ -69,6 +69,7 @@ def _path(text: str) -> Path:
 def _run(flags: argparse.Namespace, learner_flags: list[str]) -> int:
     fixed = ["--training-mode=rl", "--rl-algorithm=ppo", "--rl-backend=native"]
     fixed += ["--rollout-engine=hf", "--warmup=0", f"--rl-rounds={flags.total_steps}"]
+    fixed += ["--rl-max-policy-age=0"]  # Its loop generates each round with the current weights.
     fixed += [f"--reward-function=cybergym{'-fix' * flags.verify_fix}:{flags.server}"]
     fixed += [f"--out-dir={flags.output}", f"--data={flags.output.absolute() / _PROMPTS}"]
     with redirect_stderr(io.StringIO()):  # The native command has printed the warnings.

@@ -136,9 +136,10 @@ def _figures(run: Measured, plan: dict[str, float | None], on_gpu: bool) -> Iter
 def run_all(folder: Path, gpu: str | None, more: Sequence[str]) -> Iterator[Finding]:
     job = ["--training-mode=rl", f"--model={folder}/llama"]
     job += [f"--rollout-batch-size={_PROMPTS}", f"--n-samples-per-prompt={_SAMPLES}"]
+    job += ["--rl-max-policy-age=0"]  # The round that is timed must generate all its responses.
     files = [f"--data={folder}/prompts.jsonl", f"--reward-function={folder}/reward.py:score"]
     files += [f"--out-dir={folder}/out", f"--rl-rounds={_ROUNDS}", "--rl-mismatch=stop"]
-    options = parse([*job, *files, *more])
+    options = parse(_overridden([*job, *files], more))
     try:
         on_gpu = device_of(options) != "cpu"
     except YetoError as error:

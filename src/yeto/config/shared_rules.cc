@@ -112,4 +112,20 @@ std::vector<FlagError> kind_conflicts(Verb verb, const FlagValues& values) {
   return out;
 }
 
+bool is_colocated(const FlagValues& values) {
+  return !values.has("rl-rollout-fleet") && values.integer("rl-rollout-gpus") == 0;
+}
+
+int max_policy_age(const FlagValues& values, bool colocated, bool has_importance_sampling) {
+  constexpr int kAutomaticAge = 2;
+  if (values.text("rl-max-policy-age", "auto") != "auto") {
+    return static_cast<int>(values.integer("rl-max-policy-age"));
+  }
+  // Above age 0, timing decides which version generates a token.
+  const bool is_exact = values.on("deterministic") || values.text("rl-sync-mode") == "strict";
+  const bool carries_over =
+      recipe_has(values, Behavior::kRlCarryOver) && has_importance_sampling && !is_exact;
+  return colocated && !carries_over ? 0 : kAutomaticAge;
+}
+
 }  // namespace yeto::config

@@ -25,4 +25,10 @@ std::vector<FlagError> tls_conflicts(const FlagValues& values);
 // The given flags that the kind of job does not take.
 std::vector<FlagError> kind_conflicts(Verb verb, const FlagValues& values);
 
+// Whether RL's trainer and engines take turns on the same devices.
+bool is_colocated(const FlagValues& values);
+// The value of --rl-max-policy-age in this placement, with `auto` resolved. Only the learner knows
+// whether the file of --rl-algorithm-spec turns importance sampling off.
+int max_policy_age(const FlagValues& values, bool colocated, bool has_importance_sampling = true);
+
 }  // namespace yeto::config

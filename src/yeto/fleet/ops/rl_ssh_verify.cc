@@ -5,6 +5,7 @@
 
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
+#include "yeto/config/shared_rules.h"
 #include "yeto/fleet/ops/rl_ssh.h"
 #include "yeto/fleet/view/run_view.h"
 
@@ -128,8 +129,7 @@ class Acceptance {
 
   // In a run shorter than the policy age, a worker never needs a trained version.
   void check_served(int seat, const TrainerFacts& facts) {
-    const auto age =
-        static_cast<std::int64_t>(number_of(record_.flags.text("rl-max-policy-age")).value_or(2));
+    const int age = config::max_policy_age(record_.flags, config::is_colocated(record_.flags));
     std::int64_t newest = 0;
     std::string detail;
     for (const auto& [worker, version] : facts.served) {

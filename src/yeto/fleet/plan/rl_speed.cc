@@ -187,7 +187,9 @@ void add_engine_speed(const Job& job, const Card& card, Engines& out) {
   out.step_s = out.memory.terms.front().bytes / bytes_s +
                layers * (p.rl_layer_s + 2 * std::log2(gpus) * all_reduce_s);
   const double compute_s = 2 * job.model.active / flops_s;
-  const double cache_s = out.kv_token_bytes * (mean_prompt(job) + mean_response(job) / 2) / bytes_s;
+  const double mean_context = mean_prompt(job) + mean_response(job) / 2;
+  const double cache_s = out.kv_token_bytes * mean_context / bytes_s;
+  out.resume_s = mean_context * compute_s;
   out.response_s = mean_prompt(job) * compute_s + mean_response(job) * std::max(cache_s, compute_s);
   if (const std::optional<ModelShape>& teacher = job.rl->teacher) {
     out.response_s += score_seconds(job, *teacher, card, gpus);
@@ -200,11 +202,15 @@ double teacher_weight_bytes(const RlWork& rl, const Island& island) {
   return island.fitted.train.value_bytes * parameters / island.rl.engines.gpus;
 }
 
-// The longest response ends last, and those that do not fit the batch wait for a place.
-double generate_seconds(const Job& job, const Engines& engines, double responses) {
+// Per round, for an engine that has `responses` of `rounds` rounds. The longest response ends last,
+// and those that do not fit the batch wait for a place. Each new version clears the KV cache.
+double generate_seconds(const Job& job, const Engines& engines, double responses, double rounds) {
   const double waiting = std::max(0.0, responses / engines.responses_at_once - 1);
   const double steps = job.rl->response_tokens + waiting * mean_response(job);
-  return steps * engines.step_s + responses * engines.response_s;
+  const double mean_batch = responses * mean_response(job) / steps;
+  const double interrupted = job.rl->policy_age > 0 ? mean_batch : 0;
+  return (steps * engines.step_s + responses * engines.response_s) / rounds +
+         interrupted * engines.resume_s;
 }
 
 struct RoundTimes {
@@ -220,8 +226,9 @@ RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trai
   const Priors& p = job.priors;
   const RoundBytes& bytes = plan.bytes;
   const bool takes_turns = plan.placement == "colocated";
-  const double age = takes_turns ? 0 : job.rl->policy_age;
-  const double at_once = std::max(1.0, age);  // Rounds that are being generated.
+  const double age = job.rl->policy_age;
+  // Rounds that are being generated. With separate devices, one more is being trained meanwhile.
+  const double at_once = takes_turns ? 1 + age : std::max(1.0, age);
   const auto transfer = [&](double size, double bit_s) { return 8 * size / (p.link_used * bit_s); };
   double engines = 0;
   bool known = trainer.fitted.fits && trainer.rl.train_s > 0 && !servers.empty();
@@ -246,7 +253,7 @@ RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trai
     const double swapped = trainer.rl.offloaded_bytes + own.memory.terms.front().bytes +
                            teacher_weight_bytes(*job.rl, *server);
     const double swap_s = takes_turns ? 2 * swapped / p.rl_swap_bytes_s : 0;
-    out.generate_s = std::max(out.generate_s, generate_seconds(job, own, responses) / at_once);
+    out.generate_s = std::max(out.generate_s, generate_seconds(job, own, responses, at_once));
     load_s = std::max(
         load_s, files_s + swap_s +
                     transfer(takes_turns ? 0 : bytes.release_down, server->store.link.down_bit_s) +
@@ -260,7 +267,7 @@ RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trai
   const double publish_s = files_s + (takes_turns ? 0 : upload_s) +
                            transfer(bytes.samples, trainer.store.link.down_bit_s);
   out.release_s = std::max(publish_s + load_s, written_s + upload_s - out.generate_s - out.train_s);
-  out.round_s = age == 0
+  out.round_s = takes_turns || age == 0
                     ? out.generate_s + out.train_s + out.release_s
                     : std::max({out.train_s + publish_s, out.generate_s + load_s / age, load_s});
   return out;
@@ -354,7 +361,7 @@ void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& isla
         cpu ? usable - trainer_bytes
             : std::min(fraction * kGb * island.memory_gb.value_or(0), usable - left);
     const Engines asked{cpu ? 1 : std::max(1, devices / gpus), gpus, reserved};
-    use.engines = size_engines(job, island, asked, shared ? 1 : 1 + job.rl->policy_age);
+    use.engines = size_engines(job, island, asked, 1 + job.rl->policy_age);
     add_engine_speed(job, card, use.engines);
     const double engine_bytes = use.engines.memory.total_bytes();
     const double asleep = (job.rl->teacher ? 2 : 1) * kServerBytes;
@@ -412,6 +419,10 @@ RlFigures rl_figures(const Job& job, const Layout& layout, std::span<const Islan
                                                        : "colocated",
                 .trainers = static_cast<int>(trainers),
                 .bytes = round_bytes(job, *islands.front())};
+  const RlWork& rl = *job.rl;
+  if (rl.policy_age != (out.placement == "colocated" ? rl.colocated_age : rl.separate_age)) {
+    out.layout.policy_age = rl.policy_age;
+  }
   std::vector<std::vector<const Island*>> servers(trainers);
   for (std::size_t seat = decoupled ? trainers : 0; seat < islands.size(); ++seat) {
     servers[seat % trainers].push_back(islands[seat]);

@@ -14,6 +14,9 @@ FlagTexts layout_flags(const Layout& from, const Layout& to) {
       out.push_back({flag, std::to_string(to.*size)});
     }
   }
+  if (to.policy_age && to.policy_age != from.policy_age) {
+    out.push_back({"rl-max-policy-age", std::to_string(*to.policy_age)});
+  }
   if (to.native && !from.native) {
     out.push_back({"rl-backend", "native"});
   }

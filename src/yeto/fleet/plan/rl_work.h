@@ -29,6 +29,7 @@ struct Layout {
   int expert_parallel = 1;
   bool fsdp = false;    // --shard fsdp, for the native backend.
   bool native = false;  // --rl-backend native, where Miles cannot train the job or does not fit.
+  std::optional<int> policy_age = {};  // Set if the placement would otherwise change the age.
 };
 // The flags that change `from` into `to`.
 FlagTexts layout_flags(const Layout& from, const Layout& to);
@@ -47,7 +48,9 @@ struct RlWork {
   double mini_batches = 1;
   double update_epochs = 1;
   bool reference = false;  // A KL penalty scores the samples with the base model too.
-  double policy_age = 2;   // Where the engines have devices of their own.
+  int policy_age = 2;      // All placements are compared at this age.
+  int colocated_age = 2;   // The age that the flags give a colocated run,
+  int separate_age = 2;    // and a run whose engines have their own devices.
   std::optional<double> rounds, concurrency, memory_fraction;
   std::string release = "auto";  // auto, adapter, delta or full
   double full_release_every = 16;
@@ -83,6 +86,7 @@ struct Engines {
   bool fits = false;             // The weights and one response of the greatest length do.
   double step_s = 0;             // A decoding step without its tokens; 0: unknown.
   double response_s = 0;         // What each response adds: its prompt, and its part of the steps.
+  double resume_s = 0;           // The repeated prefill of a response that new weights interrupt.
 };
 
 // What an island does in an RL run. Its `fitted` is the trainer's, or the engine's if it has none.

@@ -8,6 +8,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
+#include "yeto/config/shared_rules.h"
 #include "yeto/data/rows/image_files.h"
 #include "yeto/fleet/plan/head.h"
 #include "yeto/fleet/shape/layouts.h"
@@ -229,7 +230,9 @@ RlWork rl_work(const FlagValues& flags) {
   out.update_epochs = flags.number("rl-update-epochs");
   out.distils = flags.has("teacher");
   out.reference = flags.number("rl-kl-coef") > 0;
-  out.policy_age = unless_auto("rl-max-policy-age").value_or(out.policy_age);
+  out.colocated_age = config::max_policy_age(flags, true);
+  out.separate_age = config::max_policy_age(flags, false);
+  out.policy_age = config::is_colocated(flags) ? out.colocated_age : out.separate_age;
   out.rounds = number(flags, "total-steps");
   out.concurrency = unless_auto("rollout-concurrency");
   out.memory_fraction = unless_auto("rollout-memory-fraction");

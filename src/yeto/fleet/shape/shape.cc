@@ -9,6 +9,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
+#include "yeto/config/shared_rules.h"
 #include "yeto/fleet/plan/one_island.h"
 #include "yeto/fleet/plan/rl_planner.h"
 #include "yeto/fleet/run/registry.h"
@@ -636,6 +637,12 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   }
   if (answer.request.job.rl && flags.has("rl-algorithm-spec") && !flags.has("rl-kl-coef")) {
     notes.emplace_back("the estimate counts a reference model only if --rl-kl-coef is given");
+  }
+  if (const auto& rl = answer.request.job.rl;
+      rl && flags.has("rl-algorithm-spec") &&
+      rl->policy_age != config::max_policy_age(flags, config::is_colocated(flags), false)) {
+    notes.emplace_back(
+        "if the spec turns importance sampling off, plan with --rl-max-policy-age 0");
   }
   for (const Island& island : answer.plan.islands) {
     note_island(island, notes);

@@ -209,7 +209,8 @@ std::string gpu_text(const Plan& plan) {
 std::string rl_round_text(const ShapeAnswer& answer) {
   const PlanRequest& request = answer.request;
   const RlFigures& rl = *answer.plan.figures.rl;
-  std::string out = strf("placement  {}\n", rl.placement);
+  std::string out =
+      strf("placement  {}, policy age {}\n", rl.placement, request.job.rl->policy_age);
   if (const std::string layout = layout_text({}, rl.layout); !layout.empty()) {
     out += strf("layout     {}\n", layout);
   }
