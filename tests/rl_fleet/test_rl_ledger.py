@@ -3,8 +3,10 @@
 
 import random
 from collections import Counter
+from functools import cache
 from statistics import fmean
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -16,7 +18,6 @@ from yeto.rl.buffer import BufferReader, BufferWriter
 from yeto.rl.evaluation import Request, summarize
 from yeto.rl.round_statistics import round_statistics
 from yeto.rl.samples import Episode, Group
-from yeto.rl.stores import open_store
 from yeto.rl.supply import buffer_settings
 
 ROWS = 16
@@ -26,7 +27,16 @@ PROMPTS = SimpleNamespace(
 
 
 def options_of(*flags):
-    return parse(["--training-mode=rl", "--model=m", "--data=d", "--rollout-batch-size=4", *flags])
+    return parse(
+        [
+            "--training-mode=rl",
+            "--model=m",
+            "--data=d",
+            "--out-dir=o",
+            "--rollout-batch-size=4",
+            *flags,
+        ]
+    )
 
 
 def answers(*rewards):
@@ -41,13 +51,34 @@ def half_trivial(position):
     return answers(1, 1) if position % 2 == 0 else answers(0, 1)
 
 
+class MemoryStore(dict):
+    """Thousands of durable writes would take seconds."""
+
+    url = "memory"
+    poll_seconds = 1
+    put = dict.__setitem__
+
+    def __init__(self):
+        self.child = cache(lambda name: MemoryStore())
+
+    def keys(self):
+        return sorted(self)
+
+    def get(self, key, max_bytes):
+        return self[key]
+
+    def delete(self, key):
+        self.pop(key, None)
+
+
 class Run:
-    def __init__(self, folder, policy, *flags):
+    def __init__(self, policy, *flags):
         self.options = options_of(*flags)
         self.policy = policy
         self.generated = []
-        self.store = open_store(folder / "buffer")
-        self.writer = BufferWriter(self.store, "worker", folder / "spool", 1 << 20)
+        self.store = MemoryStore()
+        with patch("yeto.rl.buffer.FolderStore", return_value=MemoryStore()):
+            self.writer = BufferWriter(self.store, "worker", None, 1 << 20)
         self.restart((0, None, None))
 
     def cut(self):
@@ -77,16 +108,16 @@ class Run:
 
 
 @pytest.mark.parametrize("age", [0, 2])
-def test_filtered_groups_count_in_the_score_of_their_own_round(tmp_path, age):
-    run = Run(tmp_path, half_trivial, "--rl-algorithm=dapo", f"--rl-max-policy-age={age}")
+def test_filtered_groups_count_in_the_score_of_their_own_round(age):
+    run = Run(half_trivial, "--rl-algorithm=dapo", f"--rl-max-policy-age={age}")
     assert run.rewards(8) == [0.75] * 8
 
 
-def test_every_episode_has_one_outcome_across_a_restart(tmp_path):
+def test_every_episode_has_one_outcome_across_a_restart():
     failed = Episode([], "error", error="away")
     kinds = [answers(1, 1), [failed, failed], [stalled(), stalled(1, "abandoned")]]
     flags = "--rl-algorithm=dapo", "--rl-max-policy-age=2", "--rl-prompt-sampling=uniform"
-    run = Run(tmp_path, lambda position: kinds[position % 3], *flags)
+    run = Run(lambda position: kinds[position % 3], *flags)
     first = run.round().statistics
     assert first.outcomes == {"finished": 8, "limit": 4, "abandoned": 4, "lost": 8}
     assert (first.reward, first.truncated) == (0.75, 0.5)
@@ -100,37 +131,37 @@ def test_every_episode_has_one_outcome_across_a_restart(tmp_path):
     assert sum(run.buffer.status().episodes.values()) == 2 * len(run.generated)
 
 
-def test_trivial_prompts_are_drawn_rarely_and_a_collapse_on_them_still_shows(tmp_path):
-    run = Run(tmp_path, half_trivial)
+def test_trivial_prompts_are_drawn_rarely_and_a_collapse_on_them_still_shows():
+    run = Run(half_trivial)
     assert fmean(run.rewards(40)) == pytest.approx(0.75, abs=0.01)
     assert 0 < fmean(position % 2 == 0 for position in run.generated[-100:]) < 0.2
     run.policy = lambda position: answers(0, 0.5)
     assert run.rewards(40)[-5:] == [0.25] * 5
 
 
-def test_a_prompt_returns_when_its_rewards_differ_again(tmp_path):
-    run = Run(tmp_path, half_trivial)
+def test_a_prompt_returns_when_its_rewards_differ_again():
+    run = Run(half_trivial)
     run.rewards(8)
     run.policy = lambda position: answers(0, *[1] * 7)
     run.rewards(120)
     assert fmean(position % 2 == 0 for position in run.generated[-64:]) > 0.35
 
 
-def test_unsolved_prompts_get_more_tries_than_solved_ones(tmp_path):
+def test_unsolved_prompts_get_more_tries_than_solved_ones():
     kinds = [answers(0, 0), answers(1, 1), answers(0, 1), answers(0, 1)]
-    run = Run(tmp_path, lambda position: kinds[position % 4])
+    run = Run(lambda position: kinds[position % 4])
     run.rewards(60)
     draws = Counter(position % 4 for position in run.generated)
     assert 2 * draws[1] < draws[0] < 0.8 * draws[2]
 
 
 @pytest.mark.parametrize("flags", [(), ("--rl-algorithm=dapo", "--rl-max-policy-age=0")])
-def test_a_restart_draws_the_same_prompts_and_shows_the_same_scores(tmp_path, flags):
+def test_a_restart_draws_the_same_prompts_and_shows_the_same_scores(flags):
     def next_rounds():
         rounds = [run.round() for _ in range(6)]
         return [(one.groups, one.statistics.reward, one.statistics.sources) for one in rounds]
 
-    run = Run(tmp_path, half_trivial, *flags)
+    run = Run(half_trivial, *flags)
     run.rewards(10)
     cut = run.cut()
     uninterrupted = next_rounds()
@@ -140,14 +171,14 @@ def test_a_restart_draws_the_same_prompts_and_shows_the_same_scores(tmp_path, fl
 
 
 @pytest.mark.parametrize("algorithm", ["grpo", "dapo"])
-def test_a_length_reward_does_not_defeat_a_named_filter(tmp_path, algorithm):
+def test_a_length_reward_does_not_defeat_a_named_filter(algorithm):
     def policy(position):
         return [
             Episode([], "stop", one.reward + index / 100, {"math": one.reward})
             for index, one in enumerate(half_trivial(position))
         ]
 
-    run = Run(tmp_path, policy, f"--rl-algorithm={algorithm}", "--rl-filter-metric=math")
+    run = Run(policy, f"--rl-algorithm={algorithm}", "--rl-filter-metric=math")
     run.rewards(20)
     assert fmean(position % 2 == 0 for position in run.generated[-40:]) < 0.3
     assert bool(run.buffer.status().ledger["filtered"]) == (algorithm == "dapo")
@@ -162,8 +193,8 @@ def test_sampling_stays_uniform(flag):
     assert not samples_adaptively(options, load_spec(options))
 
 
-def test_a_policy_that_stops_answering_scores_like_a_wrong_one_also_after_a_restart(tmp_path):
-    run = Run(tmp_path, lambda position: answers(1, -1) if position == 3 else [stalled()] * 2)
+def test_a_policy_that_stops_answering_scores_like_a_wrong_one_also_after_a_restart():
+    run = Run(lambda position: answers(1, -1) if position == 3 else [stalled()] * 2)
     assert [one.reward for one in run.round().groups[0].episodes] == [-1, -1]
     run.restart(run.cut())
     assert run.rewards(1) == [-1]

@@ -39,7 +39,7 @@ async def test_only_the_missing_tokens_are_generated(has_notice, fake, llama_fol
     options = parse([
         "--training-mode=rl", f"--model={llama_folder}", f"--data={data}", "--device=cpu",
         "--n-samples-per-prompt=3", "--reward-function=regex:1", "--rollout-max-response-len=10",
-        f"--rollout-python={fake.python}",
+        f"--rollout-python={fake.python}", f"--out-dir={fake.folder}",
     ])  # fmt: skip
     start = len(Prompts(options, open_model(options, fetch_weights=False)).at(0).ids)
     fake.ask_for(f"hang-at-{start + 4}")

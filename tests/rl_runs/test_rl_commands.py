@@ -65,7 +65,8 @@ def test_the_ledger_balances_or_the_command_fails(rl, monkeypatch):
     assert "the ledger balances: 2 groups received, 2 accounted for" in rl("ledger")
     counts = rl("ledger", "--o=json")
     assert (counts["trained"], counts["balances"]) == (2, True)
-    monkeypatch.setattr(commands, "read_ledger", lambda store: counts | {"received": 3})
+    assert sum(counts["episodes"].values()) == 4
+    monkeypatch.setattr(commands, "_read_counts", lambda store: (counts | {"received": 3}, None))
     assert "does NOT balance" in rl("ledger", code=82)
 
 

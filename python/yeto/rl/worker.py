@@ -104,7 +104,7 @@ class RolloutWorker:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._poll_buffer(tasks))
                 tasks.create_task(self._keep_unfinished())
-                await self._serve()
+                tasks.create_task(self._serve())
         except ExceptionGroup as errors:
             raise first_error(errors) from None
 
