@@ -131,6 +131,10 @@ def test_a_bad_time_limit_is_refused(name):
         built_in.load(name)
 
 
+RECURSES = """import functools, sys
+sys.setrecursionlimit(10**6)
+depth = functools.cache(lambda n: n and 1 + depth(n - 1))
+depth(10**5 if sys.version_info < (3, 12) else 100)"""  # Later ones have their own limit.
 THREADS = """import threading, time
 for _ in range({}):
     threading.Thread(target=time.sleep, args=[{}]).start()"""
@@ -142,6 +146,7 @@ for _ in range({}):
         ("bytes(2**30)", "failed", "MemoryError"),
         ("import os; os.fork()", "failed", "PermissionError"),
         ("import subprocess, sys; subprocess.run([sys.executable, '-V'])", "failed", "Permission"),
+        (RECURSES, "passed", ""),
         (THREADS.format(4, 0), "passed", ""),
         (THREADS.format(70, 30), "threads", ""),
         ("print('x' * (17 << 20))", "output", ""),

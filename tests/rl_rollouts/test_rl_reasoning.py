@@ -20,6 +20,7 @@ from shared.rl.rl_agent_fixtures import (
 )
 
 from yeto._inference.eval import is_match
+from yeto._inference.questions import answer_text
 from yeto.errors import YetoError
 from yeto.rl.agents.replies import Reply, ReplyParser
 from yeto.rl.agents.single_turn import episode_of
@@ -65,7 +66,7 @@ def chat_with(markers, template=None, prompt_opens=False):
     if prompt_opens:
         template += "{% if add_generation_prompt %}" + markers.before + "{% endif %}"
     special = [] if markers == THINK else re.findall(r"<.*?>|\[.*?\]", "".join(markers))
-    known_policy.make("model", {"": {"a": 1}}, special, template)
+    known_policy.make("model", {"": {END: 1}}, special, template)
     return ChatTokenizer("model", arguments={"enable_thinking": True})
 
 
@@ -110,7 +111,8 @@ class Echo:
 """)
     text = f"{markers.before}42{markers.between}17{markers.after}"
     engine = ScriptedEngine(chat, [text + END, text + END, markers.before + "42 " * 999])
-    (episode,) = run_episodes(chat, engine, agent_options(rl_env=f"{Path.cwd()}/echo.py:Echo"))
+    options = agent_options(rl_env=f"{Path.cwd()}/echo.py:Echo", rollout_max_prompt_len=4096)
+    (episode,) = run_episodes(chat, engine, options)
     action = text if markers == THINK else "17"
     assert episode.metadata == {"actions": [action, action, ""]}, episode.error
     sample = _sample(Prompt([], QUESTION, {}, "rows:1"), "", episode, chat)
@@ -169,6 +171,13 @@ def test_a_stream_never_shows_reasoning_or_markers_as_content(markers):
 def test_only_the_final_channel_of_gpt_oss_is_an_answer(text, answer):
     sample = sample_with(make_chat("oss"), text)
     assert sample.response == sample.final_answer == answer
+
+
+@pytest.mark.parametrize("markers", FAMILIES.values(), ids=FAMILIES)
+def test_reasoning_that_a_server_has_parsed_is_scored_like_a_local_reply(markers):
+    chat = chat_with(markers)
+    text = chat.reasoning.with_markers(answer_text({"content": "17", "reasoning": "42"}))
+    assert sample_with(chat, text + END).messages == [Reply("42", "17").message([])]
 
 
 def test_built_in_rewards_replay_only_the_answer():

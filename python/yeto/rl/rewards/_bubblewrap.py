@@ -136,10 +136,12 @@ def _mounts() -> list[str]:
     for prefix in (sys.base_prefix, os.path.realpath(sys.base_prefix)):
         folders += [os.path.join(prefix, name) for name in ("lib", "lib64")]
     folders += [os.path.join(sys.prefix, "pyvenv.cfg"), *site.getsitepackages()]
+    folders += [one for one in sys.path if one.endswith("/site-packages")]  # By .pth files.
     python = os.path.realpath(sys.executable)
     arguments = []
     for path in dict.fromkeys([*folders, *_package_folders(), python]):
-        arguments += ["--ro-bind-try", path, path]
+        if os.path.exists(path):
+            arguments += ["--ro-bind", path, path]
     if python != sys.executable:
         arguments += ["--symlink", python, sys.executable]
     return arguments

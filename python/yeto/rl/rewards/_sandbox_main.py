@@ -6,6 +6,7 @@ import resource
 import sys
 
 _OPEN_FILES_MAX = 64
+_STACK_BYTES = 128 << 20  # Solutions of contest problems recurse deeply.
 
 
 def _take(path: str) -> str:
@@ -28,6 +29,7 @@ def _main(cpu_seconds: int, memory_bytes: int, file_bytes: int) -> None:
     tests = _take("/tests")
     _set_limit(resource.RLIMIT_CPU, cpu_seconds)
     _set_limit(resource.RLIMIT_AS, memory_bytes)
+    _set_limit(resource.RLIMIT_STACK, _STACK_BYTES)
     _set_limit(resource.RLIMIT_FSIZE, file_bytes)
     _set_limit(resource.RLIMIT_NOFILE, _OPEN_FILES_MAX)
     _set_limit(resource.RLIMIT_CORE, 0)
