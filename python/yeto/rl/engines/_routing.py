@@ -9,8 +9,8 @@ from typing import Generic, TypeVar
 
 _Server = TypeVar("_Server", bound=Hashable)
 _GROUPS_MAX = 1 << 16  # Nobody reports a group's end, so the least recently used are forgotten.
-# A server may have this multiple of the mean load, plus so many groups. Loads swing by whole groups
-# as episodes call their tools, and each move computes a group's contexts again.
+# A server may have this multiple of the others' mean load, plus so many groups. Loads swing by
+# whole groups as episodes call their tools, and each move computes a group's contexts again.
 _LOAD_FACTOR = 1.5
 _SLACK_GROUPS = 2
 
@@ -43,9 +43,11 @@ class Router(Generic[_Server]):
             self._requests[home] -= 1
 
     def _is_overloaded(self, server: _Server, servers: Sequence[_Server]) -> bool:
-        loads = [self._requests[one] for one in servers]
-        fair_limit = _LOAD_FACTOR * fmean(loads) + _SLACK_GROUPS * self._group_size
+        others = [self._requests[one] for one in servers if one != server]
+        if not others:
+            return False
+        fair_limit = _LOAD_FACTOR * fmean(others) + _SLACK_GROUPS * self._group_size
         load = self._requests[server]
         # With a smaller gap, the other server would be the busier one after the move.
-        moving_helps = load - min(loads) >= min(2 * self._group_size, self._batch_size)
+        moving_helps = load - min(others) >= min(2 * self._group_size, self._batch_size)
         return moving_helps and load >= min(self._batch_size, fair_limit)
