@@ -20,12 +20,13 @@ from shared.rl.rl_agent_fixtures import (
     agent_options,
     make_chat,
 )
+from shared.rl.rl_prompt_fixtures import open_prompts, rl_options, write_jsonl
 
 from yeto.errors import YetoError
+from yeto.rl._limit_reward import lowest_reward
 from yeto.rl.agents import check_agent
 from yeto.rl.agents.environments import episode_seed
 from yeto.rl.agents.tool_schema import tool_schema
-from yeto.rl.samples import Prompt
 
 assert play  # fixtures
 
@@ -62,15 +63,32 @@ def test_only_an_environments_own_end_is_final(play, result, reward, finish, lac
     assert (cut.finish, cut.lacks_final_reward) == ("length", lacks_final_reward)
 
 
-def test_files_of_the_same_name_get_different_seeds():
-    def seeds(folder, **fields):
-        places = [f"{folder}/tasks.jsonl:{line}" for line in range(1, 1001)]
-        return [episode_seed(Prompt([], "", {}, place, **fields)) for place in places]
+def test_step_rewards_do_not_hide_the_penalty_for_a_wrong_answer(play):
+    class PaysForLooks:
+        def reset(self): ...
 
-    train, heldout = seeds("train"), seeds("test", is_heldout=True)
-    assert train == seeds("/on/an/island") and train[0] == zlib.crc32(b"tasks.jsonl:1") >> 1
-    assert max(train) < 2**31 <= min(heldout) and max(heldout) < 2**32
-    assert len({*seeds("a", dataset="a"), *seeds("b", dataset="b")}) == 2000
+        def step(self, text):
+            return ("", 0.5, False) if text == "look" else ("", -1, True)
+
+    wrong = play(PaysForLooks, ["look", "look", "guess"])
+    assert (wrong.reward, lowest_reward([[wrong]])) == (0, -1)
+
+
+def test_files_of_the_same_name_get_different_seeds(tmp_path):
+    def seeds(root):
+        for name in ("a/x/tasks", "a/y/tasks", "b/other", "b/tasks", "c/tasks"):
+            (root / name).parent.mkdir(parents=True, exist_ok=True)
+            write_jsonl(root / f"{name}.jsonl", [{"prompt": f"{name} {n}"} for n in range(1, 6)])
+        flags = ["--data", root / "b", "--val-data", root / "c/tasks.jsonl", "--rl-env=a:B"]
+        prompts = open_prompts(rl_options(root / "a", *flags))
+        rows = [*map(prompts.at, range(20)), *prompts.heldout]
+        return {row.place.removeprefix(f"{root}/"): episode_seed(row) for row in rows}
+
+    found = seeds(tmp_path / "here")
+    assert found == seeds(tmp_path / "on/an/island") and len(set(found.values())) == 25
+    assert all(seed >> 31 == place.startswith("c/") for place, seed in found.items())
+    for folder, place in (("a/x", "tasks.jsonl:1"), ("b", "other.jsonl:5")):  # As in stored runs.
+        assert found[f"{folder}/{place}"] == zlib.crc32(place.encode()) >> 1
 
 
 def test_a_row_without_a_seed_of_its_own_gets_one(play):

@@ -10,13 +10,18 @@ from dataclasses import replace
 from yeto.rl.rewards import _AUTO_LIMIT_REWARD, ENVIRONMENT
 from yeto.rl.samples import Episode
 
+# The reward of an environment's last step, if it is negative and earlier steps make up for some.
+FINAL_PENALTY = f"{ENVIRONMENT}/final_penalty"
+
 
 def lowest_reward(groups: Iterable[Sequence[Episode]], so_far: float = 0.0) -> float:
-    """The lowest reward, in total or from the environment, of episodes that got a final one."""
+    """The lowest reward of episodes that got a final one: in total, from the environment, or
+    from its last step."""
     for group in groups:
         for episode in group:
             if episode.reward is not None and _AUTO_LIMIT_REWARD not in episode.components:
-                so_far = min(so_far, episode.reward, episode.components.get(ENVIRONMENT, 0.0))
+                parts = [episode.components.get(name, 0.0) for name in (ENVIRONMENT, FINAL_PENALTY)]
+                so_far = min(so_far, episode.reward, *parts)
     return so_far
 
 

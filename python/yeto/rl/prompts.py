@@ -8,6 +8,8 @@ import re
 import sys
 import tempfile
 import weakref
+from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -91,6 +93,7 @@ class Prompts:
                 raise fault
         self._ends = ends = np.cumsum([source["rows"] for source in table["sources"]])
         self._datasets = self._dataset_names(False) | self._dataset_names(True)
+        self._file_numbers = self._number_files() if options.rl_env else {}
         train, heldout = self._split()
         settings = self._images.digest.encode() if sees else b""
         self._digest = hashlib.sha256(table["row_keys"][train].tobytes() + settings).hexdigest()
@@ -334,15 +337,33 @@ class Prompts:
             visit -= len(rows) * repeat
         return int(rows[visit % len(rows)])
 
+    def _file_of(self, row: int) -> str:
+        place: str = json.loads(self._read(row), parse_int=str)[0]
+        return place.rpartition(":")[0]
+
+    def _number_files(self) -> dict[tuple[int, str], int]:
+        """`Prompt.file_number` by source and file. Unlike a path, it is the same everywhere."""
+        numbers = {}
+        seen: Counter[tuple[bool, str]] = Counter()
+        row = 0
+        for number, source in enumerate(self._table["sources"]):
+            rows = range(self._ends[number])
+            while row in rows:
+                file = self._file_of(row)
+                name = source["held_out"], os.path.basename(file)
+                numbers[number, file] = seen[name]
+                seen[name] += 1
+                row = bisect_left(rows, True, row, key=lambda later: self._file_of(later) != file)
+        return numbers
+
     def _dataset_names(self, held_out: bool) -> dict[int, str]:
         """By the number of each source. Empty if the names of their files tell them apart."""
         names: dict[int, str] = {}
         files = set()
         for number, source in enumerate(self._table["sources"]):
             if source["held_out"] == held_out and source["rows"]:
-                first = self._read(int(self._ends[number]) - source["rows"])
-                place = json.loads(first, parse_int=str)[0]
-                files.add(os.path.basename(place.rpartition(":")[0]))
+                first = int(self._ends[number]) - source["rows"]
+                files.add(os.path.basename(self._file_of(first)))
                 names[number] = source["source"]
         if len(files) == len(names):
             return {}
@@ -369,9 +390,11 @@ class Prompts:
                 columns |= dict.fromkeys(found[0]["columns"])
             refuse_media(columns)
             content = self._content(value, columns)
-            dataset = self._datasets.get(int(np.searchsorted(self._ends, row, "right")), "")
+            source = int(np.searchsorted(self._ends, row, "right"))
+            dataset = self._datasets.get(source, "")
+            file_number = self._file_numbers.get((source, place.rpartition(":")[0]), 0)
             ids = self._ids(content, columns, need_ids or bool(files))
-            prompt = Prompt(ids, content, columns, place, dataset)
+            prompt = Prompt(ids, content, columns, place, dataset, file_number=file_number)
             return self._expanded(prompt, files) if files else prompt
         except RowRefused as refused:
             raise YetoError("E_DATA", str(refused), place, "fix or remove these rows") from None

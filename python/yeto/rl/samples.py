@@ -24,6 +24,7 @@ class Prompt:
     dataset: str = ""  # Stands for the name of the file, where several sources have the same.
     images: PromptImages | None = None
     is_heldout: bool = False
+    file_number: int = 0  # With --rl-env, how many earlier files have the name of its file.
 
     @property
     def source(self) -> str:

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from copy import deepcopy
 from typing import Any, NamedTuple, Protocol
 
+from yeto.rl._limit_reward import FINAL_PENALTY
 from yeto.rl.agents.env_arguments import env_config
 from yeto.rl.agents.multi_turn import Outcome, Player, checked_reward
 from yeto.rl.agents.recorder import LimitReached, Recorder, Request, Turn
@@ -71,7 +72,9 @@ def environment_player(make: Callable[[UserThread], Environment]) -> Player:
         end = end or Outcome(None, {})
         rewards = [*(step.reward for step in steps), end.reward]
         known = [reward for reward in rewards if reward is not None]
-        return Outcome(sum(known) if known else None, end.metadata, is_final)
+        hides_penalty = is_final and known and known[-1] < min(0, sum(known))
+        components = {FINAL_PENALTY: known[-1]} if hides_penalty else {}
+        return Outcome(sum(known) if known else None, end.metadata, is_final, components)
 
     return play
 
@@ -98,7 +101,7 @@ def episode_seed(prompt: Prompt) -> int:
     """The same for all episodes of a row on any machine, so that a group solves one task. Training
     rows get the lower half of the 32-bit numbers, and held-out rows the upper."""
     place = prompt.place.rpartition("/")[2]
-    name = f"{prompt.dataset}/{place}" if prompt.dataset else place
+    name = f"{prompt.file_number}/{place}" if prompt.file_number else place
     seed = zlib.crc32(name.encode()) >> 1
     return _FIRST_HELDOUT_SEED + seed if prompt.is_heldout else seed
 

@@ -35,6 +35,7 @@ class Outcome(NamedTuple):
     # Whether the task came to its own end, so that `reward` is all of it. None: it did unless a
     # request was refused or abandoned.
     is_final: bool | None = None
+    components: Mapping[str, float] = {}  # Of a final reward.
 
 
 Player = Callable[[Prompt, Recorder, UserThread], Awaitable[Outcome]]
@@ -104,7 +105,7 @@ class MultiTurn:
 def _ended_episode(recorder: Recorder, outcome: Outcome) -> Episode:
     episode = recorder.episode(outcome.reward, _plain(outcome.metadata))
     if episode.error or outcome.is_final:
-        return episode
+        return replace(episode, components=outcome.components)
     is_unfinished = outcome.is_final is False
     if recorder.refused:
         finish = episode.finish
