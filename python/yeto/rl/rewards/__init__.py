@@ -225,10 +225,10 @@ def check_rewards(options: Options, prompts: Prompts) -> list[str]:
     return lines
 
 
-def _check_reasoning(options: Options, chat: ChatTokenizer) -> str:
+def _check_reasoning(options: Options, chat: ChatTokenizer | None) -> str:
     """A warning if the model's reasoning cannot be told from its answer. Raises YetoError if a
     built-in reward depends on that."""
-    if not chat.unknown_reasoning:
+    if chat is None or not chat.unknown_reasoning:
         return ""
     unknown = f"the chat template marks reasoning in an unknown format ({chat.unknown_reasoning})"
     for name in filter(_reads_answer, options.reward_function or ()):
