@@ -4,7 +4,7 @@ gpu: local:1xcpu
 rollout-batch-size: 8
 n-samples-per-prompt: 8
 rollout-max-response-len: 192
-total-steps: 30
-lr: 0.001
-rl-eval-every: 30
+total-steps: 40
+lr: 0.0003
+rl-eval-every: 40
 rl-eval-samples: 1

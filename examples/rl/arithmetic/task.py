@@ -22,6 +22,8 @@ from transformers import AutoTokenizer, LlamaConfig, LlamaForCausalLM, PreTraine
 
 Messages = list[dict[str, Any]]
 HELD_OUT = 200
+TOTALS = range(100, 870)
+STEPS = range(2, 10)
 # How often a demonstration makes each mistake. About a third of them have none.
 LOST_TEN, LOST_HUNDRED, WRONG_ARGUMENT = 0.08, 0.6, 0.13
 CALL_TOKENS = ['<tool_call>{"name": "add", "arguments": {"a": ', ', "b": ', "}}</tool_call>"]
@@ -86,7 +88,7 @@ def make_model(folder: Path) -> None:
 def make(folder: Path, tools: bool = False) -> None:
     make_model(folder / "untrained")
     solve, counts = (with_tool, (6, 7, 8)) if tools else (written_out, (12, 13, 14))
-    problems = list(itertools.product(range(100, 870), range(2, 10), counts))
+    problems = list(itertools.product(TOTALS, STEPS, counts))
     chance = random.Random(0)
     chance.shuffle(problems)
     files: dict[str, list[Any]] = {"heldout": [], "solutions": [], "prompts": [], "sft": []}
@@ -100,6 +102,12 @@ def make(folder: Path, tools: bool = False) -> None:
             files["prompts"].append(row)
         else:
             files["sft"].append({"messages": prompt + solve(total, step, count, chance)})
+    if not tools:
+        # Without short problems, some seeds learn to continue a solution but never to begin one.
+        for total, step, count in itertools.product(TOTALS, STEPS, (1, 2, 3)):
+            prompt = [{"role": "user", "content": expression(total, step, count)}]
+            files["sft"].append({"messages": prompt + solve(total, step, count, chance)})
+        chance.shuffle(files["sft"])
     for name, rows in files.items():
         (folder / f"{name}.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
 
