@@ -184,7 +184,7 @@ class Recorder:
     def _new_turn(self, request: Request) -> Turn:
         model = self._model
         if len(self._begun) >= model.max_turns:
-            self.limit, self.refused = "turns", True
+            self.limit, self.refused = self.limit or "turns", True
             raise LimitReached(f"the episode has had its {model.max_turns} turns (--rl-max-turns)")
         if request.text is None:
             turn = self._chat_turn(request)
