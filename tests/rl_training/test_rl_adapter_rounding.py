@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An adapter that is merged into 16 bits gets a warning and importance sampling."""
+"""An engine that rounds much gets importance sampling, also at policy age 0."""
 
 import json
 
@@ -16,11 +16,11 @@ VLLM = "--device cuda --rollout-engine vllm"
 
 @pytest.fixture
 def correct(tmp_path, monkeypatch):
-    def run(kind, flags):
-        warnings, config = [], {"model_type": kind}
+    def run(kind, flags, **more):
+        warnings, config = [], {"model_type": kind, **more}
         monkeypatch.setattr(log, "warning", warnings.append)
         (tmp_path / "config.json").write_text(json.dumps(config))
-        options = engine_options(tmp_path, *flags.split())
+        options = engine_options(tmp_path, "--rl-max-policy-age=0", *flags.split())
         base = BaseFolder(tmp_path, "local", "base", None, config, (), {})
         spec = correct_for_rounding(load_spec(options), options, base)
         assert spec.sha256 == load_spec(options).sha256  # A resume compares this.
@@ -33,9 +33,8 @@ def correct(tmp_path, monkeypatch):
     ("kind", "flags", "cause"),
     [
         ("qwen3_5", "--device cuda", "but --rollout-engine vllm can"),
-        ("qwen3_5", "--rl-rollout-fleet local:1xcpu,local:1xa100 --rl-max-policy-age 0", "can"),
+        ("qwen3_5", "--rl-rollout-fleet local:1xcpu,local:1xa100", "can"),
         ("qwen3_5", f"{VLLM} --recipe-version 1", "vllm cannot serve this adapter"),
-        ("qwen3_moe", VLLM, ""),
         ("llama", f"{VLLM} --lora-targets q_proj,v_proj", ""),
         ("llama", f"{VLLM} --lora-targets lm_head", "vllm cannot serve this adapter"),
         ("qwen3_5_moe", VLLM, "vllm cannot serve this adapter"),
@@ -53,6 +52,31 @@ def test_only_a_rounded_adapter_is_corrected(correct, kind, flags, cause):
     corrected, warning = correct(kind, flags)
     assert corrected == bool(warning) == bool(cause)
     assert warning.endswith(cause)
+
+
+@pytest.mark.parametrize(
+    ("flags", "corrected"),
+    [
+        (VLLM, True),
+        ("--device cuda --tuning full", True),
+        (f"{VLLM} --dtype fp32", False),
+        (f"{VLLM} --recipe-version 3", False),
+    ],
+)
+def test_experts_in_16_bits_are_corrected_without_a_warning(correct, flags, corrected):
+    assert correct("qwen3_moe", flags, num_experts=8) == (corrected, "")
+
+
+@pytest.mark.parametrize(
+    ("flags", "config"),
+    [
+        ("--rl-rollout-fleet local:1xa100", {}),
+        (f"{VLLM} --rollout-engine-arg=--kv-cache-dtype=fp8", {}),
+        (VLLM, {"quantization_config": {"quant_method": "fp8"}}),
+    ],
+)
+def test_an_engine_of_another_precision_is_corrected(correct, flags, config):
+    assert correct("llama", flags, **config) == (True, "")
 
 
 def test_the_user_can_turn_the_correction_off(correct, tmp_path):

@@ -123,7 +123,8 @@ def test_the_reference_of_a_trained_head_is_the_base_models_head(tmp_path):
 
 @slow
 def test_each_mini_batch_has_its_own_denominator(base, tmp_path):
-    ours = native(base, *SGD, "--rl-mini-batches", 3, "--rollout-temperature", 0.7)
+    flags = ("--rl-mini-batches", 3, "--rollout-temperature", 0.7, "--rl-max-policy-age", 0)
+    ours = native(base, *SGD, *flags)
     ours.trainer.export(tmp_path, IDS)
     start, groups = ours.weights(), make_round()
     assert ours.updater.run(groups, 1, 0.05).steps == 2  # The third prompt has no gradient.
@@ -268,7 +269,8 @@ def test_a_restored_snapshot_makes_a_bit_equal_next_round(base, tmp_path, tuning
     snapshots.finish()
     names = second.trainer.parameters().names
     second.trainer.load_state_dict(trainer_state_in(snapshots.find(), names, 0))
-    assert first.updater.run(make_round(), 1, 1e-3) == second.updater.run(make_round(), 1, 1e-3)
+    groups = make_round(version=1)
+    assert first.updater.run(groups, 1, 1e-3) == second.updater.run(groups, 1, 1e-3)
     assert all(torch.equal(value, first.weights()[key]) for key, value in second.weights().items())
     heads = [one.trainer.state_dict().values["value_head"] for one in (first, second)]
     assert heads[0] == heads[1] and heads[0]["step"] == 4
@@ -327,8 +329,8 @@ def test_a_token_outside_the_trainers_nucleus_has_a_finite_log_prob(base):
 
 
 def test_a_mismatch_stops_the_round_before_the_weights_change(base):
-    ours = native(base, "--rl-mismatch", "stop")
-    start, groups = ours.weights(), make_round(open_plain(base))  # The engine lacks the adapter.
+    ours = native(base, "--rl-mismatch", "stop", "--tuning", "full")
+    start, groups = ours.weights(), make_round(open_plain(base))  # The engine lacks the update.
     with pytest.raises(YetoError, match="version 0 differ by .* limit of 0.005") as caught:
         ours.updater.run(groups, 0, 1e-3)
     assert "serves other weights" in caught.value.hint
@@ -337,11 +339,28 @@ def test_a_mismatch_stops_the_round_before_the_weights_change(base):
     assert (older.steps, older.mismatch) == (1, None)
 
 
+def test_full_tuning_monitors_the_current_tokens_of_a_carried_response(base):
+    updater = native(base, "--rl-mismatch", "stop", "--tuning", "full", stirred=False).updater
+    ids = [*IDS, 7, 8]
+    mask = [0] * len(IDS) + [1, 1]
+    exact = plain_pass(open_plain(base), make_sample(ids, mask), ())[0].detach().numpy()
+
+    def mismatch(errors):
+        sample = make_sample(ids, mask, exact + errors)
+        sample.versions[-1] = sample.versions[-1]._replace(version=2)
+        group = Group(0, [Episode([sample], "stop", reward) for reward in (0.0, 1.0)])
+        return updater.run([group], 2, 0.0).mismatch
+
+    assert mismatch([0.5, 0]) < 1e-5
+    with pytest.raises(YetoError, match="version 2 differ by 0.5"):
+        mismatch([0, 0.5])
+
+
 def test_a_mismatch_is_reported_once_or_corrected(base, capsys):
     groups = make_round(open_plain(base), noise=0.5)
 
-    def run(*flags):
-        updater = native(base, *flags, stirred=False).updater
+    def run(*flags, age=0):
+        updater = native(base, *flags, "--rl-max-policy-age", age, stirred=False).updater
         capsys.readouterr()
         reports = [updater.run(groups, 0, 0.0) for _ in range(2)]
         return reports[0], capsys.readouterr().err
@@ -349,7 +368,7 @@ def test_a_mismatch_is_reported_once_or_corrected(base, capsys):
     warned, text = run()
     assert 0.2 < warned.mismatch < 0.7 and text.count("likely causes") == 1
     corrected, text = run("--rl-mismatch", "correct")
-    assert corrected == run("--rl-max-policy-age", 1)[0] != warned and not text
+    assert corrected == run(age=1)[0] != warned and not text
     assert run("--rl-mismatch-limit", 1) == (warned, "")
 
 

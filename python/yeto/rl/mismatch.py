@@ -21,14 +21,26 @@ _CAUSES = (
 
 
 def is_current(sample: Sample, version: int) -> bool:
-    """Whether only this version generated the sample. Later tokens of a sample that survived an
-    update do not count: the engine may have kept the attention cache of the old weights."""
+    """Whether only this version generated the sample."""
     return all(span.version == version for span in sample.versions)
 
 
-def mean_gap(scored: Sequence[tuple[Sample, Scores]]) -> float:
-    """The mean absolute difference to the engine's log-probs; infinite if one is not finite."""
-    gaps = [scores.truncated - sample.logprobs[sample.loss_mask] for sample, scores in scored]
+def _generated_by(sample: Sample, version: int) -> np.ndarray:
+    """For each generated token, whether `version` generated it. An engine prefills an interrupted
+    response again, so the log-probs of these tokens depend on no other weights."""
+    is_own = np.ones(len(sample.ids), bool)
+    for span in sample.versions:
+        is_own[span.begin : span.end] = span.version == version
+    return np.compress(sample.loss_mask, is_own)
+
+
+def mean_gap(scored: Sequence[tuple[Sample, Scores]], version: int | None = None) -> float:
+    """The mean absolute difference to the engine's log-probs, over all generated tokens or those
+    of `version`. It is infinite if one is not finite."""
+    gaps = []
+    for sample, scores in scored:
+        gap = scores.truncated - sample.logprobs[sample.loss_mask]
+        gaps.append(gap if version is None else gap[_generated_by(sample, version)])
     return float(np.nan_to_num(np.abs(np.concatenate(gaps)).mean(), nan=np.inf, posinf=np.inf))
 
 
@@ -78,11 +90,11 @@ class MismatchMonitor:
         self._reported = math.inf if quiet else 0.0
 
     def check(self, scored: Sequence[tuple[Sample, Scores]], version: int) -> float | None:
-        """The mean absolute difference, or None if it is unknown. The scores are of the version
-        that generated the samples. Raises YetoError (E_MODEL) for --rl-mismatch stop."""
-        if not scored:
+        """The mean absolute difference, or None if it is unknown. The scores are of `version`, and
+        only its tokens count. Raises YetoError (E_MODEL) for --rl-mismatch stop."""
+        if not any(_generated_by(sample, version).any() for sample, _ in scored):
             return None
-        gap = mean_gap(scored)
+        gap = mean_gap(scored, version)
         if gap > self.limit:
             self._report(gap, version)
         self.is_non_finite = not math.isfinite(gap)

@@ -15,7 +15,14 @@ from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import StepResult
 from yeto.rl.algorithms import AlgorithmSpec, advantages
 from yeto.rl.algorithms.advantages import Floats
-from yeto.rl.mismatch import MONITOR_SAMPLES, AdapterHistory, MismatchMonitor, is_current, mean_gap
+from yeto.rl.mismatch import (
+    MONITOR_SAMPLES,
+    AdapterHistory,
+    MismatchMonitor,
+    _generated_by,
+    is_current,
+    mean_gap,
+)
 from yeto.rl.samples import Episode, Group, Sample
 from yeto.rl.strict import StrictSync
 from yeto.rl.trainers.port import PolicyTrainer, Scores, TrainingSample
@@ -208,7 +215,7 @@ class Updater:
     def _check_mismatch(self, samples: Sequence[TrainingSample], version: int) -> float | None:
         if version < self.first_monitored:
             return None
-        current = [one for one in samples if is_current(one.sample, version)]
+        current = [one for one in samples if _generated_by(one.sample, version).any()]
         if all(one.old is None for one in current):
             self._set_old(current[:MONITOR_SAMPLES])
         return self.monitor.check([(one.sample, one.old) for one in current if one.old], version)
