@@ -17,6 +17,10 @@ from shared import warm_start
 from shared.engine_envs import LOOPBACK_ONLY
 from shared.releases import stored_files
 
+from yeto.learner.options import parse
+from yeto.rl._ledger import samples_adaptively
+from yeto.rl.algorithms import load_spec
+
 
 class Plan(NamedTuple):
     rows: int
@@ -132,7 +136,24 @@ def test_the_rl_quick_start_keeps_its_rate_or_warns(
     report = dry_run(inputs, f"{RL_QUICK_START} --recipe-version {version}")
     assert plan_of(report) == Plan(48, 16, rate, "weights")
     assert flag(report, "warmup-steps") == warmup
+    assert report["check"]["rl"]["max_policy_age"] == {2: 0, 3: 0, 4: 2}[version]
     assert any("too short to learn" in text for text in report["warnings"]) == (warmup is not None)
+
+
+@pytest.mark.parametrize(
+    ("version", "age", "limit_reward", "is_adaptive"),
+    [(2, 0, 0.0, False), (3, 0, 0.0, False), (4, 2, None, True)],
+)
+def test_rl_keeps_its_policy_age_limit_reward_and_prompt_sampling(
+    version: int, age: int, limit_reward: float | None, is_adaptive: bool
+) -> None:
+    line = f"--training-mode rl --model m --data d --check --recipe-version {version}"
+    options = parse(line.split())
+    spec = load_spec(options)
+    assert options.rl_max_policy_age == age
+    assert spec.uses_importance_weights == (age > 0)
+    assert options.rl_limit_reward == limit_reward
+    assert samples_adaptively(options, spec) == is_adaptive
 
 
 def test_a_new_run_gives_each_device_of_unequal_islands_a_micro_batch(inputs: Path) -> None:

@@ -67,7 +67,8 @@ def check_shared_prompts_in_bf16():
     """Triton's kernels do nothing here, so this also shows that a failed Liger is taken back."""
     from transformers import AutoModelForCausalLM
 
-    trainer, samples = start_trainer("--tuning=full"), make_samples(2, 8, 40, 6)
+    trainer = start_trainer("--tuning=full", "--rl-max-policy-age=0")  # No importance weights.
+    samples = make_samples(2, 8, 40, 6)
     assert not trainer._task.fused_kernels
     with counted() as counts:
         scores = trainer.forward_backward(samples)

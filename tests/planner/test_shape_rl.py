@@ -59,6 +59,36 @@ def test_more_budget_gives_more_rounds_and_traffic_is_inside_it(model):
     assert speeds == sorted(set(speeds))
 
 
+def test_carrying_responses_over_helps_unless_the_kv_cache_is_full(model):
+    def gain(*flags):
+        job = ("--gpu=aws:8xh100", "--rollout-num-gpus-per-engine=1", *flags)
+        default = plan(model, *job)["rl"]
+        assert (default["placement"], default["max_policy_age"]) == ("colocated", 2)
+        seconds = sum(default["seconds_per_round"].values())
+        assert default["rounds_per_h"] == pytest.approx(3600 / seconds)
+        waiting = plan(model, *job, "--rl-max-policy-age=0")["rl"]
+        return default["rounds_per_h"] / waiting["rounds_per_h"]
+
+    assert gain(LONG[0]) > 1.5
+    assert gain(*LONG, "--rollout-memory-fraction=0.3") < 1.1
+    # Long prompts are prefilled again, and short responses have no tail to hide.
+    assert gain("--rollout-max-prompt-len=8192", "--rollout-max-response-len=8") < 1
+
+
+@pytest.mark.parametrize("flag", ["--rl-sync-mode=strict", "--deterministic", "--recipe-version=3"])
+def test_no_partition_is_advised_only_for_its_higher_default_age(model, flag):
+    job = ("--gpu=aws:8xh100", LONG[0], flag)
+    assert plan(model, *job)["rl"]["max_policy_age"] == 0
+    assert "--rl-rollout-gpus" not in shape(RL, "--model", model, *job).stdout
+    assert plan(model, *job, "--rl-rollout-gpus=4")["rl"]["max_policy_age"] == 2
+
+
+def test_a_found_fleet_is_launched_at_the_age_that_it_was_compared_at(model):
+    found = plan(model, "--budget=300", "--clouds=lambda", "--deterministic", STORE, *LONG)
+    assert (found["rl"]["placement"], found["rl"]["max_policy_age"]) == ("decoupled", 0)
+    assert re.search("--rl-max-policy-age.0", " ".join(found["launch_argv"]))
+
+
 def test_the_search_finds_the_best_split_of_a_machine(model):
     only = ("--clouds=lambda", "--gpus=h100", "--budget=60", "--rollout-num-gpus-per-engine=1")
     found = plan(model, *only, *LONG)
@@ -269,7 +299,7 @@ def test_two_gpu_islands_are_planned_with_the_command_line_of_miles(project):
     assert [island["engines"]["count"] for island in estimate["islands"]] == [8, 8]
     assert estimate["traffic"]["syncer_usd_h"] > 0 and estimate["cost_total"] > 0
     assert found["rl"]["summary"][0].startswith("plan       2 islands train")
-    assert "placement  colocated" in found["rl"]["summary"]
+    assert "placement  colocated, policy age 2" in found["rl"]["summary"]
     assert any("a launch could not rent on aws" in note for note in found["warnings"])
 
 

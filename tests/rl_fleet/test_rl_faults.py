@@ -90,7 +90,8 @@ def test_a_run_outlives_the_death_of_each_of_its_processes(rl):  # noqa: F811
 @WITH_TORCH
 def test_a_stopped_run_resumes_with_the_same_weights_as_a_whole_one(rl):  # noqa: F811
     rl.lab.use_torch()
-    run = rl.tiny("parts", ENDLESS, "--lr", "1e-3")
+    flags = ("--lr", "1e-3", "--rl-max-policy-age", "0")
+    run = rl.tiny("parts", ENDLESS, *flags)
     advance(run)
     total = stop(run) + 3
     done = rl.lab("launch", "--resume-run", "parts", "--total-steps", str(total))
@@ -99,7 +100,7 @@ def test_a_stopped_run_resumes_with_the_same_weights_as_a_whole_one(rl):  # noqa
     run.expect_end("SUCCEEDED")
     assert [line["step"] for line in run.rounds()] == list(range(1, total + 1))
     assert run.ledger()["trained"] == 4 * total
-    whole = rl.tiny("whole", total, "--lr", "1e-3")
+    whole = rl.tiny("whole", total, *flags)
     whole.expect_end("SUCCEEDED")
     torch.testing.assert_close(weights(run), weights(whole), atol=1e-4, rtol=0)
 
@@ -222,5 +223,6 @@ def test_two_ranks_train_and_resume_after_a_kill(rl):  # noqa: F811
     advance(run)
     rounds = stop(run)
     assert run.ledger()["trained"] == 4 * rounds
-    assert max(line["rl"]["mismatch"] for line in run.rounds()) < 1e-4
+    gaps = [line["rl"]["mismatch"] for line in run.rounds()]
+    assert max(gap for gap in gaps[1:] if gap is not None) < 1e-4
     assert rl.lab("verify", str(run.output)).returncode == 0

@@ -36,7 +36,7 @@ def checked(llama_folder, tmp_path, monkeypatch):
 
 def test_defaults_follow_from_mode_and_placement():
     plain = options_of(*RL, "--rollout-max-prompt-len=20")
-    assert (plain.rl_placement, plain.rl_max_policy_age) == ("colocated", 0)
+    assert (plain.rl_placement, plain.rl_max_policy_age) == ("colocated", 2)
     assert (plain.inner_lr, plain.schedule, plain.warmup) == (1e-5, "constant", 0)
     assert (plain.seq_len, plain.overlong) == (532, "error")
     for flag, name in (("gpus=1", "partitioned"), ("fleet=local:1xcpu", "decoupled")):
@@ -142,6 +142,31 @@ def test_a_run_without_a_reward_is_refused(checked):
 
 
 def test_the_report_warns_of_a_rounded_adapter(checked):
-    found = checked("--reward-function=math", "--dora", "--dtype=bf16")
+    found = checked("--reward-function=math", "--dora", "--dtype=bf16", "--rl-max-policy-age=0")
     assert "merged into 16-bit weights" in "".join(found["warnings"])
     assert "importance_sampling=on" in "".join(found["rl"]["plan"])
+
+
+@pytest.mark.parametrize(
+    ("flags", "age", "correction"),
+    [
+        ("", 2, "on"),
+        ("--tuning=full", 2, "on"),
+        ("--rl-algorithm=ppo", 2, "on"),
+        ("--rl-algorithm-spec=clip.toml", 2, "on"),
+        ("--rl-algorithm-spec=off.toml", 0, "off"),
+        ("--rl-algorithm-spec=off.toml --rl-max-policy-age=2", 2, "off"),
+        ("--rl-algorithm-spec=off.toml --rl-rollout-fleet=local:1xcpu", 2, "off"),
+        ("--rl-sync-mode=strict", 0, "off"),
+        ("--deterministic", 0, "off"),
+        ("--recipe-version=3", 0, "off"),
+        ("--recipe-version=4", 2, "on"),
+    ],
+)
+def test_the_automatic_policy_age(checked, tmp_path, flags, age, correction):
+    (tmp_path / "clip.toml").write_text("clip_high = 0.28")
+    (tmp_path / "off.toml").write_text('importance_sampling = "off"')
+    found = checked("--reward-function=regex:1", *flags.split())["rl"]
+    plan = "".join(found["plan"])
+    assert found["max_policy_age"] == age and f"policy age {age}" in plan
+    assert f"importance_sampling={correction}" in plan

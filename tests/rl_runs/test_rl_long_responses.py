@@ -23,15 +23,16 @@ def train(lab, name, *flags):  # noqa: F811
     return run
 
 
-def test_the_delivered_policy_is_right_more_often(lab):  # noqa: F811
+@pytest.mark.parametrize("tools", [False, True], ids=["text", "tools"])
+def test_the_delivered_policy_is_right_more_often(lab, tools):  # noqa: F811
     lab.use_torch()
     task = runpy.run_path(str(TASK / "task.py"))
-    task["make"](lab.folder, tools=True)
+    task["make"](lab.folder, tools=tools)
+    environment = [f"--rl-env={TASK}/grading.py:Calculator"] if tools else []
     taught = train(lab, "sft", "--model=./untrained", "--data=sft.jsonl").output
     run = train(
         lab, "rl", f"--model={taught}", "--data=prompts.jsonl", "--val-data=heldout.jsonl",
-        f"--reward-function={TASK}/grading.py:correct",
-        f"--rl-env={TASK}/grading.py:Calculator",
+        f"--reward-function={TASK}/grading.py:correct", *environment,
     )  # fmt: skip
     before, after = task["scores"](lab.folder, taught, [run.output])
     print(f"held-out accuracy: {before:.3f} -> {after:.3f}")

@@ -83,8 +83,8 @@ def test_truncated_importance_sampling():
 
 
 def test_importance_sampling_is_on_when_samples_may_be_stale():
-    assert not spec_of().uses_importance_weights
-    for flags in (["--rl-rollout-fleet", "local:1xcpu"], ["--rl-max-policy-age", 1]):
+    assert not spec_of("--rl-max-policy-age", 0).uses_importance_weights
+    for flags in ([], ["--rl-rollout-fleet", "local:1xcpu"], ["--rl-max-policy-age", 1]):
         assert spec_of(*flags).uses_importance_weights
         assert spec_of(*flags).sha256 == spec_of().sha256
 

@@ -13,6 +13,7 @@ def test_the_kl_starts_at_zero_and_a_resumed_run_keeps_the_reference(numpy_rl): 
     parent = numpy_rl.tiny("parent", 3, "--lr", "0.03")
     parent.expect_end("SUCCEEDED")
     flags = ("--rl-algorithm=rloo", "--rl-kl-coef=0.01", "--rl-cut-every=1", "--snapshot-keep=4")
+    flags += ("--rl-max-policy-age=0",)  # The resumed run must generate the same samples.
     branch = numpy_rl.tiny("branch", 4, *flags, "--branch-from", parent.output)
     branch.expect_end("SUCCEEDED")
     kl = [line["rl"]["kl"] for line in branch.rounds()]

@@ -43,7 +43,8 @@ def test_the_rows_are_trained_and_released(tmp_path, branch, tied):
 
 
 def test_on_gpus_the_native_backend_trains_and_merges(llama_folder, branch, monkeypatch):
-    options, warnings = rl_options(llama_folder, *branch, "--device=cuda"), []
+    options = rl_options(llama_folder, *branch, "--device=cuda", "--rl-max-policy-age=0")
+    warnings = []
     backend = choose_backend(options)
     assert (backend.name, backend.island_backend) == ("native", "torch")
     assert "rows of the LM head" in backend.reason

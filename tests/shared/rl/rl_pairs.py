@@ -162,7 +162,7 @@ def expect_learning(run, deltas):
 def colocated(rl, backend, engine, *flags, **how):
     flags += ("--rl-eval-every", "4", "--rl-eval-samples", "2")
     run = train(rl, "turns", backend, engine, *flags, **how)
-    assert {line["rl"]["policy_lag_max"] for line in run.rounds()} == {0}
+    assert 1 <= max(line["rl"]["policy_lag_max"] for line in run.rounds()) <= 2
     evaluations = [(one["when"], one["version"], one["k"]) for one in run.events("rl_eval")]
     assert evaluations == [("before", 0, 2), ("during", 4, 2), ("after", ROUNDS, 2)]
     assert None not in [line["rl"]["mismatch"] for line in run.rounds()]
