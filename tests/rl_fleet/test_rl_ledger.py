@@ -139,11 +139,20 @@ def test_trivial_prompts_are_drawn_rarely_and_a_collapse_on_them_still_shows():
     assert run.rewards(40)[-5:] == [0.25] * 5
 
 
+@pytest.mark.parametrize(
+    ("flag", "smallest"),
+    [("--rl-algorithm=grpo", 2), ("--rl-algorithm=dapo", 4), ("--rl-stale-groups=drop", 4)],
+)
+def test_at_least_half_of_a_round_is_drawn(flag, smallest):
+    run = Run(lambda position: answers(1, 1) if position % 4 else answers(0, 1), flag)
+    assert min(len(run.round().groups) for _ in range(30)) == smallest
+
+
 def test_a_prompt_returns_when_its_rewards_differ_again():
     run = Run(half_trivial)
     run.rewards(8)
     run.policy = lambda position: answers(0, *[1] * 7)
-    run.rewards(120)
+    run.rewards(200)
     assert fmean(position % 2 == 0 for position in run.generated[-64:]) > 0.35
 
 

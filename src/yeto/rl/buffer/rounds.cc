@@ -66,13 +66,10 @@ void Rounds::receive_invalid(const Origin& origin) {
 void Rounds::settle() {
   for (bool changed = true; changed;) {
     for (; open_.size() < window(); next_position_ += rules_.seats) {
-      if (undrawn_.contains(next_position_)) {
-        close(next_position_);
-      } else {
-        open_.insert(next_position_);
-      }
+      open_.insert(next_position_);
     }
     const std::size_t open_before = open_.size();
+    replace_undrawn_positions();
     for (const std::uint64_t position : lowest_open(window())) {
       judge(position);
     }
@@ -80,10 +77,30 @@ void Rounds::settle() {
   }
 }
 
+// An undrawn position keeps its place in a round, as its group without variance would have. The
+// round then learns the same from fewer tokens. At least half of a round is drawn.
+void Rounds::replace_undrawn_positions() {
+  const bool keeps_places = rules_.retry_stale && !rules_.replace_without_variance;
+  const std::size_t undrawn_max = keeps_places ? rules_.groups_per_round / 2 : 0;
+  std::size_t rank = 0;
+  std::size_t undrawn_in_round = 0;
+  for (const std::uint64_t position : lowest_open(window())) {
+    if (undrawn_.contains(position) && ++undrawn_in_round > undrawn_max) {
+      close(position);
+    } else if (++rank % rules_.groups_per_round == 0) {
+      undrawn_in_round = 0;
+    }
+  }
+}
+
 // Afterwards the position is closed, has no group, or its first group is good and not too old.
 void Rounds::judge(std::uint64_t position) {
   while (waiting_.contains(position)) {
     Waiting& waiting = waiting_.lower_bound(position)->second;
+    if (undrawn_.contains(position) || is_rejected(waiting.group)) {
+      discard_duplicate(position);
+      continue;
+    }
     Fate fate = waiting.rejection;
     // A run that ended for lack of variance gets another chance when it is resumed.
     if (fate == &Ledger::filtered && !waiting.origin.predates_start) {
@@ -129,18 +146,24 @@ bool Rounds::discard_groups_from_the_future() {
 std::optional<Round> Rounds::take() {
   settle();
   std::vector<std::uint64_t> positions = ready(candidates());
-  if (positions.size() < rules_.groups_per_round) {
+  std::vector<std::uint64_t> undrawn = lowest_open(candidates());
+  std::erase_if(undrawn, [&](std::uint64_t position) { return !undrawn_.contains(position); });
+  const std::size_t size = rules_.groups_per_round - undrawn.size();
+  if (positions.size() < size) {
     return std::nullopt;
   }
   // Where there is a choice, the groups that would become stale first are trained first.
   std::ranges::sort(positions, {}, [&](std::uint64_t position) {
     return std::pair(waiting_.lower_bound(position)->second.version_oldest, position);
   });
-  positions.resize(rules_.groups_per_round);
+  positions.resize(size);
   std::ranges::sort(positions);
   Round round;
   for (const std::uint64_t position : positions) {
     round.trained.push_back(retire(decide_first_group(position, &Ledger::trained)));
+    close(position);
+  }
+  for (const std::uint64_t position : undrawn) {
     close(position);
   }
   ++version_;
@@ -157,7 +180,7 @@ std::vector<Slot> Rounds::missing() const {
   std::vector<Slot> slots;
   const std::vector<std::uint64_t> positions = lowest_open(window());
   for (std::size_t rank = 0; rank < positions.size(); ++rank) {
-    if (!waiting_.contains(positions[rank])) {
+    if (!waiting_.contains(positions[rank]) && !undrawn_.contains(positions[rank])) {
       // A position's rank only falls, so it is trained at this version or earlier.
       const auto due = static_cast<std::uint32_t>(version_ + rank / rules_.groups_per_round);
       slots.push_back({positions[rank], 0, due - std::min(due, rules_.max_policy_age)});
@@ -238,10 +261,21 @@ Group Rounds::retire(Waiting decided) {
   return std::move(decided.group);
 }
 
+// A restarted worker may upload a group again.
+bool Rounds::is_rejected(const Group& group) const {
+  const auto [begin, end] = rejected_.equal_range(group.position);
+  return std::any_of(begin, end, [&](const auto& entry) { return entry.second.group == group; });
+}
+
+// Its episodes are copies or continuations of those that are counted.
+void Rounds::discard_duplicate(std::uint64_t position) {
+  on_fate_(decide_first_group(position, &Ledger::duplicate).origin);
+}
+
 void Rounds::close(std::uint64_t position) {
   open_.erase(position);
   while (waiting_.contains(position)) {
-    retire(decide_first_group(position, &Ledger::duplicate));
+    discard_duplicate(position);
   }
 }
 

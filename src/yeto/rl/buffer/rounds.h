@@ -63,7 +63,7 @@ class Rounds {
   void settle();
   // The next round, if it is complete. The version then rises by one.
   std::optional<Round> take();
-  // These positions, from `next_position` on, are passed over. It replaces the earlier ones.
+  // Nothing is generated for these positions. For open ones, the set must not change.
   void set_undrawn(std::set<std::uint64_t> positions) { undrawn_ = std::move(positions); }
   // The lowest position that has not been in the window.
   std::uint64_t next_position() const { return next_position_; }
@@ -78,7 +78,7 @@ class Rounds {
   // Rounds taken so far.
   std::uint32_t version() const { return version_; }
   const Ledger& ledger() const { return ledger_; }
-  // Of all received groups.
+  // Of all received groups but the duplicates.
   Outcomes episodes() const;
   // Groups without variance since the last one that was trained or had variance; their mean reward.
   std::uint64_t filtered_in_a_row() const { return filtered_in_a_row_; }
@@ -102,10 +102,13 @@ class Rounds {
   std::vector<std::uint64_t> lowest_open(std::size_t count) const;
   const Waiting* first_group(std::uint64_t position) const;
   std::vector<std::uint64_t> ready(std::size_t among) const;
+  void replace_undrawn_positions();
   void judge(std::uint64_t position);
   bool discard_groups_from_the_future();
   Waiting decide_first_group(std::uint64_t position, Fate fate);
   Group retire(Waiting decided);
+  bool is_rejected(const Group& group) const;
+  void discard_duplicate(std::uint64_t position);
   void close(std::uint64_t position);
 
   const RoundRules rules_;

@@ -520,19 +520,22 @@ class World {
     store_.finish_writes();
     const Ledger& ledger = outcome_.ledger = trainer_->reader->rounds().ledger();
     check(ledger.balances(), "the ledger does not balance");
-    check(trainer_->reader->rounds().episodes().finished == ledger.received - ledger.invalid,
+    check(trainer_->reader->rounds().episodes().finished ==
+              ledger.received - ledger.invalid - ledger.duplicate,
           "the one finished episode of each group was not counted once");
     // A restart that changes the rounds may leave groups that no round needs any more.
     const bool same_rounds = rules_.retry_stale && !plan_.rewards_vary;
     check(ledger.waiting == 0 || (!same_rounds && trainers_started_ > 1) || cuts_were_lost_,
           "groups are left waiting");
     check(ledger.waiting > 0 || store_.objects(kSegmentsFolder).empty(), "segments are left over");
-    const std::uint64_t never_needed = decode_cut(trainer_->reader->state(), "")->next_position;
+    const Cut last = *decode_cut(trainer_->reader->state(), "");
     for (const Group& group : finished_) {
       const std::int32_t id = id_of(group);
       const bool excused = destroyed_.contains(id) || (cuts_were_lost_ && deleted_.contains(id)) ||
                            (orphans_.contains(id) && !stored_.contains(id));
-      const bool waits = ledger.waiting > 0 && group.position >= never_needed;
+      const bool is_unused = group.position >= last.next_position ||
+                             std::ranges::count(last.open_positions, group.position) > 0;
+      const bool waits = ledger.waiting > 0 && is_unused;
       check(trainer_->history.with_fate.contains(id) || waits || excused, "a group was lost");
     }
     check_kept_segments();
