@@ -19,7 +19,7 @@ from shared.rl.reward_workers import SUM, Run
 from shared.rl.rl_prompt_fixtures import open_prompts, rl_options, write_jsonl
 
 from yeto.errors import YetoError
-from yeto.rl.rewards import check_rewards, open_rewards, replay
+from yeto.rl.rewards import _check_filter_metric, check_rewards, open_rewards, replay
 from yeto.rl.rewards.reasoning import final_answer, with_tags
 from yeto.rl.samples import Group
 
@@ -420,6 +420,20 @@ def test_an_episode_at_a_limit_is_scored_and_a_failed_one_is_dropped():
     for flags, reward in ((["--rl-env=a:B"], 0), ([], 1)):
         run = Run(names=["regex:9"], flags=[*flags, "--rl-limit-reward=-1"])
         assert run.rewards(episodes[1]) == [reward]
+
+
+def test_a_function_that_cannot_read_cut_off_responses_does_not_hide_them():
+    run = Run("def f(sample): return int(sample.response)", flags=["--rl-limit-reward=-1"])
+    cut_off = run.episode("hmm", finish="length")
+    assert run.rewards(run.episode("1"), cut_off) == [1, -1]
+    assert run.rewards(run.episode("no"), cut_off) == [None, None]
+
+
+def test_a_filter_metric_must_name_a_function():
+    options = Run(names=["regex:9"], flags=["--rl-filter-metric=math"]).options
+    _check_filter_metric(options, ["math"])
+    with pytest.raises(YetoError, match="names no reward function"):
+        _check_filter_metric(options, ["regex"])
 
 
 def test_functions_may_take_environments_or_only_keywords():

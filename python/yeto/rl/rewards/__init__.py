@@ -79,7 +79,9 @@ class Rewards:
         samples = [_sample(prompt, text, one, self._chat) for one in episodes if not one.error]
         has_trained = any(sample.policy_version for sample in samples)
         calls = [guard.run(samples, has_trained) for guard in self._guards]
-        by_function = [iter(scores) for scores in await asyncio.gather(*calls)]
+        by_function = [
+            iter(_excusing_cut_off(scores, samples)) for scores in await asyncio.gather(*calls)
+        ]
         return [
             replace(episode, reward=None)
             if episode.error
@@ -267,6 +269,16 @@ def replay(options: Options, prompts: Prompts, group: Group) -> list[Episode]:
             return await rewards.score(prompts.at(group.position), episodes)
 
     return asyncio.run(score())
+
+
+def _excusing_cut_off(scores: list[Score], samples: Sequence[Sample]) -> list[Score]:
+    """A function that fails only on the cut-off responses of a group does not apply to them. To
+    drop them would hide that the policy does not finish."""
+    pairs = zip(scores, samples, strict=True)
+    finished = [score for score, sample in pairs if sample.finish == "stop"]
+    if not finished or any(score.error for score in finished):
+        return scores
+    return [Score() if score.error else score for score in scores]
 
 
 def _weights(options: Options) -> list[float]:
