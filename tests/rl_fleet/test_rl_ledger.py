@@ -156,6 +156,17 @@ def test_a_prompt_returns_when_its_rewards_differ_again():
     assert fmean(position % 2 == 0 for position in run.generated[-64:]) > 0.35
 
 
+def test_a_format_reward_alone_solves_no_prompt():
+    run = Run(lambda position: answers(0.1, 0.1) if position % 2 else answers(0, 0.1))
+    assert not any(run.round().statistics.undrawn_prompts for _ in range(20))
+
+
+def test_undrawn_prompts_still_pass():
+    run = Run(lambda position: answers(0, 0.5) if position % 2 else answers(1, 1))
+    passes = [run.round().statistics.functions["environment"]["pass_at_k"] for _ in range(20)]
+    assert passes == [0.5] * 20
+
+
 def test_unsolved_prompts_get_more_tries_than_solved_ones():
     kinds = [answers(0, 0), answers(1, 1), answers(0, 1), answers(0, 1)]
     run = Run(lambda position: kinds[position % 4])

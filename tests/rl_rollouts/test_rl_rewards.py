@@ -428,6 +428,14 @@ def test_a_function_that_cannot_read_cut_off_responses_does_not_hide_them():
     assert run.rewards(run.episode("1"), cut_off) == [1, -1]
     assert run.rewards(run.episode("no"), cut_off) == [None, None]
 
+    async def in_two_groups():
+        options = replace(run.options, reward_function=(*run.options.reward_function, "regex:x"))
+        async with open_rewards(options, None) as rewards:
+            await rewards.score(run.prompts.at(0), [run.episode("1")])
+            return await rewards.score(run.prompts.at(0), [cut_off])
+
+    assert asyncio.run(in_two_groups())[0].reward == -1
+
 
 def test_a_filter_metric_must_name_a_function():
     options = Run(names=["regex:9"], flags=["--rl-filter-metric=math"]).options

@@ -107,11 +107,10 @@ def example(**metadata):
     return GroupProgress([EpisodeProgress(Journal([call]), one) for one in (finished, None)])
 
 
-def test_an_agents_result_is_saved_unless_it_holds_a_secret(monkeypatch):
-    monkeypatch.setenv("JUDGE_API_KEY", "not-for-the-store")
-    group = example(steps=3)
+def test_an_agents_result_is_saved_unless_it_may_hold_a_secret():
+    group = example(steps=3, answer="a")
     assert GroupProgress.decode(group.encode()).episodes[0].finished == group.episodes[0].finished
-    content = example(header="Bearer not-for-the-store").encode()
+    content = example(databases=[{"password": "not-for-the-store"}]).encode()
     assert b"not-for" not in gzip.decompress(content)
     assert GroupProgress.decode(content).tokens == 2
 

@@ -18,9 +18,20 @@ def save(folder, rounds):
 
 @pytest.mark.parametrize(("last", "kept"), [(0.45, 10), (0.1, 5)], ids=["noise", "collapse"])
 def test_a_higher_mean_wins_unless_its_last_round_collapsed(tmp_path, last, kept):
-    options = SimpleNamespace(tuning="lora", out_dir=tmp_path)
+    options = SimpleNamespace(tuning="lora", out_dir=tmp_path, rl_max_policy_age=0)
     best = BestPolicy(options, Ranks(), False, lambda folder: save(folder, 5))
     best.before_update(5, [0.5] * 5, leads=True)
     best.finish(save(tmp_path / "final", 10), None, [0.5] * 5 + [0.6, 0.8, 0.6, 0.8, last])
+    manifest = json.loads((tmp_path / "best/adapter/yeto_manifest.json").read_text())
+    assert manifest["rl"]["rounds"] == kept
+
+
+@pytest.mark.parametrize(("own_reward", "kept"), [(0.8, 10), (0.0, 5)])
+def test_a_version_is_kept_only_after_its_own_samples(tmp_path, own_reward, kept):
+    options = SimpleNamespace(tuning="lora", out_dir=tmp_path, rl_max_policy_age=2)
+    best = BestPolicy(options, Ranks(), False, lambda folder: save(folder, int(folder.name)))
+    rewards = [0.5] * 6 + [0.8] * 6 + [own_reward]
+    for version in range(len(rewards)):
+        best.before_update(version, rewards[: version + 1], leads=True)
     manifest = json.loads((tmp_path / "best/adapter/yeto_manifest.json").read_text())
     assert manifest["rl"]["rounds"] == kept

@@ -114,9 +114,11 @@ class Options(_Values):
         return recipe_has(self.recipe_version, behavior)
 
     def with_recipe_version(self, version: int) -> "Options":
-        """These options under the rules of `version`, with its default for --grad-accum."""
+        """These options under the rules of `version`, with its defaults."""
         if not recipe_has(version, "StepSizeFromData") and self.grad_accum is None:
             return replace(self, grad_accum=4).with_recipe_version(version)
+        if not recipe_has(version, "RlLowestLimitReward") and self.rl_limit_reward is None:
+            return replace(self, rl_limit_reward=0.0).with_recipe_version(version)
         if version == self.recipe_version:
             return self
         return replace(self, recipe=self.recipe | {"recipe_version": str(version)})
@@ -273,8 +275,6 @@ def _resolve_rl_auto(values: dict[str, Any]) -> None:
     is_old = not recipe_has(version, "RlLowRate")
     if values["inner_lr"] is None and values["tuning"] == "lora" and is_old:
         values["inner_lr"] = 3e-4
-    if values["rl_limit_reward"] is None and not recipe_has(version, "RlLowestLimitReward"):
-        values["rl_limit_reward"] = 0.0
     if values["rl_max_policy_age"] is None:
         values["rl_max_policy_age"] = _automatic_age(values, has_importance_sampling=True)
     if values["epochs"] == "auto" or (values["epochs"] is None and values["rl_rounds"] is None):

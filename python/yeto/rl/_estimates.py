@@ -40,7 +40,9 @@ def reward_of(episode: Episode) -> float | None:
 class Estimate:
     """Of the mean of `measure`. Its figures are None if there are too few values."""
 
-    def __init__(self, groups: Groups, measure: Measure) -> None:
+    def __init__(
+        self, groups: Groups, measure: Measure, of_group: Callable[[list[float]], float] = fmean
+    ) -> None:
         self._means: list[float] = []  # One per prompt.
         self._sizes: list[int] = []
         self._values: list[float] = []
@@ -48,12 +50,12 @@ class Estimate:
             values = measured(group, measure)
             self._values += values
             if isinstance(group, RareGroup) and (earlier := measured(group.earlier, measure)):
-                change = fmean(values) - fmean(earlier) if values else 0.0
-                self._means.append(fmean(earlier) + change / group.probability)
+                change = of_group(values) - of_group(earlier) if values else 0.0
+                self._means.append(of_group(earlier) + change / group.probability)
                 self._sizes.append(len(earlier))
                 self._values += earlier
             elif values:
-                self._means.append(fmean(values))
+                self._means.append(of_group(values))
                 self._sizes.append(len(values))
 
     def over_prompts(self) -> float | None:

@@ -6,9 +6,8 @@ the long ones a second draw, and so favour short responses."""
 
 import gzip
 import json
-import os
-import re
 import zlib
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -20,8 +19,6 @@ from yeto.rl.ports import Agent, Sampling
 from yeto.rl.samples import Episode, Prompt, Sample, VersionSpan, plain_value
 
 _SCHEMA = "yeto.rl.unfinished/1"
-_SECRET_NAME = re.compile("KEY|TOKEN|SECRET|PASSWORD|CREDENTIAL", re.IGNORECASE)
-_SECRET_CHARACTERS_MIN = 8
 
 
 @dataclass
@@ -30,7 +27,9 @@ class EpisodeProgress:
     finished: Episode | None = None  # Not yet scored.
     lost_attempts: int = 0
 
-    async def play(self, agent: Agent, prompt: Prompt, sampling: Sampling) -> Episode:
+    async def play(
+        self, agent: Agent, prompt: Prompt, sampling: Sampling, needs_metadata: bool = True
+    ) -> Episode:
         """Continues the last attempt. That counts as lost unless all its tokens are used again."""
         earlier = _calls(self)
         journal = Journal(earlier)
@@ -42,7 +41,7 @@ class EpisodeProgress:
         if is_repeat and not (earlier and journal.repeated_all):
             self.lost_attempts += 1
         if not episode.error:
-            self.finished = episode
+            self.finished = episode if needs_metadata else replace(episode, metadata={})
         return episode
 
 
@@ -106,20 +105,24 @@ def _calls(progress: EpisodeProgress) -> list[Call]:
     return progress.journal.calls() if progress.journal else []
 
 
-def _has_secret(episode: Episode) -> bool:
-    """Whether the agent's result, such as the attributes of an environment, holds a secret of
-    this process. Only the calls of such an episode are saved."""
-    text = json.dumps([episode.metadata, episode.messages], default=plain_value)
-    return any(
-        json.dumps(value)[1:-1] in text
-        for name, value in os.environ.items()
-        if _SECRET_NAME.search(name) and len(value) >= _SECRET_CHARACTERS_MIN
-    )
+def _texts(value: Any) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, Mapping | list | tuple):
+        for part in value.values() if isinstance(value, Mapping) else value:
+            yield from _texts(part)
+
+
+def _may_hold_secret(episode: Episode) -> bool:
+    """Whether the agent's result, such as the attributes of an environment, has text that is not
+    in the conversation. Only the calls of such an episode are saved."""
+    conversation = "\n".join(_texts(episode.messages))
+    return any(text not in conversation for text in _texts(episode.metadata))
 
 
 def _describe(progress: EpisodeProgress) -> dict[str, Any]:
     described: dict[str, Any] = {"lost_attempts": progress.lost_attempts}
-    if progress.finished and not _has_secret(progress.finished):
+    if progress.finished and not _may_hold_secret(progress.finished):
         samples = [
             [sample.ids, sample.loss_mask, sample.logprobs, sample.versions]
             for sample in progress.finished.samples

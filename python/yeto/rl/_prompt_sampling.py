@@ -5,6 +5,7 @@ passed over."""
 
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import lru_cache
 from itertools import chain
 from statistics import fmean
 from typing import Any, NamedTuple
@@ -28,7 +29,7 @@ class _Streak(NamedTuple):
 
     length: int
     probability: float
-    solved_with: float | None  # The score, if the prompt counts as solved.
+    is_solved: bool
     last_group: Sequence[tuple[str, float | None, Mapping[str, float]]]  # Without tokens.
 
     def episodes(self) -> list[Episode]:
@@ -38,9 +39,10 @@ class _Streak(NamedTuple):
 class PromptSampler:
     def __init__(self, row_at: Callable[[int], int], seed: int, saved: Mapping[str, Any]) -> None:
         """`row_at` gives the data row of a position. `saved` is an earlier `state()`, or empty."""
-        self._row_at = row_at
+        self._row_at = lru_cache(1 << 16)(row_at)  # It may read images.
         self._seed = seed
         self._relapses: int = saved.get("relapses", 0)
+        self._full_score: float = saved.get("full_score", 1.0)
         self._streaks = {row: _Streak(*streak) for row, streak in saved.get("streaks", ())}
         # The positions that chance decides and no round has counted, with their streak back then.
         self._rare = {position: _Streak(*streak) for position, streak in saved.get("rare", ())}
@@ -50,17 +52,20 @@ class PromptSampler:
             "streaks": list(self._streaks.items()),
             "rare": list(self._rare.items()),
             "relapses": self._relapses,
+            "full_score": self._full_score,
         }
 
     def observe(self, groups: Sequence[Group], metric: str) -> None:
         """Takes all groups of a round. `metric` is --rl-filter-metric, or empty. A prompt counts as
-        solved if it has the round's highest score, and another response has less."""
+        solved if it has the run's highest score, and that passes as in pass@k."""
         scores = [
             measured(group.episodes, lambda one: one.components.get(metric, one.reward))
             for group in groups
         ]
         lowest = min(chain(*scores))
-        highest = max(chain(*scores))
+        if (highest := max(chain(*scores))) > self._full_score:
+            self._full_score = highest
+            self._streaks = {row: one for row, one in self._streaks.items() if not one.is_solved}
         for group, own in zip(groups, scores, strict=True):
             row = self._row_at(group.position)
             if own:
@@ -68,26 +73,26 @@ class PromptSampler:
             if has_variance(group, metric):
                 self._streaks.pop(row, None)
             elif len(own) == len(group.episodes):
-                is_solved = own[0] == highest > lowest
-                self._extend_streak(row, group, highest if is_solved else None)
+                self._extend_streak(row, group, is_solved=own[0] == self._full_score)
 
     def _watch_for_relapse(self, row: int, score: float, lowest: float) -> None:
         streak = self._streaks.get(row)
-        if streak is None or streak.solved_with is None:
+        if streak is None or not streak.is_solved:
             return
-        has_relapsed = streak.solved_with - score > _RELAPSE_SHARE * (streak.solved_with - lowest)
+        has_relapsed = self._full_score - score > _RELAPSE_SHARE * (self._full_score - lowest)
         self._relapses = self._relapses + 1 if has_relapsed else 0
         if self._relapses == _RELAPSES_MAX:
             self._streaks.clear()
             self._relapses = 0
 
-    def _extend_streak(self, row: int, group: Group, solved_with: float | None) -> None:
-        length = self._streaks[row].length + 1 if row in self._streaks else 1
-        steps = _UNSOLVED if solved_with is None else _SOLVED
+    def _extend_streak(self, row: int, group: Group, is_solved: bool) -> None:
+        before = self._streaks.get(row)
+        length = before.length + 1 if before and before.is_solved == is_solved else 1
+        steps = _SOLVED if is_solved else _UNSOLVED
         probability = min(value for start, value in steps.items() if length >= start)
         results = [(one.finish, one.reward, one.components) for one in group.episodes]
         self._streaks[row] = _Streak(
-            length, probability, solved_with, results if probability < 1 else ()
+            length, probability, is_solved, results if probability < 1 else ()
         )
 
     def plan(self, first: int, stride: int, draws: int) -> None:

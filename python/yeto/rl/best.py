@@ -42,6 +42,9 @@ class BestPolicy:
         self._folder = Path(options.out_dir, "best", self._kind)
         self._candidates = Path(options.out_dir, "candidates")
         self._score = -math.inf
+        # A version's own samples are trained up to so many rounds later.
+        self._lag = min(options.rl_max_policy_age, _SMOOTHED_ROUNDS - 1)
+        self._unconfirmed: tuple[int, float] | None = None  # A candidate's version and score.
         with suppress(OSError, ValueError, KeyError, TypeError):
             self._score = float(
                 parse_json((self._folder / _MANIFEST).read_bytes())["rl"][self._key]
@@ -50,12 +53,20 @@ class BestPolicy:
 
     def before_update(self, version: int, rewards: Sequence[float], leads: bool) -> None:
         """All ranks call it. `rewards` are the rounds' means, up to the one about to be trained."""
-        if self._by_heldout or version == 0 or version % _SMOOTHED_ROUNDS:
+        if self._by_heldout or version == 0:
             return
-        score = fmean(rewards[-_SMOOTHED_ROUNDS:])
-        if self._ranks.share(leads and score > self._score and not self._collapses(rewards)):
-            self._save(self._candidates / str(version))
-            self._settle(version, score)
+        collapses = self._collapses(rewards)
+        if collapses and self._unconfirmed:
+            self._unconfirmed = None
+            self._drop_candidates()
+        if version % _SMOOTHED_ROUNDS == 0:
+            score = fmean(rewards[-_SMOOTHED_ROUNDS:])
+            if self._ranks.share(leads and score > self._score and not collapses):
+                self._save(self._candidates / str(version))
+                self._unconfirmed = version, score
+        if self._unconfirmed and version >= self._unconfirmed[0] + self._lag:
+            self._settle(*self._unconfirmed)
+            self._unconfirmed = None
 
     def after_update(self, version: int, asked: int | None) -> None:
         """All ranks call it. `asked` is the version of an evaluation that no worker has begun."""
@@ -70,6 +81,8 @@ class BestPolicy:
 
     def finish(self, folder: Path, result: Result | None, rewards: Sequence[float]) -> None:
         """Considers the final weights, which are published in `folder`."""
+        if self._unconfirmed and not self._collapses(rewards):
+            self._settle(*self._unconfirmed)
         if self._by_heldout:
             self._keep(folder, result.reward if result else None)
         elif rewards and not self._collapses(rewards):

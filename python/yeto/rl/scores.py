@@ -69,9 +69,14 @@ def score(groups: Groups, function: str | None = None) -> Score:
     """Of the total reward, or of one function on the responses that it applies to."""
     measure = _component(function) if function else reward_of
     values = [known for group in groups if (known := measured(group, measure))]
+
+    def passes(episode: Episode) -> bool | None:
+        value = measure(episode)
+        return None if value is None else value >= 1
+
     return Score(
         reward=Estimate(groups, measure).over_prompts(),
-        pass_at_k=fmean(max(group) >= 1 for group in values) if values else None,
+        pass_at_k=Estimate(groups, passes, max).over_prompts(),
         responses=sum(map(len, values)),
         prompts=len(values),
         failed=sum(one.reward is None for group in groups for one in group),

@@ -392,12 +392,15 @@ class RolloutWorker:
 
     async def _play(self, starts: list[tuple[EpisodeProgress, Prompt, Sampling]]) -> list[Episode]:
         assert self._ports is not None
+        has_functions = bool(self._options.reward_function)  # Only they read metadata.
         with self._activity.job(
             self._options.rl_episode_timeout, clock=self._ports.engine.clock.now
         ):
             async with asyncio.TaskGroup() as tasks:
                 runs = [
-                    tasks.create_task(episode.play(self._ports.agent, prompt, sampling))
+                    tasks.create_task(
+                        episode.play(self._ports.agent, prompt, sampling, has_functions)
+                    )
                     for episode, prompt, sampling in starts
                 ]
         return [run.result() for run in runs]

@@ -58,6 +58,8 @@ class Rewards:
             f"{name}#{index + 1}" if [ENVIRONMENT, *names].count(name) > 1 else name
             for index, name in enumerate(names)
         ]
+        # Whether each function scored all finished responses of the last group that had any.
+        self._scores_finished = [False] * len(names)
         self._guards = [
             OutageGuard(f"the reward {name}", partial(self._scores, index), together=one.takes_list)
             for index, (name, one) in enumerate(zip(self.names, self.functions, strict=True))
@@ -79,9 +81,14 @@ class Rewards:
         samples = [_sample(prompt, text, one, self._chat) for one in episodes if not one.error]
         has_trained = any(sample.policy_version for sample in samples)
         calls = [guard.run(samples, has_trained) for guard in self._guards]
-        by_function = [
-            iter(_excusing_cut_off(scores, samples)) for scores in await asyncio.gather(*calls)
-        ]
+        found = await asyncio.gather(*calls)
+        for index, scores in enumerate(found):
+            finished = [
+                score for score, one in zip(scores, samples, strict=True) if one.finish == "stop"
+            ]
+            if finished:
+                self._scores_finished[index] = not any(score.error for score in finished)
+        by_function = list(map(iter, found))
         return [
             replace(episode, reward=None)
             if episode.error
@@ -113,6 +120,12 @@ class Rewards:
 
     def _total(self, prompt: Prompt, episode: Episode, scores: Sequence[Score]) -> Episode:
         components, errors, terms = dict(episode.components), [], []
+        scores = list(scores)
+        for index, score in enumerate(scores):
+            # To drop what a working function cannot read would hide a policy that never ends.
+            if score.error and episode.is_truncated and self._scores_finished[index]:
+                scores[index] = Score()
+                episode = replace(episode, lacks_final_reward=True)
         lacks_reward = self._multi_turn or all(
             one.value is None and not one.error for one in scores
         )
@@ -269,16 +282,6 @@ def replay(options: Options, prompts: Prompts, group: Group) -> list[Episode]:
             return await rewards.score(prompts.at(group.position), episodes)
 
     return asyncio.run(score())
-
-
-def _excusing_cut_off(scores: list[Score], samples: Sequence[Sample]) -> list[Score]:
-    """A function that fails only on the cut-off responses of a group does not apply to them. To
-    drop them would hide that the policy does not finish."""
-    pairs = zip(scores, samples, strict=True)
-    finished = [score for score, sample in pairs if sample.finish == "stop"]
-    if not finished or any(score.error for score in finished):
-        return scores
-    return [Score() if score.error else score for score in scores]
 
 
 def _weights(options: Options) -> list[float]:
