@@ -80,7 +80,7 @@ SUBJECTS = {
     "rl_frameworks": paths(python="rl/trainers", other="tests/engines"),
     "rl_rollouts": paths(
         python="rl/agents rl/chat rl/cybergym rl/prompts rl/rewards rl/rollout rl/scores rl/user_ "
-        "rl/worker"
+        "rl/worker rl/_user_ rl/_verifiers_name rl/environments"
     ),
     "rl_runs": paths("*/rl_", "rl", "examples/rl"),
     "rl_training": paths(

@@ -40,7 +40,7 @@ APT_TEST: list[Package] = [
     ("openssh-server", "hosts of tests", "sshd"),
     ("rsync", "files for them", "rsync"),
     ("iproute2", "their network", "ip"),
-    ("bubblewrap", "machines of the cloud lab", "bwrap"),
+    ("bubblewrap", "the code reward, and machines of the cloud lab", "bwrap"),
     ("chromium", "browser of the dashboard's tests", "chromium"),
     ("curl", "notices of spot machines", "curl"),
 ]

@@ -137,10 +137,11 @@ class Environment:
         package = self._package
         flag, own = ("--rl-backend", "native") if package.trains else ("--rollout-engine", "hf")
         what = f"{flag} {self.name} has no interpreter for CPUs; its wheel on PyPI needs a GPU"
-        hint = (
-            f"use {flag} {own}, or name an interpreter in which {self.name} runs on CPUs with "
-            f"{package.flag}"
-        )
+        hint = f"use {flag} {own}"
+        if not package.trains:  # Miles and verl have no build for CPUs.
+            hint += (
+                f", or name an interpreter in which {self.name} runs on CPUs with {package.flag}"
+            )
         return YetoError("E_CONFLICT", what, hint=hint)
 
     def _check(self, python: str) -> Installation:

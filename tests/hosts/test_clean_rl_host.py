@@ -1,0 +1,77 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A host that has only Python and sshd trains with the real verifiers and openai."""
+
+import json
+import subprocess
+import sys
+from importlib import metadata
+
+import pytest
+from shared.rl.rl_runs import RlRun, rl  # noqa: F401
+from shared.runs.lab import lab  # noqa: F401
+
+from yeto.node_install import CPU
+from yeto.rl.environments import _baseline
+
+REQUIREMENTS = ["verifiers==0.1.14", "openai"]
+TASK = """
+def load_environment():
+    import verifiers as vf
+    from datasets import Dataset
+
+    def is_odd(completion):
+        return float(len(completion[-1]["content"] or "") % 2)
+
+    rows = Dataset.from_list([{"question": "Hi", "answer": ""}])
+    return vf.SingleTurnEnv(dataset=rows, rubric=vf.Rubric(funcs=[is_odd]))
+
+def judge(sample):
+    import openai
+
+    return 10.0 * ("/box1/.yeto/environments/user-packages/" in openai.__file__)
+"""
+
+
+def download_wheels(folder):
+    """The hosts have no network, so this folder is their index."""
+    ours = [str(need) for need in _baseline.of_yeto(["rl", "object-store"]).needs]
+    ours += [f"{name}=={metadata.version(name)}" for name in ("transformers", "tokenizers")]
+    pip = [sys.executable, "-m", "pip", "wheel", "--quiet", f"--wheel-dir={folder}"]
+    subprocess.run([*pip, *ours, f"torch=={CPU.version}"], check=True)
+    subprocess.run([*pip, *REQUIREMENTS], check=True)
+
+
+@pytest.mark.release(reason="downloads and installs PyTorch and verifiers")
+@pytest.mark.timeout(3600)
+def test_a_clean_host_installs_the_requirements_and_trains(rl, tmp_path):  # noqa: F811
+    download_wheels(tmp_path / "wheels")
+    yeto, index = rl.lab, {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(tmp_path / "wheels")}
+    yeto.env |= index | {"PYTHONPATH": ""}
+    yeto.add_host("box1", PATH=f"{sys.base_prefix}/bin:/usr/bin:/bin", YETO_PYTHON="", **index)
+    (tmp_path / "task.py").write_text(TASK)
+    (tmp_path / "needs.txt").write_text("\n".join(REQUIREMENTS))
+    rows = ({"prompt": [{"role": "user", "content": f"{n}?"}], "example_id": n} for n in range(16))
+    (tmp_path / "tasks.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+
+    def prepare(*flags):
+        command = [
+            yeto.program, "rl-ssh", "prepare", "--name=far", "--hosts=1xcpu@box1", "--output=out",
+            f"--model={yeto.model}", "--data=tasks.jsonl", "--reward-function=task:judge",
+            "--rollout-batch-size=2", "--rollout-max-response-len=6", "--total-steps=2",
+            "--rollout-max-prompt-len=64", *flags,
+        ]  # fmt: skip
+        return subprocess.run(command, env=yeto.env, cwd=tmp_path, capture_output=True, text=True)
+
+    def own_packages():
+        return sorted(tmp_path.glob("box1/.yeto/envs/*/lib/*/site-packages/*.dist-info"))
+
+    done = prepare()  # This machine has openai, and the host does not.
+    assert done.returncode == 1 and "your code imports openai" in done.stdout + done.stderr
+    before = own_packages()
+    done = prepare("--requirements=needs.txt", "--rl-env=task:load_environment")
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert yeto("rl-ssh", "start", "far").returncode == 0
+    run = RlRun(yeto, "far", tmp_path / "out")
+    run.expect_end("SUCCEEDED")
+    assert [10 < line["rl"]["reward"] < 11 for line in run.rounds()] == [True, True]
+    assert own_packages() == before != []
