@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
+from statistics import fmean
 from typing import Any
 
 import psutil
@@ -42,6 +43,7 @@ class Outcome:
     seconds: list[float]  # CPU seconds since the start, at the end of each round.
     lengths: list[float]  # The mean tokens of a response, in each round of each trainer.
     ready: float  # CPU seconds until generation can begin.
+    policy_lag: float = 0.0  # The mean over the rounds.
 
     @property
     def rounds_per_s(self) -> float:
@@ -105,7 +107,8 @@ def train_yeto(
     if state["state"] != "SUCCEEDED" or kill_after:
         raise SystemExit(run(YETO, "logs", "bench", "--tail=40", YETO_HOME=home))
     rounds = [one for island in sorted(islands.iterdir()) for one in reported(island, "rl")]
-    return Outcome(out, seconds, [one["response_len"] for one in rounds], ready)
+    lengths = [one["response_len"] for one in rounds]
+    return Outcome(out, seconds, lengths, ready, fmean(one["policy_lag"] for one in rounds))
 
 
 def train_trl(job: Job, seed: int, out: Path) -> Outcome:

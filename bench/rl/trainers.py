@@ -14,7 +14,11 @@ from bench.figures import Figure
 from bench.rl.arms import EXAMPLES, Job, Outcome, demo_model, run, train_trl, train_yeto
 
 SEEDS = (0, 1, 2)
-ARMS = {"colocated": [], "decoupled": ["--rl-rollout-fleet=local:1xcpu", "--rl-max-policy-age=2"]}
+# At a higher age the first round, which is not timed, would also generate for the next ones.
+ARMS = {
+    "colocated": ["--rl-max-policy-age=0"],
+    "decoupled": ["--rl-rollout-fleet=local:1xcpu", "--rl-max-policy-age=2"],
+}
 
 
 def figures() -> Iterator[str]:
