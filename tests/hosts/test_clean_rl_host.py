@@ -9,6 +9,7 @@ from importlib import metadata
 import pytest
 from shared.rl.rl_runs import RlRun, rl  # noqa: F401
 from shared.runs.lab import lab  # noqa: F401
+from uv import find_uv_bin
 
 from yeto.node_install import CPU
 from yeto.rl.environments import _baseline
@@ -35,10 +36,13 @@ def judge(sample):
 def download_wheels(folder):
     """The hosts have no network, so this folder is their index."""
     ours = [str(need) for need in _baseline.of_yeto(["rl", "object-store"]).needs]
-    ours += [f"{name}=={metadata.version(name)}" for name in ("transformers", "tokenizers")]
+    pins = [f"{name}=={metadata.version(name)}" for name in ("transformers", "tokenizers")]
     pip = [sys.executable, "-m", "pip", "wheel", "--quiet", f"--wheel-dir={folder}"]
-    subprocess.run([*pip, *ours, f"torch=={CPU.version}"], check=True)
-    subprocess.run([*pip, *REQUIREMENTS], check=True)
+    subprocess.run([*pip, *ours, *pins, f"torch=={CPU.version}"], check=True)
+    resolve = [find_uv_bin(), "pip", "compile", "--quiet", "-", f"-o{folder}/all.txt"]
+    resolve.append(f"--python={sys.executable}")
+    subprocess.run(resolve, input="\n".join([*REQUIREMENTS, *pins]), text=True, check=True)
+    subprocess.run([*pip, "--no-deps", f"-r{folder}/all.txt"], check=True)
 
 
 @pytest.mark.release(reason="downloads and installs PyTorch and verifiers")
@@ -46,6 +50,7 @@ def download_wheels(folder):
 def test_a_clean_host_installs_the_requirements_and_trains(rl, tmp_path):  # noqa: F811
     download_wheels(tmp_path / "wheels")
     yeto, index = rl.lab, {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(tmp_path / "wheels")}
+    index["PIP_COMPILE"] = "0"  # It would take most of the time.
     yeto.env |= index | {"PYTHONPATH": ""}
     yeto.add_host("box1", PATH=f"{sys.base_prefix}/bin:/usr/bin:/bin", YETO_PYTHON="", **index)
     (tmp_path / "task.py").write_text(TASK)
