@@ -118,7 +118,8 @@ async def open_player(options: Options, server: ChatServer) -> AsyncIterator[Pla
         is_cut_short = recorder.limit or recorder.abandoned_turn
         if "error" in result and not (is_cut_short and result.get("agent_failed")):
             raise UserError("; ".join(filter(None, [result["error"], result.get("hint")])))
-        return Outcome(checked_reward(result.get("reward")), result.get("metrics") or {})
+        is_final = False if "error" in result else None
+        return Outcome(checked_reward(result.get("reward")), result.get("metrics") or {}, is_final)
 
     async with aclosing(_Process(options)) as process:
         await process.start()
