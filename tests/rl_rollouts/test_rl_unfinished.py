@@ -101,6 +101,17 @@ async def test_an_agent_gets_its_replies_back_while_it_asks_the_same(
     assert (len(fake.calls("generate")), group.lost_attempts) == (requests, lost)
 
 
+@pytest.mark.parametrize(("has_notice", "lost"), [(True, 0), (False, 1)])
+def test_an_episode_without_saved_tokens_is_lost_only_in_a_kill(has_notice, lost):
+    async def run(prompt, sampling):
+        return Episode([], "stop")
+
+    saved = GroupProgress([EpisodeProgress(Journal())]).copy(is_final=has_notice)
+    group = GroupProgress.decode(saved.encode())
+    asyncio.run(group.episodes[0].play(SimpleNamespace(run=run), None, TEN))
+    assert group.lost_attempts == lost
+
+
 def example(**metadata):
     call = Call("key", [5], [-1.0], [VersionSpan(0, 1, 3)])
     finished = Episode([], "stop", 1.0, messages=[{"content": "a"}], metadata=metadata)

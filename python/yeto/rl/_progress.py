@@ -74,9 +74,15 @@ class GroupProgress:
             [EpisodeProgress(Journal(), None, one.lost_attempts) for one in self.episodes]
         )
 
-    def copy(self) -> "GroupProgress":
-        """One that the engines do not change, for another thread."""
-        return GroupProgress([replace(one, journal=Journal(_calls(one))) for one in self.episodes])
+    def copy(self, is_final: bool) -> "GroupProgress":
+        """One that the engines do not change, for another thread. If it `is_final`, an episode
+        without a token has not started, and so is not lost."""
+        copies = []
+        for episode in self.episodes:
+            calls = _calls(episode)
+            may_have_started = calls or not is_final
+            copies.append(replace(episode, journal=Journal(calls) if may_have_started else None))
+        return GroupProgress(copies)
 
     def encode(self) -> bytes:
         document = {"schema": _SCHEMA, "episodes": list(map(_describe, self.episodes))}
@@ -128,7 +134,7 @@ def _describe(progress: EpisodeProgress) -> dict[str, Any]:
             for sample in progress.finished.samples
         ]
         described["finished"] = vars(progress.finished) | {"samples": samples}
-    else:
+    elif progress.journal:
         described["calls"] = [
             [call.key, call.ids, call.logprobs, call.versions] for call in _calls(progress)
         ]
@@ -137,12 +143,14 @@ def _describe(progress: EpisodeProgress) -> dict[str, Any]:
 
 def _parse(described: dict[str, Any]) -> EpisodeProgress:
     lost_attempts = int(described["lost_attempts"])
-    if "finished" not in described:
+    if "calls" in described:
         calls = [
             Call(key, ids, logprobs, [VersionSpan(*span) for span in spans])
             for key, ids, logprobs, spans in described["calls"]
         ]
         return EpisodeProgress(Journal(calls), None, lost_attempts)
+    if "finished" not in described:
+        return EpisodeProgress(lost_attempts=lost_attempts)
     samples = [
         Sample(
             np.array(ids, np.int32),

@@ -70,11 +70,12 @@ class UnfinishedGroups:
         """The group is in the spool."""
         self._obsolete |= self._running.pop(position).keys
 
-    async def save(self, everything: bool = False) -> int:
-        """Saves the groups that are due, or all. Returns how many could not be saved."""
+    async def save(self, is_final: bool = False) -> int:
+        """Saves the groups that are due, and at the end all. Returns how many failed."""
         async with self._writing:
-            due = [at for at, group in self._running.items() if everything or group.is_due]
-            return (await asyncio.gather(*map(self._save, due))).count(False)
+            due = [at for at, group in self._running.items() if is_final or group.is_due]
+            saved = await asyncio.gather(*(self._save(position, is_final) for position in due))
+        return saved.count(False)
 
     async def delete_obsolete(self) -> None:
         """Call it when every group that has ended is in the store."""
@@ -83,12 +84,12 @@ class UnfinishedGroups:
             await asyncio.gather(*(self._try(self._store.delete, key) for key in keys))
         self._obsolete.difference_update(keys)
 
-    async def _save(self, position: int) -> bool:
+    async def _save(self, position: int, is_final: bool) -> bool:
         if (group := self._running.get(position)) is None:
             return True
         key = f"{position}.{self._worker}.json.gz"
         group.keys.add(key)
-        progress = group.progress.copy()
+        progress = group.progress.copy(is_final)
         if not await self._try(self._write, key, progress):
             return False
         group.saved_episodes = progress.finished_episodes

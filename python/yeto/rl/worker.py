@@ -238,7 +238,7 @@ class RolloutWorker:
                     await self._unfinished.delete_obsolete()
         finally:
             if self._serving is not None and not self._is_fenced:
-                if unsaved := await self._unfinished.save(everything=True):
+                if unsaved := await self._unfinished.save(is_final=True):
                     log.warning(f"the store did not take {unsaved} unfinished groups")
                 await asyncio.to_thread(self._writer._leave)
 
