@@ -176,6 +176,8 @@ class LaunchFlags(TypedDict, total=False):
     rl_mismatch: Literal["warn", "correct", "stop"] | None
     rl_mismatch_limit: float | Literal["auto"] | None
     rl_no_variance_rounds: int | None
+    rl_prompt_sampling: Literal["adaptive", "uniform"] | None
+    rl_filter_metric: Text | None
     rl_eval_every: int | None
     rl_eval_samples: int | None
     rl_eval_temperature: float | None
@@ -183,11 +185,12 @@ class LaunchFlags(TypedDict, total=False):
     rl_eval_top_k: int | None
     reward_function: Text | Callable[..., Any] | Sequence[Text | Callable[..., Any]] | None
     reward_weights: Text | Sequence[Text] | None
-    rl_limit_reward: float | None
+    rl_limit_reward: float | Literal["auto"] | None
     reward_workers: int | Literal["auto"] | None
     reward_timeout: float | str | None
     reward_memory_limit: float | str | None
     reward_env: Text | Sequence[Text] | None
+    requirements: Text | None
     reward_max_failures: float | str | None
     teacher: Text | None
     teacher_revision: Text | None
