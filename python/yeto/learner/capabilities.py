@@ -62,4 +62,4 @@ def limits_of(trainer: str, prefix: str = "") -> dict[str, list[Any]]:
 
 
 def _texts(options: Options) -> dict[str, str]:
-    return _flag_texts(vars(options))
+    return _flag_texts(dict(vars(options)))

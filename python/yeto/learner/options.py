@@ -127,7 +127,7 @@ class Options(_Values):
         """These options with the automatic policy age for this setting of an RL algorithm."""
         if not isinstance(self.rl_max_policy_age, _AutomaticAge):
             return self
-        age = _automatic_age(vars(self), has_importance_sampling=importance_sampling != "off")
+        age = _automatic_age(dict(vars(self)), has_importance_sampling=importance_sampling != "off")
         return replace(self, rl_max_policy_age=age)
 
     @property
