@@ -197,7 +197,8 @@ def test_hashes_are_verified(wheels):
     ("line", "expected"),
     [
         (f"-i https://me:{TOKEN}@127.0.0.1/simple", "needs.txt:2"),
-        (f"a @ git+https://{TOKEN}@127.0.0.1/a", "password or token"),
+        (f"a @ git+https://{TOKEN}@127.0.0.1/a", "command line"),
+        ("a @ git+https://${UNSET}@127.0.0.1/a", "command line"),
         (f"a @ https://127.0.0.1/a.whl?access_token={TOKEN}", "password or token"),
         ("-i https://me:${HOME}@127.0.0.1/simple", "--reward-env HOME"),
         ("-e ./my_env", "pip wheel"),

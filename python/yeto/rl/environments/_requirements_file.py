@@ -65,6 +65,11 @@ class _Packer:
                 raise YetoError(error.code, error.what, where, error.hint) from None
 
     def _check_credentials(self, line: str) -> None:
+        expanded = os.path.expandvars(line)
+        if "git+" in expanded and _CREDENTIAL.search(expanded):
+            what = "a Git URL in --requirements has a token, which would be on git's command line"
+            hint = "build it with `pip wheel --no-deps URL`, and list the .whl file"
+            raise YetoError("E_CONFIG", what, hint=hint)
         for groups in _CREDENTIAL.findall(line):
             if not VARIABLE.fullmatch("".join(groups)):
                 what = "a URL in --requirements has a password or token, and the file is stored"
