@@ -11,6 +11,7 @@ from shared.runs.cli_fakes import until
 
 pytestmark = pytest.mark.release(reason="trains a model from scratch, for minutes")
 TASK = EXAMPLE / "arithmetic"
+TOOL_FLAGS = (f"--rl-env={TASK}/grading.py:Calculator", "--lr=0.001", "--total-steps=30")
 
 
 def train(lab, name, *flags):  # noqa: F811
@@ -28,11 +29,10 @@ def test_the_delivered_policy_is_right_more_often(lab, tools):  # noqa: F811
     lab.use_torch()
     task = runpy.run_path(str(TASK / "task.py"))
     task["make"](lab.folder, tools=tools)
-    environment = [f"--rl-env={TASK}/grading.py:Calculator"] if tools else []
     taught = train(lab, "sft", "--model=./untrained", "--data=sft.jsonl").output
     run = train(
         lab, "rl", f"--model={taught}", "--data=prompts.jsonl", "--val-data=heldout.jsonl",
-        f"--reward-function={TASK}/grading.py:correct", *environment,
+        f"--reward-function={TASK}/grading.py:correct", *(TOOL_FLAGS if tools else ()),
     )  # fmt: skip
     before, after = task["scores"](lab.folder, taught, [run.output])
     print(f"held-out accuracy: {before:.3f} -> {after:.3f}")
