@@ -75,7 +75,7 @@ def test_carrying_responses_over_helps_unless_the_kv_cache_is_full(model):
     assert gain("--rollout-max-prompt-len=8192", "--rollout-max-response-len=8") < 1
 
 
-@pytest.mark.parametrize("flag", ["--rl-sync-mode=strict", "--deterministic", "--recipe-version=3"])
+@pytest.mark.parametrize("flag", ["--rl-sync-mode=strict", "--deterministic"])
 def test_no_partition_is_advised_only_for_its_higher_default_age(model, flag):
     job = ("--gpu=aws:8xh100", LONG[0], flag)
     assert plan(model, *job)["rl"]["max_policy_age"] == 0
@@ -87,6 +87,12 @@ def test_a_found_fleet_is_launched_at_the_age_that_it_was_compared_at(model):
     found = plan(model, "--budget=300", "--clouds=lambda", "--deterministic", STORE, *LONG)
     assert (found["rl"]["placement"], found["rl"]["max_policy_age"]) == ("decoupled", 0)
     assert re.search("--rl-max-policy-age.0", " ".join(found["launch_argv"]))
+
+
+def test_a_found_fleet_of_recipe_3_keeps_its_own_age(model):
+    found = plan(model, "--budget=300", "--clouds=lambda", "--recipe-version=3", STORE, *LONG)
+    assert found["rl"]["placement"] != "colocated" and found["rl"]["max_policy_age"] == 2
+    assert "--rl-max-policy-age" not in " ".join(found["launch_argv"])
 
 
 def test_the_search_finds_the_best_split_of_a_machine(model):

@@ -204,11 +204,12 @@ double teacher_weight_bytes(const RlWork& rl, const Island& island) {
 
 // Per round, for an engine that has `responses` of `rounds` rounds. The longest response ends last,
 // and those that do not fit the batch wait for a place. Each new version clears the KV cache.
-double generate_seconds(const Job& job, const Engines& engines, double responses, double rounds) {
+double generate_seconds(const Job& job, const Engines& engines, double responses, double rounds,
+                        double age) {
   const double waiting = std::max(0.0, responses / engines.responses_at_once - 1);
   const double steps = job.rl->response_tokens + waiting * mean_response(job);
   const double mean_batch = responses * mean_response(job) / steps;
-  const double interrupted = job.rl->policy_age > 0 ? mean_batch : 0;
+  const double interrupted = age > 0 ? mean_batch : 0;
   return (steps * engines.step_s + responses * engines.response_s) / rounds +
          interrupted * engines.resume_s;
 }
@@ -226,7 +227,7 @@ RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trai
   const Priors& p = job.priors;
   const RoundBytes& bytes = plan.bytes;
   const bool takes_turns = plan.placement == "colocated";
-  const double age = job.rl->policy_age;
+  const double age = job.rl->policy_age(takes_turns);
   // Rounds that are being generated. With separate devices, one more is being trained meanwhile.
   const double at_once = takes_turns ? 1 + age : std::max(1.0, age);
   const auto transfer = [&](double size, double bit_s) { return 8 * size / (p.link_used * bit_s); };
@@ -253,7 +254,7 @@ RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trai
     const double swapped = trainer.rl.offloaded_bytes + own.memory.terms.front().bytes +
                            teacher_weight_bytes(*job.rl, *server);
     const double swap_s = takes_turns ? 2 * swapped / p.rl_swap_bytes_s : 0;
-    out.generate_s = std::max(out.generate_s, generate_seconds(job, own, responses, at_once));
+    out.generate_s = std::max(out.generate_s, generate_seconds(job, own, responses, at_once, age));
     load_s = std::max(
         load_s, files_s + swap_s +
                     transfer(takes_turns ? 0 : bytes.release_down, server->store.link.down_bit_s) +
@@ -361,7 +362,7 @@ void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& isla
         cpu ? usable - trainer_bytes
             : std::min(fraction * kGb * island.memory_gb.value_or(0), usable - left);
     const Engines asked{cpu ? 1 : std::max(1, devices / gpus), gpus, reserved};
-    use.engines = size_engines(job, island, asked, 1 + job.rl->policy_age);
+    use.engines = size_engines(job, island, asked, 1 + job.rl->policy_age(shared));
     add_engine_speed(job, card, use.engines);
     const double engine_bytes = use.engines.memory.total_bytes();
     const double asleep = (job.rl->teacher ? 2 : 1) * kServerBytes;
@@ -420,8 +421,8 @@ RlFigures rl_figures(const Job& job, const Layout& layout, std::span<const Islan
                 .trainers = static_cast<int>(trainers),
                 .bytes = round_bytes(job, *islands.front())};
   const RlWork& rl = *job.rl;
-  if (rl.policy_age != (out.placement == "colocated" ? rl.colocated_age : rl.separate_age)) {
-    out.layout.policy_age = rl.policy_age;
+  if (rl.common_age != rl.default_age(out.placement == "colocated")) {
+    out.layout.policy_age = rl.common_age;
   }
   std::vector<std::vector<const Island*>> servers(trainers);
   for (std::size_t seat = decoupled ? trainers : 0; seat < islands.size(); ++seat) {

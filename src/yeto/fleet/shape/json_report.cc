@@ -220,7 +220,7 @@ Json rl_plan_json(const PlanRequest& request, const Plan& plan) {
     flags[flag] = value;
   }
   return {{"placement", rl.placement},
-          {"max_policy_age", request.job.rl->policy_age},
+          {"max_policy_age", request.job.rl->policy_age(rl.placement == "colocated")},
           {"backend", plan.islands.front().rl.backend},
           {"backend_reason", or_null(rl_backend_reason(request.job, plan))},
           {"layout_flags", flags},

@@ -232,7 +232,9 @@ RlWork rl_work(const FlagValues& flags) {
   out.reference = flags.number("rl-kl-coef") > 0;
   out.colocated_age = config::max_policy_age(flags, true);
   out.separate_age = config::max_policy_age(flags, false);
-  out.policy_age = config::is_colocated(flags) ? out.colocated_age : out.separate_age;
+  if (config::recipe_has(flags, Behavior::kRlCarryOver)) {
+    out.common_age = out.default_age(config::is_colocated(flags));
+  }
   out.rounds = number(flags, "total-steps");
   out.concurrency = unless_auto("rollout-concurrency");
   out.memory_fraction = unless_auto("rollout-memory-fraction");

@@ -640,7 +640,8 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   }
   if (const auto& rl = answer.request.job.rl;
       rl && flags.has("rl-algorithm-spec") &&
-      rl->policy_age != config::max_policy_age(flags, config::is_colocated(flags), false)) {
+      rl->policy_age(config::is_colocated(flags)) !=
+          config::max_policy_age(flags, config::is_colocated(flags), false)) {
     notes.emplace_back(
         "if the spec turns importance sampling off, plan with --rl-max-policy-age 0");
   }
