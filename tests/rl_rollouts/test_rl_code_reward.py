@@ -17,9 +17,12 @@ from shared.rl.reward_workers import Run
 from shared.rl.rl_prompt_fixtures import open_prompts, rl_options, write_jsonl
 
 from yeto.errors import YetoError
+from yeto.rl._user_packages import Target
 from yeto.rl.rewards import _bubblewrap, built_in, check_rewards, sandbox
+from yeto.rl.rewards._code_tests import imported_modules
 from yeto.rl.rewards.conventions import Sample
 from yeto.rl.rewards.sandbox import run_python
+from yeto.rl.samples import Prompt
 
 ADD = "def add(a, b):\n    return a + b\n"
 METHOD = "class Solution:\n    def add(self, a: Optional[int], b):\n        return a + b\n"
@@ -238,3 +241,10 @@ def test_a_killed_sandbox_is_an_error_and_no_failed_program(monkeypatch):
     monkeypatch.setattr(sandbox._Monitor, "_exceeded_process_limit", kill)
     with pytest.raises(YetoError, match="killed by signal 9"):
         run_python(LOOPS)
+
+
+def test_a_package_that_only_the_tests_import_is_missed_at_launch():
+    tests = "import os, numpy\nfrom absent_package.part import same\nassert same(f(), 1)"
+    modules = imported_modules([Prompt([], "", {"tests": tests}, "tasks.jsonl:3")])
+    (missing,) = Target("yeto", sys.executable, test_imports=modules).missing_imports()
+    assert (missing.module, missing.place) == ("absent_package", "tasks.jsonl:3")

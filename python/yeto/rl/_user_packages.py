@@ -7,9 +7,9 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from yeto.errors import YetoError
@@ -35,6 +35,7 @@ class Target:
     extras: Sequence[str] = ()  # Those of Yeto that a new machine installs.
     code: Sequence[str] = ()  # Each as MODULE:NAME.
     overlay: Path | None = None
+    test_imports: Mapping[str, str] = field(default_factory=dict)  # Module and row, for `code`.
 
     def baseline(self) -> _baseline.Baseline:
         if self.name == "yeto":
@@ -45,6 +46,7 @@ class Target:
 
     def missing_imports(self) -> list[Import]:
         imports = [one for name in self.code for one in imports_of(name)]
+        imports += [Import(module, row, True) for module, row in self.test_imports.items()]
         # Reward workers have stand-ins for these.
         wanted = {one.module for one in imports} - {"miles", "slime"}
         if self.overlay:

@@ -31,6 +31,8 @@ from yeto.rl.engines import check_engine, check_engine_flags, engine_name
 from yeto.rl.environments import _requirements_file
 from yeto.rl.prompts import Prompts
 from yeto.rl.rewards import check_reward_flags, check_rewards
+from yeto.rl.rewards._code_tests import imported_modules
+from yeto.rl.rewards.built_in import _is_code
 from yeto.rl.stores import parse_store
 from yeto.rl.teacher import find_teacher
 from yeto.rl.teacher_check import check_teacher
@@ -147,6 +149,8 @@ def _findings(options: Options) -> dict[str, Any]:
     if options.out_dir and not options.run_dir:
         # Without --requirements, the user's own machines may have been given packages by hand.
         refuses = options.code_host == "rented" or bool(options.requirements)
+        if any(map(_is_code, options.reward_function or ())):
+            targets[0] = replace(targets[0], test_imports=imported_modules(prompts._each_row()))
         _user_packages.check_imports(targets, refuses)
     model = _check_model(options)
     digests, rounds = prompts.digests(), options.rl_round_count(len(prompts))

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import ast
 import json
+import sys
 import warnings
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -71,6 +72,26 @@ def check_rows(prompts: Iterable[Prompt]) -> None:
             "remove these rows, or give them a column `tests` with assert statements or with "
             'pairs such as [{"input": "1 2", "output": "3"}]',
         )
+
+
+def imported_modules(prompts: Iterable[Prompt]) -> dict[str, str]:
+    """What assertions always import beyond the standard library, each with its first row."""
+    places: dict[str, str] = {}
+    for prompt in prompts:
+        test = tests_of(prompt.columns)[0]
+        if not isinstance(test, Assertions) or "import" not in test.source:
+            continue
+        for statement in parse_python(test.source).body:
+            match statement:
+                case ast.Import(aliases):
+                    names = [alias.name for alias in aliases]
+                case ast.ImportFrom(module=str(module)):
+                    names = [module]
+                case _:
+                    continue
+            for name in names:
+                places.setdefault(name.partition(".")[0], prompt.place)
+    return {name: place for name, place in places.items() if name not in sys.stdlib_module_names}
 
 
 def parse_python(source: str) -> ast.Module:
