@@ -32,16 +32,21 @@ def start_worker(options, seat, store, fake):
     return worker, asyncio.create_task(worker.run())
 
 
-@pytest.mark.parametrize("has_notice", [True, False])
-@in_event_loop
-async def test_only_the_missing_tokens_are_generated(has_notice, fake, llama_folder, monkeypatch):
+def worker_options(fake, llama_folder, *flags):
+    """With the length of the prompt."""
     data = write_jsonl(fake.folder / "p.jsonl", [{"prompt": "1 + 1 ="}])
     options = parse([
         "--training-mode=rl", f"--model={llama_folder}", f"--data={data}", "--device=cpu",
         "--n-samples-per-prompt=3", "--reward-function=regex:1", "--rollout-max-response-len=10",
-        f"--rollout-python={fake.python}", f"--out-dir={fake.folder}",
+        f"--rollout-python={fake.python}", f"--out-dir={fake.folder}", *flags,
     ])  # fmt: skip
-    start = len(Prompts(options, open_model(options, fetch_weights=False)).at(0).ids)
+    return options, len(Prompts(options, open_model(options, fetch_weights=False)).at(0).ids)
+
+
+@pytest.mark.parametrize("has_notice", [True, False])
+@in_event_loop
+async def test_only_the_missing_tokens_are_generated(has_notice, fake, llama_folder, monkeypatch):
+    options, start = worker_options(fake, llama_folder)
     fake.ask_for(f"hang-at-{start + 4}")
     store = open_store(fake.folder / "store")
     saved = store.child("unfinished")
@@ -77,6 +82,25 @@ async def test_only_the_missing_tokens_are_generated(has_notice, fake, llama_fol
     if has_notice:
         assert continued["max_tokens"] == 6
         assert reader.status().episodes == {"finished": 0, "limit": 3, "abandoned": 0, "lost": 0}
+
+
+@in_event_loop
+async def test_a_long_response_holds_only_its_own_place(fake, llama_folder):
+    options, start = worker_options(fake, llama_folder, "--rollout-concurrency=6")
+    fake.ask_for(f"hang-at-{start}")
+    store = open_store(fake.folder / "store")
+    reader = BufferReader(store.child("buffer"), BufferSettings(1, 0, True, False, 1, 1), None)
+    reader.announce("v0", 0)
+    worker, task = start_worker(options, 1, store, fake)
+    await until(lambda: reader.poll() or worker._unfinished.waiting_episodes == 2)
+    await until(lambda: not (fake.folder / f"hang-at-{start}").exists())
+    fake.ask_for(f"hang-at-{start}")
+    reader = BufferReader(store.child("buffer"), BufferSettings(3, 0, True, False, 1, 1), None)
+    reader.announce("v0", 0)
+    await until(lambda: reader.poll() or reader.status().ready_groups)
+    assert len(fake.calls("generate")) == 9
+    task.cancel()
+    await asyncio.wait([task])
 
 
 @pytest.mark.parametrize(("second_tool_result", "requests", "lost"), [(50, 2, 0), (51, 3, 1)])

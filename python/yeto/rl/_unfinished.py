@@ -49,6 +49,12 @@ class UnfinishedGroups:
         # A slow store must not use up the threads that poll the buffer.
         self._threads = ThreadPoolExecutor(_REQUESTS_AT_ONCE, "unfinished")
 
+    @property
+    def waiting_episodes(self) -> int:
+        """Finished ones that wait for a longer one of their group, and so need no engine."""
+        counts = (group.progress.finished_episodes for group in self._running.values())
+        return sum(count for count in counts if count < self._episodes_per_group)
+
     async def keys(self) -> list[str]:
         return await self._try(self._store.keys) or []
 

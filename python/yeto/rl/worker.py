@@ -214,7 +214,8 @@ class RolloutWorker:
             waited_for = orders.waiting_for
             if self._ports is not None and self._serving is not None and not self._turn.locked():
                 self.busy_seconds()
-                positions = self._writer.claim(self._capacity() - self._running)
+                freed = self._unfinished.waiting_episodes // self._options.n_samples_per_prompt
+                positions = self._writer.claim(self._capacity() + freed - self._running)
                 self._running += len(positions)
                 # A continued response has other rounding errors than an uninterrupted one.
                 continues = positions and not self._options.deterministic
