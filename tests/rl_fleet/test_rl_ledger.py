@@ -15,9 +15,11 @@ from yeto.rl._ledger import EpisodeLedger, samples_adaptively
 from yeto.rl._limit_reward import lowest_reward, with_limit_reward
 from yeto.rl.algorithms import load_spec
 from yeto.rl.buffer import BufferReader, BufferWriter
-from yeto.rl.evaluation import Request, summarize
+from yeto.rl.evaluation import Evaluations, Request, summarize
+from yeto.rl.loop import Counts
 from yeto.rl.round_statistics import round_statistics
 from yeto.rl.samples import Episode, Group
+from yeto.rl.stores import open_store
 from yeto.rl.supply import buffer_settings
 
 ROWS = 16
@@ -249,3 +251,17 @@ def test_the_interval_covers_the_true_score(lost_share_of_wrong):
         low, high = round_statistics(groups, 0).reward_interval
         covered.append(low <= 0.7 <= high and high - low < 0.45)
     assert fmean(covered) >= 0.9
+
+
+def test_stalling_before_the_first_answer_does_not_stay_the_best_score(tmp_path):
+    request = Request("id", "worker", 0, True)
+    stalls = summarize(request, 0, [[stalled()] * 2])
+    answering = summarize(request, 0, [answers(-1, -5)])
+    evaluations = Evaluations(open_store(tmp_path))
+    assert evaluations._compare(stalls, True) == evaluations._compare(stalls, False) == {}
+    assert evaluations._compare(answering, False) == {"before": -5, "best": -5}
+    assert evaluations._compare(answering, False) == {"before": -5}
+    counts = Counts()
+    for result in (stalls, answering, answering):
+        counts._add_reward(result.reward, result.limit_scale)
+    assert counts.rewards == [-5, -3, -3]

@@ -51,6 +51,20 @@ def test_status_and_summary_show_rounds_and_rewards(yeto):
     assert "0.800 after round 3 (pass@4 -), best 0.900" in text and "waiting" not in text
 
 
+def test_earlier_scores_are_compared_with_the_newest_limit_reward(yeto):
+    run = Run(yeto, flags={"training-mode": "rl"}).reach("RUNNING", "TRAINING")
+    metrics = run.folder / "islands/0/metrics.jsonl"
+    until(lambda: metrics.exists() and metrics.stat().st_size, "the stand-in's own line")
+    last = score("after", 3, -1) | {"rescaled": {"before": -5, "best": -5}}
+    with metrics.open("a") as file:
+        for row in (score("before", 0, 0), score("during", 2, 0), last):
+            print(json.dumps({"ts": 2.0} | row), file=file)
+    run.put("end", "0")
+    run.reach("SUCCEEDED")
+    text = yeto("status", "demo").stdout
+    assert "-5.000 before training" in text and "best -1.000" in text and "worse" not in text
+
+
 def test_rl_commands_reach_python_with_the_runs_store(yeto):
     Run(yeto, flags={"training-mode": "rl", "rl-store": str(yeto.folder / "store")}).reach(
         "RUNNING"

@@ -35,3 +35,13 @@ def test_a_version_is_kept_only_after_its_own_samples(tmp_path, own_reward, kept
         best.before_update(version, rewards[: version + 1], leads=True)
     manifest = json.loads((tmp_path / "best/adapter/yeto_manifest.json").read_text())
     assert manifest["rl"]["rounds"] == kept
+
+
+def test_a_version_that_stalled_is_replaced_once_the_limit_reward_is_known(tmp_path):
+    options = SimpleNamespace(tuning="lora", out_dir=tmp_path, rl_max_policy_age=0)
+    for version, reward, lowest, share in ((5, 0, 0, 1), (10, -1, -5, 0)):
+        best = BestPolicy(options, Ranks(), False, lambda folder: save(folder, int(folder.name)))
+        scale = {"lowest": lowest, "share": share, "earned": 0}
+        best.before_update(version, [reward] * 5, True, scale)
+    manifest = json.loads((tmp_path / "best/adapter/yeto_manifest.json").read_text())
+    assert manifest["rl"]["rounds"] == 10

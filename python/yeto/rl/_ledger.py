@@ -7,7 +7,7 @@ import json
 from dataclasses import dataclass, replace
 
 from yeto.learner.options import Options
-from yeto.rl._limit_reward import lowest_reward, with_limit_reward
+from yeto.rl._limit_reward import limit_scale, lowest_reward, with_limit_reward
 from yeto.rl._prompt_sampling import PromptSampler
 from yeto.rl.algorithms import AlgorithmSpec
 from yeto.rl.buffer import BufferReader
@@ -69,7 +69,9 @@ class EpisodeLedger:
                 self._plan_draws(groups)
         sources = [self._prompts._source_at(group.position) for group in accounted]
         dropped = self._buffer.status().failed_share
-        return Round(trained, round_statistics(accounted, version, sources, dropped, trained))
+        statistics = round_statistics(accounted, version, sources, dropped, trained)
+        scale = limit_scale((group.episodes for group in groups), self.lowest_reward)
+        return Round(trained, replace(statistics, limit_scale=scale))
 
     def _with_limit_rewards(self, groups: list[Group]) -> list[Group]:
         self.lowest_reward = lowest_reward((one.episodes for one in groups), self.lowest_reward)

@@ -19,6 +19,7 @@ from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.publish import replace_folder
 from yeto.learner.ranks import Ranks
+from yeto.rl._limit_reward import LimitScale, rescaled
 from yeto.rl.evaluation import Result
 from yeto.rl.releases.handover import link_or_copy
 from yeto.rl.stores.folder import FolderStore
@@ -41,20 +42,31 @@ class BestPolicy:
         self._kind = "model" if options.tuning == "full" else "adapter"
         self._folder = Path(options.out_dir, "best", self._kind)
         self._candidates = Path(options.out_dir, "candidates")
-        self._score = -math.inf
+        self._kept_score = -math.inf
+        self._kept_scale: LimitScale | None = None
+        self._scale: LimitScale | None = None  # Of the newest score.
         # A version's own samples are trained up to so many rounds later.
         self._lag = min(options.rl_max_policy_age, _SMOOTHED_ROUNDS - 1)
-        self._unconfirmed: tuple[int, float] | None = None  # A candidate's version and score.
+        # A candidate's version, score and scale.
+        self._unconfirmed: tuple[int, float, LimitScale | None] | None = None
         with suppress(OSError, ValueError, KeyError, TypeError):
-            self._score = float(
-                parse_json((self._folder / _MANIFEST).read_bytes())["rl"][self._key]
-            )
+            kept = parse_json((self._folder / _MANIFEST).read_bytes())["rl"]
+            self._kept_score = float(kept[self._key])
+            self._kept_scale = kept.get("limit_scale")
         self._drop_candidates()
 
-    def before_update(self, version: int, rewards: Sequence[float], leads: bool) -> None:
+    @property
+    def _score(self) -> float:
+        """The one to beat."""
+        return rescaled(self._kept_score, self._kept_scale, self._scale)
+
+    def before_update(
+        self, version: int, rewards: Sequence[float], leads: bool, scale: LimitScale | None = None
+    ) -> None:
         """All ranks call it. `rewards` are the rounds' means, up to the one about to be trained."""
         if self._by_heldout or version == 0:
             return
+        self._scale = scale
         collapses = self._collapses(rewards)
         if collapses and self._unconfirmed:
             self._unconfirmed = None
@@ -63,7 +75,7 @@ class BestPolicy:
             score = fmean(rewards[-_SMOOTHED_ROUNDS:])
             if self._ranks.share(leads and score > self._score and not collapses):
                 self._save(self._candidates / str(version))
-                self._unconfirmed = version, score
+                self._unconfirmed = version, score, scale
         if self._unconfirmed and version >= self._unconfirmed[0] + self._lag:
             self._settle(*self._unconfirmed)
             self._unconfirmed = None
@@ -77,16 +89,18 @@ class BestPolicy:
             self._save(self._candidates / str(version))
 
     def evaluated(self, result: Result) -> None:
-        self._settle(result.version, result.reward)
+        self._scale = result.limit_scale
+        self._settle(result.version, result.reward, self._scale)
 
     def finish(self, folder: Path, result: Result | None, rewards: Sequence[float]) -> None:
         """Considers the final weights, which are published in `folder`."""
         if self._unconfirmed and not self._collapses(rewards):
             self._settle(*self._unconfirmed)
         if self._by_heldout:
-            self._keep(folder, result.reward if result else None)
+            self._scale = result.limit_scale if result else None
+            self._keep(folder, result.reward if result else None, self._scale)
         elif rewards and not self._collapses(rewards):
-            self._keep(folder, fmean(rewards[-_SMOOTHED_ROUNDS:]))
+            self._keep(folder, fmean(rewards[-_SMOOTHED_ROUNDS:]), self._scale)
         self._drop_candidates()
 
     def _collapses(self, rewards: Sequence[float]) -> bool:
@@ -94,17 +108,19 @@ class BestPolicy:
         *before, last = rewards[-_SMOOTHED_ROUNDS:]
         return len(before) > 1 and last < min(self._score, fmean(before) - 3 * stdev(before))
 
-    def _settle(self, version: int, score: float | None) -> None:
-        self._keep(self._candidates / str(version) / self._kind, score)
+    def _settle(self, version: int, score: float | None, scale: LimitScale | None) -> None:
+        self._keep(self._candidates / str(version) / self._kind, score, scale)
         self._drop_candidates()
 
-    def _keep(self, folder: Path, score: float | None) -> None:
+    def _keep(self, folder: Path, score: float | None, scale: LimitScale | None) -> None:
         if self._ranks.rank != 0 or score is None or score < self._score:
             return
         fresh = self._candidates / "scored"
         try:
             manifest = parse_json((folder / _MANIFEST).read_bytes())
             manifest["rl"] |= {"heldout_reward": None, self._key: score}
+            if scale and scale["share"]:
+                manifest["rl"]["limit_scale"] = scale
             shutil.copytree(folder, fresh, copy_function=link_or_copy)
             FolderStore(fresh).put(_MANIFEST, json.dumps(manifest, indent=2).encode())
             self._folder.parent.mkdir(exist_ok=True)
@@ -112,7 +128,8 @@ class BestPolicy:
         except (OSError, YetoError) as error:
             log.warning(f"the best version was not saved: {error}")
             return
-        self._score = score
+        self._kept_score = score
+        self._kept_scale = scale
         log.info(f"version {manifest['rl']['rounds']} is kept as the best, reward {score:.3f}")
 
     def _drop_candidates(self) -> None:

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Held-out evaluation. The trainer asks one rollout worker for it through the store, and that
-worker scores the newest policy. Each of the two objects has one writer."""
+worker scores the newest policy. Each object has one writer."""
 
 import json
 import math
@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
-from yeto.rl._limit_reward import lowest_reward, with_limit_reward
+from yeto.rl._limit_reward import limit_scale, lowest_reward, rescaled, with_limit_reward
 from yeto.rl.ports import Store
 from yeto.rl.rewards import ENVIRONMENT
 from yeto.rl.scores import Breakdown, Groups, break_down, score
@@ -75,6 +75,7 @@ def summarize(
         failed=total["failed"],
         standard_error=_standard_error([group for group in rewards if group]),
         pass_function=passes,
+        limit_scale=limit_scale(groups, lowest),
         **break_down(groups, sources, passes, lost_attempts=lost_attempts),
     )
 
@@ -128,3 +129,21 @@ class Evaluations:
             return kind(**fields) if fields.pop("schema") == _SCHEMA else None
         except (YetoError, ValueError, TypeError, KeyError, AttributeError):
             return None
+
+    def _compare(self, result: Result, is_first: bool) -> dict[str, float]:
+        """For the trainer: keeps the first and the best result. Returns the rewards of "before" and
+        "best" so far with the limit reward of `result`, where that changes them."""
+        if is_first:
+            self._put("before.json", result)
+            return {}
+        rewards = {}
+        changed = {}
+        for name in ("before", "best"):
+            earlier = self._get(f"{name}.json", Result)
+            if earlier is not None and earlier.reward is not None:
+                rewards[name] = rescaled(earlier.reward, earlier.limit_scale, result.limit_scale)
+                if rewards[name] != earlier.reward:
+                    changed[name] = rewards[name]
+        if result.reward is not None and result.reward >= rewards.get("best", -math.inf):
+            self._put("best.json", result)
+        return changed

@@ -20,6 +20,7 @@ from yeto.learner.options import Options
 from yeto.learner.schedule import Budget, Schedule
 from yeto.learner.signals import Preempted
 from yeto.rl._ledger import LEDGER_FILE, EpisodeLedger, Round
+from yeto.rl._limit_reward import LimitScale, rescaled
 from yeto.rl.best import BestPolicy
 from yeto.rl.buffer import BufferStatus
 from yeto.rl.elastic.link import Moved, SupervisorLink
@@ -55,6 +56,20 @@ class Counts:
     missed_rounds: int = 0  # Those that the run had made when this island joined it.
     rewards: Sequence[float] = ()  # The means of the first and the last rounds.
     began_at: float | None = None  # When the only trainer began round 0, in wall seconds.
+    limit_scales: Sequence[LimitScale | None] = ()  # One for each of `rewards`.
+
+    def _add_reward(self, reward: float, scale: LimitScale | None) -> None:
+        """Adds a round's mean, and gives the earlier ones its limit reward."""
+        scales = list(self.limit_scales) or [None for _ in self.rewards]
+        rewards = list(self.rewards)
+        for index, earlier in enumerate(scales):
+            if earlier and scale:
+                rewards[index] = rescaled(rewards[index], earlier, scale)
+                scales[index] = {**earlier, "lowest": scale["lowest"]}
+        if rewards != list(self.rewards):
+            self.best_reward = max(rewards)
+        self.rewards = with_round(rewards, reward)
+        self.limit_scales = with_round(scales, scale)
 
 
 @dataclass(frozen=True)
@@ -290,9 +305,11 @@ class RoundLoop:
         elif flat >= options.rl_no_variance_rounds:
             reward = status.filtered_reward if filtered else counts.reward
             if filtered:  # No round will count these groups, but the verdict must.
-                counts.rewards = with_round(counts.rewards, reward or 0)
+                counts._add_reward(reward or 0, None)
             learned = counts.optimizer_steps > 0
             self._ending = explain_no_variance(flat, reward or 0, counts.best_reward, learned)
+            if filtered:
+                self._ending += " (such rounds are filtered, and not counted)"
             self._early_end = f"after round {counts.steps} of {self.rounds}, {self._ending}"
         if self._ending and not self._sync.several:
             self._evaluate("after")
@@ -319,9 +336,11 @@ class RoundLoop:
             self._sync.set_phase("train")
             statistics = taken.statistics
             self._warn(statistics.warnings, version)
-            counts.rewards = with_round(counts.rewards, statistics.reward)
+            counts._add_reward(statistics.reward, statistics.limit_scale)
             if self.best is not None:
-                self.best.before_update(version, counts.rewards, self._sync.leads)
+                self.best.before_update(
+                    version, counts.rewards, self._sync.leads, statistics.limit_scale
+                )
             rate = self._advance_schedule()
             update = UpdateReport(has_variance=True)
             if version >= self._sync.merged_rounds:
@@ -431,6 +450,7 @@ class RoundLoop:
             f"round {counts.steps}/{rounds} reward {rl['reward']:.3f} "
             f"response length {rl['response_len']:.1f} policy lag {rl['policy_lag']:.1f} "
             f"waited {rl['wait_s']:.1f} s trained {rl['train_s']:.1f} s"
+            + (f" {rl['undrawn_prompts']} prompts not drawn" if rl["undrawn_prompts"] else "")
             + ("" if kl is None else f" teacher KL {kl:.3f}")
             + (f" eta {clock_text(left)}" if left else "")
             + (" (no reward variance, so no step)" if counts.rounds_without_variance else "")

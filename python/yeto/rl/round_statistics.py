@@ -4,6 +4,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import fmean, pstdev, stdev
+from typing import TypeVar
 
 from yeto.errors import YetoError
 from yeto.rl._estimates import Estimate, reward_of
@@ -11,6 +12,7 @@ from yeto.rl.samples import Group
 from yeto.rl.scores import Breakdown, _rewarded, break_down
 
 _TREND_ROUNDS_MIN, _TREND_ROUNDS_MAX = 5, 10
+_T = TypeVar("_T")
 
 
 @dataclass(frozen=True)
@@ -72,7 +74,7 @@ def round_statistics(
     )
 
 
-def with_round(rewards: Sequence[float], reward: float) -> list[float]:
+def with_round(rewards: Sequence[_T], reward: _T) -> list[_T]:
     """Adds a round's mean reward, and keeps only those of the first and the last rounds."""
     every = [*rewards, reward]
     del every[_TREND_ROUNDS_MAX:-_TREND_ROUNDS_MAX]

@@ -9,6 +9,7 @@ from typing import Any, NotRequired, TypedDict
 
 from yeto._core.rl_buffer import count_outcomes
 from yeto.rl._estimates import Estimate, Measure, measured, reward_of
+from yeto.rl._limit_reward import LimitScale
 from yeto.rl.samples import Episode
 
 Groups = Sequence[Sequence[Episode]]
@@ -63,6 +64,7 @@ class Breakdown:
     warnings: list[str] = field(default_factory=list)
     outcomes: dict[str, int] | None = None  # Episodes: finished, limit, abandoned and lost.
     reward_interval: list[float] | None = None  # The ends of a 95 % interval.
+    limit_scale: LimitScale | None = None
 
 
 def score(groups: Groups, function: str | None = None) -> Score:

@@ -168,7 +168,7 @@ class Supply:
     def evaluate(self, when: str, version: int, lowest_reward: float = 0.0) -> None:
         """Asks for an evaluation, in place of one that is still under way."""
         self._due, self._request = (when, version), None
-        self._lowest_reward = lowest_reward
+        self._lowest_reward = min(self._lowest_reward, lowest_reward)
         self._poll_evaluation(self.buffer.status())
 
     def poll(self) -> BufferStatus:
@@ -252,7 +252,12 @@ class Supply:
         result = self._request and self._evaluations.result(self._request)
         if result:
             self._due, self.final_result = None, result if when == "after" else None
-            self._emit({"event": "rl_eval", "when": when, **asdict(result), "id": None})
+            event = {"event": "rl_eval", "when": when, **asdict(result), "id": None}
+            if earlier := self._evaluations._compare(result, is_first=when == "before"):
+                event["rescaled"] = earlier
+            if result.limit_scale:
+                self._lowest_reward = result.limit_scale["lowest"]
+            self._emit(event)
             log.info(f"held-out prompts at version {result.version}: {_describe(result)}")
             if when == "during":
                 self.on_score(result)

@@ -15,6 +15,7 @@ struct BestVersion {
   Measure measure = Measure::kHeldoutLoss;
   double score = 0;
   std::optional<std::int64_t> round = {};  // Of an RL run.
+  bool has_limit_rewards = false;          // Automatic ones, which may have fallen since.
 
   bool beats(const BestVersion& other) const;
 };

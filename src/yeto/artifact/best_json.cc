@@ -9,7 +9,9 @@ bool BestVersion::beats(const BestVersion& other) const {
   if (measure != other.measure) {
     return measure > other.measure;
   }
-  if (score == other.score) {
+  // Only the trainer can compare a score with limit rewards, and it keeps no worse version later.
+  const BestVersion& earlier = round < other.round ? *this : other;
+  if (score == other.score || earlier.has_limit_rewards) {
     return round > other.round;
   }
   return (score < other.score) == (measure == Measure::kHeldoutLoss);
@@ -30,7 +32,7 @@ std::optional<BestVersion> read_scored(const std::filesystem::path& folder) {
                                      {"training_reward", Measure::kTrainingReward}}) {
     if (rl.is_object() && rl[key].is_number()) {
       return BestVersion{folder, measure, rl[key].get<double>(),
-                         whole_number<std::int64_t>(rl["rounds"])};
+                         whole_number<std::int64_t>(rl["rounds"]), rl.contains("limit_scale")};
     }
   }
   return std::nullopt;

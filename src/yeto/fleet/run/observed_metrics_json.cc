@@ -278,6 +278,10 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
     const bool is_rl = text_in(newest.evaluation, "event") == "rl_eval";
     ScoreChange& score = is_rl ? out.heldout_reward : out.heldout_loss;
     score.latest = is_rl ? reward_in(newest.evaluation) : loss_in(newest.evaluation);
+    if (const auto before = number_in(member(newest.evaluation, "rescaled"), "before");
+        before && score.before) {
+      score.before->value = *before;
+    }
     out.heldout_latest = metrics_in(newest.evaluation);
     score.is_final = score.latest && is_final(newest.evaluation);
   }

@@ -44,7 +44,13 @@ void take_rl_evaluation(const Json& json, SummaryFigures& out) {
     out.reward_after = reward;
     out.heldout_after = std::move(scores);
   }
-  if (reward > out.reward_best) {
+  if (const auto before = number_in(member(json, "rescaled"), "before")) {
+    out.reward_before = before;
+  }
+  if (const auto best = number_in(member(json, "rescaled"), "best")) {
+    out.reward_best = best;
+  }
+  if (reward && reward >= out.reward_best) {  // The trainer also keeps the later of two equals.
     out.reward_best = reward;
     out.best_round = member(json, "version");
   }

@@ -50,6 +50,7 @@ RlBreakdown breakdown_of(const Json& json, const char* failed) {
                   number_in(json, "forked"),          scores_of(member(json, "functions")),
                   scores_of(member(json, "sources")), {}};
   out.teacher_kl = number_in(member(json, "components"), "teacher/kl");
+  out.undrawn_prompts = count_in(json, "undrawn_prompts");
   if (const Json& ends = member(json, "reward_interval");
       ends.is_array() && ends.size() == 2 && ends[0].is_number() && ends[1].is_number()) {
     ends.get_to(out.reward_interval);
@@ -183,7 +184,13 @@ RlStatus read_trainer(const std::filesystem::path& metrics, bool over) {
   out.policy_lag = number_in(figures, "policy_lag");
   out.breakdown = breakdown_of(figures, "failed_episodes");
   out.before = evaluation_before(metrics);
-  out.latest = evaluation_of(newest(R"("rl_eval")"));
+  const Json evaluation = newest(R"("rl_eval")");
+  out.latest = evaluation_of(evaluation);
+  if (const auto before = number_in(member(evaluation, "rescaled"), "before");
+      before && out.before) {
+    out.before->reward = before;
+    out.before->breakdown.reward_interval.clear();
+  }
   take_rl_state(state, over, out);
   return out;
 }
@@ -240,6 +247,11 @@ void add_breakdown_rows(const RlBreakdown& it, const std::optional<std::int64_t>
     rows.push_back({"  responses", strf("{} scored; {} truncated, {} dropped, {} forked",
                                         scored_text(it.responses, it.failed), percent(it.truncated),
                                         percent(it.dropped), percent(it.forked))});
+  }
+  if (it.undrawn_prompts > 0) {
+    rows.push_back(
+        {"  not drawn", rl_figure(it.undrawn_prompts) +
+                            " prompts whose rewards were all equal; their scores are estimated"});
   }
   if (!it.reward_interval.empty()) {
     rows.push_back(

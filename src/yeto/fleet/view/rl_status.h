@@ -28,6 +28,7 @@ struct RlBreakdown {
   std::vector<std::string> warnings;
   std::optional<double> teacher_kl = {};
   std::vector<double> reward_interval = {};  // Its two ends, or empty.
+  std::optional<std::int64_t> undrawn_prompts = {};
 };
 
 // A score on the held-out prompts.
