@@ -427,6 +427,8 @@ def test_a_function_that_cannot_read_cut_off_responses_does_not_hide_them():
     cut_off = run.episode("hmm", finish="length")
     assert run.rewards(run.episode("1"), cut_off) == [1, -1]
     assert run.rewards(run.episode("no"), cut_off) == [None, None]
+    readable = run.episode("1", finish="length")
+    assert run.rewards(run.episode("1"), readable, readable, cut_off) == [1, 1, 1, None]
 
     async def in_two_groups():
         options = replace(run.options, reward_function=(*run.options.reward_function, "regex:x"))

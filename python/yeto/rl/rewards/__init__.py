@@ -11,7 +11,7 @@ import math
 import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -39,6 +39,27 @@ _REWARD_MAX = 1e30  # Rewards are stored as float32.
 _CONTEXT_TOKENS = 256  # Before a response, in which its reasoning may have been opened.
 
 
+@dataclass
+class _Record:
+    """A function's successes minus its failures, on two kinds of response."""
+
+    finished: int = 0
+    cut_off: int = 0
+
+    def add(self, samples: Sequence[Sample], scores: Sequence[Score]) -> None:
+        for sample, score in zip(samples, scores, strict=True):
+            change = -1 if score.error else 1
+            if sample.finish == "stop":
+                self.finished += change
+            else:
+                self.cut_off += change
+
+    @property
+    def needs_an_ending(self) -> bool:
+        """Whether it mostly works, but mostly fails on responses that are cut off."""
+        return self.finished > 0 > self.cut_off
+
+
 class Rewards:
     """The `Reward` port: the weighted sum of all functions that apply."""
 
@@ -58,8 +79,7 @@ class Rewards:
             f"{name}#{index + 1}" if [ENVIRONMENT, *names].count(name) > 1 else name
             for index, name in enumerate(names)
         ]
-        # Whether each function scored all finished responses of the last group that had any.
-        self._scores_finished = [False] * len(names)
+        self._records = [_Record() for _ in names]
         self._guards = [
             OutageGuard(f"the reward {name}", partial(self._scores, index), together=one.takes_list)
             for index, (name, one) in enumerate(zip(self.names, self.functions, strict=True))
@@ -82,12 +102,8 @@ class Rewards:
         has_trained = any(sample.policy_version for sample in samples)
         calls = [guard.run(samples, has_trained) for guard in self._guards]
         found = await asyncio.gather(*calls)
-        for index, scores in enumerate(found):
-            finished = [
-                score for score, one in zip(scores, samples, strict=True) if one.finish == "stop"
-            ]
-            if finished:
-                self._scores_finished[index] = not any(score.error for score in finished)
+        for record, scores in zip(self._records, found, strict=True):
+            record.add(samples, scores)
         by_function = list(map(iter, found))
         return [
             replace(episode, reward=None)
@@ -123,7 +139,7 @@ class Rewards:
         scores = list(scores)
         for index, score in enumerate(scores):
             # To drop what a working function cannot read would hide a policy that never ends.
-            if score.error and episode.is_truncated and self._scores_finished[index]:
+            if score.error and episode.is_truncated and self._records[index].needs_an_ending:
                 scores[index] = Score()
                 episode = replace(episode, lacks_final_reward=True)
         lacks_reward = self._multi_turn or all(
