@@ -26,13 +26,13 @@ from transformers import AutoModelForCausalLM, AutoTokenizer
 from yeto._api.command import program
 from yeto._inference.chat import reply_of
 from yeto._inference.eval import answer_limit, is_match
-from yeto._inference.intervals import compare
 from yeto._inference.models import Models, fitting_answers
 from yeto._inference.request import Request
 from yeto._inference.rows import read_rows
 from yeto._inference.server_rows import ServerReader
 from yeto.errors import YetoError
 from yeto.learner.options import Options
+from yeto.rl._intervals import compare
 from yeto.rl.engines import hf_decoder
 from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.ports import Sampling

@@ -16,7 +16,6 @@ from itertools import product
 from pathlib import Path
 from statistics import fmean
 
-from yeto._inference.intervals import compare
 from yeto._inference.models import LONG_ANSWER_TOKENS, Models, Serving
 from yeto._inference.questions import Question
 from yeto._inference.report import Answer, Record, Report, ServerReport, choose_examples
@@ -27,6 +26,7 @@ from yeto._inference.server import Server, base_url
 from yeto._inference.server_rows import ServerReader
 from yeto.errors import YetoError
 from yeto.learner.options import Options
+from yeto.rl._intervals import compare
 from yeto.rl._user_packages import prepare_rewards
 from yeto.rl.agents.single_turn import SingleTurn, episode_of, stop_strings
 from yeto.rl.chat import ChatTokenizer

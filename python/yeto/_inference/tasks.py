@@ -18,11 +18,11 @@ from lm_eval.models.huggingface import HFLM
 from lm_eval.tasks import TaskManager
 from peft import PeftModel
 
-from yeto._inference.intervals import Estimate, Metric, Z, compare
 from yeto._inference.models import LONG_ANSWER_TOKENS, Models, Side
 from yeto._inference.report import Answer, Record, Report, choose_examples
 from yeto._inference.request import say
 from yeto.errors import YetoError, first_line
+from yeto.rl._intervals import Estimate, Metric, Z, compare
 from yeto.rl.chat import ChatTokenizer
 from yeto.text.conversation import THINK_CLOSE
 

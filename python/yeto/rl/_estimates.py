@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable, Sequence
 from statistics import fmean, stdev
 
-from yeto._inference.intervals import t_quantile
+from yeto.rl._intervals import t_quantile
 from yeto.rl.samples import Episode
 
 Groups = Sequence[Sequence[Episode]]
