@@ -310,7 +310,7 @@ def test_time_limits_stand_still_while_the_engines_are_paused(monkeypatch):
 
     async def main():
         clock, activity = ServingClock(), Activity(lambda: now[0])
-        limit = asyncio.create_task(clock.sleep(0.01))
+        limit = asyncio.create_task(clock.sleep(0.01))  # This wait is what is tested.
         with activity.job(0.01, clock=clock.now):
             for running in (True, False, True):
                 clock.set_running(running)

@@ -38,7 +38,7 @@ def gate(completions, folder, **_):
             file.write(".")
             is_late = file.tell() > 20
         while is_late and os.path.exists(f"{folder[0]}/closed"):
-            time.sleep(0.05)
+            time.sleep(0.05)  # Polls until the test removes the file.
     return [None] * len(completions)
 
 class Quiz:
