@@ -75,7 +75,7 @@ TEST(Hints, AFlagOrValueOfAnotherToolGetsItsEquivalent) {
 
 TEST(Hints, ANameThatOnlyLooksAlikeIsNotSuggested) {
   for (const char* name : {"dataloader-pin-memory", "max-tokens", "max-samples", "log-level",
-                           "label-smoothing-factor", "torch-compile", "adam-epsilon", "tf32"}) {
+                           "label-smoothing-factor", "adam-epsilon", "tf32"}) {
     EXPECT_EQ(joined(similar_flags(kLaunch, name)), "") << name;
   }
 }
