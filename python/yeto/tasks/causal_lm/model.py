@@ -76,7 +76,7 @@ def load_adapted(
         chosen = sorted(map(run_name, selected.modules))
         model = add_adapter(model, selected, options, device, token_ids)
         placement.insert_quantized(model)
-        expert_forward.install(model)
+    expert_forward.install(model)
     shards = None
     if shared_out:
         own = [] if full else [p for p in model.parameters() if p.requires_grad]
