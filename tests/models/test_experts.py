@@ -29,7 +29,7 @@ from yeto.learner.base import open_base
 from yeto.learner.capabilities import expert_rank, facts_of, trainer_of
 from yeto.learner.gradients import optimizer_recipe
 from yeto.learner.ranks import Ranks
-from yeto.tasks.causal_lm import compare, expert_forward
+from yeto.tasks.causal_lm import _expert_projection, compare
 from yeto.tasks.causal_lm.model import check_targets
 
 pytestmark = pytest.mark.usefixtures("warm_children")  # For the check of `yeto merge`.
@@ -96,7 +96,7 @@ def test_peft_computes_and_merges_the_adapter_as_we_do(base, tmp_path, family):
 
 @pytest.mark.parametrize("family", FAMILIES)
 def test_nf4_equals_transformers_with_dequantized_weights(base, tmp_path, monkeypatch, family):
-    monkeypatch.setattr(expert_forward, "_UNPACKED_VALUES", 2500)  # Several uneven steps.
+    monkeypatch.setattr(_expert_projection, "_UNPACKED_VALUES", 2500)  # Several uneven steps.
     ours, saved = delivered(base(family), tmp_path, RANK, NF4)
     assert any(isinstance(one, nf4.Nf4Weight) for one in ours.model.modules())
     theirs = compare.as_trained(base(family), saved, len(ours.base.get_input_embeddings().weight))

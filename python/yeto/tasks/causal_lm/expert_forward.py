@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Computes frozen fused experts that have an adapter or are kept in NF4.
+"""The forward pass of fused experts.
 
-Tokens are sorted by expert and multiplied in groups. The weights get no gradient and are not kept
-for the backward pass, which unpacks them again.
+GPUs from Ampere on use `_expert_projection`. Elsewhere, plain experts are left to Transformers. For
+those with an adapter or in NF4, tokens are sorted by expert and multiplied in groups; their weights
+get no gradient and are not kept for the backward pass, which unpacks them again.
 """
 
 from functools import cached_property
@@ -11,22 +12,39 @@ from typing import Any
 
 import torch
 
-from yeto.backends.torch.expert_lora import add_update, factors_of, wrappers_of
+from yeto.backends.torch.expert_lora import _unscaled_factors, add_update, wrappers_of
 from yeto.backends.torch.nf4 import Nf4Weight
+from yeto.tasks.causal_lm import _expert_projection
+from yeto.tasks.causal_lm._expert_projection import Adapter, Routes, unpacked_together
 from yeto.tasks.causal_lm.experts import weight_names
-
-_UNPACKED_VALUES = 1 << 27  # Of the experts that leave NF4 together. The planner counts as many.
 
 
 def install(model: Any) -> None:
-    """Replaces the forward pass of all such experts, whether it is PEFT's, Transformers' or
+    """Replaces the forward pass of fused experts, whether it is PEFT's, Transformers' or
     Liger's."""
     for path, module in model.named_modules():
         base = _base_of(module)
-        is_fused = path.endswith(".experts") and weight_names(base)
-        if is_fused and (module is not base or isinstance(base.down_proj, Nf4Weight)):
-            forward = _routed if hasattr(base, "is_transposed") else _llama4
-            module.forward = MethodType(forward, module)
+        if not (path.endswith(".experts") and weight_names(base)):
+            continue
+        if hasattr(base, "is_transposed"):
+            module.forward = MethodType(_routed, module)
+        elif not _is_plain(module):
+            module.forward = MethodType(_llama4, module)
+
+
+def _is_plain(module: Any) -> bool:
+    return not wrappers_of(module) and not isinstance(module.down_proj, Nf4Weight)
+
+
+def _compute_dtype(base: Any, x: torch.Tensor) -> torch.dtype:
+    if x.is_cuda and torch.is_autocast_enabled("cuda"):
+        return torch.get_autocast_dtype("cuda")
+    return base.down_proj.dtype
+
+
+def _has_kernel(base: Any, x: torch.Tensor) -> bool:
+    dtypes = _compute_dtype(base, x), base.down_proj.dtype
+    return len(x) > 0 and _expert_projection.is_usable(x.device, *dtypes)
 
 
 def _base_of(module: Any) -> Any:
@@ -52,14 +70,30 @@ def _routed(
 ) -> torch.Tensor:
     """[tokens, hidden], given each token's experts and their weights as [tokens, k]."""
     base, (tokens, k) = _base_of(module), top_k_index.shape
-    ids, order = top_k_index.flatten().sort(stable=True)
-    groups, (first, second) = _Groups(ids, base.num_experts), weight_names(base)
-    rows = _project(module, first, hidden_states[order // k], groups)
+    first, second = weight_names(base)
+    groups: Routes | _Groups
+    if _has_kernel(base, hidden_states):
+        groups = Routes(top_k_index.flatten(), base.num_experts)
+        rows = hidden_states
+    elif _is_plain(module):
+        return type(module).forward(module, hidden_states, top_k_index, top_k_weights)
+    else:
+        ids, order = top_k_index.flatten().sort(stable=True)
+        groups = _Groups(ids, base.num_experts)
+        rows = hidden_states[order // k]
+    rows = _project(module, first, rows, groups)
     rows = base._apply_gate(rows) if base.has_gate else base.act_fn(rows)
+    has_norm = getattr(base, "has_post_expert_norm", False)
+    if isinstance(groups, Routes) and not (has_norm or base.has_bias):
+        # The rest is linear. Weighting first keeps narrower rows for the router's gradient.
+        rows = rows * top_k_weights.reshape(-1, 1).to(rows.dtype)
+        return _project(module, second, rows, groups, tokens).to(hidden_states.dtype)
     rows = _project(module, second, rows, groups)
-    if getattr(base, "has_post_expert_norm", False):
-        rows = base._apply_post_expert_norm(rows, ids)
-    rows = rows.index_select(0, order.argsort()).view(tokens, k, -1)
+    if has_norm:
+        rows = base._apply_post_expert_norm(rows, groups.ids)
+    if isinstance(groups, _Groups):
+        rows = rows.index_select(0, order.argsort())
+    rows = rows.view(tokens, k, -1)
     return (rows * top_k_weights[..., None]).sum(dim=1).to(hidden_states.dtype)
 
 
@@ -67,23 +101,39 @@ def _llama4(module: Any, hidden_states: torch.Tensor) -> torch.Tensor:
     """Llama 4 passes all tokens once for each expert."""
     base, count = _base_of(module), len(hidden_states)
     ids = torch.arange(count, device=hidden_states.device) // (count // base.num_experts)
-    groups = _Groups(ids, base.num_experts)
+    groups = (Routes if _has_kernel(base, hidden_states) else _Groups)(ids, base.num_experts)
     gate, up = _project(module, "gate_up_proj", hidden_states, groups).chunk(2, dim=-1)
     return _project(module, "down_proj", up * base.act_fn(gate), groups)
 
 
-def _project(module: Any, name: str, x: torch.Tensor, groups: _Groups) -> torch.Tensor:
-    base, wrapper = _base_of(module), wrappers_of(module).get(name)
-    x = x.to(getattr(base, name).dtype)
-    out = _FrozenProduct.apply(x, base, name, groups)
+def _project(
+    module: Any, name: str, x: torch.Tensor, groups: Routes | _Groups, tokens: int | None = None
+) -> torch.Tensor:
+    base = _base_of(module)
+    weight = getattr(base, name)
+    adapter = _adapter_of(module, name)
+    if isinstance(groups, Routes):
+        x = x.to(_compute_dtype(base, x))
+        transpose = not getattr(base, "is_transposed", True)
+        out = _expert_projection.project(x, weight, transpose, adapter, groups, tokens)
+    else:
+        x = x.to(weight.dtype)
+        out = _FrozenProduct.apply(x, base, name, groups)
     if getattr(base, "has_bias", False):
         out = out + getattr(base, f"{name}_bias")[groups.ids]
+    if adapter and isinstance(groups, _Groups):
+        out = add_update(out, x, groups.ids, adapter.a, adapter.b * adapter.scale)
+    return out
+
+
+def _adapter_of(module: Any, name: str) -> Adapter | None:
+    wrapper = wrappers_of(module).get(name)
     if wrapper is None or wrapper.disable_adapters or wrapper.merged:
-        return out
-    a, b = factors_of(wrapper)
-    if not hasattr(base, "is_transposed"):  # PEFT takes Llama 4's inputs for its outputs.
-        a, b = b.mT, a.mT
-    return add_update(out, x, groups.ids, a, b)
+        return None
+    a, b, scale = _unscaled_factors(wrapper)
+    if hasattr(_base_of(module), "is_transposed"):
+        return Adapter(a, b, scale)
+    return Adapter(b.mT, a.mT, scale)  # PEFT takes Llama 4's inputs for its outputs.
 
 
 class _FrozenProduct(torch.autograd.Function):
@@ -103,17 +153,25 @@ class _FrozenProduct(torch.autograd.Function):
 
 def _multiply(x: torch.Tensor, weight: Any, groups: _Groups, transpose: bool) -> torch.Tensor:
     """Each row of `x` times its expert's matrix, or times the transpose."""
+    ends = groups.ends
+    if x.is_cuda and not _has_grouped_mm(x, weight):
+        ends = torch.tensor(groups.starts[1:])  # One wait for the layer, and not for each product.
     if not isinstance(weight, Nf4Weight):
-        return _grouped_product(x, weight, groups.ends, transpose)
-    experts, products = weight.shape[0], []
-    step = max(1, _UNPACKED_VALUES // weight.shape[1:].numel())
-    for first in range(0, experts, step):
-        count = min(step, experts - first)
+        return _grouped_product(x, weight, ends, transpose)
+    products = []
+    for first, count in unpacked_together(weight):
         begin, end = groups.starts[first], groups.starts[first + count]
         if begin < end:
-            rows, ends = x[begin:end], groups.ends[first : first + count] - begin
-            products.append(_grouped_product(rows, weight.unpack(first, count), ends, transpose))
+            rows, own = x[begin:end], ends[first : first + count] - begin
+            products.append(_grouped_product(rows, weight.unpack(first, count), own, transpose))
     return torch.cat(products)
+
+
+def _has_grouped_mm(x: torch.Tensor, weight: Any) -> bool:
+    """Whether PyTorch has one kernel for all groups on this GPU."""
+    aligned = all(size % 8 == 0 for size in weight.shape[1:])  # The kernel needs 16 bytes.
+    major, _ = torch.cuda.get_device_capability(x.device)
+    return aligned and x.dtype == torch.bfloat16 and major in (9, 10)
 
 
 def _grouped_product(
@@ -121,6 +179,5 @@ def _grouped_product(
 ) -> torch.Tensor:
     from transformers.integrations import moe
 
-    aligned = all(size % 8 == 0 for size in matrices.shape[1:])  # The kernel needs 16 bytes.
-    multiply = moe._grouped_mm if x.is_cuda and aligned else moe._grouped_mm_fallback
+    multiply = moe._grouped_mm if ends.is_cuda else moe._grouped_mm_fallback
     return multiply(x.contiguous(), matrices.mT if transpose else matrices, ends)

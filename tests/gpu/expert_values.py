@@ -1,0 +1,97 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The kernels for experts in Triton's interpreter, which has no bf16."""
+
+import os
+from pathlib import Path
+from unittest.mock import patch
+
+os.environ["TRITON_INTERPRET"] = "1"
+
+import torch  # noqa: E402
+from shared.models.family_fixtures import make_published  # noqa: E402
+from shared.models.model_fixtures import load, stir  # noqa: E402
+
+from yeto.tasks.causal_lm import _expert_kernels, _expert_projection, kernel_check  # noqa: E402
+from yeto.tasks.causal_lm._expert_projection import NAME, Adapter, Routes, project  # noqa: E402
+
+with_kernels = patch.object(_expert_projection, "_has_tensor_cores", lambda _: True)
+
+
+def gradients(model):
+    model.zero_grad()
+    kernel_check.used.clear()
+    ids = torch.arange(3, 20)[None]
+    loss = model(input_ids=ids, labels=ids, use_cache=False).loss
+    loss.backward()
+    return {name: one.grad for name, one in model.named_parameters()} | {"loss": loss}
+
+
+def tiny_model(family, flags):
+    folder = Path(family)
+    if not folder.exists():
+        make_published(folder, family)
+    adapted = load(folder, *flags.split())
+    if "--tuning=full" not in flags:
+        stir(adapted)
+    return adapted.model
+
+
+def check_tile_edges():
+    for sizes, depth, width, rank in [
+        ([0, 64, 65, 0, 1], 33, 129, 17),
+        ([128, 0], 64, 7, 1),
+        ([0, 0, 1], 1, 16, 3),
+    ]:
+        experts = len(sizes)
+        ids = torch.repeat_interleave(torch.tensor(sizes))[torch.randperm(sum(sizes))]
+        shapes = [(experts, *one) for one in [(width, depth), (rank, depth), (width, rank)]]
+        leaves = [torch.randn(one, requires_grad=True) for one in [(len(ids), depth), *shapes]]
+        x, weight, a, b = leaves
+        found = project(x, weight, True, Adapter(a, b, 0.25), Routes(ids, experts))
+        expected = torch.einsum("si,soi->so", x, (weight + 0.25 * b @ a)[ids])
+        grad = torch.randn_like(expected)
+        both = [(out, *torch.autograd.grad(out, leaves, grad)) for out in (found, expected)]
+        torch.testing.assert_close(*both, rtol=1e-4, atol=1e-4)
+
+
+def check_half_precision():
+    with with_kernels, patch.object(kernel_check, "TOLERANCE", 1e-3):
+        for weights in (torch.float16, torch.float32):
+            assert _expert_projection.is_usable(torch.device("cpu"), torch.float16, weights)
+
+
+def check_models():
+    _expert_projection._UNPACKED_VALUES = 3500  # Several uneven parts.
+    for family, flags in [
+        ("qwen3_moe", "--base-quantization=nf4 --gradient-checkpointing=on"),
+        ("qwen3_moe", "--lora-expert-r=0"),
+        ("qwen3_moe", "--tuning=full"),
+        ("gpt_oss", "--lora-expert-r=3"),
+        ("gpt_oss", "--tuning=full"),
+        ("llama4", "--base-quantization=nf4"),
+        ("nemotron_h", "--lora-expert-r=3"),
+    ]:
+        model = tiny_model(family, flags)
+        expected = gradients(model)
+        with with_kernels:
+            torch.testing.assert_close(gradients(model), expected, rtol=1e-3, atol=1e-5)
+        assert NAME in kernel_check.used, (family, flags)
+
+
+def check_a_wrong_kernel_is_not_used():
+    _expert_projection._matches_reference.cache_clear()
+    kernel_check._verdicts.clear()
+    _expert_kernels.matrix_gradient = lambda matrices, *_: torch.zeros_like(matrices)
+    for flags in ("--lora-expert-r=3", "--tuning=full"):
+        model = tiny_model("qwen3_moe", flags)
+        expected = gradients(model)
+        with with_kernels:
+            torch.testing.assert_close(gradients(model), expected)
+        assert NAME not in kernel_check.used
+
+
+torch.manual_seed(0)
+for name, check in globals().copy().items():
+    if name.startswith("check_"):
+        check()
+        print(f"passed: {name}")
