@@ -6,6 +6,10 @@ import shutil
 import struct
 
 _SHARD_BYTES = 5e9
+_FLUX_LATENTS = {
+    "latent_channels": 16, "scaling_factor": 0.36, "shift_factor": 0.11,
+    "use_quant_conv": False, "use_post_quant_conv": False,
+}  # fmt: skip
 
 
 def _decoder(kind, layers, hidden, ff, heads, kv_heads, vocabulary=151936, **more):
@@ -20,7 +24,6 @@ def _decoder(kind, layers, hidden, ff, heads, kv_heads, vocabulary=151936, **mor
 LANGUAGE_MODELS = {
     "qwen3-8b": _decoder("qwen3", 36, 4096, 12288, 32, 8),
     "qwen3-14b": _decoder("qwen3", 40, 5120, 17408, 40, 8),
-    "qwen3-2-layers": _decoder("qwen3", 2, 4096, 12288, 32, 8),  # For quick trials.
     # The linear attention and the vision tower have the sizes that are Transformers' defaults.
     "qwen3.5-9b": {
         "model_type": "qwen3_5",
@@ -38,6 +41,15 @@ LANGUAGE_MODELS = {
         num_experts=128, num_experts_per_tok=8, moe_intermediate_size=768, norm_topk_prob=True,
     ),
 }  # fmt: skip
+_QWEN3_5 = LANGUAGE_MODELS["qwen3.5-9b"]
+LANGUAGE_MODELS |= {  # For quick trials.
+    "qwen3-2-layers": LANGUAGE_MODELS["qwen3-8b"] | {"num_hidden_layers": 2},
+    "qwen3-moe-2-layers": LANGUAGE_MODELS["qwen3-30b-a3b"] | {"num_hidden_layers": 2},
+    "qwen3.5-4-layers": {
+        **_QWEN3_5,
+        "text_config": _QWEN3_5["text_config"] | {"num_hidden_layers": 4},
+    },
+}
 
 
 def _write_sparse(folder, stem, tensors):
@@ -95,6 +107,25 @@ def _write_language_model(name, folder):
     _write_sparse(folder, "model", revert_weight_conversion(model, model.state_dict()))
 
 
+def _sdxl_parts():
+    import diffusers as d
+    import transformers as t
+
+    unet = d.UNet2DConditionModel(
+        sample_size=128, block_out_channels=[320, 640, 1280], attention_head_dim=[5, 10, 20],
+        down_block_types=["DownBlock2D", "CrossAttnDownBlock2D", "CrossAttnDownBlock2D"],
+        up_block_types=["CrossAttnUpBlock2D", "CrossAttnUpBlock2D", "UpBlock2D"],
+        transformer_layers_per_block=[1, 2, 10], cross_attention_dim=2048,
+        use_linear_projection=True, addition_embed_type="text_time", addition_time_embed_dim=256,
+        projection_class_embeddings_input_dim=2816,
+    )  # fmt: skip
+    clip = t.CLIPTextConfig(
+        hidden_size=1280, intermediate_size=5120, num_attention_heads=20, num_hidden_layers=32,
+        projection_dim=1280,
+    )  # fmt: skip
+    return {"unet": unet, "text_encoder_2": t.CLIPTextModelWithProjection(clip)}
+
+
 def _pipeline_parts(name):
     """Diffusers' defaults are the sizes of FLUX.1 and Wan 2.1 14B."""
     import diffusers as d
@@ -109,9 +140,11 @@ def _pipeline_parts(name):
     clip = t.CLIPTextConfig(hidden_size=768, intermediate_size=3072, num_attention_heads=12)
     vae = d.AutoencoderKL(
         down_block_types=["DownEncoderBlock2D"] * 4, up_block_types=["UpDecoderBlock2D"] * 4,
-        block_out_channels=[128, 256, 512, 512], layers_per_block=2, latent_channels=16,
-        scaling_factor=0.36, shift_factor=0.11, use_quant_conv=False, use_post_quant_conv=False,
+        block_out_channels=[128, 256, 512, 512], layers_per_block=2,
+        **({} if name == "sdxl" else _FLUX_LATENTS),
     )  # fmt: skip
+    if name == "sdxl":
+        return _sdxl_parts() | {"vae": vae, "text_encoder": t.CLIPTextModel(clip)}
     return {
         "transformer": d.FluxTransformer2DModel(guidance_embeds=True),
         "vae": vae,
@@ -138,7 +171,7 @@ def _write_pipeline(name, folder):
 
 
 def model_folder(name, parent):
-    """`name` is one of LANGUAGE_MODELS, "flux" or "wan"."""
+    """`name` is one of LANGUAGE_MODELS, "sdxl", "flux" or "wan"."""
     folder = parent / name
     if not folder.exists():
         (_write_language_model if name in LANGUAGE_MODELS else _write_pipeline)(name, folder)

@@ -3,9 +3,11 @@
 
 import gc
 import json
+import math
 import os
+import pickle
 import sys
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
@@ -15,6 +17,7 @@ import simulated_gpu
 import torch
 from shared.fork_server import serve
 
+SURVEYED_STEPS = 64
 phases = {}
 
 
@@ -29,7 +32,14 @@ def skip_value_checks():
     from yeto.backends.megatron import checkpoint
     from yeto.backends.torch import autoscale, model
     from yeto.learner import base, lora_init
-    from yeto.tasks.causal_lm import kernel_check, liger, loss, packing_check, prefixes
+    from yeto.tasks.causal_lm import (
+        attention_kernels,
+        kernel_check,
+        liger,
+        loss,
+        packing_check,
+        prefixes,
+    )
     from yeto.tasks.diffusion import pipeline_folder
     from yeto.tasks.preference import reference
     from yeto.tasks.vision import encoder
@@ -49,6 +59,8 @@ def skip_value_checks():
         return_value=None
     )
     loss.TargetLoss.agrees = prefixes.gives_same_states = lambda *_: True
+    if simulated_gpu.gpu.kind.capability < (8, 0):  # The check would end with the kernel's error.
+        attention_kernels.VARLEN_DEVICES = ()
 
 
 def start_ranks(options, kind):
@@ -74,9 +86,8 @@ def start_ranks(options, kind):
     return FirstActor(0, options.ranks)
 
 
-def trace_supervised(options, _request):
+def load_supervised(options):
     from yeto.learner.backend import load_backend
-    from yeto.learner.batches import Step
 
     kind = load_backend(options)
     kind.import_libraries(options)
@@ -87,17 +98,66 @@ def trace_supervised(options, _request):
         if trainer.has_reference:
             trainer.set_reference(None)
     gc.freeze()
+    return trainer
+
+
+def train(trainer, options, parts):
+    """One optimizer step. Only with gradient exchange does it have several `parts`."""
+    if not options.exchanges_gradients:
+        assert trainer.step(*parts, 1e-4).applied
+        return
+    for part in parts:
+        assert trainer.accumulate(part).applied
+    model = trainer.parameters()
+    out = np.empty(sum(tensor.numel() for tensor in model.tensors), np.float32)
+    trainer.take_gradient(out if model.slices or simulated_gpu.nccl.rank == 0 else None)
+
+
+def tokens_of(parts):
+    return sum(part.work.tokens for part in parts)
+
+
+def real_steps(trainer, options, count):
+    """Of the feed's first steps, `count` at evenly spaced quantiles of their tokens."""
+    steps = []
+    with closing(trainer.data.feed((0, options.seats), None)) as feed:
+        share = feed.size
+        if options.exchanges_gradients:
+            share = math.ceil(trainer.data.training.batch / options.seats)
+        sizes = [min(feed.size, share - done) for done in range(0, share, feed.size)]
+        while len(steps) < SURVEYED_STEPS and all(parts := list(map(feed.take, sizes))):
+            steps.append(parts)
+    steps.sort(key=tokens_of)
+    return [steps[int((number + 0.5) / count * len(steps))] for number in range(count)]
+
+
+def trace_steps(name, trainer, options, steps):
+    with phase(name):
+        for parts in steps:
+            train(trainer, options, parts)
+    phases[name] |= {"steps": len(steps), "island_tokens": sum(map(tokens_of, steps))}
+
+
+def trace_fullest_steps(trainer, options):
+    from yeto.learner.batches import Step
+
+    left = []
     # The first step makes the optimizer's state. With FSDP, gradients exist only in a second pass.
     for name, passes in (("first step", 1), ("step", 2 if trainer.parameters().slices else 1)):
         own = trainer._task.longest[: trainer._passes.size] * passes
-        with phase(name):
-            step = Step([sequence for sequence in own for _ in range(options.ranks)])
-            if options.exchanges_gradients:
-                assert trainer.accumulate(step).applied
-                trainer.take_gradient(np.empty(len(trainer._optimizer.inner._sum), np.float32))
-            else:
-                assert trainer.step(step, 1e-4).applied
+        step = Step([sequence for sequence in own for _ in range(options.ranks)])
+        trace_steps(name, trainer, options, [[step]])
         phases[name]["targets"] = Step(own).work.targets
+        gc.collect()
+        left.append(simulated_gpu.gpu.used)
+    assert left[1] <= left[0], f"an equal step leaks {left[1] - left[0]:,} bytes of GPU memory"
+
+
+def trace_supervised(options, request):
+    trainer = load_supervised(options)
+    trace_fullest_steps(trainer, options)
+    if request["steps"]:
+        trace_steps("real steps", trainer, options, real_steps(trainer, options, request["steps"]))
     return trainer
 
 
@@ -185,7 +245,7 @@ def without_cpu_stand_ins():
 
 def import_libraries():
     without_cpu_stand_ins()
-    simulated_gpu.install(80e9, ranks=int(sys.argv[1]))
+    simulated_gpu.install(80e9, ranks=int(sys.argv[1]), kind=sys.argv[2])
     skip_value_checks()
     import peft  # noqa: F401
 
@@ -200,10 +260,16 @@ def write_trace(flags, folder, request):
     os.environ["YETO_HOME"] = folder
     request = json.loads(request)
     simulated_gpu.resize(request["bytes"])
+    nccl, broadcasts = simulated_gpu.nccl, Path("broadcasts.pickle")
+    nccl.rank = request["rank"]
+    if nccl.rank:
+        Path("calibration.jsonl").unlink(missing_ok=True)  # Rank 0 has only just written it.
+        nccl.broadcasts = pickle.loads(broadcasts.read_bytes())
     options = parse(flags)
     if "--exchange=gradients" in flags:  # Without a syncer it would be dropped.
         options = replace(options, exchange="gradients")
     trainer = (trace_rl if options.training_mode == "rl" else trace_supervised)(options, request)
+    broadcasts.write_bytes(pickle.dumps(nccl.broadcasts))
     chosen = {"trainer": type(trainer).__name__}
     if hasattr(trainer, "_memory"):
         train = trainer._memory.train

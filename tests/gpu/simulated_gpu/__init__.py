@@ -12,16 +12,32 @@ import traceback
 import warnings
 
 import torch._dynamo  # noqa: F401  It must find no GPU when it is imported.
+from gpu_kinds import GPU_KINDS
 
-from simulated_gpu import attention, cuda_build, cuda_module, hollow, libraries, nccl, operators
+from simulated_gpu import (
+    attention,
+    cuda_build,
+    cuda_module,
+    hollow,
+    libraries,
+    nccl,
+    operators,
+    pinned,
+    timeline,
+)
 from simulated_gpu.counters import counted, gpu
+from yeto.self_test._costs import Rates
 
 __all__ = ["counted", "gpu", "install", "resize", "run_and_exit"]
 
 
-def install(total_bytes, ranks=8, values=False):
+def install(total_bytes, ranks=8, values=False, kind="a100"):
     """This process becomes rank 0 of `ranks`. With `values`, large tensors are computed too."""
     resize(total_bytes)
+    gpu.kind = GPU_KINDS[kind]
+    gpu.rates = Rates.of(cuda_module.properties(), gpu.kind.tflops, gpu.kind.bandwidth_gb_s)
+    timeline.install()
+    pinned.install()
     cuda_build.remove_kernels()
     with warnings.catch_warnings(action="ignore"):  # These replace kernels of PyTorch.
         cuda_module.install()

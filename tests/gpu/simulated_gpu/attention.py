@@ -7,12 +7,14 @@ import torch
 from shared.host_device import aten
 
 from simulated_gpu.counters import counts
+from simulated_gpu.kernel_rules import check_attention_types
 from simulated_gpu.operators import cpu_kernels
 
 
 def _sdpa(query, key, value, attn_mask=None, dropout_p=0.0, is_causal=False, scale=None, **_):
     if torch.is_autocast_enabled("cuda"):
         query, key, value = (t.to(torch.get_autocast_dtype("cuda")) for t in (query, key, value))
+    check_attention_types(query, key, value)
     if attn_mask is not None:
         counts.largest_mask = max(counts.largest_mask, attn_mask.shape[-2:].numel())
         if attn_mask.dtype == torch.bool:

@@ -1,19 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Makes PyTorch believe in eight A100s. This depends on the layout of its C++ objects."""
+"""Makes PyTorch believe in eight GPUs. This depends on the layout of its C++ objects."""
 
 import ctypes
 from contextlib import nullcontext
-from functools import wraps
 from pathlib import Path
 from types import SimpleNamespace
 
 import torch
-from shared.host_device import Event, Stream, nothing
-from torch.utils._device import _device_constructors
+from shared.host_device import nothing
 
+from simulated_gpu import timeline
 from simulated_gpu.counters import count_sync, gpu
 
-NAME, CAPABILITY, PROCESSORS = "Simulated A100", (8, 0), 108
 CONTEXT_BYTES = 1_300_000_000  # An assumption of what CUDA and NCCL take outside of tensors.
 _CUDA, _PRIVATE_USE = 1, 20  # Values of c10::DeviceType.
 _VTABLE_HEADER, _VTABLE_SIZE = 2, 90
@@ -62,15 +60,23 @@ def _returning(value):
     return lambda *_args, **_kwargs: value
 
 
-def _properties(*_args, **_kwargs):
-    major, minor = CAPABILITY
-    sizes = {"total_memory": gpu.total + CONTEXT_BYTES, "multi_processor_count": PROCESSORS}
-    sizes |= {"memory_clock_rate": 1215000, "memory_bus_width": 5120}
-    return SimpleNamespace(name=NAME, major=major, minor=minor, **sizes)
+def properties(*_args, **_kwargs):
+    kind = gpu.kind
+    return SimpleNamespace(
+        name=kind.driver_name,
+        major=kind.capability[0],
+        minor=kind.capability[1],
+        total_memory=gpu.total + CONTEXT_BYTES,
+        multi_processor_count=kind.processors,
+        shared_memory_per_block_optin=kind.shared_bytes,
+        clock_rate=kind.megahertz * 1000,
+        memory_bus_width=4000,  # Only the product of these two is the real GPU's.
+        memory_clock_rate=round(kind.bandwidth_gb_s * 1000),
+    )
 
 
-def _without_pinning(function):
-    return wraps(function)(lambda *args, pin_memory=False, **kwargs: function(*args, **kwargs))
+def _is_bf16_supported(including_emulation=True):
+    return including_emulation or gpu.kind.capability >= (8, 0)
 
 
 def install():
@@ -82,14 +88,12 @@ def install():
     constants = dict(
         is_available=True,
         is_initialized=True,
-        is_bf16_supported=True,
         is_current_stream_capturing=False,
         device_count=8,
         current_device=0,
-        current_stream=Stream(),
-        default_stream=Stream(),
-        get_device_capability=CAPABILITY,
-        get_device_name=NAME,
+        default_stream=timeline.default_stream,
+        get_device_capability=gpu.kind.capability,
+        get_device_name=gpu.kind.driver_name,
         get_rng_state=generator.get_state(),
     )
     vars(torch.cuda).update(
@@ -99,12 +103,14 @@ def install():
         **dict.fromkeys(["max_memory_allocated", "max_memory_reserved"], lambda *_: gpu.peak),
         reset_peak_memory_stats=lambda *_: setattr(gpu, "peak", gpu.used),
         mem_get_info=lambda *_: (gpu.total - gpu.used, gpu.total + CONTEXT_BYTES),
-        get_device_properties=_properties,
-        synchronize=count_sync,
+        get_device_properties=properties,
+        is_bf16_supported=_is_bf16_supported,
+        synchronize=lambda *_, **__: count_sync(whole_device=True),
         default_generators=(generator,) * 8,
-        Stream=Stream,
-        Event=Event,
-        stream=_Scope,
+        Stream=timeline.Stream,
+        Event=timeline.Event,
+        current_stream=timeline.current_stream,
+        stream=lambda stream: stream or nullcontext(),
         device=_Scope,
         device_of=_Scope,
     )
@@ -112,8 +118,4 @@ def install():
     torch.cuda.nvtx.range_push = torch.cuda.nvtx.range_pop = torch._C._host_emptyCache = nothing
     torch._C._cuda_getCurrentRawStream = _returning(0)
     torch.version.cuda = "13.0"
-    _device_constructors()  # `with torch.device` must remember the original functions.
-    for name in ("empty", "empty_like", "zeros", "tensor"):
-        setattr(torch, name, _without_pinning(getattr(torch, name)))
     torch.Tensor.record_stream = nothing
-    torch.Tensor.pin_memory = lambda tensor, *_: tensor

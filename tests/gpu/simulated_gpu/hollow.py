@@ -8,6 +8,8 @@ from functools import partial
 import torch
 from shared.host_device import CPU, each, find_operator, tensors_in
 
+from simulated_gpu import timeline
+
 _FLOATS_MAX, _INTEGERS_MAX, _ON_HOST_MAX = 1 << 15, 1 << 20, 1 << 20
 _MAP_FLAGS = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | 0x4000  # MAP_NORESERVE
 _MAPPED_BYTES_MIN = 1 << 16
@@ -65,6 +67,8 @@ def _on_host(operator, kernel, keys, *args, **kwargs):
 def _copy_on_host(kernel, keys, target, source, non_blocking=False):
     if not isinstance(source, torch.Tensor):  # PyTorch unwraps the scalars of mixed arithmetic.
         return target.fill_(source)
+    if is_hollow(target):
+        timeline.host().work(target.nbytes / timeline.HOST_COPY_BYTES_PER_S)
     return target if target.numel() > _ON_HOST_MAX else kernel.call_boxed(keys, target, source)
 
 

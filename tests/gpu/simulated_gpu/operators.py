@@ -4,22 +4,19 @@
 from functools import cache, partial
 
 import torch
-from shared.host_device import aten, each, on_host, tensors_in
+from shared.host_device import aten, each, find_operator, on_host, tensors_in
 from torch._decomp import decompositions
 
-from simulated_gpu import hollow
+from simulated_gpu import hollow, kernel_rules, pinned, timeline
 from simulated_gpu.counters import count_call, count_sync, counts, gpu
+from yeto.self_test import _costs as costs
 
 # CUDA has one kernel for each of these, where the generic version has many or none.
 _NOT_GENERIC = """convolution convolution_backward _chunk_cat.out split_with_sizes_copy.out
     _fused_adamw_ embedding_dense_backward silu_backward native_group_norm
-    native_layer_norm _grouped_mm _foreach_mul_.Scalar _foreach_norm.Scalar _fused_rms_norm
+    native_layer_norm _grouped_mm _fused_sgd_ _fused_rms_norm
     _fused_rms_norm_backward abs""".split()
-_SYNCING = """_local_scalar_dense nonzero _unique2 unique_consecutive bincount equal masked_select
-    repeat_interleave""".split()
 _INFINITE_AT_ZERO = ("log", "div", "rsqrt", "reciprocal")  # Skipped operators give zeros.
-# These touch only a part of their first operand.
-_SPARSE = ("index", "_index", "gather", "scatter")
 # Functions of CPU tensors for the operators that only CUDA has, by name.
 cpu_kernels = {
     "_fused_rms_norm": decompositions._fused_rms_norm,
@@ -48,12 +45,36 @@ def _is_skipped(name, tensors):
     return name == "topk" or "attention" in name or any(map(hollow.is_hollow, tensors))
 
 
+def _widening_product(operator, *args, out=None, **kwargs):
+    """A product with `out_dtype`, which only CUDA has."""
+    *matrices, dtype = args
+    result = operator.overloadpacket(*(one.to(dtype) for one in matrices), **kwargs)
+    return result if out is None else out.copy_(result)
+
+
+def _grouped_product_shape(left, right, *more):
+    """PyTorch's meta kernel takes only bf16, and CUDA takes all floats."""
+    return torch._grouped_mm(left.bfloat16(), right.bfloat16(), *more[:1]).to(left.dtype)
+
+
+def _widens(operator):
+    return operator._opname in costs.PRODUCTS and operator._overloadname.startswith("dtype")
+
+
+@cache
+def _meta_kernel(operator):
+    if operator._opname == "_grouped_mm":
+        return _grouped_product_shape
+    return partial(_widening_product, operator) if _widens(operator) else operator
+
+
 def _skip(operator, args, kwargs):
     writes, names, results = _outputs(operator)
     if not writes:
         if operator._opname == "equal":
             return args[0].data_ptr() == args[1].data_ptr()
-        return each(_allocate, hollow.meta_result(operator, args, kwargs))
+        kernel = _meta_kernel(operator)
+        return each(_allocate, hollow.meta_result(kernel, args, kwargs))
     written = [kwargs[name] for name in names] or [args[0]]
     if operator._opname == "topk":  # A router spreads its tokens evenly.
         chosen = on_host(written[1])
@@ -64,6 +85,8 @@ def _skip(operator, args, kwargs):
 def _on_cpu(operator, *args, **kwargs):
     """CUDA's kernels mix precisions where the CPU's do not."""
     name = operator._opname
+    if _widens(operator):
+        return _widening_product(operator, *args, **kwargs)
     if name in ("_softmax", "_log_softmax") and args[2]:
         args = (args[0].float(), args[1], False)
     elif name.endswith("softmax_backward_data") and args[3] != args[0].dtype:
@@ -91,23 +114,51 @@ def _without_masks(indices):
 
 def run(operator, *args, **kwargs):
     name = operator._opname
+    arguments = costs.named_arguments(operator, args, kwargs)
     operands = tensors_in(args)
     tensors = operands + tensors_in(kwargs.values())
     gpu.check(operator, tensors)
-    if name in _SYNCING:
-        count_sync()
+    kernel_rules.check(name, args, arguments)
     if name in ("index", "_index_put_impl_"):
         args = (args[0], _without_masks(args[1]), *args[2:])
     if _is_skipped(name, tensors):
         result = _skip(operator, args, kwargs)
     else:
         result = gpu.compute(partial(_on_cpu, operator), args, kwargs)
-    results = tensors_in([result])
-    if name.startswith(_SPARSE):
-        count_call(name, 2 * (results if name in ("index", "index_select") else operands[-1:]))
-    else:
-        count_call(name, operands + results)
+    written = costs.written_tensors(operator, arguments, result)
+    if name.startswith("_flash_attention"):  # Its cost depends on the values of the offsets.
+        args = [on_host(one) for one in operands]
+    cost = costs.operator_cost(name, args, arguments, written)
+    if products := gpu.rates.loop_length(name, args):
+        count_sync()
+        cost = costs.Cost(cost.bytes // products, cost.flops / products, cost.dtype)
+        for _ in range(products - 1):
+            count_call(name, cost)
+    count_call(name, cost, operands, written)
+    if name in costs.WAITING:
+        count_sync()
     return result
+
+
+def _foreach(operator, loop, keys, *args, **kwargs):
+    if kernel_rules.has_foreach_kernel(operator._opname, args):
+        return run(operator, *args, **kwargs)
+    return loop.call_boxed(keys, *args, **kwargs)
+
+
+def _count_transfer(target, source, non_blocking):
+    is_pinned = pinned.is_pinned(target if target.is_cpu else source)
+    size = target.nbytes
+    seconds = gpu.rates.copy_seconds(size, is_pinned)
+    count_call("copy_", costs.Cost(size), [source], [target], seconds)
+    if target.is_cpu:
+        counts.to_host += size
+    else:
+        counts.to_device += size
+    if not non_blocking:
+        count_sync()
+    elif not is_pinned:
+        timeline.current_stream().synchronize()
 
 
 def _copy(target, source, non_blocking=False):
@@ -115,11 +166,10 @@ def _copy(target, source, non_blocking=False):
         return target.fill_(source)
     on_device = [one for one in (target, source) if one.is_cuda]
     gpu.check(aten.copy_.default, on_device)
-    count_call("copy_", on_device)
-    counts.to_host += 0 if target.is_cuda else target.nbytes
-    counts.to_device += 0 if source.is_cuda else target.nbytes
-    if len(on_device) == 1 and not non_blocking:
-        count_sync()
+    if len(on_device) == 1:
+        _count_transfer(target, source, non_blocking)
+    else:
+        count_call("copy_", costs.Cost(costs.bytes_of(on_device)), [source], [target])
     if not hollow.is_hollow(target):
         on_host(target).copy_(on_host(source))
     return target
@@ -130,6 +180,8 @@ def _to_copy(source, dtype=None, device=None, non_blocking=False, memory_format=
     target = torch.empty_like(source, dtype=dtype, device=device, memory_format=layout)
     if target.is_cpu and hollow.is_hollow(target):
         target = hollow.zeros_like(target)
+    if target.is_cpu and non_blocking:
+        pinned.pin(target)
     return target if target.is_meta else _copy(target, source, non_blocking)
 
 
@@ -145,3 +197,8 @@ def install():
     own.impl("copy_", _copy, "CUDA")
     own.impl("_to_copy", _to_copy, "CUDA")
     own.impl("embedding", _embedding, "CUDA")
+    for name in torch._C._dispatch_get_all_op_names():
+        if name.startswith("aten::_foreach_") and not name.endswith("out"):
+            operator = find_operator(name.removeprefix("aten::"))
+            kernel = partial(_foreach, operator, torch.library.get_kernel(operator, "CUDA"))
+            own.impl(operator, kernel, "CUDA", with_keyset=True)
