@@ -58,6 +58,15 @@ class RowMask:
         return self
 
 
+@dataclass(frozen=True)
+class _VarlenRows:
+    """A `RowMask` for compiled layers."""
+
+    starts: torch.Tensor  # As `offsets` gives them.
+    longest: int
+    window: int | None
+
+
 def _mask(**arguments: Any) -> Any:
     """The library's hook that makes the masks of a forward pass."""
     from transformers.masking_utils import sdpa_mask
@@ -94,6 +103,10 @@ def attend(
     device = query.device.type
     if torch.amp.is_autocast_available(device) and torch.is_autocast_enabled(device):
         inputs = tuple(tensor.to(torch.get_autocast_dtype(device)) for tensor in inputs)
+    if isinstance(attention_mask, _VarlenRows):
+        starts, longest = attention_mask.starts, attention_mask.longest
+        layout = (starts, starts, longest, longest)
+        return kernel._varlen(inputs, layout, attention_mask.window), None
     if not isinstance(attention_mask, RowMask):
         causal = attention_mask is None and query.shape[2] > 1
         out = kernel(inputs[0], inputs[1], inputs[2], attention_mask, causal)

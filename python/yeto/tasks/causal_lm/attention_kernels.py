@@ -142,6 +142,19 @@ class Kernel:
     ) -> torch.Tensor:
         """All rows of queries, keys and values in one call: [batch, length, heads, width]. With
         `query_ends`, each row has queries only for its last tokens."""
+        batch, device = len(inputs[0]), inputs[0].device
+        starts, longest = offsets(ends, batch, device), max(lengths(ends))
+        queries = query_ends or ends
+        layout = (offsets(queries, batch, device), starts, max(lengths(queries)), longest)
+        return self._varlen(inputs, layout, window)
+
+    def _varlen(
+        self,
+        inputs: tuple[torch.Tensor, ...],
+        layout: tuple[torch.Tensor, torch.Tensor, int, int],
+        window: int | None,
+    ) -> torch.Tensor:
+        """`layout` has the offsets of the queries and of the keys, and their longest rows."""
         from torch.nn.attention.varlen import varlen_attn
 
         query, key, value = inputs
@@ -149,10 +162,7 @@ class Kernel:
         if width < query.shape[-1]:  # Latent attention has narrower values than keys.
             value = functional.pad(value, (0, query.shape[-1] - width))
         flat = [t.transpose(1, 2).flatten(0, 1).contiguous() for t in (query, key, value)]
-        starts, longest = offsets(ends, batch, query.device), max(lengths(ends))
-        queries = query_ends or ends
-        layout = (offsets(queries, batch, query.device), starts, max(lengths(queries)), longest)
-        reach = _CAUSAL if window is None or window >= longest else (window - 1, 0)
+        reach = _CAUSAL if window is None or window >= layout[3] else (window - 1, 0)
         if self.sinks is None:
             out = varlen_attn(*flat, *layout, scale=self.scale, window_size=reach, enable_gqa=True)
         else:

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A fast kernel is used only after it has matched the plain reference on this device."""
 
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 import torch
@@ -27,6 +28,7 @@ class Sample:
     dtype: torch.dtype
     low: float = -2.0
     high: float = 2.0
+    time: int | None = None  # The dimension of the tokens.
 
     @classmethod
     def like(
@@ -36,7 +38,7 @@ class Sample:
         shape = list(tensor.shape)
         if time is not None:
             shape[0], shape[time] = 1, ENDS[-1]
-        return cls(tuple(shape), tensor.dtype, low, high)
+        return cls(tuple(shape), tensor.dtype, low, high, time)
 
 
 def verified(
@@ -69,17 +71,8 @@ def _problem(
     samples: Sequence[Sample],
     device: torch.device,
 ) -> str | None:
-    generator = torch.Generator().manual_seed(1)
-    inputs = [
-        torch.empty(s.shape).uniform_(s.low, s.high, generator=generator).to(device, s.dtype)
-        for s in samples
-    ]
-    # The caller is inside a forward pass, whose autocast and checkpointing must not apply here.
-    with (
-        torch.enable_grad(),
-        torch.autocast(device.type, enabled=False),
-        torch.autograd.graph.saved_tensors_hooks(torch.Tensor.detach, lambda saved: saved),
-    ):
+    inputs = _draw(samples, device)
+    with _outside_pass(device):
         expected = _results(plain, [tensor.float() for tensor in inputs])
         try:
             pairs = zip(_results(fast, inputs), expected, strict=True)
@@ -90,6 +83,25 @@ def _problem(
     if error <= TOLERANCE:
         return None
     return f"it differs from the reference by {error:.2g}, and {TOLERANCE:g} is allowed"
+
+
+def _draw(samples: Sequence[Sample], device: torch.device) -> list[torch.Tensor]:
+    generator = torch.Generator().manual_seed(1)
+    return [
+        torch.empty(s.shape).uniform_(s.low, s.high, generator=generator).to(device, s.dtype)
+        for s in samples
+    ]
+
+
+@contextmanager
+def _outside_pass(device: torch.device) -> Iterator[None]:
+    """The caller is inside a forward pass, whose autocast and checkpointing must not apply here."""
+    with (
+        torch.enable_grad(),
+        torch.autocast(device.type, enabled=False),
+        torch.autograd.graph.saved_tensors_hooks(torch.Tensor.detach, lambda saved: saved),
+    ):
+        yield
 
 
 def _results(call: Callable[..., torch.Tensor], inputs: list[torch.Tensor]) -> list[torch.Tensor]:

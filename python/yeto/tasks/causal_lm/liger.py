@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Liger's Triton kernels for norms, rotary embedding and gated layers (Hsu and others, 2024). The
-loss stays ours, which makes logits for targets only."""
+loss stays ours, which makes logits for targets only, and gets Liger's softmax."""
 
 import logging
 import sys
@@ -15,7 +15,7 @@ from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError, first_line, install_hint
 from yeto.learner.log import log
 from yeto.learner.ranks import Ranks
-from yeto.tasks.causal_lm import expert_forward
+from yeto.tasks.causal_lm import _fused_norms, expert_forward
 from yeto.tasks.causal_lm.loss import Batch, TargetLoss
 from yeto.tasks.causal_lm.packing_check import evaluating, watched_embeddings
 
@@ -60,6 +60,7 @@ def enable(
             raise
         log.warning(f"fused kernels are not used: {error.what} ({error.where})")
         return False
+    loss._fuse_softmax(dtype, device)
     log.info("fused kernels: Liger")
     return True
 
@@ -99,6 +100,7 @@ def _patch_and_compare(model: Any, loss: TargetLoss, dtype: torch.dtype, probe: 
         try:
             before = _loss_and_gradient(model, loss, probe)
             _patch(model)
+            _fused_norms.install(model, dtype, probe.ids.device)
             problem = _difference(before, _loss_and_gradient(model, loss, probe), dtype)
         except Exception as error:  # The model's code and Liger's do not fit together.
             problem = f"Liger cannot compute this model: {first_line(error)}"

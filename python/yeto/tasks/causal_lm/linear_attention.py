@@ -19,7 +19,7 @@ from typing import Any
 import torch
 from torch.nn import functional
 
-from yeto.tasks.causal_lm import kernel_check
+from yeto.tasks.causal_lm import _tuning, kernel_check
 from yeto.tasks.causal_lm.kernel_check import Sample
 from yeto.tasks.causal_lm.prefixes import SharedPrefixes
 from yeto.tasks.causal_lm.rows import Ends, lengths, offsets, row_numbers
@@ -107,7 +107,10 @@ def _fastest(
     for package, kernel in kernels.items() if device.type in KERNEL_DEVICES else ():
         name = f"{what} of {_PACKAGES[package]}"
         pair = partial(kernel, kernel_check.ENDS), partial(plain, kernel_check.ENDS)
-        if _is_installed(package) and kernel_check.verified(name, *pair, samples, device):
+        if not _is_installed(package):
+            continue
+        _tuning.tune(name, kernel, samples, device)
+        if kernel_check.verified(name, *pair, samples, device):
             kernel_check.used.add(name)
             return kernel
     kernel_check.used.add(f"{what} in {REFERENCE}")

@@ -10,6 +10,7 @@ logits in a way this file does not know is found by `agrees` and goes through it
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 import torch
@@ -17,7 +18,8 @@ from torch.nn import functional
 
 from yeto.backends.torch.device import Device
 from yeto.backends.torch.devices import DEVICES
-from yeto.tasks.causal_lm import attention, prefixes
+from yeto.tasks.causal_lm import attention, kernel_check, prefixes
+from yeto.tasks.causal_lm._fused_loss import cross_entropy_
 from yeto.tasks.causal_lm._passed_checks import PassedChecks
 from yeto.tasks.causal_lm.batch import Batch
 from yeto.tasks.causal_lm.decoder import decoder_of
@@ -39,6 +41,7 @@ class _Form:
     softcap: float | None
     chunk_bytes: int
     gradients: float = 1.0
+    is_fused: bool = False
 
 
 def _take_loss_(
@@ -46,6 +49,12 @@ def _take_loss_(
 ) -> torch.Tensor:
     """Weighted sum of -log p(label). `logits`, float32, hold the gradient to the head's outputs
     afterwards; one exponential is taken for both."""
+    if form.is_fused:  # Here they may have any type.
+        losses = cross_entropy_(logits, labels, form.softcap)
+        if weights is None:
+            return losses.sum()
+        logits.mul_(weights.unsqueeze(1))
+        return losses.dot(weights)
     bent = None
     if form.scale != 1.0:
         logits.mul_(form.scale)
@@ -66,6 +75,15 @@ def _take_loss_(
     return losses.sum() if weights is None else losses.dot(weights)
 
 
+def _checked_loss(form: _Form, logits: torch.Tensor) -> torch.Tensor:
+    """`_take_loss_` for `kernel_check`. Each row gets one likely token, or else the gradient of a
+    large vocabulary would show nothing but the label."""
+    gradient = logits.detach().clone()
+    gradient[:, -1] += 24
+    loss = _take_loss_(gradient, torch.arange(len(logits), device=logits.device), None, form)
+    return loss + ((logits - logits.detach()) * gradient).sum()
+
+
 class _HeadLoss(torch.autograd.Function):
     """The loss of hidden states [targets, width] under `head`, whose trained parameters follow."""
 
@@ -83,7 +101,8 @@ class _HeadLoss(torch.autograd.Function):
         grad = torch.empty_like(hidden) if needs_grad else None
         sums = [torch.zeros_like(parameter) for parameter in trained]
         total = torch.zeros((), dtype=torch.float32, device=hidden.device)
-        rows = max(1, form.chunk_bytes // (4 * head.weight.shape[0]))
+        logit_bytes = head.weight.itemsize if form.is_fused else 4
+        rows = max(1, form.chunk_bytes // (logit_bytes * head.weight.shape[0]))
         # Anything but a linear layer in one precision leaves its gradients to autograd.
         plain = type(head) is torch.nn.Linear and hidden.dtype == head.weight.dtype
         plain = plain and not torch.is_autocast_enabled(hidden.device.type)
@@ -94,7 +113,7 @@ class _HeadLoss(torch.autograd.Function):
             with torch.set_grad_enabled(needs_grad and not plain):
                 outputs = head(x)
             # What follows overwrites the outputs, which no backward pass of a head looks at.
-            logits = outputs.data.float()
+            logits = outputs.data if form.is_fused else outputs.data.float()
             total += _take_loss_(
                 logits, labels[part], None if weights is None else weights[part], form
             )
@@ -171,7 +190,19 @@ class TargetLoss:
 
     def scale_gradients(self, factor: float) -> None:
         """Makes gradients so many times larger, and the loss what it is."""
-        self._form = replace(self._form, gradients=factor)
+        is_fused = self._form.is_fused and factor == 1
+        self._form = replace(self._form, gradients=factor, is_fused=is_fused)
+
+    def _fuse_softmax(self, dtype: torch.dtype, device: torch.device) -> None:
+        """Takes Liger's kernel if it passes its check. The kernel cannot scale logits, nor
+        gradients before it rounds them to float16."""
+        if not self.selective or self._form.scale != 1 or dtype == torch.float16:
+            return
+        fused = replace(self._form, is_fused=True)
+        logits = kernel_check.Sample((4, len(self._head.weight)), dtype, -8.0, 8.0)
+        fast, plain = partial(_checked_loss, fused), partial(_checked_loss, self._form)
+        if kernel_check.verified("Liger's cross-entropy", fast, plain, [logits], device):
+            self._form = fused
 
     def _sum(self, batch: Batch) -> torch.Tensor:
         with self._precision(batch), attention.rows(batch.cu_seqlens, batch.ids.shape[1]):

@@ -23,7 +23,8 @@ from yeto.learner.ranks import Ranks
 from yeto.learner.stop_rows import choose_stop_rows
 from yeto.learner.stop_tokens import trained_stop_ids, uses_chat_template
 from yeto.learner.token_data import TokenData
-from yeto.tasks.causal_lm import artifact, attention, liger
+from yeto.tasks.causal_lm import _tuning, artifact, attention, liger
+from yeto.tasks.causal_lm._compiled_layers import compile_layers
 from yeto.tasks.causal_lm._passed_checks import PassedChecks
 from yeto.tasks.causal_lm.batch import Batch, pack, pad, row_images
 from yeto.tasks.causal_lm.check import check, quiet_libraries
@@ -84,6 +85,7 @@ class CausalModel(TaskBase):
         self._ranks = ranks
         if template := options.recipe.get("chat_template"):  # it is saved with the result
             self.tokenizer.chat_template = Path(template).read_text(encoding="utf-8")
+        _tuning.expect(options, getattr(self, "dataset", None))
         self._load_weights(options, base, ranks)
 
     def _load_weights(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
@@ -101,6 +103,8 @@ class CausalModel(TaskBase):
         checks = PassedChecks.of(model.model, self._options, self._base, model.sharded)
         if not checks.passes(type(loss).__name__, lambda: loss.agrees(probe)):
             log.info("chunked cross-entropy does not match this model's head; using full logits")
+        if self._options.torch_compile and compile_layers(model, self.processor is not None):
+            return  # Liger's kernels and shared prefixes would break the graphs.
         text = liger.text_probe(self.tokenizer, model.device)
         fused = liger.enable(model.base, loss, model.dtype, flag, ranks, text)
         if fused:  # The layers are others now.

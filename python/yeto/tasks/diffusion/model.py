@@ -8,6 +8,7 @@ from typing import Any
 import torch
 from peft import LoraConfig, inject_adapter_in_model
 
+from yeto.backends.torch._compile import compile_blocks
 from yeto.backends.torch.lora import LoraLinear
 from yeto.backends.torch.model import TrainableModel, set_first_values
 from yeto.learner.log import log
@@ -65,5 +66,13 @@ def load_denoisers(options: Options, components: Components) -> Denoisers:
         model, list(named), list(named.values()), kinds, sorted(targets), device, dtype, None, False
     )
     out.set_checkpointing(options.gradient_checkpointing == "on")
+    if options.torch_compile:
+        compile_blocks([block for one in model.values() for block in _repeated_blocks(one)], dtype)
     model.train()
     return out
+
+
+def _repeated_blocks(denoiser: Any) -> list[torch.nn.Module]:
+    names = denoiser._repeated_blocks or denoiser._no_split_modules or ()
+    lists = (one for one in denoiser.modules() if isinstance(one, torch.nn.ModuleList))
+    return [block for blocks in lists for block in blocks if type(block).__name__ in names]

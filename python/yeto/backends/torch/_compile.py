@@ -1,0 +1,133 @@
+# SPDX-License-Identifier: Apache-2.0
+"""--torch-compile: a model's repeated blocks share a few graphs, for inputs of any size.
+
+Only training passes are compiled. Evaluation and samples would need graphs of their own.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+import torch
+from torch.utils._pytree import tree_leaves, tree_map_only
+
+from yeto.backends.torch.devices import kind_of
+from yeto.errors import first_line
+from yeto.learner.heartbeat import report_progress
+from yeto.learner.log import log
+
+# For each class of block. Its width, a batch of one and an input without a gradient each need one.
+GRAPHS_MAX = 16
+_TOLERANCE_FP32 = 1e-3
+_TOLERANCE_HALF = 0.1
+
+Arguments = tuple[tuple[Any, ...], dict[str, Any]]
+# Gives a block's arguments a form that does not make each batch a new graph.
+Convert = Callable[[Arguments], Arguments]
+
+
+def compile_blocks(
+    blocks: Sequence[torch.nn.Module], dtype: torch.dtype, convert: Convert = lambda given: given
+) -> None:
+    """The blocks compute in `dtype`. Each class is compiled at its first training pass, and is
+    compared with eager mode on the inputs of that pass."""
+    from torch.fx.experimental import _config as shape_config
+
+    if not blocks:
+        warn_unused("the model names no repeated blocks")
+        return
+    torch._dynamo.config.recompile_limit = GRAPHS_MAX
+    shape_config.use_duck_shape = False  # Two sizes of the first batch may be equal by chance.
+    # A recomputed block must get the graph that its forward pass had, also if a newer one fits.
+    torch._C._dynamo.eval_frame._set_lru_cache(False)
+    classes = {kind: _CompiledClass(kind, dtype, convert) for kind in set(map(type, blocks))}
+    for block in blocks:
+        block.forward = partial(classes[type(block)].forward, block)
+        for module in block.modules():
+            vars(module)["_is_compiled"] = True
+
+
+def warn_unused(reason: str) -> None:
+    log.warning(f"torch.compile is not used: {reason}; remove --torch-compile")
+
+
+class _CompiledClass:
+    def __init__(self, kind: type[torch.nn.Module], dtype: torch.dtype, convert: Convert) -> None:
+        self._name = kind.__name__
+        self._tolerance = _TOLERANCE_FP32 if dtype == torch.float32 else _TOLERANCE_HALF
+        self._convert = convert
+        self._eager = kind.forward
+        options = {"fallback_random": True}  # Dropout draws the numbers of eager mode.
+        self._compiled = torch.compile(kind.forward, fullgraph=True, dynamic=True, options=options)
+        self._has_passed: bool | None = None
+
+    def forward(self, block: torch.nn.Module, *args: Any, **kwargs: Any) -> Any:
+        is_training = block.training and torch.is_grad_enabled()
+        if is_training and self._has_passed is None:
+            self._has_passed = self._check(block, (args, kwargs))
+        if not (is_training and self._has_passed):
+            return self._eager(block, *args, **kwargs)
+        errors = torch._dynamo.exc
+        try:
+            return self._run_compiled(block, *args, **kwargs)
+        except (errors.TorchDynamoException, errors.FailOnRecompileLimitHit) as error:
+            log.warning(f"new shapes of {self._name} are not compiled: {first_line(error)}")
+        self._compiled = torch._dynamo.run(self._eager)  # It keeps the graphs that exist.
+        return self._run_compiled(block, *args, **kwargs)
+
+    def _run_compiled(self, block: torch.nn.Module, *args: Any, **kwargs: Any) -> Any:
+        args, kwargs = self._convert((args, kwargs))
+        return self._compiled(block, *args, **kwargs)
+
+    def _check(self, block: torch.nn.Module, arguments: Arguments) -> bool:
+        log.info(f"compiling {self._name}, which can take minutes")
+        expected = _results(self._eager, block, arguments)
+        try:
+            found = _results(self._run_compiled, block, arguments)
+        except torch.OutOfMemoryError:
+            raise  # The caller retries with a smaller pass.
+        except Exception as failure:  # Compilers raise all kinds.
+            cause = first_line(getattr(failure, "inner_exception", failure))
+            warn_unused(f"{self._name} cannot be compiled ({cause})")
+            return False
+        report_progress()
+        for got, want in zip(found, expected, strict=True):
+            error = float((got - want).norm() / want.norm().clamp(min=1e-30))
+            if not error <= self._tolerance:
+                allowed = f"{self._tolerance:g} is allowed"
+                warn_unused(f"{self._name} differs from eager mode by {error:.2g}, and {allowed}")
+                return False
+        log.info(f"compiled {self._name}")
+        return True
+
+
+def _results(
+    forward: Callable[..., Any], block: torch.nn.Module, arguments: Arguments
+) -> list[torch.Tensor]:
+    """All outputs as one float32 vector, and all gradients as another. The pass that is under way
+    keeps its graph and its random numbers."""
+    args, kwargs = tree_map_only(
+        torch.Tensor, lambda one: one.detach().requires_grad_(one.requires_grad), arguments
+    )
+    leaves = [one for one in _tensors((args, kwargs, *block.parameters())) if one.requires_grad]
+    device = kind_of(next(block.parameters()).device)
+    generator = device.rng_state()
+    try:
+        # These hooks replace those of activation checkpointing.
+        with torch.autograd.graph.saved_tensors_hooks(torch.Tensor.detach, lambda saved: saved):
+            outputs = _joined(_tensors(forward(block, *args, **kwargs)))
+    finally:
+        device.set_rng_state(generator)
+    if not outputs.requires_grad:
+        return [outputs]
+    weights = torch.randn(len(outputs), generator=torch.Generator().manual_seed(2))
+    gradients = torch.autograd.grad(outputs, leaves, weights.to(outputs), materialize_grads=True)
+    return [outputs.detach(), _joined(gradients)]
+
+
+def _tensors(nested: Any) -> list[torch.Tensor]:
+    return [one for one in tree_leaves(nested) if isinstance(one, torch.Tensor)]
+
+
+def _joined(tensors: Sequence[torch.Tensor]) -> torch.Tensor:
+    return torch.cat([one.flatten().float() for one in tensors])

@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: Apache-2.0
+"""--torch-compile for the layers of a decoder. They get the packed rows as tensors, because the
+compiler would make a graph for each tuple of row ends."""
+
+from functools import lru_cache, partial
+
+import torch
+from torch.utils._pytree import tree_map_only
+
+from yeto.backends.torch._compile import Arguments, compile_blocks, warn_unused
+from yeto.backends.torch.model import TrainableModel
+from yeto.backends.torch.shard import blocks
+from yeto.tasks.causal_lm import attention, kernel_check, layers
+from yeto.tasks.causal_lm.attention import RowMask, _VarlenRows
+from yeto.tasks.causal_lm.attention_kernels import VARLEN
+from yeto.tasks.causal_lm.decoder import decoder_of
+from yeto.tasks.causal_lm.rows import lengths, offsets, row_numbers
+
+# Only the package flash-attn reads these.
+_FLASH_KEYWORDS = ("cu_seq_lens_q", "cu_seq_lens_k", "max_length_q", "max_length_k")
+
+
+def compile_layers(model: TrainableModel, has_images: bool) -> bool:
+    """Call it after `attention.choose`. If this model cannot be compiled, it warns and is False."""
+    if reason := _obstacle(model, has_images):
+        warn_unused(reason)
+        return False
+    convert = partial(_with_tensor_rows, VARLEN in kernel_check.used)
+    compile_blocks(blocks(decoder_of(model.base)), model.dtype, convert)
+    return True
+
+
+def _obstacle(model: TrainableModel, has_images: bool) -> str | None:
+    decoder = decoder_of(model.base)
+    if model.sharded:
+        return "the model is sharded with FSDP"
+    if has_images:
+        return "the data has images"
+    if layers.has_experts(model.model):
+        return "the model has experts"
+    if any(isinstance(layer, torch.nn.Conv1d) for layer in decoder.modules()):
+        return "the model has recurrent or convolutional layers"
+    if decoder.config._attn_implementation not in attention.BY_ROWS:
+        return f"the model's attention is {decoder.config._attn_implementation}"
+    return None
+
+
+def _with_tensor_rows(has_varlen: bool, arguments: Arguments) -> Arguments:
+    args, kwargs = arguments
+    states = args[0]  # [batch, length, width]
+
+    def convert(mask: RowMask) -> _VarlenRows | torch.Tensor:
+        if not has_varlen:
+            return _dense_mask(mask, states.device)
+        starts = offsets(mask.cu_seqlens, len(states), states.device)
+        return _VarlenRows(starts, max(lengths(mask.cu_seqlens)), mask.window)
+
+    kwargs = {name: value for name, value in kwargs.items() if name not in _FLASH_KEYWORDS}
+    converted: Arguments = tree_map_only(RowMask, convert, (args, kwargs))
+    return converted
+
+
+@lru_cache(maxsize=2)  # A model has layers with and without a window.
+def _dense_mask(mask: RowMask, device: torch.device) -> torch.Tensor:
+    """bool [1, 1, length, length]: the keys that each query sees."""
+    numbers = row_numbers(mask.cu_seqlens, 1, device)
+    seen = (numbers.t() == numbers)[None, None].tril()
+    return seen if mask.window is None else seen.triu(1 - mask.window)
