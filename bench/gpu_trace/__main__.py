@@ -1,13 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Counts on the simulated GPU. None of them is a speed, and none was measured on a real GPU.
+"""Counts and estimated times on the simulated GPU. None of them was measured on a real GPU.
 
-    python -m bench.gpu_trace [--only planner|sft|backends|group]
+    python -m bench.gpu_trace [--only PART]
 
 planner   planned over traced tensor memory, over the matrix of tests/gpu/gpu_matrix.py.
 sft       a LoRA step of Qwen3-8B on 2,048 tokens in bf16, over TRL's SFTTrainer with Liger. Both
           run without activation checkpointing, as Yeto plans it for 40 GB, and then with it.
 backends  one LoRA pass of Qwen3-8B on 9,216 tokens: the worse of Miles and verl over native.
 group     computed over distinct tokens, for eight responses of 100 tokens to a prompt of 1,000.
+calls     operator calls of one eager LoRA pass of Qwen3.5-9B on 2,048 tokens, with its update.
+speed     the median step of Qwen3-8B LoRA on long rows with default flags, against TRL's best on
+          the same examples: the lower of one RTX 4090 and one H100. Both train a float32 adapter.
+          A second figure lets TRL keep its adapter and moments in bf16, which rounds updates.
 """
 
 import argparse
@@ -26,6 +30,8 @@ sys.path.append(str(BUILD.parent / "tests/gpu"))
 import gpu_matrix  # noqa: E402
 import gpu_traces  # noqa: E402
 from gpu_models import model_folder  # noqa: E402
+
+from bench.gpu_trace.estimates import calls, speed  # noqa: E402
 
 
 def report(name: str, value: float, of: str, **bound: float) -> None:
@@ -92,7 +98,7 @@ def group(folder: Path) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (planner, sft, backends, group)}
+    parts = {part.__name__: part for part in (planner, sft, backends, group, calls, speed)}
     parser = argparse.ArgumentParser(prog="bench.gpu_trace", description=__doc__)
     parser.add_argument("--only", choices=parts)
     only = parser.parse_args().only

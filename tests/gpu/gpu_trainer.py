@@ -117,6 +117,13 @@ def tokens_of(parts):
     return sum(part.work.tokens for part in parts)
 
 
+def example_sizes(parts):
+    """(tokens, targets) of each."""
+    for sequence in (one for part in parts for one in part.bins):
+        for weights in np.split(sequence.weights, sequence.cu_seqlens[1:-1]):
+            yield len(weights), int(np.count_nonzero(weights))
+
+
 def real_steps(trainer, options, count):
     """Of the feed's first steps, `count` at evenly spaced quantiles of their tokens."""
     steps = []
@@ -157,7 +164,10 @@ def trace_supervised(options, request):
     trainer = load_supervised(options)
     trace_fullest_steps(trainer, options)
     if request["steps"]:
-        trace_steps("real steps", trainer, options, real_steps(trainer, options, request["steps"]))
+        steps = real_steps(trainer, options, request["steps"])
+        trace_steps("real steps", trainer, options, steps)
+        if not options.is_diffusion:
+            phases["real steps"]["examples"] = list(example_sizes(steps[0]))
     return trainer
 
 

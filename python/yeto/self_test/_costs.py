@@ -181,7 +181,7 @@ def _argument_names(operator: Any) -> tuple[list[str], list[str]]:
 def triton_cost(kernel: Any, arguments: Mapping[str, Any]) -> Cost:
     """`kernel` is a `JITFunction`. It moves each tensor once, or twice if it works in place. Only
     the experts' arithmetic is counted."""
-    tensors = tensors_in(arguments.values())
+    tensors = list(dict.fromkeys(tensors_in(arguments.values())))
     in_place = tensors_in(arguments.get(name) for name in _changed_in_place(kernel.src))
     size = bytes_of(tensors + in_place)
     if kernel.__name__ == "_expert_product":
