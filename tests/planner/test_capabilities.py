@@ -12,7 +12,7 @@ from yeto.learner.capabilities import limits_of
 from yeto.learner.options import FLAGS
 
 FACTS = """device ranks ranks-min engine evaluates compares-responses value-head lora-targets
-teacher-only"""
+teacher-only capability"""
 TRAINERS = {"torch", "mlx", "megatron", "native", "miles", "verl", "unsplit"}
 
 

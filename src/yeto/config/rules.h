@@ -12,9 +12,9 @@
 
 namespace yeto::config {
 
-// What is known besides the flags: "model.KEY", "@device" (a kind in fleet/catalogue/device.cc) and
-// "@ranks" (of the whole island). rules.cc derives further "@" facts from the flags, unless they
-// are given here. A fact that is unknown never breaks a rule.
+// What is known besides the flags: "model.KEY", "@device" (a kind in fleet/catalogue/device.cc),
+// "@capability" (CUDA's compute capability) and "@ranks" (of the whole island). rules.cc derives
+// further "@" facts from the flags, unless they are given here. An unknown fact breaks no rule.
 using Facts = std::map<std::string, std::string, std::less<>>;
 
 // The "model." facts of a config.json; none if it is not a JSON object.

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The table of device kinds, and the choice among them."""
 
+from collections.abc import Callable, Mapping
+from typing import Any
+
 import torch
 
 from yeto.backends.torch.cpu import Cpu
@@ -8,6 +11,8 @@ from yeto.backends.torch.cuda import Cuda
 from yeto.backends.torch.device import Device
 from yeto.backends.torch.npu import Npu
 from yeto.errors import YetoError
+from yeto.learner.base import open_model
+from yeto.learner.capabilities import _overflows_fp16
 from yeto.learner.options import Options
 
 # --device auto takes the first one that is available.
@@ -17,6 +22,7 @@ DEVICES: list[Device] = [
     Cpu(),
 ]
 _DTYPES = {"fp32": torch.float32, "bf16": torch.bfloat16, "fp16": torch.float16}
+_configs: dict[tuple[str, str | None], Mapping[str, Any]] = {}  # By model and revision.
 
 
 def device_kind(name: str = "auto") -> Device:
@@ -60,7 +66,29 @@ def check_kernels(options: Options) -> None:
 
 def choose_device(options: Options) -> tuple[torch.device, torch.dtype]:
     """Device and base precision. Raises YetoError if the machine lacks the requested device."""
-    return named_device(options.device, options.dtype)
+    return _device_for_model(options.device, options.dtype, lambda: _config_of(options))
+
+
+def _device_for_model(
+    device: str, dtype: str, read_config: Callable[[], Mapping[str, Any]]
+) -> tuple[torch.device, torch.dtype]:
+    """As `named_device`, but auto is float32 instead of an fp16 that the model can overflow.
+    `read_config` gives its config.json or model_index.json."""
+    chosen, precision = named_device(device, dtype)
+    if dtype == "auto" and precision == torch.float16:
+        config = read_config()
+        if _overflows_fp16(str(config.get("model_type") or config.get("_class_name"))):
+            return chosen, torch.float32
+    return chosen, precision
+
+
+def _config_of(options: Options) -> Mapping[str, Any]:
+    if options.is_diffusion:  # Its task opens the pipeline, and asks `_device_for_model` itself.
+        return {}
+    key = options.model, options.model_revision
+    if key not in _configs:
+        _configs[key] = open_model(options, fetch_weights=False).config
+    return _configs[key]
 
 
 def named_device(device: str, dtype: str) -> tuple[torch.device, torch.dtype]:

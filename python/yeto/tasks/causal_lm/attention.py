@@ -16,6 +16,7 @@ from typing import Any
 
 import torch
 
+from yeto.backends.torch.cuda import _linear_attention_problem
 from yeto.errors import YetoError, first_line, install_hint
 from yeto.learner.log import log
 from yeto.tasks.causal_lm import kernel_check, linear_attention, prefixes
@@ -297,7 +298,9 @@ def report(model: Any, device: torch.device) -> None:
     log.info(f"attention: {name}" + (f" ({', '.join(kernels)})" if kernels else ""))
     if any(linear_attention.REFERENCE in kernel for kernel in kernels):
         slow = "recurrent and convolutional layers are much slower without flash-linear-attention"
-        if device.type == "cuda" and find_spec("fla"):
+        if obstacle := _linear_attention_problem(device):
+            log.warning(f"{slow}, which is not used: {obstacle}")
+        elif device.type == "cuda" and find_spec("fla"):
             needs = "on an H100 it needs driver 580 or newer, or tilelang and a CUDA 12 toolkit"
             log.warning(f"{slow}, which is installed but has failed its check; {needs}")
         elif device.type == "cuda":

@@ -10,7 +10,7 @@ from typing import Any
 import torch
 from PIL.Image import Image
 
-from yeto.backends.torch.devices import named_device
+from yeto.backends.torch.devices import _device_for_model
 from yeto.errors import YetoError, first_line
 from yeto.tasks.diffusion import adapter, media, training_adapter
 from yeto.tasks.diffusion.captions import ClipSettings
@@ -81,7 +81,8 @@ class Sampler:
 def write_samples(request: Request, job: Job, out: Path) -> Iterator[Path]:
     """Each file when it is written. Text encoders and denoisers are never in memory together."""
     import_libraries()
-    components = Components(job.base, *named_device(request.device, request.dtype))
+    device, dtype = _device_for_model(request.device, request.dtype, lambda: job.base.config)
+    components = Components(job.base, device, dtype)
     factors = adapter.read_factors(Path(request.adapter), request.strength)
     trained = adapter.read_settings(Path(request.adapter))
     encode = text_encoder(components, ClipSettings(trained.clip_skip, trained.max_token_length))

@@ -12,7 +12,7 @@ from typing import Any
 
 import torch
 
-from yeto.backends.torch.devices import choose_device
+from yeto.backends.torch.devices import _device_for_model
 from yeto.backends.torch.task import Task
 from yeto.learner.base import BaseFolder
 from yeto.learner.log import log
@@ -66,7 +66,8 @@ class Diffusion(Task):
         self._prompts = [fill_trigger(line, self._trigger) for line in lines]
         used, captions = self.data.to_encode()
         captions += [*self._prompts, ""] if self._prompts else []
-        self._components = parts = components.Components(base, *choose_device(options))
+        device, dtype = _device_for_model(options.device, options.dtype, lambda: base.config)
+        self._components = parts = components.Components(base, device, dtype)
         latents, self._texts = encode_all(options, parts, used, captions, ranks.rank)
         self.model = model = load_denoisers(options, parts)
         pipe = parts.pipeline(dict(model.model))

@@ -3,6 +3,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/config/conditions.h"
+#include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/spec/backends.h"
 
 namespace yeto::fleet {
@@ -31,10 +32,17 @@ FlagValues own_flags(FlagValues flags, const Slot& slot) {
   return flags;
 }
 
+// Empty unless the slot names an NVIDIA GPU.
+std::string compute_capability_of(const Slot& slot) {
+  const Card* const gpu = catalogue().card(slot.gpu);
+  return gpu == nullptr ? "" : gpu->compute_capability;
+}
+
 config::Facts own_facts(config::Facts facts, const FlagValues& flags, const Slot& slot) {
   const DeviceKind& device = slot_device(slot);
   const std::string asked = flags.text("device", "auto");
   facts["@device"] = device.accelerator || asked == "auto" ? std::string(device.name) : asked;
+  facts["@capability"] = compute_capability_of(slot);
   if (!slot.gpu.empty()) {
     facts["@ranks"] = std::to_string(slot.nodes * trainer_ranks(flags, slot, device));
   }
@@ -66,6 +74,10 @@ std::vector<FlagError> device_conflicts(const FlagValues& flags, const Slot& slo
   return config::broken_rules("device", own_flags(flags, slot), own_facts({}, flags, slot));
 }
 
+bool overflows_fp16(const config::Facts& model) {
+  return !config::broken_rules("fp16", {}, model).empty();
+}
+
 IslandRules::IslandRules(FlagValues flags, config::Facts model)
     : state_(std::make_shared<State>(State{std::move(flags), std::move(model)})) {}
 
@@ -78,6 +90,7 @@ const config::TrainerChoice& IslandRules::check(const Slot& slot, const FlagText
   std::string key =
       strf("{} {} {} {} {} {}", trains, slot.gpu.empty() ? "" : slot_device(slot).name, slot.nodes,
            slot.count, slot.option("ranks"), slot.option("threads"));
+  key += " " + compute_capability_of(slot);
   for (const LayoutOption& one : kTrainerOptions) {
     key += " " + slot.option(one.option);
   }

@@ -19,12 +19,16 @@ using FlagTexts = std::vector<config::FlagText>;
 // The rules about device and size that a trainer on `slot` breaks with any backend and model.
 std::vector<FlagError> device_conflicts(const FlagValues& flags, const Slot& slot);
 
+// Whether --dtype auto gives this model float32 on a GPU without bf16.
+bool overflows_fp16(const config::Facts& model);
+
 // The flags and the model of a job. A slot without a GPU type stands for any number of NVIDIA GPUs.
 // Copies share a cache with one entry for each question, so all belong to one thread.
 class IslandRules {
  public:
   explicit IslandRules(FlagValues flags = {}, config::Facts model = {});
   IslandRules with(const FlagTexts& changes) const;
+  const FlagValues& flags() const { return state_->flags; }
   const config::Facts& model() const { return state_->model; }
 
   // The trainer that the island gets with these changes of the flags, or why it cannot run.
