@@ -158,7 +158,7 @@ def _delta_rule(
         batch = tensors[0].shape[0]
         starts = offsets(ends, batch, query.device)
         out, _ = chunk_gated_delta_rule(*_one_sequence(*tensors), cu_seqlens=starts, **options)
-        return out[0].unflatten(0, (batch, -1))
+        return out.squeeze(0).unflatten(0, (batch, -1))
 
     samples = [Sample.like(tensor, 1) for tensor in (query, key, value)]
     samples += [Sample.like(g, 1, -0.2, 0.0), Sample.like(beta, 1, 0.0, 1.0)]
@@ -203,7 +203,7 @@ def _convolution(
         (flat,) = _one_sequence(x.transpose(1, 2).contiguous())
         starts = offsets(ends, x.shape[0], x.device)
         out, _ = causal_conv1d(flat, *parameters, cu_seqlens=starts, **options)
-        return out[0].unflatten(0, (x.shape[0], -1)).transpose(1, 2)
+        return out.squeeze(0).unflatten(0, (x.shape[0], -1)).transpose(1, 2)
 
     parameters = [weight] if bias is None else [weight, bias]
     samples = [Sample.like(states, 2), *(Sample.like(tensor, None) for tensor in parameters)]
