@@ -19,6 +19,7 @@ from typing import Any
 import torch
 from torch.nn import functional
 
+from yeto.backends.torch.cuda import _linear_attention_problem
 from yeto.tasks.causal_lm import _tuning, kernel_check
 from yeto.tasks.causal_lm.kernel_check import Sample
 from yeto.tasks.causal_lm.prefixes import SharedPrefixes
@@ -107,7 +108,7 @@ def _fastest(
     for package, kernel in kernels.items() if device.type in KERNEL_DEVICES else ():
         name = f"{what} of {_PACKAGES[package]}"
         pair = partial(kernel, kernel_check.ENDS), partial(plain, kernel_check.ENDS)
-        if not _is_installed(package):
+        if not _is_installed(package) or (package == "fla" and _linear_attention_problem(device)):
             continue
         _tuning.tune(name, kernel, samples, device)
         if kernel_check.verified(name, *pair, samples, device):
