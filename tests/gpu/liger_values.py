@@ -12,9 +12,9 @@ from shared.models.family_fixtures import make_published  # noqa: E402
 from shared.models.model_fixtures import load, make_bin, stir  # noqa: E402
 from triton import language  # noqa: E402
 from triton.language.extra import libdevice  # noqa: E402
-from triton.runtime import interpreter  # noqa: E402
+from triton.runtime import autotuner, interpreter  # noqa: E402
 
-from yeto.tasks.causal_lm import liger  # noqa: E402
+from yeto.tasks.causal_lm import _fused_norms, kernel_check, liger  # noqa: E402
 from yeto.tasks.causal_lm.batch import pack  # noqa: E402
 from yeto.tasks.causal_lm.loss import TargetLoss  # noqa: E402
 
@@ -37,7 +37,10 @@ interpreter._implicit_cvt = convert
 # The interpreter lacks CUDA's math library.
 libdevice.rsqrt = lambda x: 1 / language.sqrt(x)
 libdevice.tanh = lambda x: 1 - 2 / (language.exp(2 * x) + 1)
+autotuner.Autotuner.prune_configs = lambda tuner, _: tuner.configs[:1]
+autotuner.Autotuner._bench = lambda *_, **__: [0.0]  # It has no timer.
 liger._check_device = lambda _: None
+_fused_norms._MANY_ROWS = 40  # The interpreter would take minutes.
 for family in sys.argv[1:]:
     flags = ["--gradient-checkpointing=on"]
     if family == "qwen3_vl":  # Liger changes its tower too, which the start-up check does not run.
@@ -47,7 +50,10 @@ for family in sys.argv[1:]:
         folder = make_vision_model(Path(family), family)
         rows, flags = rows_of(folder)[0], [*flags, "--train-vision=all"]
     else:
-        folder, rows = make_published(Path(family), family), make_bin((4, 4))
+        folder, rows = (
+            make_published(Path(family), family),
+            make_bin((4, 4), fractional=family == "llama"),
+        )
         rows.ids[4:6] = rows.ids[:2]
     adapted = load(folder, *flags)
     stir(adapted)
@@ -55,6 +61,9 @@ for family in sys.argv[1:]:
     expected = gradients(adapted, loss, batch)
     liger.switch(adapted, loss, pack([make_bin((3,))]))
     assert "LigerRMSNorm" in repr(adapted.base) and loss.share_prefixes()
+    assert loss._form.is_fused and kernel_check.all_passed()
+    forwards = {getattr(layer.forward, "__func__", None) for layer in adapted.base.modules()}
+    assert (_fused_norms._gated_norm in forwards) == (family == "qwen3_5")
     # Liger overwrites its inputs. Unlike the start-up check, this pass recomputes activations.
     apart = np.linalg.norm(gradients(adapted, loss, batch) - expected)
     assert apart <= 1e-4 * np.linalg.norm(expected), (family, apart)
