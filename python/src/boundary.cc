@@ -380,6 +380,45 @@ class PyBoundary {
     };
   }
 
+  // `owner` has the two callbacks as methods.
+  sync::BackgroundWork background_work(const nb::object& owner) {
+    using Indices = std::vector<std::uint32_t>;
+    sync::BackgroundWork work;
+    work.start = [this, owner](const Indices& reads, const Indices& writes) {
+      return guarded([&] { owner.attr("_start_background")(reads, writes); });
+    };
+    work.finish = [this, owner](bool wait) -> Result<bool> {
+      bool is_finished = false;
+      const auto ask = [&] {
+        is_finished = nb::cast<bool>(owner.attr("_finish_background")(wait));
+      };
+      YETO_TRY(guarded(ask));
+      return is_finished;
+    };
+    return work;
+  }
+
+  // `owner` has the two callbacks as methods, and keeps the buffers alive.
+  sync::DeviceTransfers device_transfers(const nb::object& owner) {
+    const auto call = [this, owner](const char* method, MutableByteView bytes) {
+      return guarded([&] {
+        owner.attr(method)(
+            nb::cast(WantedBytes(bytes.data(), {bytes.size()}), nb::rv_policy::reference));
+      });
+    };
+    sync::DeviceTransfers transfers;
+    const nb::object buffers = owner.attr("_pinned_buffers");
+    for (const WantedBytes& buffer : nb::cast<std::vector<WantedBytes>>(buffers)) {
+      transfers.buffers.emplace_back(buffer.data(), buffer.size());
+    }
+    transfers.take_gradient = [call](MutableByteView out) { return call("_take_sum", out); };
+    transfers.load_weights = [call](ByteView values) {
+      // PyTorch warns about read-only arrays. The callback only reads.
+      return call("_load_weights", {const_cast<std::uint8_t*>(values.data()), values.size()});
+    };
+    return transfers;
+  }
+
   // Runs a call of the trainer without the GIL.
   template <class Call>
   auto run(Call&& call) {
@@ -407,9 +446,11 @@ class PyBoundary {
   }
 
   void send_state(std::uint64_t step, std::uint64_t tokens, const std::vector<EpochRange>& rows,
-                  const nb::bytes& note, std::uint8_t parts, const nb::callable& fill) {
+                  const nb::bytes& note, std::uint8_t parts, const nb::callable& fill,
+                  bool is_background) {
     const auto* note_bytes = static_cast<const std::uint8_t*>(note.data());
     sync::TrainingState state{step, tokens, {}, {note_bytes, note_bytes + note.size()}, parts};
+    state.is_background = is_background;
     for (const auto& [epoch, first, count] : rows) {
       state.rows.push_back({epoch, first, count});
     }
@@ -555,7 +596,8 @@ void construct(PyBoundary* self, std::string syncer, std::string run_id,
                std::optional<std::string> tls_key, std::optional<std::string> tls_ca, bool insecure,
                const std::vector<std::vector<std::uint64_t>>& shapes, nb::object on_order,
                const std::optional<nb::bytes>& state, nb::object stage, nb::object read_staged,
-               nb::handle recipe, nb::object take_gradient, bool local_optimizer) {
+               nb::handle recipe, nb::object take_gradient, bool local_optimizer,
+               const nb::object& background, const nb::object& transfers) {
   BoundaryOptions options;
   options.local_optimizer = local_optimizer;
   if (!recipe.is_none()) {
@@ -587,6 +629,12 @@ void construct(PyBoundary* self, std::string syncer, std::string run_id,
     options.stage = self->callback(std::move(stage));
     options.read_staged = PyBoundary::worker_callback(std::move(read_staged));
     options.take_gradient = self->gradient_callback(std::move(take_gradient));
+    if (!background.is_none()) {
+      options.background = self->background_work(background);
+    }
+    if (!transfers.is_none()) {
+      options.transfers = self->device_transfers(transfers);
+    }
     self->open(std::move(options));
   } catch (...) {
     self->~PyBoundary();
@@ -620,7 +668,8 @@ void bind_slices(nb::module_& module) {
 void bind_local_optimizer(nb::module_& module, nb::class_<PyBoundary>& boundary) {
   boundary.def("take_state", &PyBoundary::take_state)
       .def("send_state", &PyBoundary::send_state, nb::arg("step"), nb::arg("tokens"),
-           nb::arg("rows"), nb::arg("note"), nb::arg("parts"), nb::arg("fill"))
+           nb::arg("rows"), nb::arg("note"), nb::arg("parts"), nb::arg("fill"),
+           nb::arg("_is_background") = false)
       .def(
           "set_progress",
           [](PyBoundary& self, std::uint64_t step, std::uint64_t tokens) {
@@ -702,7 +751,10 @@ void bind_boundary(nb::module_& module) {
            nb::arg("on_order").none() = nb::none(), nb::arg("state").none() = nb::none(),
            nb::arg("stage").none() = nb::none(), nb::arg("read_staged").none() = nb::none(),
            nb::arg("recipe").none() = nb::none(), nb::arg("take_gradient").none() = nb::none(),
-           nb::arg("local_optimizer") = false)
+           nb::arg("local_optimizer") = false, nb::arg("_background").none() = nb::none(),
+           nb::arg("_transfers").none() = nb::none())
+      .def("_do_background_work",
+           [](PyBoundary& self) { self.run([](Boundary& b) { return b.do_background_work(); }); })
       .def(
           "wait_ready",
           [](PyBoundary& self, double timeout_s) {

@@ -160,9 +160,9 @@ def test_what_the_first_rank_receives_all_apply_at_the_same_boundary(
                 self.on_write([self.steps])
             return report
 
-    def session(options: Any, adapted: Any, contract: Any, on_write: Any, **rest: Any) -> Session:
+    def session(options: Any, adapted: Any, *rest: Any) -> Session:
         made = Session(adapted.host_views()[0], drain_after=7)
-        made.on_write = on_write
+        made.on_write = rest[-1]["after_write"]
         return made
 
     def heed(self: Loop, *rest: Any) -> None:

@@ -64,7 +64,7 @@ def llama_3b():
 @pytest.fixture
 def meta_updates(monkeypatch):
     """Meta tensors have no values, and PyTorch does not list their device for fused updates."""
-    monkeypatch.setattr(torch.Tensor, "__float__", lambda _: 1.0)
+    monkeypatch.setattr(torch.Tensor, "tolist", lambda tensor: [1.0] * len(tensor))
     optimizers = importlib.import_module("torch.optim.optimizer")
     monkeypatch.setattr(optimizers, "_get_fused_kernels_supported_devices", lambda: ["meta"])
     monkeypatch.setattr(torch, "_fused_sgd_", lambda *_, **__: None)  # it has no meta kernel

@@ -53,6 +53,8 @@ class Boundary:
         recipe: object | None = None,
         take_gradient: Callable[[Any], object] | None = None,
         local_optimizer: bool = False,
+        _background: object | None = None,
+        _transfers: object | None = None,
     ) -> None:
         """Checks everything and starts to connect.
 
@@ -87,7 +89,13 @@ class Boundary:
         `step` is one of its own optimizer. When the report has "state_wanted", and before
         `finalize`, call `send_state`. Tensors are never read, and only `finalize` writes them, if
         the run has ended with other weights.
+
+        `_background` and `_transfers` are a `yeto.learner.exchange.Shared`, whose methods are the
+        callbacks of `BackgroundWork` and `DeviceTransfers` in sync/boundary/boundary.h.
         """
+
+    def _do_background_work(self) -> None:
+        """Once after each `_start_background`, on any thread."""
 
     def take_state(self) -> dict[str, Any] | None:
         """Downloads the syncer's state, whose step `wait_ready` reports. None at step 0.
@@ -106,6 +114,7 @@ class Boundary:
         note: bytes,
         parts: int,
         fill: Callable[[Any], object],
+        _is_background: bool = False,
     ) -> None:
         """Uploads a state in the background, instead of any earlier one.
 

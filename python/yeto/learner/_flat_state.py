@@ -33,18 +33,16 @@ class FlatState:
         is_built_in = type(trainer).__module__.startswith("yeto.")
         self.parts = 3 if is_built_in and options.optimizer in ("adamw", "muon") else 1
 
-    def gather(self, out: np.ndarray | None) -> None:
-        """Fills `out`, which only rank 0 has."""
-        senders = self._ranks.size if self._parameters.slices else 1
-        if self._ranks.rank >= senders:
-            return
-        for index, part, values in self._own_values():
+    def gather(self, out: np.ndarray | None, senders: Ranks, copy: TrainerState | None) -> None:
+        """Fills `out`, which only rank 0 has, from a host copy of the state or else from the
+        trainer. Only `senders` call it: the ranks that have values of their own."""
+        for index, part, values in self._own_values(copy):
             if out is None:
-                self._ranks.send(values, 0)
+                senders.send(values, 0)
                 continue
             out[part, self._places[0][index]] = values
-            for rank in range(1, senders):
-                self._ranks.receive_(out[part, self._places[rank][index]], rank)
+            for rank in range(1, senders.size):
+                senders.receive_(out[part, self._places[rank][index]], rank)
 
     def load(self, flat: np.ndarray | None, steps: int) -> None:
         """Loads rank 0's `flat`, which is the state after so many optimizer steps."""
@@ -71,21 +69,22 @@ class FlatState:
             yield slice(first, first + math.prod(tensor.shape))
             start += math.prod((piece or tensor).shape)
 
-    def _own_values(self) -> Iterator[tuple[int, int, np.ndarray]]:
+    def _own_values(self, copy: TrainerState | None) -> Iterator[tuple[int, int, np.ndarray]]:
         """The index of each tensor, each part, and this rank's flat values of it on the host."""
         parameters = self._parameters
-        if self.parts == 1:  # `copy_to` is all that a backend with its own tensor type must have.
+        # `copy_to` is all that a backend with its own tensor type must have.
+        if self.parts == 1 and copy is None:
             arrays = [np.empty(tensor.shape, np.float32) for tensor in parameters.tensors]
             parameters.copy_to(arrays)
             yield from ((index, 0, array.ravel()) for index, array in enumerate(arrays))
             return
-        state = self._trainer.state_dict()
+        state = copy or self._trainer.state_dict()
         optimizer = state.optimizer or {}
         for index, name in enumerate(parameters.names):
             weights = parameters.decompress(state.parameters[name]).ravel()
             yield index, 0, weights
             moments = [optimizer.get(f"{name}/{moment}") for moment in self._moments[index]]
-            for part, moment in enumerate([*moments, None][:2], 1):
+            for part, moment in enumerate([*moments, None][: self.parts - 1], 1):
                 values = np.zeros_like(weights) if moment is None else parameters.decompress(moment)
                 yield index, part, values.ravel()
 

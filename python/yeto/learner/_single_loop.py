@@ -20,7 +20,9 @@ from yeto.learner.log import log
 from yeto.learner.loop import Counts, Loop, Tools
 from yeto.learner.metrics import Metrics
 from yeto.learner.options import Options
+from yeto.learner.ranks import Ranks
 from yeto.learner.signals import Preempted, StopRequest
+from yeto.learner.trainer import TrainerState
 
 _LEAVING_S = 3.0  # Of the grace period, kept for leaving the run.
 
@@ -45,6 +47,8 @@ class SingleLoop(Loop):
         self._session: Any = None  # The native boundary, on rank 0.
         self._has_sent = False
         self._is_state_wanted = False
+        self._was_sending = False  # Then the last report may still ask for the state that was sent.
+        self._senders = tools.ranks.apart() if tools.trainer.parameters().slices else Ranks()
 
     def resume(self, boundary: Boundary, feed: Feed, checkpoint_step: int) -> None:
         """Continues from the syncer's checkpoint or the island's snapshot, whichever is newer."""
@@ -69,29 +73,50 @@ class SingleLoop(Loop):
             self._continue_from(saved, feed)
         ranks.first(lambda: self._session.set_progress(self.counts.steps, self.counts.tokens))
 
-    def send_state(self) -> None:
-        """Copies the state, which is then uploaded during training."""
+    def send_state(self, in_background: bool = False) -> None:
+        """Copies the state to rank 0, from where it is uploaded during training. `in_background`:
+        training also continues while it is copied."""
         self._is_state_wanted = False
         self._has_sent = True
-        ranks = self._tools.ranks
-        if ranks.rank != 0:
-            if ranks.share(None):
-                self._flat.gather(None)
+        tools = self._tools
+        if tools.ranks.rank >= self._senders.size:
+            return
+        rows = self._feed.rows_done() if isinstance(self._feed, FixedFeed) else []
+        steps, tokens = self.counts.steps, self.counts.tokens
+        checkpoint = _Checkpoint(steps, tokens, rows, self._note(), self._flat.parts > 1)
+
+        def send_copy(copy: TrainerState) -> None:
+            try:
+                self._send(checkpoint, copy)
+            except RuntimeError:
+                if not self._stop.requested:  # A signal may have ended the session.
+                    raise
+
+        if in_background:
+            tools.checkpointer._read_in_background(tools.trainer.state_dict(), send_copy)
+        else:
+            tools.checkpointer._await_reader()
+            self._send(checkpoint, None)
+
+    def _send(self, checkpoint: _Checkpoint, copy: TrainerState | None) -> None:
+        senders = self._senders
+        if senders.rank != 0:
+            if senders.share(None):
+                self._flat.gather(None, senders, copy)
             return
         is_filled = False
 
         def fill(out: np.ndarray) -> None:
             nonlocal is_filled
-            is_filled = ranks.share(True)
-            self._flat.gather(out)
+            is_filled = senders.share(True)
+            self._flat.gather(out, senders, copy)
 
-        rows = self._feed.rows_done() if isinstance(self._feed, FixedFeed) else []
-        steps, tokens = self.counts.steps, self.counts.tokens
+        place = checkpoint.step, checkpoint.tokens, checkpoint.rows, checkpoint.note
         try:
-            self._session.send_state(steps, tokens, rows, self._note(), self._flat.parts, fill)
+            self._session.send_state(*place, self._flat.parts, fill, copy is not None)
         finally:
             if not is_filled:  # The other ranks wait for the answer.
-                ranks.share(False)
+                senders.share(False)
 
     def hand_over(self) -> None:
         """After a signal. An upload that is under way ends first, since a new one may not."""
@@ -116,15 +141,27 @@ class SingleLoop(Loop):
             return boundary.finalize(reason)
 
     def _await_upload(self) -> bool:
+        self._tools.checkpointer._await_reader()
         seconds = self._stop.left - _LEAVING_S
         return bool(self._tools.ranks.first(lambda: self._session.await_state(max(0.1, seconds))))
 
     def _heed(self, boundary: Boundary, metrics: Metrics, may_pause: bool = True) -> None:
+        if self._tools.trainer.parameters()._is_on_accelerator:
+            self._send_in_background()  # First, so that slow snapshots cannot hold it off for ever.
         super()._heed(boundary, metrics, may_pause)
         if self._is_state_wanted:
             boundary.set_phase("snapshot")
             self.send_state()
             boundary.set_phase("train")
+
+    def _send_in_background(self) -> None:
+        """If the host copy is in use, a later step sends the state: the syncer keeps asking."""
+        checkpointer = self._tools.checkpointer
+        is_free = not (checkpointer._is_busy() or self._was_sending or self._stop.requested)
+        if self._is_state_wanted and self._tools.ranks.share(is_free):
+            self.send_state(in_background=True)
+        self._is_state_wanted = False
+        self._was_sending = checkpointer._reader is not None
 
     def _account(self, report: dict[str, Any], seconds: float, exchange: float) -> None:
         super()._account(report, seconds, exchange)

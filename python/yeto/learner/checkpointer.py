@@ -4,7 +4,8 @@
 import json
 import os
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -13,7 +14,9 @@ from typing import Any
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
 from yeto.learner import snapshot
+from yeto.learner._background import run_in_thread
 from yeto.learner._parent import PARENT_FILE, find_parent
+from yeto.learner._staging import Staging
 from yeto.learner.exchange import Exchange
 from yeto.learner.log import log
 from yeto.learner.manifest import trained_by
@@ -59,6 +62,7 @@ class Checkpointer:
         )
         self._writer.flags = trained_by(options)
         self._copies: Copies | None = None
+        self._reader: Future[None] | None = None  # See `_read_in_background`.
         self._last = time.monotonic()
         # A launched island's nodes are replaced together. Unless a snapshot leaves them, nothing
         # can resume from it, and collecting its shards on one node would only cost time.
@@ -181,7 +185,45 @@ class Checkpointer:
 
     def due(self) -> bool:
         waited = time.monotonic() - self._last
-        return waited >= max(APART_S, self._options.snapshot_every) and not self._writer.busy
+        return waited >= max(APART_S, self._options.snapshot_every) and not self._is_busy()
+
+    def _use_staging(self, staging: Staging) -> None:
+        self._writer._staging = staging
+
+    def _is_busy(self) -> bool:
+        """Whether another thread is reading the host copy of the state."""
+        if self._reader is not None and self._reader.done():
+            self._await_reader()
+        return self._writer.busy or self._reader is not None
+
+    def _read_in_background(
+        self, state: TrainerState, read: Callable[[TrainerState], None]
+    ) -> None:
+        """Calls `read` on another thread with a host copy of the weights and the optimizer state.
+        That copy is in the memory of the snapshots, so a snapshot waits until `read` returns."""
+        self._await_reader()
+        self._writer.wait()
+        staging = self._writer._staging
+        weights, moments = (staging.copy(*file) for file in self._trained_files(state).items())
+
+        def run() -> None:
+            staging.wait()
+            read(TrainerState(weights, moments))
+
+        self._reader = run_in_thread(run, "state")
+
+    def _await_reader(self) -> None:
+        """Raises the error of `read`, if it had one."""
+        reader, self._reader = self._reader, None
+        if reader is not None:
+            reader.result()
+
+    def _trained_files(self, state: TrainerState) -> dict[str, dict[str, Any]]:
+        rank = self._ranks.rank
+        return {
+            f"params-{rank}.safetensors": dict(state.parameters),
+            f"optimizer-{rank}.safetensors": dict(state.optimizer or {}),
+        }
 
     def save(
         self,
@@ -196,10 +238,8 @@ class Checkpointer:
         self._last = time.monotonic()
         if self._skips or (own != 0 and not self._slices):
             return
-        tensors = {
-            f"params-{own}.safetensors": dict(trainer.parameters),
-            f"optimizer-{own}.safetensors": dict(trainer.optimizer or {}),
-        }
+        self._await_reader()
+        tensors = self._trained_files(trainer)
         for rank, states in enumerate(generators if own == 0 else ()):
             if states:
                 tensors[f"rng-{rank}.bin"] = states

@@ -8,17 +8,22 @@ the native boundary orders, and each rank keeps the anchors of its own rows.
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 import numpy as np
 
+from yeto.learner._background import BackgroundExchange, BackgroundMirrors
 from yeto.learner.options import Options
-from yeto.learner.parameters import Parameters
+from yeto.learner.parameters import HostMirrors, Parameters
 from yeto.learner.ranks import Ranks
 from yeto.learner.signals import Preempted
+from yeto.learner.trainer import _GradientTransfers
 
 METRIC_BYTES_MAX = 8 << 10
 _NOTHING = np.empty(0, np.uint8)
+# A smaller fragment takes a few milliseconds, which is not worth applying it a step later.
+_BACKGROUND_FRAGMENT_VALUES = 1 << 24
+_CLOSE_WAIT_S = 5.0  # For background work, which may wait for a rank that has failed.
 
 # (epoch, first, count, stride) of positions in the sample order.
 Rows = tuple[int, int, int, int]
@@ -59,6 +64,15 @@ class GradientSource:
 
     recipe: Any
     take: Callable[[np.ndarray | None], None]
+    _transfers: _GradientTransfers | None = None  # They replace `take`.
+
+
+@dataclass(frozen=True)
+class _Request:
+    """A method of `Shared` that rank 0 has the other ranks call, from within its session."""
+
+    method: str
+    arguments: tuple[Any, ...]
 
 
 @dataclass(frozen=True)
@@ -72,7 +86,9 @@ class Exchange:
 
 
 def exchange_of(boundary: Boundary | None) -> Exchange:
-    """Between two steps, on all ranks."""
+    """Between two steps, on all ranks. It may change the weights, so call it before saving them."""
+    if isinstance(boundary, Shared):
+        boundary._await_background()
     rows = boundary.rows() if isinstance(boundary, Sliced) and not boundary.gradients else {}
     return Exchange(boundary.state() if boundary is not None else None, rows)
 
@@ -156,6 +172,10 @@ class Shared:
         self._inner: Boundary | None = None
         self._parameters = adapted
         self.written: set[int] = set()  # tensors that the session has changed since the last call
+        self._background: BackgroundExchange | None = None  # On the ranks that have mirrors.
+        self._has_background = False  # On any rank.
+        self._transfers: _GradientTransfers | None = None
+        self._pinned_buffers: list[np.ndarray] = []
 
     def attach(self, inner: Boundary) -> None:
         """Rank 0's session."""
@@ -215,21 +235,72 @@ class Shared:
             self._inner.leave(reason)
 
     def close(self) -> None:
+        if self._background is not None:
+            self._background.close(_CLOSE_WAIT_S)
         if self._inner is not None:
             self._inner.close()
             self._inner = None  # its callbacks refer to this object, unseen by the collector
 
     def _on_all(self, call: Callable[[Any], Any]) -> Any:
-        def on_first() -> tuple[Any, list[int]]:
-            assert self._inner is not None
-            report, written = call(self._inner), sorted(self.written)
+        if self._background is not None:
+            self._background.check()
+        if self._ranks.rank == 0:
+            outcome = None
+            try:
+                outcome = call(self._inner), sorted(self.written)
+            finally:
+                self._ranks.share(outcome)
             self.written.clear()
-            return report, written
-
-        report, written = self._ranks.first(on_first)
-        if written:
+        elif (outcome := self._serve(self._ranks)) is None:
+            raise Preempted  # rank 0 says why
+        report, written = outcome
+        if written and self._ranks.size > 1:
             self._parameters.broadcast(written, self._ranks)
         return report
+
+    def _ask(self, method: Callable[..., object], *arguments: Any) -> None:
+        """Has the other ranks call this method too. It does nothing on those."""
+        if self._ranks.rank == 0:
+            self._ranks.share(_Request(method.__name__, arguments))
+
+    def _serve(self, ranks: Ranks) -> Any:
+        """Carries out the requests of rank 0. Returns its first message that is not one."""
+        while isinstance(message := ranks.share(None), _Request):
+            getattr(self, message.method)(*message.arguments)
+        return message
+
+    def _await_background(self) -> None:
+        if self._has_background:
+            self._on_all(lambda _: self._finish_background(wait=True))
+
+    def _apply_background(self) -> None:
+        assert self._background is not None
+        self.written.update(self._background.finish())
+
+    # Rank 0's session calls the following methods by name.
+
+    def _start_background(self, reads: list[int], writes: list[int]) -> None:
+        assert self._background is not None
+        self._background.start(reads, writes, cast(Any, self._inner)._do_background_work)
+
+    def _finish_background(self, wait: bool) -> bool:
+        assert self._background is not None
+        if self._background.is_pending and (wait or not self._background.is_running()):
+            self._apply_background()
+        return not self._background.is_pending
+
+    def _take_sum(self, out: np.ndarray | None, size: int = 0) -> None:
+        """The other ranks get only the size of the array."""
+        assert self._transfers is not None
+        size = size if out is None else out.nbytes
+        self._ask(self._take_sum, None, size)
+        self._transfers.take_sum(size, out)
+
+    def _load_weights(self, values: np.ndarray | None, size: int = 0) -> None:
+        assert self._transfers is not None
+        size = size if values is None else values.nbytes
+        self._ask(self._load_weights, None, size)
+        self._transfers.load_weights(size, values)
 
 
 class Sliced(Shared):
@@ -256,9 +327,14 @@ class Sliced(Shared):
         self._own = self._slices.places()
         self._places = ranks.gather(self._own)
         self.goes_on = self._restore(rows)
+        self._has_background = _exchanges_in_background(options, adapted)
+        if self._has_background:
+            self._background = BackgroundExchange(views, cast(BackgroundMirrors, self._mirrors))
+            self._background_ranks = ranks.apart()
 
     def public_values(self, into: list[Any]) -> list[int]:
         """On all ranks, each with its own rows."""
+        self._await_background()
         return self._slices.public_values(into)
 
     def rows(self) -> dict[str, Any]:
@@ -304,13 +380,13 @@ class Sliced(Shared):
         """Called back by rank 0's session. An order takes values of a whole fragment, or gives
         them, or has none."""
         way = "out" if len(given) else "in" if len(wanted) else ""
-        self._ranks.share((order, way))
+        self._order_ranks.share(_Request(self._carry.__name__, (order, way, _NOTHING)))
         self._carry(order, way, given if given.size else wanted)
 
     def take_gradient(self, out: np.ndarray | None) -> None:
         """Called back by rank 0's session: collects the rows of all ranks, or discards them."""
         way = "" if out is None else "in"
-        self._ranks.share((None, way))
+        self._ask(self._give_gradient, way, _NOTHING)
         self._give_gradient(way, _NOTHING if out is None else out.view(np.uint8))
 
     def _give_gradient(self, way: str, whole: np.ndarray) -> None:
@@ -320,23 +396,31 @@ class Sliced(Shared):
         if part is not None:
             self._collect(part.view(np.uint8), whole, 0, part.itemsize)
 
-    def _on_all(self, call: Callable[[Boundary], Any]) -> Any:
-        if self._inner is not None:
-            outcome = None
-            try:
-                outcome = (call(self._inner),)
-            finally:
-                self._ranks.share(outcome)
-            return outcome[0]
-        while (told := self._ranks.share(None)) is not None:
-            if len(told) == 1:
-                return told[0]
-            order, way = told
-            if order is None:
-                self._give_gradient(way, _NOTHING)
-            else:
-                self._carry(order, way, _NOTHING)
-        raise Preempted  # rank 0 says why
+    def _start_background(self, reads: list[int], writes: list[int]) -> None:
+        assert self._background is not None
+        self._ask(self._start_background, reads, writes)
+        self._background.start(reads, writes, self._work_in_background)
+
+    def _work_in_background(self) -> None:
+        if self._ranks.rank == 0:
+            cast(Any, self._inner)._do_background_work()
+            self._background_ranks.share(None)
+        else:
+            self._serve(self._background_ranks)
+
+    def _apply_background(self) -> None:
+        assert self._background is not None
+        self._ask(self._apply_background)
+        self._background.finish()
+
+    @property
+    def _is_in_background(self) -> bool:
+        """While background work is pending, all orders come from its thread."""
+        return self._background is not None and self._background.is_pending
+
+    @property
+    def _order_ranks(self) -> Ranks:
+        return self._background_ranks if self._is_in_background else self._ranks
 
     def _carry(self, order: Order, way: str, whole: np.ndarray) -> None:
         """Carries an order out on this rank's rows. `whole` has all values on rank 0."""
@@ -345,20 +429,21 @@ class Sliced(Shared):
         if way == "out":
             self._deal(whole, part, fragment, size)
         reads, writes = self._slices.touched(order)
-        if self._mirrors is not None:
-            self._mirrors.refresh(reads)
+        mirrors = None if self._is_in_background else self._mirrors
+        if mirrors is not None:
+            mirrors.refresh(reads)
         self._slices.carry(
             order, part if way == "out" else _NOTHING, part if way == "in" else _NOTHING
         )
-        if self._mirrors is not None:
-            self._mirrors.push(writes)
+        if mirrors is not None:
+            mirrors.push(writes)
         if way == "in":
             self._collect(part, whole, fragment, size)
 
     def _deal(self, whole: np.ndarray, part: np.ndarray, fragment: int, size: int) -> None:
         """Each rank's part of the bytes of a fragment, from rank 0."""
         if self._ranks.rank != 0:
-            self._ranks.receive_(part, 0)
+            self._order_ranks.receive_(part, 0)
             return
         for rank, places in enumerate(self._places):
             pieces = [whole[size * at : size * (at + count)] for at, count in places[fragment]]
@@ -366,18 +451,18 @@ class Sliced(Shared):
             if rank == 0:
                 part[:] = piece
             else:
-                self._ranks.send(piece, rank)
+                self._order_ranks.send(piece, rank)
 
     def _collect(self, part: np.ndarray, whole: np.ndarray, fragment: int, size: int) -> None:
         """The opposite of _deal."""
         if self._ranks.rank != 0:
-            self._ranks.send(part, 0)
+            self._order_ranks.send(part, 0)
             return
         for rank, places in enumerate(self._places):
             piece = part
             if rank != 0:
                 piece = np.empty(size * sum(count for _, count in places[fragment]), np.uint8)
-                self._ranks.receive_(piece, rank)
+                self._order_ranks.receive_(piece, rank)
             begin = 0
             for at, count in places[fragment]:
                 whole[size * at : size * (at + count)] = piece[begin : begin + size * count]
@@ -394,26 +479,58 @@ def connect(
 ) -> Boundary:
     """The session with the syncer; it begins to join at once. `before`: of the snapshot that the
     tensors come from."""
-    state = before.session
-    if ranks.size == 1:
-        return _session(options, adapted, contract, None, state=state, gradients=gradients)
-    if adapted.slices:
-        sliced = Sliced(ranks, adapted, options, before.rows)
-        if gradients is not None:
-            sliced.gradients, gradients = gradients, replace(gradients, take=sliced.take_gradient)
-        if ranks.rank == 0:
-            state = state if sliced.goes_on else None
-            sliced.attach(
-                _session(options, adapted, contract, None, sliced.order, state, gradients)
-            )
-        return sliced
+    if adapted.slices and ranks.size > 1:
+        return _connect_sliced(options, adapted, contract, ranks, before, gradients)
     shared = Shared(ranks, adapted)
-    if ranks.rank == 0:
-        on_write = shared.written.update
-        shared.attach(
-            _session(options, adapted, contract, on_write, state=state, gradients=gradients)
-        )
+    shared._has_background = _exchanges_in_background(options, adapted)
+    if gradients is not None and gradients._transfers is not None:
+        shared._transfers = gradients._transfers
+        gradients = replace(gradients, take=shared._take_sum)
+    if ranks.rank != 0:
+        return shared
+    views, mirrors = adapted.host_views()
+    access = {"tensors": views, **_mirror_callbacks(mirrors, shared.written.update)}
+    if shared._has_background:
+        shared._background = BackgroundExchange(views, cast(BackgroundMirrors, mirrors))
+        access["_background"] = shared
+    if shared._transfers is not None and adapted._is_on_accelerator:
+        shared._pinned_buffers = shared._transfers.pinned_buffers()
+        access["_transfers"] = shared
+    session = _session(options, adapted, contract, before.session, gradients, access)
+    if ranks.size == 1 and not shared._has_background:
+        return session
+    shared.attach(session)
     return shared
+
+
+def _connect_sliced(
+    options: Options,
+    adapted: Parameters,
+    contract: dict[str, str],
+    ranks: Ranks,
+    before: Exchange,
+    gradients: GradientSource | None,
+) -> Sliced:
+    sliced = Sliced(ranks, adapted, options, before.rows)
+    if gradients is not None:
+        sliced.gradients, gradients = gradients, replace(gradients, take=sliced.take_gradient)
+    if ranks.rank == 0:
+        state = before.session if sliced.goes_on else None
+        shapes = [piece.shape for piece in adapted.slices]
+        access = {"tensors": [], "shapes": shapes, "on_order": sliced.order}
+        if sliced._has_background:
+            access["_background"] = sliced
+        sliced.attach(_session(options, adapted, contract, state, gradients, access))
+    return sliced
+
+
+def _exchanges_in_background(options: Options, adapted: Parameters) -> bool:
+    """RL must know which weights each round has. The session itself excludes lockstep."""
+    if options.exchanges_gradients or options._syncs_state or options.is_rl:
+        return False
+    if options.deterministic or not adapted._is_on_accelerator:
+        return False
+    return bool(adapted.trainable >= options.fragments * _BACKGROUND_FRAGMENT_VALUES)
 
 
 def _layout(options: Options) -> dict[str, Any]:
@@ -423,30 +540,37 @@ def _layout(options: Options) -> dict[str, Any]:
     return {"fragments": options.fragments, "pattern": pattern, "matrix_merge": merge}
 
 
+def _mirror_callbacks(
+    mirrors: HostMirrors | None, on_write: Callable[[list[int]], None]
+) -> dict[str, Any]:
+    """Arguments of the native boundary. `on_write` hears which tensors it has changed."""
+    if mirrors is None:
+        return {"after_write": on_write}
+
+    def after_write(indices: list[int]) -> None:
+        mirrors.push(indices)
+        on_write(indices)
+
+    return {
+        "before_read": mirrors.refresh,
+        "stage": mirrors.stage,
+        "read_staged": mirrors.read_staged,
+        "after_write": after_write,
+    }
+
+
 def _session(
     options: Options,
     adapted: Parameters,
     contract: dict[str, str],
-    on_write: Callable[[list[int]], None] | None,
-    on_order: Callable[[Order, np.ndarray, np.ndarray], None] | None = None,
-    state: bytes | None = None,
-    gradients: GradientSource | None = None,
+    state: bytes | None,
+    gradients: GradientSource | None,
+    access: Mapping[str, Any],
 ) -> Boundary:
-    """The native boundary; `on_write` hears which tensors it has changed, `on_order` what it would
-    have done to tensors of which this process has slices."""
+    """The native boundary. `access` has its arguments that say how it reaches the tensors."""
     from yeto._core import Boundary as NativeBoundary
 
     assert options.syncer is not None
-    views, mirrors = ([], None) if on_order else adapted.host_views()
-    shapes = [piece.shape for piece in adapted.slices]
-    slices: dict[str, Any] = {"shapes": shapes, "on_order": on_order} if on_order else {}
-
-    def after_write(indices: list[int]) -> None:
-        if mirrors is not None:
-            mirrors.push(indices)
-        if on_write is not None:
-            on_write(indices)
-
     return NativeBoundary(
         syncer=options.syncer,
         run_id=options.run_id,
@@ -457,19 +581,14 @@ def _session(
         tls_ca=options.tls_ca,
         insecure=options.insecure,
         names=adapted.names,
-        tensors=views,
         **_layout(options),
         recipe=gradients.recipe if gradients else None,
         take_gradient=gradients.take if gradients and not options._syncs_state else None,
         local_optimizer=options._syncs_state,
         contract=contract,
-        before_read=mirrors.refresh if mirrors else None,
-        stage=mirrors.stage if mirrors else None,
-        read_staged=mirrors.read_staged if mirrors else None,
-        after_write=after_write if mirrors or on_write else None,
         streams=options.streams,
         max_alone_s=options.max_alone,
         device_text=options.device_text or str(adapted.device),
-        **slices,
+        **access,
         state=state,
     )

@@ -14,6 +14,7 @@ from yeto.errors import YetoError
 from yeto.learner._fixed_feed import FixedFeed
 from yeto.learner._fixed_training import FixedTraining
 from yeto.learner._inheritance import parent_files
+from yeto.learner._kernel_cache import shared_kernels
 from yeto.learner._single_loop import SingleLoop
 from yeto.learner._start_model import remove_start_model
 from yeto.learner._step_schedule import StepSchedule
@@ -100,6 +101,7 @@ def run_process(
     try:
         if options.syncer is not None and not follows():  # Before Ray copies the environment.
             watcher.enter_context(watch_progress(Path(options.out_dir), metrics.report_progress))
+        watcher.enter_context(shared_kernels())
         ranks = start_ranks()
         if not follows():
             watcher.enter_context(metrics.gpus.sampling(options))
@@ -166,6 +168,7 @@ class Island:
         slices = dict(zip(parameters.names, parameters.slices, strict=False))
         common = recipe(options, self._digests)
         self._checkpointer = Checkpointer(options, ranks, common, slices, parameters.framework)
+        self._checkpointer._use_staging(parameters._staging())
         self._schedule = self._make_schedule()
         self._evaluator = self._make_evaluator() if trainer.data.heldout else None
         self._grids = None
@@ -309,7 +312,9 @@ class Island:
         if options.exchanges_gradients or options._syncs_state:
             weak = weakref.proxy(trainer)  # The collector cannot see the session's references.
             source = GradientSource(
-                optimizer_recipe(options, trainer), lambda out: weak.take_gradient(out)
+                optimizer_recipe(options, trainer),
+                lambda out: weak.take_gradient(out),
+                trainer._gradient_transfers() if options.exchanges_gradients else None,
             )
         terms = contract(options, self._digests) | self._reference_terms
         if self._parameters.inherited:

@@ -8,6 +8,7 @@ from typing import Any, Protocol, TypeVar
 
 import numpy as np
 
+from yeto.learner._staging import Staging
 from yeto.learner.ranks import Ranks
 
 T = TypeVar("T")
@@ -82,6 +83,15 @@ class Parameters:
         """The result of `call`, which uses the model, on all ranks. Rank 0 computes it, or all
         ranks do if the model is sharded."""
         return call() if self.sharded else ranks.first(call)
+
+    @property
+    def _is_on_accelerator(self) -> bool:
+        """Whether copies to the host can run in the background, with `BackgroundMirrors`."""
+        return False
+
+    def _staging(self) -> Staging:
+        """What copies the trainer's state for a snapshot."""
+        return Staging()
 
     def host_views(self) -> tuple[list[np.ndarray], HostMirrors | None]:
         """Arrays that the boundary reads and writes in place, and their mirrors if they are copies

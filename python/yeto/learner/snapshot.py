@@ -12,7 +12,6 @@ import json
 import os
 import re
 import shutil
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -26,6 +25,7 @@ import numpy as np
 from yeto.bridge.folder import sync_folder as sync_folder
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
+from yeto.learner._staging import Staging, library_of
 from yeto.learner.base import weight_shapes
 from yeto.learner.log import log
 from yeto.learner.parameters import Slice
@@ -183,7 +183,7 @@ def _read_rows(
         for part, (count,) in zip(parts, counts, strict=True):
             pieces.append(part[max(0, min(begin - at, count)) : max(0, min(end - at, count))])
             at += count
-        found[name] = _library(pieces[0]).concatenate(pieces)
+        found[name] = library_of(pieces[0]).concatenate(pieces)
     return found
 
 
@@ -249,7 +249,7 @@ class Writer:
         self._recipe = dict(recipe)
         self._ranks = ranks.size if ranks else 1
         self._writers = ranks.apart() if ranks and all_write else Ranks()
-        self._staged: dict[str, dict[str, Any]] = {}
+        self._staging = Staging()
         self._thread: threading.Thread | None = None
         self._failure: OSError | None = None
         self.flags: dict[str, Any] = {}  # for a run that begins from a snapshot to compare
@@ -264,13 +264,8 @@ class Writer:
     def take(self, state: State) -> None:
         """Copies the state and has it written; waits if an earlier one is still being written."""
         self.wait()
-        for name, tensors in state.tensors.items():
-            staged = self._staged.setdefault(name, {})
-            for key in staged.keys() - tensors.keys():
-                del staged[key]
-            for key, tensor in tensors.items():
-                staged[key] = _stage(tensor, staged.get(key))
-        copied = State(state.step, state.tokens, self._staged, state.facts, state.blobs)
+        staged = {name: self._staging.copy(name, group) for name, group in state.tensors.items()}
+        copied = State(state.step, state.tokens, staged, state.facts, state.blobs)
         # A thread that waits for other ranks must not keep a process that has failed.
         alone = self._writers.size == 1
         self._thread = threading.Thread(
@@ -291,6 +286,7 @@ class Writer:
 
     def _run(self, state: State) -> None:
         begun = time.monotonic()
+        self._staging.wait()
         try:
             self.newest = self._write(state)
             if self._writers.rank == 0:
@@ -397,19 +393,6 @@ def _write_files(folder: Path, state: State, with_facts: bool) -> dict[str, Any]
     return files
 
 
-def _library(tensor: Any) -> Any:
-    """The array library that made a tensor."""
-    return sys.modules[type(tensor).__module__.partition(".")[0]]
-
-
-def _stage(tensor: Any, into: Any) -> Any:
-    """A contiguous copy on the host, in the buffer of the last snapshot if that fits."""
-    if into is None or into.shape != tensor.shape or into.dtype != tensor.dtype:
-        into = _library(tensor).empty(tensor.shape, dtype=tensor.dtype)
-    into[...] = tensor
-    return into
-
-
 def _safetensors(tensors: Mapping[str, Any]) -> list[Any]:
     """The parts of a safetensors file of contiguous CPU tensors, without copying them."""
     header: dict[str, Any] = {}
@@ -424,7 +407,7 @@ def _safetensors(tensors: Mapping[str, Any]) -> list[Any]:
             "data_offsets": [at, at + size],
         }
         parts.append(
-            np.asarray(tensor.reshape(-1).view(_library(tensor).uint8)).data if size else b""
+            np.asarray(tensor.reshape(-1).view(library_of(tensor).uint8)).data if size else b""
         )
         at += size
     return [pack_header(header), *parts]

@@ -118,6 +118,21 @@ class Data(Protocol):
         """Lines for the log."""
 
 
+class _GradientTransfers(Protocol):
+    """Moves gradients and weights between replicated ranks and the sync session. All ranks call
+    `take_sum` and `load_weights`, but only rank 0 has the array. It holds the `size` bytes of all
+    values, which are float32 or bfloat16."""
+
+    def pinned_buffers(self) -> list[np.ndarray]:
+        """New memory in which the session keeps such arrays of bfloat16."""
+
+    def take_sum(self, size: int, out: np.ndarray | None) -> None:
+        """Moves the gradient sums of all ranks, added up, to `out`. A size of 0 discards them."""
+
+    def load_weights(self, size: int, values: np.ndarray | None) -> None:
+        """Overwrites the trained tensors of all ranks."""
+
+
 class TrainerBase(ABC):
     """What supervised and RL trainers have in common: weights, state, saving and ranks."""
 
@@ -263,6 +278,11 @@ class Trainer(TrainerBase):
         raise YetoError(
             "E_CONFLICT", "this backend gives no gradients", hint="use --exchange weights"
         )
+
+    def _gradient_transfers(self) -> _GradientTransfers | None:
+        """What replaces `take_gradient`, if anything. Once it exists, `accumulate` leaves each rank
+        with a sum of its own."""
+        return None
 
     def tensor_roles(self) -> list[TensorRole]:
         """In the order of `parameters().tensors`. The default is right for plain LoRA."""

@@ -100,6 +100,7 @@ class TrainerIsland:
         self._checkpointer = Checkpointer(
             options, ranks, recipe(options, self._digests), slices, parameters.framework
         )
+        self._checkpointer._use_staging(parameters._staging())
         kind = StrictSync if options.rl_sync_mode == "strict" else AsyncSync
         several = options.seats > 1 and options.syncer is not None
         self._sync = sync = (kind if several else Sync)(options, trainer, process)

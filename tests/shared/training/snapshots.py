@@ -54,14 +54,14 @@ def island(line: list[str], *, kill: int = 0, life: int = 0, end: int = 0, keep:
     def work() -> int:
         honest, begun = Loop._heed, [-1]
 
-        def heed(self: Loop, *rest: Any) -> None:
+        def heed(self: Loop, *rest: Any, **named: Any) -> None:
             steps = self.counts.steps
             begun[0] = steps if begun[0] < 0 else begun[0]
             if (steps and steps == kill) or (life and steps == begun[0] + life):
                 os.kill(os.getpid(), signal.SIGKILL)
             if steps and steps == end:
                 os.kill(os.getpid(), signal.SIGTERM)
-            honest(self, *rest)
+            honest(self, *rest, **named)
             if steps and steps % keep == 0:
                 self.keep()
                 self._tools.checkpointer.finish()

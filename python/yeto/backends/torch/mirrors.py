@@ -1,10 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """Host copies of the trained tensors on an accelerator, for the boundary."""
 
+from collections.abc import Callable
+
 import torch
 
+from yeto.backends.torch._pinned import start_copies
 from yeto.backends.torch.devices import device_kind
 from yeto.backends.torch.offload import restore
+
+_ADDED_VALUES = 1 << 24  # The most that `_add_to_device` has on the device at once.
 
 
 class Mirrors:
@@ -49,6 +54,20 @@ class Mirrors:
                 self.device[index].copy_(self.host[index], non_blocking=True)
         # The host copy may be written again as soon as this returns.
         self._runtime.synchronize()
+
+    def _start_refresh(self, indices: list[int]) -> Callable[[], None]:
+        targets = [self.host[index] for index in indices]
+        sources = [self.device[index] for index in indices]
+        return start_copies(targets, sources, self.device[0].device)
+
+    def _add_to_device(self, indices: list[int]) -> None:
+        for index in indices:
+            weights = self.device[index].detach().view(-1).split(_ADDED_VALUES)
+            changes = self.host[index].view(-1).split(_ADDED_VALUES)
+            for piece, change in zip(weights, changes, strict=True):
+                piece.add_(change.to(piece.device, non_blocking=True))
+        if indices:
+            self._runtime.synchronize()  # As in `push`.
 
 
 def _copy(tensor: torch.Tensor) -> torch.Tensor:

@@ -8,11 +8,13 @@ from typing import Any, TypeVar
 import numpy as np
 import torch
 
+from yeto.backends.torch._pinned import PinnedStaging, pinned_like
 from yeto.backends.torch.mirrors import Mirrors
 from yeto.backends.torch.offload import restore
 from yeto.backends.torch.shard import Shards
 from yeto.learner import lora_init
 from yeto.learner._inheritance import Inheritance
+from yeto.learner._staging import Staging
 from yeto.learner.parameters import Parameters, Slice
 from yeto.learner.ranks import Ranks
 
@@ -75,11 +77,18 @@ class TrainableModel(Parameters):
         self._restore()
         return call() if self.shards is None else self.shards.run(call)
 
+    @property
+    def _is_on_accelerator(self) -> bool:
+        return self.device.type != "cpu"
+
+    def _staging(self) -> Staging:
+        return PinnedStaging(self.device) if self._is_on_accelerator else Staging()
+
     def host_views(self) -> tuple[list[np.ndarray], Mirrors | None]:
         """On the CPU they are the parameters' own memory, so an applied broadcast needs no copy."""
-        if self.device.type == "cpu":
+        if not self._is_on_accelerator:
             return [tensor.detach().numpy() for tensor in self.tensors], None
-        host = [torch.empty(t.shape, dtype=torch.float32, pin_memory=True) for t in self.tensors]
+        host = pinned_like(self.tensors, self.device)
         mirrors = Mirrors(self.tensors, host)
         mirrors.refresh(list(range(len(host))))
         return [tensor.numpy() for tensor in host], mirrors

@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 import torch
 
+from yeto.backends.torch._lora_step import LoraStep
 from yeto.backends.torch.devices import kind_of
 from yeto.backends.torch.expert_lora import factor_layouts
 from yeto.backends.torch.memory import MOMENT_BYTES
@@ -67,9 +68,21 @@ class LossScale:
 def sum_of_squares(tensors: Sequence[torch.Tensor]) -> torch.Tensor:
     """A scalar on the tensors' device, in float64 where the device has that type."""
     wide = kind_of(tensors[0].device).widest_float
-    pieces = (piece for tensor in tensors for piece in tensor.flatten().split(_NORM_PIECE))
-    norms = [torch.linalg.vector_norm(piece, dtype=wide) for piece in pieces]
+    filled = [tensor for tensor in tensors if tensor.numel()]
+    if tensors[0].is_cuda and filled:  # One kernel, which widens the values as it reads them.
+        norms = torch._foreach_norm(filled, 2, dtype=wide)
+    else:
+        pieces = (piece for tensor in tensors for piece in tensor.flatten().split(_NORM_PIECE))
+        norms = tuple(torch.linalg.vector_norm(piece, dtype=wide) for piece in pieces)
     return torch.stack(norms).square().sum()
+
+
+def _loss_and_norm(loss: torch.Tensor, squares: torch.Tensor, ranks: Ranks) -> tuple[float, float]:
+    """Adds both scalars up over `ranks`, and waits for the device once."""
+    sums = torch.stack([loss.to(squares.dtype), squares])
+    ranks.sum_(sums)
+    total, total_squares = sums.tolist()
+    return total, math.sqrt(total_squares)
 
 
 class Gradients:
@@ -82,6 +95,7 @@ class Gradients:
         size = sum(tensor.numel() for tensor in tensors)
         device = tensors[0].device
         self._buffer = torch.zeros(size + 1, dtype=torch.float32, device=device)
+        self._is_per_rank = False  # `reduce` leaves each rank its own gradients.
         self._views = []
         begin = 0
         for tensor in tensors:
@@ -95,13 +109,15 @@ class Gradients:
             tensor.grad = view
 
     def add_loss(self, loss: torch.Tensor) -> None:
-        self._buffer[-1] += loss.detach()
+        self._buffer[-1].add_(loss.detach())
 
     def reduce(self) -> tuple[float, float]:
         """Adds up the ranks. (summed loss, 2-norm of the summed gradients)"""
+        loss, values = self._buffer[-1], self._buffer[:-1]
+        if self._is_per_rank:  # This norm only tells whether the gradients of all ranks are finite.
+            return _loss_and_norm(loss, sum_of_squares([values]), self._ranks)
         self._ranks.sum_(self._buffer)
-        squares = sum_of_squares([self._buffer[:-1]])
-        return float(self._buffer[-1]), math.sqrt(float(squares))
+        return _loss_and_norm(loss, sum_of_squares([values]), Ranks())
 
     def summed(self) -> list[torch.Tensor]:
         """Moves the sum of all ranks to rank 0, which may change it before `reduce`."""
@@ -145,9 +161,7 @@ class SlicedGradients:
             unused = parameter.grad is None  # its whole block was skipped in this step
             tensor.grad = torch.zeros_like(tensor) if unused else parameter.grad.to_local()
             gradients.append(tensor.grad)
-        sums = torch.stack([self._loss, sum_of_squares(gradients)])
-        self._ranks.sum_(sums)
-        return float(sums[0]), math.sqrt(float(sums[1]))
+        return _loss_and_norm(self._loss, sum_of_squares(gradients), self._ranks)
 
     def summed(self) -> list[torch.Tensor]:
         """This rank's rows of the sum of all ranks. It may change them before `reduce`."""
@@ -166,7 +180,7 @@ class SlicedGradients:
 
 class GradientSum(torch.optim.Optimizer):
     """Takes the optimizer's place with --exchange gradients: a step adds the gradients to a sum.
-    Of replicated tensors only rank 0 keeps one."""
+    Of replicated tensors only rank 0 keeps one, until `_keep_per_rank` is called."""
 
     def __init__(self, adapted: TrainableModel, ranks: Ranks) -> None:
         super().__init__(adapted.tensors, {})
@@ -175,9 +189,21 @@ class GradientSum(torch.optim.Optimizer):
         self._sum = adapted.tensors[0].new_zeros(sum(sizes))
         parts = zip(self._sum.split(sizes), self._tensors, strict=True)
         self._views = [part.view_as(tensor) for part, tensor in parts]
+        self._own_gradients: torch.Tensor | None = None
+
+    def _keep_per_rank(self, gradients: Gradients) -> torch.Tensor:
+        """Makes each rank sum only its own gradients. Returns that flat sum, which the caller adds
+        up over the ranks. Call it before the first step."""
+        gradients._is_per_rank = True
+        self._own_gradients = gradients._buffer[:-1]
+        if not self._tensors:
+            self._sum = torch.zeros_like(self._own_gradients)
+        return self._sum
 
     def step(self) -> None:
-        if self._tensors:
+        if self._own_gradients is not None:
+            self._sum.add_(self._own_gradients)
+        elif self._tensors:
             torch._foreach_add_(self._views, [tensor.grad for tensor in self._tensors])
 
     def take(self, out: np.ndarray | None) -> None:
@@ -202,6 +228,7 @@ class Optimizer:
         self._gradients: Gradients | SlicedGradients = (
             SlicedGradients(adapted, ranks) if adapted.slices else Gradients(adapted.tensors, ranks)
         )
+        self._lora = LoraStep(adapted.model, adapted.device, adapted.dtype)
         self.scale = LossScale(adapted.dtype)
         self.inner = _make(adapted, options, ranks)
         self.steps = 0
@@ -212,13 +239,15 @@ class Optimizer:
         if tally := tally_of(self._loss):
             tally.sums.clear()
         self._loss.scale_gradients(self.scale.value)
-        for batch in batches:
-            if batch.targets == 0 and self._adapted.shards is None:
-                continue  # ranks that share a model all do the same passes
-            loss = self._loss(batch.to(self._adapted.device))
-            loss.backward()
-            self._gradients.add_loss(loss)
-            report_progress()
+        with self._lora.passes():
+            for batch in batches:
+                if batch.targets == 0 and self._adapted.shards is None:
+                    continue  # ranks that share a model all do the same passes
+                loss = self._loss(batch.to(self._adapted.device))
+                loss.backward()
+                self._lora.add_gradients()
+                self._gradients.add_loss(loss)
+                report_progress()
 
     def gradients(self) -> list[torch.Tensor]:
         """What all ranks have accumulated, times the loss scale. Of replicated tensors only rank 0
@@ -265,7 +294,9 @@ class Optimizer:
         # From here on the update is finite: no gradient is longer than the clip.
         clipped = norm > self._clip and not self._only_sums
         divisor = self.scale.value if self._only_sums else scaled
-        gradients.scale((self._clip / norm if clipped else 1.0) / divisor)
+        factor = (self._clip / norm if clipped else 1.0) / divisor
+        if factor != 1.0:
+            gradients.scale(factor)
         for group in self.inner.param_groups:
             group["lr"] = rate
         self.inner.step()

@@ -12,6 +12,7 @@ import numpy as np
 import torch
 
 from yeto.backends.torch import distributed, state
+from yeto.backends.torch._gradient_transfers import GradientTransfers
 from yeto.backends.torch.autoscale import MicroBatches
 from yeto.backends.torch.devices import DEVICES, check_kernels, device_kind
 from yeto.backends.torch.memory import Memory, island_optimizer, memory_needed
@@ -208,6 +209,12 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
 
     def take_gradient(self, out: np.ndarray | None) -> None:
         self._optimizer.inner.take(out)
+
+    def _gradient_transfers(self) -> GradientTransfers | None:
+        is_overridden = type(self).take_gradient is not TorchTrainer.take_gradient
+        if is_overridden or self._model.slices:
+            return None
+        return GradientTransfers(self._model, self._optimizer, self._ranks)
 
     def tensor_roles(self) -> list[TensorRole]:
         return tensor_roles(self._model)

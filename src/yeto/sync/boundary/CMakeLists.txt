@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(sync/boundary
   SOURCES boundary_open.cc dial.cc endpoint_json.cc
-  WARM boundary.cc boundary_gradients.cc boundary_io.cc boundary_rows.cc boundary_slices.cc
-    boundary_state.cc boundary_worker.cc courier.cc row_source.cc saved_state.cc
+  WARM boundary.cc boundary_background.cc boundary_gradients.cc boundary_io.cc boundary_rows.cc
+    boundary_slices.cc boundary_state.cc boundary_worker.cc courier.cc pinned_buffers.cc
+    row_source.cc saved_state.cc
   HOT flat_values.cc fragment_values.cc quantized.cc rank_slices.cc residuals.cc tensors.cc
   DEPS sync/client sync/jobs sync/link net wire codec merge tensor
   PRIVATE_LIBS yeto::dep::json

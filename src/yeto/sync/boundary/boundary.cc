@@ -49,6 +49,7 @@ Boundary::Impl::Impl(BoundaryParts parts, std::vector<TensorView> tensors)
       layout_(std::move(parts.layout)),
       layout_bytes_(std::make_shared<const Bytes>(layout_.encode())),
       pool_(kKeptBuffers),
+      pinned_(options_.transfers.value_or(DeviceTransfers{}).buffers, pool_),
       residuals_(layout_.fragments.size(), pool_),
       values_(std::move(tensors), layout_, pool_),
       jobs_(jobs_limit(layout_)),
@@ -242,12 +243,12 @@ void Boundary::Impl::post(Actions actions) {
 // ---- value work
 // ----------------------------------------------------------------------------------
 
-Status Boundary::Impl::turn(StepReport* report) {
+Status Boundary::Impl::turn(StepReport* report, bool allow_background) {
   {
     MutexLock lock(mutex_);
     seen_ = changes_;
   }
-  Status done = do_what_is_due(report);
+  Status done = do_what_is_due(report, allow_background);
   if (!done) {
     MutexLock lock(mutex_);
     failed_ = done.error();
@@ -255,8 +256,12 @@ Status Boundary::Impl::turn(StepReport* report) {
   return done;
 }
 
-Status Boundary::Impl::do_what_is_due(StepReport* report) {
-  if (options_.slices) {
+Status Boundary::Impl::do_what_is_due(StepReport* report, bool allow_background) {
+  YETO_ASSIGN(const bool is_free, finish_background(!allow_background, report));
+  if (!is_free) {
+    return Unit{};
+  }
+  if (options_.slices && !allow_background) {
     YETO_TRY(check_images_with_ranks());
   }
   Actions actions;
@@ -271,6 +276,9 @@ Status Boundary::Impl::do_what_is_due(StepReport* report) {
     (client::is_value_work(action) ? work : rest).push_back(std::move(action));
   }
   post(std::move(rest));
+  if (allow_background && suits_background(work)) {
+    return start_background(std::move(work));
+  }
   if (options_.recipe) {
     YETO_TRY(do_gradient_work(work, report));
   }
@@ -300,7 +308,7 @@ Status Boundary::Impl::call(const TensorCallback& callback,
   return callback(list);
 }
 
-Status Boundary::Impl::do_value_work(const Actions& work, StepReport* report) {
+Boundary::Impl::TouchedTensors Boundary::Impl::touched_by(const Actions& work) const {
   std::set<std::uint32_t> reads;
   std::set<std::uint32_t> writes;
   const auto add = [](std::set<std::uint32_t>& to, const std::vector<std::uint32_t>& from) {
@@ -315,6 +323,9 @@ Status Boundary::Impl::do_value_work(const Actions& work, StepReport* report) {
     } else if (const auto* init = std::get_if<client::TakeInit>(&action)) {
       add(reads, tensors.of_fragment(init->fragment));
     } else if (const auto* apply = std::get_if<client::Apply>(&action)) {
+      if (options_.transfers) {
+        continue;
+      }
       add(writes, tensors.of_fragment(apply->fragment));
       // An overwrite reads only what shares a tensor with it.
       add(reads, apply->mode == client::ApplyMode::kOverwrite
@@ -325,10 +336,25 @@ Status Boundary::Impl::do_value_work(const Actions& work, StepReport* report) {
       add(reads, tensors.shared_of_fragment(reset->fragment));
     }
   }
+  return {std::move(reads), std::move(writes)};
+}
+
+Status Boundary::Impl::do_value_work(const Actions& work, StepReport* report) {
+  const auto [reads, writes] = touched_by(work);
   YETO_TRY(await_staged());
   const bool staged = options_.stage && std::all_of(work.begin(), work.end(), is_fresh_push);
   YETO_TRY(staged ? stage_pushes(work, reads) : call(options_.before_read, reads));
-  const client::ApplyFinal* final = nullptr;
+  YETO_TRY(do_on_host(work, staged, report));
+  YETO_TRY(call(options_.after_write, writes));
+  for (const client::Action& action : work) {
+    if (const auto* final = std::get_if<client::ApplyFinal>(&action)) {
+      return apply_final(*final);
+    }
+  }
+  return Unit{};
+}
+
+Status Boundary::Impl::do_on_host(const Actions& work, bool staged, StepReport* report) {
   for (const client::Action& action : work) {
     if (const auto* push = std::get_if<client::TakePush>(&action)) {
       YETO_TRY(do_one(*push, staged, report));
@@ -338,12 +364,9 @@ Status Boundary::Impl::do_value_work(const Actions& work, StepReport* report) {
       YETO_TRY(do_one(*apply, report));
     } else if (const auto* reset = std::get_if<client::ResetFragment>(&action)) {
       YETO_TRY(do_one(*reset));
-    } else {
-      final = std::get_if<client::ApplyFinal>(&action);
     }
   }
-  YETO_TRY(call(options_.after_write, writes));
-  return final != nullptr ? apply_final(*final) : Unit{};
+  return Unit{};
 }
 
 // The worker takes its jobs in order, so P is filled before it is encoded.
@@ -408,7 +431,12 @@ Status Boundary::Impl::do_one(const client::TakeInit& work) {
 
 Status Boundary::Impl::do_one(const client::Apply& work, StepReport* report) {
   const Anchor anchor = take_anchor(work);
-  values_.apply(work, anchor.values);
+  if (options_.transfers) {
+    YETO_TRY(options_.transfers->load_weights(anchor.values.bytes()));
+    values_.restore(work.fragment, anchor.values);
+  } else {
+    values_.apply(work, anchor.values);
+  }
   if (work.mode == client::ApplyMode::kOverwrite && !work.keeps_residual) {
     residuals_.clear(work.fragment);
   }
@@ -625,7 +653,7 @@ Result<StepReport> Boundary::Impl::step(std::uint64_t tokens,
     }
   }
   StepReport report = std::exchange(waited_, {});
-  YETO_TRY(turn(&report));
+  YETO_TRY(turn(&report, allows_background()));
   YETO_TRY(wait_at_boundary(&report));
   YETO_TRY(usable());
   MutexLock lock(mutex_);

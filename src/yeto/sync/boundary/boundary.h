@@ -12,7 +12,8 @@
 //   boundary->finalize(reason, 0);            // final values are in the tensors
 //
 // Threads. wait_ready, step, poll, set_phase, request_rows and finalize are for one thread, the
-// trainer's; only inside them are tensors touched and callbacks called (but see read_staged).
+// trainer's; only inside them are tensors touched and callbacks called (but see read_staged
+// and BackgroundWork).
 // metric, leave and close may be called from any thread, also from a callback; leave and close end
 // a call of the trainer that waits (kClosed).
 // Inside run one I/O thread (sockets) and one worker (encode, decode, hash).
@@ -60,6 +61,30 @@ using client::MicroBatch;
 // Gets the ascending indices of tensors. An error ends the call of the trainer that is in progress.
 using TensorCallback = std::function<Status(std::span<const std::uint32_t>)>;
 
+// Lets step() leave pushes and broadcasts to a thread of the trainer, while training continues.
+// That work uses a copy of the weights of its step. Until it is finished, later steps are only
+// counted, and calls that wait finish it first. Lockstep, and work that overwrites weights, never
+// run in the background.
+struct BackgroundWork {
+  // Gets the indices of the tensors that the work reads, and of those that it also writes. It
+  // copies them to the mirrors, and has another thread call do_background_work().
+  std::function<Status(std::vector<std::uint32_t>, std::vector<std::uint32_t>)> start;
+  // Adds what that call has changed in the mirrors to the weights. Returns false if the call has
+  // not returned and `wait` is false. The trainer does this itself before state().
+  std::function<Result<bool>(bool wait)> finish;
+};
+
+// Lets an island that pushes gradients copy directly between its device and the codec. The values
+// are flat, tensor after tensor, in f32 or bf16.
+struct DeviceTransfers {
+  // Pinned memory, each for all values in bf16. If none is free, ordinary memory is used.
+  std::vector<MutableByteView> buffers;
+  // As take_gradient, which then only discards. It is asked for bf16 unless the codec is f32.
+  std::function<Status(MutableByteView)> take_gradient;
+  // Overwrites the weights with a broadcast, which then does not pass through the mirrors.
+  std::function<Status(ByteView)> load_weights;
+};
+
 struct BoundaryOptions {
   std::string syncer;  // "host:port" or "@FILE" of an endpoint.json, read at every (re)connect
   std::string run_id;
@@ -91,12 +116,14 @@ struct BoundaryOptions {
   // Where the ranks of the island hold slices of the tensors: their value work. The tensors given
   // to open() then have names and shapes, and no memory.
   SliceCallback slices;
+  std::optional<BackgroundWork> background;  // Only without a recipe.
   // Both or none. With them the island pushes gradients, in one fragment whatever `layout` says,
   // and step() counts a micro-batch. The callback copies the gradient sum of all ranks into its
   // argument, tensor after tensor, and sets the sum to zero. An empty argument only discards the
   // sum.
   std::optional<wire::Recipe> recipe;
   std::function<Status(std::span<float>)> take_gradient;
+  std::optional<DeviceTransfers> transfers;  // Only with take_gradient, and without slices.
   // With a recipe, instead of take_gradient: this is the run's only island, and it takes the
   // optimizer steps itself. Only finalize() may touch the tensors. See send_state().
   bool local_optimizer = false;
@@ -171,6 +198,8 @@ struct TrainingState {
   std::vector<RowRange> rows;      // All that were trained.
   std::vector<std::uint8_t> note;  // At most 4 KiB. A gradient step drops it.
   std::uint8_t parts = 1;          // 1: the weights. 3: the weights, exp_avg and exp_avg_sq.
+  // send_state() is called on another thread during training, so the phase stays as it is.
+  bool is_background = false;
 };
 
 struct StoredState {
@@ -211,6 +240,8 @@ class Boundary {
   Result<StepReport> step(std::uint64_t tokens,
                           std::optional<std::span<const RowRange>> rows = std::nullopt,
                           MicroBatch batch = {});
+  // Once after each BackgroundWork::start, on any thread. Its only callback is `slices`.
+  Status do_background_work();
   // Does what step() does until samples are wanted or the run ends, but for about 0.25 s at most.
   Result<StepReport> await_quota();
   // Does what step() does, without counting a step; the tensors must be as after one. If `wait`

@@ -7,15 +7,26 @@
 
 namespace yeto::sync {
 
+Result<client::FlatValues> Boundary::Impl::take_gradient(CodecId codec) {
+  if (!options_.transfers) {
+    const std::shared_ptr<Bytes> sum = pool_.take(layout_.values() * sizeof(float));
+    YETO_TRY(options_.take_gradient(client::as_f32(*sum)));
+    return client::FlatValues(sum, DType::kF32);
+  }
+  const DType dtype = codec == CodecId::kF32 ? DType::kF32 : DType::kBf16;
+  const client::PinnedBuffers::Buffer sum = pinned_.take(layout_.values(), dtype);
+  YETO_TRY(options_.transfers->take_gradient(sum.memory));
+  return sum.values;
+}
+
 // Carries out the work on the gradient sum, and leaves the rest in `work`.
 Status Boundary::Impl::do_gradient_work(client::Actions& work, StepReport* report) {
   for (client::Action& action : std::exchange(work, {})) {
     if (std::holds_alternative<client::DropGradient>(action)) {
       YETO_TRY(options_.take_gradient({}));
     } else if (const auto* push = std::get_if<client::TakePush>(&action)) {
-      const std::shared_ptr<Bytes> sum = pool_.take(layout_.values() * sizeof(float));
-      YETO_TRY(options_.take_gradient(client::as_f32(*sum)));
-      order_push(*push, {{}, client::FlatValues(sum, DType::kF32)});
+      YETO_ASSIGN(client::FlatValues sum, take_gradient(push->codec));
+      order_push(*push, {{}, std::move(sum)});
       if (report != nullptr) {
         report->pushed.push_back({push->fragment, push->base_version, push->bytes});
       }

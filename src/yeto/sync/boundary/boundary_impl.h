@@ -21,6 +21,7 @@
 #include "yeto/sync/boundary/boundary.h"
 #include "yeto/sync/boundary/courier.h"
 #include "yeto/sync/boundary/fragment_values.h"
+#include "yeto/sync/boundary/pinned_buffers.h"
 #include "yeto/sync/boundary/residuals.h"
 #include "yeto/sync/boundary/saved_state.h"
 #include "yeto/sync/client/client.h"
@@ -46,6 +47,7 @@ class Boundary::Impl final : public client::CourierOwner {
   Result<ReadyReport> wait_ready(Nanos timeout);
   Result<StepReport> step(std::uint64_t tokens, std::optional<std::span<const RowRange>> rows,
                           MicroBatch batch);
+  Status do_background_work();
   Result<StepReport> await_quota();
   Result<StepReport> poll(bool wait);
   Result<std::vector<std::uint64_t>> public_values(std::vector<TensorView> into);
@@ -80,6 +82,14 @@ class Boundary::Impl final : public client::CourierOwner {
     wire::Digest16 digest{};
   };
   using Snapshots = std::map<std::uint32_t, std::shared_ptr<Bytes>>;  // f32, by fragment
+  struct TouchedTensors {
+    std::set<std::uint32_t> reads;
+    std::set<std::uint32_t> writes;
+  };
+  struct BackgroundJob {
+    client::Actions work;
+    StepReport report;
+  };
   // A wait of the trainer's thread.
   struct Wait {
     Nanos deadline = 0;  // 0: none
@@ -91,10 +101,13 @@ class Boundary::Impl final : public client::CourierOwner {
   void restore(client::SavedState saved);
   Status usable();
   // What is due now. `report` may be null. Remembers what it has seen for rest().
-  Status turn(StepReport* report);
-  Status do_what_is_due(StepReport* report);
+  Status turn(StepReport* report, bool allow_background = false);
+  Status do_what_is_due(StepReport* report, bool allow_background);
+  TouchedTensors touched_by(const client::Actions& work) const;
+  Status do_on_host(const client::Actions& work, bool staged, StepReport* report);
   Status do_value_work(const client::Actions& work, StepReport* report);
   Status do_gradient_work(client::Actions& work, StepReport* report);
+  Result<client::FlatValues> take_gradient(CodecId codec);
   Status stage_pushes(const client::Actions& work, const std::set<std::uint32_t>& reads);
   Status await_staged();
   Status do_one(const client::TakePush& work, bool staged, StepReport* report);
@@ -123,7 +136,14 @@ class Boundary::Impl final : public client::CourierOwner {
   void settle_here(client::Actions& actions);
   void post(client::Actions actions);
 
-  // ---- trainer's thread, boundary_slices.cc
+  // ---- boundary_background.cc
+  bool allows_background();
+  static bool suits_background(const client::Actions& work);
+  Status start_background(client::Actions work);
+  // False if a job is still running.
+  Result<bool> finish_background(bool wait, StepReport* report);
+
+  // ---- trainer's thread or the background job, boundary_slices.cc
   Result<client::FlatValues> from_ranks(const SliceOrder& order);
   Status tell_ranks(const SliceOrder& order);
   Status check_images_with_ranks();
@@ -191,9 +211,12 @@ class Boundary::Impl final : public client::CourierOwner {
   const std::shared_ptr<const Bytes> layout_bytes_;
 
   const MemoryPool pool_;
+  const client::PinnedBuffers pinned_;
   client::Residuals residuals_;
 
-  // Trainer's thread only; while staging_, the worker reads the tensors of values_.
+  // Trainer's thread only; while staging_, the worker reads the tensors of values_. A background
+  // job has values_ and the state of the slices to itself.
+  std::optional<BackgroundJob> background_;
   client::FragmentValues values_;
   StepReport waited_;  // what was pushed and applied since the last step, while rows were awaited
   std::uint64_t seen_ = 0;

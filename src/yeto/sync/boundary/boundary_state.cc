@@ -125,7 +125,10 @@ Status Boundary::Impl::send_state(const TrainingState& state,
   if (std::string fault = wire::state_fault(described, options_.recipe->training); !fault.empty()) {
     return fail(ErrorCode::kRange, std::move(fault));
   }
-  const InPhase saving(*this, wire::Phase::kSnapshot);
+  std::optional<InPhase> saving;
+  if (!state.is_background) {
+    saving.emplace(*this, wire::Phase::kSnapshot);
+  }
   std::shared_ptr<Bytes> values = take_back_upload();
   values->resize(state.parts * layout_.values() * sizeof(float));
   YETO_TRY(fill_values(client::as_f32(*values)));

@@ -85,14 +85,14 @@ Result<client::FlatValues> Boundary::Impl::public_value(const client::CheckImage
   if (!base || base.dtype() != DType::kBf16) {
     return fail(ErrorCode::kData, "the base version for this delta broadcast is missing");
   }
-  const std::shared_ptr<Bytes> next = pool_.take(base.bytes().size());
+  const client::PinnedBuffers::Buffer next = pinned_.take(base.size(), DType::kBf16);
   YETO_ASSIGN(const Xxh128 digest,
-              client::apply_broadcast(order.codec, *bytes, base.bytes(), *next,
+              client::apply_broadcast(order.codec, *bytes, base.bytes(), next.memory,
                                       codec_threads(options_.recipe.has_value())));
   if (digest != order.digest) {
     return fail(ErrorCode::kData, "the weights do not match their digest");
   }
-  return client::FlatValues(next, DType::kBf16);
+  return next.values;
 }
 
 bool Boundary::Impl::verify_image(const client::CheckImage& order,
@@ -167,7 +167,8 @@ void Boundary::Impl::encode_push(const client::TakePush& order, const client::De
 // A tile of the delta, reference − P. Ranks that hold slices have made it already.
 void Boundary::Impl::delta_tile(const client::DeltaSource& source, std::uint64_t first,
                                 std::span<float> delta) {
-  const std::span<const float> snapshot = source.snapshot.f32().subspan(first, delta.size());
+  client::Tile widened;
+  const std::span<const float> snapshot = source.snapshot.tile(first, delta.size(), widened);
   if (!source.reference) {
     std::copy(snapshot.begin(), snapshot.end(), delta.begin());
     return;

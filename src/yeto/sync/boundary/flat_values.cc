@@ -19,13 +19,13 @@ std::span<std::uint16_t> as_bf16(Bytes& bytes) {
 
 std::span<const float> FlatValues::f32() const {
   YETO_CHECK(dtype_ == DType::kF32, "these values are f32");
-  return {reinterpret_cast<const float*>(bytes_->data()), bytes_->size() / sizeof(float)};
+  return {reinterpret_cast<const float*>(bytes().data()), bytes().size() / sizeof(float)};
 }
 
 std::span<const std::uint16_t> FlatValues::bf16() const {
   YETO_CHECK(dtype_ == DType::kBf16, "these values are bf16");
-  return {reinterpret_cast<const std::uint16_t*>(bytes_->data()),
-          bytes_->size() / sizeof(std::uint16_t)};
+  return {reinterpret_cast<const std::uint16_t*>(bytes().data()),
+          bytes().size() / sizeof(std::uint16_t)};
 }
 
 std::span<const float> FlatValues::tile(std::uint64_t first, std::size_t count,

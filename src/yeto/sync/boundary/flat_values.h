@@ -34,11 +34,14 @@ class FlatValues {
   // `dtype` is kF32 or kBf16; whole values.
   FlatValues(std::shared_ptr<const Bytes> bytes, DType dtype)
       : bytes_(std::move(bytes)), dtype_(dtype) {}
+  // Values in borrowed memory, which is not used for anything else while the empty `lease` lives.
+  FlatValues(std::shared_ptr<const Bytes> lease, ByteView borrowed, DType dtype)
+      : bytes_(std::move(lease)), borrowed_(borrowed), dtype_(dtype) {}
 
   explicit operator bool() const { return bytes_ != nullptr; }
   DType dtype() const { return dtype_; }
-  std::uint64_t size() const { return bytes_->size() / dtype_bytes(dtype_); }
-  ByteView bytes() const { return *bytes_; }
+  std::uint64_t size() const { return bytes().size() / dtype_bytes(dtype_); }
+  ByteView bytes() const { return borrowed_.empty() ? ByteView(*bytes_) : borrowed_; }
   const std::shared_ptr<const Bytes>& share() const { return bytes_; }
 
   // All values; only of kF32.
@@ -51,6 +54,7 @@ class FlatValues {
 
  private:
   std::shared_ptr<const Bytes> bytes_;
+  ByteView borrowed_;
   DType dtype_ = DType::kF32;
 };
 

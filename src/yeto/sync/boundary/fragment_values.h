@@ -21,7 +21,7 @@ namespace yeto::sync::client {
 // What a delta is made of: reference − snapshot; without a reference the snapshot is the delta.
 struct DeltaSource {
   FlatValues reference;
-  FlatValues snapshot;  // f32
+  FlatValues snapshot;  // f32; a gradient may be bf16
 };
 
 class FragmentValues {
