@@ -109,14 +109,15 @@ def compare_collectives(first, second):
 
 def trace(
     model, gb, flags, groups=(4, 2, 1024, 8192), ranks=RANKS, *,
-    gpu="a100", rows="full", steps=1, second_rank=True,
+    gpu="a100", rows="full", steps=1, second_rank=True, setup=None,
 ):  # fmt: skip
     """{"phases": `Counts` by name, "chosen": the trainer's choices, "log": its output}.
 
     With `gb` None, the GPU has its real memory. The phase "step" is the fullest pass. With short or
     long `rows`, "real steps" is the sum of `steps` typical ones. `second_rank` traces rank 1 of
     supervised training too, and compares the collectives. An RL round has `groups`: prompts,
-    responses to each, and the tokens of a prompt and of a response.
+    responses to each, and the tokens of a prompt and of a response. `setup` is a "module:function"
+    that the traced process calls first.
     """
     backend = flag_value(flags, "--rl-backend")
     framework = backend in engine_envs.FRAMEWORKS
@@ -126,7 +127,7 @@ def trace(
         folder = Path(name)
         data = data_flags(flags, rows, folder)
         flags = ["--model", model, *data, "--out-dir=out", "--device=cuda", *flags]
-        request = {"bytes": (gb or GPU_KINDS[gpu].gb) * 1e9, "groups": groups}
+        request = {"bytes": (gb or GPU_KINDS[gpu].gb) * 1e9, "groups": groups, "setup": setup}
         request["steps"] = steps if rows in ROWS else 0
         server = trace_server(python, ranks, gpu, megatron, threading.get_ident())
 

@@ -10,6 +10,7 @@ import sys
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
+from pkgutil import resolve_name
 from unittest.mock import Mock
 
 import numpy as np
@@ -160,9 +161,25 @@ def trace_fullest_steps(trainer, options):
     assert left[1] <= left[0], f"an equal step leaks {left[1] - left[0]:,} bytes of GPU memory"
 
 
+def check_waits(step):
+    if simulated_gpu.gpu.kind.capability >= (8, 0):  # Older GPUs have no kernel for experts.
+        lines = [line for line, layers in step["sync_layers"].items() if len(set(layers)) > 1]
+        assert not lines, f"the host waits for the GPU in several layers: {lines}"
+
+
+def trace_staged_copy(model):
+    """The way of one tensor to the syncer and back, which takes two streams."""
+    with phase("staged copy"):
+        _, mirrors = model.host_views()
+        for use in (mirrors.stage, mirrors.read_staged, mirrors.push):
+            use([0])
+
+
 def trace_supervised(options, request):
     trainer = load_supervised(options)
     trace_fullest_steps(trainer, options)
+    check_waits(phases["step"])
+    trace_staged_copy(trainer.parameters())
     if request["steps"]:
         steps = real_steps(trainer, options, request["steps"])
         trace_steps("real steps", trainer, options, steps)
@@ -257,6 +274,8 @@ def import_libraries():
     without_cpu_stand_ins()
     simulated_gpu.install(80e9, ranks=int(sys.argv[1]), kind=sys.argv[2])
     skip_value_checks()
+    import fla  # noqa: F401
+    import liger_kernel.transformers  # noqa: F401
     import peft  # noqa: F401
 
     return sys.modules[__name__]
@@ -275,6 +294,8 @@ def write_trace(flags, folder, request):
     if nccl.rank:
         Path("calibration.jsonl").unlink(missing_ok=True)  # Rank 0 has only just written it.
         nccl.broadcasts = pickle.loads(broadcasts.read_bytes())
+    if request["setup"]:
+        resolve_name(request["setup"])()
     options = parse(flags)
     if "--exchange=gradients" in flags:  # Without a syncer it would be dropped.
         options = replace(options, exchange="gradients")

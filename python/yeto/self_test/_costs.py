@@ -29,7 +29,8 @@ WAITING = frozenset(
 )
 # The position of the left matrix among the arguments.
 PRODUCTS = {"mm": 0, "bmm": 0, "_grouped_mm": 0, "addmm": 1, "baddbmm": 1}
-_OVERWRITING = ("copy", "fill", "zero", "normal", "uniform", "_foreach_copy", "_foreach_zero")
+_OVERWRITING = """copy fill zero normal uniform zeros_like ones_like new_zeros _foreach_copy
+    _foreach_zero""".split()
 _GATHERING = ("index", "index_select", "gather", "embedding")
 _SCATTERING = ("index", "_index", "scatter")  # Prefixes.
 
@@ -73,14 +74,6 @@ class Rates:
         """Of `size` bytes between host and device."""
         rate = self.pinned_bandwidth if pinned else UNPINNED_BYTES_PER_S
         return max(KERNEL_SECONDS_MIN, size / rate)
-
-    def loop_length(self, name: str, args: Sequence[Any]) -> int:
-        """Where PyTorch has no kernel for `grouped_mm`, it waits for the offsets and multiplies
-        group by group. Returns the number of those products, and 0 for any other call."""
-        if name != "_grouped_mm" or args[0].dim() == args[1].dim() == 3:
-            return 0
-        has_kernel = self.capability[0] in (9, 10) and args[0].dtype == torch.bfloat16
-        return 0 if has_kernel else len(args[2])
 
 
 def tensors_in(values: Iterable[Any]) -> list[torch.Tensor]:

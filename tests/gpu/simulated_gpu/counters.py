@@ -38,6 +38,7 @@ class Counts:
     tokens: int = 0  # Rows that were looked up in embeddings.
     peak: int = 0  # Bytes of tensors.
     resident: int = 0  # The same at the end.
+    sync_layers: dict = field(default_factory=dict)  # The decoder layers in which a line waited.
     collectives: list = field(default_factory=list)  # What all ranks must call, in order.
     seconds: float = 0  # Estimated, until this thread and the default stream have finished.
     host_seconds: float = 0  # The part in which this thread worked.
@@ -105,4 +106,9 @@ def count_sync(whole_device=False):
     frame = sys._getframe(1)
     while frame.f_globals["__name__"].startswith(("torch", "simulated_gpu")):
         frame = frame.f_back
-    counts.syncs[f"{Path(*Path(frame.f_code.co_filename).parts[-2:])}:{frame.f_lineno}"] += 1
+    line = f"{Path(*Path(frame.f_code.co_filename).parts[-2:])}:{frame.f_lineno}"
+    counts.syncs[line] += 1
+    while frame and not frame.f_code.co_qualname.endswith("DecoderLayer.forward"):
+        frame = frame.f_back
+    if frame:
+        counts.sync_layers.setdefault(line, []).append(id(frame.f_locals["self"]))

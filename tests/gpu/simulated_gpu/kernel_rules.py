@@ -80,6 +80,15 @@ def check(name, args, arguments):
         _require(all(one.dtype == args[0].dtype for one in weights), f"{name} got mixed dtypes")
 
 
+def loop_length(name, args):
+    """Where PyTorch has no kernel for `grouped_mm`, it waits for the offsets and multiplies group
+    by group. Returns the number of those products, and 0 for any other call."""
+    if name != "_grouped_mm" or args[0].dim() == args[1].dim() == 3:
+        return 0
+    has_kernel = gpu.kind.capability[0] in (9, 10) and args[0].dtype == torch.bfloat16
+    return 0 if has_kernel else len(args[2])
+
+
 def _layout(tensor):
     return [pair if pair[0] != 1 else 1 for pair in zip(tensor.shape, tensor.stride(), strict=True)]
 

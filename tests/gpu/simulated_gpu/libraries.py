@@ -15,6 +15,8 @@ from simulated_gpu import stream_order
 from simulated_gpu.counters import count_call, gpu
 from yeto.self_test._costs import operator_cost, triton_cost
 
+real_run = triton.JITFunction.run
+
 
 def _count(name, cost, tensors):
     """Of the tensors that such a kernel writes, only the new ones are known."""
@@ -28,7 +30,7 @@ def _launch(kernel, *args, grid, warmup, **kwargs):
     _count(f"triton.{kernel.__name__}", cost, tensors_in(arguments.values()))
 
 
-def _launcher(kernel, grid):
+def launcher(kernel, grid):
     """Leaves out heuristics and autotuning."""
     while not isinstance(kernel, triton.JITFunction):
         kernel = kernel.fn
@@ -66,7 +68,7 @@ def install():
         utils=SimpleNamespace(get_device_properties=lambda _: properties),
     )
     triton.runtime.driver.set_active(driver)
-    triton.runtime.jit.KernelInterface.__getitem__ = _launcher
+    triton.runtime.jit.KernelInterface.__getitem__ = launcher
     triton.JITFunction.run = _launch
     sys.modules["bitsandbytes.cextension"] = MagicMock(
         lib=_NativeLibrary(),

@@ -28,8 +28,13 @@ def _allocate(meta):
     return gpu.adopt(hollow.zeros_like(meta)) if isinstance(meta, torch.Tensor) else meta
 
 
-def _empty(operator, *args, pin_memory=None, **kwargs):
-    return _allocate(hollow.meta_result(operator, args, kwargs))
+@cache
+def _empty_meta(operator, *sizes, **kwargs):
+    return operator(*sizes, **kwargs, device=hollow.META)
+
+
+def _empty(operator, *sizes, pin_memory=None, device=None, **kwargs):
+    return _allocate(_empty_meta(operator, *map(tuple, sizes), **kwargs))
 
 
 @cache
@@ -129,7 +134,7 @@ def run(operator, *args, **kwargs):
     if name.startswith("_flash_attention"):  # Its cost depends on the values of the offsets.
         args = [on_host(one) for one in operands]
     cost = costs.operator_cost(name, args, arguments, written)
-    if products := gpu.rates.loop_length(name, args):
+    if products := kernel_rules.loop_length(name, args):
         count_sync()
         cost = costs.Cost(cost.bytes // products, cost.flops / products, cost.dtype)
         for _ in range(products - 1):
