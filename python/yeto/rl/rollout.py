@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from yeto.learner._kernel_cache import shared_kernels
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.cli import exit_code_of
 from yeto.learner.log import log
@@ -29,7 +30,8 @@ def main() -> int:
     add_times()
     prepare_rollout(options)
     base = open_model(options, fetch_weights=True)
-    return asyncio.run(until_signal(_serve(options, base)))
+    with shared_kernels():
+        return asyncio.run(until_signal(_serve(options, base)))
 
 
 async def _serve(options: Options, base: BaseFolder) -> None:

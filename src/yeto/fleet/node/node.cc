@@ -21,6 +21,7 @@
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/relay/best_transfer.h"
 #include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/relay/kernel_transfer.h"
 #include "yeto/fleet/relay/relay.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/registry.h"
@@ -100,6 +101,9 @@ class Node {
       YETO_TRY(ask_python_if_fit(python));
     }
     YETO_TRY(fetch_inputs());
+    if (!options_.offered && !slot_.is_slurm()) {  // Slurm's nodes share the user's own caches.
+      restore_kernels();
+    }
     if (spec_.cuts && spec_.rank == 0) {
       YETO_TRY(restore_cut());
       start_uploader();
@@ -220,6 +224,12 @@ class Node {
             return ("--model=./" + input.name).starts_with((fs::path(word) / "").string());
           });
       weights_bytes += of_model ? input.bytes : 0;
+      if (const fs::path name = "--model=./" + input.name;
+          name.filename() == "config.json" &&
+          std::ranges::count(spec_.flags, name.parent_path().string()) > 0) {
+        YETO_ASSIGN(const Reply config, insist({"get", input.name}));
+        YETO_TRY(put_file("./model-config.json", config.bytes));  // The inputs come only later.
+      }
     }
     const fs::path verdict = "./unfit";
     std::vector<std::string> argv = {
@@ -358,6 +368,25 @@ class Node {
                   input.name, "restore the file, or start a new run");
     }
     return Unit{};
+  }
+
+  // A cache that the user has put elsewhere stays there, and is not shared.
+  void restore_kernels() {
+    const fs::path cache = yeto_home() / "cache/kernels";
+    for (const auto& [name, value] : std::map<std::string, std::string>{
+             {"YETO_KERNEL_CACHE", cache.string()},
+             {"YETO_KERNEL_ARCHIVES", kernels_.folder().string()},
+             {"TRITON_CACHE_DIR", (cache / "triton").string()},
+             {"TRITON_CACHE_AUTOTUNING", "1"},
+             {"TORCHINDUCTOR_CACHE_DIR", (cache / "inductor").string()}}) {
+      spec_.env.push_back(name + "=" + variable(name, value));
+    }
+    const Status fetched = kernels_.fetch_all([this](const Request& request) -> Result<Reply> {
+      return pulse() ? call(request) : Reply{};
+    });
+    if (!fetched) {
+      say("compiled kernels were not downloaded: " + fetched.error().what);
+    }
   }
 
   // --- the cuts of an RL trainer
@@ -586,6 +615,9 @@ class Node {
     YETO_TRY(send_folder(paths_.samples(spec_.seat)));
     YETO_TRY(send_lines("metrics", paths_.metrics(spec_.seat), false));
     YETO_TRY(send_lines("log", log_, last));
+    if (spec_.rank == 0 && !last && !leaving_) {
+      YETO_TRY(kernels_.send_next([this](const Request& request) { return call(request); }));
+    }
     return last ? ship_results() : send_best(false);
   }
 
@@ -766,6 +798,7 @@ class Node {
   std::vector<std::string> masked_;  // The secrets, also those that were replaced.
   bool reached_ = false, leaving_ = false;
   BestSender best_;
+  KernelArchives kernels_{"./kernel-archives"};
   std::optional<CutUploader> uploader_;
 };
 

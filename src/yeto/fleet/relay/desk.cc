@@ -10,6 +10,7 @@
 #include "yeto/base/words.h"
 #include "yeto/fleet/relay/best_transfer.h"
 #include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/relay/kernel_transfer.h"
 #include "yeto/wire/identity.h"
 
 namespace yeto::fleet {
@@ -124,6 +125,13 @@ Result<Reply> Desk::answer_node(NodePlace node, const Request& request) {
     cut_traffic_[node.seat].first += static_cast<double>(request.bytes.size());
     cut_traffic_[node.seat].second += static_cast<double>(reply.bytes.size());
     return reply;
+  }
+  if (request.method == "kernels-get" && node.seat < slots_) {
+    return kernel_archive_at(paths_.island(node.seat) / "kernels", request.offset);
+  }
+  if (request.method == "kernels-put" && node.seat < slots_) {
+    keep_kernel_archive(paths_.island(node.seat) / "kernels", request);
+    return Reply{};
   }
   if (request.method == "get-many") {
     return get_many(request);

@@ -8,6 +8,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/folder_testing.h"
 #include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/relay/kernel_transfer.h"
 #include "yeto/net/authority.h"
 
 namespace yeto::fleet {
@@ -66,6 +67,26 @@ TEST(Relay, S4ATicketEnrolsOneKeyAndCanDoNothingElse) {
   EXPECT_EQ(guest.call(first).value().bytes, guest.call(first).value().bytes);
   EXPECT_EQ(code_of(guest.call(enrolment())), ErrorCode::kTicket);
   EXPECT_EQ(code_of(run.guest({0, 1, 0}).call(enrolment())), ErrorCode::kTicket);
+}
+
+TEST(Relay, KeepsABoundedNumberOfKernelArchivesForTheIslandThatSentThem) {
+  const Served run;
+  RelayClient node = run.node({});
+  const auto put = [&](const std::string& name, std::size_t bytes) {
+    node.call({.method = "kernels-put", .name = name, .bytes = std::string(bytes, 'k')}).value();
+  };
+  put("../outside.zip", 1);
+  put("notes.txt", 1);
+  put("large.zip", kChunkBytes + 1);
+  put("a.zip", 3);
+  EXPECT_EQ(node.call({"kernels-get"}).value().bytes, "kkk");
+  std::filesystem::resize_file(run.paths.island(0) / "kernels/a.zip", kKernelBytesMax);
+  put("b.zip", 1);
+  EXPECT_EQ(files_in(run.paths.root, run.paths.island(0)).size(), 1U);
+
+  RelayClient joined = run.node({kAnySeat, 0, 0});
+  EXPECT_EQ(code_of(joined.call({"kernels-get"})), ErrorCode::kRefused);
+  EXPECT_EQ(code_of(joined.call({"kernels-put", "c.zip"})), ErrorCode::kRefused);
 }
 
 TEST(Relay, K15S1NeitherEndSpeaksWithAnotherRunOrWithANodeThatPosesAsRelay) {
