@@ -12,6 +12,10 @@ calls     operator calls of one eager LoRA pass of Qwen3.5-9B on 2,048 tokens, w
 speed     the median step of Qwen3-8B LoRA on long rows with default flags, against TRL's best on
           the same examples: the lower of one RTX 4090 and one H100. Both train a float32 adapter.
           A second figure lets TRL keep its adapter and moments in bf16, which rounds updates.
+
+default_time   the default's median step over the best that pass_search.py finds, in the worst job.
+planner_speed  tokens/s of `yeto shape` over those of the traced median step, on five GPUs.
+exchange_wait  the share of the time in which the GPU waits for exchanges and snapshots.
 """
 
 import argparse
@@ -31,7 +35,8 @@ import gpu_matrix  # noqa: E402
 import gpu_traces  # noqa: E402
 from gpu_models import model_folder  # noqa: E402
 
-from bench.gpu_trace.estimates import calls, speed  # noqa: E402
+from bench.gpu_trace.estimates import calls, default_time, planner_speed, speed  # noqa: E402
+from bench.gpu_trace.exchange_wait import exchange_wait  # noqa: E402
 
 
 def report(name: str, value: float, of: str, **bound: float) -> None:
@@ -98,7 +103,9 @@ def group(folder: Path) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (planner, sft, backends, group, calls, speed)}
+    counted = planner, sft, backends, group, calls
+    estimated = speed, default_time, planner_speed, exchange_wait
+    parts = {part.__name__: part for part in (*counted, *estimated)}
     parser = argparse.ArgumentParser(prog="bench.gpu_trace", description=__doc__)
     parser.add_argument("--only", choices=parts)
     only = parser.parse_args().only

@@ -3,16 +3,43 @@
 
 import json
 from functools import cache
+from itertools import product
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
+from gpu_matrix import FULL, NF4, yeto
 from gpu_models import model_folder
-from gpu_traces import describe, run_with_gpu, trace
+from gpu_traces import ROWS, data_flags, describe, run_with_gpu, trace
 
 from bench.figures import Figure, print_figure
 from bench.rivals import TRL, python_with
 
 HERE = Path(__file__).parent
+
+
+class Job(NamedTuple):
+    model: str
+    gpu: str
+    flags: str = ""
+    ranks: int = 1
+
+    def __str__(self) -> str:
+        return f"{self.model} on {self.ranks} x {self.gpu} {self.flags}".strip()
+
+
+# Each is on a GPU whose memory is short, so that there is something to choose.
+DEFAULT_TIME_JOBS = [
+    Job("qwen3-8b", "rtx-4090"),
+    Job("qwen3.5-9b", "a100", "--exchange=gradients"),
+    Job("qwen3-8b", "a100", "--training-mode=dpo"),
+    Job("qwen3-8b", "h100", FULL, ranks=8),
+    Job("qwen3-30b-a3b", "rtx-4090", NF4),
+]
+PLANNER_JOBS = [
+    Job("qwen3-8b", "t4", f"{NF4} --dtype=fp16"),
+    *(Job("qwen3-8b", gpu) for gpu in ("rtx-4090", "a100", "h100", "b200")),
+    Job("qwen3.5-9b", "h100", ranks=8),
+]
 
 
 def report(name: str, value: float, unit: str, **bound: float) -> None:
@@ -52,3 +79,30 @@ def speed(folder: Path) -> None:
             ratios[adapter].append(theirs["seconds"] / ours["seconds"])
     report("speed", min(ratios["float32"]), "x TRL with Liger and packing", goal=1.4)
     report("speed_bf16_adapter", min(ratios["bf16"]), "x the same with a bf16 adapter")
+
+
+def default_time(folder: Path) -> None:
+    ratios = []
+    for job in DEFAULT_TIME_JOBS:
+        print(job, flush=True)
+        flags = [f"--model={model_folder(job.model, folder)}", *job.flags.split()]
+        found = run_search([HERE / "pass_search.py", job.gpu, job.ranks, *flags], folder, "- ")
+        print(", ".join(f"{rows} rows: {ratio:.3f}" for rows, ratio in found.items()))
+        ratios += found.values()
+    report("default_time", max(ratios), "x the best passes that fit", limit=1.05)
+
+
+def planner_speed(folder: Path) -> None:
+    ratios = []
+    for job, rows in product(PLANNER_JOBS, ROWS):
+        model = model_folder(job.model, folder)
+        step = median_step(model, job.gpu, rows, job.ranks, job.flags)
+        traced = step["island_tokens"] / step["seconds"]
+        flags = [f"--gpu=ssh:{job.ranks}x{job.gpu}", f"--model={model}", *job.flags.split()]
+        plan = yeto(folder, "shape", *flags, *data_flags(flags, rows, folder))
+        planned = plan["islands"][0]["tokens_per_s"]
+        ratios.append(planned / traced)
+        speeds = f"planned {planned:,.0f} tokens/s, traced {traced:,.0f}"
+        print(f"{job}, {rows} rows: {speeds}: {ratios[-1]:.3f}", flush=True)
+    report("planner_speed_low", min(ratios), "x traced speed", goal=0.75)
+    report("planner_speed_high", max(ratios), "x traced speed", limit=1.25)

@@ -152,7 +152,7 @@ def trace_fullest_steps(trainer, options):
     left = []
     # The first step makes the optimizer's state. With FSDP, gradients exist only in a second pass.
     for name, passes in (("first step", 1), ("step", 2 if trainer.parameters().slices else 1)):
-        own = trainer._task.longest[: trainer._passes.size] * passes
+        own = trainer._fullest_pass() * passes
         step = Step([sequence for sequence in own for _ in range(options.ranks)])
         trace_steps(name, trainer, options, [[step]])
         phases[name]["targets"] = Step(own).work.targets
@@ -270,9 +270,9 @@ def without_cpu_stand_ins():
         sys.modules[f"verl.{unused}"] = Mock(__spec__=None)
 
 
-def import_libraries():
+def import_libraries(ranks, gpu):
     without_cpu_stand_ins()
-    simulated_gpu.install(80e9, ranks=int(sys.argv[1]), kind=sys.argv[2])
+    simulated_gpu.install(80e9, ranks=ranks, kind=gpu)
     skip_value_checks()
     import fla  # noqa: F401
     import liger_kernel.transformers  # noqa: F401
@@ -281,9 +281,16 @@ def import_libraries():
     return sys.modules[__name__]
 
 
-def write_trace(flags, folder, request):
+def parse_options(flags):
     from yeto.learner.options import parse
 
+    options = parse(flags)
+    if "--exchange=gradients" in flags:  # Without a syncer it would be dropped.
+        options = replace(options, exchange="gradients")
+    return options
+
+
+def write_trace(flags, folder, request):
     gc.disable()
     os.chdir(folder)
     os.environ["YETO_HOME"] = folder
@@ -296,19 +303,21 @@ def write_trace(flags, folder, request):
         nccl.broadcasts = pickle.loads(broadcasts.read_bytes())
     if request["setup"]:
         resolve_name(request["setup"])()
-    options = parse(flags)
-    if "--exchange=gradients" in flags:  # Without a syncer it would be dropped.
-        options = replace(options, exchange="gradients")
+    options = parse_options(flags)
     trainer = (trace_rl if options.training_mode == "rl" else trace_supervised)(options, request)
     broadcasts.write_bytes(pickle.dumps(nccl.broadcasts))
     chosen = {"trainer": type(trainer).__name__}
     if hasattr(trainer, "_memory"):
         train = trainer._memory.train
         chosen |= {"checkpointing": train.checkpointing, "sharded": train.sharded}
-        chosen |= {"micro_batch": trainer._passes.size}
+        chosen |= {"micro_batch": trainer.step_metrics(1)["micro_batch"]}
+    if sizing := getattr(trainer, "_sizing", None):
+        layers = sizing.layers_for(sizing.largest_pass)
+        chosen |= {"checkpointing": layers > 0, "recomputed_layers": layers}
+        chosen |= {"pass_tokens": sizing.pass_tokens, "largest_pass": sizing.largest_pass}
     free = simulated_gpu.gpu.total - simulated_gpu.gpu.used
     Path("trace.json").write_text(json.dumps({"phases": phases, "chosen": chosen, "free": free}))
 
 
 if __name__ == "__main__":
-    simulated_gpu.run_and_exit(serve, import_libraries)
+    simulated_gpu.run_and_exit(serve, lambda: import_libraries(int(sys.argv[1]), sys.argv[2]))
