@@ -192,6 +192,7 @@ class PyBin {
     }
     return out;
   }
+  const std::shared_ptr<const Samples>& shared_samples() const { return samples_; }
   std::uint32_t longest() const {
     std::uint32_t out = 0;
     for (const data::Piece& piece : bin_.pieces) {
@@ -212,6 +213,30 @@ class PyBin {
   const Bin bin_;
   std::once_flag loaded_;
 };
+
+nb::list to_list(const std::shared_ptr<const Samples>& samples, std::vector<Bin> bins) {
+  nb::list out;
+  for (Bin& bin : bins) {
+    out.append(nb::cast(std::make_unique<PyBin>(samples, std::move(bin))));
+  }
+  return out;
+}
+
+nb::list regrouped(const std::vector<PyBin*>& bins, std::uint32_t capacity, bool packing,
+                   std::uint32_t multiple) {
+  if (bins.empty()) {
+    return {};
+  }
+  const std::shared_ptr<const Samples>& samples = bins.front()->shared_samples();
+  std::vector<data::Piece> pieces;
+  for (const PyBin* it : bins) {
+    if (it->shared_samples() != samples) {
+      throw nb::value_error("the sequences belong to different plans");
+    }
+    pieces.insert(pieces.end(), it->bin().pieces.begin(), it->bin().pieces.end());
+  }
+  return to_list(samples, regroup(*samples, pieces, {capacity, packing, multiple}));
+}
 
 // The values of a bin, which stays alive as long as the array does.
 template <class T>
@@ -308,7 +333,7 @@ class PyPlan {
       raised_.reset();
       throw error;
     }
-    return to_list(or_data_error(std::move(made)));
+    return to_list(samples_, or_data_error(std::move(made)));
   }
 
   nb::list at(const std::vector<std::uint64_t>& positions) {
@@ -321,19 +346,7 @@ class PyPlan {
       const auto epoch = static_cast<std::uint32_t>(position / fixed_->size());
       bins.push_back(fixed_->at(epoch, position % fixed_->size()));
     }
-    return to_list(std::move(bins));
-  }
-
-  nb::list regrouped(const std::vector<PyBin*>& bins, std::uint32_t capacity, bool packing,
-                     std::uint32_t multiple) const {
-    std::vector<data::Piece> pieces;
-    for (const PyBin* it : bins) {
-      if (&it->samples() != samples_.get()) {
-        throw nb::value_error("the sequences belong to another plan");
-      }
-      pieces.insert(pieces.end(), it->bin().pieces.begin(), it->bin().pieces.end());
-    }
-    return to_list(regroup(*samples_, pieces, {capacity, packing, multiple}));
+    return to_list(samples_, std::move(bins));
   }
 
   std::vector<RowTuple> done(std::size_t bins, bool skipped) {
@@ -366,14 +379,6 @@ class PyPlan {
   const Plan& plan() const { return *plan_; }
 
  private:
-  nb::list to_list(std::vector<Bin> bins) const {
-    nb::list out;
-    for (Bin& bin : bins) {
-      out.append(nb::cast(std::make_unique<PyBin>(samples_, std::move(bin))));
-    }
-    return out;
-  }
-
   const std::shared_ptr<const Samples> samples_;
   const PlanOptions options_;
   std::optional<FixedOrder> fixed_;
@@ -467,8 +472,8 @@ void bind_plan(nb::module_& module) {
       .def("survey", &PyPlan::survey, nb::arg("epoch") = 0)
       .def("next", &PyPlan::next, nb::arg("bins"))
       .def("_at", &PyPlan::at, nb::arg("positions"))
-      .def("_regroup", &PyPlan::regrouped, nb::arg("bins"), nb::arg("capacity"), nb::arg("packing"),
-           nb::arg("multiple"))
+      .def_static("_regroup", &regrouped, nb::arg("bins"), nb::arg("capacity"), nb::arg("packing"),
+                  nb::arg("multiple"))
       .def("done", &PyPlan::done, nb::arg("bins"), nb::arg("skipped") = false)
       .def_prop_ro("steps", [](const PyPlan& self) { return self.plan().progress().steps; })
       .def_prop_ro("bins", [](const PyPlan& self) { return self.plan().progress().bins; })

@@ -7,6 +7,7 @@
 #include "bindings.h"
 #include "yeto/fleet/plan/calibration.h"
 #include "yeto/fleet/plan/history.h"
+#include "yeto/fleet/plan/passes.h"
 
 namespace nb = nanobind;
 
@@ -40,12 +41,55 @@ nb::dict estimate(const ModelShape& model, const TrainShape& train, const std::s
   return out;
 }
 
+TrainShape calibrated(const ModelShape& model, const TrainShape& train, const std::string& card,
+                      const std::string& kernels, const std::string& calibration) {
+  return fleet::Calibration(calibration).applied(model, train, {card, kernels});
+}
+
+int fewest_recomputed(const ModelShape& model, const TrainShape& train, double usable_bytes) {
+  return static_cast<int>(
+      recomputed_layers(model, with_fewest_recomputed(model, train, usable_bytes)));
+}
+
+// A learner does not know the network between its machines, and assumes a slow one.
+fleet::GpuRates rates_of(const std::string& name, const TrainShape& train, bool spans_machines) {
+  const fleet::Priors priors;
+  const fleet::Card* const card = fleet::catalogue().card(fleet::card_name(name));
+  fleet::GpuRates rates = gpu_rates(card == nullptr ? fleet::Card{} : *card, train, priors);
+  if (spans_machines) {
+    rates.link_bytes = std::min(rates.link_bytes, priors.ethernet_bytes_s);
+  }
+  return rates;
+}
+
+void bind_passes(nb::module_& module) {
+  module.attr("_ENGINE_RESERVE_BYTES") = fleet::kEngineReserveBytes;
+  nb::class_<fleet::GpuRates>(module, "_GpuRates")
+      .def_ro("flops", &fleet::GpuRates::flops)
+      .def_ro("memory_bytes", &fleet::GpuRates::memory_bytes);
+  nb::class_<fleet::GpuStep>(module, "_GpuStep").def(nb::init<double, double, double>());
+  nb::class_<fleet::PassLimits>(module, "_PassLimits").def(nb::init<double, bool, double>());
+  nb::class_<fleet::PassPlan>(module, "_PassPlan")
+      .def_ro("capacity", &fleet::PassPlan::capacity)
+      .def_ro("usual", &fleet::PassPlan::usual)
+      .def_ro("largest", &fleet::PassPlan::largest)
+      .def_ro("step_s", &fleet::PassPlan::step_s)
+      .def_ro("efficient_samples", &fleet::PassPlan::efficient_samples);
+  module.def("_denoiser_shape",
+             [](const std::string& sizes) { return fleet::read_denoiser_shape(sizes); });
+  module.def("_calibrated", &calibrated);
+  module.def("_fewest_recomputed", &fewest_recomputed);
+  module.def("_gpu_rates", &rates_of);
+  module.def("_plan_passes", &fleet::plan_passes);
+}
+
 }  // namespace
 
 void bind_mem(nb::module_& parent) {
   nb::module_ module = parent.def_submodule("mem", "How much memory training takes.");
   module.attr("CARD_SHARE") = fleet::kCardShare;
   nb::class_<ModelShape>(module, "ModelShape")
+      .def_ro("_layers", &ModelShape::layers)
       .def_ro("experts", &ModelShape::experts)
       .def_prop_ro("image_tokens", [](const ModelShape& self) { return self.vision.image_tokens; });
   nb::class_<TrainShape>(module, "TrainShape")
@@ -67,6 +111,17 @@ void bind_mem(nb::module_& parent) {
       .def_rw("image_share", &TrainShape::image_share)
       .def_rw("trains_projector", &TrainShape::trains_projector)
       .def_rw("trains_tower", &TrainShape::trains_tower)
+      .def_rw("_sequences", &TrainShape::sequences)
+      .def_rw("_kept_layers", &TrainShape::kept_layers)
+      .def_rw("_pass_tokens", &TrainShape::pass_tokens)
+      .def_rw("_evaluation_tokens", &TrainShape::evaluation_tokens)
+      .def_rw("_example_tokens", &TrainShape::example_tokens)
+      .def_rw("_longest_row", &TrainShape::longest_row)
+      .def_rw("_target_share", &TrainShape::target_share)
+      .def_rw("_activation_factor", &TrainShape::activation_factor)
+      .def_rw("_fused_loss", &TrainShape::fused_loss)
+      .def_rw("_expert_kernels", &TrainShape::expert_kernels)
+      .def_prop_ro("_longest_example", &TrainShape::longest_example)
       .def_rw("cards", &TrainShape::cards)
       .def_rw("value_bytes", &TrainShape::value_bytes)
       .def_rw("moment_bytes", &TrainShape::moment_bytes)
@@ -78,6 +133,7 @@ void bind_mem(nb::module_& parent) {
       nb::arg("parameters"));
   module.def("estimate", &estimate, nb::arg("model"), nb::arg("train"), nb::arg("card"),
              nb::arg("kernels"), nb::arg("calibration"));
+  bind_passes(module);
 }
 
 }  // namespace yeto::python

@@ -198,9 +198,8 @@ class Plan:
         """
     def _at(self, positions: Sequence[int]) -> list[Bin]:
         """What `FixedOrder` has at these positions, which count through all epochs."""
-    def _regroup(
-        self, bins: Sequence[Bin], capacity: int, packing: bool, multiple: int
-    ) -> list[Bin]:
+    @staticmethod
+    def _regroup(bins: Sequence[Bin], capacity: int, packing: bool, multiple: int) -> list[Bin]:
         """The same examples in other sequences; see data/plan/fixed_order.h."""
     def done(self, bins: int, skipped: bool = False) -> list[tuple[int, int, int, int]]:
         """A step on the oldest `bins` bins that are not done has ended.

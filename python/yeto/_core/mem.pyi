@@ -4,8 +4,10 @@
 from typing import Any
 
 CARD_SHARE: float  # of a card's memory that `total` may reach
+_ENGINE_RESERVE_BYTES: float
 
 class ModelShape:
+    _layers: float
     @property
     def experts(self) -> float: ...
     @property
@@ -33,7 +35,48 @@ class TrainShape:
     value_bytes: float
     moment_bytes: float
     loss_chunk_bytes: float
+    _sequences: int
+    _kept_layers: float
+    _pass_tokens: float
+    _evaluation_tokens: float
+    _example_tokens: float
+    _longest_row: float
+    _target_share: float
+    _activation_factor: float
+    _fused_loss: bool
+    _expert_kernels: bool
+    @property
+    def _longest_example(self) -> float: ...
 
+# These are described in src/yeto/fleet/plan/passes.h and step_time.h.
+class _GpuRates:
+    flops: float
+    memory_bytes: float
+
+class _GpuStep:
+    def __init__(self, samples: float, mean_tokens: float, max_tokens: float, /) -> None: ...
+
+class _PassLimits:
+    def __init__(
+        self, usable_bytes: float, may_recompute: bool, given_tokens: float, /
+    ) -> None: ...
+
+class _PassPlan:
+    capacity: float
+    usual: TrainShape
+    largest: TrainShape
+    step_s: float
+    efficient_samples: float
+
+def _denoiser_shape(sizes_json: str, /) -> ModelShape: ...
+def _calibrated(
+    model: ModelShape, train: TrainShape, gpu: str, kernels: str, calibration: str, /
+) -> TrainShape: ...
+def _fewest_recomputed(model: ModelShape, train: TrainShape, usable_bytes: float, /) -> int: ...
+def _gpu_rates(gpu: str, train: TrainShape, spans_machines: bool, /) -> _GpuRates: ...
+def _plan_passes(
+    model: ModelShape, train: TrainShape, step: _GpuStep, limits: _PassLimits, rates: _GpuRates, /
+) -> _PassPlan: ...
 def model_shape(config_json: str) -> ModelShape | None:
     """None for an architecture whose sizes are not known."""
 

@@ -26,6 +26,8 @@ from yeto.learner.step_size import (
 # A sequence has this much more space than a step of average examples needs, so that few steps take
 # an extra pass.
 _SPARE_CAPACITY = 1.5
+# The syncer deals whole micro-batches, so an island may get this much more than its share.
+_UNEVEN_SHARE_MAX = 1.1
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -117,6 +119,30 @@ def choose_text_training(
     capacity = min(options.seq_len, math.ceil(_SPARE_CAPACITY * tokens / sequences))
     size = StepSize(sequences, capacity) if sequences < samples else StepSize(samples, ONE_EXAMPLE)
     return replace(training, size=size, sequence_multiple=multiple)
+
+
+def samples_per_rank(training: Training) -> int:
+    """The most that a rank could compute at once. Before fixed batches, these are sequences."""
+    options = training.options
+    if not isinstance(training, FixedTraining):
+        return math.ceil(training.size.sequences / int(options.ranks))
+    return math.ceil(training.batch / int(options.seats * options.ranks))
+
+
+def with_min_micro_batch(training: Training, per_rank: int) -> Training:
+    """With gradient exchange, a rank computes at least so many samples between two looks at the
+    syncer, if a step has them. The steps stay the same."""
+    ranks = training.options.ranks
+    if not isinstance(training, FixedTraining) or not training.options.exchanges_gradients:
+        return training
+    share = samples_per_rank(training)
+    per_rank = min(share, per_rank)
+    if per_rank * ranks <= training.samples_at_once:
+        return training
+    while math.ceil(share / per_rank) * per_rank > _UNEVEN_SHARE_MAX * share:
+        per_rank += 1
+    island_share = math.ceil(training.batch / training.options.seats)
+    return replace(training, samples_at_once=min(island_share, per_rank * ranks))
 
 
 def _island_batch(options: Options, survey: dict[str, Any]) -> int:

@@ -4,6 +4,7 @@
 from collections.abc import Sequence
 from typing import Any
 
+from yeto._core.data import Plan
 from yeto.learner._fixed_training import FixedTraining
 from yeto.learner.dataset import Dataset, plan
 from yeto.learner.step_size import ONE_EXAMPLE, is_batch_given
@@ -41,8 +42,16 @@ class TextSamples:
 
     def _regroup(self, samples: Sequence[Any], capacity: int) -> list[Any]:
         multiple = self._training.sequence_multiple
-        sequences = list(self._plan._regroup(samples, capacity, self._packing, multiple))
-        if self._dataset.images:
-            for one in sequences:
-                one.images = [self._dataset.row_images(row) for row in one.rows]
-        return sequences
+        return regroup(self._dataset, samples, capacity, self._packing, multiple)
+
+
+def regroup(
+    dataset: Dataset, sequences: Sequence[Any], capacity: int, packing: bool, multiple: int
+) -> list[Any]:
+    """The same examples in sequences of up to `capacity` tokens, the longest first. If they are
+    packed, their number is a multiple of `multiple` as far as there are examples."""
+    regrouped: list[Any] = Plan._regroup(sequences, capacity, packing, multiple)
+    if dataset.images:
+        for one in regrouped:
+            one.images = [dataset.row_images(row) for row in one.rows]
+    return regrouped

@@ -2,13 +2,15 @@
 """Text as a trainer's `Data`: the token cache with the length policy and packing applied."""
 
 import base64
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from yeto._core import mem
 from yeto._core.data import DataError
 from yeto.learner._fixed_feed import FixedFeed
 from yeto.learner._fixed_training import FixedTraining, choose_text_training, has_fixed_batches
-from yeto.learner._text_samples import TextSamples
+from yeto.learner._text_samples import TextSamples, regroup
 from yeto.learner.batches import Feed, Leases, Step
 from yeto.learner.context import fit_context
 from yeto.learner.dataset import Dataset, check_share, plan
@@ -17,6 +19,7 @@ from yeto.learner.options import Options
 from yeto.learner.step_size import ONE_EXAMPLE, StepSize, Training, plan_training
 
 _SEEN = 64  # sequences that are searched for the longest ones
+_PADDED_HELDOUT_ROWS = 4  # In one batch.
 
 
 def _plan_training(
@@ -91,6 +94,32 @@ class TokenData:
         threads = options.loader_threads
         return Feed(dataset.cache, rows, size.sequences, threads, leased=leases is not None)
 
+    def _in_passes(self, sequences: Sequence[Any], tokens: int, ranks: int = 1) -> list[Any]:
+        """The same examples in packed sequences of up to `tokens`, equally many for each rank."""
+        return regroup(self._dataset, sequences, tokens, True, ranks)
+
+    def _fullest_pass(self, tokens: int) -> list[Any]:
+        """One packed sequence of long examples, with nearly so many tokens."""
+        chosen: list[Any] = []
+        free = tokens
+        for example in self._in_passes(self.longest, ONE_EXAMPLE):
+            if example.tokens <= free or not chosen:
+                chosen.append(example)
+                free -= example.tokens
+        return self._in_passes(chosen, tokens)
+
+    def _describe_to(self, train: mem.TrainShape) -> None:
+        lengths, survey = self.lengths, self.training.survey
+        train._longest_row = min(lengths["longest"], self._options.seq_len)
+        train._example_tokens = survey["tokens"] / survey["samples"]
+        train._target_share = lengths["sample_targets"] / lengths["sample_tokens"]
+        train.image_share = (
+            self._dataset.summary.get("image_tokens", 0) / self._dataset.cache.tokens
+        )
+        rows = train._sequences * (1 if self._packing else _PADDED_HELDOUT_ROWS)
+        longest = min(self._dataset.cache.longest, self._options.seq_len)
+        train._evaluation_tokens = max(self._options.seq_len, rows * longest if self.heldout else 0)
+
     def digests(self) -> dict[str, str]:
         return self._dataset.digests(self._options.epoch_rows)
 
@@ -147,7 +176,7 @@ class TokenData:
             bins: list[Any] = []
             while sum(len(one.positions) for one in bins) < most and (more := rows.next(1)):
                 bins += more
-            size = 1 if packing else 4
+            size = 1 if packing else _PADDED_HELDOUT_ROWS
             batches = [Step(bins[begin : begin + size]) for begin in range(0, len(bins), size)]
             out[dataset.source_name(source)] = batches
         return out

@@ -4,6 +4,7 @@
 The size changes nothing about an update (see optimize), only time and memory.
 """
 
+import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
@@ -43,6 +44,10 @@ class MicroBatches:
         self._collate = collate
         self._together = together
         self._lighten = lighten
+        # A trainer's hooks: one is called before each training pass, and one splits the rows that
+        # `lighten` has found too long.
+        self._begin_pass: Callable[[Sequence[Any], MicroBatch], None] = lambda _rows, _batch: None
+        self._split: Callable[[Sequence[Any]], Sequence[Any]] = lambda rows: rows
 
     def step(
         self, optimizer: Optimizer, step: Step, ranks: Ranks, rate: float
@@ -70,9 +75,17 @@ class MicroBatches:
 
     def batches(self, rows: Sequence[Any], most: Sequence[Any] = ()) -> Iterator[Any]:
         """The micro-batches of `rows`. `run` explains `most`."""
+        return (batch for _, batch in self._with_rows(rows, most))
+
+    def _with_rows(
+        self, rows: Sequence[Any], most: Sequence[Any]
+    ) -> Iterator[tuple[Sequence[Any], MicroBatch]]:
         for begin in range(0, max(len(rows), len(most)), self.size):
-            part = rows[begin : begin + self.size]
-            yield self._collate(part) if part else _idle(self._collate, most)
+            if part := rows[begin : begin + self.size]:
+                yield part, self._collate(part)
+            else:
+                shortest = [min(most, key=lambda row: row.tokens)]
+                yield shortest, self._collate(shortest).without_targets()
 
     def run(
         self, optimizer: Optimizer, rows: Sequence[Any], most: Sequence[Any] = ()
@@ -90,7 +103,8 @@ class MicroBatches:
 
             def batches() -> Any:
                 nonlocal padded
-                for batch in self.batches(rows, most):
+                for part, batch in self._with_rows(self._split(rows), most):
+                    self._begin_pass(part, batch)
                     padded += batch.padded_tokens
                     yield batch
 
@@ -123,17 +137,18 @@ class MicroBatches:
         fullest: Sequence[Any],
         may_fit: Callable[[int], bool] = lambda _: True,
     ) -> int:
-        """The largest divisor of a step at which its `fullest` rows, longest first, fit into
-        memory; only those that `may_fit` are tried. Parameters, gradients and random numbers are
-        afterwards as before, and the device's peak is that of the size."""
+        """The size that gives a step of the `fullest` rows, longest first, the fewest passes that
+        fit into memory; only those that `may_fit` are tried. Parameters, gradients and random
+        numbers are afterwards as before, and the device's peak is that of the size."""
         if optimizer.device.type == "cpu":
             length = fullest[0].tokens
             return _power(max(1, min(len(fullest), _HOST_POSITIONS // length)))
         if not may_fit(1):
             self._lighten()
+        sizes = {math.ceil(len(fullest) / passes) for passes in range(1, len(fullest) + 1)}
         while True:
-            for size in range(len(fullest), 0, -1):
-                if size == 1 or (len(fullest) % size == 0 and may_fit(size)):
+            for size in sorted(sizes, reverse=True):
+                if size == 1 or may_fit(size):
                     problem = self._try(optimizer, fullest[:size])
                     if problem is None:
                         return size
@@ -141,22 +156,9 @@ class MicroBatches:
                 raise _too_small(str(problem))
 
     def _try(self, optimizer: Optimizer, rows: Sequence[Any]) -> str | None:
-        """Real passes, beside the memory that the updates will need."""
-        device = kind_of(optimizer.device)
-        generator = device.rng_state()
-        device.reset_peak_memory()
-        try:
-            room = [*optimizer.missing_moments(), optimizer.scratch()]
-            for _ in range(_TRIES):
-                optimizer.accumulate([self._collate(rows)])
-            del room
-            return None
-        except torch.OutOfMemoryError as error:
-            return str(error)  # the error itself would keep the failed pass in memory
-        finally:
-            device.set_rng_state(generator)
-            optimizer.discard()
-            device.empty_cache()
+        batch = self._collate(rows)
+        self._begin_pass(rows, batch)
+        return _try_passes(optimizer, [batch] * _TRIES)
 
     def _halve(self, error: Exception) -> None:
         if self._together:
@@ -164,7 +166,7 @@ class MicroBatches:
                 "E_CONFLICT",
                 "out of memory, and FSDP cannot retry the step",
                 str(error).splitlines()[0] if str(error) else "",
-                "lower --micro-batch-size or --seq-len, or add --gradient-checkpointing on",
+                "use --micro-batch-size 1 with --gradient-checkpointing on, or lower --seq-len",
             ) from error
         if self.size > 1:
             self.size //= 2
@@ -174,9 +176,23 @@ class MicroBatches:
             raise _too_small(str(error)) from error
 
 
-def _idle(collate: Callable[[Sequence[Any]], MicroBatch], rows: Sequence[Any]) -> MicroBatch:
-    """The shortest of `rows`, without its targets."""
-    return collate([min(rows, key=lambda row: row.tokens)]).without_targets()
+def _try_passes(optimizer: Optimizer, batches: Sequence[MicroBatch]) -> str | None:
+    """Real passes, beside the memory that the updates will need. Returns the text of an
+    out-of-memory error."""
+    device = kind_of(optimizer.device)
+    generator = device.rng_state()
+    device.reset_peak_memory()
+    try:
+        reserved = [*optimizer.missing_moments(), optimizer.scratch()]
+        optimizer.accumulate(batches)
+        del reserved
+        return None
+    except torch.OutOfMemoryError as error:
+        return str(error)  # the error itself would keep the failed pass in memory
+    finally:
+        device.set_rng_state(generator)
+        optimizer.discard()
+        device.empty_cache()
 
 
 def _too_small(problem: str) -> YetoError:

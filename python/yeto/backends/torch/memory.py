@@ -72,21 +72,44 @@ class Memory:
         train.value_bytes = dtype.itemsize
         train.moment_bytes = MOMENT_BYTES[island_optimizer(options)]
         train.loss_chunk_bytes = options.loss_chunk or self._kind.loss_chunk_bytes
+        train.seq_len = options.seq_len
+        train._sequences = options.kind.sequences
+        train._expert_kernels = device.type == "cuda" and getattr(self._card, "major", 0) >= 8
+        train._fused_loss = options.training_mode == "sft" and dtype == torch.bfloat16
+        self._usual_pass = train  # Speed is reported for its number of recomputed layers.
 
     def estimate(self, rows: int, length: float | None = None) -> dict[str, Any] | None:
         """As `mem.estimate`, for a pass of so many rows of `length`, or of --seq-len."""
         if self._model is None:
             return None
-        rows *= 1 if length else self._options.kind.sequences  # A pair may fill two.
-        self.train.micro_batch, self.train.seq_len = rows, length or self._options.seq_len
+        self.train.micro_batch = rows
+        self.train._pass_tokens = rows * (length or 0)
         card = self._card.name if self._card else "cpu"
         return mem.estimate(
             self._model, self.train, card, self._options.kernel_backend, self._lines
         )
 
-    def fits(self, rows: int) -> bool:
+    def _calibrated(self) -> mem.TrainShape:
+        """On a GPU, a copy of `train` with what earlier runs have measured."""
+        if self._model is None or self._card is None:
+            return self.train
+        kernels = self._options.kernel_backend
+        return mem._calibrated(self._model, self.train, self._card.name, kernels, self._lines)
+
+    def _terms(self, tokens: float) -> dict[str, float]:
+        """The bytes of a training pass, by their use."""
+        found = self.estimate(1, tokens)
+        assert found is not None
+        return {name: size for name, size in found["terms"].items() if name != "evaluation"}
+
+    def _given_tokens(self) -> float:
+        """The most in a pass of --micro-batch-size sequences, or of one."""
+        longest = max(self.train.seq_len, self.train._longest_example)
+        return float((self._options.micro_batch_size or 1) * longest)
+
+    def fits(self, rows: int, length: float | None = None) -> bool:
         """False only where the estimate speaks against it."""
-        found = self.estimate(rows)
+        found = self.estimate(rows, length)
         return not (
             found and self._card and found["total"] > mem.CARD_SHARE * self._card.total_memory
         )
@@ -94,9 +117,15 @@ class Memory:
     def fits_whole(self, parameters: int) -> bool:
         """Whether one card can train the model at all; else the planner shares it out too."""
         assert self._card is not None
-        self._model = self._model or mem.coarse_shape(parameters)
-        self.train.checkpointing = self._options.gradient_checkpointing != "off"
-        return self.fits(self._options.micro_batch_size or 1)
+        options = self._options
+        self.train.checkpointing = options.gradient_checkpointing != "off"
+        if self._model is None:
+            self._model = mem.coarse_shape(parameters)
+            return self.fits(options.micro_batch_size or 1)
+        self.train._evaluation_tokens = options.seq_len
+        if options.micro_batch_size or options.packing == "off":
+            return self.fits(1, self._given_tokens())
+        return self.fits(1, self.train._longest_example)
 
     def calibrate(self, rows: int, positions: int) -> dict[str, Any] | None:
         """Keeps the peak of the pass that was just tried on a card. The event takes it to the
@@ -105,7 +134,7 @@ class Memory:
         measured = self._kind.peak_memory()
         if found is None or measured is None:
             return None
-        estimate = round(sum(found["terms"].values()))
+        estimate = round(sum(self._terms(positions).values()))
         line = {"key": found["key"], "estimate": estimate, "measured": measured}
         try:
             self._file.parent.mkdir(parents=True, exist_ok=True)
@@ -118,14 +147,13 @@ class Memory:
 
     def speed(self, tokens_s: float) -> dict[str, Any]:
         """The island's speed as the planner counts it, for the line of a step."""
-        if self._model is None:
+        if self._model is None or self._options.is_diffusion:
             return {}
-        self.train.seq_len = self._options.seq_len
-        found = mem.estimate(self._model, self.train, "", self._options.kernel_backend, "")
+        found = mem.estimate(self._model, self._usual_pass, "", self._options.kernel_backend, "")
         return {"work": found["work"], "tflops": tokens_s * found["flops_per_token"] / 1e12}
 
-    def estimate_text(self, rows: int) -> str:
-        found = self.estimate(rows)
+    def estimate_text(self, rows: int, length: float | None = None) -> str:
+        found = self.estimate(rows, length)
         if found is None:
             return "memory estimate: unknown for this architecture"
         terms = found["terms"]

@@ -3,6 +3,7 @@
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, TypeVar
 
 import numpy as np
@@ -140,6 +141,34 @@ class TrainableModel(Parameters):
         old = f"gradient_checkpointing_{verb}"  # what older releases call it
         switch = getattr(self.base, f"activation_checkpointing_{verb}", None)
         (switch or getattr(self.base, old))(*[{"use_reentrant": False}] * on)
+
+    @cached_property
+    def _layers(self) -> list[Any]:
+        """The decoder's layers, if each can be recomputed by itself. A vision tower comes first."""
+        config = getattr(self.base, "config", None)
+        count = config and getattr(config.get_text_config(), "num_hidden_layers", None)
+        stacks = [
+            list(stack)
+            for stack in self.base.modules()
+            if isinstance(stack, torch.nn.ModuleList)
+            and len(stack) == count
+            and all(hasattr(layer, "gradient_checkpointing") for layer in stack)
+        ]
+        return stacks[-1] if stacks else []
+
+    @cached_property
+    def _checkpointed_modules(self) -> list[Any]:
+        """Enabling checkpointing is slow, so it is done once. Their flags then switch it."""
+        self.set_checkpointing(True)
+        self.base.disable_input_require_grads()  # Only reentrant checkpoints need those hooks.
+        return [one for one in self.base.modules() if hasattr(one, "gradient_checkpointing")]
+
+    def _recompute(self, share: float) -> None:
+        """Recomputes this share of the layers, the first ones, and with them a vision tower."""
+        for module in self._checkpointed_modules:
+            module.gradient_checkpointing = share > 0
+        for layer in self._layers[round(share * len(self._layers)) :]:
+            layer.gradient_checkpointing = False
 
     def _restore(self) -> None:
         if self.device.type != "cpu":  # A framework's host copy is usable while it is offloaded.

@@ -11,6 +11,7 @@ from typing import Any, Protocol
 import numpy as np
 import torch
 
+from yeto.backends.torch.memory import Memory
 from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
@@ -81,6 +82,13 @@ class TaskBase(ABC):
     @abstractmethod
     def collate(self, sequences: Sequence[Any]) -> MicroBatch:
         """A micro-batch, on the host, of some sequences of a step."""
+
+    def _positions(self, sequences: Sequence[Any], batch: MicroBatch) -> int:
+        """The tokens for which the layers keep activations, in the `batch` of `sequences`."""
+        return batch.padded_tokens
+
+    def _describe_to(self, memory: Memory) -> None:  # noqa: B027
+        """Tells the estimate what it cannot know from the flags and config.json."""
 
     @abstractmethod
     def contents(self) -> Contents:

@@ -1,19 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
 """The PyTorch `Trainer`: optimizer, micro-batches, ranks and devices around a `Task`."""
 
+import math
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
+from itertools import cycle, islice
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 import numpy as np
 import torch
 
 from yeto.backends.torch import distributed, state
 from yeto.backends.torch._gradient_transfers import GradientTransfers
-from yeto.backends.torch.autoscale import MicroBatches
+from yeto.backends.torch._sizing import RankStep, Sizing
+from yeto.backends.torch.autoscale import MicroBatches, _try_passes
 from yeto.backends.torch.devices import DEVICES, check_kernels, device_kind
 from yeto.backends.torch.memory import Memory, island_optimizer, memory_needed
 from yeto.backends.torch.model import TrainableModel
@@ -21,13 +25,16 @@ from yeto.backends.torch.offload import restore
 from yeto.backends.torch.optimizer import Optimizer, tensor_roles
 from yeto.backends.torch.shard import gather_rows
 from yeto.backends.torch.task import Loss, MicroBatch, Task, TaskBase, find_task, tally_of
+from yeto.learner._fixed_training import samples_per_rank, with_min_micro_batch
 from yeto.learner.base import BaseFolder
 from yeto.learner.batches import Step
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
+from yeto.learner.step_size import ONE_EXAMPLE
 from yeto.learner.tally import Tally
+from yeto.learner.token_data import TokenData
 from yeto.learner.trainer import StepResult, TensorRole, Trainer, TrainerBase, TrainerState
 
 T = TypeVar("T", bound=TaskBase)
@@ -99,17 +106,19 @@ class TorchTrainerBase(TorchRanks, Generic[T]):
         self._memory = Memory(options, self.base.config, model.device, model.dtype, images)
         self._memory.train.sharded = model.sharded
         self._memory.train.liger = self._task.fused_kernels
-        if model.sharded and not self._kind.is_host:
-            self._enable_activation_checkpointing()  # FSDP cannot retry a step after an OOM
-        self._passes = MicroBatches(
-            options.micro_batch_size or 1,
-            self._task.collate,
-            model.sharded,
-            self._enable_activation_checkpointing,
+        self._task._describe_to(self._memory)
+        sizing = self._sizing = Sizing(options, self._task, self._memory)
+        passes = self._passes = MicroBatches(
+            options.micro_batch_size or 1, self._task.collate, model.sharded, sizing.lighten
         )
-        if options.micro_batch_size is None:
-            self._passes.size = self._find_micro_batch_size(emit)
-        log.info(self._memory.estimate_text(self._passes.size))
+        passes._begin_pass = sizing.begin_pass
+        if model.sharded and not self._kind.is_host:
+            self._check_estimate()
+        passes.size = self._find_micro_batch_size(emit)
+        sizing.recompute(sizing.layers_for(sizing.largest_pass))
+        if sizing.has_estimate:
+            log.info(sizing.describe())
+        log.info(self._memory.estimate_text(passes.size, sizing.largest_pass / passes.size))
         state.seed_generators(options.seed, options.seat or 0, self._ranks.rank)
 
     def parameters(self) -> TrainableModel:
@@ -160,21 +169,37 @@ class TorchTrainerBase(TorchRanks, Generic[T]):
 
     @abstractmethod
     def _find_micro_batch_size(self, emit: Callable[[dict[str, Any]], None]) -> int:
-        """The value of --micro-batch-size auto, the same on all ranks."""
+        """Plans the passes, and returns the sequences of one. That is the same on all ranks."""
 
-    def _enable_activation_checkpointing(self) -> bool:
-        """What --gradient-checkpointing auto does when memory is short. False if it cannot help."""
-        if self._options.gradient_checkpointing != "auto" or self._memory.train.checkpointing:
-            return False
-        self._model.set_checkpointing(True)
-        self._memory.train.checkpointing = True
-        log.info("gradient checkpointing is enabled to save memory")
-        return True
+    def _probe_sequences(self) -> Sequence[Any]:
+        """Those with which memory could be measured, the longest first."""
+        return ()
+
+    def _check_estimate(self) -> None:
+        """FSDP cannot retry a step, so it relies only on an estimate that it has measured."""
+        sizing, options = self._sizing, self._options
+        if options.micro_batch_size and options.gradient_checkpointing != "auto":
+            return
+        # A model that cannot pack has an attention of its own, whose memory may grow quadratically.
+        candidates = self._probe_sequences() if self._model.packs else ()
+        probe = next((one for one in candidates if sizing.can_measure(one.tokens)), None)
+        if not all(self._ranks.gather(probe is not None)):
+            log.info("the memory estimate cannot be checked, so FSDP takes the least memory")
+            sizing.drop_estimate()
+            return
+        batch = self._task.collate([probe]).without_targets()
+
+        def run_pass() -> None:
+            if problem := _try_passes(self._optimizer, [batch]):
+                self._passes._halve(torch.OutOfMemoryError(problem))
+
+        sizing.measure(run_pass, batch.padded_tokens)
 
 
 class TorchTrainer(TorchTrainerBase[Task], Trainer):
     supports = {}
     splits_evaluation = True
+    _hardware: str  # For which the passes were planned.
 
     @classmethod
     def import_libraries(cls, options: Options) -> None:
@@ -193,7 +218,32 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
         spare = self._optimizer.spare() if hasattr(self, "_optimizer") else []  # See `prepare`.
         self._task.set_reference(adapter, self.base_digest.result(), spare)
 
+    def step_metrics(self, tokens_per_s: float) -> dict[str, Any]:
+        metrics = super().step_metrics(tokens_per_s)
+        if self._pass_tokens:
+            tokens = self._sizing.reduced_tokens or self._pass_tokens
+            sequence = self._options.seq_len * self._options.kind.sequences
+            metrics |= {"micro_batch": math.ceil(tokens / sequence), "pass_tokens": tokens}
+        return metrics
+
+    def step_settings(self) -> dict[str, Any]:
+        settings = super().step_settings()
+        if self._pass_tokens:
+            settings["pass_tokens"] = {self._hardware: self._pass_tokens}
+        return settings
+
+    def restore_step_settings(self, values: Mapping[str, Any]) -> None:
+        """On the same hardware the passes stay as they were, and so round alike, if they fit."""
+        super().restore_step_settings(values)
+        if self._pass_tokens and (saved := values.get("pass_tokens", {}).get(self._hardware)):
+            self._sizing.pass_tokens = min(self._pass_tokens, int(saved))
+
     def step(self, batch: Step, lr: float) -> StepResult:
+        if self._pass_tokens:
+            regroup = partial(
+                self._text._in_passes, tokens=self._pass_tokens, ranks=self._ranks.size
+            )
+            batch = replace(batch, bins=regroup(batch.bins), following=regroup(batch.following))
         own = slice(self._ranks.rank, None, self._ranks.size)
         self._task.prefetch([*batch.bins[own], *batch.following[own]])
         self._task.begin_step(batch, self._ranks, self._passes.size)
@@ -235,19 +285,84 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
     def sample_grid(self, between: Callable[[], None]) -> bytes:
         return self._task.sample_grid(between)
 
+    @property
+    def _text(self) -> TokenData:
+        return cast(TokenData, self.data)
+
+    @property
+    def _packs(self) -> bool:
+        return isinstance(self.data, TokenData) and getattr(self._task, "packing", False)
+
+    @property
+    def _pass_tokens(self) -> int:
+        """As that of `Sizing`, which a trainer with a `prepare` of its own does not have."""
+        return self._sizing.pass_tokens if hasattr(self, "_sizing") else 0
+
+    def _probe_sequences(self) -> Sequence[Any]:
+        is_text = isinstance(self.data, TokenData)
+        return self._text._in_passes(self._task.longest, ONE_EXAMPLE) if is_text else ()
+
     def _find_micro_batch_size(self, emit: Callable[[dict[str, Any]], None]) -> int:
-        """Tries the longest sequences. All ranks get the same size."""
+        sizing, passes = self._sizing, self._passes
+        if not sizing.has_estimate:
+            return int(self._options.micro_batch_size or self._size_by_trying())
+        if self._options.micro_batch_size:
+            sizing.plan(self._rank_step(), self._memory._given_tokens())
+            return passes.size
+        self._plan_passes()
+        if not self._model.sharded:
+            while problem := passes._try(self._optimizer, fullest := self._fullest_pass()):
+                passes._halve(torch.OutOfMemoryError(problem))
+            positions = self._task._positions(fullest, self._task.collate(fullest))
+            if self._ranks.rank == 0 and (event := self._memory.calibrate(1, positions)):
+                emit(event)
+        own_tokens = min(sizing.pass_tokens, sizing.reduced_tokens or sizing.pass_tokens)
+        sizing.pass_tokens = min(self._ranks.gather(own_tokens))
+        sizing.reduced_tokens = 0
+        return int(min(self._ranks.gather(passes.size)))
+
+    def _size_by_trying(self) -> int:
         if self._model.sharded and not self._kind.is_host:
-            log.info("automatic micro-batch size is not supported with FSDP; using 1")
             return 1
         own = -(-self.data.training.size.sequences // self._ranks.size)
         most = own if self._options.exchanges_gradients else self._options.grad_accum or own
-        longest = self._task.longest[:most]
-        size = self._passes.find_size(self._optimizer, longest, self._memory.fits)
-        positions = self._task.collate(longest[:size]).padded_tokens
-        if self._ranks.rank == 0 and (event := self._memory.calibrate(size, positions)):
-            emit(event)
+        size = self._passes.find_size(self._optimizer, self._task.longest[:most])
         return int(min(self._ranks.gather(size)))
+
+    def _rank_step(self) -> RankStep:
+        """In examples if they are packed, and otherwise in the longest possible sequences."""
+        training, train = self.data.training, self._memory.train
+        samples = samples_per_rank(training)
+        if self._packs:
+            examples = round(samples * training.survey["samples"] / training.survey["bins"])
+            return RankStep(max(1, examples), train._example_tokens, train._longest_example)
+        group = training.size.sequence_tokens  # A group of padded examples takes a whole pass.
+        tokens = max(train._longest_example, group)
+        return RankStep(1 if group else samples, tokens, tokens)
+
+    def _plan_passes(self) -> None:
+        step, training = self._rank_step(), self.data.training
+        plan = self._sizing.plan(step)
+        efficient = plan.efficient_samples
+        if self._packs:
+            self._sizing.pass_tokens = int(plan.capacity)
+            self._passes._split = self._split_passes
+            efficient = efficient * samples_per_rank(training) / step.samples
+        else:
+            self._passes.size = max(1, int(plan.capacity / step.max_tokens))
+        self.data.training = with_min_micro_batch(training, self._ranks.share(math.ceil(efficient)))
+        gpu = self._ranks.share(self._kind.properties(self._model.device).name)
+        self._hardware = f"{self._ranks.size} x {gpu}"
+
+    def _split_passes(self, sequences: Sequence[Any]) -> Sequence[Any]:
+        tokens = self._sizing.reduced_tokens
+        return self._text._in_passes(sequences, tokens) if tokens else sequences
+
+    def _fullest_pass(self) -> Sequence[Any]:
+        """The sequences of a pass that takes about the most memory."""
+        if self._pass_tokens:
+            return self._text._fullest_pass(self._sizing.reduced_tokens or self._pass_tokens)
+        return list(islice(cycle(self._task.longest), self._passes.size))
 
 
 def heldout_loss(

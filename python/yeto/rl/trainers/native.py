@@ -11,6 +11,8 @@ from typing import Any
 import numpy as np
 import torch
 
+from yeto._core import mem
+from yeto.backends.torch._sizing import RankStep
 from yeto.backends.torch.offload import offload, restore
 from yeto.backends.torch.shard import gather_rows
 from yeto.backends.torch.trainer import TorchTrainerBase
@@ -35,6 +37,8 @@ from yeto.rl.trainers.servable import ServableWeights, probe_sample
 from yeto.tasks.causal_lm.logprobs import Sampler
 
 _BIN_TOKENS_MIN = 2048  # Shorter packed sequences would make more passes than needed.
+_PASS_BINS_MAX = 8
+_PROBE_TOKENS = 512
 
 
 class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
@@ -144,11 +148,25 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
 
     def _find_micro_batch_size(self, emit: Callable[[dict[str, Any]], None]) -> int:
         """By the estimate, since the samples are not known yet. Running out of memory halves it."""
-        if self._kind.is_host or self._model.sharded:
-            return 1
-        if not self._memory.fits(1):
-            self._enable_activation_checkpointing()
-        return int(min(self._ranks.gather(max(filter(self._memory.fits, (2, 4, 8)), default=1))))
+        options, sizing, tokens = self._options, self._sizing, self._options.seq_len
+        if not sizing.has_estimate:
+            takes_one = self._kind.is_host or self._model.sharded
+            return int(options.micro_batch_size or (1 if takes_one else _PASS_BINS_MAX))
+        # A sleeping server keeps its workspace, which --deterministic doubles, and two adapters.
+        server = (2 if options.deterministic else 1) * mem._ENGINE_RESERVE_BYTES
+        adapters = 0 if options.tuning == "full" else 4 * self._model.trainable
+        sizing.reserve((2 if options.teacher else 1) * server + adapters)
+        if self._task._frozen is not self._loss and not self._model.sharded:  # FSDP measures it.
+            sizing.reserve(4 * self._model.trainable)
+        # Padded bins of different lengths would be padded to the longest of the pass.
+        bins = options.micro_batch_size or (_PASS_BINS_MAX if self._task.packing else 1)
+        plan = sizing.plan(RankStep(bins, tokens, tokens), (options.micro_batch_size or 0) * tokens)
+        return int(min(self._ranks.gather(plan.capacity // tokens)))
+
+    def _probe_sequences(self) -> Sequence[Bin]:
+        ids = np.zeros(min(_PROBE_TOKENS, self._options.seq_len), np.int32)
+        sample = Sample(ids, np.arange(len(ids)) > 0, np.zeros(len(ids), np.float32), ())
+        return distribute([TrainingSample(sample, np.zeros(len(ids) - 1))], 1, 0, True)[0]
 
     def _bins(self, samples: Sequence[TrainingSample]) -> tuple[list[Bin], list[Bin]]:
         """This rank's, and with FSDP those of the rank that has most: all make as many passes."""

@@ -115,6 +115,14 @@ class PolicyTask(CausalModel):
     def collate(self, sequences: Sequence[Bin]) -> PolicyBatch:
         return collate(sequences, self.packing)
 
+    def _positions(self, sequences: Sequence[Bin], batch: Any) -> int:
+        if not self.shares_prefixes:
+            return super()._positions(sequences, batch)
+        # A bin has more tokens than that only by shared prefixes; see `distribute`.
+        return sum(
+            min(one.tokens, max(self._options.seq_len, len(one.rows[0].ids))) for one in sequences
+        )
+
     @cached_property
     def repeat_cost(self) -> float:
         """The memory of a token that repeats another row's, as a share of a computed token's. It

@@ -40,16 +40,19 @@ def load_adapted(
     ranks: Ranks | None = None,
     token_ids: Sequence[int] = (),
     images: bool = False,
+    longest_row: int = 0,
 ) -> TrainableModel:
     """Loads the base and makes trainable what the flags name, with its seeded first values.
-    `images` says that some examples have images."""
+    `images` says that some examples have images. `longest_row` is in tokens; 0 if unknown."""
     device, dtype = choose_device(options)
     full = options.tuning == "full"
     inherited = _inherit(options, base, token_ids)
     if inherited and not inherited.modules.token_rows:
         token_ids = ()
     base = start_model(options, base, inherited, dtype == torch.float32)
-    shared_out = (ranks or Ranks()).share(_is_shared_out(options, base, device, dtype, images))
+    shared_out = (ranks or Ranks()).share(
+        _is_shared_out(options, base, device, dtype, images, longest_row)
+    )
     placement = Placement(
         device,
         sharded=shared_out,
@@ -213,7 +216,12 @@ def _freeze_others(model: Any, by_text: Callable[[str], bool], options: Options)
 
 
 def _is_shared_out(
-    options: Options, base: BaseFolder, device: torch.device, dtype: torch.dtype, images: bool
+    options: Options,
+    base: BaseFolder,
+    device: torch.device,
+    dtype: torch.dtype,
+    images: bool,
+    longest_row: int,
 ) -> bool:
     """Whether each rank gets a share of the model: asked for, or it does not fit one device."""
     if options.shard == "fsdp" and options.ranks == 1:
@@ -225,7 +233,9 @@ def _is_shared_out(
     fixed = options.ranks == 1 or device.type == "cpu"
     if options.shard != "auto" or fixed or options.eval_worker:
         return options.shard == "fsdp"
-    return not Memory(options, base.config, device, dtype, images).fits_whole(base.parameters or 0)
+    memory = Memory(options, base.config, device, dtype, images)
+    memory.train._longest_row = longest_row
+    return not memory.fits_whole(base.parameters or 0)
 
 
 def load_base(base: BaseFolder, dtype: torch.dtype, images: bool = False) -> Any:

@@ -11,6 +11,7 @@ import torch
 from yeto.backends.pretrained import load_config, load_tokenizer
 from yeto.backends.serving import ServingFiles, stop_token_notes
 from yeto.backends.torch.devices import choose_device
+from yeto.backends.torch.memory import Memory
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.task import Task, TaskBase
 from yeto.errors import YetoError
@@ -44,6 +45,7 @@ class CausalModel(TaskBase):
     processor: ImageProcessor | None = None
     _saver: artifact.Saver
     _token_ids: Sequence[int] = ()
+    _longest_row = 0  # In tokens, if the data is known.
     shares_prefixes = False
 
     @classmethod
@@ -90,7 +92,8 @@ class CausalModel(TaskBase):
 
     def _load_weights(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
         """Sets `model` and `packing`."""
-        model = load_adapted(options, base, ranks, self._token_ids, self.processor is not None)
+        images = self.processor is not None
+        model = load_adapted(options, base, ranks, self._token_ids, images, self._longest_row)
         log.info(describe(model, base))
         attention.report(model.base, model.device)
         self.model = model
@@ -116,6 +119,13 @@ class CausalModel(TaskBase):
         )
         if shares:
             log.info("packed examples that begin with the same tokens compute them once")
+
+    def _describe_to(self, memory: Memory) -> None:
+        loss = getattr(self.loss, "logprobs", self.loss)
+        if isinstance(loss, TargetLoss):
+            memory.train._fused_loss &= loss.selective and loss._form.is_fused
+            if not loss.selective:
+                memory.train.loss_chunk_bytes = 0
 
     def _can_pack(self) -> bool:
         if self._options.packing == "off":
@@ -152,6 +162,7 @@ class CausalLM(CausalModel, Task):
         stops = trained_stop_ids(options, base, dataset)
         rows = choose_stop_rows(options, base, tokenizer, stops)
         self._token_ids = rows.ids
+        self._longest_row = dataset.cache.longest
         self._load_model(options, base, ranks)
         model = self.model
         for note in stop_token_notes(base, tokenizer, stops) + rows.notes:
@@ -165,6 +176,11 @@ class CausalLM(CausalModel, Task):
 
     def collate(self, sequences: Sequence[Any]) -> Any:
         return self._inputs(sequences)
+
+    def _describe_to(self, memory: Memory) -> None:
+        super()._describe_to(memory)
+        if isinstance(self.data, TokenData):
+            self.data._describe_to(memory.train)
 
     def prefetch(self, sequences: Sequence[Any]) -> None:
         if self.processor:

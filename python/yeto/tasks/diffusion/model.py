@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """The denoisers with their LoRA adapters, as one trainable model."""
 
+import math
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import torch
 from peft import LoraConfig, inject_adapter_in_model
+from torch.utils.checkpoint import checkpoint
 
 from yeto.backends.torch._compile import compile_blocks
 from yeto.backends.torch.lora import LoraLinear
@@ -28,6 +30,19 @@ class Denoisers(TrainableModel):
     def set_checkpointing(self, on: bool) -> None:
         for denoiser in self.model.values():
             getattr(denoiser, f"{'enable' if on else 'disable'}_gradient_checkpointing")()
+
+    def _recompute(self, share: float) -> None:
+        """The recomputed blocks are spread evenly, because blocks differ in size."""
+        order: dict[Any, int] = {}
+
+        def run_block(block: Any, *inputs: Any) -> Any:
+            index = order.setdefault(block, len(order))
+            if math.ceil((index + 1) * share) > math.ceil(index * share):
+                return checkpoint(block, *inputs, use_reentrant=False)
+            return block(*inputs)
+
+        for denoiser in self.model.values():
+            denoiser.enable_gradient_checkpointing(run_block)
 
 
 def load_denoisers(options: Options, components: Components) -> Denoisers:

@@ -77,6 +77,14 @@ def find_sizes(options: Options, known: Known | None, offline: bool) -> Sizes:
             raise
         family = find_family(known.pipeline, {}, options.diffusion_adapter)
         return _with_encoders(_estimated(family, _tokens(options, family), known), options, family)
+    sizes = _denoiser_sizes(options, base, tensors, _tokens(options, family))
+    return _with_encoders(sizes, options, family, base)
+
+
+def _denoiser_sizes(
+    options: Options, base: PipelineFolder, tensors: Mapping[str, tuple[int, ...]], tokens: int
+) -> Sizes:
+    family = base.family
     layers = block_layers(family, tensors, family.denoisers[0])
     if not layers:
         raise YetoError("E_MODEL", "the denoiser has no transformer blocks", options.model)
@@ -85,7 +93,7 @@ def find_sizes(options: Options, known: Known | None, offline: bool) -> Sizes:
     sizes = Sizes(
         family.pipeline,
         "weights",
-        _tokens(options, family),
+        tokens,
         parameters,
         parameters / count,
         len(blocks),
@@ -97,7 +105,7 @@ def find_sizes(options: Options, known: Known | None, offline: bool) -> Sizes:
     )
     if family.denoiser == "unet":
         sizes = replace(sizes, layers=_unet_layers(family, tensors, sizes.hidden))
-    return _with_encoders(sizes, options, family, base)
+    return sizes
 
 
 def _unet_layers(family: Family, tensors: Mapping[str, tuple[int, ...]], hidden: int) -> int:

@@ -2,18 +2,24 @@
 """The `Task` that trains a LoRA adapter for the denoisers of a Diffusers pipeline."""
 
 import io
+import json
 import re
 import shutil
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 import torch
 
+from yeto._core import mem
 from yeto.backends.torch.devices import _device_for_model
+from yeto.backends.torch.memory import Memory
 from yeto.backends.torch.task import Task
+from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
@@ -30,6 +36,7 @@ from yeto.tasks.diffusion.objective import DenoisingLoss, MicroBatch, Noiser, No
 from yeto.tasks.diffusion.pipeline_folder import Choice, PipelineFolder, open_pipeline
 from yeto.tasks.diffusion.request import fill_trigger
 from yeto.tasks.diffusion.sampling import Sampler, Shot
+from yeto.tasks.diffusion.sizes import _denoiser_sizes
 
 _IMAGES_PER_PROMPT = 4
 
@@ -89,6 +96,18 @@ class Diffusion(Task):
     def collate(self, sequences: Sequence[Sample]) -> MicroBatch:
         tokens = sum(one.tokens for one in sequences)
         return MicroBatch([one.loaded or self._noised(one) for one in sequences], tokens, tokens)
+
+    def _positions(self, sequences: Sequence[Sample], batch: Any = None) -> int:
+        caption = self._base.family.text_tokens
+        return sum(
+            one.tokens * (1 + len(one.example.entry.controls)) + caption for one in sequences
+        )
+
+    def _describe_to(self, memory: Memory) -> None:
+        tokens = memory.train.seq_len = self._positions(self.longest[:1])
+        with suppress(YetoError):  # A denoiser without transformer blocks has no estimate.
+            sizes = _denoiser_sizes(self._options, self._base, self._base.tensors, tokens)
+            memory._model = mem._denoiser_shape(json.dumps(asdict(sizes)))
 
     def contents(self) -> Contents:
         kinds = {re.sub(r".*(blocks|layers|refiner)\.\d+\.", "", n) for n in self.model.targets}

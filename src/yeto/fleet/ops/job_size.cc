@@ -40,6 +40,11 @@ DataSize data_size_of(const Launch& launch, const ModelShape& model) {
   } else if (out.batch && check.gradient_batch_tokens) {
     out.sample_tokens = *check.gradient_batch_tokens / *out.batch;
   }
+  if (!model.is_diffusion() && found.contains("lengths")) {
+    out.longest_row = number_in(found["lengths"], "longest");
+    out.target_share =
+        number_in(found, "targets").value_or(1) / number_in(found, "tokens").value_or(1);
+  }
   if (epoch_tokens && out.epoch_examples) {
     out.example_tokens = *epoch_tokens / *out.epoch_examples;
   }

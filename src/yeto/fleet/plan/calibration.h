@@ -16,6 +16,9 @@ struct Device {
   std::string kernels;  // native or liger
 };
 
+// The catalogue's name: "NVIDIA H100 80GB HBM3" is h100. An unknown GPU keeps its own.
+std::string card_name(std::string_view told);
+
 // Equal for trainings whose estimates err alike: "llama/h100/native/lora/none/checkpointing".
 std::string calibration_key(const ModelShape& model, const TrainShape& train, const Device& device);
 

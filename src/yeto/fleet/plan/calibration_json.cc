@@ -12,7 +12,8 @@ namespace {
 
 constexpr std::size_t kRatiosMax = 20;
 
-// "NVIDIA H100 80GB HBM3" is h100. A card that is not known keeps its own name.
+}  // namespace
+
 std::string card_name(std::string_view told) {
   std::string name = plain_name(told);
   std::replace(name.begin(), name.end(), ' ', '-');
@@ -22,8 +23,6 @@ std::string card_name(std::string_view told) {
   const Card* const card = catalogue().card(name);
   return card == nullptr ? name : card->name;
 }
-
-}  // namespace
 
 std::string calibration_key(const ModelShape& model, const TrainShape& train,
                             const Device& device) {

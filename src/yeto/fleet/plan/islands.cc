@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "yeto/base/words.h"
+#include "yeto/fleet/plan/passes.h"
 #include "yeto/fleet/plan/rl_speed.h"
 #include "yeto/fleet/plan/sft_layout.h"
 
@@ -124,6 +125,9 @@ TrainShape train_on(const Job& job, const Slot& slot, const Card& card) {
   }
   out.nf4_experts &= card.device != "mlx";
   out.liger = card.device == "cuda" && job.kernels != "native";
+  out.expert_kernels = card.device == "cuda" && card.bf16;
+  out.fused_loss = card.bf16 && out.value_bytes == 2 && job.dtype != "fp16" && !job.rl &&
+                   out.scoring_passes == 0;
   out.micro_batch = option(slot, "micro-batch", out.micro_batch);
   return job.calibration.applied(job.model, out, {card.name, job.kernels});
 }
@@ -133,6 +137,60 @@ double share_of_peak(const Priors& priors, const Slot& slot, const Card& card) {
     return priors.mfu_one_node;
   }
   return has_rdma(slot, card) ? priors.mfu_fast_network : priors.mfu_slow_network;
+}
+
+// The part of the GPU that gets most of a step.
+GpuStep step_of_gpu(const Job& job, const TrainShape& train) {
+  const Batch step = job.step_on(train.cards);
+  const double tokens = std::ceil(step.samples / train.cards) * step.sample_tokens;
+  const double longest = train.longest_example();
+  double mean = train.example_tokens;
+  if (mean == 0) {
+    mean = step.sample_tokens < train.seq_len ? step.sample_tokens : longest;
+  }
+  if (!job.packs) {  // A pass takes a whole group of padded examples.
+    const double group = std::max(longest, std::min(train.seq_len, std::ceil(tokens)));
+    return {std::ceil(tokens / group), group, group};
+  }
+  return {std::max(1.0, std::round(tokens / mean)), mean, longest};
+}
+
+// Sizes an island as the PyTorch learner does on GPUs. The model's shape must be known.
+void add_passes(const Job& job, const Card& card, Freedom freedom, Island& out) {
+  constexpr double kFullStepTokens = 8192;
+  TrainShape train = train_on(job, out.slot, card);
+  train.evaluation_tokens = job.model.is_diffusion() ? 0 : train.seq_len;
+  const GpuStep step = step_of_gpu(job, train);
+  PassLimits limits{usable_bytes(out), freedom.checkpointing};
+  if (std::exchange(freedom.rows, 0) == 0 || !job.packs) {
+    limits.given_tokens = train.micro_batch * std::max(train.seq_len, step.max_tokens);
+  }
+  train.pass_tokens = std::max(limits.given_tokens, step.max_tokens);
+  train.sharded = fit(job.model, train, freedom, limits.usable_bytes).train.sharded;
+
+  GpuRates rates = gpu_rates(card, train, job.priors);
+  rates.link_bytes = collective_bytes_s(out.slot, card, job.priors);
+  const auto plan_for = [&](const GpuStep& some) {
+    return plan_passes(job.model, train, some, limits, rates);
+  };
+  PassPlan plan = plan_for(step);
+  if (limits.given_tokens == 0) {
+    plan.largest.micro_batch = std::ceil(plan.capacity / (train.sequences * train.seq_len));
+  }
+  out.fitted = fit(job.model, plan.largest, {}, limits.usable_bytes);
+
+  PassTimes& times = out.times.emplace(PassTimes{plan.usual});
+  times.token_s = plan.step_s / (step.samples * step.mean_tokens);
+  times.full_token_s = times.token_s;
+  GpuStep full = step;
+  full.samples = std::ceil(kFullStepTokens / step.mean_tokens);
+  if (full.samples > step.samples) {
+    times.full_token_s =
+        std::min(times.token_s, plan_for(full).step_s / (full.samples * full.mean_tokens));
+  }
+  train.pass_tokens = 1;
+  times.shortest_step_s =
+      pass_seconds(job.model, train, rates) + update_seconds(job.model, train, rates);
 }
 
 void add_memory(const Job& job, const Card& card, Island& out) {
@@ -155,6 +213,10 @@ void add_memory(const Job& job, const Card& card, Island& out) {
                            : 0;
   Freedom freedom = job.freedom;
   freedom.rows = slot.has("micro-batch") ? 0 : freedom.rows;
+  if (job.model.is_known() && (card.device == "cuda" || card.device == "npu")) {
+    add_passes(job, card, freedom, out);
+    return;
+  }
   out.fitted = fit(job.model, train_on(job, slot, card), freedom, usable_bytes(out) - taken);
 }
 
@@ -195,6 +257,13 @@ void add_history(const Job& job, const Card& card, const Slot& pinned, Island& o
       p.setup_s + 2 * (job.model.parameters + job.model.text_parameters) / p.weights_bytes_s);
   out.mfu = job.history.mfu(pinned, work,
                             share_of_peak(p, pinned, card) * (job.train.nf4 ? p.nf4_factor : 1));
+  const bool is_given = share_of_peak(p, pinned, card) != share_of_peak({}, pinned, card) ||
+                        (job.train.nf4 && p.nf4_factor != Priors{}.nf4_factor);
+  if (out.times && out.mfu.records == 0 && !is_given && card.device == "cuda" && card.tflops) {
+    out.times->sets_speed = true;
+    out.mfu.value = flops_per_token(job.model, out.times->usual) / out.times->full_token_s /
+                    (*card.tflops * kTera);
+  }
   out.live = 1 / (1 + out.reclaims.rate_h * (p.detect_s + out.start_s()) / kHour);
 }
 
@@ -207,6 +276,36 @@ double goodput_of(const Job& job, const Island& island) {
   }
   const std::optional<double> score = island.capacity.score;
   return score ? std::min(0.98, 0.5 + 0.05 * *score) : job.priors.goodput_unknown;
+}
+
+// `mfu` includes the time that the GPUs wait for each other.
+void add_pace(const Job& job, const Card& card, double mfu, Island& out) {
+  const TrainShape& train = out.times ? out.times->usual : out.fitted.train;
+  const double tflops = card.tflops.value_or(0) * mfu;  // Of one GPU.
+  if (tflops * train.cards <= 0) {
+    return;
+  }
+  const double token_flops = flops_per_token(job.model, train);
+  const Batch step = job.step_on(train.cards);
+  Pace& pace = out.pace;
+  pace.step_tokens = step.tokens();
+  pace.gpus = train.cards;
+  if (out.layout) {
+    pace.gpus /= out.layout->tensor_parallel * out.layout->pipeline_parallel;
+  }
+  if (out.times && out.times->sets_speed) {
+    pace.pass_tokens_min = out.times->shortest_step_s / out.times->full_token_s;
+    const double per_gpu = step.samples / train.cards;
+    const double busy = per_gpu / std::ceil(per_gpu) * out.times->full_token_s / out.times->token_s;
+    pace.busy = job.islands > 0 ? busy : 1;
+  } else if (job.islands > 0) {
+    pace.tokens_per_s = 1;  // The share is the same at any speed.
+    pace.busy = step.tokens() / computing_s({&pace, 1}, step, job.priors);
+  }
+  // By the card, so that islands of the same cards have the very same step.
+  pace.step_s = step.tokens() / train.cards / pace.busy * token_flops / (tflops * kTera);
+  out.tflops = train.cards * tflops * goodput_of(job, out);
+  pace.tokens_per_s = out.tflops * kTera / token_flops;
 }
 
 // Those that the slot allows, the cheapest first. Who names a region or zone knows that they have
@@ -303,26 +402,7 @@ Island make_island(const Job& job, const Slot& slot, const Offer* offer) {
   }
   out.link_records = job.up_bit_s ? 0 : job.history.link_records(route);
   out.capacity = capacity_of(*job.market, out);
-  const TrainShape& train = out.fitted.train;
-  const double mfu = out.mfu.value * busy;
-  if (const double peak = train.cards * card.tflops.value_or(0) * mfu; peak > 0) {
-    const double token_flops = flops_per_token(job.model, train);
-    const Batch step = job.step_on(train.cards);
-    out.pace.step_tokens = step.tokens();
-    out.pace.gpus = train.cards;
-    if (out.layout) {
-      out.pace.gpus /= out.layout->tensor_parallel * out.layout->pipeline_parallel;
-    }
-    if (job.islands > 0) {
-      out.pace.tokens_per_s = 1;  // The share is the same at any speed.
-      out.pace.busy = step.tokens() / computing_s({&out.pace, 1}, step, job.priors);
-    }
-    // By the card, so that islands of the same cards have the very same step.
-    const double tokens = step.tokens() / train.cards / out.pace.busy;
-    out.pace.step_s = tokens * token_flops / (card.tflops.value_or(0) * mfu * kTera);
-    out.tflops = peak * goodput_of(job, out);
-    out.pace.tokens_per_s = out.tflops * kTera / token_flops;
-  }
+  add_pace(job, card, out.mfu.value * busy, out);
   if (job.rl) {
     out.pace.tokens_per_s = 0;  // RL counts rounds, whose time depends on the other islands.
     out.store = store_path(job, pinned);

@@ -45,6 +45,15 @@ struct StorePath {
   std::optional<double> down_usd_gb;
 };
 
+// What passes.h estimates for one GPU of an island that trains with PyTorch.
+struct PassTimes {
+  TrainShape usual;         // The average pass.
+  double token_s = 0;       // In the job's steps.
+  double full_token_s = 0;  // In steps that keep the GPU busy.
+  double shortest_step_s = 0;
+  bool sets_speed = false;  // No MFU was measured or given.
+};
+
 struct Island {
   Slot slot;
   const Offer* offer = nullptr;           // of the market; null if nobody rents the machines out
@@ -53,6 +62,7 @@ struct Island {
   std::optional<double> memory_gb;        // of a card; nothing if only its host knows it
   Capacity capacity;
   Fitted fitted;
+  std::optional<PassTimes> times;
   std::string backend;           // These three are set only in SFT.
   std::optional<Layout> layout;  // Of Megatron-Core on GPUs.
   std::string refusal;           // Why its backend cannot train the model, whatever the memory.

@@ -23,6 +23,7 @@ constexpr double kCoarseTokenBytes = 6e6;  // activations of a token with 8 bill
 constexpr double kCoarseCheckpointedBytes = 0.6e6;
 constexpr double kCoarseExpertTrained = 0.0007;  // share of the experts' parameters, per rank
 constexpr double kUnpackedValues = 1 << 27;      // of the experts that leave NF4 together
+constexpr double kShardedShare = 0.95;           // Of the usable memory; see fits_with_reserve().
 
 // The parameters that are kept in NF4.
 double coded_parameters(const ModelShape& m, const TrainShape& t) {
@@ -35,22 +36,31 @@ double expert_adapter_values(const ModelShape& m, const TrainShape& t) {
                        : kCoarseExpertTrained * (m.parameters - m.active));
 }
 
-// Liger's kernel for experts takes neither an adapter nor NF4.
-bool has_liger_experts(const ModelShape& m, const TrainShape& t) {
-  return t.liger && m.has_liger && (t.full || (t.expert_r == 0 && !(t.nf4 && t.nf4_experts)));
-}
-
 // What the average layer keeps of a token in attention or in its place, with the heads' norms.
 double mixer_bytes(const ModelShape& m, const TrainShape& t, double norm) {
   const double heads = (m.heads + m.kv_heads) * m.head_dim;
   const double gate = m.linear_layers > 0 ? 2 * m.heads * m.head_dim : 0;
   const double attention = t.value_bytes * ((m.joined_values ? 3 : 2) * heads + gate) +
                            (m.head_norms ? norm * heads : 0) + 4 * m.heads;
-  // The inputs of the convolution and the delta rule, and three float32 steps of its gated norm.
+  // The inputs of the convolution and the delta rule, and without Liger three float32
+  // steps of its gated norm.
   const double linear =
       t.value_bytes * (2 * m.linear_keys + (t.full ? 7.5 : 6.5) * m.linear_values) +
-      12 * m.linear_values;
+      (t.liger ? 2 * t.value_bytes : 12) * m.linear_values;
   return std::lerp(attention, linear, m.linear_layers / m.layers);
+}
+
+// What a layer keeps of a token for its router and experts, besides their activation function.
+double routed_bytes(const ModelShape& m, const TrainShape& t) {
+  const bool has_adapters = !t.full && t.expert_r > 0;
+  const double inner = t.value_bytes * m.active_ff();
+  if (t.expert_kernels) {
+    const double rows = m.family == "gpt_oss" ? 1 + m.experts_used : 1;
+    return 4 * m.experts + (has_adapters ? 2 : 1) * inner + t.value_bytes * rows * m.hidden;
+  }
+  // Each of the two adapters of an expert keeps a masked product with all experts' A, and the mask.
+  const double masked = 2 * (t.value_bytes + 1) * m.experts_used * m.experts * t.expert_r;
+  return 4 * m.experts + 4 * m.experts_used * m.hidden + (has_adapters ? inner + masked : 0);
 }
 
 // Bytes that one layer keeps of a token for the backward pass.
@@ -65,22 +75,15 @@ double layer_bytes(const ModelShape& m, const TrainShape& t) {
   const double inputs = (1 + (mlp ? 1 : 0)) * m.hidden;
   // Liger keeps only the two inputs of a gate, and with SiLU an adapter recomputes its output.
   const bool recomputed = liger && !t.full && !m.family.starts_with("gemma");
-  const double gated = (m.experts > 0 ? has_liger_experts(m, t) : liger) ? 2 : 3;
+  const double gated = liger && m.experts == 0 ? 2 : 3;
   const double feed_forward =
       ((m.gated ? gated : 1) + m.activation_steps + (mlp && !recomputed ? 1 : 0)) * width;
-  // Each of the two adapters of an expert keeps a masked product with all experts' A, and the mask.
-  const double adapters = t.full || t.expert_r == 0
-                              ? 0
-                              : t.value_bytes * width + 2 * (t.value_bytes + 1) * m.experts_used *
-                                                            m.experts * t.expert_r;
-  const double routed =
-      4 * m.experts + (has_liger_experts(m, t) ? 2 : 4 * m.experts_used) * m.hidden + adapters;
   double copies = 0;
   for (const Linear& linear : t.f32_adapter && !t.full ? m.linears() : std::vector<Linear>{}) {
     copies += linear.attention || !t.attention_only ? 4 * linear.share * linear.in : 0;
   }
   return copies + norm * normed + t.value_bytes * (inputs + feed_forward) +
-         mixer_bytes(m, t, norm) + (m.experts > 0 ? routed : 0);
+         mixer_bytes(m, t, norm) + (m.experts > 0 ? routed_bytes(m, t) : 0);
 }
 
 double weight_bytes(const ModelShape& m, const TrainShape& t) {
@@ -114,6 +117,29 @@ double working_copy_bytes(const ModelShape& m, const TrainShape& t, double pass)
   return std::max(during, around - pass);
 }
 
+// Recomputed layers keep only their input. They come first, so the others are freed by the time one
+// is computed again, except in a diffusion model, where the two kinds alternate.
+double activation_bytes(const ModelShape& m, const TrainShape& t, double layer) {
+  const double recomputed = recomputed_layers(m, t);
+  const double kept = m.layers - recomputed + (m.is_diffusion() && t.checkpointing ? 1 : 0);
+  return t.tokens() * (t.value_bytes * m.hidden * recomputed + std::max(1.0, kept) * layer);
+}
+
+double logit_bytes(const ModelShape& m, const TrainShape& t, double tokens) {
+  const double chunk = t.loss_chunk_bytes > 0 ? t.loss_chunk_bytes : HUGE_VAL;
+  if (t.fused_loss && t.liger && m.has_liger) {
+    return std::min(t.value_bytes * tokens * m.vocabulary, chunk);
+  }
+  return kLogitBytes * std::min(tokens * m.vocabulary, chunk / 4);
+}
+
+// With its gradients and moments, and a copy of values and gradients to compute with.
+double adapter_bytes(const ModelShape& m, const TrainShape& t) {
+  const double values = trained_values(m, t);
+  return (kValueAndGradient + t.moment_bytes) * values +
+         2 * t.value_bytes * (values - expert_adapter_values(m, t));
+}
+
 // The weights, 2 GB, and activations like those of Llama 3 from 8 to 70 billion parameters. Of a
 // GPU 92 % may be used: as much as 95 % of it for what is larger by as much.
 MemoryEstimate coarse_estimate(const ModelShape& m, const TrainShape& t) {
@@ -123,7 +149,7 @@ MemoryEstimate coarse_estimate(const ModelShape& m, const TrainShape& t) {
   MemoryEstimate out;
   out.margin = 0.95 / 0.92;
   out.terms = {{"weights", 2 * m.parameters * factor / (t.sharded ? t.cards : 1)},
-               {"rows", token * t.micro_batch * t.sequences * t.seq_len}};
+               {"rows", token * t.tokens()}};
   if (const double values = expert_adapter_values(m, t); values > 0 && !t.full) {
     out.terms.push_back({"adapter", (kValueAndGradient + t.moment_bytes) * values});
   }
@@ -157,6 +183,14 @@ double MemoryEstimate::total_bytes() const {
   return margin * kappa * sum + runtime_bytes;
 }
 
+double recomputed_share(const ModelShape& model, const TrainShape& train) {
+  return train.checkpointing ? 1 - train.kept_layers / std::max(1.0, model.layers) : 0;
+}
+
+double recomputed_layers(const ModelShape& model, const TrainShape& train) {
+  return train.checkpointing ? model.layers - train.kept_layers : 0;
+}
+
 double trained_values(const ModelShape& model, const TrainShape& train) {
   if (train.full) {
     return model.parameters - model.tower + vision_trained_values(model, train);
@@ -185,24 +219,19 @@ MemoryEstimate estimate_memory(const ModelShape& m, const TrainShape& t) {
   if (!m.is_known()) {
     return coarse_estimate(m, t);
   }
-  const double tokens = t.micro_batch * t.sequences * t.seq_len;
-  const double layer = layer_bytes(m, t);
-  const double width = m.active_ff();
-  const double chunk = t.loss_chunk_bytes > 0 ? t.loss_chunk_bytes / (4 * m.vocabulary) : tokens;
+  const double tokens = t.tokens();
+  const double layer = t.activation_factor * layer_bytes(m, t);
   const double scores = m.scores ? std::min(kBlockScores, m.heads * t.seq_len * t.seq_len) : 0;
-  const double activations =
-      tokens * (t.checkpointing ? t.value_bytes * m.hidden * m.layers + layer : m.layers * layer);
-  // Liger's kernel for experts makes the gradients of their weights even if they are frozen.
-  const double experts = has_liger_experts(m, t) ? m.expert_parameters() / m.layers : 0;
-  const double backward =
-      t.value_bytes * (tokens * (2 * width + m.hidden) + experts) + kScoreBytes * scores;
-  const double logits = kLogitBytes * std::min(tokens, chunk) * m.vocabulary;
+  const double activations = activation_bytes(m, t, layer);
+  const double gradients = t.value_bytes * (2 * m.active_ff() + (1 + m.experts_used) * m.hidden);
+  const double backward = tokens * gradients + kScoreBytes * scores;
+  const double logits = logit_bytes(m, t, tokens);
   const double images = vision_bytes(m, t);
   MemoryEstimate out;
   out.terms = {
       {"weights", weight_bytes(m, t)},
       {"working copy", working_copy_bytes(m, t, activations + backward + logits + images)},
-      {"adapter", t.full ? 0 : (kValueAndGradient + t.moment_bytes) * trained_values(m, t)},
+      {"adapter", t.full ? 0 : adapter_bytes(m, t)},
       {"activations", activations},
       {"backward pass", backward},
       {"logits", logits},
@@ -210,9 +239,44 @@ MemoryEstimate estimate_memory(const ModelShape& m, const TrainShape& t) {
   if (images > 0) {
     out.terms.push_back({"images", images});
   }
+  // An evaluation holds one layer at a time, but may have more tokens than a training pass.
+  const double evaluation =
+      t.evaluation_tokens * (layer + gradients) + logit_bytes(m, t, t.evaluation_tokens);
+  if (const double more = evaluation - (activations + tokens * gradients + logits); more > 0) {
+    out.terms.push_back({"evaluation", more});
+  }
   out.kappa = t.kappa[t.checkpointing ? 1 : 0];
   out.runtime_bytes = kContextBytes + (t.cards > 1 ? kNetworkBytes : 0);
   return out;
+}
+
+bool fits_with_reserve(const ModelShape& model, const TrainShape& train, double usable_bytes) {
+  MemoryEstimate memory = estimate_memory(model, train);
+  if (train.sharded) {
+    memory.kappa = std::max(1.0, memory.kappa);  // It was measured without FSDP.
+    usable_bytes *= kShardedShare;
+  }
+  return memory.total_bytes() <= usable_bytes;
+}
+
+TrainShape with_fewest_recomputed(const ModelShape& model, TrainShape train, double usable_bytes) {
+  train.kept_layers = 0;
+  train.checkpointing = false;
+  if (fits_with_reserve(model, train, usable_bytes)) {
+    return train;
+  }
+  train.checkpointing = true;
+  double too_many = model.layers;
+  while (too_many - train.kept_layers > 1) {
+    TrainShape more = train;
+    more.kept_layers = std::floor((train.kept_layers + too_many) / 2);
+    if (fits_with_reserve(model, more, usable_bytes)) {
+      train = more;
+    } else {
+      too_many = more.kept_layers;
+    }
+  }
+  return train;
 }
 
 Fitted fit(const ModelShape& model, const TrainShape& asked, const Freedom& freedom,
@@ -220,7 +284,8 @@ Fitted fit(const ModelShape& model, const TrainShape& asked, const Freedom& free
   const auto with = [&](const TrainShape& train) {
     const MemoryEstimate memory = with_text_encoders(
         estimate_memory(model, train), train.value_bytes * model.text_parameters, usable_bytes);
-    return Fitted{train, memory, memory.total_bytes() <= usable_bytes};
+    return Fitted{train, memory, memory.total_bytes() <= usable_bytes,
+                  recomputed_layers(model, train)};
   };
   TrainShape train = asked;
   train.micro_batch = freedom.rows > 0 ? 1 : asked.micro_batch;
@@ -236,7 +301,7 @@ Fitted fit(const ModelShape& model, const TrainShape& asked, const Freedom& free
   for (int rows = freedom.rows; rows > 1 && out.fits && !out.train.sharded; --rows) {
     train = out.train;
     train.micro_batch = rows;
-    if (const Fitted more = with(train); freedom.rows % rows == 0 && more.fits) {
+    if (const Fitted more = with(train); more.fits) {
       return more;
     }
   }

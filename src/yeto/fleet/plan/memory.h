@@ -3,6 +3,7 @@
 // functions.
 #pragma once
 
+#include <algorithm>
 #include <array>
 #include <string_view>
 #include <vector>
@@ -14,6 +15,8 @@ namespace yeto::fleet {
 inline constexpr double kGb = 1e9;
 // Of the memory that a card says it has, so much may be used.
 inline constexpr double kCardShare = 0.95;
+// What the native RL trainer leaves to each sleeping server before it keeps more activations.
+inline constexpr double kEngineReserveBytes = 2 * kGb;
 
 struct TrainShape {
   bool full = false;  // every parameter is trained, else an adapter
@@ -39,7 +42,30 @@ struct TrainShape {
   double image_share = 0.5;  // Of all tokens. This is a guess until the data is counted.
   bool trains_projector = false;
   bool trains_tower = false;
+
+  double kept_layers = 0;        // The last ones, which `checkpointing` does not recompute.
+  double pass_tokens = 0;        // 0: those of `micro_batch` full sequences.
+  double evaluation_tokens = 0;  // Of the largest pass without gradients.
+  double example_tokens = 0;     // The mean; 0 until the data is counted.
+  double longest_row = 0;        // In tokens; the same.
+  double target_share = 0.75;    // Of the tokens have a loss. A guess until the data is counted.
+  double activation_factor = 1;  // Measured / estimated, of what a layer keeps.
+  bool fused_loss = false;       // With `liger`, the loss works in place on bf16 logits.
+  bool expert_kernels = false;   // The GPU runs Yeto's Triton kernels for experts.
+
+  double tokens() const {
+    return pass_tokens > 0 ? pass_tokens : micro_batch * sequences * seq_len;
+  }
+  // The mean number of tokens that attend to each other.
+  double row_tokens() const { return example_tokens > 0 ? example_tokens / sequences : seq_len; }
+  double longest_example() const {
+    return sequences * (longest_row > 0 ? std::min(longest_row, seq_len) : seq_len);
+  }
 };
+
+// Of the layers, from 0 to 1.
+double recomputed_share(const ModelShape& model, const TrainShape& train);
+double recomputed_layers(const ModelShape& model, const TrainShape& train);
 
 struct MemoryTerm {
   std::string_view name;
@@ -63,6 +89,13 @@ double frozen_bytes(const ModelShape& model, const TrainShape& train);
 // Of one card. A model of which only the number of parameters is known gets a coarse rule.
 MemoryEstimate estimate_memory(const ModelShape& model, const TrainShape& train);
 
+// Whether memory may be used like this for the sake of speed. FSDP cannot retry a step that runs
+// out of memory, so it leaves more unused.
+bool fits_with_reserve(const ModelShape& model, const TrainShape& train, double usable_bytes);
+
+// `train` with as few recomputed layers as fit with that reserve, or else with all.
+TrainShape with_fewest_recomputed(const ModelShape& model, TrainShape train, double usable_bytes);
+
 // What may be chosen so that training fits.
 struct Freedom {
   bool shard = false;
@@ -74,12 +107,12 @@ struct Fitted {
   TrainShape train;
   MemoryEstimate memory;
   bool fits = false;
+  double recomputed_layers = 0;  // Also 0 if the number of layers is unknown.
 };
 
 // The first that fits into `usable_bytes` of a card of: everything on each card; blocks computed
-// again in the backward pass; the model sharded too. Then the micro-batch, unless it is sharded:
-// FSDP cannot retry a step, so the learner takes what needs least. That is also the result without
-// `fits`.
+// again in the backward pass; the model sharded too. Then the micro-batch, unless it is sharded.
+// Without `fits` the result is what needs least. For a known shape on GPUs, passes.h refines it.
 Fitted fit(const ModelShape& model, const TrainShape& asked, const Freedom& freedom,
            double usable_bytes);
 

@@ -87,6 +87,11 @@ struct ModelShape {
   // Parameters of these layers in all blocks, and all parameters of one block.
   double linear_parameters() const;
   double block_parameters() const;
+  // Those that one token is multiplied with. Most weights of a diffusion model's modulations, text
+  // stream and inner UNet levels meet few tokens, so its `layers` count as standard blocks.
+  double multiplied_parameters() const {
+    return is_diffusion() ? 12 * layers * hidden * hidden : active;
+  }
   // Of all routed experts in all blocks.
   double expert_parameters() const {
     return (layers - dense_layers) * experts * 3 * hidden * expert_ff;
@@ -98,5 +103,8 @@ struct ModelShape {
 // kModel for text that is no config and for weights that are stored quantised; kNotInBuild for an
 // architecture whose sizes are not known here.
 Result<ModelShape> read_model_shape(std::string_view config_json);
+
+// From the JSON object of `Sizes` in python/yeto/tasks/diffusion/sizes.py.
+ModelShape read_denoiser_shape(std::string_view sizes_json);
 
 }  // namespace yeto::fleet

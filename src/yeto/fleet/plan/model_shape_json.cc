@@ -264,4 +264,31 @@ Result<ModelShape> read_model_shape(std::string_view config_json) {
   return out;
 }
 
+ModelShape read_denoiser_shape(std::string_view sizes_json) {
+  const Json json = try_parse_json(sizes_json);
+  const auto size = [&](const char* key) { return json.value(key, 0.0); };
+  const double hidden = size("hidden");
+  // Wan's blocks also have cross-attention, and modulate in float32.
+  const double norms = text_in(json, "family").starts_with("Wan") ? 6 : 4;
+  return {.family = text_in(json, "family"),
+          .layers = size("layers"),
+          .hidden = hidden,
+          .heads = 1,
+          .kv_heads = 1,
+          .head_dim = hidden,
+          .ff = 4 * hidden,
+          .gated = false,
+          .norms = norms,
+          .has_liger = false,
+          .parameters = size("parameters"),
+          .active = size("active"),
+          .sample_tokens = size("tokens"),
+          .block_linear = size("block_linear"),
+          .adapter_width = size("adapter_width"),
+          .text_parameters = size("text_parameters"),
+          .loading_bytes = size("loading_bytes"),
+          .cache_bytes = size("cache_bytes"),
+          .encoding_s = size("encoding_s")};
+}
+
 }  // namespace yeto::fleet

@@ -10,13 +10,17 @@
 namespace yeto::fleet {
 namespace {
 
-// Tests compare the first five with python/yeto/rl/engines.
+// Tests compare the budget with python/yeto/rl/engines.
 constexpr double kSharedFraction = 0.8;
 constexpr double kOwnFraction = 0.85;
 constexpr double kGpuConcurrency = 256;
 constexpr double kCpuConcurrency = 64;
-constexpr double kEngineRuntimeBytes = 1.9 * kGb;  // Device context, activations and graphs.
-constexpr double kServerBytes = 0.9 * kGb;         // A process on a host, or asleep on a GPU.
+constexpr double kEngineRuntimeBytes = 1.9 * kGb;   // Device context, workspace and usual graphs.
+constexpr double kGraphBytes = 2 << 20;             // For each response of the largest batch.
+constexpr double kWorkspaceBytes = 512 << 20;       // FlashInfer's, in SGLang.
+constexpr double kDeterministicBytes = 1536 << 20;  // What that grows by with --deterministic.
+constexpr double kSglangContextBytes = 0.6 * kGb;
+constexpr double kServerBytes = 0.9 * kGb;   // A process on a host, or asleep on a GPU.
 constexpr double kStatesPerResponse = 5;     // SGLang keeps earlier ones for its prefix cache.
 constexpr double kSegmentTokenBytes = 9;     // Id, loss mask and log-prob.
 constexpr double kSegmentSampleBytes = 168;  // Its reward, finish reason and versions.
@@ -38,11 +42,17 @@ Fitted fit_trainer(const Job& job, const Layout& layout, TrainerKind kind, Train
       cards > 1 && (native ? job.train.sharded || layout.fsdp : kind == TrainerKind::kFsdp);
   train.checkpointing = job.train.checkpointing || (!native && job.freedom.checkpointing);
   train.liger = train.liger && !uses_megatron(kind);
+  train.kept_layers = 0;
   train.cards = uses_megatron(kind) ? 1 : cards;
   // With LoRA the base model is the reference. Miles and verl with FSDP keep theirs on the host.
   const double copy = native ? 4 : kind == TrainerKind::kFsdp ? 0 : train.value_bytes;
   const double reference = job.rl->reference && train.full ? copy * job.model.parameters : 0;
   Fitted out = fit(job.model, train, native ? job.freedom : Freedom{}, usable - reference / cards);
+  if (native && job.freedom.checkpointing && job.model.is_known() && out.fits) {
+    const double spare = usable - reference / (out.train.sharded ? cards : 1) -
+                         (job.rl->teacher ? 2 : 1) * kEngineReserveBytes;
+    out = fit(job.model, with_fewest_recomputed(job.model, out.train, spare), {}, usable);
+  }
   out.train.cards = cards;
   out.memory.terms.push_back({"reference", reference / (out.train.sharded ? cards : 1)});
   if (uses_megatron(kind)) {
@@ -99,6 +109,50 @@ double kv_token_values(const ModelShape& m, double gpus) {
              : 0.75 * std::sqrt(m.parameters) / gpus;
 }
 
+std::string gpu_engine(const Job& job) {
+  return config::rollout_engine(job.rules.flags().text("rollout-engine", "auto"), "cuda");
+}
+
+// The most responses that each of these engines on GPUs is started for.
+double engine_batch(const RlWork& rl, const Engines& engines) {
+  return rl.concurrency ? std::ceil(*rl.concurrency / engines.count) : kGpuConcurrency;
+}
+
+double vocabulary_of(const ModelShape& m) { return m.is_known() ? m.vocabulary : 150e3; }
+
+double deterministic_bytes(const Job& job) {
+  return job.rules.flags().on("deterministic") && gpu_engine(job) == "sglang" ? kDeterministicBytes
+                                                                              : 0;
+}
+
+// Per GPU, beside weights and caches. A response in a graph also has a row of float32 logits.
+double engine_runtime_bytes(const Job& job, const Engines& engines) {
+  const double more =
+      gpu_engine(job) == "hf" ? 0 : std::max(0.0, engine_batch(*job.rl, engines) - kGpuConcurrency);
+  return kEngineRuntimeBytes + more * (kGraphBytes + 4 * vocabulary_of(job.model)) +
+         deterministic_bytes(job);
+}
+
+// What a sleeping server keeps on each GPU. SGLang releases its graphs, but neither their logits
+// nor its pool of two adapters. vLLM keeps its graphs.
+double asleep_bytes(const Job& job, double batch, double adapter_bytes) {
+  const std::string engine = gpu_engine(job);
+  if (engine != "sglang") {
+    return kServerBytes + (engine == "vllm" ? batch * kGraphBytes : 0);
+  }
+  return kSglangContextBytes + kWorkspaceBytes + deterministic_bytes(job) +
+         4 * batch * vocabulary_of(job.model) + 2 * adapter_bytes;
+}
+
+// Of a colocated engine and the teacher beside it.
+double servers_asleep_bytes(const Job& job, const Island& island) {
+  const Engines& engines = island.rl.engines;
+  const double adapter =
+      job.train.full ? 0 : island.fitted.train.value_bytes * trained_values(job.model, job.train);
+  return asleep_bytes(job, engine_batch(*job.rl, engines), adapter / engines.gpus) +
+         (job.rl->teacher ? asleep_bytes(job, kTeacherSequences, 0) : 0);
+}
+
 // Per device, as in python/yeto/rl/engines/settings.py.
 double teacher_bytes(const RlWork& rl, const ModelShape& m, const Island& island, double gpus) {
   constexpr double kScoredLogitBytes = 10;
@@ -107,8 +161,7 @@ double teacher_bytes(const RlWork& rl, const ModelShape& m, const Island& island
   const double tokens = rl.prompt_tokens + rl.response_tokens;
   const double longest = value_bytes * kv_token_values(m, gpus) * tokens +
                          kStatesPerResponse * 4 * m.linear_layers * m.linear_state / gpus;
-  const double logits =
-      kScoredLogitBytes * (cpu ? 256 : 2048) * (m.is_known() ? m.vocabulary : 150e3);
+  const double logits = kScoredLogitBytes * (cpu ? 256 : 2048) * vocabulary_of(m);
   return value_bytes * m.parameters / gpus + kTeacherSequences * longest + logits +
          (cpu ? kServerBytes : kEngineRuntimeBytes);
 }
@@ -156,7 +209,7 @@ Engines size_engines(const Job& job, const Island& island, Engines out, double r
   const double state = kStatesPerResponse * 4 * m.linear_layers * m.linear_state / gpus;
   const double longest = state + out.kv_token_bytes * (rl.prompt_tokens + rl.response_tokens);
   out.memory.margin = 1;
-  out.memory.runtime_bytes = cpu ? kServerBytes : kEngineRuntimeBytes;
+  out.memory.runtime_bytes = cpu ? kServerBytes : engine_runtime_bytes(job, out);
   const double teacher = rl.teacher ? teacher_bytes(rl, *rl.teacher, island, gpus) : 0;
   const double cache = out.reserved_bytes - weights - teacher - out.memory.runtime_bytes;
   out.fits = cache >= longest;
@@ -365,7 +418,7 @@ void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& isla
     use.engines = size_engines(job, island, asked, 1 + job.rl->policy_age(shared));
     add_engine_speed(job, card, use.engines);
     const double engine_bytes = use.engines.memory.total_bytes();
-    const double asleep = (job.rl->teacher ? 2 : 1) * kServerBytes;
+    const double asleep = servers_asleep_bytes(job, island);
     const double claimed = std::max(reserved, engine_bytes);
     use.peak_bytes = cpu      ? trainer_bytes + engine_bytes
                      : shared ? std::max(trainer_bytes + asleep, left + claimed)

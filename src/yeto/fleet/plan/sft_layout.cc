@@ -7,6 +7,7 @@
 
 #include "yeto/base/words.h"
 #include "yeto/fleet/plan/megatron.h"
+#include "yeto/fleet/plan/step_time.h"
 #include "yeto/fleet/spec/backends.h"
 
 namespace yeto::fleet {
@@ -16,6 +17,10 @@ namespace {
 constexpr std::array kParallelSizes = {&Layout::tensor_parallel, &Layout::pipeline_parallel,
                                        &Layout::expert_parallel};
 constexpr double kLayoutGainMin = 1.02;  // over a layout with fewer stages or smaller groups
+
+double network_bytes_s(const Slot& slot, const Card& card, const Priors& priors) {
+  return has_rdma(slot, card) ? priors.rdma_bytes_s : priors.ethernet_bytes_s;
+}
 
 // Times are seconds of one GPU for each token.
 class StepTimes {
@@ -30,11 +35,11 @@ class StepTimes {
   // FSDP gathers all weights, idle experts too, for the forward and the backward pass of each
   // micro-batch, and does so while the GPU computes.
   double torch_s(const TrainShape& train, double mfu) const {
-    const double tokens = std::min(train.micro_batch * train.seq_len, tokens_per_gpu(train));
+    const double tokens = std::min(train.tokens(), tokens_per_gpu(train));
     const double gradients = train.full ? 4 * job_.model.parameters : 0;
     const double gathered =
         (2 * frozen_bytes(job_.model, train) + gradients) * (1 - 1 / train.cards);
-    const double bytes_s = std::min(link_bytes_s(), slot_.nodes > 1 ? node_bytes_s() : HUGE_VAL);
+    const double bytes_s = collective_bytes_s(slot_, card_, job_.priors);
     return std::max(compute_s(train, mfu) + expert_reads_s(train, tokens),
                     train.sharded ? gathered / bytes_s / tokens : 0);
   }
@@ -73,17 +78,12 @@ class StepTimes {
     return std::max({step.tokens() / train.cards, step.sample_tokens, job_.priors.pass_tokens_min});
   }
 
-  double link_bytes_s() const {
-    const bool fast = card_.link == "nvlink" || card_.link == "hccs";
-    return fast ? job_.priors.nvlink_bytes_s : job_.priors.pcie_bytes_s;
-  }
-  double node_bytes_s() const {
-    return has_rdma(slot_, card_) ? job_.priors.rdma_bytes_s : job_.priors.ethernet_bytes_s;
-  }
   // For each GPU of a group of neighbouring ranks. A machine's GPUs share its network.
   double group_bytes_s(double ranks) const {
     const bool within_machine = slot_.nodes == 1 || slot_.count % static_cast<int>(ranks) == 0;
-    return within_machine ? link_bytes_s() : std::min(link_bytes_s(), node_bytes_s() / slot_.count);
+    const double link = gpu_link_bytes_s(card_, job_.priors);
+    const double network = network_bytes_s(slot_, card_, job_.priors) / slot_.count;
+    return within_machine ? link : std::min(link, network);
   }
   // Each pass reads every expert from memory once for so many tokens.
   double expert_reads_s(const TrainShape& train, double tokens) const {
@@ -111,7 +111,11 @@ Fitted unsplit(const Job& job, const Island& island) {
   train.checkpointing = job.train.checkpointing || job.freedom.checkpointing;
   train.micro_batch = island.slot.has("micro-batch") ? train.micro_batch : job.train.micro_batch;
   train.kappa = {1, 1};
-  Fitted out = {train, estimate_memory(job.model, train)};
+  train.kept_layers = 0;
+  train.pass_tokens = 0;
+  train.fused_loss = false;
+  train.expert_kernels = false;
+  Fitted out = fit(job.model, train, {}, 0);
   out.train.cards = cards;
   out.memory.runtime_bytes = island.fitted.memory.runtime_bytes;
   return out;
@@ -188,6 +192,7 @@ void take_megatron(const Job& job, MegatronFit found, Island& island) {
   }
   island.layout = found.broken_rule.empty() ? std::optional(found.layout) : std::nullopt;
   island.fitted = std::move(found.fitted);
+  island.times.reset();
   island.refusal = found.broken_rule;
 }
 
@@ -198,6 +203,11 @@ bool has_rdma(const Slot& slot, const Card& card) {
   return full && catalogue().cloud(slot.cloud)->fast_network;
 }
 
+double collective_bytes_s(const Slot& slot, const Card& card, const Priors& priors) {
+  return std::min(gpu_link_bytes_s(card, priors),
+                  slot.nodes > 1 ? network_bytes_s(slot, card, priors) : HUGE_VAL);
+}
+
 double choose_layout(const Job& job, const Card& card, double assumed_mfu, Island& island) {
   const BackendWish& wish = job.backend;
   const std::string_view only = slot_device(island.slot).backend;
@@ -205,10 +215,12 @@ double choose_layout(const Job& job, const Card& card, double assumed_mfu, Islan
   island.refusal = backend_refusal(job, island, island.backend);
   const StepTimes times(job, card, island.slot);
   const TrainShape& train = island.fitted.train;
-  const double compute_s = times.compute_s(train, island.mfu.value);
-  // An MFU that was measured includes the waiting.
+  const TrainShape& usual = island.times ? island.times->usual : train;
+  const double compute_s = times.compute_s(usual, island.mfu.value);
+  // An MFU that was measured, or estimated from the passes, includes the waiting.
+  const bool is_estimated = island.times && island.times->sets_speed;
   const double torch_s =
-      island.mfu.records > 0 ? compute_s : times.torch_s(train, island.mfu.value);
+      island.mfu.records > 0 || is_estimated ? compute_s : times.torch_s(train, island.mfu.value);
   const bool is_asked = island.backend == "megatron";
   const bool may_switch = wish.may_switch && !wish.as_written && !island.slot.has("backend") &&
                           job.model.is_known() && card.bf16 && island.memory_gb &&
@@ -216,7 +228,8 @@ double choose_layout(const Job& job, const Card& card, double assumed_mfu, Islan
                           backend_refusal(job, island, "megatron").empty();
   if (card.device == "cuda" && island.refusal.empty() && (is_asked || may_switch)) {
     MegatronFit found = best_megatron_fit(job, island, times, assumed_mfu);
-    const bool is_better = !island.fitted.fits || kMegatronGainMin * found.token_s < torch_s;
+    const double rival_s = is_estimated ? island.times->token_s : torch_s;
+    const bool is_better = !island.fitted.fits || kMegatronGainMin * found.token_s < rival_s;
     if (is_asked || (found.fitted.fits && train.cards > 1 && is_better)) {
       const double busy = times.compute_s(found.fitted.train, assumed_mfu) / found.token_s;
       take_megatron(job, std::move(found), island);

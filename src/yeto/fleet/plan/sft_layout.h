@@ -13,6 +13,9 @@ inline constexpr double kMegatronGainMin = 1.5;
 // Whether the island's machines have RDMA between them.
 bool has_rdma(const Slot& slot, const Card& card);
 
+// Bytes a second that a collective of all the island's GPUs moves.
+double collective_bytes_s(const Slot& slot, const Card& card, const Priors& priors);
+
 // `island` comes sized for torch. Sets its backend, layout and refusal, and for Megatron-Core also
 // `fitted`, `mfu` (to `assumed_mfu`) and the options of its slot. Returns the share of a step in
 // which its GPUs compute.

@@ -41,9 +41,9 @@ double worth_of(double interval_steps, int islands, const Priors& priors) {
 }  // namespace
 
 double flops_per_token(const ModelShape& model, const TrainShape& train) {
-  const double again = (train.checkpointing ? 2 : 0) + 2 * train.scoring_passes;
-  const double linear = (4 + (train.full ? 2 : 0) + again) * model.active;
-  return linear + (6 + again) * model.layers * model.heads * model.head_dim * train.seq_len +
+  const double again = 2 * recomputed_share(model, train) + 2 * train.scoring_passes;
+  const double linear = (4 + (train.full ? 2 : 0) + again) * model.multiplied_parameters();
+  return linear + (6 + again) * model.layers * model.heads * model.head_dim * train.row_tokens() +
          vision_flops_per_token(model, train);
 }
 
@@ -53,7 +53,8 @@ double computing_s(std::span<const Pace> islands, const Batch& batch, const Prio
     rate += pace.tokens_per_s;
   }
   const auto seconds_for = [&](const Pace& pace, double samples) {
-    const double tokens = std::max(samples * batch.sample_tokens, priors.pass_tokens_min);
+    const double tokens = std::max(samples * batch.sample_tokens,
+                                   pace.pass_tokens_min.value_or(priors.pass_tokens_min));
     return samples > 0 ? tokens * pace.gpus / pace.tokens_per_s : 0;
   };
   // Each GPU takes its share, rounded down. The rest goes to those that finish it first.

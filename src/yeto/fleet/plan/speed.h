@@ -4,6 +4,7 @@
 #pragma once
 
 #include <array>
+#include <optional>
 #include <span>
 #include <string_view>
 #include <vector>
@@ -70,6 +71,8 @@ struct Pace {
   double step_tokens = 0;
   double cores = 4;  // Physical ones of its first host.
   double busy = 1;   // The share of `tokens_per_s` that steps of this size reach.
+  // A GPU takes as long for fewer tokens in a step as for so many. Nothing: as the prior says.
+  std::optional<double> pass_tokens_min = {};
 };
 
 // The same among others.

@@ -39,7 +39,7 @@ double vision_bytes(const ModelShape& model, const TrainShape& train) {
   const double token = 2 * model.hidden + (train.trains_projector ? projector : 0) +
                        (train.trains_tower ? blocks * tower.patches_per_token : 0);
   // The tower computes one image at a time.
-  return train.value_bytes * (train.micro_batch * train.seq_len * token +
+  return train.value_bytes * (train.tokens() / train.sequences * token +
                               patches_of(tower, train, kTilesPerPass) * block);
 }
 

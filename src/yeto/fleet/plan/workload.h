@@ -45,6 +45,7 @@ struct Workload {
   std::optional<double> step_tokens;  // Tokens per island and step; overrides `rows`.
   double islands = 0;  // That share `exchange.batch`. 0 while the solver looks for a fleet.
   std::string kernels = "native";
+  bool packs = true;  // Examples share sequences.
   BackendWish backend;
   IslandRules rules = IslandRules();
   Exchange exchange;

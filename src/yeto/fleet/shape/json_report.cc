@@ -27,6 +27,7 @@ Json terms_json(const MemoryEstimate& memory) {
 Json memory_json(const Island& island) {
   const MemoryEstimate& memory = island.fitted.memory;
   const TrainShape& train = island.fitted.train;
+  const bool is_unknown = train.checkpointing && island.fitted.recomputed_layers == 0;
   return {
       {"fits", island.memory_gb ? Json(island.fitted.fits && island.fits_host()) : Json(nullptr)},
       {"per_gpu_gb", memory.total_bytes() / kGb},
@@ -38,6 +39,8 @@ Json memory_json(const Island& island) {
       {"terms", terms_json(memory)},
       {"micro_batch_size", train.micro_batch},
       {"gradient_checkpointing", train.checkpointing},
+      {"pass_tokens", train.tokens()},
+      {"recomputed_layers", is_unknown ? Json() : Json(island.fitted.recomputed_layers)},
       {"shard", train.sharded ? "fsdp" : "ddp"}};
 }
 
@@ -112,6 +115,8 @@ Json island_json(const Island& island, const Share* share) {
           {"memory", memory_json(island)},
           {"eff_tflops", or_null(island.tflops)},
           {"tokens_per_s", or_null(island.pace.tokens_per_s)},
+          {"step_s", or_null(island.pace.step_s)},
+          {"step_tokens", or_null(island.pace.step_tokens)},
           {"h_eff", share == nullptr ? Json(nullptr) : Json(share->interval_steps)},
           {"worth", share == nullptr ? Json(nullptr) : Json(share->worth)},
           {"bound_by", share == nullptr ? Json(nullptr) : Json(share->bound_by)},

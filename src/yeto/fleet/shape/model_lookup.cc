@@ -103,34 +103,8 @@ Result<SizedModel> size_pipeline(const FlagValues& flags) {
   }
   YETO_ASSIGN(const std::string answer, ask_diffusion(argv, "the model's sizes"));
   const Json json = try_parse_json(answer);
-  const auto number = [&](const char* key) { return json.value(key, 0.0); };
-  const double hidden = number("hidden");
-  // Wan's blocks also have cross-attention, and modulate in float32.
-  const double norms = text_in(json, "family").starts_with("Wan") ? 6 : 4;
-  return SizedModel{id,
-                    {.family = text_in(json, "family"),
-                     .layers = number("layers"),
-                     .hidden = hidden,
-                     .heads = 1,
-                     .kv_heads = 1,
-                     .head_dim = hidden,
-                     .ff = 4 * hidden,
-                     .gated = false,
-                     .norms = norms,
-                     .has_liger = false,
-                     .parameters = number("parameters"),
-                     .active = number("active"),
-                     .sample_tokens = number("tokens"),
-                     .block_linear = number("block_linear"),
-                     .adapter_width = number("adapter_width"),
-                     .text_parameters = number("text_parameters"),
-                     .loading_bytes = number("loading_bytes"),
-                     .cache_bytes = number("cache_bytes"),
-                     .encoding_s = number("encoding_s")},
-                    text_in(json, "source"),
-                    "",
-                    {},
-                    json.value("video", false)};
+  return SizedModel{id, read_denoiser_shape(answer), text_in(json, "source"), "",
+                    {}, json.value("video", false)};
 }
 
 Result<SizedModel> model_sizes(const FlagValues& flags) {

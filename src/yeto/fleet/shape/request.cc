@@ -316,6 +316,7 @@ PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors
     job.islands = static_cast<double>(parse_fleet(flags.text("gpu")).fleet.slots.size());
   }
   job.kernels = flags.text("kernel-backend");
+  job.packs = flags.text("packing") != "off";
   job.host_gb = host_gb();
   Exchange& exchange = job.exchange;
   exchange.interval_steps = flags.number("sync-interval-steps");

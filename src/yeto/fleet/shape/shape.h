@@ -28,6 +28,8 @@ struct DataSize {
   std::optional<double> image_share = {};
   std::optional<double> epoch_examples = {};  // With repeats.
   std::optional<double> learning_rate = {};
+  std::optional<double> longest_row = {};  // These two as in TrainShape.
+  std::optional<double> target_share = {};
 };
 
 struct ChosenFleet {

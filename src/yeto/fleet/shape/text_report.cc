@@ -87,8 +87,14 @@ std::string terms_list(const MemoryEstimate& memory) {
 // Where the memory of a card goes, for the island that needs most of its card.
 std::string terms_text(const std::vector<Island>& islands) {
   const Island* const fullest = &fullest_of(islands);
-  return strf("\nmemory per GPU on island {}, in GB:{}\n", fullest - islands.data(),
-              terms_list(fullest->fitted.memory));
+  const Fitted& fitted = fullest->fitted;
+  std::string out = strf("\nmemory per GPU on island {}, in GB:{}\n", fullest - islands.data(),
+                         terms_list(fitted.memory));
+  if (fitted.train.pass_tokens > 0) {
+    out += strf("its largest pass has {:.0f} tokens and recomputes {:.0f} of the layers\n",
+                fitted.train.tokens(), fitted.recomputed_layers);
+  }
+  return out;
 }
 
 std::string together_text(const ShapeAnswer& answer) {

@@ -104,6 +104,12 @@ void add_batch(const FlagValues& flags, const DataSize& data, Workload& job) {
   exchange.samples_per_gpu = 0;
   exchange.batch_is_capped = false;
   exchange.sample_tokens = job.train.seq_len;
+  if (!job.rl) {
+    TrainShape& train = job.train;
+    train.longest_row = data.longest_row.value_or(0);
+    train.example_tokens = std::min(data.example_tokens.value_or(0), train.longest_example());
+    train.target_share = data.target_share.value_or(train.target_share);
+  }
   if (job.rl || is_batch_per_island(flags)) {
     return;
   }

@@ -1,0 +1,168 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The tokens of a pass, and how many layers each pass recomputes. Neither changes an update.
+
+The rule is the planner's (src/yeto/fleet/plan/passes.h). This module applies it to the loaded
+model, and corrects it when a measurement or an out-of-memory error shows that it is wrong.
+"""
+
+import math
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from yeto._core import mem
+from yeto.backends.torch.devices import kind_of
+from yeto.backends.torch.memory import Memory
+from yeto.backends.torch.task import MicroBatch, TaskBase
+from yeto.learner.log import log
+from yeto.learner.options import Options
+
+_RECOVERY_STEPS = 8  # So many out-of-memory errors lead from no recomputed layer to all.
+_SHORTER_PASS = 0.75
+_MEASURED_LAYERS = 4  # Hybrid models repeat their kinds of layer in groups of four.
+_SAFE_ERROR = 3  # The measurement fits even if a layer keeps so many times its estimate.
+_COVERED_ERROR = 1.04  # The estimate's own margin covers this.
+
+
+@dataclass(frozen=True)
+class RankStep:
+    """What one rank computes in a step. A sample is what a pass cannot split."""
+
+    samples: int
+    mean_tokens: float
+    max_tokens: float
+
+
+class Sizing:
+    """Without an estimate, as on a CPU or for an unknown architecture, layers are recomputed only
+    after running out of memory. FSDP cannot retry a step, so it then recomputes all of them."""
+
+    def __init__(self, options: Options, task: TaskBase, memory: Memory) -> None:
+        self._options = options
+        self._task = task
+        self._memory = memory
+        self._is_automatic = options.gradient_checkpointing == "auto"
+        self._shape = memory._model if memory._card else None
+        self._train = memory._calibrated()
+        self._usable_bytes = mem.CARD_SHARE * memory._card.total_memory if memory._card else 0.0
+        known_layers = int(self._shape._layers) if self._shape else 0
+        self.layers = known_layers or len(task.model._layers) or _RECOVERY_STEPS
+        # Examples are packed into passes of so many tokens, alike on all ranks. 0: they are not.
+        self.pass_tokens = 0
+        self.reduced_tokens = 0  # This rank's lower limit, after it ran out of memory.
+        self.largest_pass = 0  # In tokens, as planned.
+        self._extra_layers = self.layers if options.gradient_checkpointing == "on" else 0
+        self._recomputed = self._extra_layers
+        self._splittable_tokens = 0  # Of the current pass, if it has several packed examples.
+
+    @property
+    def has_estimate(self) -> bool:
+        return self._shape is not None
+
+    def reserve(self, size: float) -> None:
+        """Leaves so many bytes to something that the estimate does not know."""
+        self._usable_bytes -= size
+
+    def plan(self, step: RankStep, given_tokens: float = 0) -> "mem._PassPlan":
+        """Needs an estimate. `given_tokens` is the size of a pass if a flag sets it."""
+        assert self._shape is not None and self._memory._card is not None
+        ranks = self._options.ranks
+        spans_machines = int(os.environ.get("LOCAL_WORLD_SIZE", ranks)) < ranks
+        plan = mem._plan_passes(
+            self._shape,
+            self._train,
+            mem._GpuStep(step.samples, step.mean_tokens, step.max_tokens),
+            mem._PassLimits(self._usable_bytes, self._is_automatic, given_tokens),
+            mem._gpu_rates(self._memory._card.name, self._train, spans_machines),
+        )
+        self.largest_pass = int(plan.largest._pass_tokens)
+        self._memory._usual_pass = plan.usual
+        return plan
+
+    def layers_for(self, tokens: int) -> int:
+        """How many layers a pass of so many tokens recomputes."""
+        if self._shape is None or not self._is_automatic:
+            return self._extra_layers
+        return min(self.layers, self._fewest_recomputed(tokens) + self._extra_layers)
+
+    def _fewest_recomputed(self, tokens: int) -> int:
+        assert self._shape is not None
+        self._train._pass_tokens = tokens
+        return mem._fewest_recomputed(self._shape, self._train, self._usable_bytes)
+
+    def begin_pass(self, sequences: Sequence[Any], batch: MicroBatch) -> None:
+        tokens = self._task._positions(sequences, batch)
+        self._splittable_tokens = 0
+        if self.pass_tokens and sum(len(one.positions) for one in sequences) > 1:
+            self._splittable_tokens = tokens
+        self.recompute(self.layers_for(tokens))
+
+    def recompute(self, layers: int) -> None:
+        if layers != self._recomputed:
+            self._task.model._recompute(layers / self.layers)
+            self._recomputed = layers
+        self._memory.train.checkpointing = layers > 0
+        self._memory.train._kept_layers = self.layers - layers if layers else 0
+
+    def lighten(self) -> bool:
+        """Makes the pass that has just run out of memory need less. False if nothing can."""
+        can_recompute = self._is_automatic and self._recomputed < self.layers
+        # Where some layers are recomputed, a shorter pass would only keep more of them.
+        if self._splittable_tokens and not (can_recompute and self._recomputed):
+            self.reduced_tokens = int(_SHORTER_PASS * self._splittable_tokens)
+            log.info(f"out of memory: retrying with passes of up to {self.reduced_tokens:,} tokens")
+            return True
+        if can_recompute:
+            more = min(math.ceil(self.layers / _RECOVERY_STEPS), self.layers - self._recomputed)
+            self._extra_layers += more
+            share = (self._recomputed + more) / self.layers
+            log.info(f"out of memory: retrying with {100 * share:.0f} % of the layers recomputed")
+        return can_recompute
+
+    def drop_estimate(self) -> None:
+        """For FSDP, if the estimate cannot be checked."""
+        self._shape = None
+        if self._is_automatic:
+            self._extra_layers = self.layers
+
+    def can_measure(self, tokens: int) -> bool:
+        """Whether `measure` is safe with a pass of so many tokens."""
+        if not self.has_estimate or len(self._task.model._layers) != self.layers:
+            return False
+        kept = self.layers - self._fewest_recomputed(_SAFE_ERROR * tokens)
+        return kept >= min(_MEASURED_LAYERS, self.layers)
+
+    def measure(self, run_pass: Callable[[], None], tokens: int) -> None:
+        """Corrects the estimate by two short passes: one recomputes all layers, and one keeps a
+        few. DoRA, a missing kernel or a second model take memory that it does not count."""
+        model, kept = self._task.model, min(_MEASURED_LAYERS, self.layers)
+        device = kind_of(model.device)
+        allocated: list[int] = []
+        after_layers = []
+        with model._layers[-1].register_forward_hook(
+            lambda *_: allocated.append(device.module.memory_allocated())
+        ):
+            for layers in (self.layers, self.layers - kept):
+                self.recompute(layers)
+                allocated.clear()
+                run_pass()
+                after_layers.append(allocated[0])
+        self._memory.train.checkpointing = False
+        expected = kept / self.layers * self._memory._terms(tokens)["activations"]
+        # A recomputed layer keeps its input too.
+        width = model.base.get_input_embeddings().weight.shape[1]
+        inputs = kept * tokens * width * model.dtype.itemsize
+        factor = (after_layers[1] - after_layers[0] + inputs) / expected
+        if factor > _COVERED_ERROR:
+            log.info(f"a layer keeps {factor:.2f} times the estimated memory")
+            self._train._activation_factor = self._memory.train._activation_factor = factor
+        self.recompute(self.layers - kept)
+        estimated = sum(self._memory._terms(tokens).values())
+        self.reserve(max(0, (device.peak_memory() or 0) - estimated))
+
+    def describe(self) -> str:
+        return (
+            f"the largest pass has {self.largest_pass:,} tokens and recomputes "
+            f"{self.layers_for(self.largest_pass)} of {self.layers} layers (gradient checkpointing)"
+        )
