@@ -11,12 +11,20 @@ from shared import engine_envs
 from shared.engine_sizing import GIB, Case, size_engines
 
 from yeto.learner.options import parse
-from yeto.rl.engines.memory import OWN_FRACTION, RUNTIME_BYTES, SHARED_FRACTION, GpuMemory
+from yeto.rl.engines.memory import (
+    CONTEXT_BYTES,
+    OWN_FRACTION,
+    RUNTIME_BYTES,
+    SHARED_FRACTION,
+    GpuMemory,
+)
 from yeto.rl.engines.pool import Limits
 from yeto.rl.engines.settings import ModelFacts, Settings
+from yeto.rl.engines.sglang import Sglang
 from yeto.rl.engines.vllm import Vllm
 
 slow = pytest.mark.slow(reason="imports an engine")
+WORKSPACE_BYTES = 512 << 20  # SGLang gives it to FlashInfer for Qwen's models.
 LONG = "--rollout-max-response-len=8192"
 # Model, GiB of the GPU, GPUs per engine, bytes that other processes hold, and the expected budget.
 ROWS = [
@@ -51,7 +59,10 @@ def test_sglang_gets_the_cache_that_the_planner_counts_on(cases, locked, monkeyp
     if locked:
         monkeypatch.setenv("YETO_TEST_SGLANG_PATH", str(engine_envs.install("locked_sglang")))
     too_small = cases[0]._replace(flags=("--rollout-memory-fraction=0.4",))
-    *results, refused = size_engines("sglang", *cases, too_small)
+    large = cases[0]._replace(flags=(LONG, "--rollout-concurrency=700"))
+    *results, wide, refused = size_engines("sglang", *cases, large, too_small)
+    assert wide.graph_batch == 700
+    assert results[0].kv_bytes - wide.kv_bytes >= wide.graph_bytes - results[0].graph_bytes > 0
     assert "no GPU memory for the KV cache" in refused.error
     for (name, gib, gpus, _, budget), case, sized in zip(ROWS, cases, results, strict=True):
         print(name, gib, gpus, sized)
@@ -61,6 +72,9 @@ def test_sglang_gets_the_cache_that_the_planner_counts_on(cases, locked, monkeyp
         assert sized.kv_bytes + sized.state_bytes == pytest.approx(planned, abs=0.3e9)
         assert sized.tokens == sized.kv_bytes * gpus // (2 * facts.kv_values)
         assert sized.tokens > 6 * 9216 and sized.responses >= 16
+        assert sized.graph_batch >= sized.responses and sized.prefill_graphs == "disabled"
+        logits = 4 * sized.graph_batch * facts.vocabulary
+        assert CONTEXT_BYTES + WORKSPACE_BYTES + logits + sized.graph_bytes <= RUNTIME_BYTES
         assert bool(sized.state_bytes) == (name == "qwen3.5-9b")
 
 
@@ -70,14 +84,19 @@ def test_vllm_finds_its_share_free(cases):
         assert sized.error is None and sized.budget_bytes == pytest.approx(budget, rel=1e-3)
 
 
+def planned_island(models, *flags):
+    command = [sys.executable, "-m", "yeto", "shape", "--offline", "--training-mode=rl", *flags]
+    command += [f"--model={model_folder('qwen3-8b', models)}", "-o", "json"]
+    plan = json.loads(subprocess.check_output([*engine_envs.LOOPBACK_ONLY, *command]))
+    (island,) = plan["rl"]["islands"]
+    return island
+
+
 @pytest.mark.parametrize(
     ("flags", "share"), [((), SHARED_FRACTION), (("--rl-rollout-gpus=1",), OWN_FRACTION)]
 )
 def test_the_planner_has_the_same_budget(models, flags, share):
-    command = [sys.executable, "-m", "yeto", "shape", "--offline", "--training-mode=rl", *flags]
-    command += ["--gpu=aws:8xh100", f"--model={model_folder('qwen3-8b', models)}", "-o", "json"]
-    plan = json.loads(subprocess.check_output([*engine_envs.LOOPBACK_ONLY, *command]))
-    (island,) = plan["rl"]["islands"]
+    island = planned_island(models, "--gpu=aws:8xh100", *flags)
     assert island["engines"]["reserved_gb"] == pytest.approx(share * island["trainer"]["card_gb"])
     assert island["engines"]["terms"]["runtime"] == pytest.approx(RUNTIME_BYTES / 1e9)
 
@@ -86,6 +105,30 @@ def settings_of(model, *flags, gpu=None):
     fixed = "--training-mode=rl --data=unused --out-dir=unused --reward-function=math --device=cuda"
     options = parse([*fixed.split(), f"--model={model}", *flags])
     return Settings(options, model, ModelFacts.read(model), 1, True, gpu)
+
+
+@pytest.mark.parametrize("flag", ["--rollout-concurrency=700", "--deterministic"])
+def test_planner_and_engine_both_budget_larger_graphs_and_workspaces(models, flag):
+    planned = planned_island(models, "--gpu=ssh:1xh100@box", flag)["engines"]["terms"]["runtime"]
+    settings = settings_of(model_folder("qwen3-8b", models), flag, gpu=GpuMemory(80e9, 80e9))
+    assert planned > 3 and settings.static_bytes / 1e9 == pytest.approx(64 - planned)
+
+
+def test_a_sleeping_sglang_releases_its_graphs_and_the_rest_is_planned(models):
+    settings = settings_of(model_folder("qwen3-8b", models))
+    assert Sglang.variables(settings, "key")["SGLANG_MEMORY_SAVER_CUDA_GRAPH"] == "1"
+    flags = ["--rollout-memory-fraction=0.25", "--gradient-checkpointing=off"]
+    island = planned_island(models, "--gpu=ssh:1xh100@box", *flags)
+    logits, adapters = 4 * 256 * 151936, 2 * 2 * 43.6e6
+    asleep = (0.6e9 + WORKSPACE_BYTES + logits + adapters) / 1e9
+    beside_trainer = island["peak_gb_per_device"] - island["trainer"]["per_gpu_gb"]
+    assert beside_trainer == pytest.approx(asleep, abs=0.01)
+
+
+def test_vllm_has_graphs_for_a_batch_above_its_default(models):
+    model = model_folder("qwen3-8b", models)
+    settings = settings_of(model, "--rollout-concurrency=700")
+    assert "--max-cudagraph-capture-size=704" in Vllm.arguments(settings, model)
 
 
 def test_vllm_runs_no_more_sequences_than_linear_attention_states_fit(models):

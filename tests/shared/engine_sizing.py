@@ -45,6 +45,23 @@ def size_engines(engine, *cases):
     return [SimpleNamespace(**one) for one in json.loads(answer.splitlines()[-1])]
 
 
+def _sglang_graphs(given, total):
+    """The largest batch that has a CUDA graph, and what SGLang would reserve for all graphs."""
+    from sglang.srt.arg_groups import cuda_graph_hook, memory_hook
+    from sglang.srt.server_args import ServerArgs
+
+    memory_hook.get_device_memory_capacity = lambda _: total / (1 << 20)
+    arguments = ServerArgs.from_cli_args(argparse.Namespace(**vars(given) | {"device": "cuda"}))
+    cuda_graph_hook.parse_cuda_graph_config(arguments)
+    memory_hook.handle_gpu_memory_settings(arguments)
+    graphs = memory_hook.resolving_view(arguments).cuda_graph_config
+    return {
+        "graph_batch": max(graphs.decode.bs),
+        "graph_bytes": memory_hook.reserve_for_graph_mb(arguments) * (1 << 20),
+        "prefill_graphs": graphs.prefill.backend,
+    }
+
+
 def _sglang(words, total, free):
     from sglang.srt.configs.model_config import ModelConfig
     from sglang.srt.mem_cache import kv_cache_configurator as sizing
@@ -88,7 +105,7 @@ def _sglang(words, total, free):
         heads = config.get_num_kv_heads(get_parallel().attn_tp_size)
         tokens = kv_bytes // (4 * layers * heads * config.head_dim)
         state = hybrid.mamba2_cache_params.mamba_cache_per_req if hybrid else 0
-        return {
+        return _sglang_graphs(given, total) | {
             "kv_bytes": kv_bytes,
             "state_bytes": state * (get_schedule().max_mamba_cache_size or 0),
             "tokens": tokens,

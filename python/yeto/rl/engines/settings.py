@@ -11,8 +11,12 @@ from yeto import ascend
 from yeto._core.flags import rollout_engine
 from yeto.errors import YetoError
 from yeto.learner.base import read_json
+from yeto.learner.capabilities import _overflows_fp16
 from yeto.learner.options import Options
 from yeto.rl.engines.memory import (
+    _DETERMINISTIC_BYTES,
+    _GRAPH_BYTES,
+    _USUAL_BATCH,
     LOGIT_BYTES,
     OWN_FRACTION,
     RUNTIME_BYTES,
@@ -141,7 +145,9 @@ class Settings:
             return _DTYPES[self.options.dtype]
         if self.on_cpu:
             return "float32"
-        return "bfloat16" if min(_gpu_capabilities(), default=8) >= 8 else "float16"
+        if min(_gpu_capabilities(), default=8) >= 8:
+            return "bfloat16"
+        return "float32" if _overflows_fp16(self.model.kind) else "float16"
 
     @property
     def context(self) -> int:
@@ -157,7 +163,7 @@ class Settings:
     def concurrency_of(self, servers: int) -> int:
         if self.is_teacher:
             return _TEACHER_CONCURRENCY * servers
-        each = 64 if self.on_cpu or engine_name(self.options) == "hf" else 256
+        each = 64 if self.on_cpu or engine_name(self.options) == "hf" else _USUAL_BATCH
         automatic = max(each * servers, self.options.n_samples_per_prompt)
         return int(self.options.rollout_concurrency or automatic)
 
@@ -202,7 +208,19 @@ class Settings:
     def static_bytes(self) -> float:
         """For weights and caches, on each GPU. It needs a measured `gpu`."""
         assert self.gpu is not None
-        return max(0.0, self.memory_fraction * self.gpu.total - RUNTIME_BYTES)
+        return max(0.0, self.memory_fraction * self.gpu.total - self._runtime_bytes)
+
+    @property
+    def _runtime_bytes(self) -> float:
+        """A response in a CUDA graph also has a row of float32 logits."""
+        engine = engine_name(self.options)
+        if engine == "hf" or self.is_teacher:
+            return RUNTIME_BYTES
+        response_bytes = _GRAPH_BYTES + 4 * (self.model.vocabulary or 0)
+        total = RUNTIME_BYTES + max(0, self.batch_size - _USUAL_BATCH) * response_bytes
+        if engine == "sglang" and self.options.deterministic:
+            total += _DETERMINISTIC_BYTES
+        return total
 
     @property
     def value_bytes(self) -> int:

@@ -86,6 +86,9 @@ class Sglang(Server):
         else:
             words += [f"--tp-size={options.rollout_num_gpus_per_engine}"]
             words += [f"--mem-fraction-static={_static_fraction(settings)}"]
+            words += [f"--cuda-graph-max-bs-decode={settings.batch_size}"]
+            # Those take 0.4 GB to speed up short prompts, and version 0.5.23 cannot release them.
+            words += ["--cuda-graph-backend-prefill=disabled"]
             # Without this, version 0.5.23 ignores seeds.
             words += ["--enable-deterministic-inference"] if options.deterministic else []
         if settings.model.attention_interval and settings.model.kind.startswith("qwen3_"):
@@ -111,6 +114,8 @@ class Sglang(Server):
             "SGLANG_ALLOW_OVERWRITE_LONGER_CONTEXT_LEN": "1",  # For the margin, which stays unused.
             "SGLANG_RETURN_ORIGINAL_LOGPROB": "0",
         }
+        if settings.sleeps:
+            variables["SGLANG_MEMORY_SAVER_CUDA_GRAPH"] = "1"
         return variables | ({"SGLANG_USE_CPU_ENGINE": "1"} if settings.on_cpu else {})
 
     @classmethod

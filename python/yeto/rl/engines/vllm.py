@@ -14,6 +14,8 @@ from yeto.rl.images import PromptImages
 from yeto.rl.ports import Sampling
 
 _GENERATE = "/inference/v1/generate"
+_DEFAULT_GRAPH_MAX = 512  # vLLM decodes a larger batch without CUDA graphs.
+_GRAPH_STEP = 16  # Between its large graphs.
 _LORA_RANKS = (8, 16, 32, 64, 128, 256, 320, 512)
 
 
@@ -69,6 +71,8 @@ class Vllm(Server):
             words += [f"--tensor-parallel-size={options.rollout_num_gpus_per_engine}"]
             words += [f"--gpu-memory-utilization={settings.memory_fraction}"]
             words += [f"--max-num-batched-tokens={SCORED_TOKENS}"] if settings.is_teacher else []
+            if (sequences := _sequences(settings)) > _DEFAULT_GRAPH_MAX:
+                words += [f"--max-cudagraph-capture-size={sequences + -sequences % _GRAPH_STEP}"]
         if settings.processor:
             words += [f"--mm-processor-kwargs={json.dumps(settings.processor.overrides)}"]
             words += ['--limit-mm-per-prompt={"video": 0, "audio": 0}']
