@@ -18,10 +18,11 @@ from yeto import ascend
 from yeto.errors import EXIT_CODES, YetoError, install_hint
 from yeto.host import host_bytes
 from yeto.learner import _cuda_packages
-from yeto.learner.base import stored_commit
+from yeto.learner.base import open_base, read_json, stored_commit
 from yeto.node_install import first_gpu
 
 UNFIT = EXIT_CODES["E_NODE_UNFIT"]
+_SENT_CONFIG = Path("model-config.json")  # Of a local model, from the node daemon.
 _OWN_FLAGS = ("--cards", "--ranks-here", "--weights-bytes", "--verdict", "--role")
 
 
@@ -135,6 +136,30 @@ def _package_trouble(flags: argparse.Namespace) -> str | None:
     return None
 
 
+def _linear_attention_trouble(flags: argparse.Namespace) -> str | None:
+    """With a newer driver, the same GPU would train such a model several times as fast."""
+    gpu = first_gpu() if flags.cards and flags.device in ("auto", "cuda") else None
+    if not (gpu and gpu.cuda_13_problem):
+        return None
+    import torch
+
+    from yeto.backends.torch.cuda import _linear_attention_problem
+
+    problem = _linear_attention_problem(torch.device("cuda"))
+    if not problem or torch.cuda.get_device_capability() < (8, 0):
+        return None
+    try:
+        if flags.weights_bytes > 0:
+            config = read_json(_SENT_CONFIG)
+        else:
+            config = open_base(flags.model, fetch_weights=False, revision=flags.revision).config
+    except YetoError:  # It is a diffusion model, or the learner will say what is wrong.
+        return None
+    if "linear_num_value_heads" not in (config.get("text_config") or config):
+        return None
+    return f"this model uses flash-linear-attention; {problem}, but this one is {gpu.driver}"
+
+
 def trouble(flags: argparse.Namespace) -> str | None:
     trains = getattr(flags, "role", "trainer") == "trainer"
     is_rl = getattr(flags, "training_mode", None) == "rl"
@@ -144,6 +169,8 @@ def trouble(flags: argparse.Namespace) -> str | None:
     if trains and is_native and backend == "torch" and (found := _package_trouble(flags)):
         return found
     if trains and (found := card_trouble(flags.cards, backend, flags.device)):
+        return found
+    if trains and backend == "torch" and (found := _linear_attention_trouble(flags)):
         return found
     if is_rl and (found := environment_trouble(flags.learner, trains)):
         return found

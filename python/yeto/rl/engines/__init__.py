@@ -21,6 +21,7 @@ from yeto.rl.engines.server import KEY_VARIABLE, Server
 from yeto.rl.engines.settings import (
     ModelFacts,
     Settings,
+    _gpu_capabilities,
     device_of,
     engine_environment,
     engine_name,
@@ -126,7 +127,11 @@ def check_engine(
 def check_engine_flags(options: Options, base: BaseFolder | None = None) -> None:
     name = engine_name(options)
     config = read_json(base.path / "config.json") if base else None
-    require("engine", options, facts_of(options, device_of(options), config))
+    facts = facts_of(options, device_of(options), config)
+    generates_here = not options.rollout_remote and options.rl_placement != "decoupled"
+    if facts["@device"] == "cuda" and generates_here and _gpu_capabilities():
+        facts["@capability"] = str(max(_gpu_capabilities()))
+    require("engine", options, facts)
     for word in options.rollout_engine_arg or ():
         flag = word.partition("=")[0].replace("_", "-")
         if flag in ("--host", "--port", "--api-key", "--admin-api-key", *ENGINES[name].reserved):

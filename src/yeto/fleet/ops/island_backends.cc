@@ -78,7 +78,8 @@ void store_rl_backend(RunRecord& record, const LearnerCheck& check) {
     }
   }
   if (frameworks.size() == 1) {
-    set_by_rule(flags, "rl-backend", check.rl_backend);
+    // The check knows the model, but only the rules know the GPUs.
+    set_by_rule(flags, "rl-backend", frameworks.contains("native") ? "native" : check.rl_backend);
   }
 }
 
@@ -99,6 +100,7 @@ void reopen_rl_choices(const FlagValues& given, FlagValues& flags) {
       reset_if_chosen(flags, flag);
     }
     reset_if_chosen(flags, "rollout-num-gpus-per-engine");
+    reset_if_chosen(flags, "rollout-engine");
   }
 }
 

@@ -244,9 +244,10 @@ class RlSearch {
         }
       }
     }
+    const std::optional<FlagError>& refusal = job_.rules.check(largest.slot).refusal;
     for (std::size_t i = 0; one_node && parts_.size() == before && i < type.offers.size(); ++i) {
-      sifted_.rejected.push_back(
-          {type.offers[i].slot.text(), "memory", "the model does not fit", ""});
+      sifted_.rejected.push_back({type.offers[i].slot.text(), refusal ? "backend" : "memory",
+                                  refusal ? refusal->what : "the model does not fit", ""});
     }
   }
 

@@ -203,9 +203,8 @@ Engines size_engines(const Job& job, const Island& island, Engines out, double r
   const double weights = value_bytes * (m.parameters + adapter) / gpus;
   out.kv_token_bytes = value_bytes * kv_token_values(m, gpus);
   const double open = rl.samples() * rounds_open;
-  const double wanted = std::ceil(
-      std::min(open, rl.concurrency.value_or(count * (cpu ? kCpuConcurrency : kGpuConcurrency))) /
-      count);
+  const double usual = cpu || gpu_engine(job) == "hf" ? kCpuConcurrency : kGpuConcurrency;
+  const double wanted = std::ceil(std::min(open, rl.concurrency.value_or(count * usual)) / count);
   const double state = kStatesPerResponse * 4 * m.linear_layers * m.linear_state / gpus;
   const double longest = state + out.kv_token_bytes * (rl.prompt_tokens + rl.response_tokens);
   out.memory.margin = 1;

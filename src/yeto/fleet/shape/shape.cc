@@ -14,6 +14,7 @@
 #include "yeto/fleet/plan/rl_planner.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/shape/exchange.h"
+#include "yeto/fleet/shape/gpu_support.h"
 #include "yeto/fleet/shape/idle_gpus.h"
 #include "yeto/fleet/shape/layouts.h"
 #include "yeto/fleet/shape/market_data.h"
@@ -56,19 +57,6 @@ std::vector<Slot> named_slots(const FlagValues& flags) {
     std::ranges::for_each(slot.others, fill);
   }
   return out;
-}
-
-// The RL backend depends on the precision, and the machine that launches cannot see the GPUs.
-void resolve_rl_dtype(FlagValues& flags, Names& notes) {
-  for (const Slot& slot : parse_fleet(flags.text("gpu")).fleet.slots) {
-    for (const Slot& choice : choices_of(slot)) {
-      const Card* const card = catalogue().card(choice.gpu);
-      if (config::is_rl(flags) && flags.text("dtype") == "auto" && card != nullptr && !card->bf16) {
-        flags.set("dtype", {"fp16", "", "rule"});
-        notes.push_back(strf("--dtype auto -> fp16: {} does not support bf16", card->name));
-      }
-    }
-  }
 }
 
 Names rented_clouds(const std::vector<Slot>& slots) {
@@ -652,6 +640,7 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   }
   note_clouds(answer, notes);
   note_orphans(answer.chosen, notes);
+  std::ranges::move(gpu_support_notes(answer), std::back_inserter(notes));
   std::ranges::move(rl_choice_notes(answer), std::back_inserter(notes));
   const Figures& figures = answer.plan.figures;
   if (const double usd_h = total_usd_h(answer.request, figures);
@@ -742,13 +731,16 @@ Result<ShapeAnswer> plan_from(FlagValues& flags, bool choose_layouts, const Data
   ShapeAnswer out;
   out.data = data;
   out.asked = flags;
-  resolve_rl_dtype(flags, out.chosen.notes);
+  adapt_rl_to_gpus(flags, out.chosen.notes);
   out.request = plan_request(flags, out.chosen.errors);
   YETO_ASSIGN(out.model, size_model(flags));
   if (out.request.needs_score && !out.model.shape.is_known()) {
     return fail(ErrorCode::kModel, "only the parameter count of the model is known",
                 "--strict-capacity-check",
                 "remove --strict-capacity-check to plan with a rough memory estimate");
+  }
+  if (config::is_diffusion(flags)) {
+    out.model.facts["model.model_type"] = out.model.shape.family;
   }
   add_model(flags, out.model, out.request.job);
   add_batch(flags, data, out.request.job);
@@ -818,6 +810,7 @@ void plan_own_machines(FlagValues& flags, ChosenFleet& out) {
   if (answer->request.job.exchange.none) {
     flags.set("checkpoint-every", *planned.find("checkpoint-every"));
   }
+  std::ranges::move(gpu_support_notes(*answer), std::back_inserter(out.notes));
   std::ranges::move(rl_choice_notes(*answer), std::back_inserter(out.notes));
   for (const FlagError& error : answer->chosen.errors) {
     out.notes.push_back(strf("{}: {}; {}", error.what, error.why, joined(error.hints)));
@@ -902,7 +895,7 @@ ChosenFleet choose_fleet(FlagValues& flags, const DataSize& data) {
       put_hosts_first(assigned, offers);
     }
     check_budget_of_hosts(flags, out);
-    resolve_rl_dtype(flags, out.notes);
+    adapt_rl_to_gpus(flags, out.notes);
     const ExchangeChoice choice =
         exchange_by_flags(flags).value_or(exchange_on_own_machines(flags));
     if (choice.gradients && !config::exchanges_gradients(flags)) {  // A typed one stays typed.

@@ -1,0 +1,89 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/shape/gpu_support.h"
+
+#include <set>
+
+#include "yeto/base/format.h"
+#include "yeto/base/words.h"
+#include "yeto/config/conditions.h"
+
+namespace yeto::fleet {
+namespace {
+
+// The first GPU of this fleet that is older than Ampere; null if there is none.
+const Card* gpu_without_bf16(const std::string& fleet) {
+  for (const Slot& slot : parse_fleet(fleet).fleet.slots) {
+    for (const Slot& choice : choices_of(slot)) {
+      if (const Card* const gpu = catalogue().card(choice.gpu); gpu != nullptr && !gpu->bf16) {
+        return gpu;
+      }
+    }
+  }
+  return nullptr;
+}
+
+std::string float32_note(const Card& gpu) {
+  return strf(
+      "--dtype auto -> fp32: {} does not support bf16, and this model can overflow fp16; a newer "
+      "GPU is several times as fast",
+      gpu.name);
+}
+
+}  // namespace
+
+void adapt_rl_to_gpus(FlagValues& flags, std::vector<std::string>& notes) {
+  if (!config::is_rl(flags)) {
+    return;
+  }
+  const Card* const trainer = gpu_without_bf16(flags.text("gpu"));
+  if (trainer != nullptr && flags.text("dtype") == "auto") {
+    const Result<SizedModel> model = size_model(flags);
+    const bool overflows = model && overflows_fp16(model->facts);
+    flags.set("dtype", {overflows ? "fp32" : "fp16", "", "rule"});
+    notes.push_back(overflows
+                        ? float32_note(*trainer)
+                        : strf("--dtype auto -> fp16: {} does not support bf16", trainer->name));
+  }
+  const Card* engine =
+      flags.has("rl-rollout-fleet") ? gpu_without_bf16(flags.text("rl-rollout-fleet")) : trainer;
+  if (engine == nullptr) {
+    engine = gpu_without_bf16(flags.text("teacher-island"));
+  }
+  if (engine != nullptr && flags.text("rollout-engine") == "auto" && !flags.has("rollout-url") &&
+      !flags.has("rollout-python")) {
+    flags.set("rollout-engine", {"hf", "", "rule"});
+    notes.push_back(strf(
+        "--rollout-engine auto -> hf, which is slower than the plan assumes: SGLang has no kernels "
+        "for {}",
+        engine->name));
+  }
+}
+
+std::vector<std::string> gpu_support_notes(const ShapeAnswer& answer) {
+  const Job& job = answer.request.job;
+  const bool overflows = overflows_fp16(job.rules.model());
+  std::set<std::string> notes;
+  if (overflows && job.dtype == "fp16") {
+    notes.insert("this model can overflow fp16; if the loss is not finite, remove --dtype fp16");
+  }
+  for (const Island& island : answer.plan.islands) {
+    const Card* const gpu = catalogue().card(island.slot.gpu);
+    if (gpu == nullptr || gpu->device != "cuda") {
+      continue;
+    }
+    if (!gpu->bf16 && overflows && job.dtype == "auto") {
+      notes.insert(float32_note(*gpu));
+    }
+    const double capability = number_of(gpu->compute_capability).value_or(0);
+    if (job.model.linear_layers > 0 && capability < 8) {
+      notes.insert(strf(
+          "linear attention has no fast kernels on {}, and takes more time and memory than planned",
+          gpu->name));
+    } else if (job.model.linear_layers > 0 && capability >= 10) {
+      notes.insert(strf("linear attention on {} needs NVIDIA driver 580 or newer", gpu->name));
+    }
+  }
+  return {notes.begin(), notes.end()};
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,20 @@
+// SPDX-License-Identifier: Apache-2.0
+// What a job gets instead where a GPU lacks a number format or a kernel. The refusals are rows of
+// config/capabilities.def.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "yeto/fleet/shape/shape.h"
+
+namespace yeto::fleet {
+
+// Settles --dtype auto and --rollout-engine auto for an RL run that names a GPU older than Ampere.
+// The backend and the packages depend on both, and the machine that launches cannot see the GPUs.
+void adapt_rl_to_gpus(FlagValues& flags, std::vector<std::string>& notes);
+
+// What the user should know about this model on the plan's GPUs, each note once.
+std::vector<std::string> gpu_support_notes(const ShapeAnswer& answer);
+
+}  // namespace yeto::fleet

@@ -1,0 +1,140 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A GPU, driver or number format that cannot run a job gets another choice or a refusal."""
+
+import json
+from pathlib import Path
+
+import pytest
+import torch
+from shared.clouds.rented_fleet import cloud  # noqa: F401
+from shared.models.chat_fixtures import make_model
+from shared.runs.lab import lab  # noqa: F401
+from shared.runs.shape_fixtures import CONFIG, answer, model, shape
+
+from yeto import preflight
+from yeto.backends.torch import cuda
+from yeto.backends.torch.devices import choose_device
+from yeto.errors import YetoError
+from yeto.learner.options import parse
+from yeto.node_install import Gpu
+from yeto.rl import engines
+from yeto.rl.engines.settings import ModelFacts, Settings
+
+__all__ = ["model"]  # a fixture
+
+RL = "--training-mode=rl"
+LEARNER = [RL, "--reward-function=math", "--data=d", "--out-dir=o", "--device=cuda"]
+LINEAR = {"layer_types": ["linear_attention", "full_attention"], "linear_num_value_heads": 8}
+LINEAR |= {"linear_num_key_heads": 8, "linear_key_head_dim": 128, "linear_value_head_dim": 128}
+
+
+def small(folder, kind="llama", **more):
+    config = CONFIG | {"model_type": kind, "num_hidden_layers": 2, "vocab_size": 1000} | more
+    Path(folder, "config.json").write_text(json.dumps(config))
+    return f"--model={folder}"
+
+
+@pytest.mark.parametrize(
+    ("fleet", "gets_hf"),
+    [
+        ("--gpu=azure:1xt4", True),
+        ("--gpu=ssh:1xv100@a", True),
+        ("--gpu=ssh:1xl4@a --rl-rollout-fleet=ssh:1xt4@b --rl-store=s3://b/r", True),
+        ("--gpu=ssh:1xt4@a --rl-rollout-fleet=ssh:1xl4@b --rl-store=s3://b/r", False),
+        ("--gpu=azure:1xt4 --rollout-python=/own/python", False),
+        ("--gpu=azure:1xt4 --rollout-engine=vllm", False),
+    ],
+)
+def test_old_gpus_generate_with_transformers(model, fleet, gets_hf):
+    launch = answer(RL, small(model), *fleet.split())["launch_argv"]
+    assert ("--rollout-engine=hf" in launch) == gets_hf
+
+
+@pytest.mark.parametrize(
+    ("kind", "flags", "why"),
+    [
+        ("llama", f"{RL} --gpu=azure:1xt4 --rollout-engine=sglang", "SGLang has no kernels"),
+        ("llama", f"{RL} --budget=9 --gpus=t4 --dtype=fp16", "SGLang has no kernels"),
+        ("llama", f"{RL} --gpu=ssh:1xv100@a --rollout-engine=vllm", "needs CUDA 13"),
+        ("llama", f"{RL} --gpu=ssh:1xv100@a --rl-backend=verl --dtype=fp32", "older than Ampere"),
+        ("llama", "--gpu=azure:1xt4 --attention-backend=flash-attn-2", "older than Ampere"),
+        ("gemma3_text", "--gpu=azure:1xt4 --dtype=fp16", "activations overflow fp16"),
+        ("gemma3_text", "--budget=9 --dtype=fp16", "activations overflow fp16"),
+        ("gemma2", f"{RL} --gpu=ssh:1xl4@a --dtype=fp16 --rollout-engine=vllm", "vLLM refuses"),
+    ],
+)
+def test_what_cannot_run_is_refused(model, kind, flags, why):
+    done = shape(small(model, kind), *flags.split())
+    assert done.returncode != 0 and why in done.stdout + done.stderr
+
+
+def test_only_the_island_without_bf16_is_planned_in_float32(model):
+    def memory(*flags):
+        found = answer(small(model, "gemma3_text"), *flags)
+        return [island["memory"]["terms"]["weights"] for island in found["islands"]]
+
+    old, new = memory("--gpu=ssh:1xt4@a,ssh:1xl4@b")
+    assert old == pytest.approx(2 * new)
+    assert "--dtype auto -> fp32" in str(answer(small(model, "gemma2"), "--gpu=azure:1xt4"))
+    launch = answer(RL, small(model, "gemma2"), "--gpu=azure:1xt4", "--tuning=full")["launch_argv"]
+    assert {"--dtype=fp32", "--rl-backend=native"} <= set(launch)
+
+
+@pytest.mark.parametrize(("gpu", "note"), [("t4", "no fast kernels"), ("b200", "driver 580")])
+def test_the_plan_says_what_linear_attention_needs(model, gpu, note):
+    assert note in str(answer(small(model, "qwen3_5_text", **LINEAR), f"--gpu=ssh:1x{gpu}@a"))
+    assert note not in str(answer(small(model), f"--gpu=ssh:1x{gpu}@a"))
+
+
+@pytest.mark.slow(reason="it runs the learner's check")
+def test_launch_chooses_and_refuses_as_shape_does(lab, cloud):  # noqa: F811
+    lab.rows.write_text('{"prompt": "1 + 1?", "answer": "2"}\n' * 64)
+    launch = ["launch", f"--model={lab.model}", f"--data={lab.rows}", "--gpu=azure:1xt4"]
+    launch += [RL, "--reward-function=math", "--rollout-max-response-len=16", "--dry-run"]
+    launch += ["--offline"]
+    done = lab(*launch)
+    assert done.returncode == 0 and "engine: hf" in done.stdout + done.stderr, done
+    done = lab(*launch, "--rollout-engine=sglang")
+    assert done.returncode != 0 and "SGLang has no kernels" in done.stderr
+
+
+@pytest.mark.parametrize(("kind", "dtype"), [("llama", "float16"), ("gemma3_text", "float32")])
+def test_a_learner_on_a_t4_decides_as_the_plan_does(tmp_path, monkeypatch, kind, dtype):
+    monkeypatch.setattr(cuda.Cuda, "available", lambda _: True)
+    monkeypatch.setattr(torch.cuda, "is_bf16_supported", lambda **_: False)
+    for module in (engines, engines.settings):
+        monkeypatch.setattr(module, "_gpu_capabilities", lambda: [7.5])
+    folder = make_model(tmp_path / kind)
+    options = parse([small(folder, kind), *LEARNER])
+    assert choose_device(options)[1] == getattr(torch, dtype)
+    assert Settings(options, folder, ModelFacts.read(folder)).dtype == dtype
+    with pytest.raises(YetoError, match="SGLang has no kernels"):
+        engines.check_engine_flags(options)
+
+
+@pytest.mark.parametrize(
+    ("major", "triton", "config", "has_kernels", "is_fit"),
+    [
+        (10, "3.6.0", {"text_config": LINEAR}, False, False),
+        (12, "3.6.0", LINEAR, False, False),
+        (10, "3.6.0", {}, False, True),
+        (10, "3.7.1", LINEAR, True, True),
+        (9, "3.6.0", LINEAR, True, True),
+        (7, "3.6.0", LINEAR, False, True),
+    ],
+)
+def test_blackwell_with_an_old_driver_is_unfit_for_linear_attention(
+    tmp_path, monkeypatch, capsys, major, triton, config, has_kernels, is_fit
+):
+    problem = cuda._linear_attention_problem.__wrapped__
+    monkeypatch.setattr(cuda, "_linear_attention_problem", problem)
+    monkeypatch.setattr(cuda.metadata, "version", lambda _: triton)
+    monkeypatch.setattr(torch.cuda, "get_device_capability", lambda *_: (major, 0))
+    monkeypatch.setattr(preflight, "first_gpu", lambda: Gpu("NVIDIA", "570.86"))
+    monkeypatch.setattr(preflight, "card_trouble", lambda *_: None)
+    monkeypatch.chdir(tmp_path)
+    Path("model-config.json").write_text(json.dumps(config))
+    assert (problem(torch.device("cuda")) is None) == has_kernels
+    code = preflight.main(["--cards=1", "--weights-bytes=4", "--model=./inputs/model"])
+    assert code == (0 if is_fit else preflight.UNFIT)
+    assert is_fit or "driver 580" in capsys.readouterr().out
