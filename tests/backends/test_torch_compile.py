@@ -98,7 +98,7 @@ def test_denoisers(name, compiler, pipelines, tmp_path, backend, graphs, capfd):
     [
         ("qwen3", "--gradient-checkpointing=on", "inductor"),
         ("mistral", "--tuning=full", "eager"),
-        ("llama", "--base-quantization=nf4", "eager"),
+        ("llama", "--dora", "eager"),
         ("gemma3_text", "--lora-dropout=0.1", "eager"),
     ],
 )

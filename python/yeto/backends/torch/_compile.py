@@ -4,8 +4,8 @@
 Only training passes are compiled. Evaluation and samples would need graphs of their own.
 """
 
+import inspect
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Any
 
 import torch
@@ -40,9 +40,9 @@ def compile_blocks(
     shape_config.use_duck_shape = False  # Two sizes of the first batch may be equal by chance.
     # A recomputed block must get the graph that its forward pass had, also if a newer one fits.
     torch._C._dynamo.eval_frame._set_lru_cache(False)
-    classes = {kind: _CompiledClass(kind, dtype, convert) for kind in set(map(type, blocks))}
+    classes = {kind: _compiled_subclass(kind, dtype, convert) for kind in set(map(type, blocks))}
     for block in blocks:
-        block.forward = partial(classes[type(block)].forward, block)
+        block.__class__ = classes[type(block)]
         for module in block.modules():
             vars(module)["_is_compiled"] = True
 
@@ -51,14 +51,27 @@ def warn_unused(reason: str) -> None:
     log.warning(f"torch.compile is not used: {reason}; remove --torch-compile")
 
 
-class _CompiledClass:
+def _compiled_subclass(kind: type[torch.nn.Module], dtype: torch.dtype, convert: Convert) -> type:
+    """Transformers wraps the `forward` of each subclass in activation checkpointing, which so
+    stays outside the graphs."""
+    compiled = _CompiledForward(kind, dtype, convert)
+
+    def forward(block: torch.nn.Module, *args: Any, **kwargs: Any) -> Any:
+        return compiled.forward(block, *args, **kwargs)
+
+    return type(kind.__name__, (kind,), {"forward": forward, "__module__": kind.__module__})
+
+
+class _CompiledForward:
     def __init__(self, kind: type[torch.nn.Module], dtype: torch.dtype, convert: Convert) -> None:
         self._name = kind.__name__
         self._tolerance = _TOLERANCE_FP32 if dtype == torch.float32 else _TOLERANCE_HALF
         self._convert = convert
-        self._eager = kind.forward
+        self._eager = inspect.unwrap(
+            kind.forward, stop=lambda one: one.__code__.co_name != "forward_with_checkpointing"
+        )
         options = {"fallback_random": True}  # Dropout draws the numbers of eager mode.
-        self._compiled = torch.compile(kind.forward, fullgraph=True, dynamic=True, options=options)
+        self._compiled = torch.compile(self._eager, fullgraph=True, dynamic=True, options=options)
         self._has_passed: bool | None = None
 
     def forward(self, block: torch.nn.Module, *args: Any, **kwargs: Any) -> Any:

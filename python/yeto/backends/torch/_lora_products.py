@@ -53,10 +53,11 @@ def trained_factors(projections: Sequence[Projection]) -> list[torch.Tensor]:
     return [one.a for one in projections] + [one.b for one in projections]
 
 
-def plain_update(x: torch.Tensor, projection: Projection) -> torch.Tensor:
-    """The adapter's part alone, in ordinary operators."""
+def plain_projection(x: torch.Tensor, projection: Projection) -> torch.Tensor:
+    """The formula in ordinary operators."""
     narrow = x @ projection.a.to(x.dtype).t()
-    return (narrow * projection.scale) @ projection.b.to(x.dtype).t()
+    update = (narrow * projection.scale) @ projection.b.to(x.dtype).t()
+    return torch.nn.functional.linear(x, projection.weight(), projection.bias) + update
 
 
 def project(
@@ -66,6 +67,8 @@ def project(
     prepared: Prepared | None = None,
 ) -> tuple[torch.Tensor, ...]:
     """[..., out] of each projection for `x` [..., in]. All have the same rank and scale."""
+    if torch.compiler.is_compiling():  # The compiler fuses the small steps itself.
+        return tuple(plain_projection(x, one) for one in projections)
     device = x.device.type
     autocast = torch.amp.is_autocast_available(device) and torch.is_autocast_enabled(device)
     dtype = torch.get_autocast_dtype(device) if autocast else x.dtype

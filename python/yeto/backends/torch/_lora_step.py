@@ -15,7 +15,7 @@ from yeto.backends.torch._lora_products import (
     Factors,
     Prepared,
     Projection,
-    plain_update,
+    plain_projection,
     project,
     trained_factors,
 )
@@ -150,7 +150,7 @@ def _problem(device: torch.device, dtype: torch.dtype) -> str | None:
         for width in (48, 16)
     ]
     leaves = [x, *trained_factors(group)]
-    plain = torch.cat([x @ one.weight().t() + plain_update(x, one) for one in group], dim=1)
+    plain = torch.cat([plain_projection(x, one) for one in group], dim=1)
     weights = draw(*plain.shape).detach()
     expected = [plain.detach(), *torch.autograd.grad(plain, leaves, weights)]
     for leaf in leaves:

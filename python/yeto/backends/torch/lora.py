@@ -14,7 +14,7 @@ from peft.utils.integrations import dequantize_module_weight
 from transformers.pytorch_utils import Conv1D
 
 from yeto.backends.torch._lora_groups import LoraGroup
-from yeto.backends.torch._lora_products import Projection, Recomputed, plain_update, project
+from yeto.backends.torch._lora_products import Projection, Recomputed, project
 
 __all__ = ["LoraLinear", "Recomputed", "dense_weight"]
 
@@ -59,15 +59,12 @@ class LoraLinear(Linear):
             and not (args or kwargs or self.disable_adapters or self.merged)
             and (not self.training or isinstance(self.lora_dropout[name], torch.nn.Identity))
         )
-        is_dora = name in self.lora_variant
-        if not simple or (is_dora and torch.compiler.is_compiling()):
+        if not simple:
             return super().forward(x, *args, **kwargs)
-        if torch.compiler.is_compiling():  # The compiler fuses the small steps itself.
-            return base(x) + plain_update(x, self._projection())
         if self._group is not None and not x.is_inference():  # Those have no version to check.
             return self._group.output(self, x, source)
         projection = self._projection()
-        if not is_dora:
+        if name not in self.lora_variant:
             return project(x, [projection], source)[0]
         (out,) = project(x, [projection._replace(bias=None)], source)
         magnitude = self.lora_magnitude_vector[name].weight
