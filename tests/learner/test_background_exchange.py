@@ -140,7 +140,13 @@ def join(flags, model, ranks):
 
 @pytest.mark.parametrize(
     ("size", "is_sliced", "codec"),
-    [(3, True, "f32"), (2, False, "f32"), variant(2, True, "q4"), variant(1, False, "q4")],
+    [
+        (3, True, "f32"),
+        (2, False, "f32"),
+        variant(2, True, "q4"),
+        variant(2, True, "bf16"),
+        variant(1, False, "q4"),
+    ],
 )
 def test_every_step_is_merged_exactly_once(start_syncer, size, is_sliced, codec):
     """The outer step keeps half of each push. So the local and the global weights always add up to

@@ -75,7 +75,8 @@ def start_copies(
     are on the training stream, so no later step can change a tensor before it is copied."""
     runtime = kind_of(device).module
     for target, source in zip(targets, sources, strict=True):
-        target.copy_(source.detach(), non_blocking=True)
+        if source.numel():  # A rank may have no rows of a tensor.
+            target.copy_(source.detach(), non_blocking=True)
     copied = runtime.Event()
     copied.record()
     index = runtime.current_device()

@@ -176,6 +176,9 @@ Status Boundary::Impl::do_sliced(const client::TakePush& work, StepReport* repor
   YETO_TRY(bring_residual(work.fragment));
   SliceOrder order = about(Kind::kTakePush, work.fragment);
   order.again = work.again;
+  if (work.codec == CodecId::kBf16) {  // The ranks round as the codec would, and send half as much.
+    order.dtype = DType::kBf16;
+  }
   YETO_ASSIGN(client::FlatValues delta, from_ranks(order));
   order_push(work, {{}, std::move(delta)});
   if (report != nullptr) {

@@ -18,24 +18,27 @@ namespace {
 // An image, a snapshot and a residual come and go.
 constexpr std::size_t kKeptSliceBuffers = 4;
 
-// Calls use(first, values) for tiles of f32 bytes; what is in `values` afterwards is what they
-// hold.
+// Fills `bytes` with f32 or bf16 values. make(first, count, scratch) gives each tile of them.
 template <class F>
-void fill(MutableByteView bytes, F&& use) {
-  client::Tile tile;
-  client::each_tile(bytes.size() / sizeof(float), [&](std::uint64_t first, std::size_t count) {
-    use(first, std::span(tile).first(count));
-    std::memcpy(bytes.data() + first * sizeof(float), tile.data(), count * sizeof(float));
+void fill(MutableByteView bytes, DType dtype, F&& make) {
+  client::Tile scratch;
+  std::array<std::uint16_t, client::kTileValues> bits{};
+  const std::size_t size = dtype_bytes(dtype);
+  client::each_tile(bytes.size() / size, [&](std::uint64_t first, std::size_t count) {
+    const std::span<const float> values = make(first, count, scratch);
+    const void* encoded = values.data();
+    if (dtype == DType::kBf16) {
+      bf16_from_f32(values.data(), bits.data(), count);
+      encoded = bits.data();
+    }
+    std::memcpy(bytes.data() + first * size, encoded, count * size);
   });
 }
 
 // Anchors of bf16 come back from a snapshot as f32; nothing is rounded here.
 void copy_as_bf16(const client::FlatValues& values, MutableByteView into) {
-  client::Tile scratch;
-  std::array<std::uint16_t, client::kTileValues> bits{};
-  client::each_tile(values.size(), [&](std::uint64_t first, std::size_t count) {
-    bf16_from_f32(values.tile(first, count, scratch).data(), bits.data(), count);
-    std::memcpy(into.data() + first * sizeof(bits[0]), bits.data(), count * sizeof(bits[0]));
+  fill(into, DType::kBf16, [&](std::uint64_t first, std::size_t count, client::Tile& scratch) {
+    return values.tile(first, count, scratch);
   });
 }
 
@@ -101,9 +104,11 @@ void RankSlices::carry(const SliceOrder& order, ByteView given, MutableByteView 
     case Kind::kTakePush: {
       const client::DeltaSource delta = values_.take_push(order.fragment, order.again);
       client::Tile scratch;
-      fill(wanted, [&](std::uint64_t first, std::span<float> out) {
-        client::outer_gradient(delta.reference.tile(first, out.size(), scratch),
-                               delta.snapshot.f32().subspan(first, out.size()), out);
+      fill(wanted, order.dtype, [&](std::uint64_t first, std::size_t count, client::Tile& tile) {
+        const std::span<float> out = std::span(tile).first(count);
+        client::outer_gradient(delta.reference.tile(first, count, scratch),
+                               delta.snapshot.f32().subspan(first, count), out);
+        return out;
       });
       break;
     }

@@ -3,7 +3,7 @@
 // boundary lives in one rank and keeps only values that are under way. What it would do to tensors
 // it orders, and the trainer has every rank carry the order out on its RankSlices.
 //
-// For the trainer's thread of each rank.
+// For one thread of each rank at a time.
 #pragma once
 
 #include <cstdint>
