@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """NVIDIA GPUs."""
 
+import os
 from functools import cache
 from importlib import metadata
 
@@ -8,6 +9,8 @@ import torch
 from packaging.version import Version
 
 from yeto.backends.torch.device import Device
+from yeto.errors import first_line
+from yeto.learner.log import log
 
 
 class Cuda(Device):
@@ -21,6 +24,19 @@ class Cuda(Device):
     def default_dtype(self) -> torch.dtype:
         native = self.module.is_bf16_supported(including_emulation=False)
         return torch.bfloat16 if native else torch.float16
+
+
+def _use_expandable_segments() -> None:
+    """Passes differ in size and nearly fill the memory, which would fragment fixed segments."""
+    if os.environ.keys() & {"PYTORCH_ALLOC_CONF", "PYTORCH_CUDA_ALLOC_CONF"}:
+        return
+    configure = torch._C._accelerator_setAllocatorSettings
+    configure("expandable_segments:True")
+    try:
+        torch.empty(1 << 26, dtype=torch.uint8, device="cuda")  # This needs a new segment.
+    except RuntimeError as error:  # Some virtual GPUs cannot map memory.
+        configure("expandable_segments:False")
+        log.info(f"expandable memory segments are not used: {first_line(error)}")
 
 
 @cache

@@ -18,6 +18,7 @@ from yeto.backends.torch import distributed, state
 from yeto.backends.torch._gradient_transfers import GradientTransfers
 from yeto.backends.torch._sizing import RankStep, Sizing
 from yeto.backends.torch.autoscale import MicroBatches, _try_passes
+from yeto.backends.torch.cuda import _use_expandable_segments
 from yeto.backends.torch.devices import DEVICES, check_kernels, device_kind
 from yeto.backends.torch.memory import Memory, island_optimizer, memory_needed
 from yeto.backends.torch.model import TrainableModel
@@ -211,6 +212,8 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
 
     def __init__(self, options: Options, ranks: Ranks) -> None:
         task = find_task(options.task)
+        if device_kind(options.device).name == "cuda" and torch.cuda.is_available():
+            _use_expandable_segments()
         self._load(options, ranks, task.fetch, task)
         self.data, self.has_reference = self._task.data, self._task.has_reference
 
