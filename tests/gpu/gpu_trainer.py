@@ -9,6 +9,7 @@ import pickle
 import sys
 from contextlib import closing, contextmanager
 from dataclasses import replace
+from functools import cache, partial
 from pathlib import Path
 from pkgutil import resolve_name
 from unittest.mock import Mock
@@ -102,16 +103,30 @@ def load_supervised(options):
     return trainer
 
 
+@cache
+def gradient_exchange(trainer):
+    """A function that makes the GPU's copies for one push. The syncer answers at once."""
+    if (transfers := trainer._gradient_transfers()) is None:
+        values = sum(tensor.numel() for tensor in trainer.parameters().tensors)
+        return partial(trainer.take_gradient, np.empty(values, np.float32))
+    buffer = transfers.pinned_buffers()[0]
+
+    def exchange():
+        for copy in (transfers.take_sum, transfers.load_weights):
+            copy(buffer.nbytes, None if simulated_gpu.nccl.rank else buffer)
+
+    return exchange
+
+
 def train(trainer, options, parts):
     """One optimizer step. Only with gradient exchange does it have several `parts`."""
     if not options.exchanges_gradients:
         assert trainer.step(*parts, 1e-4).applied
         return
+    exchange = gradient_exchange(trainer)
     for part in parts:
         assert trainer.accumulate(part).applied
-    model = trainer.parameters()
-    out = np.empty(sum(tensor.numel() for tensor in model.tensors), np.float32)
-    trainer.take_gradient(out if model.slices or simulated_gpu.nccl.rank == 0 else None)
+    exchange()
 
 
 def tokens_of(parts):

@@ -80,6 +80,8 @@ def _is_bf16_supported(including_emulation=True):
 
 
 def install():
+    # The first backward pass starts a thread for each device, and after that nothing can fork.
+    torch.ones(1, requires_grad=True).backward()
     _install_guard()
     _install_hooks()
     torch.autograd.set_multithreading_enabled(False)

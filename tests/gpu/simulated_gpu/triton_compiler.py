@@ -53,7 +53,7 @@ def _launcher(kernel, grid):
         try:
             built = _compile(kernel, grid, args, kwargs)
         except Exception as error:  # Yeto would fall back to another kernel, and hide it.
-            raise SystemExit("a Triton kernel cannot run on this GPU") from error
+            raise SystemExit(f"a Triton kernel cannot run on this GPU: {error}") from error
         if built.hash not in _reported:
             _reported.add(built.hash)
             needs = built.metadata
