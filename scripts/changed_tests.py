@@ -57,7 +57,10 @@ SUBJECTS = {
     "diffusion": paths("data/rows/media", "tasks/diffusion media", "examples/diffusion"),
     "docs": paths("config/flags base/*.def", other="*.md docs examples"),
     "fleet": paths("fleet/run fleet/control fleet/ops fleet/sim", "bridge/notify"),
-    "gpu": paths("fleet/plan/memory", "backends/torch tasks/causal_lm rl/trainers"),
+    "gpu": paths(
+        "fleet/plan/memory fleet/plan/rl_speed fleet/relay/kernel_transfer",
+        "backends/torch tasks/causal_lm rl/trainers rl/engines learner/_kernel_cache",
+    ),
     "hosts": paths("fleet/node fleet/providers fleet/relay", "wheel host", "docker/join"),
     "install": paths(
         "fleet/control/boot",
