@@ -100,7 +100,8 @@ def planner_speed(folder: Path) -> None:
         traced = step["island_tokens"] / step["seconds"]
         flags = [f"--gpu=ssh:{job.ranks}x{job.gpu}", f"--model={model}", *job.flags.split()]
         plan = yeto(folder, "shape", *flags, *data_flags(flags, rows, folder))
-        planned = plan["islands"][0]["tokens_per_s"]
+        (island,) = plan["islands"]
+        planned = island["step_tokens"] / island["step_s"]
         ratios.append(planned / traced)
         speeds = f"planned {planned:,.0f} tokens/s, traced {traced:,.0f}"
         print(f"{job}, {rows} rows: {speeds}: {ratios[-1]:.3f}", flush=True)
