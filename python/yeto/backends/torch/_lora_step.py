@@ -44,8 +44,8 @@ class LoraStep:
 
     @contextmanager
     def passes(self) -> Iterator[None]:
-        """Inside, the factors must not change and must have a `.grad`, and `add_gradients` must
-        follow each backward pass."""
+        """Inside, the factors must not change. `add_gradients` must follow each backward pass,
+        and needs their `.grad`."""
         for group in self._groups:
             if group.has_wasted_outputs:
                 group.detach()

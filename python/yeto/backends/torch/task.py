@@ -4,6 +4,7 @@ yeto/tasks whose task.py sets `TASK` to a subclass of `Task`."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Protocol
@@ -64,6 +65,8 @@ class TaskBase(ABC):
     model: TrainableModel
     loss: Loss
     fused_kernels = False  # They keep fewer activations.
+    # Passes inside this are faster, and the weights must not change meanwhile.
+    _constant_weights: Callable[[], AbstractContextManager[None]] = nullcontext
 
     @classmethod  # noqa: B027
     def import_libraries(cls, options: Options) -> None:

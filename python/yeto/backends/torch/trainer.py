@@ -103,6 +103,7 @@ class TorchTrainerBase(TorchRanks, Generic[T]):
             f"({each} bytes per trainable parameter), without activations"
         )
         self._optimizer = Optimizer(model, self._task.loss, options, self._ranks)
+        self._task._constant_weights = self._optimizer._lora.passes
         images = getattr(self._task, "processor", None) is not None
         self._memory = Memory(options, self.base.config, model.device, model.dtype, images)
         self._memory.train.sharded = model.sharded

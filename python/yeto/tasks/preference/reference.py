@@ -10,6 +10,7 @@ import mmap
 import os
 import struct
 import weakref
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -23,6 +24,7 @@ from yeto.learner.ranks import Ranks
 
 _SUM = struct.Struct("<f")
 _ALIGNMENT = 64
+_UPLOAD_BYTES = 1 << 27  # Small tensors go to the device together, in copies of up to this size.
 
 
 class ReferenceWeights:
@@ -54,8 +56,8 @@ class ReferenceWeights:
                 digest.update(_bytes_of(stored))
             file.truncate()
             # Every step of the first epoch uploads it all, straight from the page cache.
-            mapped = torch.frombuffer(mmap.mmap(file.fileno(), 0), dtype=torch.uint8)
-        self._stored = [mapped[place].view(dtype) for place, dtype in places]
+            self._mapped = torch.frombuffer(mmap.mmap(file.fileno(), 0), dtype=torch.uint8)
+        self._places = places
         self.digests: list[str] = ranks.gather(digest.hexdigest())
 
     @contextmanager
@@ -65,11 +67,32 @@ class ReferenceWeights:
         policy = list(self._spare or map(torch.empty_like, tensors))
         torch._foreach_copy_(policy, tensors)
         try:
-            for tensor, stored in zip(tensors, self._stored, strict=True):
-                tensor.copy_(stored.to(tensor.device, non_blocking=True).view_as(tensor))
+            for indices in self._uploads():
+                self._upload(indices, tensors)
             yield
         finally:
             torch._foreach_copy_(tensors, policy)
+
+    def _uploads(self) -> Iterator[range]:
+        first = 0
+        for index, (place, _) in enumerate(self._places):
+            if index > first and place.stop - self._places[first][0].start > _UPLOAD_BYTES:
+                yield range(first, index)
+                first = index
+        yield range(first, len(self._places))
+
+    def _upload(self, indices: range, tensors: Sequence[torch.Tensor]) -> None:
+        begin = self._places[indices[0]][0].start
+        end = self._places[indices[-1]][0].stop
+        uploaded = self._mapped[begin:end].to(tensors[0].device, non_blocking=True)
+        by_dtype = defaultdict(list)  # One kernel copies all tensors of a type.
+        for index in indices:
+            place, dtype = self._places[index]
+            stored = uploaded[place.start - begin : place.stop - begin].view(dtype)
+            by_dtype[dtype].append((tensors[index], stored.view_as(tensors[index])))
+        for pairs in by_dtype.values():
+            targets, sources = zip(*pairs, strict=True)
+            torch._foreach_copy_(targets, sources)
 
 
 class ReferenceSums:

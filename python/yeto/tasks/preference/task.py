@@ -104,7 +104,7 @@ class PreferenceTask(CausalLM):
         known = self._reference = self._sums.read(row for some in groups for row in _rows(some))
         missing = [[one for one in some if set(one.rows) - known.keys()] for some in groups]
         if self._most(sum(map(len, missing))):
-            with self._weights.in_model():
+            with self._weights.in_model(), self._constant_weights():
                 for some in missing:
                     known.update(self._score(some, size) | known)
             self._sums.write(known)
