@@ -8,7 +8,7 @@ import simulated_gpu
 import torch
 from simulated_gpu import counted, timeline
 
-from yeto.backends.torch._gradient_transfers import GradientTransfers
+from yeto.backends.torch import _gradient_transfers
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.optimizer import Optimizer
 from yeto.learner import snapshot
@@ -72,7 +72,8 @@ def check_gradient_exchange():
     model = model_of_ones()
     options = replace(parse(["--model=m", "--data=d", "--out-dir=o"]), exchange="gradients")
     optimizer = Optimizer(model, None, options)
-    transfers = GradientTransfers(model, optimizer, Ranks())
+    _gradient_transfers._BUCKET_VALUES_MIN = model.trainable // 2
+    transfers = _gradient_transfers.GradientTransfers(model, optimizer, Ranks())
     for _ in range(2):
         optimizer._gradients.clear()
         for index, tensor in enumerate(model.tensors):
@@ -83,10 +84,13 @@ def check_gradient_exchange():
     buffer = transfers.pinned_buffers()[0]
     assert torch.from_numpy(buffer).is_pinned()
     with counted() as counts:
-        transfers.take_sum(buffer.nbytes, buffer)
-        transfers.load_weights(buffer.nbytes, buffer)
+        for transfer in (transfers.take_sum, transfers.load_weights):
+            optimizer._gradients.clear()  # The copies must wait for earlier users of this memory.
+            end = queue_a_long_kernel()
+            transfer(buffer.nbytes, buffer)
+            assert timeline.host().time > end
     assert counts["to_host"] == counts["to_device"] == 2 * model.trainable
-    assert counts["calls"].total() == 6, counts["calls"]
+    assert counts["calls"].total() == 11, counts["calls"]
     assert all((tensor == 2 * index).all() for index, tensor in enumerate(model.tensors))
 
 

@@ -42,7 +42,7 @@ DELAY_STEPS = 3
 def cpu_as_accelerator(monkeypatch):
     monkeypatch.setattr(TrainableModel, "_is_on_accelerator", True)
     monkeypatch.setattr(exchange, "_BACKGROUND_FRAGMENT_VALUES", 1)
-    monkeypatch.setattr(_gradient_transfers, "_PIECE", 100)
+    monkeypatch.setattr(_gradient_transfers, "_BUCKET_VALUES_MIN", 100)
 
 
 @pytest.fixture
@@ -294,7 +294,7 @@ def test_gradients_are_reduced_once_and_without_failed_micro_batches():
         buffer = transfers.pinned_buffers()[0]
         own = buffer if ranks.rank == 0 else None
         transfers.take_sum(buffer.nbytes, own)
-        assert reduced == [2, 2, 2, 2, model.trainable]
+        assert reduced[:4] == [2, 2, 2, 2] and sum(reduced[4:]) == model.trainable
         transfers.load_weights(buffer.nbytes, own)
         assert (flat(model.tensors) == 15).all()
 

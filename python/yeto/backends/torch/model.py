@@ -114,7 +114,7 @@ class TrainableModel(Parameters):
 
     def broadcast(self, indices: Sequence[int], ranks: Ranks) -> None:
         self._restore()
-        for bucket in _buckets([self.tensors[index].detach() for index in indices]):
+        for bucket in _buckets([self.tensors[index].detach() for index in indices], _BUCKET):
             flat = torch.cat(bucket)
             ranks.copy_(flat)
             if ranks.rank != 0:
@@ -175,12 +175,12 @@ class TrainableModel(Parameters):
             restore()
 
 
-def _buckets(tensors: Sequence[torch.Tensor]) -> Iterator[list[torch.Tensor]]:
-    """Flat views of all values, in groups of at most `_BUCKET` values."""
+def _buckets(tensors: Sequence[torch.Tensor], limit: int) -> Iterator[list[torch.Tensor]]:
+    """Flat views of all values, in groups of at most `limit` values."""
     bucket: list[torch.Tensor] = []
     size = 0
-    for piece in (piece for tensor in tensors for piece in tensor.view(-1).split(_BUCKET)):
-        if size + len(piece) > _BUCKET:
+    for piece in (piece for tensor in tensors for piece in tensor.view(-1).split(limit)):
+        if size + len(piece) > limit:
             yield bucket
             bucket, size = [], 0
         bucket.append(piece)
