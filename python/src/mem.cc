@@ -2,6 +2,7 @@
 // The planner's memory model as Python sees it.
 #include <nanobind/nanobind.h>
 #include <nanobind/stl/optional.h>
+#include <nanobind/stl/pair.h>
 #include <nanobind/stl/string.h>
 
 #include "bindings.h"
@@ -51,11 +52,20 @@ int fewest_recomputed(const ModelShape& model, const TrainShape& train, double u
       recomputed_layers(model, with_fewest_recomputed(model, train, usable_bytes)));
 }
 
+fleet::Card card_named(const std::string& driver_name) {
+  const fleet::Card* const card = fleet::catalogue().card(fleet::card_name(driver_name));
+  return card == nullptr ? fleet::Card{} : *card;
+}
+
+std::pair<double, double> gpu_peaks(const std::string& driver_name) {
+  const fleet::Card card = card_named(driver_name);
+  return {card.tflops.value_or(0), card.bandwidth_gb_s.value_or(0)};
+}
+
 // A learner does not know the network between its machines, and assumes a slow one.
 fleet::GpuRates rates_of(const std::string& name, const TrainShape& train, bool spans_machines) {
   const fleet::Priors priors;
-  const fleet::Card* const card = fleet::catalogue().card(fleet::card_name(name));
-  fleet::GpuRates rates = gpu_rates(card == nullptr ? fleet::Card{} : *card, train, priors);
+  fleet::GpuRates rates = gpu_rates(card_named(name), train, priors);
   if (spans_machines) {
     rates.link_bytes = std::min(rates.link_bytes, priors.ethernet_bytes_s);
   }
@@ -63,22 +73,19 @@ fleet::GpuRates rates_of(const std::string& name, const TrainShape& train, bool 
 }
 
 void bind_passes(nb::module_& module) {
-  module.attr("_ENGINE_RESERVE_BYTES") = fleet::kEngineReserveBytes;
-  nb::class_<fleet::GpuRates>(module, "_GpuRates")
-      .def_ro("flops", &fleet::GpuRates::flops)
-      .def_ro("memory_bytes", &fleet::GpuRates::memory_bytes);
+  const nb::class_<fleet::GpuRates> opaque_rates(module, "_GpuRates");
   nb::class_<fleet::GpuStep>(module, "_GpuStep").def(nb::init<double, double, double>());
   nb::class_<fleet::PassLimits>(module, "_PassLimits").def(nb::init<double, bool, double>());
   nb::class_<fleet::PassPlan>(module, "_PassPlan")
       .def_ro("capacity", &fleet::PassPlan::capacity)
       .def_ro("usual", &fleet::PassPlan::usual)
       .def_ro("largest", &fleet::PassPlan::largest)
-      .def_ro("step_s", &fleet::PassPlan::step_s)
       .def_ro("efficient_samples", &fleet::PassPlan::efficient_samples);
   module.def("_denoiser_shape",
              [](const std::string& sizes) { return fleet::read_denoiser_shape(sizes); });
   module.def("_calibrated", &calibrated);
   module.def("_fewest_recomputed", &fewest_recomputed);
+  module.def("_gpu_peaks", &gpu_peaks);
   module.def("_gpu_rates", &rates_of);
   module.def("_plan_passes", &fleet::plan_passes);
 }

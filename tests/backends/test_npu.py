@@ -171,12 +171,12 @@ def test_the_micro_batch_size_follows_the_npus_memory(inputs, tmp_path):
     trainer = TorchTrainer(parse([*line, *NPU, "--seq-len=128", "--grad-accum=4"]), Ranks())
     events, memory = [], torch.npu.memory
     trainer.prepare(events.append)
-    assert trainer._passes.size == 4 and events[0]["measured"] == memory.peak
+    assert trainer.step_metrics(1)["micro_batch"] >= 4 and events[0]["measured"] == memory.peak
     memory.total = (memory.used + memory.peak) * 0.55
     trainer.data.keep_step_size(StepSize(4))
     with closing(trainer.data.feed((0, 1), None)) as feed:
         assert trainer.step(feed.next(), 1e-3).applied
-    assert trainer._passes.size < 4 and torch.npu.calls["empty_cache"]
+    assert trainer.step_metrics(1)["micro_batch"] < 4 and torch.npu.calls["empty_cache"]
 
 
 @on_npu

@@ -6,9 +6,11 @@ import os
 import subprocess
 from dataclasses import dataclass
 from functools import cache
+from pathlib import Path
+from tempfile import mkdtemp
 
 from gpu_models import LANGUAGE_MODELS, model_folder
-from gpu_traces import RANKS, engine_envs, flag_value, trace
+from gpu_traces import RANKS, data_flags, engine_envs, flag_value, trace
 
 RATIO_MIN, RATIO_MAX = 1.0, 1.2  # Planned over traced tensor memory.
 GPUS = {24: "l4", 40: "a100", 80: "a100-80gb"}
@@ -147,13 +149,16 @@ def layout_flags(plan):
 @cache
 def run(case, folder):
     (model, data), flags = prepare(case, folder), case.flags.split()
+    is_counted = case.model in LANGUAGE_MODELS and LONG_RL not in case.flags
+    if is_counted and not data:
+        data = data_flags(flags, "full", Path(mkdtemp(dir=folder)))
     plan = yeto(
         folder,
         "shape",
         f"--gpu=ssh:{case.ranks}x{GPUS[case.gb]}",
         f"--model={model}",
         *flags,
-        *data * case.images,
+        *(data if is_counted else ()),
     )
     if not plan["launch_argv"]:
         return Result(case, plan, None)

@@ -86,6 +86,11 @@ def test_a_job_runs_as_planned(case, folder):
         assert chosen["checkpointing"] == planned["gradient_checkpointing"]
         assert chosen["sharded"] == (planned["shard"] == "fsdp")
         assert chosen["micro_batch"] == planned["micro_batch_size"]
+        assert chosen["recomputed_layers"] == planned["recomputed_layers"]
+        assert chosen["largest_pass"] == pytest.approx(planned["pass_tokens"], rel=0.05)
+        assert "out of memory" not in result.trace["log"]
+        if chosen["checkpointing"]:  # No more layers are recomputed than necessary.
+            assert result.traced > 0.7e9 * case.gb
         fused = case.model in LANGUAGE_MODELS and "--kernel-backend" not in case.flags
         assert ("fused kernels: Liger" in result.trace["log"]) == fused
 

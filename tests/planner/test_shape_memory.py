@@ -125,13 +125,13 @@ def test_m2_what_a_learner_measured_counts_for_planner_and_next_learner(
     model: str, monkeypatch: pytest.MonkeyPatch, flags: list[str]
 ) -> None:
     """The card and its peak are made up."""
-    card = SimpleNamespace(name="NVIDIA H100 80GB HBM3", total_memory=80e9)
+    card = SimpleNamespace(name="NVIDIA H100 80GB HBM3", total_memory=80e9, major=9)
     monkeypatch.setattr(torch.cuda, "get_device_properties", lambda _: card)
     options = parse(["--model", model, "--data=d", "--out-dir=o", *flags])
     for kappa in (1, 1.3):
         memory = Memory(options, CONFIG, torch.device("cuda"), torch.bfloat16)
         planned = answer("--model", model, "--gpu=ssh:1xh100", *flags)["islands"][0]["memory"]
-        rows = max(filter(memory.fits, (1, 2, 4)))
+        rows = max(filter(memory.fits, (1, 2, 3, 4)))
         found = memory.estimate(rows)
         assert found and rows == planned["micro_batch_size"]
         assert found["total"] / 1e9 == planned["per_gpu_gb"]

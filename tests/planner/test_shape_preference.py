@@ -7,7 +7,7 @@ __all__ = ["model"]  # a fixture
 
 
 def test_forward_passes_without_gradients_slow_a_plan_down(model):
-    flags = "--model", model, "--gpu=aws:1xh100", "--seq-len=256", "--micro-batch-size=1"
+    flags = "--model", model, "--gpu=aws:1xh100", "--micro-batch-size=1"
     sft, dpo, kto = (
         1 / answer(*flags, f"--training-mode={mode}")["tokens_per_s"]
         for mode in ("sft", "dpo", "kto")

@@ -207,7 +207,7 @@ def test_memory_counts_the_reference_model_and_the_frameworks_host_copy(model):
     assert trainer(kl)["host_need_gb"] - trainer()["host_need_gb"] == pytest.approx(4 * 8.03, 0.01)
     native = trainer(kl, "--rl-backend=native")
     assert native["terms"]["reference"] == pytest.approx(4 * 8.03 / 8, 0.01)
-    own = trainer("--rl-backend=native")
+    own = trainer("--rl-backend=native", "--gradient-checkpointing=on")  # As the framework.
     assert trainer()["host_need_gb"] - own["host_need_gb"] == pytest.approx(1.06 * 8 * 8.03, 0.01)
 
 

@@ -4,7 +4,6 @@
 from typing import Any
 
 CARD_SHARE: float  # of a card's memory that `total` may reach
-_ENGINE_RESERVE_BYTES: float
 
 class ModelShape:
     _layers: float
@@ -49,9 +48,7 @@ class TrainShape:
     def _longest_example(self) -> float: ...
 
 # These are described in src/yeto/fleet/plan/passes.h and step_time.h.
-class _GpuRates:
-    flops: float
-    memory_bytes: float
+class _GpuRates: ...
 
 class _GpuStep:
     def __init__(self, samples: float, mean_tokens: float, max_tokens: float, /) -> None: ...
@@ -65,7 +62,6 @@ class _PassPlan:
     capacity: float
     usual: TrainShape
     largest: TrainShape
-    step_s: float
     efficient_samples: float
 
 def _denoiser_shape(sizes_json: str, /) -> ModelShape: ...
@@ -73,6 +69,9 @@ def _calibrated(
     model: ModelShape, train: TrainShape, gpu: str, kernels: str, calibration: str, /
 ) -> TrainShape: ...
 def _fewest_recomputed(model: ModelShape, train: TrainShape, usable_bytes: float, /) -> int: ...
+def _gpu_peaks(gpu: str, /) -> tuple[float, float]:
+    """TFLOPs and GB/s of memory bandwidth, by the driver's name; 0 if unknown."""
+
 def _gpu_rates(gpu: str, train: TrainShape, spans_machines: bool, /) -> _GpuRates: ...
 def _plan_passes(
     model: ModelShape, train: TrainShape, step: _GpuStep, limits: _PassLimits, rates: _GpuRates, /

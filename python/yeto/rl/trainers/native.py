@@ -11,7 +11,6 @@ from typing import Any
 import numpy as np
 import torch
 
-from yeto._core import mem
 from yeto.backends.torch._sizing import RankStep
 from yeto.backends.torch.offload import offload, restore
 from yeto.backends.torch.shard import gather_rows
@@ -39,6 +38,7 @@ from yeto.tasks.causal_lm.logprobs import Sampler
 _BIN_TOKENS_MIN = 2048  # Shorter packed sequences would make more passes than needed.
 _PASS_BINS_MAX = 8
 _PROBE_TOKENS = 512
+_SLEEPING_SERVER_BYTES = 1.5e9  # A little above `asleep_bytes` in fleet/plan/rl_speed.cc.
 
 
 class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
@@ -153,9 +153,10 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
             takes_one = self._kind.is_host or self._model.sharded
             return int(options.micro_batch_size or (1 if takes_one else _PASS_BINS_MAX))
         # A sleeping server keeps its workspace, which --deterministic doubles, and two adapters.
-        server = (2 if options.deterministic else 1) * mem._ENGINE_RESERVE_BYTES
+        server = (2 if options.deterministic else 1) * _SLEEPING_SERVER_BYTES
         adapters = 0 if options.tuning == "full" else 4 * self._model.trainable
-        sizing.reserve((2 if options.teacher else 1) * server + adapters)
+        if options.rl_placement == "colocated":
+            sizing.reserve((2 if options.teacher else 1) * server + adapters)
         if self._task._frozen is not self._loss and not self._model.sharded:  # FSDP measures it.
             sizing.reserve(4 * self._model.trainable)
         # Padded bins of different lengths would be padded to the longest of the pass.

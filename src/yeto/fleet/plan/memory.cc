@@ -78,7 +78,8 @@ double layer_bytes(const ModelShape& m, const TrainShape& t) {
   const double gated = liger && m.experts == 0 ? 2 : 3;
   const double feed_forward =
       ((m.gated ? gated : 1) + m.activation_steps + (mlp && !recomputed ? 1 : 0)) * width;
-  double copies = 0;
+  // Each of about seven adapters keeps its product with A.
+  double copies = t.full ? 0 : 7 * t.value_bytes * t.lora_r;
   for (const Linear& linear : t.f32_adapter && !t.full ? m.linears() : std::vector<Linear>{}) {
     copies += linear.attention || !t.attention_only ? 4 * linear.share * linear.in : 0;
   }

@@ -15,8 +15,6 @@ namespace yeto::fleet {
 inline constexpr double kGb = 1e9;
 // Of the memory that a card says it has, so much may be used.
 inline constexpr double kCardShare = 0.95;
-// What the native RL trainer leaves to each sleeping server before it keeps more activations.
-inline constexpr double kEngineReserveBytes = 2 * kGb;
 
 struct TrainShape {
   bool full = false;  // every parameter is trained, else an adapter

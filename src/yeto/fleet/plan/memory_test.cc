@@ -85,23 +85,23 @@ TEST(ModelShape, WhatCannotBeReadSaysWhy) {
 TEST(Memory, OfAnAdapterAndOfFullTuning) {
   TrainShape train;
   EXPECT_NEAR(trained_values(k8b, train) / 1e6, 41.94, 0.01);
-  EXPECT_EQ(estimate_memory(k8b, train).terms.at(3).bytes, 2048.0 * 32 * 184'448);
-  EXPECT_NEAR(gb(k8b, train), 34.9, 0.05);
+  EXPECT_EQ(estimate_memory(k8b, train).terms.at(3).bytes, 2048.0 * 32 * 184'672);
+  EXPECT_NEAR(gb(k8b, train), 35.1, 0.05);
   const TrainShape wide{.f32_adapter = true};
-  EXPECT_EQ(estimate_memory(k8b, wide).terms.at(3).bytes, 2048.0 * 32 * (184'448 + 155'648));
-  EXPECT_NEAR(gb(k8b, wide), 45.7, 0.05);
+  EXPECT_EQ(estimate_memory(k8b, wide).terms.at(3).bytes, 2048.0 * 32 * (184'672 + 155'648));
+  EXPECT_NEAR(gb(k8b, wide), 45.9, 0.05);
   train.checkpointing = true;
-  EXPECT_NEAR(gb(k8b, train), 23.1, 0.05);
+  EXPECT_NEAR(gb(k8b, train), 23.3, 0.05);
   TrainShape chunked = train;
   chunked.loss_chunk_bytes = 256 << 20;
-  EXPECT_NEAR(gb(k8b, chunked), 20.6, 0.05);
+  EXPECT_NEAR(gb(k8b, chunked), 20.8, 0.05);
   TrainShape nf4 = train;
   nf4.nf4 = true;
-  EXPECT_NEAR(gb(k8b, nf4), 12.2, 0.05);
-  EXPECT_NEAR(gb(k70b, nf4), 54.1, 0.05);
+  EXPECT_NEAR(gb(k8b, nf4), 12.4, 0.05);
+  EXPECT_NEAR(gb(k70b, nf4), 54.9, 0.05);
   train.sharded = true;
   train.cards = 8;
-  EXPECT_NEAR(gb(k70b, train), 40.7, 0.05);
+  EXPECT_NEAR(gb(k70b, train), 41.55, 0.05);
   train.full = true;
   EXPECT_NEAR(gb(k8b, train), 28.9, 0.05);
 }
@@ -126,7 +126,7 @@ TEST(Memory, WhatMakesItFitIsFoundInOrder) {
   const Freedom any{true, true, 4};
   const Fitted small = fit(k8b, train, any, kCard);
   EXPECT_TRUE(small.fits && !small.train.checkpointing && !small.train.sharded);
-  EXPECT_EQ(small.train.micro_batch, 2);
+  EXPECT_EQ(small.train.micro_batch, 3);
   const Fitted tight = fit(k8b, train, any, 0.4 * kCard);
   EXPECT_TRUE(tight.fits && tight.train.checkpointing && !tight.train.sharded);
   EXPECT_EQ(tight.train.micro_batch, 2);
@@ -136,6 +136,20 @@ TEST(Memory, WhatMakesItFitIsFoundInOrder) {
   EXPECT_TRUE(large.fits && large.train.checkpointing && large.train.sharded);
   EXPECT_FALSE(fit(k70b, train, any, kCard).fits);
   EXPECT_FALSE(fit(k8b, train, {}, 0.4 * kCard).fits) << "nothing may be chosen";
+}
+
+TEST(Memory, OnlyAsManyLayersAreRecomputedAsNecessary) {
+  EXPECT_FALSE(with_fewest_recomputed(k8b, {}, kCard).checkpointing);
+  EXPECT_EQ(recomputed_layers(k8b, with_fewest_recomputed(k8b, {}, kGb)), 32);
+  TrainShape train = with_fewest_recomputed(k8b, {}, 30 * kGb);
+  EXPECT_LE(gb(k8b, train), 30);
+  train.kept_layers += 1;
+  EXPECT_GT(gb(k8b, train), 30);
+}
+
+TEST(Memory, ALongEvaluationCountsBesideShortPasses) {
+  const TrainShape train{.pass_tokens = 100, .evaluation_tokens = 32768};
+  EXPECT_GT(gb(k8b, train), gb(k8b, {.pass_tokens = 100}) + 5);
 }
 
 TEST(Memory, M2KappaIsTheLargestOfTheLastTwentyWithinBounds) {
@@ -153,9 +167,9 @@ TEST(Memory, M2KappaIsTheLargestOfTheLastTwentyWithinBounds) {
   EXPECT_EQ(kappa_after(19, 110), 1.5);
   EXPECT_EQ(kappa_after(1, 90), 1.1);
   TrainShape train = Calibration(lines).applied(k8b, {}, {"h100", "native"});
-  EXPECT_NEAR(gb(k8b, train), 34.0 * 1.1 + 0.9, 0.06);
+  EXPECT_NEAR(gb(k8b, train), 34.2 * 1.1 + 0.9, 0.06);
   train.checkpointing = true;
-  EXPECT_NEAR(gb(k8b, train), 23.1, 0.05) << "that was not measured";
+  EXPECT_NEAR(gb(k8b, train), 23.3, 0.05) << "that was not measured";
 }
 
 }  // namespace

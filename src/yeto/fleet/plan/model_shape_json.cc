@@ -175,7 +175,9 @@ void count_parameters(ModelShape& shape) {
 std::vector<Linear> ModelShape::linears() const {
   const double queries = heads * head_dim;
   const double keys = kv_heads * head_dim;
-  std::vector<Linear> out = {
+  std::vector<Linear> out;
+  out.reserve(12);  // A search for pass sizes calls this very often.
+  out = {
       {hidden, queries, true}, {hidden, keys, true}, {hidden, keys, true}, {queries, hidden, true}};
   if (kv_rank > 0) {
     out = {{query_rank > 0 ? query_rank : hidden, queries, true},

@@ -9,7 +9,8 @@ namespace yeto::fleet {
 namespace {
 
 constexpr double kNearlyAsFast = 1.03;
-constexpr double kPassGrowth = 1.2;  // From one size that is tried to the next.
+constexpr double kClearlySlower = 1.05;  // Still larger passes would only recompute more.
+constexpr double kPassGrowth = 1.2;      // From one size that is tried to the next.
 
 class PassSearch {
  public:
@@ -44,7 +45,11 @@ class PassSearch {
       const double samples = std::ceil(kPassGrowth * out.back().efficient_samples);
       passes = std::min(passes - 1, static_cast<long>(std::ceil(step_.samples / samples)));
       const PassPlan larger = in_passes(static_cast<double>(passes));
-      if (!fits_with_reserve(model_, pass_of(larger.capacity), limits_.usable_bytes)) {
+      TrainShape leanest = train_;
+      leanest.pass_tokens = larger.capacity;
+      leanest.checkpointing |= limits_.may_recompute;
+      if (larger.step_s > kClearlySlower * out.back().step_s ||
+          !fits_with_reserve(model_, leanest, limits_.usable_bytes)) {
         break;
       }
       out.push_back(larger);
@@ -64,13 +69,14 @@ class PassSearch {
     TrainShape pass = is_single ? plan.usual : pass_of(plan.capacity);
     double fitting = std::ceil(pass.pass_tokens);
     double too_many = std::ceil(fullest_step()) + 1;
+    pass.pass_tokens = too_many - 1;  // That often fits.
     while (too_many - fitting > 1) {
-      pass.pass_tokens = std::floor((fitting + too_many) / 2);
       if (fits_with_reserve(model_, pass, limits_.usable_bytes)) {
         fitting = pass.pass_tokens;
       } else {
         too_many = pass.pass_tokens;
       }
+      pass.pass_tokens = std::floor((fitting + too_many) / 2);
     }
     const bool are_equal = step_.max_tokens == step_.mean_tokens;
     return are_equal ? std::floor(fitting / step_.max_tokens) * step_.max_tokens : fitting;

@@ -77,7 +77,7 @@ Refusal filtered(const PlanRequest& request, const Offer& offer) {
     return Why{"opt_in", "the account must first opt in to the region or zone"};
   }
   if (!card.bf16 && !half) {
-    return Why{"bf16", "the GPU does not support bf16 (allow with --dtype fp16)"};
+    return Why{"bf16", "the GPU does not support bf16 (allow with --dtype fp16 or fp32)"};
   }
   if (!card.tflops) {
     return Why{"speed", "the GPU's speed is unknown"};

@@ -31,6 +31,15 @@ Job job_8b() {
   return out;
 }
 
+// Every GPU reaches the same share of its peak, which keeps the figures simple.
+Job job_8b_with_mfu() {
+  Job out = job_8b();
+  out.priors.mfu_one_node = 0.351;
+  out.priors.mfu_fast_network = 0.301;
+  out.priors.mfu_slow_network = 0.201;
+  return out;
+}
+
 Slot slot(const char* text) { return parse_fleet(text).fleet.slots.at(0); }
 
 // --- speed
@@ -53,11 +62,11 @@ TEST(Speed, TransfersInStepsOfAnIsland) {
 }
 
 TEST(Speed, WhatTrainingGetsOfACard) {
-  const Job job = job_8b();
+  const Job job = job_8b_with_mfu();
   // Plenty of stock: 0.95 of the time.
-  EXPECT_NEAR(make_island(job, slot("ssh:1xh100"), nullptr).tflops, 328.8, 0.1);
-  EXPECT_NEAR(make_island(job, slot("ssh:1xb200"), nullptr).tflops, 748.1, 0.1);
-  EXPECT_NEAR(make_island(job, slot("modal:4xb200"), nullptr).tflops, 2835, 0.1);
+  EXPECT_NEAR(make_island(job, slot("ssh:1xh100"), nullptr).tflops, 329.8, 0.1);
+  EXPECT_NEAR(make_island(job, slot("ssh:1xb200"), nullptr).tflops, 750.3, 0.1);
+  EXPECT_NEAR(make_island(job, slot("modal:4xb200"), nullptr).tflops, 2843.1, 0.1);
 }
 
 TEST(Speed, NoIslandWaitsAndLateWorkCountsLess) {
@@ -304,7 +313,7 @@ TEST(Solver, ASearchCutShortSaysHowFarItCanBeOff) {
 
 PlanRequest request_8b() {
   PlanRequest out;
-  out.job = job_8b();
+  out.job = job_8b_with_mfu();
   return out;
 }
 
@@ -471,9 +480,13 @@ TEST(Planner, AnIslandThatAddsLittleWorthIsRentedOnlyToFinishInTime) {
 
 // 5.2: SkyPilot gives a machine of AWS with a public address only one of its EFA devices.
 TEST(Planner, RdmaIsCountedOnOnlyWhereItIsAskedFor) {
-  EXPECT_EQ(make_island(job_8b(), slot("nebius:2x8xh100"), nullptr).mfu.value, 0.30);
-  EXPECT_EQ(make_island(job_8b(), slot("nebius:2x1xh100"), nullptr).mfu.value, 0.20);
-  EXPECT_EQ(make_island(job_8b(), slot("aws:2x8xh100"), nullptr).mfu.value, 0.20);
+  const auto mfu = [](const Job& job, const char* machines) {
+    return make_island(job, slot(machines), nullptr).mfu.value;
+  };
+  EXPECT_EQ(mfu(job_8b_with_mfu(), "nebius:2x8xh100"), 0.301);
+  EXPECT_EQ(mfu(job_8b_with_mfu(), "nebius:2x1xh100"), 0.201);
+  EXPECT_EQ(mfu(job_8b_with_mfu(), "aws:2x8xh100"), 0.201);
+  EXPECT_GT(mfu(job_8b(), "nebius:2x8xh100"), mfu(job_8b(), "aws:2x8xh100"));
 }
 
 TEST(Planner, TokensByCostOrByTime) {

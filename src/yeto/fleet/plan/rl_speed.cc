@@ -49,8 +49,7 @@ Fitted fit_trainer(const Job& job, const Layout& layout, TrainerKind kind, Train
   const double reference = job.rl->reference && train.full ? copy * job.model.parameters : 0;
   Fitted out = fit(job.model, train, native ? job.freedom : Freedom{}, usable - reference / cards);
   if (native && job.freedom.checkpointing && job.model.is_known() && out.fits) {
-    const double spare = usable - reference / (out.train.sharded ? cards : 1) -
-                         (job.rl->teacher ? 2 : 1) * kEngineReserveBytes;
+    const double spare = usable - reference / (out.train.sharded ? cards : 1);
     out = fit(job.model, with_fewest_recomputed(job.model, out.train, spare), {}, usable);
   }
   out.train.cards = cards;
@@ -145,8 +144,7 @@ double asleep_bytes(const Job& job, double batch, double adapter_bytes) {
 }
 
 // Of a colocated engine and the teacher beside it.
-double servers_asleep_bytes(const Job& job, const Island& island) {
-  const Engines& engines = island.rl.engines;
+double servers_asleep_bytes(const Job& job, const Island& island, const Engines& engines) {
   const double adapter =
       job.train.full ? 0 : island.fitted.train.value_bytes * trained_values(job.model, job.train);
   return asleep_bytes(job, engine_batch(*job.rl, engines), adapter / engines.gpus) +
@@ -383,13 +381,18 @@ void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& isla
       job.rules.check(slot, layout_flags({}, layout), role != RlRole::kRollout);
   island.refusal = trainer.refusal ? trainer.refusal->what : "";
   RlUse& use = island.rl = {.role = role, .kind = kind_of(trainer), .backend = trainer.framework};
+  const int devices = role == RlRole::kRollout || shared ? slot.count : layout.rollout_gpus;
+  const int gpus = cpu ? 1 : layout.engine_gpus;
+  Engines asked{.count = cpu ? 1 : std::max(1, devices / gpus), .gpus = gpus};
+  const double asleep = shared && !cpu ? servers_asleep_bytes(job, island, asked) : 0;
   double trainer_bytes = 0;
   double host = 0;
   if (use.trains()) {
     TrainShape train = island.fitted.train;
     train.liger = !cpu && job.kernels != "native";  // An earlier layout may have turned it off.
     train.cards = cpu ? slot.nodes : slot.nodes * std::max(1, slot.count - layout.rollout_gpus);
-    island.fitted = fit_trainer(job, with_options_of(slot, layout), use.kind, train, usable);
+    island.fitted =
+        fit_trainer(job, with_options_of(slot, layout), use.kind, train, usable - asleep);
     use.train_s = train_seconds(job, island, card);
     // A framework's first rank has a float32 copy of all trained values, and the moments in a cut.
     const bool native =
@@ -404,8 +407,6 @@ void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& isla
     trainer_bytes = use.peak_bytes = island.fitted.memory.total_bytes() + (cpu ? host : 0);
   }
   if (role != RlRole::kTrainer) {
-    const int devices = role == RlRole::kRollout || shared ? slot.count : layout.rollout_gpus;
-    const int gpus = cpu ? 1 : layout.engine_gpus;
     const double fraction =
         job.rl->memory_fraction.value_or(shared ? kSharedFraction : kOwnFraction);
     // Of a trainer that has left the GPU, only its device context stays.
@@ -413,11 +414,10 @@ void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& isla
     const double reserved =
         cpu ? usable - trainer_bytes
             : std::min(fraction * kGb * island.memory_gb.value_or(0), usable - left);
-    const Engines asked{cpu ? 1 : std::max(1, devices / gpus), gpus, reserved};
+    asked.reserved_bytes = reserved;
     use.engines = size_engines(job, island, asked, 1 + job.rl->policy_age(shared));
     add_engine_speed(job, card, use.engines);
     const double engine_bytes = use.engines.memory.total_bytes();
-    const double asleep = servers_asleep_bytes(job, island);
     const double claimed = std::max(reserved, engine_bytes);
     use.peak_bytes = cpu      ? trainer_bytes + engine_bytes
                      : shared ? std::max(trainer_bytes + asleep, left + claimed)

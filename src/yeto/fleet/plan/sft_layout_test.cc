@@ -156,7 +156,7 @@ TEST(SftLayout, MemoryIsWhatARankOfTheBackendHolds) {
   const double values = job.model.parameters;
   const Island lora = island_on(job, "aws:8xh100[tp=4,pp=1]");
   EXPECT_DOUBLE_EQ(term(lora, "weights"), 2 * values / 4);
-  EXPECT_EQ(term(lora, "adapter"), 16 * job.exchange.values);
+  EXPECT_EQ(term(lora, "adapter"), 20 * job.exchange.values);
   job.train.full = true;
   const Island full = island_on(job, "aws:8xh100[tp=4,pp=1]");
   EXPECT_DOUBLE_EQ(term(full, "weights"), 6 * values / 4 + 16 * values / 8);

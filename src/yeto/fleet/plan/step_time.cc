@@ -45,13 +45,13 @@ double operator_calls(const ModelShape& m, const TrainShape& t) {
   const double norms = m.norms + (m.head_norms ? 2 * (1 - recurrent) : 0);
   LayerCost calls = {2, 2};  // The residual connections.
   for (const Linear& linear : m.linears()) {
-    calls.add(linear.share, has_adapter(linear, t) ? LayerCost{2.6, 4.2} : LayerCost{1, 2});
+    calls.add(linear.share, has_adapter(linear, t) ? LayerCost{2.6, 4.1} : LayerCost{1, 2});
     calls.add(t.nf4 ? linear.share : 0, {3, 3});
   }
-  calls.add(norms, fused || m.fused_norms ? LayerCost{1, 2} : LayerCost{8, 13});
+  calls.add(norms, fused || m.fused_norms || m.is_diffusion() ? LayerCost{1, 2} : LayerCost{8, 13});
   calls.add(1, fused ? LayerCost{1, 2} : LayerCost{2, 3});                // The activation.
-  calls.add(1 - recurrent, fused ? LayerCost{4, 6} : LayerCost{12, 20});  // RoPE and attention.
-  calls.add(recurrent, {20, 32});
+  calls.add(1 - recurrent, fused ? LayerCost{3, 3} : LayerCost{12, 20});  // RoPE and attention.
+  calls.add(recurrent, {21, 33});
   if (m.experts > 0) {
     calls.add(1, {16, 22});  // With the router.
     calls.add(t.expert_kernels ? 0 : m.experts, {2, 2});
