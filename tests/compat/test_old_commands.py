@@ -16,6 +16,7 @@ import pytest
 from shared import warm_start
 from shared.engine_envs import LOOPBACK_ONLY
 from shared.releases import stored_files
+from shared.runs.shape_fixtures import CONFIG, answer
 
 from yeto.learner.options import parse
 from yeto.rl._ledger import samples_adaptively
@@ -177,6 +178,16 @@ def test_the_planner_counts_a_micro_batch_for_each_rented_device(inputs: Path) -
 def test_a_held_out_folder_needs_no_train_split(inputs: Path, version: int) -> None:
     line = f"--gpu local:1xcpu --data rows.jsonl --val-data heldout --recipe-version {version}"
     assert dry_run(inputs, line)["check"]["heldout_rows"] == 16
+
+
+@pytest.mark.parametrize(("version", "value_bytes"), [(3, 2), (4, 4)])
+def test_old_versions_keep_fp16_on_a_t4(tmp_path: Path, version: int, value_bytes: int) -> None:
+    config = CONFIG | {"model_type": "gemma2", "num_hidden_layers": 2}
+    (tmp_path / "config.json").write_text(json.dumps(config))
+    flags = f"--model={tmp_path}", "--gpu=azure:1xt4", f"--recipe-version={version}"
+    plan = answer(*flags, env=os.environ | {"YETO_HOME": str(tmp_path)})
+    weights_gb = value_bytes * plan["model"]["parameters"] / 1e9
+    assert plan["memory"]["terms"]["weights"] == pytest.approx(weights_gb)
 
 
 @pytest.mark.slow(reason="trains a run for each version")

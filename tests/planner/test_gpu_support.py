@@ -88,6 +88,7 @@ def test_the_plan_says_what_linear_attention_needs(model, gpu, note):
 
 @pytest.mark.slow(reason="it runs the learner's check")
 def test_launch_chooses_and_refuses_as_shape_does(lab, cloud):  # noqa: F811
+    lab.use_torch()
     lab.rows.write_text('{"prompt": "1 + 1?", "answer": "2"}\n' * 64)
     launch = ["launch", f"--model={lab.model}", f"--data={lab.rows}", "--gpu=azure:1xt4"]
     launch += [RL, "--reward-function=math", "--rollout-max-response-len=16", "--dry-run"]
@@ -98,14 +99,29 @@ def test_launch_chooses_and_refuses_as_shape_does(lab, cloud):  # noqa: F811
     assert done.returncode != 0 and "SGLang has no kernels" in done.stderr
 
 
-@pytest.mark.parametrize(("kind", "dtype"), [("llama", "float16"), ("gemma3_text", "float32")])
-def test_a_learner_on_a_t4_decides_as_the_plan_does(tmp_path, monkeypatch, kind, dtype):
+@pytest.mark.parametrize(("kind", "has_hint"), [("gemma2", True), ("gemma3_text", False)])
+def test_a_model_that_is_too_large_in_float32_may_try_fp16(model, kind, has_hint):
+    done = shape(small(model, kind, num_hidden_layers=20), "--gpu=azure:1xt4")
+    text = done.stdout + done.stderr
+    assert "does not fit" in text and ("--dtype fp16 needs less" in text) == has_hint
+
+
+@pytest.mark.parametrize(
+    ("kind", "version", "dtype"),
+    [
+        ("llama", 4, "float16"),
+        ("gemma3_text", 3, "float32"),
+        ("gemma2", 3, "float16"),
+        ("gemma2", 4, "float32"),
+    ],
+)
+def test_a_learner_on_a_t4_decides_as_the_plan_does(tmp_path, monkeypatch, kind, version, dtype):
     monkeypatch.setattr(cuda.Cuda, "available", lambda _: True)
     monkeypatch.setattr(torch.cuda, "is_bf16_supported", lambda **_: False)
     for module in (engines, engines.settings):
         monkeypatch.setattr(module, "_gpu_capabilities", lambda: [7.5])
     folder = make_model(tmp_path / kind)
-    options = parse([small(folder, kind), *LEARNER])
+    options = parse([small(folder, kind), *LEARNER, f"--recipe-version={version}"])
     assert choose_device(options)[1] == getattr(torch, dtype)
     assert Settings(options, folder, ModelFacts.read(folder)).dtype == dtype
     with pytest.raises(YetoError, match="SGLang has no kernels"):

@@ -29,9 +29,10 @@ def require(groups: str, options: Options, facts: dict[str, str] | None = None) 
         raise YetoError(error[0], error[1], hint=error[2])
 
 
-def _overflows_fp16(model_type: str) -> bool:
+def _overflows_fp16(model_type: str, options: Options | None) -> bool:
     """Whether --dtype auto gives this model or pipeline float32 on a GPU without bf16."""
-    return bool(table.broken_rule("fp16", {}, {"model.model_type": model_type}))
+    flags = {"recipe_version": str(options.recipe_version)} if options else {}
+    return bool(table.broken_rule("fp16", flags, {"model.model_type": model_type}))
 
 
 def trainer_of(options: Options, facts: dict[str, str]) -> tuple[str, str, str]:

@@ -119,8 +119,8 @@ TrainShape train_on(const Job& job, const Slot& slot, const Card& card) {
   const bool cores = card.device == "cpu";
   TrainShape out = job.train;
   out.cards = slot.nodes * (cores ? 1 : slot.count);
-  const bool needs_fp32 =
-      cores || (card.device == "cuda" && !card.bf16 && overflows_fp16(job.rules.model()));
+  const bool needs_fp32 = cores || (card.device == "cuda" && !card.bf16 &&
+                                    overflows_fp16(job.rules.flags(), job.rules.model()));
   out.value_bytes = job.dtype == "fp32" || (job.dtype == "auto" && needs_fp32) ? 4 : 2;
   if (out.loss_chunk_bytes == 0) {
     out.loss_chunk_bytes = (cores ? 64 : 256) * kMib;

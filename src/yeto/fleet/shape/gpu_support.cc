@@ -38,7 +38,7 @@ void adapt_rl_to_gpus(FlagValues& flags, std::vector<std::string>& notes) {
   const Card* const trainer = gpu_without_bf16(flags.text("gpu"));
   if (trainer != nullptr && flags.text("dtype") == "auto") {
     const Result<SizedModel> model = size_model(flags);
-    const bool overflows = model && overflows_fp16(model->facts);
+    const bool overflows = model && overflows_fp16(flags, model->facts);
     flags.set("dtype", {overflows ? "fp32" : "fp16", "", "rule"});
     notes.push_back(overflows
                         ? float32_note(*trainer)
@@ -59,9 +59,18 @@ void adapt_rl_to_gpus(FlagValues& flags, std::vector<std::string>& notes) {
   }
 }
 
+FlagError with_fp16_hint(FlagError error, const Job& job, const Island& island) {
+  const Card* const gpu = catalogue().card(island.slot.gpu);
+  if (gpu != nullptr && !gpu->bf16 && island.fitted.train.value_bytes == 4 &&
+      !job.rules.check(island.slot, {{"dtype", "fp16"}}, island.rl.trains()).refusal) {
+    error.hints.emplace_back("--dtype fp16 needs less memory than fp32, but may overflow");
+  }
+  return error;
+}
+
 std::vector<std::string> gpu_support_notes(const ShapeAnswer& answer) {
   const Job& job = answer.request.job;
-  const bool overflows = overflows_fp16(job.rules.model());
+  const bool overflows = overflows_fp16(job.rules.flags(), job.rules.model());
   std::set<std::string> notes;
   if (overflows && job.dtype == "fp16") {
     notes.insert("this model can overflow fp16; if the loss is not finite, remove --dtype fp16");

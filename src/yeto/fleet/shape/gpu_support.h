@@ -14,6 +14,9 @@ namespace yeto::fleet {
 // The backend and the packages depend on both, and the machine that launches cannot see the GPUs.
 void adapt_rl_to_gpus(FlagValues& flags, std::vector<std::string>& notes);
 
+// Adds to a refusal for memory that an old GPU could compute in fp16, if the rules allow that.
+FlagError with_fp16_hint(FlagError error, const Job& job, const Island& island);
+
 // What the user should know about this model on the plan's GPUs, each note once.
 std::vector<std::string> gpu_support_notes(const ShapeAnswer& answer);
 

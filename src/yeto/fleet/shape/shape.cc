@@ -399,7 +399,9 @@ std::optional<FlagError> refuse_slot(const ShapeAnswer& answer, const Island& fi
                         rule ? rule->hints.front() : "leave the parallel sizes to Yeto");
     }
     if (way.memory_gb && !way.fitted.fits) {
-      return request.job.rl ? refuse_rl_memory(answer, way) : refuse_sft_memory(request.job, way);
+      return with_fp16_hint(
+          request.job.rl ? refuse_rl_memory(answer, way) : refuse_sft_memory(request.job, way),
+          request.job, way);
     }
     if (!way.fits_host()) {
       return plan_error(

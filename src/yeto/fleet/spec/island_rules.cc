@@ -74,8 +74,8 @@ std::vector<FlagError> device_conflicts(const FlagValues& flags, const Slot& slo
   return config::broken_rules("device", own_flags(flags, slot), own_facts({}, flags, slot));
 }
 
-bool overflows_fp16(const config::Facts& model) {
-  return !config::broken_rules("fp16", {}, model).empty();
+bool overflows_fp16(const FlagValues& flags, const config::Facts& model) {
+  return !config::broken_rules("fp16", flags, model).empty();
 }
 
 IslandRules::IslandRules(FlagValues flags, config::Facts model)

@@ -20,7 +20,7 @@ using FlagTexts = std::vector<config::FlagText>;
 std::vector<FlagError> device_conflicts(const FlagValues& flags, const Slot& slot);
 
 // Whether --dtype auto gives this model float32 on a GPU without bf16.
-bool overflows_fp16(const config::Facts& model);
+bool overflows_fp16(const FlagValues& flags, const config::Facts& model);
 
 // The flags and the model of a job. A slot without a GPU type stands for any number of NVIDIA GPUs.
 // Copies share a cache with one entry for each question, so all belong to one thread.
