@@ -225,12 +225,15 @@ def test_dropout_stays_off_after_an_evaluation(line, tmp_path):
     assert trainer.accumulate(step).loss == trainer.accumulate(step).loss
 
 
-def test_the_policy_comes_back_after_an_error(line, tmp_path):
+def test_the_policy_comes_back_after_an_error(line, tmp_path, monkeypatch):
+    monkeypatch.setattr("yeto.tasks.preference.reference._UPLOAD_BYTES", 5000)
     model = start(line(PAIRS))[0].parameters()
+    reference = [one.clone() for one in model.tensors]
     weights = ReferenceWeights(model, None, [], tmp_path / "weights", Ranks())
     stir(model)
     policy = [one.clone() for one in model.tensors]
     with pytest.raises(KeyError), weights.in_model():
+        assert len(list(weights._uploads())) > 1 and all(map(torch.equal, reference, model.tensors))
         raise KeyError
     assert all(map(torch.equal, policy, model.tensors)) and not any(tmp_path.glob("weights/*"))
 
