@@ -27,6 +27,7 @@ if sys.argv[1:] == ["-m", "yeto.self_test"]:
     wrong = lambda x, *more: honest(x, *more) * (1.2 if x.dtype == torch.bfloat16 else 1)
     torch.nn.functional.linear = wrong
     program.CASES = program.CASES[:2]
+    program._fast_paths.JOBS.clear()
     sys.exit(program.main([]))
 os.execv(sys.executable, [sys.executable, *sys.argv[1:]])
 """
@@ -56,6 +57,11 @@ def test_every_path_that_a_cpu_can_take_agrees_with_the_reference(yeto):
     assert skipped == {"8-bit AdamW", "FlashAttention 2", "Liger"}
     for name in ("bf16", "packing, 16-bit", "NF4", "FSDP, LoRA", "FSDP, full tuning"):
         assert rows[name]["verdict"] == "ok" and "update" in rows[name]["found"]
+    report = yeto.home / "self-test.json"
+    assert rows["self-test report"]["found"] == str(report)
+    seconds = json.loads(report.read_text())["seconds"]
+    unknown = {name for name, times in seconds.items() if times["measured"] is None}
+    assert unknown == {"pinned copies", "compiled layer"}
 
 
 @pytest.mark.slow(reason="imports PyTorch in another process; fleet_ops_tests check the exit code")

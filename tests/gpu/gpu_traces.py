@@ -11,6 +11,7 @@ import argparse
 import json
 import os
 import random
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -40,6 +41,7 @@ VARIABLES = {
     "TORCH_DISABLE_NATIVE_JIT": "1",  # A CUDA build would register kernels of Triton.
     "MALLOC_MMAP_THRESHOLD_": str(1 << 20),  # Large host tensors get untouched pages.
 }  # fmt: skip
+_token_caches_lock = threading.Lock()
 
 
 def gpu_variables(more_paths):
@@ -101,6 +103,14 @@ def flag_value(flags, name):
     return dict(zip(words, words[1:], strict=False)).get(name)
 
 
+def copy_token_caches(source, target):
+    """Tokenizing takes longer than a small trace, so the traces of a model share the result."""
+    target.mkdir(exist_ok=True)
+    with _token_caches_lock:
+        for file in source.glob("*.ytc"):
+            shutil.copy(file, target)
+
+
 def compare_collectives(first, second):
     for name, phase in second["phases"].items():
         for own, other in zip_longest(first["phases"][name]["collectives"], phase["collectives"]):
@@ -136,7 +146,10 @@ def trace(
             log = server.call("write_trace", 1, [*flags, f"--ranks={ranks}"], folder, own)
             return json.loads((folder / "trace.json").read_text()) | {"log": log}
 
+        token_caches = Path(model).with_name(f"{Path(model).name}-tokens")
+        copy_token_caches(token_caches, folder / "cache")
         found = trace_rank(0)
+        copy_token_caches(folder / "cache", token_caches)
         if second_rank and ranks > 1 and found["chosen"]["trainer"] == "TorchTrainer":
             compare_collectives(found, trace_rank(1))
         return found

@@ -21,9 +21,11 @@ from typing import Any, NamedTuple
 
 import torch
 
+from yeto import home
 from yeto.backends.torch import distributed
 from yeto.backends.torch.devices import device_kind
 from yeto.learner.ranks import Ranks
+from yeto.self_test import _fast_paths, _report
 from yeto.self_test.cases import CASES, SHOW_LOG, Case, Finding, skipped
 from yeto.self_test.compare import failure, run_case
 from yeto.self_test.inputs import write_inputs
@@ -64,6 +66,17 @@ def run_all(folder: Path, suite: Suite = _TORCH) -> Iterator[Finding]:
                 yield failure(case, error)
     if together:
         yield from run_on_ranks(together, folder, suite.module)
+
+
+def _run_with_report(folder: Path, report: Path) -> Iterator[Finding]:
+    findings, timings = [], []
+    for finding in run_all(folder):
+        findings.append(finding)
+        yield finding
+    for timing in _fast_paths.time_fast_paths(folder / "timed"):
+        timings.append(timing)
+        yield _report.finding_of(timing)
+    yield _report.write_report(report, findings, timings)
 
 
 def run_on_ranks(
@@ -135,9 +148,12 @@ def main(arguments: Sequence[str], suite: Suite = _TORCH) -> int:
             cases = [case for case in suite.cases or CASES if case.name in arguments[1:]]
             return run_as_rank(cases, Path(arguments[0]), distributed.start(_RANKS, []))
         signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the folder is removed
+        report = Path(home(), "self-test.json")
         with tempfile.TemporaryDirectory(prefix="yeto-self-test-") as folder:
             os.environ["YETO_HOME"] = folder  # for the token cache
-            for finding in run_all(Path(folder), suite):
+            path = Path(folder)
+            found = _run_with_report(path, report) if suite is _TORCH else run_all(path, suite)
+            for finding in found:
                 print(json.dumps(asdict(finding)), file=findings, flush=True)
     return 0
 

@@ -38,6 +38,11 @@ _MODELS: dict[str, dict[str, Any]] = {
 def write_inputs(folder: Path, kinds: Mapping[str, dict[str, Any]] | None = None) -> None:
     """Writes rows.jsonl, and a folder for each model type. Weights are stored in bf16. `kinds`
     replaces the usual model types, and has the changes to the configuration of each."""
+    _write_models(folder, kinds or _MODELS)
+    _write_rows(folder, words=(4, 40))
+
+
+def _write_models(folder: Path, kinds: Mapping[str, dict[str, Any]]) -> None:
     from tokenizers import Tokenizer, models, pre_tokenizers
     from transformers import AutoConfig, AutoModelForCausalLM, PreTrainedTokenizerFast
 
@@ -46,14 +51,17 @@ def write_inputs(folder: Path, kinds: Mapping[str, dict[str, Any]] | None = None
     words.pre_tokenizer = pre_tokenizers.WhitespaceSplit()
     tokenizer = PreTrainedTokenizerFast(tokenizer_object=words, eos_token=_END, unk_token=_UNKNOWN)
     torch.manual_seed(0)
-    for model_type, changes in (kinds or _MODELS).items():
+    for model_type, changes in kinds.items():
         config = AutoConfig.for_model(model_type, **(_SIZES | changes))
         AutoModelForCausalLM.from_config(config).bfloat16().save_pretrained(folder / model_type)
         tokenizer.save_pretrained(folder / model_type)
+
+
+def _write_rows(folder: Path, words: tuple[int, int]) -> None:
     draw = random.Random(0)
 
     def text() -> str:
-        return "".join(f" {word}" for word in draw.choices(_WORDS, k=draw.randint(4, 40)))
+        return "".join(f" {word}" for word in draw.choices(_WORDS, k=draw.randint(*words)))
 
     rows = (json.dumps({"prompt": text(), "completion": text()}) + "\n" for _ in range(64))
     (folder / "rows.jsonl").write_text("".join(rows), encoding="utf-8")
