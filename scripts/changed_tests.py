@@ -59,7 +59,7 @@ SUBJECTS = {
     "fleet": paths("fleet/run fleet/control fleet/ops fleet/sim", "bridge/notify"),
     "gpu": paths(
         "fleet/plan/memory fleet/plan/rl_speed fleet/relay/kernel_transfer",
-        "backends/torch tasks/causal_lm rl/trainers rl/engines learner/_kernel_cache",
+        "backends/torch tasks/causal_lm rl/trainers rl/engines learner/_kernel_cache self_test",
     ),
     "hosts": paths("fleet/node fleet/providers fleet/relay", "wheel host", "docker/join"),
     "install": paths(

@@ -4,16 +4,19 @@
     python pass_search.py GPU RANKS FLAG...
 
 The search uses none of Yeto's estimates. A setting fits if this one step stays within the memory,
-without a safety margin. It begins with the fewest even passes that need no recomputation, and
-tries fewer passes, each with the fewest recomputed layers, for as long as that is faster. The last
-line has the default's time over the best one's, for short and long rows.
+without a safety margin. Passes are even, and recompute the fewest layers that fit. The search tries
+the fewest passes that fit at all, and the fewest that need no recomputation. From the faster of the
+two it moves towards the other for as long as that is faster. The last line has the default's time
+over the best one's, for short and long rows.
 """
 
 import gc
 import json
+import math
 import sys
 from bisect import bisect_left
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -39,27 +42,28 @@ class Search:
         return float(step["seconds"])
 
     def best_seconds(self) -> float:
-        most = max(1, len(self._examples) // self._options.ranks)
-        first = 1 + bisect_left(range(1, most), True, key=lambda passes: self._fits(passes, 0))
-        best, layers = float("inf"), 0
-        for passes in range(first, 0, -1):
-            layers, step = self._with_fewest_recomputed(passes, layers)
-            if step:
-                print(f"- {passes} passes, {layers} layers recomputed: {describe(step)}")
-            if step is None or step["seconds"] > best:
+        counts = range(1, max(1, len(self._examples) // self._options.ranks) + 1)
+        fewest = next(one for one in counts if self._fits(one, self._trainer._sizing.layers))
+        most = counts[bisect_left(counts[:-1], True, key=lambda one: self._fits(one, 0))]
+        seconds = cache(self._seconds)
+        between = range(fewest, most + 1)
+        best = math.inf
+        for passes in between if seconds(fewest) < seconds(most) else reversed(between):
+            if seconds(passes) > best:
                 break
-            best = step["seconds"]
-        assert best < float("inf"), "the search has found nothing that fits"
+            best = seconds(passes)
+        assert best < math.inf, "the search has found nothing that fits"
         return best
 
-    def _with_fewest_recomputed(self, passes: int, least: int) -> tuple[int, Any]:
-        """The number of layers and the step's counts, which are None if it never fits."""
-        layers = range(self._trainer._sizing.layers + 1)
-        while (step := attempt(self._trace_forced, passes, least, passes)) is None:
-            least = bisect_left(layers, True, least + 1, key=lambda one: self._fits(passes, one))
-            if least not in layers:
-                break
-        return least, step
+    def _seconds(self, passes: int) -> float:
+        """With the fewest recomputed layers. It is infinite if the step never fits."""
+        choices, layers = range(self._trainer._sizing.layers + 1), 0
+        while (step := attempt(self._trace_forced, passes, layers, passes)) is None:
+            layers = bisect_left(choices, True, layers + 1, key=lambda one: self._fits(passes, one))
+            if layers not in choices:
+                return math.inf
+        print(f"- {passes} passes, {layers} layers recomputed: {describe(step)}")
+        return float(step["seconds"])
 
     def _fits(self, passes: int, layers: int) -> bool:
         """Tries the largest pass. With FSDP, gradients exist only in a second one."""
