@@ -272,6 +272,14 @@ TEST_F(ResidualsTest, TwoPushesUnderWayNeverCountAResidualTwice) {
   EXPECT_EQ(next(0), (Floats{1.25F, 0.25F}));
 }
 
+TEST_F(ResidualsTest, APushThatIsSettledBeforeItsCopyEndsTakesNothing) {
+  residuals_.give(0, shared_bf16({0.5F, 1.0F}));
+  residuals_.settle(1, false);
+  EXPECT_FALSE(residuals_.lend(0, 1));
+  residuals_.rounded(1, shared_bf16({2.0F, 2.0F}), 1.0);
+  EXPECT_EQ(next(0), (Floats{0.5F, 1.0F}));
+}
+
 TEST_F(ResidualsTest, OverwritingVoidsAlsoWhatIsUnderWay) {
   residuals_.lend(0, 1);
   residuals_.clear(0);

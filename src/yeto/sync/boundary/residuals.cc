@@ -10,6 +10,9 @@ namespace yeto::sync::client {
 
 FlatValues Residuals::lend(std::uint32_t fragment, Ticket ticket) {
   MutexLock lock(mutex_);
+  if (settled_early_.erase(ticket) > 0) {
+    return {};
+  }
   FlatValues taken = std::exchange(fragments_[fragment].residual, {});
   lent_[ticket] = Lent{fragment, taken, {}};
   return taken;
@@ -28,6 +31,12 @@ void Residuals::settle(Ticket ticket, bool kept) {
   MutexLock lock(mutex_);
   const auto found = lent_.find(ticket);
   if (found == lent_.end()) {
+    // Pushes that are not quantized never call lend(), so only the newest tickets are kept.
+    constexpr std::size_t kTicketsMax = 1024;
+    settled_early_.insert(ticket);
+    if (settled_early_.size() > kTicketsMax) {
+      settled_early_.erase(settled_early_.begin());
+    }
     return;
   }
   const Lent lent = std::move(found->second);

@@ -9,6 +9,7 @@
 
 #include <cstdint>
 #include <map>
+#include <set>
 #include <utility>
 #include <vector>
 
@@ -28,7 +29,8 @@ class Residuals {
   FlatValues lend(std::uint32_t fragment, Ticket ticket);
   // What the push lost by rounding; nothing happens if it has been settled.
   void rounded(Ticket ticket, FlatValues error, double norm);
-  // Nothing happens for a ticket that lend() does not know or clear() has ended.
+  // No residual changes for a ticket that lend() does not know or clear() has ended. If a session
+  // is lost while a push is being copied, this comes before lend(), which then lends nothing.
   void settle(Ticket ticket, bool kept);
   // The fragment is overwritten: its residual and what is under way for it are void.
   void clear(std::uint32_t fragment);
@@ -58,6 +60,7 @@ class Residuals {
   mutable Mutex mutex_;
   std::vector<Fragment> fragments_ YETO_GUARDED_BY(mutex_);
   std::map<Ticket, Lent> lent_ YETO_GUARDED_BY(mutex_);
+  std::set<Ticket> settled_early_ YETO_GUARDED_BY(mutex_);
 };
 
 }  // namespace yeto::sync::client
