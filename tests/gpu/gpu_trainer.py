@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
 from pkgutil import resolve_name
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import numpy as np
 import simulated_gpu
@@ -169,7 +169,9 @@ def trace_fullest_steps(trainer, options):
     for name, passes in (("first step", 1), ("step", 2 if trainer.parameters().slices else 1)):
         own = trainer._fullest_pass() * passes
         step = Step([sequence for sequence in own for _ in range(options.ranks)])
-        trace_steps(name, trainer, options, [[step]])
+        # Regrouping would put copies of an example into one pass, which computes them once.
+        with patch.object(type(trainer), "_pass_tokens", 0):
+            trace_steps(name, trainer, options, [[step]])
         phases[name]["targets"] = Step(own).work.targets
         gc.collect()
         left.append(simulated_gpu.gpu.used)

@@ -102,7 +102,10 @@ class TokenData:
         """One packed sequence of long examples, with nearly so many tokens."""
         chosen: list[Any] = []
         free = tokens
-        for example in self._in_passes(self.longest, ONE_EXAMPLE):
+        examples = self._in_passes(self.longest, ONE_EXAMPLE)
+        # The same example from two epochs would be computed only once.
+        distinct = {(*one.rows, one.ids.tobytes()): one for one in examples}
+        for example in distinct.values():
             if example.tokens <= free or not chosen:
                 chosen.append(example)
                 free -= example.tokens
