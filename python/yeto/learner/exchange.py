@@ -530,7 +530,8 @@ def _exchanges_in_background(options: Options, adapted: Parameters) -> bool:
         return False
     if options.deterministic or not adapted._is_on_accelerator:
         return False
-    return bool(adapted.trainable >= options.fragments * _BACKGROUND_FRAGMENT_VALUES)
+    is_large = adapted.trainable >= options.fragments * _BACKGROUND_FRAGMENT_VALUES
+    return bool(is_large and options.recipe_has("BackgroundExchange"))
 
 
 def _layout(options: Options) -> dict[str, Any]:
