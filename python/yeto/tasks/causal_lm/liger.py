@@ -118,7 +118,7 @@ def _patch(model: Any) -> None:
         model, cross_entropy=False, fused_linear_cross_entropy=False, layer_norm=False
     )
     _recompute_gated_products(model)
-    expert_forward.install(model)  # Liger's kernel for experts takes neither an adapter nor NF4.
+    expert_forward.install(model)  # Liger's kernel for experts waits for the GPU in each layer.
 
 
 def _recompute_gated_products(model: Any) -> None:
