@@ -54,7 +54,7 @@ def _cases():
     for model, gb, flags in (
         ("qwen3.5-9b", 40, ""),
         ("qwen3-vl-8b", 80, "--train-vision=all"),
-        ("qwen3-vl-8b", 40, f"{FULL} --train-vision=all"),
+        ("qwen3-vl-8b", 40, f"{FULL} --train-vision=all --micro-batch-size=1"),
     ):
         yield Case(model, gb, f"{flags} --grad-accum=4".strip(), images=True)
     split = f"{FULL} --island-backend=megatron --tensor-parallel=2"
@@ -151,7 +151,8 @@ def run(case, folder):
     (model, data), flags = prepare(case, folder), case.flags.split()
     is_counted = case.model in LANGUAGE_MODELS and LONG_RL not in case.flags
     if is_counted and not data:
-        data = data_flags(flags, "full", Path(mkdtemp(dir=folder)))
+        rows = "long" if flag_value(flags, "--global-batch-size") else "full"
+        data = data_flags(flags, rows, Path(mkdtemp(dir=folder)))
     plan = yeto(
         folder,
         "shape",

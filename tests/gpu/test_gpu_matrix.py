@@ -35,7 +35,12 @@ TRACED = [
     Case("qwen3-8b", 40, "--kernel-backend=native"),
     Case("qwen3-8b", 40, "--training-mode=dpo"),
     Case("qwen3-8b", 80, "--seq-len=32768"),
-    Case("qwen3-vl-8b", 40, f"{FULL} --train-vision=all --grad-accum=4", images=True),
+    Case(
+        "qwen3-vl-8b",
+        40,
+        f"{FULL} --train-vision=all --micro-batch-size=1 --grad-accum=4",
+        images=True,
+    ),
     Case("qwen3-30b-a3b", 24, NF4, ranks=1),
     Case("llama-70b", 40, NF4, ranks=2),
     Case("flux", 24, f"{DIFFUSION} {NF4}"),

@@ -2,7 +2,7 @@
 """A plan takes the fastest passes that fit, and its speed knows what bounds them."""
 
 import pytest
-from shared.runs.shape_fixtures import answer, model
+from shared.runs.shape_fixtures import answer, model, shape
 
 __all__ = ["model"]  # a fixture
 
@@ -38,3 +38,14 @@ def test_short_steps_wait_for_the_host_on_any_fast_gpu(model):
 
     assert speedup(1) == pytest.approx(1, abs=0.05)
     assert speedup(16) > 2
+
+
+def test_a_plan_says_when_merges_cannot_keep_up_with_the_steps(model):
+    fleet = "--model", model, "--gpu=2*aws:8xh100@us-east-2", "--exchange=weights"
+    flags = *fleet, "--tuning=full", "--batch-examples=32", "--sync-interval-steps=24"
+    first = answer(*flags)["islands"][0]
+    assert first["h_eff"] * first["step_s"] > 8.03e9 / 3.7e8  # The time through rank 0.
+    text = " ".join(shape(*flags).stdout.split())
+    assert f"about {first['h_eff']:.0f} steps between two merges, not the 24" in text
+    assert f"about {first['h_eff']:.0f} at most" in text
+    assert "between two merges" not in shape(*flags, "--lockstep").stdout

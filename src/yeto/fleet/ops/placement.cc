@@ -278,9 +278,11 @@ std::vector<FlagError> check_access(const RunRecord& record, Notes& notes, const
   return away.size() == seen.size() ? away : out;
 }
 
-void add_warnings(const RunRecord& record, Notes& notes) {
+void add_warnings(const RunRecord& record, const ShapeAnswer* estimate, Notes& notes) {
   if (!record.offers.empty()) {
-    notes.push_back(work_at_risk(record.flags, record.trainer_seats()));
+    const Figures figures = estimate == nullptr ? Figures{} : estimate->plan.figures;
+    const double steps = figures.together.value_or(Together{}).most_interval_steps();
+    notes.push_back(work_at_risk(record.flags, record.trainer_seats(), steps));
   }
   if (!record.slurm_offers().empty()) {
     notes.emplace_back(
@@ -622,7 +624,7 @@ Checked place_islands(Launch& launch, const Context& context) {
   if (flags.has("control-store") && !contacts_nothing(flags)) {
     YETO_TRY(check_name(flags.text("control-store"), flags.text("cluster-prefix")));
   }
-  add_warnings(record, launch.notes);
+  add_warnings(record, launch.estimate.get(), launch.notes);
   if (contacts_nothing(flags)) {
     return Unit{};
   }

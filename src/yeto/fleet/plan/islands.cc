@@ -147,7 +147,8 @@ double share_of_peak(const Priors& priors, const Slot& slot, const Card& card) {
 // The part of the GPU that gets most of a step.
 GpuStep step_of_gpu(const Job& job, const TrainShape& train) {
   const Batch step = job.step_on(train.cards);
-  const double tokens = std::ceil(step.samples / train.cards) * step.sample_tokens;
+  const double tokens =
+      std::ceil(step.samples / train.cards) * job.row_tokens.value_or(step.sample_tokens);
   const double longest = train.longest_example();
   double mean = train.example_tokens;
   if (mean == 0) {
@@ -225,12 +226,25 @@ void add_memory(const Job& job, const Card& card, Island& out) {
   out.fitted = fit(job.model, train_on(job, slot, card), freedom, usable_bytes(out) - taken);
 }
 
+// Whether the GPUs of an SFT island keep training while fragments are gathered and applied.
+bool merges_in_background(const Job& job, const Card& card) {
+  return job.exchange.merges_weights() && !job.exchange.lockstep &&
+         (card.device == "cuda" || card.device == "npu") &&
+         !job.rules.flags().on("deterministic") &&
+         config::recipe_has(job.rules.flags(), Behavior::kBackgroundExchange);
+}
+
 // Of an SFT island whose backend is chosen.
 void add_host_memory(const Job& job, const Card& card, Island& out) {
   const Slot& slot = out.slot;
   const bool cores = card.device == "cpu";
   const int hosts = out.fitted.train.sharded || (out.layout && job.train.full) ? slot.nodes : 1;
-  out.host_need_gb = (MemoryEstimate{}.margin * host_bytes(job.exchange, hosts, !cores) +
+  const Exchange& exchange = job.exchange;
+  double bytes = host_bytes(exchange, hosts, !cores);
+  if (merges_in_background(job, card)) {  // The changes of the broadcasts in flight.
+    bytes += 4 * exchange.values * std::min(1.0, exchange.pipeline / exchange.fragments) / hosts;
+  }
+  out.host_need_gb = (MemoryEstimate{}.margin * bytes +
                       (cores ? 1 : slot.count) * (kProcessBytes + job.model.loading_bytes)) /
                      kGb;
 }
@@ -399,6 +413,10 @@ Island make_island(const Job& job, const Slot& slot, const Offer* offer) {
   if (!job.rl) {
     busy = choose_layout(job, card, share_of_peak(job.priors, pinned, card), out);
     add_host_memory(job, card, out);
+    const bool is_sliced = job.train.full && (out.fitted.train.sharded || out.layout);
+    if (is_sliced && (job.exchange.lockstep || merges_in_background(job, card))) {
+      out.pace.gather_s = job.exchange.values / job.priors.gather_values_s;
+    }
   }
   add_egress(job, reach.value_or(Reach::kInternet), out);
   out.pace.link = link_of(job, route, reach);

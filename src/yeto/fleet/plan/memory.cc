@@ -228,10 +228,15 @@ MemoryEstimate estimate_memory(const ModelShape& m, const TrainShape& t) {
   const double backward = tokens * gradients + kScoreBytes * scores;
   const double logits = logit_bytes(m, t, tokens);
   const double images = vision_bytes(m, t);
+  // An evaluation holds one layer at a time, but may have more tokens than a training pass.
+  const double scoring =
+      t.evaluation_tokens * (layer + gradients) + logit_bytes(m, t, t.evaluation_tokens);
+  const double evaluation = std::max(0.0, scoring - (activations + tokens * gradients + logits));
   MemoryEstimate out;
   out.terms = {
       {"weights", weight_bytes(m, t)},
-      {"working copy", working_copy_bytes(m, t, activations + backward + logits + images)},
+      {"working copy",
+       working_copy_bytes(m, t, activations + backward + logits + images + evaluation)},
       {"adapter", t.full ? 0 : adapter_bytes(m, t)},
       {"activations", activations},
       {"backward pass", backward},
@@ -240,11 +245,8 @@ MemoryEstimate estimate_memory(const ModelShape& m, const TrainShape& t) {
   if (images > 0) {
     out.terms.push_back({"images", images});
   }
-  // An evaluation holds one layer at a time, but may have more tokens than a training pass.
-  const double evaluation =
-      t.evaluation_tokens * (layer + gradients) + logit_bytes(m, t, t.evaluation_tokens);
-  if (const double more = evaluation - (activations + tokens * gradients + logits); more > 0) {
-    out.terms.push_back({"evaluation", more});
+  if (evaluation > 0) {
+    out.terms.push_back({"evaluation", evaluation});
   }
   out.kappa = t.kappa[t.checkpointing ? 1 : 0];
   out.runtime_bytes = kContextBytes + (t.cards > 1 ? kNetworkBytes : 0);
@@ -253,11 +255,19 @@ MemoryEstimate estimate_memory(const ModelShape& m, const TrainShape& t) {
 
 bool fits_with_reserve(const ModelShape& model, const TrainShape& train, double usable_bytes) {
   MemoryEstimate memory = estimate_memory(model, train);
-  if (train.sharded) {
-    memory.kappa = std::max(1.0, memory.kappa);  // It was measured without FSDP.
-    usable_bytes *= kShardedShare;
+  if (!train.sharded) {
+    return memory.total_bytes() <= usable_bytes;
   }
-  return memory.total_bytes() <= usable_bytes;
+  memory.kappa = std::max(1.0, memory.kappa);  // It was measured without FSDP.
+  const double bytes = memory.total_bytes();
+  if (bytes <= kShardedShare * usable_bytes || bytes > usable_bytes) {
+    return bytes <= usable_bytes;
+  }
+  // Where gathering the embedding and the head sets the peak, a smaller pass would save nothing.
+  TrainShape empty = train;
+  empty.pass_tokens = 1;
+  memory.terms = estimate_memory(model, empty).terms;
+  return bytes <= memory.total_bytes() + 1;
 }
 
 TrainShape with_fewest_recomputed(const ModelShape& model, TrainShape train, double usable_bytes) {

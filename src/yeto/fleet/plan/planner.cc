@@ -383,7 +383,8 @@ void add_bounds(const PlanRequest& request, const std::vector<Island>& islands, 
   out.no_worse = [&, risky = add_risk(request, islands, out)](std::size_t one, std::size_t other) {
     const Island& a = islands[one];
     const Island& b = islands[other];
-    return a.pace.step_s == b.pace.step_s && a.pace.link == b.pace.link && a.tflops >= b.tflops &&
+    return a.pace.step_s == b.pace.step_s && a.pace.link == b.pace.link &&
+           a.pace.gather_s == b.pace.gather_s && a.tflops >= b.tflops &&
            a.pace.tokens_per_s >= b.pace.tokens_per_s && (!risky || a.live >= b.live) &&
            a.egress_usd <= b.egress_usd && a.snapshots_usd_h <= b.snapshots_usd_h &&
            (!request.tokens || a.start_s() <= b.start_s());

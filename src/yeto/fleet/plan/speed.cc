@@ -40,6 +40,10 @@ double worth_of(double interval_steps, int islands, const Priors& priors) {
 
 }  // namespace
 
+double Together::most_interval_steps() const {
+  return shares.empty() ? 0 : std::ranges::max(shares, {}, &Share::interval_steps).interval_steps;
+}
+
 double flops_per_token(const ModelShape& model, const TrainShape& train) {
   const double again = 2 * recomputed_share(model, train) + 2 * train.scoring_passes;
   const double linear = (4 + (train.full ? 2 : 0) + again) * model.multiplied_parameters();
@@ -105,7 +109,8 @@ std::array<double, 2> times_of(const Pace& pace, const Exchange& exchange) {
   const Link& link = pace.link;
   const double moved = exchange.bytes_up / link.up_bit_s + exchange.bytes_down / link.down_bit_s;
   const double rounds_s = exchange.fragments * link.round_trip_s + kBits * exchange.values * moved;
-  return {exchange.interval_steps * pace.step_s, rounds_s / rounds_at_once(exchange)};
+  return {exchange.interval_steps * pace.step_s,
+          std::max(pace.gather_s, (rounds_s + pace.gather_s) / rounds_at_once(exchange))};
 }
 
 Interval interval_of(int islands, const std::array<double, 2>& times, const Exchange& exchange,
@@ -127,7 +132,7 @@ Share share_of(const Pace& pace, int islands, const Interval& interval, const Ex
     return {steps, working, working * worth_of(steps, islands, priors), kHour / interval.most_s,
             interval.bound_by};
   }
-  const double own_s = transfer_s(exchange, pace.link, priors);
+  const double own_s = std::max(pace.gather_s, transfer_s(exchange, pace.link, priors));
   const double late = std::max(0.0, std::ceil(own_s / interval.most_s) - 1);
   const double steps = std::max(interval.least_s, own_s) / pace.step_s;
   const double carried =

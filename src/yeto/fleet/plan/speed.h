@@ -73,6 +73,7 @@ struct Pace {
   double busy = 1;   // The share of `tokens_per_s` that steps of this size reach.
   // A GPU takes as long for fewer tokens in a step as for so many. Nothing: as the prior says.
   std::optional<double> pass_tokens_min = {};
+  double gather_s = 0;  // That rank 0 needs for a merge of all fragments, one at a time.
 };
 
 // The same among others.
@@ -98,6 +99,8 @@ struct Together {
   double round_trip_s = 0;
   double stale_share = 0;
 
+  // Between two merges of a fragment, on the island that takes most; 0 without islands.
+  double most_interval_steps() const;
   double worth_share() const { return worth_tokens_per_s / full_tokens_per_s; }
 };
 

@@ -43,6 +43,7 @@ struct Workload {
   std::string dtype = "auto";         // auto, fp32, bf16 or fp16
   double rows = 4;                    // Sequences per GPU and optimizer step.
   std::optional<double> step_tokens;  // Tokens per island and step; overrides `rows`.
+  std::optional<double> row_tokens;   // Of one of `rows`, if the data was counted.
   double islands = 0;  // That share `exchange.batch`. 0 while the solver looks for a fleet.
   std::string kernels = "native";
   bool packs = true;  // Examples share sequences.

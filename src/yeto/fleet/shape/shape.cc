@@ -596,6 +596,22 @@ void note_orphans(const ChosenFleet& fleet, Names& notes) {
   }
 }
 
+void note_rare_merges(const ShapeAnswer& answer, std::vector<std::string>& notes) {
+  const Job& job = answer.request.job;
+  const std::optional<Together>& together = answer.plan.figures.together;
+  if (!together || job.rl || !job.exchange.merges_weights() || answer.plan.islands.size() < 2) {
+    return;
+  }
+  if (const double steps = together->most_interval_steps();
+      steps > 2 * std::max(job.exchange.interval_steps, job.priors.interval_steps_free)) {
+    notes.push_back(
+        strf("an island takes about {:.0f} steps between two merges, not the {:g} of "
+             "--sync-interval-steps, which can raise the loss; use a larger batch, "
+             "--lockstep or one island",
+             steps, job.exchange.interval_steps));
+  }
+}
+
 void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   Names& notes = answer.chosen.notes;
   if (!answer.model.shape.is_known()) {
@@ -640,6 +656,7 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
     note_unknown_memory(island, notes);
     note_faster_layout(answer.request.job, island, notes);
   }
+  note_rare_merges(answer, notes);
   note_clouds(answer, notes);
   note_orphans(answer.chosen, notes);
   std::ranges::move(gpu_support_notes(answer), std::back_inserter(notes));

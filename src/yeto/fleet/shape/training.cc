@@ -105,6 +105,8 @@ void add_batch(const FlagValues& flags, const DataSize& data, Workload& job) {
   exchange.batch_is_capped = false;
   exchange.sample_tokens = job.train.seq_len;
   if (!job.rl) {
+    const bool counts_rows = is_batch_per_island(flags) && !job.step_tokens;
+    job.row_tokens = counts_rows ? data.sample_tokens : std::nullopt;
     TrainShape& train = job.train;
     train.longest_row = data.longest_row.value_or(0);
     train.example_tokens = std::min(data.example_tokens.value_or(0), train.longest_example());

@@ -10,7 +10,7 @@
 
 namespace yeto::fleet {
 
-std::string work_at_risk(const config::FlagValues& flags, int trainers) {
+std::string work_at_risk(const config::FlagValues& flags, int trainers, double planned_steps) {
   const bool rl = config::is_rl(flags);
   const std::string interval = flags.has("rl-cut-every")
                                    ? strf("{} rounds (--rl-cut-every)", flags.text("rl-cut-every"))
@@ -20,9 +20,9 @@ std::string work_at_risk(const config::FlagValues& flags, int trainers) {
       rl ? strf("losing a trainer costs at most {}, plus the time that a snapshot takes to upload",
                 interval)
          : strf(
-               "losing an island costs its steps since the last merge, about {} at most "
+               "losing an island costs its steps since the last merge, about {:.0f} at most "
                "(--sync-interval-steps)",
-               std::max<std::int64_t>(1, flags.integer("sync-interval-steps", 24)));
+               std::max({1.0, planned_steps, flags.number("sync-interval-steps", 24)}));
   if (config::exchanges_gradients(flags)) {
     island = "losing an island costs its part of one optimizer step";
   }

@@ -8,7 +8,8 @@
 
 namespace yeto::fleet {
 
-// `flags` are those of a launch, with the planner's choices.
-std::string work_at_risk(const config::FlagValues& flags, int trainers);
+// `flags` are those of a launch, with the planner's choices. `planned_steps` lie between two merges
+// by the plan; 0 if that is unknown.
+std::string work_at_risk(const config::FlagValues& flags, int trainers, double planned_steps);
 
 }  // namespace yeto::fleet
