@@ -18,6 +18,7 @@ from shared.diffusion.diffusion_fixtures import (
     write_pictures,
 )
 
+from yeto.backends.torch.memory import Memory
 from yeto.backends.torch.trainer import TorchTrainer
 from yeto.learner.ranks import Ranks
 from yeto.tasks.diffusion import media
@@ -241,3 +242,18 @@ def test_an_adapter_trains_and_loads_in_diffusers_at_its_strength(case):
     )
     assert media.probe_clip(path) == media.Probe(WIDTH, HEIGHT, FRAMES / FPS)
     assert distance(written, wanted) < distance(expected, before)
+
+
+def test_recomputing_some_blocks_keeps_the_gradients(case):
+    task, model = case.task, case.task.model
+    batch = task.collate(task.longest[:1]).to(model.device)
+
+    def gradients(share):
+        model._recompute(share)
+        return torch.autograd.grad(task.loss(batch), model.tensors, materialize_grads=True)
+
+    torch.testing.assert_close(gradients(0.5), gradients(0))
+    model.set_checkpointing(True)
+    memory = Memory(case.options, {}, model.device, model.dtype)
+    task._describe_to(memory)
+    assert memory.estimate(1)["terms"]["activations"] > 0

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """With default flags, passes are as large and recompute as little as the memory allows."""
 
+import json
+import re
+
 import pytest
 from gpu_matrix import DIFFUSION, FULL, NF4, yeto
 from gpu_models import model_folder
@@ -50,6 +53,18 @@ def test_fsdp_measures_what_the_estimate_does_not_know(folder):
     found = trace(model_folder("qwen3.5-4-layers", folder), 20, ["--shard=fsdp", "--dora"])
     assert "times the estimated memory" in found["log"]
     assert found["chosen"]["pass_tokens"] > 0 and peak(found) < 0.85 * 20e9
+
+
+def test_fsdp_measures_a_pair_by_the_tokens_that_it_computes(folder):
+    rows = folder / "pairs.jsonl"
+    pair = {"question": "q" * 500, "chosen": "x", "rejected": "z"}
+    rows.write_text(f"{json.dumps(pair)}\n" * 64)
+    model, flags = model_folder("qwen3-2-layers", folder), ["--shard=fsdp", "--dora"]
+    factors = []
+    for more in ([], ["--training-mode=dpo", f"--data={rows}"]):
+        log = trace(model, 40, [*flags, *more], second_rank=False)["log"]
+        factors.append(float(re.search(r"keeps (\S+) times", log)[1]))
+    assert factors[1] > 0.9 * factors[0]
 
 
 def test_a_denoiser_recomputes_only_some_blocks(folder):

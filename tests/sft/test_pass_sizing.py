@@ -65,6 +65,13 @@ def test_a_step_that_fits_is_one_pass_and_errors_only_shrink_it(make_trainer):
     assert {layers for _, layers in passes} == {1}
 
 
+def test_a_pass_that_recomputes_some_layers_gets_more_before_it_shrinks(make_trainer):
+    trainer = make_trainer("--micro-batch-size=2")
+    trainer._sizing._fewest_recomputed = lambda _tokens: 1
+    train(trainer, lambda _, layers: layers > 1)
+    assert trainer._passes.size == 2
+
+
 def test_on_and_off_keep_their_meaning(make_trainer):
     trainer = make_trainer("--gradient-checkpointing=on")
     assert {layers for _, layers in train(trainer)[1]} == {len(trainer.parameters()._layers)}

@@ -67,7 +67,7 @@ class Sizing:
     def plan(self, step: RankStep, given_tokens: float = 0) -> "mem._PassPlan":
         """Needs an estimate. `given_tokens` is the size of a pass if a flag sets it."""
         assert self._shape is not None and self._memory._card is not None
-        ranks = self._options.ranks
+        ranks = int(self._options.ranks)
         spans_machines = int(os.environ.get("LOCAL_WORLD_SIZE", ranks)) < ranks
         plan = mem._plan_passes(
             self._shape,
@@ -105,11 +105,14 @@ class Sizing:
         self._memory.train.checkpointing = layers > 0
         self._memory.train._kept_layers = self.layers - layers if layers else 0
 
+    def recomputes_some(self) -> bool:
+        """If so, a smaller pass would save nothing: it would only keep more layers."""
+        return 0 < self._recomputed < self.layers
+
     def lighten(self) -> bool:
         """Makes the pass that has just run out of memory need less. False if nothing can."""
         can_recompute = self._is_automatic and self._recomputed < self.layers
-        # Where some layers are recomputed, a shorter pass would only keep more of them.
-        if self._splittable_tokens and not (can_recompute and self._recomputed):
+        if self._splittable_tokens and not self.recomputes_some():
             self.reduced_tokens = int(_SHORTER_PASS * self._splittable_tokens)
             log.info(f"out of memory: retrying with passes of up to {self.reduced_tokens:,} tokens")
             return True
@@ -133,16 +136,22 @@ class Sizing:
         kept = self.layers - self._fewest_recomputed(_SAFE_ERROR * tokens)
         return kept >= min(_MEASURED_LAYERS, self.layers)
 
-    def measure(self, run_pass: Callable[[], None], tokens: int) -> None:
+    def measure(self, run_pass: Callable[[], None]) -> None:
         """Corrects the estimate by two short passes: one recomputes all layers, and one keeps a
         few. DoRA, a missing kernel or a second model take memory that it does not count."""
         model, kept = self._task.model, min(_MEASURED_LAYERS, self.layers)
         device = kind_of(model.device)
+        width = model.base.get_input_embeddings().weight.shape[1]
         allocated: list[int] = []
+        tokens = 0  # That the layers really get: the answers of a pair share their prompt.
+
+        def note(_layer: Any, _inputs: Any, output: Any) -> None:
+            nonlocal tokens
+            tokens = (output[0] if isinstance(output, tuple) else output).numel() // width
+            allocated.append(device.module.memory_allocated())
+
         after_layers = []
-        with model._layers[-1].register_forward_hook(
-            lambda *_: allocated.append(device.module.memory_allocated())
-        ):
+        with model._layers[-1].register_forward_hook(note):
             for layers in (self.layers, self.layers - kept):
                 self.recompute(layers)
                 allocated.clear()
@@ -151,7 +160,6 @@ class Sizing:
         self._memory.train.checkpointing = False
         expected = kept / self.layers * self._memory._terms(tokens)["activations"]
         # A recomputed layer keeps its input too.
-        width = model.base.get_input_embeddings().weight.shape[1]
         inputs = kept * tokens * width * model.dtype.itemsize
         factor = (after_layers[1] - after_layers[0] + inputs) / expected
         if factor > _COVERED_ERROR:

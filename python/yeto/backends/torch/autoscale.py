@@ -48,6 +48,7 @@ class MicroBatches:
         # `lighten` has found too long.
         self._begin_pass: Callable[[Sequence[Any], MicroBatch], None] = lambda _rows, _batch: None
         self._split: Callable[[Sequence[Any]], Sequence[Any]] = lambda rows: rows
+        self._lightens_first: Callable[[], bool] = lambda: False  # Before `size` is halved.
 
     def step(
         self, optimizer: Optimizer, step: Step, ranks: Ranks, rate: float
@@ -168,7 +169,7 @@ class MicroBatches:
                 str(error).splitlines()[0] if str(error) else "",
                 "use --micro-batch-size 1 with --gradient-checkpointing on, or lower --seq-len",
             ) from error
-        if self.size > 1:
+        if self.size > 1 and not self._lightens_first():
             self.size //= 2
             self.halved += 1
             log.info(f"out of memory: retrying the step with micro-batch size {self.size}")

@@ -114,6 +114,7 @@ class TorchTrainerBase(TorchRanks, Generic[T]):
             options.micro_batch_size or 1, self._task.collate, model.sharded, sizing.lighten
         )
         passes._begin_pass = sizing.begin_pass
+        passes._lightens_first = sizing.recomputes_some
         if model.sharded and not self._kind.is_host:
             self._check_estimate()
         passes.size = self._find_micro_batch_size(emit)
@@ -195,7 +196,7 @@ class TorchTrainerBase(TorchRanks, Generic[T]):
             if problem := _try_passes(self._optimizer, [batch]):
                 self._passes._halve(torch.OutOfMemoryError(problem))
 
-        sizing.measure(run_pass, batch.padded_tokens)
+        sizing.measure(run_pass)
 
 
 class TorchTrainer(TorchTrainerBase[Task], Trainer):
@@ -327,6 +328,8 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
 
     def _size_by_trying(self) -> int:
         if self._model.sharded and not self._kind.is_host:
+            if self._packs and self._memory._model:  # The plan may have no space for more.
+                self._pack_passes(self._memory.train._longest_example)
             return 1
         own = -(-self.data.training.size.sequences // self._ranks.size)
         most = own if self._options.exchanges_gradients else self._options.grad_accum or own
@@ -349,12 +352,16 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
         plan = self._sizing.plan(step)
         efficient = plan.efficient_samples
         if self._packs:
-            self._sizing.pass_tokens = int(plan.capacity)
-            self._passes._split = self._split_passes
+            self._pack_passes(plan.capacity)
             efficient = efficient * samples_per_rank(training) / step.samples
         else:
             self._passes.size = max(1, int(plan.capacity / step.max_tokens))
         self.data.training = with_min_micro_batch(training, self._ranks.share(math.ceil(efficient)))
+
+    def _pack_passes(self, tokens: float) -> None:
+        self._sizing.pass_tokens = int(tokens)
+        self._sizing.largest_pass = max(self._sizing.largest_pass, int(tokens))
+        self._passes._split = self._split_passes
         gpu = self._ranks.share(self._kind.properties(self._model.device).name)
         self._hardware = f"{self._ranks.size} x {gpu}"
 

@@ -22,7 +22,7 @@ from yeto.rl.trainers.batch_loss import BatchLoss, split_scores
 from yeto.rl.trainers.native_batch import Bin, PolicyBatch, collate
 from yeto.rl.trainers.port import Scores
 from yeto.rl.trainers.value_head import ValueHead
-from yeto.tasks.causal_lm import linear_attention
+from yeto.tasks.causal_lm import attention, kernel_check, linear_attention, prefixes
 from yeto.tasks.causal_lm.artifact import Saver
 from yeto.tasks.causal_lm.batch import Batch
 from yeto.tasks.causal_lm.check import check_policy
@@ -32,6 +32,7 @@ from yeto.tasks.causal_lm.task import CausalModel
 from yeto.text.processor import ImageProcessor
 
 _CHECK_TOKENS = 8
+_KEYS_COST = 1 / 32  # The `repeat_cost` of attention, if all layers are recomputed.
 
 
 class PolicyLoss:
@@ -116,12 +117,20 @@ class PolicyTask(CausalModel):
         return collate(sequences, self.packing)
 
     def _positions(self, sequences: Sequence[Bin], batch: Any) -> int:
-        if not self.shares_prefixes:
-            return super()._positions(sequences, batch)
-        # A bin has more tokens than that only by shared prefixes; see `distribute`.
-        return sum(
-            min(one.tokens, max(self._options.seq_len, len(one.rows[0].ids))) for one in sequences
-        )
+        """With the varlen kernel, a token that repeats another row's keeps only its keys and
+        values. Otherwise, and in recurrent layers, it counts in full."""
+        tokens = super()._positions(sequences, batch)
+        is_cheap = attention.VARLEN in kernel_check.used and self.repeat_cost == _KEYS_COST
+        shared = prefixes.find(batch.inputs) if is_cheap else None
+        if shared is None:
+            return tokens
+        config = self.model.base.config.get_text_config()
+        heads, hidden = config.num_attention_heads, config.hidden_size
+        head_dim = getattr(config, "head_dim", None) or hidden // heads
+        keys_and_values = 2 * (getattr(config, "num_key_value_heads", None) or heads) * head_dim
+        # A computed token also keeps at least eight vectors of the hidden size.
+        share = keys_and_values / (keys_and_values + 8 * hidden)
+        return len(shared.kept) + int(share * (tokens - len(shared.kept)))
 
     @cached_property
     def repeat_cost(self) -> float:
@@ -129,7 +138,7 @@ class PolicyTask(CausalModel):
         needs only its keys and values, or all inputs of a recurrent layer."""
         if not self.shares_prefixes:
             return 1
-        return 1 / 2 if linear_attention.install(self.model.base) else 1 / 32
+        return 1 / 2 if linear_attention.install(self.model.base) else _KEYS_COST
 
     def set_chat(self, stop_ids: Sequence[int], uses_template: bool) -> None:
         arguments = self._options.recipe.get("template_arg", ())
