@@ -87,6 +87,7 @@ def check_shared_prompts_in_bf16():
 
 def check_offloading_changes_nothing():
     def train(offloads):
+        gc.collect()
         before = gpu.used
         trainer = start_trainer("--tuning=full", "--rl-kl-coef=0.1", "--kernel-backend=native")
         arrays, mirrors = trainer.parameters().host_views()
@@ -104,7 +105,9 @@ def check_offloading_changes_nothing():
         ]:
             if offloads:
                 trainer.free_memory()
-                assert gpu.used - before < 1000
+                # Staged copies stay until another thread has read them.
+                staged = sum(one.nbytes for one in mirrors._staged.values())
+                assert gpu.used - before - staged < 1000
             use()
         return arrays
 
