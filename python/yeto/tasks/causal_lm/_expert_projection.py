@@ -53,22 +53,31 @@ def project(
     """[slots, out] of `x` [slots or tokens, in], or with `tokens` the sum of each token's slots.
     `weight` is [experts, in, out], or with `transpose` [experts, out, in]."""
     a, b, scale = adapter or (None, None, 1.0)
-    return _Projection.apply(x.contiguous(), weight, a, b, scale, transpose, routes, tokens)
+    x = x.contiguous()
+    with torch.no_grad():
+        narrow = _narrow(x, adapter, routes)
+    # Activation checkpointing stops once a layer's last input is saved. Saving before computing
+    # thus skips the last projection and its unpacking.
+    shape = (tokens or len(routes.ids), weight.shape[1 if transpose else 2])
+    out = _Projection.apply(x, weight, a, b, narrow, scale, transpose, routes, shape)
+    with torch.no_grad():
+        _multiply(out.data, x, weight, transpose, (narrow, b) if adapter else None, routes)
+    return out
 
 
 class _Projection(torch.autograd.Function):
+    """The gradients of `project`. The output is empty, and that function fills it."""
+
     @staticmethod
     def forward(ctx: Any, *inputs: Any) -> torch.Tensor:
-        x, weight, a, b, ctx.scale, ctx.transpose, ctx.routes, tokens = inputs
-        adapter = None if a is None else Adapter(a, b, ctx.scale)
-        out, narrow = _multiply(x, weight, ctx.transpose, adapter, ctx.routes)
-        ctx.input_rows = len(x)
+        x, weight, a, b, narrow, ctx.scale, ctx.transpose, ctx.routes, shape = inputs
+        ctx.input_shape = x.shape
         ctx.quantized = weight if isinstance(weight, Nf4Weight) else None
         is_trained = any(ctx.needs_input_grad[1:])
         ctx.save_for_backward(
             x if is_trained else None, None if ctx.quantized else weight, a, b, narrow
         )
-        return _sum_slots(out, tokens or len(out))
+        return x.new_empty(shape)
 
     @staticmethod
     def backward(ctx: Any, *grads: Any) -> Any:
@@ -78,9 +87,10 @@ class _Projection(torch.autograd.Function):
         grad = grads[0].contiguous()
         slots = ctx.routes.order, ctx.routes.bounds
         adapter = None if a is None else Adapter(b.mT, a.mT, ctx.scale)
-        grad_x, grad_narrow = _multiply(
-            grad, ctx.quantized or weight, not ctx.transpose, adapter, ctx.routes
-        )
+        grad_narrow = _narrow(grad, adapter, ctx.routes)
+        low_rank = (grad_narrow, adapter.b) if adapter else None
+        grad_x = grad.new_empty(ctx.input_shape)
+        _multiply(grad_x, grad, ctx.quantized or weight, not ctx.transpose, low_rank, ctx.routes)
         grad_weight = grad_a = grad_b = None
         if ctx.needs_input_grad[1]:
             left, right = (grad, x) if ctx.transpose else (x, grad)
@@ -89,38 +99,46 @@ class _Projection(torch.autograd.Function):
             grad_a = matrix_gradient(a, grad_narrow, x, *slots)
         if ctx.needs_input_grad[3]:
             grad_b = matrix_gradient(b, grad, narrow, *slots)
-        return _sum_slots(grad_x, ctx.input_rows), grad_weight, grad_a, grad_b, *[None] * 4
+        return grad_x, grad_weight, grad_a, grad_b, *[None] * 5
 
 
-def _sum_slots(rows: torch.Tensor, count: int) -> torch.Tensor:
-    if len(rows) == count:
-        return rows
-    return rows.unflatten(0, (count, -1)).sum(dim=1, dtype=rows.dtype)  # Also under autocast.
+def _narrow(x: torch.Tensor, adapter: Adapter | None, routes: Routes) -> Any:
+    """The scaled product with A, [slots, r]. None without an adapter."""
+    from yeto.tasks.causal_lm._expert_kernels import multiply  # Only GPU builds have Triton.
+
+    if adapter is None:
+        return None
+    narrow = x.new_empty(len(routes.ids), adapter.a.shape[1])
+    multiply(narrow, x, adapter.a.mT, routes.order, routes.bounds, scale=adapter.scale)
+    return narrow
 
 
 def _multiply(
-    x: torch.Tensor, weight: Any, transpose: bool, adapter: Adapter | None, routes: Routes
-) -> tuple[torch.Tensor, Any]:
-    """The result [slots, out], and with an adapter the scaled product with A, [slots, r]."""
-    from yeto.tasks.causal_lm._expert_kernels import multiply  # Only GPU builds have Triton.
+    out: torch.Tensor,
+    x: torch.Tensor,
+    weight: Any,
+    transpose: bool,
+    low_rank: tuple[torch.Tensor, Any] | None,
+    routes: Routes,
+) -> None:
+    """Fills `out`, which has a row for each slot, or one for the sum of each token's slots.
+    `low_rank` is the result of `_narrow`, and the adapter's B."""
+    from yeto.tasks.causal_lm._expert_kernels import multiply
 
-    narrow = None
-    if adapter:
-        narrow = x.new_empty(len(routes.ids), adapter.a.shape[1])
-        multiply(narrow, x, adapter.a.mT, routes.order, routes.bounds, scale=adapter.scale)
-    out = x.new_empty(len(routes.ids), weight.shape[1 if transpose else 2])
+    slots = out if len(out) == len(routes.ids) else out.new_empty(len(routes.ids), out.shape[1])
 
     def fill(matrices: torch.Tensor, first: int) -> None:
-        low_rank = (narrow, adapter.b[first : first + len(matrices)].mT) if adapter else None
+        part = (low_rank[0], low_rank[1][first : first + len(matrices)].mT) if low_rank else None
         matrices = matrices.mT if transpose else matrices
-        multiply(out, x, matrices, routes.order, routes.bounds[first:], low_rank)
+        multiply(slots, x, matrices, routes.order, routes.bounds[first:], part)
 
     if isinstance(weight, Nf4Weight):
         for first, count in unpacked_together(weight):
             fill(weight.unpack(first, count), first)
     else:
         fill(weight, 0)
-    return out, narrow
+    if slots is not out:
+        torch.sum(slots.unflatten(0, (len(out), -1)), dim=1, out=out)
 
 
 def is_usable(device: torch.device, dtype: torch.dtype, weight_dtype: torch.dtype) -> bool:
