@@ -119,6 +119,7 @@ class LaunchFlags(TypedDict, total=False):
     gradient_checkpointing: Literal["auto", "on", "off"] | bool | None
     attention_backend: Literal["auto", "sdpa", "flash-attn-2", "flex"] | None
     kernel_backend: Literal["auto", "native", "liger"] | None
+    torch_compile: bool | None
     loss_chunk: float | str | Literal["auto"] | None
     trust_remote_code: bool | None
     device: Literal["auto", "cpu", "cuda", "npu"] | None

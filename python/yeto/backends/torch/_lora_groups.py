@@ -52,7 +52,7 @@ class LoraGroup:
             self._outputs = dict(zip(self.layers[1:], others, strict=True))
             self._input = x
             self._input_version = x._version
-        elif layer in self._outputs and x is self._input and x._version == self._input_version:
+        elif layer in self._outputs and x._version == self._input_version and self._input is x:
             out = self._outputs.pop(layer)
         else:
             (out,) = project(x, [layer._projection()], source)
