@@ -38,6 +38,7 @@ nb::dict estimate(const ModelShape& model, const TrainShape& train, const std::s
   out["flops_per_token"] = flops_per_token(model, train);
   out["terms"] = terms;
   out["kappa"] = memory.kappa;
+  out["runtime"] = memory.runtime_bytes;
   out["total"] = memory.total_bytes();
   return out;
 }
@@ -78,6 +79,7 @@ void bind_passes(nb::module_& module) {
   nb::class_<fleet::PassLimits>(module, "_PassLimits").def(nb::init<double, bool, double>());
   nb::class_<fleet::PassPlan>(module, "_PassPlan")
       .def_ro("capacity", &fleet::PassPlan::capacity)
+      .def_ro("step_s", &fleet::PassPlan::step_s)
       .def_ro("usual", &fleet::PassPlan::usual)
       .def_ro("largest", &fleet::PassPlan::largest)
       .def_ro("efficient_samples", &fleet::PassPlan::efficient_samples);

@@ -3,6 +3,7 @@
 
 import json
 import os
+import re
 import subprocess
 from dataclasses import dataclass
 from functools import cache
@@ -54,7 +55,7 @@ def _cases():
     for model, gb, flags in (
         ("qwen3.5-9b", 40, ""),
         ("qwen3-vl-8b", 80, "--train-vision=all"),
-        ("qwen3-vl-8b", 40, f"{FULL} --train-vision=all --micro-batch-size=1"),
+        ("qwen3-vl-8b", 40, f"{FULL} --train-vision=all"),
     ):
         yield Case(model, gb, f"{flags} --grad-accum=4".strip(), images=True)
     split = f"{FULL} --island-backend=megatron --tensor-parallel=2"
@@ -78,8 +79,15 @@ class Result:
     trace: dict | None  # None if the planner says that the job does not fit.
 
     @property
+    def has_larger_passes(self):
+        """The learner has measured that they fit, and has asked the planner's model for those."""
+        return bool(self.trace) and "which is more than planned" in self.trace["log"]
+
+    @property
     def planned(self):
         """Bytes of tensors, without the runtime and the safety margin."""
+        if self.has_larger_passes:
+            return 1e9 * float(re.search(r"memory estimate: (\S+) GB", self.trace["log"])[1])
         terms = self.plan["islands"][0]["memory"]["terms"]
         return 1e9 * (sum(terms.values()) - terms["runtime"])
 

@@ -35,12 +35,7 @@ TRACED = [
     Case("qwen3-8b", 40, "--kernel-backend=native"),
     Case("qwen3-8b", 40, "--training-mode=dpo"),
     Case("qwen3-8b", 80, "--seq-len=32768"),
-    Case(
-        "qwen3-vl-8b",
-        40,
-        f"{FULL} --train-vision=all --micro-batch-size=1 --grad-accum=4",
-        images=True,
-    ),
+    Case("qwen3-vl-8b", 40, f"{FULL} --train-vision=all --grad-accum=4", images=True),
     Case("qwen3-30b-a3b", 24, NF4, ranks=1),
     Case("llama-70b", 40, NF4, ranks=2),
     Case("flux", 24, f"{DIFFUSION} {NF4}"),
@@ -85,14 +80,21 @@ def test_a_job_runs_as_planned(case, folder):
         return
     assert RATIO_MIN <= result.ratio <= RATIO_MAX
     if case.model in LANGUAGE_MODELS:
-        expect_fast_paths(result.trace, experts="num_experts" in LANGUAGE_MODELS[case.model])
+        # The tower's calls grow with the images, so there each sequence counts as a pass.
+        passes = 2 * (result.trace["chosen"]["micro_batch"] if case.images else 1)
+        expect_fast_paths(
+            result.trace, passes, experts="num_experts" in LANGUAGE_MODELS[case.model]
+        )
     chosen, planned = result.trace["chosen"], result.plan["islands"][0]["memory"]
     if chosen["trainer"] == "TorchTrainer":
         assert chosen["checkpointing"] == planned["gradient_checkpointing"]
         assert chosen["sharded"] == (planned["shard"] == "fsdp")
-        assert chosen["micro_batch"] == planned["micro_batch_size"]
         assert chosen["recomputed_layers"] == planned["recomputed_layers"]
-        assert chosen["largest_pass"] == pytest.approx(planned["pass_tokens"], rel=0.05)
+        if not result.has_larger_passes:
+            assert chosen["micro_batch"] == planned["micro_batch_size"]
+            assert chosen["largest_pass"] == pytest.approx(planned["pass_tokens"], rel=0.05)
+        assert result.traced < 0.95e9 * case.gb - 0.9e9
+        assert result.has_larger_passes == (case == Case("qwen3-30b-a3b", 24, NF4, ranks=1))
         assert "out of memory" not in result.trace["log"]
         if chosen["checkpointing"]:  # No more layers are recomputed than necessary.
             assert result.traced > 0.7e9 * case.gb

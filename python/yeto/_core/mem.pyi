@@ -60,6 +60,7 @@ class _PassLimits:
 
 class _PassPlan:
     capacity: float
+    step_s: float
     usual: TrainShape
     largest: TrainShape
     efficient_samples: float

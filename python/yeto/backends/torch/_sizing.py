@@ -23,6 +23,8 @@ _SHORTER_PASS = 0.75
 _MEASURED_LAYERS = 4  # Hybrid models repeat their kinds of layer in groups of four.
 _SAFE_ERROR = 3  # The measurement fits even if a layer keeps so many times its estimate.
 _COVERED_ERROR = 1.04  # The estimate's own margin covers this.
+_TRIED_EXCESS = 1.1  # A pass is measured if its estimate is at most so much too large,
+_TRIED_GAIN = 1.05  # and if it makes the step so much faster.
 
 
 @dataclass(frozen=True)
@@ -66,19 +68,41 @@ class Sizing:
 
     def plan(self, step: RankStep, given_tokens: float = 0) -> "mem._PassPlan":
         """Needs an estimate. `given_tokens` is the size of a pass if a flag sets it."""
-        assert self._shape is not None and self._memory._card is not None
-        ranks = int(self._options.ranks)
-        spans_machines = int(os.environ.get("LOCAL_WORLD_SIZE", ranks)) < ranks
-        plan = mem._plan_passes(
-            self._shape,
-            self._train,
-            mem._GpuStep(step.samples, step.mean_tokens, step.max_tokens),
-            mem._PassLimits(self._usable_bytes, self._is_automatic, given_tokens),
-            mem._gpu_rates(self._memory._card.name, self._train, spans_machines),
-        )
+        plan = self._plan(step, self._usable_bytes, given_tokens)
         self.largest_pass = int(plan.largest._pass_tokens)
         self._memory._usual_pass = plan.usual
         return plan
+
+    def try_larger(self, step: RankStep, run_pass: Callable[[int], int]) -> None:
+        """The estimate's margin may rule out a much faster pass, such as one that unpacks NF4
+        experts once a step. A measured peak needs no margin. `run_pass` runs a pass of up to so
+        many tokens, and returns how many it had, or 0 if it ran out of memory. Not for FSDP."""
+        usable = self._usable_bytes
+        larger = self._plan(step, _TRIED_EXCESS * usable).capacity
+        gain = self._plan(step, usable).step_s / self._plan(step, usable, larger).step_s
+        if larger <= self.pass_tokens or gain < _TRIED_GAIN:
+            return
+        tokens = min(int(larger), run_pass(int(larger)))
+        estimate = self._memory.estimate(1)
+        peak = kind_of(self._task.model.device).peak_memory()
+        if estimate and peak and tokens > self.pass_tokens and peak + estimate["runtime"] <= usable:
+            log.info(f"a measured pass of {tokens:,} tokens fits, which is more than planned")
+            self.pass_tokens = tokens
+            self.plan(step, tokens)
+
+    def _plan(
+        self, step: RankStep, usable_bytes: float, given_tokens: float = 0
+    ) -> "mem._PassPlan":
+        assert self._shape is not None and self._memory._card is not None
+        ranks = int(self._options.ranks)
+        spans_machines = int(os.environ.get("LOCAL_WORLD_SIZE", ranks)) < ranks
+        return mem._plan_passes(
+            self._shape,
+            self._train,
+            mem._GpuStep(step.samples, step.mean_tokens, step.max_tokens),
+            mem._PassLimits(usable_bytes, self._is_automatic, given_tokens),
+            mem._gpu_rates(self._memory._card.name, self._train, spans_machines),
+        )
 
     def layers_for(self, tokens: int) -> int:
         """How many layers a pass of so many tokens recomputes."""

@@ -321,10 +321,18 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
             positions = self._task._positions(fullest, self._task.collate(fullest))
             if self._ranks.rank == 0 and (event := self._memory.calibrate(1, positions)):
                 emit(event)
+            # An evaluation worker will need memory that no measurement sees.
+            if self._packs and not (sizing.reduced_tokens or self._options.eval_worker):
+                sizing.try_larger(self._rank_step(), self._try_tokens)
         own_tokens = min(sizing.pass_tokens, sizing.reduced_tokens or sizing.pass_tokens)
         sizing.pass_tokens = min(self._ranks.gather(own_tokens))
         sizing.reduced_tokens = 0
         return int(min(self._ranks.gather(passes.size)))
+
+    def _try_tokens(self, tokens: int) -> int:
+        sequences = self._text._fullest_pass(tokens)
+        problem = self._passes._try(self._optimizer, sequences)
+        return 0 if problem else sum(one.tokens for one in sequences)
 
     def _size_by_trying(self) -> int:
         if self._model.sharded and not self._kind.is_host:
