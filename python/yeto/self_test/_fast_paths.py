@@ -76,6 +76,7 @@ class _Training:
         self.device = trainer.parameters().device
         self.layer = decoder_of(trainer.parameters().base).layers[-1]
         self.loss = trainer._task.loss
+        self.has_liger = trainer._task.fused_kernels
 
     def time_call(self, owner: Any, name: str = "forward") -> Times:
         """Forward and backward of the first call of `owner.name` in a step."""
@@ -153,7 +154,7 @@ JOBS: dict[Case, Paths] = {
         "whole step": _whole_step,
         "whole layer": _layer,
         "attention": lambda training: training.time_call(attention, "_causal"),
-        "norm (Liger)": lambda training: training.time_call(training.layer.input_layernorm),
+        "norm": lambda training: training.time_call(training.layer.input_layernorm),
         "LoRA": _mlp,
         "loss": lambda training: training.time_call(training.loss, "_selected"),
         "pinned copies": _pinned_copies,
@@ -201,7 +202,11 @@ def _time_job(case: Case, paths: Paths, folder: Path) -> list[Timing]:
     refused = [
         text.partition("not used")[0] + "not used" for text in warnings if "not used" in text
     ]
-    common = Timing("", note="; ".join(refused), kernels=sorted(kernel_check.used))
+    kernels = sorted(kernel_check.used)
+    refused += [kernel for kernel in kernels if linear_attention.REFERENCE in kernel]
+    if training.has_liger:
+        kernels.append("Liger")
+    common = Timing("", note="; ".join(refused), kernels=kernels)
     timings = []
     for name, time_path in paths.items():
         try:
