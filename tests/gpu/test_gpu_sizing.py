@@ -42,6 +42,12 @@ def test_nothing_is_recomputed_and_the_plan_has_the_speed(folder, name, gpu, ran
     assert planned["step_tokens"] / planned["step_s"] == pytest.approx(traced_speed, rel=0.25)
 
 
+def test_short_rows_fit_whatever_the_longest_allowed_row_is(folder):
+    model, data = model_folder("qwen3-8b", folder), data_flags([], "short", folder)
+    plan = yeto(folder, "shape", "--gpu=ssh:1xl4", f"--model={model}", "--seq-len=32768", *data)
+    assert plan["launch_argv"] and plan["islands"][0]["memory"]["recomputed_layers"] == 0
+
+
 def test_gradient_exchange_gets_passes_that_keep_the_gpu_busy(folder):
     model = model_folder("qwen3.5-4-layers", folder)
     found = trace(model, None, ["--exchange=gradients"], ranks=1, gpu="b200", rows="long")

@@ -121,7 +121,7 @@ class TokenData:
         )
         rows = train._sequences * (1 if self._packing else _PADDED_HELDOUT_ROWS)
         longest = min(self._dataset.cache.longest, self._options.seq_len)
-        train._evaluation_tokens = max(self._options.seq_len, rows * longest if self.heldout else 0)
+        train._evaluation_tokens = max(self._options.seq_len, rows * longest) if self.heldout else 0
 
     def digests(self) -> dict[str, str]:
         return self._dataset.digests(self._options.epoch_rows)

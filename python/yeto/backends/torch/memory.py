@@ -122,7 +122,6 @@ class Memory:
         if self._model is None:
             self._model = mem.coarse_shape(parameters)
             return self.fits(options.micro_batch_size or 1)
-        self.train._evaluation_tokens = options.seq_len
         if options.micro_batch_size or options.packing == "off":
             return self.fits(1, self._given_tokens())
         return self.fits(1, self.train._longest_example)

@@ -22,6 +22,7 @@ from yeto.learner._parent import find_parent
 from yeto.learner._start_model import start_model
 from yeto.learner.base import BaseFolder
 from yeto.learner.capabilities import expert_rank
+from yeto.learner.dataset import Dataset
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
@@ -40,10 +41,10 @@ def load_adapted(
     ranks: Ranks | None = None,
     token_ids: Sequence[int] = (),
     images: bool = False,
-    longest_row: int = 0,
+    dataset: Dataset | None = None,
 ) -> TrainableModel:
     """Loads the base and makes trainable what the flags name, with its seeded first values.
-    `images` says that some examples have images. `longest_row` is in tokens; 0 if unknown."""
+    `images` says that some examples have images. Without `dataset`, rows count as --seq-len."""
     device, dtype = choose_device(options)
     full = options.tuning == "full"
     inherited = _inherit(options, base, token_ids)
@@ -51,7 +52,7 @@ def load_adapted(
         token_ids = ()
     base = start_model(options, base, inherited, dtype == torch.float32)
     shared_out = (ranks or Ranks()).share(
-        _is_shared_out(options, base, device, dtype, images, longest_row)
+        _is_shared_out(options, base, device, dtype, images, dataset)
     )
     placement = Placement(
         device,
@@ -221,7 +222,7 @@ def _is_shared_out(
     device: torch.device,
     dtype: torch.dtype,
     images: bool,
-    longest_row: int,
+    dataset: Dataset | None,
 ) -> bool:
     """Whether each rank gets a share of the model: asked for, or it does not fit one device."""
     if options.shard == "fsdp" and options.ranks == 1:
@@ -234,7 +235,9 @@ def _is_shared_out(
     if options.shard != "auto" or fixed or options.eval_worker:
         return options.shard == "fsdp"
     memory = Memory(options, base.config, device, dtype, images)
-    memory.train._longest_row = longest_row
+    if dataset is not None:
+        memory.train._longest_row = dataset.cache.longest
+        memory.train._evaluation_tokens = options.seq_len if dataset.heldout_rows else 0
     return not memory.fits_whole(base.parameters or 0)
 
 

@@ -16,7 +16,7 @@ from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.task import Task, TaskBase
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder, open_model
-from yeto.learner.dataset import open_dataset
+from yeto.learner.dataset import Dataset, open_dataset
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
@@ -45,7 +45,7 @@ class CausalModel(TaskBase):
     processor: ImageProcessor | None = None
     _saver: artifact.Saver
     _token_ids: Sequence[int] = ()
-    _longest_row = 0  # In tokens, if the data is known.
+    _known_data: Dataset | None = None  # RL has none.
     shares_prefixes = False
 
     @classmethod
@@ -87,13 +87,13 @@ class CausalModel(TaskBase):
         self._ranks = ranks
         if template := options.recipe.get("chat_template"):  # it is saved with the result
             self.tokenizer.chat_template = Path(template).read_text(encoding="utf-8")
-        _tuning.expect(options, getattr(self, "dataset", None))
+        _tuning.expect(options, self._known_data)
         self._load_weights(options, base, ranks)
 
     def _load_weights(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
         """Sets `model` and `packing`."""
         images = self.processor is not None
-        model = load_adapted(options, base, ranks, self._token_ids, images, self._longest_row)
+        model = load_adapted(options, base, ranks, self._token_ids, images, self._known_data)
         log.info(describe(model, base))
         attention.report(model.base, model.device)
         self.model = model
@@ -162,7 +162,7 @@ class CausalLM(CausalModel, Task):
         stops = trained_stop_ids(options, base, dataset)
         rows = choose_stop_rows(options, base, tokenizer, stops)
         self._token_ids = rows.ids
-        self._longest_row = dataset.cache.longest
+        self._known_data = dataset
         self._load_model(options, base, ranks)
         model = self.model
         for note in stop_token_notes(base, tokenizer, stops) + rows.notes:

@@ -239,7 +239,11 @@ DataSize measure_data(FlagValues flags, const Context& context) {
     flags.forget("budget");  // The traffic is not known yet.
   }
   set_by_rule(flags, "skip-capacity-check", "true");
-  Result<ShapeAnswer> smallest = make_plan(flags, {.tokens = 1, .steps = 1, .examples = 1});
+  DataSize least = {.tokens = 1, .steps = 1, .examples = 1};
+  if (!config::is_diffusion(flags) && needs_count(flags)) {
+    least.longest_row = 1;  // Rows of --seq-len might not fit, although the real ones do.
+  }
+  Result<ShapeAnswer> smallest = make_plan(flags, least);
   if (!smallest || !smallest->chosen.errors.empty()) {
     return out;
   }

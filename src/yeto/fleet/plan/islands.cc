@@ -165,7 +165,10 @@ GpuStep step_of_gpu(const Job& job, const TrainShape& train) {
 void add_passes(const Job& job, const Card& card, Freedom freedom, Island& out) {
   constexpr double kFullStepTokens = 8192;
   TrainShape train = train_on(job, out.slot, card);
-  train.evaluation_tokens = job.model.is_diffusion() ? 0 : train.seq_len;
+  const config::FlagValues& flags = job.rules.flags();
+  const bool holds_out =
+      flags.has("val-data") || flags.has("val-rows") || flags.has("val-fraction");
+  train.evaluation_tokens = holds_out && !job.model.is_diffusion() ? train.seq_len : 0;
   const GpuStep step = step_of_gpu(job, train);
   PassLimits limits{usable_bytes(out), freedom.checkpointing};
   if (std::exchange(freedom.rows, 0) == 0 || !job.packs) {

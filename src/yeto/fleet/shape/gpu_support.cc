@@ -83,6 +83,10 @@ std::vector<std::string> gpu_support_notes(const ShapeAnswer& answer) {
     if (!gpu->bf16 && overflows && job.dtype == "auto") {
       notes.insert(float32_note(*gpu));
     }
+    const bool is_dense = job.model.linear_layers == 0 && !job.model.has_experts();
+    if (job.rules.flags().on("torch-compile") && (island.fitted.train.sharded || !is_dense)) {
+      notes.insert("--torch-compile has no effect with FSDP, experts or linear attention");
+    }
     const double capability = number_of(gpu->compute_capability).value_or(0);
     if (job.model.linear_layers > 0 && capability < 8) {
       notes.insert(strf(
