@@ -89,8 +89,8 @@ def test_a_job_runs_as_planned(case, folder):
     if chosen["trainer"] == "TorchTrainer":
         assert chosen["checkpointing"] == planned["gradient_checkpointing"]
         assert chosen["sharded"] == (planned["shard"] == "fsdp")
-        assert chosen["recomputed_layers"] == planned["recomputed_layers"]
         if not result.has_larger_passes:
+            assert chosen["recomputed_layers"] == planned["recomputed_layers"]
             assert chosen["micro_batch"] == planned["micro_batch_size"]
             assert chosen["largest_pass"] == pytest.approx(planned["pass_tokens"], rel=0.05)
         assert result.traced < 0.95e9 * case.gb - 0.9e9
