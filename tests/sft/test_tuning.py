@@ -330,13 +330,14 @@ def test_an_island_trains_and_finishes_whatever_is_trained(
 def test_checkpointing_does_not_repeat_the_last_product_of_a_block(tmp_path):
     from torch.utils.flop_counter import FlopCounterMode
 
+    in_place = {torch.ops.aten.addmm_: lambda _out, a, b, **_: 2 * a.numel() * b[1]}
     adapted = load(make_family(tmp_path, "llama"))
     flops, embedded = {}, torch.ones(1, 20, 32, requires_grad=True)
     for on in (False, True):
         adapted.set_checkpointing(on)
-        with FlopCounterMode(display=False) as forward:
+        with FlopCounterMode(display=False, custom_mapping=in_place) as forward:
             states = adapted.base.model(inputs_embeds=embedded, use_cache=False)[0]
-        with FlopCounterMode(display=False) as backward:
+        with FlopCounterMode(display=False, custom_mapping=in_place) as backward:
             states.sum().backward()
         flops[on] = backward.get_total_flops()
     down_proj = 2 * (2 * 20 * 48 * 32)  # Two blocks, 20 tokens.
