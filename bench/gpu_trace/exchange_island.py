@@ -168,7 +168,7 @@ def weight_exchange(trainer: Any, options: Options, syncer: Syncer) -> tuple[flo
         while rounds < WEIGHT_ROUNDS:
             timeline.default_stream.synchronize()
             timeline.host().work(step_seconds)
-            time.sleep(PACING_SECONDS)
+            time.sleep(PACING_SECONDS)  # The real syncer paces its rounds by real time.
             rounds += len(boundary.step(1)["applied"])
             steps += 1
     waiting = counts["seconds"] - steps * step_seconds
