@@ -61,6 +61,8 @@ struct RunPaths {
   RunPaths far() const { return {root / "far"}; }
   std::filesystem::path heard() const { return root / "far" / "heard"; }
   std::filesystem::path fetched() const { return root / "far" / "fetched"; }  // the result's place
+  // On a head that replaces a lost one, until it has the newest state of the islands.
+  std::filesystem::path replaces_head() const { return root / "replaces-head"; }
   // Only in a copy that `yeto dashboard mirror` keeps over SSH: where it comes from.
   std::filesystem::path mirror() const { return root / "mirror"; }
   std::filesystem::path endpoint_json() const { return root / "endpoint.json"; }
