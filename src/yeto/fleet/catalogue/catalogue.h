@@ -34,6 +34,11 @@ struct Card {
   int per_node_max_at(std::string_view cloud) const;
 };
 
+// A CUDA GPU that the table lacks is "cuda-64gb" by its memory, or "cuda" if that is not known (0).
+// Catalogue::card knows these names. They have no speed, and cannot be rented.
+std::string unlisted_gpu_name(double memory_gb);
+constexpr bool is_unlisted_gpu(std::string_view name) { return name.starts_with("cuda"); }
+
 constexpr bool is_rented(std::string_view cloud) {
   return cloud != "local" && cloud != "ssh" && cloud != "slurm";
 }

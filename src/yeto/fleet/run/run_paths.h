@@ -31,6 +31,8 @@ struct RunPaths {
   std::filesystem::path stop() const { return root / "STOP"; }
   std::filesystem::path down() const { return root / "DOWN"; }
   std::filesystem::path controller_heartbeat() const { return root / "heartbeat"; }
+  // With --controller slurm: what the controller's jobs pass on to each other.
+  std::filesystem::path controller_job() const { return root / "controller-job"; }
   // Written by yeto-rl-ssh: the run waits to be started; the roles that it has killed or restarted.
   std::filesystem::path prepared() const { return root / "prepared"; }
   std::filesystem::path faults() const { return root / "faults.jsonl"; }
@@ -63,6 +65,8 @@ struct RunPaths {
   std::filesystem::path fetched() const { return root / "far" / "fetched"; }  // the result's place
   // On a head that replaces a lost one, until it has the newest state of the islands.
   std::filesystem::path replaces_head() const { return root / "replaces-head"; }
+  // A file for each machine whose backups have failed: why, or empty once they work again.
+  std::filesystem::path backup_problems() const { return root / "backup-problems"; }
   // Only in a copy that `yeto dashboard mirror` keeps over SSH: where it comes from.
   std::filesystem::path mirror() const { return root / "mirror"; }
   std::filesystem::path endpoint_json() const { return root / "endpoint.json"; }

@@ -93,6 +93,7 @@ struct RunRecord {
   bool has_nodes() const { return !offers.empty() || flags.integer("external-learners") > 0; }
   std::vector<Slot> slurm_offers() const;
   bool has_head() const { return flags.text("controller") == "head"; }
+  bool has_controller_job() const { return flags.text("controller") == "slurm"; }
 };
 
 std::string run_record_json(const RunRecord& record);

@@ -74,7 +74,8 @@ struct Slot {
   bool is_slurm() const { return cloud == "slurm"; }  // Its region is a partition.
   // Whether one listing shows the machines of both.
   bool is_listed_with(const Slot& other) const {
-    return cloud == other.cloud && hosts == other.hosts && option("login") == other.option("login");
+    return cloud == other.cloud && hosts == other.hosts &&
+           option("login") == other.option("login") && option("cluster") == other.option("cluster");
   }
   std::string option(const std::string& name, const std::string& fallback = "") const {
     return has(name) ? options.at(name).value : fallback;
