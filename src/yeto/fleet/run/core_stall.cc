@@ -14,42 +14,36 @@
 namespace yeto::fleet {
 namespace {
 
-constexpr int kHangsMax = 2, kFailuresMax = 3, kLostMachinesMax = 6;
 constexpr Nanos kWorkWithoutProgress = 6 * 3600 * kSecond;
 constexpr Nanos kSyncerSilence = 60 * kSecond;
 constexpr Nanos kSetupSlack = 1800 * kSecond;
-constexpr Nanos kRolloutProven = 600 * kSecond;  // Its heartbeats begin before its engine runs.
 
 }  // namespace
 
 void FleetCore::handle(const event::RoundTrained& e, Nanos now) {
-  Island& island = islands_[static_cast<std::size_t>(e.who)];
-  if (e.rounds > island.best_round) {
-    island.best_round = e.rounds;
-    island.setbacks.clear();
+  if (island_at(e.who).take_round(e.rounds)) {
     progress_rose(now);
   }
 }
 
 // Once the learner has ended, the upload is the island's work. The node limits how long it takes.
 void FleetCore::handle(const event::Uploading& e, Nanos now) {
-  Island& island = islands_[static_cast<std::size_t>(e.who)];
-  if (island.left || island.state == IslandState::kSuspect || stage_ == Stage::kSaving) {
+  Island& island = island_at(e.who);
+  if (island.has_left() || island.is(IslandState::kSuspect) || stage_ == Stage::kSaving) {
     note_progress(island, now);
   }
 }
 
 // A single island may need longer than the stall timeout to send its last state.
 void FleetCore::note_state_upload(const SeatReport& report, Nanos now) {
-  Island& island = islands_[static_cast<std::size_t>(report.seat)];
-  const std::int64_t before = std::exchange(island.bytes_pushed, report.bytes_pushed);
-  if (report.bytes_pushed <= before || report.phase != "snapshot" ||
+  Island& island = island_at(report.seat);
+  if (!island.take_bytes_pushed(report.bytes_pushed) || report.phase != "snapshot" ||
       now - last_rise_ >= kWorkWithoutProgress) {
     return;
   }
   note_progress(island, now);
-  if (stop_ == StopMode::kFinish && !island.rented) {  // It costs nothing, also past a limit.
-    finish_deadline_ = std::max(finish_deadline_, now + config_.stall_timeout);
+  if (island.host() == Island::Host::kLocal) {  // It costs nothing, also past a limit.
+    stop_.extend(now);
   }
 }
 
@@ -59,61 +53,39 @@ void FleetCore::progress_rose(Nanos now) {
     decide(kWholeRun, "progress", "the run makes progress again");
   }
   for (Island& island : islands_) {
-    const bool took_part = island.trains
-                               ? island.local_step > 0
-                               : island.last_progress - island.healthy_since >= kRolloutProven;
-    if (island.works() && took_part) {
-      island.setbacks.clear();
+    if (island.takes_part_in_progress()) {
+      island.forgive_setbacks();
     }
   }
 }
 
-// Counts an attempt that has ended. True if the island is given up for it.
-bool FleetCore::is_looping(int seat, Setback setback, Nanos now, const std::string& why) {
-  Island& island = islands_[static_cast<std::size_t>(seat)];
-  island.first_setback = island.setbacks.empty() ? now : island.first_setback;
-  island.setbacks.push_back(setback);
-  const auto lost = std::ranges::count(island.setbacks, Setback::kLostMachine);
-  const bool too_many = std::ranges::count(island.setbacks, Setback::kHang) >= kHangsMax ||
-                        std::ssize(island.setbacks) - lost >= kFailuresMax ||
-                        lost >= kLostMachinesMax;
-  if (!too_many || now - island.first_setback < config_.stall_timeout) {
-    return false;
-  }
-  island.stalled = true;
-  terminate(seat, now, why);
-  give_up(seat, IslandState::kAbandoned,
-          strf("{}; its restarts brought no progress for {} s (--stall-timeout)", why,
-               (now - island.first_setback) / kSecond));
-  return true;
-}
-
-void FleetCore::restart_hung(int seat, Nanos now, std::string why) {
-  islands_[static_cast<std::size_t>(seat)].state = IslandState::kRecovering;
-  terminate(seat, now, std::move(why));
+void FleetCore::restart_hung(Island& island, Nanos now, const std::string& why) {
+  island.mark_hung();
+  terminate(island.seat(), now, why);
 }
 
 // Whether the run cannot advance until this island has joined.
 bool FleetCore::is_awaited(const Island& island) const {
-  if (island.works() || island.parked || settled(island)) {
+  if (island.works() || island.is_parked() || island.is_settled()) {
     return false;
   }
-  const bool needs_all = island.trains ? config_.lockstep || config_.fixed_roster || !training_seen_
-                                       : !config_.rollout_groups.empty();
+  const bool needs_all = island.trains()
+                             ? config_->lockstep || config_->fixed_roster || !training_seen_
+                             : !config_->rollout_groups.empty();
   return needs_all || std::ranges::none_of(islands_, [&](const Island& other) {
-           return other.trains == island.trains && other.teaches == island.teaches &&
-                  other.works() && !other.waits_for_others();
+           return other.role() == island.role() && other.works() && !other.waits_for_others();
          });
 }
 
 bool FleetCore::awaits_queue() const {
   return std::ranges::any_of(islands_, [&](const Island& island) {
-    return island.batch_job && island.waits_for_machine() && is_awaited(island);
+    return island.host() == Island::Host::kBatchJob && island.waits_for_machine() &&
+           is_awaited(island);
   });
 }
 
 void FleetCore::check_progress(Nanos now) {
-  if (syncer_.starting && syncer_.attempt == 0) {
+  if (syncer_.is(ProcessStage::kStarting) && syncer_.attempt() == 0) {
     syncer_seen_ = now;  // It may be held back until the links are measured.
   }
   bool starved = false, starting = false;
@@ -131,12 +103,14 @@ void FleetCore::check_progress(Nanos now) {
   limit_setup_wait(starting, now);
   setup_overdue_ = setup_overdue_ && (starting || starved);
   if (!starved && !setup_overdue_) {
-    unpark(now);
+    for (Island& island : islands_) {
+      island.unpark(now);
+    }
   }
-  const Nanos patience = config_.stall_timeout + weights_time_;
+  const Nanos patience = config_->stall_timeout + weights_time_;
   const bool syncer_is_silent = now - syncer_seen_ >= patience;
   if (starved && !syncer_is_silent) {
-    if (now - last_work_ >= config_.stall_timeout) {
+    if (now - last_work_ >= config_->stall_timeout) {
       park(now, "released until the islands that it needs have machines");
     }
     return;
@@ -161,60 +135,55 @@ void FleetCore::check_progress(Nanos now) {
 
 void FleetCore::restart_stuck(Nanos now, bool syncer_is_silent, const std::string& why) {
   stall_ = why;
-  last_work_ = last_rise_ = syncer_seen_ = now + config_.kill_grace;
+  last_work_ = last_rise_ = syncer_seen_ = now + config_->kill_grace;
   decide(kWholeRun, "stall", why);
   const bool all_wait = std::ranges::none_of(islands_, [](const Island& island) {
-    return island.trains && island.works() && !island.waits_for_others();
+    return island.trains() && island.works() && !island.waits_for_others();
   });
   if (syncer_is_silent || all_wait) {
     terminate(kSyncerSeat, now, why);
   }
   // Rollout islands are suspects only if a trainer waits for samples.
   const bool lacks_samples = std::ranges::any_of(islands_, [](const Island& island) {
-    return island.works() && (island.phase == "paused" || island.phase == "wait");
+    return island.works() && (island.phase() == "paused" || island.phase() == "wait");
   });
-  for (int seat = 0; seat < config_.islands && !syncer_is_silent; ++seat) {
-    Island& island = islands_[static_cast<std::size_t>(seat)];
+  for (int seat = 0; seat < config_->islands && !syncer_is_silent; ++seat) {
+    Island& island = island_at(seat);
     if (island.works() &&
-        (island.trains ? all_wait || !island.waits_for_others() : lacks_samples)) {
-      island.setbacks.clear();  // It may not be the cause, and the run's own limit holds now.
-      restart_hung(seat, now, why);
+        (island.trains() ? all_wait || !island.waits_for_others() : lacks_samples)) {
+      island.forgive_setbacks();  // It may not be the cause, and the run's own limit holds now.
+      restart_hung(island, now, why);
     }
   }
 }
 
 // During a stop, once. The islands still hold their newest steps, and push them to the new syncer.
 void FleetCore::restart_silent_syncer(Nanos now) {
-  const Nanos silence = now - std::max(syncer_seen_, syncer_.up_since);
-  if (stop_ != StopMode::kFinish || finish_retried_ || !syncer_.up || syncer_phase_ == "ended" ||
-      silence < std::min(config_.stall_timeout / 2, kSyncerSilence) + weights_time_) {
+  const Nanos silence = now - std::max(syncer_seen_, syncer_.up_since());
+  if (!stop_.is(StopLifecycle::State::kFinishing) || !syncer_.is_alive() ||
+      syncer_phase_ == "ended" ||
+      silence < std::min(config_->stall_timeout / 2, kSyncerSilence) + weights_time_) {
     return;
   }
-  finish_retried_ = true;
+  stop_.finish_again(now + config_->kill_grace + kSyncerSilence);
   terminate(kSyncerSeat, now, strf("no answer for {} s during the stop", silence / kSecond));
-  if (limit_.empty()) {
-    finish_deadline_ = now + config_.kill_grace + kSyncerSilence + config_.stall_timeout;
-  }
 }
 
-void FleetCore::note_joined(Island& island, Nanos now) {
-  if (!island.joined) {
-    longest_setup_ = std::max(longest_setup_, now - island.up_since);
-    setup_wait_since_ = now;
-  }
-  island.joined = island.ever_joined = true;
+void FleetCore::note_joined(const Island& island, Nanos now) {
+  longest_setup_ = std::max(longest_setup_, now - island.process().up_since());
+  setup_wait_since_ = now;
 }
 
 // A set-up may hang for --setup-timeout, and the other islands are not paid that long. The limit
 // follows the longest set-up, so that slow islands cannot release each other in turn.
 void FleetCore::limit_setup_wait(bool starting, Nanos now) {
   const auto is_paid = [](const Island& island) {
-    return island.rented && !island.batch_job && island.works();
+    return island.host() == Island::Host::kRented && island.works();
   };
   if (!starting || std::ranges::none_of(islands_, is_paid)) {
     setup_wait_since_ = now;
   } else if (now - setup_wait_since_ >=
-             longest_setup_ + std::max(kSetupSlack, config_.stall_timeout)) {
+             longest_setup_ + std::max(kSetupSlack, config_->stall_timeout)) {
     setup_overdue_ = true;
     park(now, "released until the islands that it needs are set up");
   }
@@ -224,28 +193,16 @@ void FleetCore::limit_setup_wait(bool starting, Nanos now) {
 // queues, two of them might never run at the same time.
 void FleetCore::park(Nanos now, const std::string& why) {
   last_work_ = now;
-  for (int seat = 0; seat < config_.islands; ++seat) {
-    Island& island = islands_[static_cast<std::size_t>(seat)];
-    if (island.rented && !island.batch_job && island.works()) {
-      island.parked = true;
-      island.state = IslandState::kRecovering;
-      terminate(seat, now, why);
-    }
-  }
-}
-
-void FleetCore::unpark(Nanos now) {
   for (Island& island : islands_) {
-    if (island.parked && !island.up && !settled(island)) {
-      island.parked = false;
-      island.waiting = true;
-      island.next_start = now + kSecond;  // The run may be about to end.
+    if (island.host() == Island::Host::kRented && island.works()) {
+      island.park();
+      terminate(island.seat(), now, why);
     }
   }
 }
 
 bool FleetCore::has_stalled() const {
-  return !stall_.empty() || std::ranges::any_of(islands_, &Island::stalled);
+  return !stall_.empty() || std::ranges::any_of(islands_, &Island::has_stalled);
 }
 
 }  // namespace yeto::fleet
