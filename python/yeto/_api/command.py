@@ -72,7 +72,7 @@ def error_of(errors: list[Json], exit_code: int) -> YetoError:
     for one in errors:
         what, why, where = one["what"], one["why"] or "", one.get("where") or {}
         place = f"{where['file']}:{where['line']}" if "file" in where else ""
-        if why.startswith("at ") and not place:
+        if one.get("why_is_place") and not place:
             place = why.removeprefix("at ")
         elif why:
             what += f": {why}"

@@ -323,12 +323,11 @@ def _trainer_metrics(tape: Path | None, metrics: Sequence[Path]) -> list[dict[st
     return [event["data"] for event in events if isinstance(event.get("data"), dict)]
 
 
-def _page(tape: Path | None, metrics: Sequence[Path], report: Report) -> str:
+def _page(tape: Path | None, metrics: Sequence[Path], report: Report, out: Path) -> str:
     """The dashboard, or the PNG's chart as SVG where the dashboard's library is missing."""
     try:
-        return result_page(
-            tape, {_seat_of(path, order): path for order, path in enumerate(metrics)}
-        )
+        by_island = {_seat_of(path, order): path for order, path in enumerate(metrics)}
+        return result_page(tape, by_island, out / "summary.json")
     except YetoError as error:
         print(f"the page is a plain chart, because {error.what}: {error.hint}")
         return to_html(report)
@@ -362,7 +361,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         options.out.mkdir(parents=True, exist_ok=True)
         page, image = options.out / f"{name}.html", options.out / f"{name}.png"
-        page.write_text(_page(options.tape, options.metrics, report), encoding="utf-8")
+        page.write_text(_page(options.tape, options.metrics, report, options.out), encoding="utf-8")
         print(f"wrote {page}")
         if content := to_png(report):
             image.write_bytes(content)

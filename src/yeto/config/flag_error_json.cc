@@ -20,6 +20,7 @@ std::string errors_as_json(const std::vector<FlagError>& errors) {
                     {"what", error.what},
                     {"where", where},
                     {"why", or_null(error.why)},
+                    {"why_is_place", error.why_is_place},
                     {"hint", error.hints}});
   }
   const Json out = {{"schema", "yeto.error/1"}, {"errors", list}};

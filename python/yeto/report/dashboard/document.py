@@ -116,15 +116,19 @@ def _islands(overview: Json, history: History, end: float) -> list[Json]:
 
 def remove_private_parts(document: Json) -> None:
     """Paths, hosts and error texts: a delivered result may be published."""
-    own = ["non_finite", "gradient_spike", "logprob_mismatch", "damaged_lines", "budget"]
-    own += ("worse_than_base", "ended_early", "no_step", "started_over", "syncer_restarts")
-    own += ["rl_responses"]
+    own = ["damaged_lines"]
+    if document["status"]:
+        own += [one["code"] for one in document["status"]["problems"] if one.get("public")]
+    else:
+        own += ["non_finite", "gradient_spike", "logprob_mismatch"]
     document["alerts"] = [alert for alert in document["alerts"] if alert["code"] in own]
     for island in document["islands"]:
         island["lane"] = [span._replace(reason="") for span in island["lane"]]
     if status := document["status"]:
         status |= {"artifact": None, "error": None, "problems": [], "warnings": []}
         for island in status["islands"]:
+            if island.get("queue"):
+                document["waiting"]["detail"] = ""
             island |= dict.fromkeys(("name", "offer", "pid", "failure", "queue"))
         if "rl" in status:
             status["rl"] |= {"workers": [], "trainers": [], "waiting_for": None}

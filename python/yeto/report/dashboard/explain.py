@@ -8,19 +8,9 @@ from yeto.report.dashboard.history import History
 from yeto.report.dashboard.island import Anomaly
 from yeto.report.dashboard.native import Json
 
-_BUDGET_SHARE = 0.8
 _NAMED_MAX = 4
 # After these, the syncer's last status says nothing about the present.
 _NO_NEWS = ("head_silent", "syncer_silent", "syncer_restarting", "run_dead")
-# The run copes with these by itself.
-_WARNINGS = (
-    "island_restarting",
-    "island_silent",
-    "island_stalled",
-    "non_finite_rows",
-    "result_on_head",
-    "syncer_restarts",
-)
 _EXIT_LIMIT = 8  # The problem ended_early names the limit.
 
 
@@ -48,14 +38,8 @@ def projected_usd(overview: Json) -> float | None:
 
 
 def alerts(overview: Json | None, history: History, damaged: int) -> list[Alert]:
-    """Errors come first."""
-    name = overview["status"]["name"] if overview else "RUN"
-    found = [*_of_status(overview), *_of_budget(overview)] if overview else []
-    found += _of_training(history, name)
-    if error := history.tape.checkpoint_error:
-        advice = ["Check the space and permissions of the run's disk or checkpoint store"]
-        advice += [f"To see the cause: yeto logs {name} --stream syncer --tail 20"]
-        found.append(Alert("checkpoint_failed", "error", f"The checkpoint fails: {error}", advice))
+    """The problems of `yeto status`, and what the page could not read. Errors come first."""
+    found = list(_of_status(overview) if overview else _of_event_files(history))
     if damaged:
         message = f"{_count(damaged, 'damaged event line')} skipped"
         advice = ["A crash or a full disk can tear a line. Training is not affected"]
@@ -70,39 +54,20 @@ def _of_status(overview: Json) -> Iterator[Alert]:
         level = "error" if status["state"] == "FAILED" else "warning"
         yield Alert("run_error", level, _sentence(status["error"]), advice)
     for problem in status["problems"]:
-        level = "warning" if problem["code"] in _WARNINGS else "error"
+        level = problem.get("level", "error")
         advice = [step if step.startswith("yeto") else _sentence(step) for step in problem["next"]]
         yield Alert(problem["code"], level, _sentence(problem["message"]), advice)
     messages = {problem["message"] for problem in status["problems"]}
     for warning in status["warnings"]:
         if warning not in messages:
             yield Alert("unreadable", "warning", warning, [])
-    rl = status.get("rl") or {}
-    for where, part in (("last round", rl), ("held-out evaluation", rl.get("heldout_latest"))):
-        for warning in (part or {}).get("warnings", ()):
-            what, _, advice = warning.partition("; ")
-            yield Alert("rl_responses", "warning", f"In the {where}, {what}", [_sentence(advice)])
 
 
-def _of_budget(overview: Json) -> Iterator[Alert]:
-    status, limit = overview["status"], float(overview["flags"].get("max-cost", 0))
-    if not limit or not overview["active"] or status["spent_usd"] is None:
-        return
-    spent, projected = status["spent_usd"], projected_usd(overview)
-    usable = limit - overview["reserved_usd"]
-    advice = [
-        f"The run stops at about ${max(usable, spent):,.2f} and delivers what it has trained",
-        f"To continue it afterwards: yeto launch --resume-run {status['name']} --max-cost USD",
-    ]
-    if spent >= _BUDGET_SHARE * usable:
-        message = f"The budget is nearly used: ${spent:,.2f} of ${limit:,.2f}"
-        yield Alert("budget", "warning", message, advice)
-    elif projected is not None and projected > usable:
-        message = f"The budget of ${limit:,.2f} will stop the run before it has finished"
-        yield Alert("budget", "warning", message, advice)
-
-
-def _of_training(history: History, name: str) -> Iterator[Alert]:
+def _of_event_files(history: History) -> Iterator[Alert]:
+    """Event files outside a run folder have no status that could list their problems."""
+    if error := history.tape.checkpoint_error:
+        advice = ["Check the space and permissions of the run's disk or checkpoint store"]
+        yield Alert("checkpoint_failed", "error", f"The checkpoint fails: {error}", advice)
     islands = history.islands.items()
     if skipped := {seat: one.skipped for seat, one in islands if one.skipped}:
         seat, last = _newest(skipped)
@@ -111,8 +76,7 @@ def _of_training(history: History, name: str) -> Iterator[Alert]:
             f"{steps} skipped because the loss or gradient was NaN or infinite, most recently "
             f"on island {seat} before step {last.step:,.0f}"
         )
-        advice = [f"To see the rows: yeto logs {name} --island {seat}"]
-        advice += ["If it repeats, lower --inner-lr or use --dtype fp32"]
+        advice = ["If it repeats, lower --inner-lr or use --dtype fp32"]
         yield Alert("non_finite", "warning", message, advice)
     if spikes := {seat: one.spike for seat, one in islands if one.spike}:
         seat, last = _newest(spikes)
@@ -160,7 +124,8 @@ def waiting(overview: Json) -> Waiting:
     if syncer.get("phase") not in ("training", "sweeping") or rl:
         starting = [one["id"] for one in status["islands"] if one["state"] != "RUNNING"]
         headline = f"{_islands(starting)} to start" if starting else "The first step"
-        return Waiting(headline, _sentence(obstacle or ""))
+        queues = [one["queue"] for one in status["islands"] if one.get("queue")]
+        return Waiting(headline, _sentence("; ".join(queues[:_NAMED_MAX]) or obstacle or ""))
     if "checkpoint_step" in status:  # One island trains alone.
         if syncer["phase"] == "sweeping":
             return Waiting("The last checkpoint", "The island is uploading its state")
@@ -168,7 +133,7 @@ def waiting(overview: Json) -> Waiting:
         return Waiting("Training steps", f"The checkpoint is at step {saved:,}" if saved else "")
     if obstacle in (None, "pacing"):
         return Waiting("Training steps", "The next round starts after the sync interval")
-    is_steps = "enough steps" in obstacle
+    is_steps = syncer.get("waits_for_steps")
     return Waiting("Training steps" if is_steps else "The next round", _sentence(obstacle))
 
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The dashboard as one file. Both functions raise YetoError (E_SETUP) without Chart.js."""
 
+import json
 from collections import deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -35,9 +36,10 @@ def export_page(native: Native, folders: Sequence[Path]) -> str:
     return render({"runs": documents}).html
 
 
-def result_page(tape: Path | None, metrics: Mapping[int, Path]) -> str:
+def result_page(tape: Path | None, metrics: Mapping[int, Path], summary: Path | None = None) -> str:
     """loss.html or reward.html. It has no logs, rollouts, paths or host names, because it is
-    delivered with the result. Files outside a run folder give only their curves and rounds."""
+    delivered with the result. Files outside a run folder give only their curves and rounds.
+    `summary` is the summary.json of a result that is being delivered."""
     chart_library()
     folder = tape.resolve().parent.parent if tape else None
     overview: Json | None = None
@@ -46,6 +48,11 @@ def result_page(tape: Path | None, metrics: Mapping[int, Path]) -> str:
             overview = Native(str(program)).overview(folder)
     if overview and overview["status"]["phase"] == "DELIVERING":
         overview["active"] = False  # Whoever opens the file does so after the end.
+    if overview and summary and overview["status"]["exit"] is None:
+        with suppress(OSError, ValueError, KeyError):  # Only the summary knows how the run ends.
+            ended = json.loads(summary.read_bytes())
+            if ended["run_id"] == overview["status"]["run_id"]:
+                overview["status"]["problems"] = ended["problems"]
     document = run_document(overview, _read(tape, metrics, len(metrics)))
     remove_private_parts(document)
     if folder:

@@ -98,6 +98,7 @@ class IslandHistory:
         self._step_ts: float | None = None
         self._usual_s = self._usual_steps = 0.0
         self._log_norm, self._norms = 0.0, 0
+        self._harmless_norm = 1.0
         self._resumed = self._colocated = False
         self._idle_since: float | None = None
         self._idle_s = 0.0  # In this round, the island has neither trained nor generated so long.
@@ -205,7 +206,9 @@ class IslandHistory:
         if norm is None or norm <= 0:
             return
         usual = math.exp(self._log_norm)  # A running geometric mean, which one spike hardly moves.
-        if self._norms >= _SPIKE_MIN_LINES and norm > SPIKE_FACTOR * usual:
+        if self._norms < _SPIKE_MIN_LINES:
+            self._harmless_norm = max(self._harmless_norm, norm)
+        elif norm > max(SPIKE_FACTOR * usual, self._harmless_norm):
             self.spike = Anomaly(ts, step, self.spike.count + 1 if self.spike else 1, norm, usual)
         self._norms += 1
         self._log_norm += (math.log(norm) - self._log_norm) * max(0.1, 1 / self._norms)

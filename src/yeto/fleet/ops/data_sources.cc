@@ -96,6 +96,7 @@ void check_sources(FlagValues& values, std::vector<FlagError>& errors) {
       if (!found) {
         errors.push_back(about_word(flag, text, found.error()));
         errors.back().why = looked_at(*word);
+        errors.back().why_is_place = false;
         continue;
       }
       text = *std::move(found);

@@ -195,7 +195,7 @@ class Doctor {
       add("ports", check_ports(flags_), true);
     }
     if (flags_.has("store")) {
-      add("store", check_store(flags_.text("store"), true), true);
+      add("store", check_store(flags_.text("store"), ConditionalWrites::kEnforced), true);
     }
   }
 
@@ -375,11 +375,13 @@ Result<std::string> check_ports(const FlagValues& flags) {
   return strf("{} and {} are free", first.port, first.port + 1);
 }
 
-Result<std::string> check_store(const std::string& place, bool conditional) {
+Result<std::string> check_store(const std::string& place, ConditionalWrites needed) {
+  const bool conditional = needed == ConditionalWrites::kEnforced;
   YETO_ASSIGN(const auto objects, store::open_store(place));
   const std::string key = strf("yeto-doctor-{:016x}", random_u64());
-  YETO_TRY(
-      objects->put(key, "1", conditional ? store::PutMode::kCreate : store::PutMode::kReplace));
+  YETO_TRY(objects->put(
+      key, "1",
+      needed == ConditionalWrites::kUnused ? store::PutMode::kReplace : store::PutMode::kCreate));
   YETO_ASSIGN(const bool again,
               conditional ? objects->put(key, "2", store::PutMode::kCreate) : Result<bool>(false));
   YETO_TRY(objects->remove(key));

@@ -27,7 +27,9 @@ Outcome<DoctorReport> diagnose(const FlagValues& flags, const Context& context);
 Result<std::string> check_extra(const std::string& extra, const std::string& modules);
 // Binds the ports of --syncer-public-addr, as a controller on this machine would.
 Result<std::string> check_ports(const FlagValues& flags);
-// Writes and removes an object. A control store also needs conditional writes.
-Result<std::string> check_store(const std::string& place, bool conditional);
+// With kAccepted, a store must take the condition of a write, but may ignore it.
+enum class ConditionalWrites { kUnused, kAccepted, kEnforced };
+// Writes and removes an object.
+Result<std::string> check_store(const std::string& place, ConditionalWrites needed);
 
 }  // namespace yeto::fleet::ops

@@ -92,14 +92,14 @@ class EarlyChecks {
       if (place.empty() || (flag == "output" && (!is_url || place.starts_with("hf:")))) {
         continue;  // artifact::check_target and check_remote know these.
       }
-      const bool conditional = flag == "control-store" || flag == "checkpoint-copy";
+      const ConditionalWrites conditional = flag == "control-store" ? ConditionalWrites::kEnforced
+                                            : flag == "checkpoint-copy"
+                                                ? ConditionalWrites::kAccepted
+                                                : ConditionalWrites::kUnused;
       if (const auto written =
               check_store(is_url ? place : nearest_folder(place).string(), conditional);
           !written) {
         Error error = written.error();
-        if (flag == "checkpoint-copy" && error.what.starts_with("has no conditional")) {
-          continue;  // The store must accept the condition, but may ignore it.
-        }
         error.what = "cannot write there: " + error.what;
         // Other machines may have a role or a mount that this one lacks.
         add(flag, place, error, error.code == ErrorCode::kConfig || must_work_here(flag, error));

@@ -112,8 +112,10 @@ std::vector<RunProblem> ProblemFilter::due(const std::vector<RunProblem>& proble
   for (const RunProblem& problem : problems) {
     Seen& seen = seen_.try_emplace(problem.key(), Seen{now}).first->second;
     seen.last = now;
-    const bool lasts =
-        !problem.degrades || problem.code == "stalled" || now - seen.first >= kProblemLasts;
+    // The budget's forecast follows the speed, which is unsteady after each start.
+    const bool may_pass =
+        problem.code == "budget" || (problem.degrades && problem.code != "stalled");
+    const bool lasts = !may_pass || now - seen.first >= kProblemLasts;
     if (lasts && !seen.reported && now >= quiet_until_) {
       out.push_back(problem);
     }
@@ -172,8 +174,13 @@ void Notifier::watch() {
 }
 
 void notify_of_leftovers(const RunPaths& paths) {
-  if (size_of(paths.notify_target()) > 0 &&
-      read_state(paths).value_or(StoredState{}).state == RunState::kTeardownIncomplete) {
+  if (read_state(paths).value_or(StoredState{}).state == RunState::kTeardownIncomplete) {
+    notify_of_end(paths);
+  }
+}
+
+void notify_of_end(const RunPaths& paths) {
+  if (size_of(paths.notify_target()) > 0) {
     send_notification(read_status(paths));
   }
 }

@@ -2,6 +2,7 @@
 #include "yeto/fleet/run/assessment.h"
 
 #include <algorithm>
+#include <array>
 #include <cmath>
 
 #include "yeto/fleet/run/run_record.h"
@@ -66,7 +67,51 @@ std::string early_end_text(const StoredState& state, const RunFacts& facts) {
   return facts.early_end;
 }
 
+void assess_training(const std::string& name, const RunFacts& facts, std::vector<RunProblem>& out) {
+  const auto note = [&](const char* code, std::string message, std::vector<std::string> next) {
+    out.push_back({code, std::move(message), std::move(next), std::nullopt, false});
+  };
+  if (const Anomaly& skipped = facts.anomalies.skipped; skipped.count > 0) {
+    note("non_finite",
+         strf("{:.0f} {} skipped because the loss or gradient was NaN or infinite, most recently "
+              "on island {} before step {:.0f}",
+              skipped.count, skipped.count == 1 ? "step" : "steps", skipped.island, skipped.step),
+         {strf("to see the rows: yeto logs {} --island {}", name, skipped.island),
+          "if it repeats, lower --inner-lr or use --dtype fp32"});
+  }
+  if (const Anomaly& spike = facts.anomalies.spike; spike.count > 0) {
+    note("gradient_spike",
+         strf("gradient spike on island {} at step {:.0f}: norm {:.3g}, usually {:.3g}{}",
+              spike.island, spike.step, spike.value, spike.expected,
+              spike.count > 1 ? strf(" ({:.0f} spikes so far)", spike.count) : ""),
+         {"if the loss does not recover, lower --inner-lr or --clip, and check the data"});
+  }
+  if (const Anomaly& mismatch = facts.anomalies.mismatch; mismatch.count > 0) {
+    note("logprob_mismatch",
+         strf("the engine's and the trainer's log-probs differ by {:.3g} on island {} in round "
+              "{:.0f}, above the limit of {:.3g}",
+              mismatch.value, mismatch.island, mismatch.step, mismatch.expected),
+         {"check that the engine has the trainer's precision and sampling settings",
+          "--rl-mismatch correct compensates for it with importance sampling"});
+  }
+  for (const std::string& warning : facts.response_warnings) {
+    note("rl_responses", warning, {"to read the responses: yeto rl samples " + name});
+  }
+}
+
 }  // namespace
+
+const char* RunProblem::level() const {
+  constexpr auto kWarnings = std::to_array<std::string_view>(
+      {"backup_failing", "budget", "gradient_spike", "island_restarting", "island_silent",
+       "island_stalled", "logprob_mismatch", "non_finite", "non_finite_rows", "result_on_head",
+       "rl_responses", "syncer_restarts"});
+  return std::ranges::count(kWarnings, code) > 0 ? "warning" : "error";
+}
+
+std::string resume_advice(const std::string& run_name) {
+  return "to resume the run: yeto launch --resume-run " + run_name;
+}
 
 const char* nothing_saved_text(bool is_rl, bool trains_alone) {
   return is_rl ? "no round was saved" : trains_alone ? "no step was saved" : "nothing was merged";
@@ -93,6 +138,12 @@ std::vector<RunProblem> assess_run(const StoredState& state, const RunFacts& fac
                    "a store cannot be used: " + facts.store_error,
                    {"check the store and its credentials; " + logs}});
   }
+  if (!facts.checkpoint_error.empty()) {
+    out.push_back({"checkpoint_failed",
+                   "the syncer's last checkpoint has failed",
+                   {"check the space and permissions of the run's disk or checkpoint store",
+                    strf("to see the cause: yeto logs {} --stream syncer --tail 20", state.name)}});
+  }
   if (const std::string decline = decline_text(facts); !decline.empty()) {
     note("worse_than_base", "the model is worse than before training: " + decline).next = {
         facts.has_best
@@ -108,7 +159,7 @@ std::vector<RunProblem> assess_run(const StoredState& state, const RunFacts& fac
     if (state.exit == error_exit_code(ErrorCode::kNonFinite)) {
       problem.next.emplace_back("check the data, and launch again with a lower --learning-rate");
     } else if (over && state.state != RunState::kSucceeded) {
-      problem.next.push_back("to resume the run: yeto launch --resume-run " + state.name);
+      problem.next.push_back(resume_advice(state.name));
     }
   }
   for (const auto& [island, reason] : facts.unsaved) {
@@ -132,6 +183,10 @@ std::vector<RunProblem> assess_run(const StoredState& state, const RunFacts& fac
   }
   if (state.syncer.restarts >= kSyncerRestartsReported) {
     note("syncer_restarts", strf("the syncer was restarted {} times", state.syncer.restarts));
+  }
+  assess_training(state.name, facts, out);
+  for (RunProblem& problem : out) {
+    problem.is_public = problem.code != "store_error";
   }
   return out;
 }

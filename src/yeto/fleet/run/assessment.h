@@ -18,8 +18,11 @@ struct RunProblem {
   std::string message;
   std::vector<std::string> next;  // What to do, each with its command.
   std::optional<int> island = {};
-  bool degrades = true;  // It hinders training now, and is not only about the past or the result.
+  bool degrades = true;    // It hinders training now, and is not only about the past or the result.
+  bool is_public = false;  // It names no host or path, so it may be delivered with the result.
 
+  // "warning" if the run copes with it by itself, and otherwise "error".
+  const char* level() const;
   // The same for as long as the problem lasts, while its message may change.
   std::string key() const { return code + " " + std::to_string(island.value_or(-1)); }
 };
@@ -38,6 +41,21 @@ struct ScoreChange {
 // What a task reports besides its loss.
 using NamedMetrics = std::map<std::string, double>;
 
+// How often something has happened, and its newest occurrence.
+struct Anomaly {
+  double count = 0;
+  int island = 0;
+  double ts = 0;
+  double step = 0;
+  double value = 0;
+  double expected = 0;
+};
+struct Anomalies {
+  Anomaly skipped;   // Steps whose loss or gradient was not finite.
+  Anomaly spike;     // Of the gradient norm.
+  Anomaly mismatch;  // Of the engine's and the trainer's log-probs, while it is above its limit.
+};
+
 // What metrics and journal add to a run's state. An empty value is unknown, or did not happen.
 struct RunFacts {
   std::optional<bool> stepped = {};  // Whether any optimizer step was taken.
@@ -55,6 +73,9 @@ struct RunFacts {
   std::vector<std::string> skipped_rows = {};  // "file:row" of rows that were not finite.
   // "gradients" or "weights", and why, if the controller chose by the measured links.
   std::string link_exchange = {}, link_reason = {};
+  Anomalies anomalies = {};
+  std::vector<std::string> response_warnings = {};  // Of the newest RL round and evaluation.
+  std::string checkpoint_error = {};                // Empty once a later checkpoint has succeeded.
 };
 
 inline constexpr std::size_t kSkippedRowsMax = 20;  // Further ones are only in the islands' logs.
@@ -65,6 +86,8 @@ const char* nothing_saved_text(bool is_rl, bool trains_alone);
 // Whether the speed of a step that was logged `age_s` ago is out of date, if steps have lately been
 // logged up to `interval_s` apart. While StoredState::stall is set, every speed is.
 bool is_stale(double age_s, double interval_s);
+
+std::string resume_advice(const std::string& run_name);
 
 // The most important problem comes first. A stop that the user asked for is none.
 std::vector<RunProblem> assess_run(const StoredState& state, const RunFacts& facts);

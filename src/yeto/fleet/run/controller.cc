@@ -11,6 +11,7 @@
 #include "yeto/base/log.h"
 #include "yeto/base/transfer_time.h"
 #include "yeto/config/conditions.h"
+#include "yeto/fleet/run/anomalies.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/link_check.h"
@@ -101,7 +102,7 @@ Result<int> Controller::run() {
   };
   for (step(); !closed(); step()) {
     if (machines_.fenced()) {
-      say(LogLevel::kError, "a newer controller has taken over the run");
+      say(LogLevel::kError, "stopping: a newer controller may have taken over the run");
       survivors();
       return kExitFenced;
     }
@@ -136,6 +137,8 @@ Status Controller::resume_once() {
 // A journal without an intent belongs to a new run. Else the newest attempt of each process is
 // looked up.
 Status Controller::begin_or_restore() {
+  std::error_code problem;
+  replaces_head_ = std::filesystem::exists(paths_.replaces_head(), problem);
   YETO_TRY(resume_once());
   apply_exchange_choice(paths_, record_);  // The control store may have had a newer journal.
   links_awaited_since_ = monotonic_now();
@@ -284,7 +287,7 @@ Intent Controller::intent_of(const action::Start& start) const {
   intent.token = process_token(record_, start.who, start.attempt);
   if (start.who == kSyncerSeat) {
     // Every later syncer goes on from the checkpoint, or from the beginning if there is none yet.
-    const bool resume = start.attempt > 0 || record_.resumed > 0;
+    const bool resume = start.attempt > 0 || record_.resumed > 0 || replaces_head_;
     intent.argv = syncer_argv(record_, paths_, resume);
     intent.log_file = paths_.syncer_log();
   } else {
@@ -506,6 +509,7 @@ void Controller::watch_links() {
 // Status reads only the ends of the metrics, so the journal gets these rows.
 void Controller::watch_skipped_rows() {
   for (int seat = 0; seat < record_.trainer_seats(); ++seat) {
+    save_anomalies(paths_, seat);
     for (const std::string& row : read_skipped_rows(paths_.metrics(seat), metrics_read_[seat])) {
       if (skipped_rows_.size() < kSkippedRowsMax && skipped_rows_.insert(row).second) {
         apply(action::Decide{seat, kSkippedRow, row});
@@ -625,6 +629,15 @@ Status Controller::stage(const std::vector<std::filesystem::path>& results) {
     return fail(ErrorCode::kDelivery, problem);
   }
   // What an earlier controller has published is complete: plots and summary are in its manifest.
+  if (staged_ != paths_.artifacts()) {
+    FleetCore ended = core_;  // The summary says how the run ends once it has delivered.
+    ended.on(event::Delivered{true, staged_.string()}, monotonic_now());
+    const Status summary =
+        write_file_atomic(staged_ / "summary.json", summary_json(paths_, record_, ended.view()));
+    if (!summary) {
+      say(LogLevel::kWarn, "summary.json: {}", summary.error().what);
+    }
+  }
   if (!record_.programs.plot.empty() && staged_ != paths_.artifacts()) {
     plot_ = spawn_helper("plot", plot_argv(record_, paths_, staged_));
     plot_deadline_ = monotonic_now() + kHelperTimeout;
@@ -636,15 +649,6 @@ Status Controller::stage(const std::vector<std::filesystem::path>& results) {
 }
 
 void Controller::finish_delivery() {
-  if (staged_ != paths_.artifacts()) {
-    FleetCore ended = core_;  // The summary says how the run ends once it has delivered.
-    ended.on(event::Delivered{true, staged_.string()}, monotonic_now());
-    const Status summary =
-        write_file_atomic(staged_ / "summary.json", summary_json(paths_, record_, ended.view()));
-    if (!summary) {
-      say(LogLevel::kWarn, "summary.json: {}", summary.error().what);
-    }
-  }
   std::optional<artifact::SigningKey> key;
   if (const std::string file = record_.flags.text("signing-key"); !file.empty()) {
     Result<artifact::SigningKey> read = artifact::SigningKey::read(file);

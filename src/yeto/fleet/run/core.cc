@@ -103,7 +103,8 @@ void FleetCore::give_up(Island& island, const Island::GiveUp& verdict) {
 
 void FleetCore::handle(const event::Restored& e, Nanos now) {
   last_report_ = last_work_ = last_rise_ = syncer_seen_ = now;
-  restored_ = !e.processes.empty();
+  // The launching machine may have rented the islands of a new run.
+  restored_ = std::ranges::count(e.processes, kSyncerSeat, &event::Restored::Process::who) > 0;
   global_step_ = e.global_step;
   for (const auto& restored : e.processes) {
     if (restored.who == kSyncerSeat) {

@@ -5,6 +5,7 @@
 #include <map>
 
 #include "yeto/base/json_impl.h"
+#include "yeto/fleet/run/anomalies.h"
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/run/link_check.h"
 #include "yeto/fleet/run/observed.h"
@@ -179,6 +180,32 @@ void take_troubles(const MetricsEnd& end, double resumed_at, RunFacts& out) {
   out.early_end = out.early_end.empty() ? text_in(end.state, "early_end") : out.early_end;
 }
 
+void take_response_warnings(const char* where, const Json& scores, RunFacts& out) {
+  for (const Json& warning : member(scores, "warnings")) {
+    if (warning.is_string()) {
+      out.response_warnings.push_back(strf("in the {}, {}", where, warning.get<std::string>()));
+    }
+  }
+}
+
+// A syncer whose checkpoint has failed keeps an error in its status. Only then is more than the
+// end of the tape searched.
+std::string read_checkpoint_error(const RunPaths& paths, const SyncerStatus& syncer) {
+  std::string out;
+  const std::int64_t bytes = syncer.error.empty() ? kMetricsPieceBytes : kMetricsFarBytes;
+  each_line_from_end(paths.tape(), bytes, [&](std::string_view line) {
+    const Json json = mentions(line, "\"checkpoint\"") ? try_parse_json(line) : Json();
+    if (text_in(json, "event") != "checkpoint") {
+      return true;
+    }
+    if (member(json, "ok") == false) {
+      out = text_in(json, "error").empty() ? "no reason was given" : text_in(json, "error");
+    }
+    return false;
+  });
+  return out;
+}
+
 }  // namespace
 
 IslandMetrics read_last_metrics(const std::filesystem::path& path) {
@@ -256,6 +283,7 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
     rl_steps = std::max(rl_steps, number_in(end.state, "optimizer_steps"));
     out.started_over =
         out.started_over || (first_step && number_in(end.state, "began_at") > first_step);
+    add_anomalies(paths, seat, out.anomalies);
     take_troubles(end, resumed_at, out);
     newest_seat = number_in(end.step, "ts") > number_in(newest.step, "ts") ? seat : newest_seat;
     for (const auto kind : {&MetricsEnd::step, &MetricsEnd::state, &MetricsEnd::evaluation}) {
@@ -269,6 +297,9 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
   if (!newest.step.is_null() && !newest.step.contains("rl")) {
     read_training_losses(paths.metrics(newest_seat), out);
   }
+  out.checkpoint_error = read_checkpoint_error(paths, syncer);
+  take_response_warnings("last round", member(newest.step, "rl"), out);
+  take_response_warnings("held-out evaluation", newest.evaluation, out);
   out.metrics = metrics_in(newest.step);
   out.stepped = rl_steps ? *rl_steps > 0 : stepped;
   out.training_reward = {reward_in(member(newest.state, "first_rounds")),

@@ -20,6 +20,7 @@ struct RunOutline {
   std::set<int> rollout_islands;
   int teacher_island = -1;
   bool trains_alone = false;  // --exchange none
+  double max_cost_usd = 0;    // 0 without --max-cost.
   config::JobKind kind = config::job_kinds().front();
 };
 

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
+#include <cstdlib>
 #include <map>
 
 #include "yeto/base/files.h"
@@ -75,6 +76,7 @@ Result<RunOutline> read_outline(const RunPaths& paths) {
     const auto seats = parse_json(stored_flag(members["flags"], "external-learners", "0"));
     out.external_seats = static_cast<int>(std::clamp<double>(seats.get<double>(), 0, kSlotsMax));
     out.trains_alone = stored_flag(members["flags"], "exchange", "") == "none";
+    out.max_cost_usd = std::strtod(stored_flag(members["flags"], "max-cost", "0").c_str(), nullptr);
     out.kind = config::kind_of(stored_flag(members["flags"], "training-mode", ""),
                                stored_flag(members["flags"], "model-kind", ""));
   } catch (const Json::exception& problem) {

@@ -12,7 +12,9 @@ Json problems_json(const Problems& problems) {
     out.push_back({{"code", problem.code},
                    {"island", problem.island ? Json(*problem.island) : Json()},
                    {"message", problem.message},
-                   {"next", problem.next}});
+                   {"next", problem.next},
+                   {"level", problem.level()},
+                   {"public", problem.is_public}});
   }
   return out;
 }

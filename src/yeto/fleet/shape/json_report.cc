@@ -178,8 +178,11 @@ Json rejection_json(const Rejection& one) {
 }
 
 Json refusal_json(const FlagError& one) {
-  return {
-      {"code", error_name(one.code)}, {"what", one.what}, {"why", one.why}, {"hint", one.hints}};
+  return {{"code", error_name(one.code)},
+          {"what", one.what},
+          {"why", one.why},
+          {"why_is_place", one.why_is_place},
+          {"hint", one.hints}};
 }
 
 Json engines_json(const Engines& engines) {

@@ -301,6 +301,7 @@ void search_fleet(const TrafficFreedom& freedom, MarketData& clouds, ShapeAnswer
   ChosenFleet& out = answer.chosen;
   if (std::optional<FlagError> refusal = answer.request.job.rules.refusal({.gpu = ""})) {
     refusal->why = std::exchange(refusal->what, "no rented GPU can train this job");
+    refusal->why_is_place = false;
     out.errors.push_back(*refusal);
     return;
   }

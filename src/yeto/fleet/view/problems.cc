@@ -6,7 +6,12 @@
 #include "yeto/base/clock.h"
 #include "yeto/base/words.h"
 #include "yeto/fleet/control/follower.h"
+#include "yeto/fleet/control/head_loss.h"
+#include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/rent/rentals.h"
 #include "yeto/fleet/run/delivery.h"
+#include "yeto/fleet/spec/slurm_options.h"
+#include "yeto/fleet/view/head_problems.h"
 #include "yeto/fleet/view/line_reader.h"
 
 namespace yeto::fleet {
@@ -17,10 +22,9 @@ using Problems = std::vector<RunProblem>;
 // The syncer writes its status every second. That of a head node arrives later, and by its clock.
 constexpr double kSilenceS = 15;
 constexpr double kHeadSilenceS = 120;
+constexpr double kBudgetNearlyUsed = 0.8;
 
-std::string resume_hint(const RunStatus& run) {
-  return "to resume the run: yeto launch --resume-run " + run.name;
-}
+std::string resume_hint(const RunStatus& run) { return resume_advice(run.name); }
 
 std::string export_hint(const RunStatus& run) {
   return strf("to save the merged weights: yeto export {} --out DIR", run.name);
@@ -88,8 +92,53 @@ void add_islands(const RunStatus& run, Problems& out) {
       add("island_silent", "does not answer the syncer; it is restarted after --stall-timeout");
     } else if (island.stalled) {
       add("island_stalled", "makes no training step; it is restarted after --stall-timeout");
+    } else if (never_starts(island.queue)) {
+      out.push_back({"job_cannot_start",
+                     strf("island {} cannot start: {}", island.id, island.queue),
+                     {"correct the job with scontrol update, or release it with scontrol release",
+                      "to cancel it and launch with other options: yeto down " + run.name},
+                     island.id});
     } else if (!island.failure.empty()) {
       add_failure(run, island, out);
+    }
+  }
+}
+
+void add_budget(const RunStatus& run, Problems& out) {
+  if (run.max_cost_usd <= 0 || !run.spent_usd || !run.usd_h) {
+    return;
+  }
+  const double spent = *run.spent_usd;
+  const double usable = run.max_cost_usd - usd_of(*run.usd_h, RentConfig{}.reserve);
+  const bool nearly_used = spent >= kBudgetNearlyUsed * usable;
+  const bool will_stop = run.eta_s ? spent + *run.usd_h * *run.eta_s / 3600 > usable : nearly_used;
+  if (!will_stop) {
+    return;
+  }
+  out.push_back(
+      {.code = "budget",
+       .message =
+           nearly_used
+               ? strf("the budget is nearly used: ${:.2f} of ${:.2f}", spent, run.max_cost_usd)
+               : strf("the budget of ${:.2f} will stop the run before it has finished",
+                      run.max_cost_usd),
+       .next = {strf("the run stops at about ${:.2f} and delivers what it has trained",
+                     std::max(usable, spent)),
+                strf("to continue it afterwards: yeto launch --resume-run {} --max-cost USD",
+                     run.name)},
+       .degrades = false,
+       .is_public = true});
+}
+
+void add_backups(const RunStatus& run, Problems& out) {
+  for (const FileEntry& file : files_in(run.paths.root, run.paths.backup_problems())) {
+    const std::string text = read_text_file(run.paths.root / file.name).value_or("");
+    if (!text.empty()) {
+      out.push_back(
+          {.code = "backup_failing",
+           .message = text.substr(0, text.find('\n')),
+           .next = {"check that machine's disk space and its connection to the head node"},
+           .degrades = false});
     }
   }
 }
@@ -122,13 +171,7 @@ RunProblem lost_controller(const RunLook& look, const RunStatus& run) {
       strf("to shut it down{}: yeto down {}",
            run.usd_h > 0 ? " (its machines may still be billed)" : "", run.name);
   if (look.far) {
-    const double heard = last_heard(run.paths);
-    return {"head_silent",
-            strf("the controller of {} has {}; its current state is unknown", run.name,
-                 heard > 0 ? "not responded for " + human_seconds(run.checked_at - heard)
-                           : "never responded"),
-            {"to ask it again: yeto status " + run.name,
-             "to replace a lost head node: yeto launch --resume-run " + run.name, down}};
+    return silent_head(look, run);
   }
   return {run.dead ? "run_dead" : "controller_lost",
           run.dead ? "the controller, the syncer and all islands on this machine have exited"
@@ -152,6 +195,10 @@ void add_result(const std::optional<SyncerStatus>& syncer, const RunStatus& run,
         {"not_delivered",
          "the result was not delivered, but it is safe in " + run.paths.artifacts().string(),
          {redelivery_hint(run.name)}});
+  } else if (undelivered && (merged || run.facts.has_cut) && is_lost_with_head(run.paths)) {
+    out.push_back({"no_result",
+                   "the run ended without a result, and no checkpoint had reached this machine",
+                   {strf("to see the logs: yeto logs {} --tail 50", run.name)}});
   } else if (undelivered && run.facts.has_cut) {
     out.push_back({"no_result",
                    "the run ended without a result, but its policy is in a snapshot",
@@ -204,7 +251,7 @@ std::vector<RunProblem> find_problems(const RunLook& look,
   if (run.state == "TEARDOWN_INCOMPLETE") {
     return {{"teardown_incomplete", run.error, {"to try again: yeto down " + run.name}}};
   }
-  if (const std::optional<RunState> end = end_on_head(look)) {
+  if (const std::optional<RunState> end = end_on_head(look); end && !read_head_finding(run.paths)) {
     return {{"result_on_head",
              strf("the run has ended on its head node ({}), but its result is not downloaded yet",
                   run_state_name(*end)),
@@ -228,24 +275,31 @@ std::vector<RunProblem> find_problems(const RunLook& look,
            : run.phase == "PROVISIONING" || run.phase == "TRAINING" || run.phase == "DEGRADED") {
     add_syncer(look, syncer, run, out);
     add_islands(run, out);
+    add_backups(run, out);
+    add_budget(run, out);
   }
   return out;
 }
 
 void add_assessment(const StoredState& state, RunStatus& run) {
   for (RunProblem& problem : assess_run(state, run.facts)) {
-    problem.message += problem.code == "stalled" && !run.over ? stall_cause(run) : "";
+    std::string cause;
+    if (problem.code == "stalled" && !run.over) {
+      cause = stall_cause(run);
+    } else if (problem.code == "checkpoint_failed") {
+      cause = ": " + run.facts.checkpoint_error;
+    }
+    problem.message += cause;
+    problem.is_public = problem.is_public && cause.empty();
     run.problems.push_back(std::move(problem));
   }
-  const auto resumes = [](const std::string& hint) {
-    return hint.starts_with("to resume the run");
-  };
+  const std::string resume = resume_advice(run.name);
   bool omit = state.exit == error_exit_code(ErrorCode::kNonFinite);  // It would diverge again.
   for (RunProblem& problem : run.problems) {
-    if (omit && std::erase_if(problem.next, resumes) > 0 && problem.next.empty()) {
+    if (omit && std::erase(problem.next, resume) > 0 && problem.next.empty()) {
       problem.next.push_back(strf("to see the logs: yeto logs {} --tail 50", run.name));
     }
-    omit = omit || std::ranges::any_of(problem.next, resumes);
+    omit = omit || std::ranges::count(problem.next, resume) > 0;
   }
 }
 

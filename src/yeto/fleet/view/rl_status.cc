@@ -262,9 +262,6 @@ void add_breakdown_rows(const RlBreakdown& it, const std::optional<std::int64_t>
   }
   add_score_rows(it.functions, "  ", k, rows);
   add_score_rows(it.sources, "  ", k, rows);
-  for (const std::string& warning : it.warnings) {
-    rows.push_back({"  warning", warning});
-  }
 }
 
 void add_heldout_rows(const RlStatus& status, Table& rows) {

@@ -107,6 +107,7 @@ void fill_from_record(const RunPaths& paths, RunStatus& out) {
                                                                   : "trainer";
   }
   out.trains_alone = run->trains_alone;
+  out.max_cost_usd = run->max_cost_usd;
   out.counts_images = run->kind.unit == "images";
   for (const std::string& name : split(run->kind.headline, ' ')) {
     out.headline.try_emplace(name);

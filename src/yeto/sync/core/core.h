@@ -367,6 +367,7 @@ class Core {
   CaptureView capture_view_;  // of the two below
   std::optional<std::vector<Seat>> captured_;
   std::string capture_obstacle_;
+  bool capture_lacks_steps_ = false;
   mutable std::optional<Nanos> pace_;
   mutable std::uint64_t pace_seen_ = 0;
   std::size_t events_unchecked_ = 0;                    // since the invariants were last checked

@@ -172,6 +172,7 @@ std::optional<std::vector<Seat>> Core::capture(std::uint32_t fragment) {
   // In lockstep the rounds in flight say who is live.
   if (options_.lockstep || view != capture_view_) {
     capture_obstacle_.clear();
+    capture_lacks_steps_ = false;
     capture_view_ = view;
     captured_ = find_members(fragment);
   }
@@ -202,6 +203,7 @@ std::optional<std::vector<Seat>> Core::find_members(std::uint32_t fragment) {
     capture_obstacle_ =
         strf("{} of {} islands of the fixed roster have trained enough steps for a round",
              eligible.size(), options_.fixed_roster.size());
+    capture_lacks_steps_ = true;
     return std::nullopt;
   }
   const bool first = rounds_this_term_ == 0 && !options_.lockstep;
@@ -218,6 +220,7 @@ std::optional<std::vector<Seat>> Core::find_members(std::uint32_t fragment) {
   if (eligible.empty() || eligible.size() < needed) {
     capture_obstacle_ =
         strf("{} of {} islands have trained enough steps for a round", eligible.size(), needed);
+    capture_lacks_steps_ = true;
     return std::nullopt;
   }
   return eligible;

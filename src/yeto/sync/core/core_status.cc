@@ -67,6 +67,7 @@ CoreStatus Core::status(Nanos now) const {
   out.error = error_;
   const std::string& of_open_rounds = pause_reason_.empty() ? room_obstacle_ : pause_reason_;
   out.waiting_for = rounds_.empty() ? launch_obstacle_ : of_open_rounds;
+  out.waits_for_steps = capture_lacks_steps_ && out.waiting_for == capture_obstacle_;
   if (!rounds_.empty()) {
     const Attempt& attempt = rounds_.front().attempt;
     out.open_round = OpenRoundStatus{attempt.round,

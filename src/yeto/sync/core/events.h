@@ -550,8 +550,9 @@ struct CoreStatus {
   std::vector<SeatStatus> seats;
   std::vector<std::uint64_t> versions;
   Ledger ledger;
-  std::string error;        // newest trouble that did not end the run; empty: none
-  std::string waiting_for;  // why no round is open, or why the open one cannot close, in words
+  std::string error;             // newest trouble that did not end the run; empty: none
+  std::string waiting_for;       // why no round is open, or why the open one cannot close, in words
+  bool waits_for_steps = false;  // Too few islands have trained enough steps for a round.
   std::optional<EffectiveSettings> effective;  // none: not known yet
   std::uint64_t buffer_bytes = 0;              // of the budget, in use
   std::uint64_t carried_pushes = 0;            // late work that waits for a merge

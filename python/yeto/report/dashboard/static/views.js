@@ -183,7 +183,7 @@ function islandsTab(view) {
     ["Island", (island) => [
       h("i.dot", { style: `background:var(${color(run.islands.length > COLORS ? 0 : island.id)})` }),
       h("a", { href: link({ island: island.id }) }, `Island ${island.id}`),
-      " ", note([of(island).name, of(island).role, of(island).offer].filter(Boolean).join(" · "))]],
+      " ", note([of(island).name, of(island).role, of(island).offer, of(island).queue].filter(Boolean).join(" · "))]],
     ["State", (island) => (of(island).state ? pill(of(island).state, `islands.${island.id}.state`) : UNKNOWN)],
     ["Tokens/s", (island) => whole(island.tokens_per_s), "number"],
     ["Tokens", figure("tokens", whole), "number"],
@@ -204,6 +204,7 @@ function islandsTab(view) {
       ? card(`Island ${island}`, back, facts([
         ["Machine", of(one).offer ?? UNKNOWN],
         ...columns.slice(1).map(([title, cell]) => [title, cell(one)]),
+        ...(of(one).queue ? [["Queue", of(one).queue]] : []),
         ...(of(one).failure ? [["Last failure", of(one).failure]] : [])]))
       : card("Islands", note("Traffic counts from the syncer's last start. Choose an island to see more"), table(columns, shown)),
     one && view.logs && card("Log", null, logText(view, String(island))),
