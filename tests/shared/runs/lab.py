@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A submitter and two hosts with a real sshd, each in a network namespace of its own.
+"""A submitter and three hosts with a real sshd, each in a network namespace of its own.
 
-The submitter is 10.7.0.1, `box1` and `box2` are .11 and .12. Nothing touches this machine's
+The submitter is 10.7.0.1, `box1` to `box3` are .11 to .13. Nothing touches this machine's
 network. Without root a user namespace is made first.
 """
 
@@ -135,6 +135,7 @@ class Lab(Islands):
         (home / "ssh_config").write_text(
             f"IdentityFile {self.folder}/login\nPort 2222\n"
             "Host box1\n  HostName 10.7.0.11\nHost box2\n  HostName 10.7.0.12\n"
+            "Host box3\n  HostName 10.7.0.13\n"
         )
 
 

@@ -4,7 +4,11 @@
 #include <poll.h>
 
 #include "yeto/base/words.h"
+#include "yeto/fleet/control/backup.h"
 #include "yeto/fleet/control/boot.h"
+#include "yeto/fleet/control/early_islands.h"
+#include "yeto/fleet/control/head_lease.h"
+#include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
@@ -19,30 +23,40 @@ namespace {
 
 namespace fs = std::filesystem;
 
-constexpr Nanos kHeadTeardown = 300 * kSecond;
-
 void discard(const fs::path& path) {
   std::error_code problem;
   fs::remove_all(path, problem);
 }
 
-Status sync_file(const fs::path& file) { return move_file(file, file); }
-
 }  // namespace
+
+bool has_ended(const RunPaths& paths) {
+  const RunState state = read_state(paths).value_or(StoredState{}).state;
+  return is_terminal(state) || state == RunState::kTeardownIncomplete;
+}
+
+bool is_submitter(const RunPaths& paths) { return size_of(paths.far().journal()) > 0; }
 
 double last_heard(const RunPaths& paths) {
   return number_of(read_text_file(paths.heard()).value_or("")).value_or(0);
 }
 
-Status Follower::start_head(const std::function<bool()>& go_on) {
-  YETO_TRY(put_file(paths_.heard(), "0"));
-  YETO_TRY(end_head(kHeadTeardown));
+Status Follower::start_head(Head which, const std::function<bool()>& go_on) {
+  EarlyIslands islands(paths_, record_);
+  if (which == Head::kFirst) {
+    YETO_TRY(put_file(paths_.heard(), "0"));
+    YETO_TRY(end_head(kHeadTeardown));
+    YETO_TRY(islands.start());
+  }
   discard(paths_.far().state_json());
   YETO_ASSIGN(const std::vector<JournalEntry> entries, read_journal(paths_.far().journal()));
   YETO_ASSIGN(Journal journal, Journal::open(paths_.far().journal()));
   Providers providers(paths_.known_hosts(), cloud_options(record_));
-  const auto fill = [&](const Machine& machine, const fs::path& folder) {
-    return fill_for_head(paths_, record_, machine, folder);
+  const auto fill = [&](const Machine& machine, const fs::path& folder) -> Status {
+    YETO_TRY(islands.await_handover());
+    YETO_TRY(fill_for_head(paths_, record_, machine, folder));
+    return which == Head::kFirst ? Unit{}
+                                 : put_file(RunPaths{folder / "run"}.replaces_head(), "\n");
   };
   Renter renter(paths_, Rentals(head_config(record_), entries, steady_wall_now()), journal,
                 providers, {.fill = fill});
@@ -54,19 +68,24 @@ Status Follower::start_head(const std::function<bool()>& go_on) {
   const Feed feed = [&](const Event& event) {
     if (const auto* none = std::get_if<event::NoMachine>(&event)) {
       going = fail(ErrorCode::kNoCapacity, "cannot start the head node: " + none->why, "",
-                   "choose another location with --syncer-region");
+                   which == Head::kFirst ? "choose another location with --syncer-region"
+                                         : "try again: yeto launch --resume-run " + record_.name);
     } else if (const auto* exited = std::get_if<event::Exited>(&event)) {
       going = fail(ErrorCode::kSetup, "the head node did not start: " + exited->boot_failure, "",
                    strf("yeto logs {} --stream provision", record_.name));
     }
   };
-  while (going && !(from_head() && read_state(paths_.far()))) {
+  while (going && (islands.is_active() || !from_head() || !read_state(paths_.far()))) {
     if (!go_on()) {
-      return fail(ErrorCode::kClosed, "the launch was interrupted");
+      going = fail(ErrorCode::kClosed, "the launch was interrupted");
+      break;
     }
     ::poll(nullptr, 0, 200);
     renter.step(feed);
+    islands.step(renter.rentals().ledger().newest(kHeadSeat),
+                 relay_address().map(&net::Address::text).value_or(""));
   }
+  islands.abandon();
   return going;
 }
 
@@ -76,7 +95,7 @@ Result<std::vector<std::string>> Follower::end_head(Nanos limit) const {
   return give_back(paths_, record_, config, paths_.far().journal());
 }
 
-Result<net::Address> Follower::relay_address() const {
+Result<Rental> Follower::running_head() const {
   YETO_ASSIGN(const std::vector<JournalEntry> entries, read_journal(paths_.far().journal()));
   const Ledger ledger(entries);
   const Rental* head = ledger.newest(kHeadSeat);
@@ -84,8 +103,13 @@ Result<net::Address> Follower::relay_address() const {
     return fail(ErrorCode::kNotFound, "this machine has no record of the run's head node",
                 paths_.root.string());
   }
+  return *head;
+}
+
+Result<net::Address> Follower::relay_address() const {
+  YETO_ASSIGN(const Rental head, running_head());
   const auto named = net::parse_address(record_.flags.text("syncer-public-addr"));
-  return net::Address{named ? named->host : head->address,
+  return net::Address{named ? named->host : head.address,
                       static_cast<std::uint16_t>(listen_address(record_).port + 1)};
 }
 
@@ -95,7 +119,9 @@ Result<Reply> Follower::call(const Request& request) {
     YETO_ASSIGN(auto tls, load_tls(paths_, "controller"));
     client_.emplace(address, std::move(tls), record_.run_id);
   }
-  return client_->call(request);
+  Result<Reply> reply = client_->call(request);
+  head_answered_ = head_answered_ || reply.has_value();
+  return reply;
 }
 
 Status Follower::ask_down() {
@@ -104,11 +130,9 @@ Status Follower::ask_down() {
 }
 
 Status Follower::follow(ControlStore::Depth depth, AtEnd at_end) {
-  const auto has_ended = [](const Result<StoredState>& state) {
-    return state && (is_terminal(state->state) || state->state == RunState::kTeardownIncomplete);
-  };
-  const bool submitter = size_of(paths_.far().journal()) > 0;
-  if (submitter && has_ended(read_state(paths_))) {
+  head_answered_ = false;
+  const bool submitter = is_submitter(paths_);
+  if (submitter && has_ended(paths_)) {
     return Unit{};
   }
   Status heard = from_head();
@@ -119,21 +143,22 @@ Status Follower::follow(ControlStore::Depth depth, AtEnd at_end) {
   if (!state) {
     return heard;
   }
-  if (submitter && (has_ended(state) || state->phase == run_phase_name(RunPhase::kKept))) {
+  const bool ended = has_ended(paths_.far());
+  if (submitter && (ended || state->phase == run_phase_name(RunPhase::kKept))) {
     if (at_end == AtEnd::kOnlyReport) {  // Storing the end would say that it has been delivered.
-      return size_of(paths_.fetched()) > 0 && !has_ended(state)
+      return size_of(paths_.fetched()) > 0 && !ended
                  ? heard
                  : fail(
                        ErrorCode::kDelivery,
                        strf("training has ended; yeto status {} fetches the result", record_.name));
     }
-    YETO_TRY(save_end(*state, has_ended(state)));
+    YETO_TRY(save_end(*state, ended));
   } else if (state->artifact.empty() && size_of(paths_.fetched()) > 0) {  // it delivers anew
     discard(paths_.fetched());
     std::error_code problem;
     fs::rename(paths_.artifacts(), paths_.artifacts_before(static_cast<int>(state->seq)), problem);
   }
-  if (submitter && has_ended(state)) {
+  if (submitter && ended) {
     YETO_ASSIGN(const std::vector<std::string> left, end_head(kHeadTeardown));
     const Nanos waited = from_seconds(last_heard(paths_) - state->updated_at);
     state->spent_usd += usd_of(head_offer(record_).usd_h, waited);
@@ -142,6 +167,9 @@ Status Follower::follow(ControlStore::Depth depth, AtEnd at_end) {
       state->exit = error_exit_code(ErrorCode::kTeardown);
       state->error = left_text(left);
     }
+  }
+  if (submitter && is_terminal(state->state)) {
+    remove_rescued(paths_, record_, *state);
   }
   YETO_TRY(write_state(paths_, *state));
   if (submitter && is_terminal(state->state) && record_.flags.has("control-store")) {
@@ -165,6 +193,13 @@ Status Follower::store_end() const {
 }
 
 Status Follower::from_head() {
+  if (!lease_hosts(record_).empty()) {
+    YETO_ASSIGN(const Rental head, running_head());
+    const Status renewed = renew_lease(paths_, head.name(), std::bind_front(&Follower::call, this));
+    if (!renewed && renewed.error().code != ErrorCode::kRefused) {  // Earlier releases have none.
+      return renewed;
+    }
+  }
   if (const Result<std::string> stop = read_text_file(paths_.stop())) {
     YETO_TRY(call({.method = "stop", .bytes = *stop}));
     discard(paths_.stop());
@@ -222,10 +257,8 @@ Status Follower::save_end(StoredState& state, bool last) {
         strf("yeto status {0} retries; yeto down {0} --discard-artifact discards the result",
              record_.name));
   }
-  const auto fetch_cuts = [this](Unit) {
-    return fetch_cuts_from_head(paths_, record_, [this](const Request& one) { return call(one); });
-  };
-  if (const Status fetched = last ? fetch_checkpoint().and_then(fetch_cuts) : Unit{}; !fetched) {
+  const RelayCall head = [this](const Request& request) { return call(request); };
+  if (const Status fetched = last ? fetch_final_state(paths_, record_, head) : Unit{}; !fetched) {
     return fail(
         ErrorCode::kDelivery,
         strf("the head node stays up, because its checkpoint cannot be downloaded: {}{}",
@@ -237,60 +270,6 @@ Status Follower::save_end(StoredState& state, bool last) {
              record_.name));
   }
   return Unit{};
-}
-
-// Unless the store has it. A download continues where it broke off, and replaces the checkpoint in
-// the folder only when it is verified.
-Status Follower::fetch_checkpoint() {
-  namespace checkpoint = sync::checkpoint;
-  const auto name_of = [&](std::string_view file) {
-    return (paths_.checkpoint().filename() / file).string();
-  };
-  const RunPaths part{paths_.incoming()};
-  const Result<Reply> listed = call({"list", paths_.checkpoint().filename()});
-  if (!listed && relay_address() && !record_.flags.has("control-store")) {
-    return fail(listed.error());
-  }
-  if (!listed || std::ranges::count(listed->files, name_of(checkpoint::kManifestName),
-                                    &FileEntry::name) == 0) {
-    return drop_outdated_checkpoint(paths_, record_);
-  }
-  for (const std::string_view file : {checkpoint::kManifestName, checkpoint::kTermName}) {
-    discard(part.checkpoint() / file);
-    YETO_TRY(client_->download(name_of(file), part.checkpoint() / file));
-    YETO_TRY(sync_file(part.checkpoint() / file));
-  }
-  YETO_ASSIGN(const CheckpointManifest there, local_checkpoint(part));
-  if (!there || !is_newer(there, local_checkpoint(paths_).value_or(std::nullopt)) ||
-      !is_newer(there, stored_checkpoint(record_).value_or(std::nullopt))) {
-    return drop_outdated_checkpoint(paths_, record_);
-  }
-  const std::vector<checkpoint::FileEntry> files = checkpoint::files_of(*there);
-  std::uint64_t needed = 0;
-  for (const checkpoint::FileEntry& file : files) {
-    if (!is_plain_name(file.name)) {
-      return fail(ErrorCode::kDamaged, "its manifest names a file outside its folder");
-    }
-    needed += file.bytes - std::min(file.bytes, size_of(part.checkpoint() / file.name));
-  }
-  std::error_code problem;
-  if (const std::uint64_t free = fs::space(part.checkpoint(), problem).available; free < needed) {
-    return fail(ErrorCode::kIo,
-                strf("it needs {}, and {} are free", human_bytes(static_cast<double>(needed)),
-                     human_bytes(static_cast<double>(free))),
-                paths_.root.string());
-  }
-  for (const checkpoint::FileEntry& file : files) {
-    const fs::path here = part.checkpoint() / file.name;
-    YETO_TRY(client_->download(name_of(file.name), here));
-    if (sha256_file(here) != file.sha256) {
-      discard(here);
-      return fail(ErrorCode::kDamaged, file.name + " does not match the manifest");
-    }
-    YETO_TRY(sync_file(here));
-  }
-  discard(paths_.checkpoint());
-  return move_file(part.checkpoint(), paths_.checkpoint());
 }
 
 // The artifact and the best version. Before the `last` time, while machines are kept, only the

@@ -8,9 +8,16 @@
 
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/relay/relay.h"
+#include "yeto/fleet/rent/ledger.h"
 
 namespace yeto::fleet {
 
+inline constexpr Nanos kHeadTeardown = 300 * kSecond;
+
+// Whether the folder's state is terminal, or only machines are left.
+bool has_ended(const RunPaths& paths);
+// Whether this machine has requested a head node for the run.
+bool is_submitter(const RunPaths& paths);
 // Wall seconds of the last sign of life of that controller; 0: none.
 double last_heard(const RunPaths& paths);
 
@@ -18,16 +25,20 @@ class Follower {
  public:
   // Whether to fetch the result and terminate the head once the run has ended.
   enum class AtEnd { kDeliver, kOnlyReport };
+  enum class Head { kFirst, kSuccessor };  // A successor replaces a lost one; see head_loss.h.
 
   Follower(RunPaths paths, RunRecord record)
       : paths_(std::move(paths)), record_(std::move(record)) {}
 
   // Returns when a new head has the run. After an error, kClosed when `go_on` has said no, a
   // machine may be there: end_head() finds it.
-  Status start_head(const std::function<bool()>& go_on);
+  Status start_head(Head which, const std::function<bool()>& go_on);
   // Passes a STOP on, and takes what is new. kDelivery if the run has ended and its result or
   // checkpoint is not safe yet; other errors mean that nobody answers.
   Status follow(ControlStore::Depth depth, AtEnd at_end = AtEnd::kDeliver);
+  // Whether the head itself answered during the last follow().
+  bool head_answered() const { return head_answered_; }
+  Result<Reply> call(const Request& request);
   Status ask_down();
   // What is left of it.
   Result<std::vector<std::string>> end_head(Nanos limit) const;
@@ -35,14 +46,13 @@ class Follower {
   Result<net::Address> relay_address() const;
 
  private:
-  Result<Reply> call(const Request& request);
+  Result<Rental> running_head() const;
   Status store_end() const;
   Status from_head();
   Status from_store(ControlStore::Depth depth);
   Status fetch_whole(const std::string& name, const std::filesystem::path& to);
   Status fetch_folder(const std::filesystem::path& folder, std::string_view suffix = "");
   Status fetch_result(StoredState& state, bool last);
-  Status fetch_checkpoint();
   Status save_end(StoredState& state, bool last);
   Status publish_result(StoredState& state) const;
 
@@ -50,6 +60,7 @@ class Follower {
   const RunRecord record_;
   std::optional<RelayClient> client_;
   std::unique_ptr<ControlStore> store_;
+  bool head_answered_ = false;
 };
 
 }  // namespace yeto::fleet

@@ -2,8 +2,9 @@
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/view/run_look.h"
 
+#include "yeto/bridge/cancel_scope.h"
 #include "yeto/fleet/control/follower.h"
-#include "yeto/fleet/ops/notify.h"
+#include "yeto/fleet/control/head_loss.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/location.h"
 #include "yeto/store/remote_store.h"
@@ -53,7 +54,7 @@ void refresh_run(const RunPaths& paths, const Context& context, bool with_logs) 
     return;
   }
   const Result<RunRecord> record = read_run_record(paths);
-  const Result<FileHandle> lock = lock_run(paths, kSecond);  // else somebody is doing it
+  const Result<FileLock> lock = lock_run(paths, kSecond);  // else somebody is doing it
   if (!record || !lock) {
     return;
   }
@@ -63,6 +64,13 @@ void refresh_run(const RunPaths& paths, const Context& context, bool with_logs) 
     const Error& error = followed.error();
     context.say(strf("warning: showing the last known state: {} ({}) {}\n", error.what, error.where,
                      error.hint));
+  }
+  // The advice depends on what has become of the head. The follower asks too, if it is running.
+  if (is_submitter(paths) && glance_at(paths).phase_text() == "CONTROL_LOST" &&
+      !read_head_finding(paths, kLeaseLapseS)) {
+    const Nanos end = monotonic_now() + 30 * kSecond;
+    const bridge::CancelScope scope([end] { return monotonic_now() > end; });
+    LostHead(paths, *record).examine();
   }
 }
 
@@ -84,41 +92,6 @@ Status await_liveness(const RunPaths& paths, const Context& context) {
     }
     context.sleep(0.1);
     run = glance_at(paths);
-  }
-  return Unit{};
-}
-
-Status follow_head(const RunPaths& paths, const Context& context) {
-  YETO_ASSIGN(RunRecord record, read_run_record(paths));
-  // The process that followed the previous head may be about to exit.
-  YETO_ASSIGN(const FileHandle alone, lock_run(paths.far(), 5 * kSecond));
-  std::optional<Follower> follower(std::in_place, paths, record);
-  // These are the problems that the head cannot report.
-  const Notifier notifier(paths, {"head_silent", "teardown_incomplete"});
-  while (is_far(paths)) {
-    // Under the lock: who has it may be about to start the next head, or fail to end this one.
-    if (const Result<FileHandle> lock = lock_run(paths, 0)) {
-      if (Result<RunRecord> now = read_run_record(paths); now && now->resumed != record.resumed) {
-        record = std::move(*now);  // It may have another head and another output.
-        follower.emplace(paths, record);
-      }
-      if (!follower->relay_address()) {
-        break;
-      }
-      static_cast<void>(follower->follow(Depth::kState));  // verbs say what goes wrong
-    }
-    context.sleep(std::min(kLeaseRenewS, record.flags.number("controller-poll")));
-  }
-  // A head that could not be ended is paid for, and nobody may be looking.
-  const auto incomplete = [&] {
-    return read_state(paths).value_or(StoredState{}).state == RunState::kTeardownIncomplete;
-  };
-  for (int tries = 0; tries < 100 && incomplete(); ++tries) {
-    if (const Result<FileHandle> lock = lock_run(paths, 0);
-        lock && follower->end_head(30 * kSecond) == std::vector<std::string>()) {
-      break;
-    }
-    context.sleep(10 * record.flags.number("controller-poll"));
   }
   return Unit{};
 }

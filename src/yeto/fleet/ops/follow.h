@@ -18,7 +18,5 @@ void refresh_run(const RunPaths& paths, const Context& context, bool with_logs =
 // For commands that change a run whose processes cannot be seen from here: waits until it has given
 // a new sign of life, or its last one has lapsed. kConflict if it still runs without a controller.
 Status await_liveness(const RunPaths& paths, const Context& context);
-// `yeto _follow`: keeps refreshing the run until its head node is gone.
-Status follow_head(const RunPaths& paths, const Context& context);
 
 }  // namespace yeto::fleet::ops

@@ -12,6 +12,7 @@
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/wandb.h"
+#include "yeto/fleet/ops/head_takeover.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/ops/notify.h"
 #include "yeto/fleet/ops/offline.h"
@@ -289,8 +290,13 @@ Status create_run(Launch& launch, const Registry& registry) {
 
 Status start_head(const Launch& launch, const Context& context) {
   const RunPaths& paths = launch.paths;
-  YETO_ASSIGN(const FileHandle lock, lock_run(paths, 60 * kSecond));
-  YETO_TRY(Follower(paths, launch.record).start_head([&] { return !context.interrupted(); }));
+  if (launch.kind == Launch::Kind::kTakeOver) {
+    YETO_TRY(replace_silent_head(paths, context));
+  } else {
+    YETO_ASSIGN(const FileLock lock, lock_run(paths, 60 * kSecond));
+    const auto is_wanted = [&] { return !context.interrupted(); };
+    YETO_TRY(Follower(paths, launch.record).start_head(Follower::Head::kFirst, is_wanted));
+  }
   YETO_TRY(spawn_detached({context.program, "_follow", paths.root.string()},
                           paths.far().root / "follow.log"));
   return Unit{};
@@ -473,7 +479,7 @@ Status write_run(Launch& launch, const Context& context) {
   }
   const Registry& registry = context.registry;
   RunRecord& record = launch.record;
-  YETO_ASSIGN(const FileHandle lock, registry.lock_claims());
+  YETO_ASSIGN(const FileLock lock, registry.lock_claims());
   if (const std::optional<FlagError> busy = busy_name(registry, record.name)) {
     return fail(busy->code, strf("{} ({})", busy->what, busy->why), "", busy->hints.front());
   }
@@ -507,14 +513,14 @@ Status start_run(const Launch& launch, const Context& context) {
     return started;
   }
   if (launch.kind == Launch::Kind::kTakeOver) {
-    context.say(strf("the run may still have machines: try again, or yeto down {}\n", record.name));
+    context.say(strf("the run may still have machines; see: yeto status {}\n", record.name));
     return started;
   }
   // After Ctrl-C the user decides. If nobody can answer, nothing is terminated.
   if (context.interrupted() && !launch.waits &&
       !context
-           .ask({}, strf("\nthe head node ({}) may be running; terminate "
-                         "it now, or later with yeto down {}\n",
+           .ask({}, strf("\nthe head node ({}) and islands may be running; terminate "
+                         "them now, or later with yeto down {}\n",
                          head_text(record), record.name))
            .value_or(false)) {
     return started;

@@ -10,6 +10,9 @@
 #include "yeto/artifact/send.h"
 #include "yeto/config/shared_rules.h"
 #include "yeto/fleet/control/control_store.h"
+#include "yeto/fleet/control/follower.h"
+#include "yeto/fleet/control/head_loss.h"
+#include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/ops/follow.h"
@@ -377,22 +380,25 @@ Status check_remote_run(const RunLook& run) {
              "it here",
              run.name));
   }
-  if (run.controller_alive) {
+  if (run.controller_alive || !run.record->flags.has("control-store")) {
     return Unit{};
-  }
-  if (!run.record->flags.has("control-store")) {
-    return fail(ErrorCode::kConflict,
-                "the run has no --control-store, so its checkpoint exists only on its head node",
-                "", strf("restart the head node, or end the run: yeto down {}", run.name));
   }
   // A store that cannot be reached does not show that the controller's lease has expired.
   YETO_TRY(find_in_store(run.record->flags.text("control-store"), run.name));
   return Unit{};
 }
 
+// Then --resume-run has nothing left to do, and must not fail for having come second.
+bool head_was_just_replaced(const RunLook& run) {
+  constexpr double kRecentS = 3600;
+  const std::vector<JournalEntry> replacements = head_replacements(run.paths);
+  return run.far && !has_ended(run.paths) && !replacements.empty() &&
+         wall_now() - replacements.back().ts < kRecentS;
+}
+
 // A run that is not over can only get a new controller, and only if its own is gone.
 Checked check_take_over(const RunLook& run, const FlagValues& given) {
-  if (run.phase_text() != "CONTROL_LOST") {
+  if (run.phase_text() != "CONTROL_LOST" && !head_was_just_replaced(run)) {
     const bool leftovers = run.state && run.state->state == RunState::kTeardownIncomplete;
     return fail(cannot_resume(
         leftovers ? strf("processes of run {} are still alive", run.name)
@@ -450,7 +456,12 @@ Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launc
     YETO_ASSIGN(record.programs, own_programs());
   }
   YETO_TRY(use_own_programs(record.programs));
-  std::ranges::move(notes_of(reached, record), std::back_inserter(launch.notes));
+  if (!launch.resized && rescued_snapshot(run.paths, *run.record)) {
+    launch.notes.push_back(strf("resuming from the island's rescued snapshot of step {}",
+                                reached.steps.front().value_or(0)));
+  } else {
+    std::ranges::move(notes_of(reached, record), std::back_inserter(launch.notes));
+  }
   YETO_TRY(check_same_inputs(given, *run.record, reached.state ? &*reached.state : nullptr, launch,
                              context));
   return check_same_batch(*run.record, launch);

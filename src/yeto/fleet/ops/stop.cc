@@ -58,6 +58,10 @@ Status await_answer(const RunPaths& paths, const std::string& id, double timeout
     }
     if (monotonic_now() >= end) {
       const bool lost = now.phase_text() == "CONTROL_LOST";
+      if (lost && now.far) {
+        return fail(ErrorCode::kNoAck, "the request is stored, but the head node does not answer",
+                    paths.stop().string(), "to see what you can do: yeto status " + now.name);
+      }
       return fail(
           ErrorCode::kNoAck,
           lost ? "the request is stored, but the controller is gone"

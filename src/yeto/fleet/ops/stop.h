@@ -19,8 +19,9 @@ Outcome<Stopped> stop_run(const RunPaths& paths, const FlagValues& flags, const 
 struct DownOptions {
   double timeout_s = 300;
   bool discard_artifact = false;
-  bool force = false;   // Kill processes without asking them to exit.
-  bool forget = false;  // Mark the run as down even if something is left.
+  bool force = false;      // Kill processes without asking them to exit.
+  bool forget = false;     // Mark the run as down even if something is left.
+  bool lost_head = false;  // Only if its head node has stopped; the run then ends as FAILED.
 };
 // Terminates every process and machine of a run. Fails with kTeardown if something is left, and
 // with kDelivery if the result would be lost and may not be.

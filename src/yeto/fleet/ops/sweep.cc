@@ -37,6 +37,12 @@ Result<KnownHere> known_here(const Registry& registry) {
         slot.options.insert({"login", {head_host(*run.record), {}}});
         out.clusters[slot.option("login")] = slot;
       }
+      for (const JournalEntry& entry :
+           read_journal(paths.far().journal()).value_or(std::vector<JournalEntry>())) {
+        if (entry.kind == "rent" && entry.what.starts_with("ssh:")) {  // The head may have moved.
+          out.hosts.insert(entry.what.substr(entry.what.find('@') + 1));
+        }
+      }
       rent.offers[kHeadSeat] = {head_offer(*run.record)};
       for (const auto& [seat, offers] : rent.offers) {
         for (const PricedSlot& offer : offers) {

@@ -7,6 +7,8 @@
 #include <algorithm>
 
 #include "yeto/fleet/control/follower.h"
+#include "yeto/fleet/control/head_loss.h"
+#include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/ops/follow.h"
@@ -35,23 +37,18 @@ class Teardown {
   // What still lives at the end of the time.
   Result<std::vector<std::string>> run() {
     YETO_TRY(ask_by_file());
-    end_controller();
-    YETO_ASSIGN(const FileHandle lock, lock_run(look_.paths, time_left()));
-    if (const Status asked = ask_head();
-        !asked && asked.error().code == ErrorCode::kDelivery && !options_.discard_artifact) {
-      return fail(asked.error());
+    if (look_.far && !look_.is_over() && !options_.lost_head) {
+      static_cast<void>(write_file_atomic(look_.paths.down(), ""));  // Its head is not replaced.
     }
+    end_controller();
+    YETO_ASSIGN(const FileLock lock, lock_run(look_.paths, time_left()));
+    YETO_TRY(settle_head());
     const RunLook now = look_at(look_.paths);
     const bool forgotten =
         now.state && now.state->state == RunState::kDown && !now.state->error.empty();
     const bool by_hand = look_.record && (!now.is_over() || forgotten);
     if (by_hand && would_lose_result()) {
-      return fail(
-          ErrorCode::kDelivery,
-          "the trained weights exist only on the head node and could not be downloaded",
-          look_.paths.root.string(),
-          strf("its machines are still billed: try again, or yeto down {} --discard-artifact",
-               look_.name));
+      return fail(keep_only_head());
     }
     const std::unique_ptr<ControlStore> store = look_.record ? fence() : nullptr;
     std::vector<Target> targets = look_.far ? std::vector<Target>() : find_targets();
@@ -66,6 +63,7 @@ class Teardown {
     }
     if (by_hand && !look_.record->offers.empty()) {
       YETO_TRY(end_machines(left));
+      collect_rescued();
     }
     YETO_TRY(write_end(left));
     if (store) {
@@ -77,12 +75,61 @@ class Teardown {
  private:
   Nanos time_left() const { return std::max(end_ - monotonic_now(), 5 * kSecond); }
 
-  // A head that answers ends its islands itself, and is ended when its result is here.
-  Status ask_head() const {
+  // Lets the head end the run, or else finds out why it is silent, and retires it if it has
+  // stopped.
+  Status settle_head() {
     if (!look_.far || !look_.record) {
       return Unit{};
     }
     Follower follower(look_.paths, *look_.record);
+    const Status asked = options_.lost_head ? Unit{} : ask_head(follower);
+    if (!follower.head_answered() && is_submitter(look_.paths) && !has_ended(look_.paths)) {
+      LostHead lost(look_.paths, *look_.record);
+      finding_ = lost.examine();
+      if (finding_->has_stopped()) {
+        const Status retired = lost.retire(*finding_, time_left() / 2);
+        context_.say(retired ? "" : strf("warning: {}\n", retired.error().what));
+        static_cast<void>(follower.follow(ControlStore::Depth::kState));  // It may have delivered.
+        return Unit{};
+      }
+    }
+    if (options_.lost_head) {
+      return fail(ErrorCode::kConflict, "the run has ended, or has a head node again");
+    }
+    const bool loses_result = !asked && asked.error().code == ErrorCode::kDelivery;
+    if (loses_result && !options_.discard_artifact) {
+      return finding_ ? fail(keep_only_head()) : asked;
+    }
+    return Unit{};
+  }
+
+  // The GPUs are released even so. The follower passes the request on when the head answers.
+  Error keep_only_head() {
+    RentConfig config = rent_config(*look_.record);
+    config.search = true;
+    config.teardown = time_left();
+    const auto left =
+        give_back(look_.paths, *look_.record, config, look_.paths.journal(), context_.provider);
+    collect_rescued();
+    const std::string trouble = left ? left_text(*left) : left.error().what;
+    return {ErrorCode::kDelivery,
+            "the head node is kept, because its trained weights could not be downloaded; " +
+                (trouble.empty() ? "the islands are terminated" : trouble),
+            look_.paths.root.string(),
+            "try again later, or give those weights up: " +
+                discard_command(look_.name, finding_.value_or(HeadFinding{HeadFate::kSilent}))};
+  }
+
+  // Islands without a controller save their state when they are terminated.
+  void collect_rescued() const {
+    const auto found = fetch_rescued(look_.paths, *look_.record);
+    for (const std::string& line : found ? *found : Notes{"warning: " + found.error().what}) {
+      context_.say(line + "\n");
+    }
+  }
+
+  // A head that answers ends its islands itself, and is ended when its result is here.
+  Status ask_head(Follower& follower) const {
     const bool waits = !options_.force || would_lose_result();
     const Nanos limit = monotonic_now() + time_left() / 2;
     do {
@@ -121,8 +168,15 @@ class Teardown {
     const RunRecord& record = *look_.record;
     RentConfig config = rent_config(record);
     if (record.has_head()) {
-      YETO_ASSIGN(left, Follower(look_.paths, record).end_head(time_left() / 2));
-      config.offers[kHeadSeat] = {head_offer(record)};
+      // The islands must not wait for a host that does not answer.
+      const bool is_unreachable =
+          finding_ && !head_offer(record).slot.is_rented() &&
+          (finding_->fate == HeadFate::kUnknown || finding_->fate == HeadFate::kLeaseExpired);
+      const Nanos limit = is_unreachable ? from_seconds(kGraceS) : time_left() / 2;
+      YETO_ASSIGN(left, Follower(look_.paths, record).end_head(limit));
+      if (!is_unreachable) {
+        config.offers[kHeadSeat] = {head_offer(record)};
+      }
     }
     const auto entries = read_journal(look_.paths.journal());
     const auto journal =
@@ -231,6 +285,11 @@ class Teardown {
       state.phase = over ? "" : run_phase_name(RunPhase::kTeardown);
       state.exit = over ? std::optional<int>() : 5;
       state.error = left_text(left);
+      if (over && options_.lost_head) {
+        state.state = RunState::kFailed;
+        state.exit = error_exit_code(ErrorCode::kUnreachable);
+        state.error = "the head node was lost, and the islands have ended";
+      }
       if (ledger_) {
         state.usd_h = ledger_->usd_h();
         state.spent_usd = std::max(state.spent_usd, ledger_->spent_usd(from_seconds(wall_now())));
@@ -255,6 +314,7 @@ class Teardown {
   const Nanos end_ = monotonic_now() + from_seconds(options_.timeout_s);
   LocalSpawner spawner_;
   std::optional<Ledger> ledger_;
+  std::optional<HeadFinding> finding_;  // Of a head that does not answer.
 };
 
 Status check_dispensable(const RunLook& run, int seat) {

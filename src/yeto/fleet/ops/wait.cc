@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/ops/wait.h"
 
+#include "yeto/fleet/control/follower.h"
+#include "yeto/fleet/control/head_loss.h"
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/run/ulid.h"
 #include "yeto/fleet/view/log_reader.h"
@@ -17,6 +19,12 @@ bool is_settled(const RunLook& look) {
     return look.far || !look.controller_alive;
   }
   return look.phase_text() == "KEPT";
+}
+
+// Renting the next head may take longer than --stall-timeout.
+bool is_replacing_head(const RunPaths& paths) {
+  const std::vector<JournalEntry> replacements = head_replacements(paths);
+  return !replacements.empty() && replacements.back().ts > last_heard(paths) && !lock_run(paths, 0);
 }
 
 // A run has no exit code after `yeto down`, and while it keeps its machines.
@@ -71,7 +79,7 @@ Result<int> wait_for_run(Launch launch, double since, const Context& context) {
     context.say(run.over ? "" : new_problems_text(run, problems));
     // A head is not heard of while another process downloads its result.
     const bool lost = end_on_head(look) ? !warning.empty() : run.phase == "CONTROL_LOST";
-    well_at = lost ? well_at : monotonic_now();
+    well_at = lost && !is_replacing_head(paths) ? well_at : monotonic_now();
     std::error_code problem;
     if (lost && !look.far && !std::filesystem::exists(paths.down(), problem) &&
         replaced++ < kControllersReplacedMax) {

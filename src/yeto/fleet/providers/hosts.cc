@@ -46,6 +46,11 @@ constexpr const char* kCheck = R"sh(
   { echo "the host runs neither Linux nor macOS" >&2; exit 1; }
 [ -n "$node" ] || command -v rsync || { echo "rsync is not installed on the host: apt-get install rsync" >&2; exit 1; }
 )sh";
+constexpr const char* kCheckLogin = R"sh(
+[ ! -e "$home/ssh_config" ] || set -- -F "$home/ssh_config" "$@"
+ssh -n -oBatchMode=yes -oConnectTimeout=10 -oStrictHostKeyChecking=accept-new \
+  -oUserKnownHostsFile=/dev/null "$@" true || exit 1
+)sh";
 constexpr const char* kLease = R"sh(
 mkdir -p "$home/nodes" || exit 1
 ln -sn "$name" "$lease" 2>/dev/null; readlink "$lease"
@@ -181,6 +186,15 @@ Result<std::string> HostProvider::run(const Machine& machine, int rank,
     return fail(ErrorCode::kSetup, strf("{}: the SSH login cannot run commands", host));
   }
   return trimmed(out.substr(mark + kMark.size()));
+}
+
+Status HostProvider::check_login(const std::string& from, const std::string& to) const {
+  Login login = login_of(to);
+  std::erase_if(login.target, [](char c) { return c == '[' || c == ']'; });
+  const std::string script = strf("set -- {} {}{}", login.port.empty() ? "" : "-p" + login.port,
+                                  shell_word(login.target), kCheckLogin);
+  YETO_TRY(run({.slot = {.cloud = "ssh", .hosts = {from}}}, 0, script));
+  return Unit{};
 }
 
 // What ssh makes of an alias.

@@ -29,6 +29,8 @@ class HostProvider : public Provider {
   // What a script prints on one node, without the last line's end. kUnreachable if ssh fails,
   // kPermission if a key is refused or has changed, kSetup if the script fails.
   Result<std::string> run(const Machine& machine, int rank, std::string_view script) const;
+  // Whether the host `from` can log in to `to` with its own keys. Errors as for run().
+  Status check_login(const std::string& from, const std::string& to) const;
   // Updates `to` from a folder on a host. `rules` are rsync's options that select the files. Each
   // file is replaced atomically. Fails with kUnreachable.
   Status download(const std::string& host, const std::string& folder,

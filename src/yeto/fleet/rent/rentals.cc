@@ -218,7 +218,7 @@ void Rentals::advance() {
   check_credentials();
   check_limits(0);
   for (auto& [number, seat] : seats_) {
-    if (seat.wanted && !seat.held && !limit_ && now_ >= seat.due) {
+    if (seat.wanted && !seat.held && !limit_ && may_rent_ && now_ >= seat.due) {
       advance_seat(number, seat);
     }
   }
@@ -478,7 +478,9 @@ void Rentals::answer(const Call& call, const Answer& answer) {
   } else if (call.kind == Kind::kObserve) {
     observed(held, answer);
   } else if (held.phase != Phase::kStarting) {
-    if (std::exchange(held.readdress, false) && !answer.error) {
+    if (held.readdress && answer.error && ++held.tries < kStartTries) {
+      held.due = now_ + back_off(held.tries, held.index);  // It may have the only checkpoint.
+    } else if (std::exchange(held.readdress, false) && !answer.error) {
       std::ranges::fill(held.heard, now_);
     }
   } else if (!answer.error) {
@@ -660,6 +662,11 @@ void Rentals::exited(Held& held, int exit, int rank) {
   held.queued.clear();
   enter(held, Phase::kKept, config_.poll);
   out_.emplace_back(event::Exited{rental(held).seat, seat.attempt, code});
+}
+
+bool Rentals::is_provisioning() const {
+  return std::ranges::any_of(held_,
+                             [](const auto& one) { return one.second.phase < Phase::kBooting; });
 }
 
 bool Rentals::keeps_any() const {

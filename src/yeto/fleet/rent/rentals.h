@@ -101,7 +101,8 @@ class Rentals {
   void start(int seat, int attempt);
   void stop(int seat);
   void let_go(int seat) { let_go_.insert(seat); }  // nothing is kept for it
-  void close();  // of all seats, without draining; may be repeated
+  void close();                               // of all seats, without draining; may be repeated
+  void rent_no_more() { may_rent_ = false; }  // Another process will continue the journal.
   void answer(const Call& call, const Answer& answer);
   void hear(const Heartbeat& beat);
   void add_traffic(double usd);
@@ -120,9 +121,13 @@ class Rentals {
   const Ledger& ledger() const { return ledger_; }
   double usd_h() const { return ledger_.usd_h() + config_.head_usd_h; }
   double spent_usd() const;
+  // Until --max-hours, or --max-cost at the current price. Nothing without such a limit.
+  std::optional<double> seconds_to_limit() const;
   // The job of a seat and why it waits; empty unless it is in a queue.
   std::string queue_text(int seat) const;
   bool keeps_any() const;
+  // Whether a machine is requested and its boot script has not been started yet.
+  bool is_provisioning() const;
   // After close(): all is verified gone, or the time for it is over.
   bool closed() const;
   std::vector<std::string> left() const;
@@ -243,6 +248,7 @@ class Rentals {
   std::uint64_t largest_state_ = 0;        // The most that one machine has had to save.
   std::optional<StopMode> limit_;
   Nanos limit_since_ = 0;
+  bool may_rent_ = true;
   bool warned_of_credentials_ = false;
   std::optional<Nanos> closing_since_;
   std::deque<RentOutput> out_;

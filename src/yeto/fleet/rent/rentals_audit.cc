@@ -100,6 +100,18 @@ void Rentals::check_credentials() {
 // Kept back of a limit for the last upload. It assumes 100 MB/s, as between clouds.
 Nanos Rentals::time_to_save() const { return transfer_time(largest_state_) / 10; }
 
+std::optional<double> Rentals::seconds_to_limit() const {
+  std::optional<double> left;
+  if (config_.time_max) {
+    left = seconds(*config_.time_max - (now_ - config_.began));
+  }
+  if (config_.usd_max && usd_h() > 0) {
+    const double affordable = 3600 * (*config_.usd_max - spent_usd()) / usd_h();
+    left = std::min(left.value_or(affordable), affordable);
+  }
+  return left ? std::optional(std::max(0.0, *left)) : std::nullopt;
+}
+
 void Rentals::check_limits(double more_usd_h) {
   for (const StopMode mode : {StopMode::kFinish, StopMode::kNow}) {
     const int part = mode == StopMode::kNow ? 2 : 1;

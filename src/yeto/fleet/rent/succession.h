@@ -1,0 +1,36 @@
+// SPDX-License-Identifier: Apache-2.0
+// What the launching machine decides when a run's head node is lost. Pure.
+#pragma once
+
+#include "yeto/fleet/rent/rentals.h"
+
+namespace yeto::fleet {
+
+// A head that is lost this often in a row, without a training step between, is not replaced again.
+inline constexpr int kFailedHeadsMax = 3;
+
+struct HeadLoss {
+  Nanos silence = 0;  // Since the launching machine last heard the head.
+  Nanos orphan_timeout = 0;
+  bool islands_alive = false;
+  bool delivered = false;
+  int failed_heads = 0;
+};
+
+enum class Succession {
+  kReplace,
+  kWait,    // The islands save their work and end by themselves.
+  kEndRun,  // Nothing is rented, since the run may have finished while nobody was looking.
+};
+// For a head that is known to have stopped.
+Succession decide_succession(const HeadLoss& loss);
+
+// The lines that bring a copy of the journal up to date, so that the next head adopts the `listed`
+// machines instead of terminating them as strays. What the run may have spent since `copied_at`
+// beyond the journal's open rentals is estimated on the high side, and counted with the traffic.
+std::vector<JournalEntry> catch_up_journal(const RentConfig& config,
+                                           std::span<const JournalEntry> journal,
+                                           std::span<const Machine> listed, Nanos copied_at,
+                                           Nanos now);
+
+}  // namespace yeto::fleet
