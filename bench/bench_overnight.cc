@@ -37,8 +37,9 @@ int main(int argc, char** argv) {
   std::array<int, kViolationNames.size()> violations = {};
   std::map<std::string_view, Goodput> by_job;
   std::map<std::string, int> ends;
-  Goodput calm, all;
-  int billed = 0, lost = 0;
+  Goodput calm, calm_without_overlap, all;
+  std::map<HeadLossCost, int> head_losses;
+  int billed = 0;
   for (std::uint64_t seed = first; seed <= last; ++seed) {
     const Scenario scenario = scenario_of(seed);
     const Outcome outcome = simulate(scenario, {.keep_journal = first == last});
@@ -48,12 +49,15 @@ int main(int argc, char** argv) {
         std::puts(strf("{}\n  {}", scenario.text(), outcome.violations[kind]).c_str());
       }
     }
-    lost += outcome.lost_with_head ? 1 : 0;
+    if (++head_losses[outcome.head_loss] <= kExamples && outcome.head_loss == HeadLossCost::kLost) {
+      std::puts(strf("{}\n  training was lost with the head", scenario.text()).c_str());
+    }
     billed += outcome.billed_after_lost_head ? 1 : 0;
     ends[outcome.exit ? strf("exit {:2}", *outcome.exit) : "no exit code"] += 1;
     all.add(outcome);
     if (scenario.faults.empty()) {
       calm.add(outcome);
+      calm_without_overlap.add(simulate(scenario, {.prefetches_weights = false}));
       by_job[kJobNames.at(static_cast<std::size_t>(scenario.job))].add(outcome);
     }
   }
@@ -68,8 +72,13 @@ int main(int argc, char** argv) {
     print(bench::less_is_better(strf("overnight/{}", kViolationNames[kind]), unit, 0, 0),
           violations[kind]);
   }
-  print({"overnight/billed_after_lost_head", unit}, billed);
-  print({"overnight/lost_with_head", unit}, lost);
-  print({"overnight/goodput", "of paid GPU time", 0.93, 0.95}, calm.share());
+  print(bench::less_is_better("overnight/billed_after_lost_head", unit, 0, 0), billed);
+  print(bench::less_is_better("overnight/lost_with_head", unit, 0, 0),
+        head_losses[HeadLossCost::kLost]);
+  print({"overnight/lost_as_warned", unit}, head_losses[HeadLossCost::kLostAsWarned]);
+  print({"overnight/behind_after_lost_head", unit},
+        head_losses[HeadLossCost::kWithinBackupInterval]);
+  print({"overnight/goodput", "of paid GPU time", 0.95, 0.95}, calm.share());
+  print({"overnight/goodput_without_overlap", "of paid GPU time"}, calm_without_overlap.share());
   print({"overnight/goodput_with_faults", "of paid GPU time", {}, 0.93}, all.share());
 }

@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "yeto/base/transfer_time.h"
-#include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/run/assessment.h"
 
 namespace yeto::fleet::sim {
@@ -24,9 +23,13 @@ bool lists(const CoreView& view, bool stepped, std::string_view code) {
 
 }  // namespace
 
-Checks::Checks(const Scenario& scenario, const World& world,
+Checks::Checks(const Scenario& scenario, const World& world, const Copies& copies,
                const std::vector<JournalEntry>& journal)
-    : scenario_(scenario), world_(world), journal_(journal), island_waste_(world.worked.size()) {}
+    : scenario_(scenario),
+      world_(world),
+      copies_(copies),
+      journal_(journal),
+      island_waste_(world.worked.size()) {}
 
 void Checks::require(bool holds, Violation violation, std::string_view what) {
   if (std::string& first = outcome_.violations.at(violation); !holds && first.empty()) {
@@ -66,6 +69,11 @@ void Checks::after_tick(const FleetCore* core) {
     paid |= one.ended ? 0 : 1U << one.name.seat;
     outcome_.paid_node_time += one.ended ? 0 : kTick * one.machine.slot.nodes;
   }
+  for (std::size_t machine = 0; world_.head > 0 && machine < world_.learners.size(); ++machine) {
+    outcome_.billed_after_lost_head |=
+        !world_.cloud.machines[machine].ended &&
+        world_.time_without_head(machine) > kOrphanTimeout + scenario_.upload + kBootAndRelease;
+  }
   if (core == nullptr) {
     return;
   }
@@ -93,25 +101,56 @@ void Checks::check_status(const CoreView& view) {
 void Checks::before_release(const Machine& machine) {
   for (std::size_t index = 0; index < world_.learners.size(); ++index) {
     const FakeMachine& one = world_.cloud.machines[index];
-    if (!one.ended && one.machine.name == machine.name && world_.unsaved_bytes(index) > 0) {
+    if (world_.node_runs(index) && one.machine.name == machine.name &&
+        world_.unsaved_bytes(index) > 0) {
+      const bool at_cost_limit = scenario_.paid_for && has_decided("finish");
       require(has_decided("unsaved"), kResultLost, "the only copy of a cut was silently released");
-      require(world_.has(Cause::kHeadDiskFull) || world_.has(Cause::kCostLimit), kResultLost,
+      require(world_.has(Cause::kHeadDiskFull) || at_cost_limit, kResultLost,
               "a machine was released during a healthy upload");
     }
   }
 }
 
-void Checks::check_lost_head() {
-  outcome_.lost_with_head = !scenario_.has_control_store && world_.best.step > 0;
-  require(outcome_.lost_with_head || world_.best.trained - world_.in_store.trained <=
-                                         kSnapshotInterval + scenario_.step + 4 * scenario_.upload,
-          kResultLost, "the store lacks more than one snapshot interval");
-  outcome_.useful_node_time = world_.in_store.node_time;
-  for (const FakeMachine& one : world_.cloud.machines) {
-    const bool warned = !catalogue().cloud(one.machine.slot.cloud)->dead_man;
-    outcome_.billed_after_lost_head |= !one.ended && warned;
-    require(one.ended || warned, kUnboundedBill, "a machine outlives its head");
+void Checks::head_lost() {
+  loss_ = {world_.best, copies_.on_islands(), world_.launcher_is_awake()};
+}
+
+bool Checks::may_recover_more() const {
+  return world_.on_head.step < std::min(copies_.on_islands().step, loss_.on_islands.step);
+}
+
+void Checks::recovered(const Weights& kept) {
+  const Nanos lost = loss_.best.trained - kept.trained;
+  const Nanos usual = kSnapshotInterval + scenario_.step + 4 * scenario_.upload;
+  // The islands with the newest copy were preempted, or had just been replaced.
+  bool copy_survived = false;
+  for (const Learner& learner : world_.learners) {
+    copy_survived |= !learner.preempted &&
+                     newer(learner.on_disk, learner.cut).step >= loss_.on_islands.step &&
+                     learner.heard_head >= world_.begun.back().at - kTick;
   }
+  const bool needs_launcher = loss_.on_islands.step == 0 || !copy_survived;
+  Nanos allowed = usual + copies_.island_lag();
+  if (needs_launcher && loss_.launcher_was_awake) {
+    allowed += copies_.launcher_lag();
+  }
+  if (lost <= allowed) {
+    outcome_.head_loss =
+        lost <= usual ? HeadLossCost::kWithinSnapshotInterval : HeadLossCost::kWithinBackupInterval;
+  } else if (!loss_.launcher_was_awake && !copies_.has_lasting_place()) {
+    outcome_.head_loss = HeadLossCost::kLostAsWarned;
+  } else {
+    outcome_.head_loss = HeadLossCost::kLost;
+  }
+}
+
+void Checks::check_headless_end() {
+  recovered(copies_.lasting());
+  outcome_.useful_node_time = copies_.lasting().node_time;
+  const Nanos until_sleep = kBegin + scenario_.sleeps_at - world_.begun.back().at;
+  const bool was_interrupted = until_sleep > 0 && until_sleep <= kHeadProvisionTime + kMinute;
+  require(!loss_.launcher_was_awake || was_interrupted, kOutageNotSurvived,
+          "the head was not replaced");
 }
 
 void Checks::check_result(const CoreView& view, const std::optional<Weights>& delivered) {
@@ -129,10 +168,12 @@ void Checks::check_result(const CoreView& view, const std::optional<Weights>& de
 }
 
 void Checks::check_end(const CoreView& view, bool limited) {
-  const bool permanent = std::ranges::any_of(world_.begun, &Fault::permanent);
+  const bool permanent = std::ranges::any_of(world_.begun, [](const Fault& fault) {
+    return fault.permanent && fault.cause != Cause::kHeadLost;
+  });
   const bool could_stall = std::ranges::any_of(world_.begun, [](const Fault& fault) {
     return fault.cause == Cause::kHang || fault.cause == Cause::kSyncerHang ||
-           (fault.permanent && fault.cause != Cause::kNoStock && fault.cause < Cause::kCostLimit);
+           (fault.permanent && fault.cause != Cause::kNoStock && fault.cause < Cause::kHeadLost);
   });
   const bool restarted = std::ranges::any_of(journal_, [](const JournalEntry& entry) {
     return entry.reason.find("--stall-timeout") != std::string::npos;
@@ -165,13 +206,16 @@ Outcome Checks::at_end(const FleetCore* core, const std::optional<Weights>& deli
   require(world_.most_lost <= kSnapshotInterval + scenario_.step + 2 * scenario_.upload +
                                   (crashed ? 10 * kMinute : 0),
           kResultLost, "a lost machine cost more than one snapshot interval");
-  if (core == nullptr) {
-    check_lost_head();
-    return outcome_;
-  }
-  require(core->over() && world_.cloud.alive() == 0, kUnboundedBill, "the billing never ends");
   require(!usd_max || world_.cloud.billed_usd(world_.now) <= *usd_max, kUnboundedBill,
           "--max-cost was exceeded");
+  if (core == nullptr) {
+    check_headless_end();
+    return outcome_;
+  }
+  if (world_.recovering) {
+    recovered(world_.on_head);
+  }
+  require(core->over() && world_.cloud.alive() == 0, kUnboundedBill, "the billing never ends");
   if (core->over()) {
     const CoreView view = core->view();
     outcome_.exit = view.exit;

@@ -4,34 +4,36 @@
 #include <deque>
 #include <utility>
 
+#include "yeto/fleet/rent/succession.h"
 #include "yeto/fleet/sim/checks.h"
 
 namespace yeto::fleet::sim {
 namespace {
 
 constexpr Nanos kHorizon = 96 * kHour;  // A fleet that has lost rollout islands needs longer.
-constexpr double kNodeUsdH = 10;
+constexpr Nanos kEarlyIslandsAwaited = 15 * kMinute;
+constexpr Nanos kCollectingIdleMax = 3 * kMinute;
+constexpr Nanos kHeadLossConfirmed = kMinute;  // Two findings, and a verified termination.
 
-// Does what Controller and RunMachines do with processes, files and sockets.
+// Does what the launching machine, Controller and RunMachines do with processes, files and sockets.
 class Night {
  public:
   Night(const Scenario& scenario, const Options& options)
       : scenario_(scenario),
         options_(options),
         core_config_(options.core),
-        world_(scenario),
-        checks_(scenario, world_, journal_) {
+        world_(scenario, options),
+        copies_(scenario, options, world_),
+        checks_(scenario, world_, copies_, journal_) {
     core_config_.islands = scenario.islands();
     core_config_.exports = core_config_.exports_on_stop = true;
     core_config_.merges_only_at_end = scenario.is_rl();
     rent_config_.run = "night-abcdef";
     rent_config_.began = kBegin;
-    double usd_h = 0;
     for (int seat = 0; seat < scenario.islands(); ++seat) {
       const int nodes = seat < scenario.trainers ? scenario.nodes : 1;
       rent_config_.offers[seat] = {{{scenario.first_cloud, nodes, 8, "h100"}, nodes * kNodeUsdH},
                                    {{"gcp", nodes, 8, "h100"}, nodes * kNodeUsdH}};
-      usd_h += nodes * kNodeUsdH;
       if (options.waits_for_stock) {
         core_config_.waits_for_stock.insert(seat);
       }
@@ -41,22 +43,23 @@ class Night {
       }
     }
     rent_config_.waits_for_stock = core_config_.waits_for_stock;
-    if (!scenario.faults.empty() && scenario.faults.back().cause == Cause::kCostLimit) {
-      rent_config_.usd_max = usd_of(usd_h, scenario.faults.back().at + kHour);
+    if (scenario.paid_for) {
+      rent_config_.usd_max = usd_of(scenario.usd_h(), *scenario.paid_for);
     }
   }
 
   Outcome run() {
     while (world_.now < kHorizon && !is_over()) {
       world_.tick();
-      if (world_.has(Cause::kHeadLost) || world_.has(Cause::kControllerCrash)) {
+      copies_.tick();
+      if (head_ >= Head::kCollecting && !world_.relay_up) {
+        lose_head();
+      } else if (head_ == Head::kControlling && world_.has(Cause::kControllerCrash)) {
         core_.reset();
         rentals_.reset();
       }
       answer_calls();
-      if (!world_.has(Cause::kHeadLost) && !world_.has(Cause::kControllerCrash)) {
-        control();
-      }
+      advance_head();
       checks_.after_tick(core_ ? &*core_ : nullptr);
     }
     Outcome outcome = checks_.at_end(core_ ? &*core_ : nullptr, delivered_, rent_config_.usd_max);
@@ -69,9 +72,133 @@ class Night {
   }
 
  private:
+  enum class Head {
+    kLaunching,  // The launching machine rents it together with the first islands.
+    kLost,
+    kNotReplaced,
+    kProvisioning,
+    kBooting,
+    kCollecting,  // A successor gets the islands' state before it starts the syncer.
+    kControlling,
+  };
+
   bool is_over() const {
-    return world_.has(Cause::kHeadLost) ? world_.now - world_.begun.back().at > 2 * kOrphanTimeout
-                                        : core_ && core_->over() && rentals_->closed();
+    return head_ == Head::kNotReplaced ? world_.now - head_since_ > 2 * kOrphanTimeout
+                                       : core_ && core_->over() && rentals_->closed();
+  }
+
+  void enter(Head stage) {
+    head_ = stage;
+    head_since_ = world_.now;
+  }
+
+  void advance_head() {
+    const Nanos elapsed = world_.now - head_since_;
+    if (head_ == Head::kLaunching) {
+      rent_first_islands();
+    } else if (head_ == Head::kLost && !world_.launcher_is_awake()) {
+      head_since_ = world_.now;
+    } else if (head_ == Head::kLost && elapsed >= kHeadLossConfirmed) {
+      decide_on_successor();
+    } else if (head_ == Head::kProvisioning && !world_.launcher_is_awake()) {
+      enter(Head::kLost);  // Nobody starts the new machine, so its cloud ends it.
+    } else if (head_ == Head::kProvisioning && elapsed >= kHeadProvisionTime) {
+      enter(Head::kBooting);
+    } else if (head_ == Head::kBooting && elapsed >= kHeadBootTime + kHeadInstallTime) {
+      world_.relay_up = true;
+      enter(world_.recovering ? Head::kCollecting : Head::kControlling);
+    }
+    if (head_ == Head::kCollecting) {
+      collect_state();
+    } else if (head_ == Head::kControlling && !world_.has(Cause::kControllerCrash)) {
+      control();
+    }
+  }
+
+  void rent_first_islands() {
+    if (!rentals_) {
+      rentals_.emplace(rent_config_, journal_, world_.now);
+      for (int seat = 0; seat < scenario_.islands(); ++seat) {
+        rentals_->start(seat, 0);
+      }
+    }
+    rentals_->advance();
+    rentals_->rent_no_more();  // The head's request takes as long as those of the islands.
+    flush();
+    if (!rentals_->is_provisioning() || world_.now - head_since_ > kEarlyIslandsAwaited) {
+      rentals_.reset();
+      copy_journal();
+      enter(Head::kBooting);
+    }
+  }
+
+  void copy_journal() {
+    if (world_.launcher_is_awake()) {
+      launcher_heard_ = world_.now;
+    }
+    if (world_.launcher_is_awake() || scenario_.has_control_store()) {
+      copied_lines_ = journal_.size();
+    }
+  }
+
+  void lose_head() {
+    core_.reset();
+    rentals_.reset();
+    checks_.head_lost();
+    journal_.resize(copied_lines_);
+    enter(Head::kLost);
+  }
+
+  void decide_on_successor() {
+    HeadLoss loss{.silence = world_.now - launcher_heard_, .orphan_timeout = kOrphanTimeout};
+    std::vector<Machine> listed;
+    for (std::size_t machine = 0; machine < world_.learners.size(); ++machine) {
+      if (const FakeMachine& one = world_.cloud.machines[machine]; !one.ended) {
+        listed.push_back(one.machine);
+        loss.islands_alive |= !world_.learners[machine].gave_up;
+      }
+    }
+    if (!options_.replaces_head || decide_succession(loss) != Succession::kReplace) {
+      return enter(Head::kNotReplaced);
+    }
+    if (options_.catches_up_journal) {
+      const auto lines =
+          catch_up_journal(rent_config_, journal_, listed, launcher_heard_, world_.now);
+      journal_.insert(journal_.end(), lines.begin(), lines.end());
+    }
+    apply(action::Decide{kWholeRun, "head_replaced", "its machine is gone"});
+    world_.on_head = copies_.lasting();
+    enter(Head::kProvisioning);
+  }
+
+  void collect_state() {
+    open_rentals();
+    hear_nodes();
+    rentals_->advance();
+    flush();
+    auto awaited = rentals_->holders();
+    for (std::size_t machine = 0; machine < world_.learners.size(); ++machine) {
+      const bool uploads = copies_.uploads_to_successor() &&
+                           world_.learners[machine].on_disk.step > world_.on_head.step;
+      if (world_.reaches_head(machine) && uploads) {
+        head_since_ = world_.now;
+      } else if (world_.reaches_head(machine)) {
+        awaited.erase(world_.cloud.machines[machine].name.seat);
+      }
+    }
+    if (awaited.empty() || world_.now - head_since_ > kCollectingIdleMax) {
+      enter(Head::kControlling);
+    }
+  }
+
+  // Provider::start gives a machine the address of the head that calls it.
+  void tell_address(const Machine& started) {
+    for (std::size_t machine = 0; machine < world_.learners.size(); ++machine) {
+      const Machine& one = world_.cloud.machines[machine].machine;
+      if (one.name == started.name && one.id == started.id && head_ != Head::kLost) {
+        world_.learners[machine].head = world_.head;
+      }
+    }
   }
 
   void answer_calls() {
@@ -84,20 +211,36 @@ class Night {
       }
       const Answer answer =
           world_.cloud.serve(call, call.machine.slot.nodes * kNodeUsdH, world_.now);
+      if (call.kind == Call::Kind::kStart && !answer.error) {
+        tell_address(call.machine);
+      }
       if (rentals_) {
         rentals_->answer(call, answer);
       }
     }
   }
 
+  void open_rentals() {
+    if (!rentals_) {
+      rentals_.emplace(rent_config_, journal_, world_.now);
+      restored_ = rentals_->restored();
+      early_events_.clear();
+    }
+  }
+
   void take_over() {
+    open_rentals();
     core_.emplace(core_config_);
-    rentals_.emplace(rent_config_, journal_, world_.now);
-    event::Restored restored = rentals_->restored();
-    restored.processes.push_back({kSyncerSeat, syncer_attempt_});
-    restored.global_step = world_.report().global_step;
-    feed(restored);
+    if (syncer_attempt_ >= 0) {
+      restored_.processes.push_back({kSyncerSeat, syncer_attempt_});
+    }
+    restored_.global_step =
+        std::max(world_.report().global_step, scenario_.is_rl() ? 0 : world_.on_head.step);
+    feed(restored_);
     feed(event::ProcessUp{kSyncerSeat, syncer_attempt_});
+    for (const Event& event : std::exchange(early_events_, {})) {
+      feed(event);
+    }
     flush();
   }
 
@@ -121,16 +264,26 @@ class Night {
     flush();
     rentals_->advance();
     flush();
+    copy_journal();
+    if (world_.recovering && !checks_.may_recover_more()) {
+      checks_.recovered(world_.on_head);
+      world_.recovering = false;
+      world_.best =
+          world_.on_head;  // Work that was lost must be done again, and counts as progress.
+    }
   }
 
   void hear_nodes() {
     const auto holders = rentals_->holders();
     for (std::size_t machine = 0; machine < world_.learners.size(); ++machine) {
       const FakeMachine& host = world_.cloud.machines[machine];
-      if (!host.is_up(world_.now)) {
+      if (!world_.reaches_head(machine)) {
         continue;
       }
       Learner& learner = world_.learners[machine];
+      if (const std::optional<double> left_s = rentals_->seconds_to_limit()) {
+        learner.limit_at = world_.now + from_seconds(*left_s);
+      }
       const int seat = host.name.seat, attempt = host.name.attempt;
       const auto holder = holders.find(seat);
       if (holder == holders.end() || holder->second.attempt != attempt || holder->second.drain) {
@@ -160,6 +313,9 @@ class Night {
   }
 
   void feed(const Event& event) {
+    if (!core_) {
+      return early_events_.push_back(event);
+    }
     for (const Action& action : core_->on(event, world_.now)) {
       std::visit([this](const auto& one) { apply(one); }, action);
     }
@@ -213,10 +369,17 @@ class Night {
   CoreConfig core_config_;
   RentConfig rent_config_;
   World world_;
+  Copies copies_;
+  Head head_ = Head::kLaunching;
+  Nanos head_since_ = kBegin;
+  Nanos launcher_heard_ = kBegin;
+  std::size_t copied_lines_ = 0;  // Of the journal: those that outlive the head.
   std::vector<JournalEntry> journal_;
   Checks checks_;
   std::optional<FleetCore> core_;
   std::optional<Rentals> rentals_;
+  event::Restored restored_;
+  std::vector<Event> early_events_;  // They wait for the FleetCore.
   std::vector<Call> calls_;
   std::deque<Event> answers_;
   std::optional<Weights> delivered_;

@@ -15,11 +15,18 @@ enum Violation { kResultLost, kUnboundedBill, kFalseStall, kOutageNotSurvived, k
 inline constexpr std::array<std::string_view, 5> kViolationNames = {
     "results_lost", "unbounded_bills", "false_stalls", "outages_not_survived", "untrue_statuses"};
 
+enum class HeadLossCost {
+  kNoLoss,  // The head was not lost.
+  kWithinSnapshotInterval,
+  kWithinBackupInterval,
+  kLostAsWarned,  // The launching machine slept, and the run had no lasting place.
+  kLost,
+};
+
 struct Outcome {
   std::array<std::string, kViolationNames.size()> violations;  // The first of each kind, in words.
-  // The head was lost, and a cloud cannot end its machines by itself. The plan warns of that.
   bool billed_after_lost_head = false;
-  bool lost_with_head = false;  // The run had no control store. The plan warns of that too.
+  HeadLossCost head_loss = HeadLossCost::kNoLoss;
   std::optional<int> exit;
   Nanos paid_node_time = 0;
   Nanos useful_node_time = 0;  // The part whose work is in the result.
@@ -32,6 +39,12 @@ struct Options {
   bool reports_cuts = true;
   bool reports_unsaved_bytes = true;
   bool waits_for_stock = true;
+  bool makes_backups = true;
+  bool replaces_head = true;
+  bool catches_up_journal = true;
+  bool orphans_save = true;
+  bool orphans_end = true;
+  bool prefetches_weights = true;
   bool keep_journal = false;
 };
 

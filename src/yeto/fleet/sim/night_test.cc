@@ -27,6 +27,8 @@ TEST(Overnight, EveryNightKeepsTheRules) {
     for (const std::string& violation : outcome.violations) {
       EXPECT_EQ(violation, "") << scenario.text();
     }
+    EXPECT_NE(outcome.head_loss, HeadLossCost::kLost) << scenario.text();
+    EXPECT_FALSE(outcome.billed_after_lost_head) << scenario.text();
     exits.insert(outcome.exit.value_or(-1));
   }
   for (const int exit : {-1, 0, 6, 8, 65}) {
@@ -47,6 +49,77 @@ TEST(Overnight, TheChecksNoticeABrokenController) {
   EXPECT_TRUE(is_found(kUnboundedBill, {.core = {.stall_timeout = 4 * kHour}}));
   EXPECT_TRUE(is_found(kUntrueStatus, {.core = {.stall_timeout = 4 * kHour}}));
   EXPECT_TRUE(is_found(kFalseStall, {.core = {.stall_timeout = 2 * kMinute}}));
+}
+
+Scenario with_lost_head(Job job, int trainers, Output output) {
+  Scenario out = scenario_of(1);
+  out.job = job;
+  out.trainers = trainers;
+  out.rollouts = job == Job::kRlDecoupled ? 2 : 0;
+  out.nodes = 1;
+  out.first_cloud = "verda";
+  out.micro_batch = out.step = out.upload = kTick;
+  out.weight_bytes = 170'000'000;
+  out.output = output;
+  out.sleeps_at = out.wakes_at = 0;
+  out.paid_for.reset();
+  out.faults = {{Cause::kHeadLost, 6 * kHour, 0, true, true, 0, ""}};
+  return out;
+}
+
+Scenario asleep_until(Nanos wakes_at, Scenario scenario) {
+  scenario.sleeps_at = kHour;
+  scenario.wakes_at = wakes_at;
+  return scenario;
+}
+
+TEST(LostHead, EveryKindOfJobContinuesUnderASuccessor) {
+  for (const auto& [job, trainers] : {std::pair(Job::kSft, 4),
+                                      {Job::kDiffusion, 1},
+                                      {Job::kRlColocated, 1},
+                                      {Job::kRlDecoupled, 1}}) {
+    const Scenario scenario = with_lost_head(job, trainers, Output::kLocal);
+    const Outcome outcome = simulate(scenario);
+    EXPECT_EQ(outcome.exit, 0) << scenario.text();
+    EXPECT_EQ(outcome.head_loss, HeadLossCost::kWithinSnapshotInterval) << scenario.text();
+    EXPECT_NE(simulate(scenario, {.replaces_head = false}).violations.at(kOutageNotSurvived), "");
+  }
+}
+
+TEST(LostHead, TheChecksNoticeMissingBackups) {
+  const Scenario scenario = with_lost_head(Job::kSft, 4, Output::kLocal);
+  EXPECT_EQ(simulate(scenario, {.makes_backups = false}).head_loss, HeadLossCost::kLost);
+}
+
+TEST(LostHead, OrphansSaveTheirWorkAndStopBilling) {
+  Scenario scenario = asleep_until(10 * kHour, with_lost_head(Job::kSft, 4, Output::kHub));
+  const Outcome outcome = simulate(scenario);
+  EXPECT_EQ(outcome.head_loss, HeadLossCost::kWithinSnapshotInterval);
+  EXPECT_FALSE(outcome.billed_after_lost_head);
+  EXPECT_EQ(simulate(scenario, {.orphans_save = false}).head_loss, HeadLossCost::kLost);
+  EXPECT_TRUE(simulate(scenario, {.orphans_end = false}).billed_after_lost_head);
+  scenario.output = Output::kLocal;
+  EXPECT_EQ(simulate(scenario).head_loss, HeadLossCost::kLostAsWarned);
+}
+
+TEST(LostHead, ALauncherThatWakesAdoptsAMachineThatItsJournalLacks) {
+  Scenario scenario =
+      asleep_until(6 * kHour + 10 * kMinute, with_lost_head(Job::kRlColocated, 1, Output::kLocal));
+  // The trainer moves to another cloud while the launcher sleeps.
+  scenario.faults.insert(scenario.faults.begin(),
+                         {Cause::kNoStock, 2 * kHour, kHour, false, false, 0, ""});
+  EXPECT_EQ(simulate(scenario).head_loss, HeadLossCost::kWithinSnapshotInterval);
+  const Outcome stale = simulate(scenario, {.catches_up_journal = false});
+  EXPECT_EQ(stale.head_loss, HeadLossCost::kLostAsWarned);
+}
+
+TEST(LostHead, TheCostLimitHoldsForASuccessorAndForOrphans) {
+  Scenario scenario = with_lost_head(Job::kSft, 4, Output::kHub);
+  scenario.paid_for = 6 * kHour + 45 * kMinute;
+  const Outcome outcome = simulate(scenario);
+  EXPECT_EQ(outcome.exit, kExitLimit);
+  EXPECT_EQ(outcome.violations.at(kUnboundedBill), "");
+  EXPECT_EQ(simulate(asleep_until(10 * kHour, scenario)).violations.at(kUnboundedBill), "");
 }
 
 TEST(Overnight, RolloutIslandsAreNotPaidWhileTheTrainerWaitsForStock) {

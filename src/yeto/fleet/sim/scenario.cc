@@ -56,7 +56,19 @@ Scenario scenario_of(std::uint64_t seed) {
       out.faults.push_back(draw_fault(rng, out, third));
     }
   }
-  out.has_control_store = rng.below(2) == 0;
+  const bool is_remote = rng.below(2) == 0;
+  out.output = !is_remote ? Output::kLocal : rng.below(2) == 0 ? Output::kHub : Output::kBucket;
+  if (rng.below(2) == 0) {
+    out.sleeps_at = between(rng, 30, 120) * kMinute;
+    out.wakes_at = out.sleeps_at + between(rng, 360, 600) * kMinute;
+  }
+  for (const Fault& fault : out.faults) {
+    if (fault.cause == Cause::kCostLimit) {
+      out.paid_for = fault.at + kHour;
+    } else if (fault.cause == Cause::kHeadLost && rng.below(2) == 0) {
+      out.paid_for = fault.at + between(rng, 60, 180) * kMinute;
+    }
+  }
   return out;
 }
 
@@ -65,6 +77,11 @@ std::string Scenario::text() const {
       strf("seed {}: {}, {} trainers and {} rollout islands on {}, {} s a step, {} MB", seed,
            kJobNames.at(static_cast<std::size_t>(job)), trainers, rollouts, first_cloud,
            step / kSecond, weight_bytes / 1'000'000);
+  out += strf(", to {}", kOutputPlaces.at(static_cast<std::size_t>(output)));
+  if (wakes_at > 0) {
+    out +=
+        strf("; the launcher sleeps from minute {} to {}", sleeps_at / kMinute, wakes_at / kMinute);
+  }
   for (const Fault& fault : faults) {
     out += strf(
         "; minute {}: {} {}{}{} ({})", fault.at / kMinute, fault.permanent ? "permanent" : "brief",

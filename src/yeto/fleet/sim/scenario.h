@@ -4,6 +4,7 @@
 
 #include <array>
 #include <cstdint>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -18,6 +19,19 @@ inline constexpr Nanos kTick = 15 * kSecond;
 inline constexpr Nanos kJobLength = 12 * kHour;
 inline constexpr Nanos kSnapshotInterval = 5 * kMinute;
 inline constexpr double kPreemptionsPerHour = 0.05;  // Of each machine.
+inline constexpr double kNodeUsdH = 10;
+
+// README.md has the sources of these times.
+inline constexpr Nanos kInstallTime = 5 * kMinute;
+inline constexpr Nanos kLoadTime = 2 * kMinute;
+inline constexpr Nanos kPrefetchDelay = kMinute;
+inline constexpr Nanos kHeadProvisionTime = 10 * kMinute;
+inline constexpr Nanos kHeadBootTime = 75 * kSecond;
+inline constexpr Nanos kHeadInstallTime = 2 * kMinute;
+
+enum class Output { kLocal, kHub, kBucket };
+inline constexpr std::array<std::string_view, 3> kOutputPlaces = {"./result", "hf://user/result",
+                                                                  "s3://bucket/result"};
 
 enum class Job { kSft, kDiffusion, kRlColocated, kRlDecoupled };
 inline constexpr std::array<std::string_view, 4> kJobNames = {"SFT", "diffusion", "colocated RL",
@@ -65,17 +79,22 @@ struct Scenario {
   int trainers = 1, rollouts = 0;
   int nodes = 1;  // Of a trainer.
   std::string first_cloud;
-  Nanos setup = 0;        // From a node's registration until its island joins.
+  Nanos setup = 0;        // From a node's registration until it joins, if nothing overlaps.
   Nanos micro_batch = 0;  // Between two signs of work.
   Nanos step = 0;         // An optimizer step or an RL round.
   Nanos upload = 0;       // Of a cut to the head, and again from there to the store.
   std::uint64_t weight_bytes = 0;
-  bool has_control_store = true;
-  std::vector<Fault> faults;  // In order. Preemptions come on top.
+  Output output = Output::kBucket;
+  Nanos sleeps_at = 0;  // The launching machine, from the start of the run.
+  Nanos wakes_at = 0;
+  std::optional<Nanos> paid_for;  // --max-cost pays for the whole fleet this long.
+  std::vector<Fault> faults;      // In order. Preemptions come on top.
 
   bool is_rl() const { return job == Job::kRlColocated || job == Job::kRlDecoupled; }
   bool trains_alone() const { return !is_rl() && trainers == 1; }  // --exchange none
   int islands() const { return trainers + rollouts; }
+  double usd_h() const { return (trainers * nodes + rollouts) * kNodeUsdH; }
+  bool has_control_store() const { return output == Output::kBucket; }
   std::string text() const;
 };
 

@@ -10,6 +10,8 @@ namespace {
 
 constexpr int kExitPreempted = 81;
 constexpr Nanos kHubPatience = 20 * kMinute;
+constexpr Nanos kIdleTimer = 5 * kMinute;      // From the exit of a node to the end of its machine.
+constexpr Nanos kOrphanReserve = 7 * kMinute;  // An orphan leaves so long before a limit.
 
 bool happens_once(const Fault& fault) {
   return !fault.permanent &&
@@ -24,14 +26,31 @@ void Upload::advance(const Weights& from, Weights& to, Nanos duration) {
     left = duration;
   }
   if (left -= kTick; sending && left <= 0) {
-    to = *std::exchange(sending, std::nullopt);
+    to = newer(to, *std::exchange(sending, std::nullopt));
   }
 }
 
-World::World(const Scenario& scenario)
+World::World(const Scenario& scenario, const Options& options)
     : cloud(scenario.seed),
       worked(static_cast<std::size_t>(scenario.islands())),
-      scenario_(scenario) {}
+      scenario_(scenario),
+      options_(options) {}
+
+bool World::launcher_is_awake() const {
+  return now < kBegin + scenario_.sleeps_at || now >= kBegin + scenario_.wakes_at;
+}
+
+bool World::node_runs(std::size_t machine) const {
+  return cloud.machines[machine].is_up(now) && !learners[machine].gave_up;
+}
+
+bool World::reaches_head(std::size_t machine) const {
+  return relay_up && learners[machine].head == head && node_runs(machine);
+}
+
+Nanos World::time_without_head(std::size_t machine) const {
+  return now - learners[machine].heard_head.value_or(cloud.machines[machine].made);
+}
 
 bool World::has(Cause cause) const {
   if (begun.empty() || begun.back().cause != cause) {
@@ -59,6 +78,12 @@ void World::begin_fault() {
       now < kBegin + scenario_.faults[begun.size()].at) {
     return;
   }
+  if (scenario_.faults[begun.size()].cause == Cause::kHeadLost) {
+    if (!relay_up) {
+      return;  // A head that never answers fails the launch, while the user is watching.
+    }
+    lose_head();
+  }
   Fault& fault = begun.emplace_back(scenario_.faults[begun.size()]);
   fault.at = now;
   struck_ = false;
@@ -74,10 +99,37 @@ void World::begin_fault() {
   }
 }
 
+void World::lose_head() {
+  head += 1;
+  recovering = true;
+  relay_up = syncer_up = finished = false;
+  on_head = merged_ = {};
+  copy_ = {};
+  for (Learner& one : learners) {
+    one.upload = {};
+  }
+}
+
+void World::run_orphan(std::size_t machine) {
+  Learner& one = learners[machine];
+  FakeMachine& host = cloud.machines[machine];
+  const Nanos silence = time_without_head(machine);
+  const bool near_limit =
+      silence > kOrphanDelay && one.limit_at && now + kOrphanReserve > *one.limit_at;
+  if (!one.gave_up && (silence > kOrphanTimeout || near_limit)) {
+    one.gave_up = now;
+  }
+  if (one.gave_up && now - *one.gave_up >= kIdleTimer && options_.orphans_end &&
+      catalogue().cloud(host.machine.slot.cloud)->dead_man) {
+    host.ended = now;
+  }
+}
+
 void World::destroy(std::size_t machine) {
   cloud.machines[machine].ended = now;
+  learners[machine].preempted = true;
   machines_destroyed += 1;
-  if (!has(Cause::kHeadLost) && !has(Cause::kHeadDiskFull)) {
+  if (!recovering && !has(Cause::kHeadDiskFull)) {
     most_lost = std::max(most_lost, learners[machine].policy.trained - on_head.trained);
   }
 }
@@ -106,15 +158,16 @@ void World::tick() {
     if (one.ended) {
       continue;
     }
-    if (has(Cause::kHeadLost) && now - begun.back().at > kOrphanTimeout) {
-      one.ended = catalogue().cloud(slot.cloud)->dead_man ? std::optional(now) : std::nullopt;
-    } else if (cloud.chance(slot.nodes * kPreemptionsPerHour * seconds(kTick) / 3600)) {
+    if (cloud.chance(slot.nodes * kPreemptionsPerHour * seconds(kTick) / 3600)) {
       destroy(machine);
-    } else if (one.is_up(now) && !has(Cause::kHeadLost)) {
+    } else if (reaches_head(machine)) {
+      learners[machine].heard_head = now;
       run_island(machine);
+    } else {
+      run_orphan(machine);
     }
   }
-  if (!has(Cause::kHeadLost)) {
+  if (relay_up) {
     run_syncer();
   }
 }
@@ -125,7 +178,7 @@ bool World::is_trainer(std::size_t machine) const {
 
 bool World::works(std::size_t machine) const {
   const Learner& one = learners[machine];
-  return !cloud.machines[machine].ended && one.joined && !one.exit && one.hung_in.empty();
+  return reaches_head(machine) && one.joined && !one.exit && one.hung_in.empty();
 }
 
 bool World::gets_samples() const {
@@ -177,7 +230,14 @@ void World::set_up(Learner& learner, int seat) {
   }
   learner.loaded += kTick;
   const bool trains = seat < scenario_.trainers;
-  if (learner.loaded >= scenario_.setup && (syncer_answers() || !trains)) {
+  if (trains && scenario_.is_rl() && learner.loaded >= kInstallTime) {
+    learner.on_disk = newer(learner.on_disk, on_head);  // Its node restores the cut.
+  }
+  const Nanos download = scenario_.setup - kInstallTime - kLoadTime;
+  const Nanos setup = options_.prefetches_weights
+                          ? std::max(kInstallTime, kPrefetchDelay + download) + kLoadTime
+                          : scenario_.setup;
+  if (learner.loaded >= setup && (syncer_answers() || !trains)) {
     learner.joined = now;
     learner.in_step = 0;
     learner.stamp = 1;
@@ -211,17 +271,25 @@ void World::train(Learner& learner, int seat) {
   }
   Weights& policy = learner.policy;
   policy = {policy.step + 1, policy.trained + took, policy.node_time + node_time};
-  learner.cut = policy.trained - learner.cut.trained >= kSnapshotInterval ? policy : learner.cut;
+  if (policy.trained - learner.cut.trained >= kSnapshotInterval) {
+    learner.cut = policy;
+    if (scenario_.is_rl() || scenario_.nodes == 1) {  // Otherwise node 0 has only a part of it.
+      learner.on_disk = policy;
+    }
+  }
   best = policy.step > best.step ? policy : best;
 }
 
 void World::start_syncer() {
   syncer_up = true;
+  if (!scenario_.is_rl()) {
+    merged_ = newer(merged_, on_head);
+  }
   syncer_hung = finish_asked = false;
 }
 
 void World::run_syncer() {
-  if (scenario_.has_control_store && !has(Cause::kStoreAway)) {
+  if (scenario_.has_control_store() && !has(Cause::kStoreAway)) {
     copy_.advance(on_head, in_store, scenario_.upload);
   }
   syncer_hung = syncer_hung || (syncer_up && strikes(Cause::kSyncerHang, kSyncerSeat));
@@ -285,7 +353,7 @@ event::Report World::report() const {
   for (std::size_t machine = 0; machine < learners.size(); ++machine) {
     const Learner& one = learners[machine];
     const FakeMachine& host = cloud.machines[machine];
-    if (!host.ended && one.joined && is_trainer(machine)) {
+    if (reaches_head(machine) && one.joined && is_trainer(machine)) {
       const std::string_view phase = !one.hung_in.empty()                   ? one.hung_in
                                      : scenario_.is_rl() && !gets_samples() ? "paused"
                                                                             : "train";

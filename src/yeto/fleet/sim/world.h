@@ -7,12 +7,13 @@
 #include <vector>
 
 #include "yeto/fleet/rent/fake_cloud_testing.h"
-#include "yeto/fleet/sim/scenario.h"
+#include "yeto/fleet/sim/night.h"
 
 namespace yeto::fleet::sim {
 
 inline constexpr Nanos kBegin = kHour;  // Rentals takes the time 0 for "never".
 inline constexpr Nanos kOrphanTimeout = kHour;
+inline constexpr Nanos kOrphanDelay = kMinute;  // Without a head, until a node acts as an orphan.
 
 // A version of the trained weights.
 struct Weights {
@@ -20,6 +21,8 @@ struct Weights {
   Nanos trained = 0;      // Of kJobLength.
   Nanos node_time = 0;    // The paid time whose work it holds.
 };
+
+inline Weights newer(const Weights& a, const Weights& b) { return b.step > a.step ? b : a; }
 
 // One copy at a time; the next takes the newest version.
 struct Upload {
@@ -38,17 +41,27 @@ struct Learner {
   Nanos in_step = 0, step_node_time = 0, unmerged_node_time = 0, since_stamp = 0;
   Weights policy, cut;  // In RL, and of an island that trains alone.
   Upload upload;
+  Weights on_disk;  // Its newest snapshot, or its backup of the syncer's checkpoint.
+  bool preempted = false;
+  int head = -1;  // The one whose address it has.
+  std::optional<Nanos> heard_head;
+  std::optional<Nanos> limit_at;  // When the run reaches --max-cost, as its head has last said.
+  std::optional<Nanos> gave_up;   // As an orphan. Its node has exited then.
 };
 
 class World {
  public:
-  explicit World(const Scenario& scenario);
+  World(const Scenario& scenario, const Options& options);
 
   void tick();
   // Whether such a fault is going on.
   bool has(Cause cause) const;
   bool is_trainer(std::size_t machine) const;
   bool syncer_answers() const { return syncer_up && !syncer_hung && !has(Cause::kHeadDiskFull); }
+  bool launcher_is_awake() const;
+  bool node_runs(std::size_t machine) const;
+  bool reaches_head(std::size_t machine) const;
+  Nanos time_without_head(std::size_t machine) const;
   void start_syncer();
   event::Report report() const;
   std::uint64_t unsaved_bytes(std::size_t machine) const;
@@ -58,6 +71,9 @@ class World {
   FakeCloud cloud;
   std::vector<Learner> learners;  // As cloud.machines.
   std::vector<Fault> begun;       // `at` is the time when each began.
+  int head = 0;                   // It counts the heads that were lost.
+  bool relay_up = false;
+  bool recovering = false;  // From the loss of a head until its cost is known.
   Weights on_head, in_store;
   Weights best;  // The newest that has ever existed.
   bool syncer_up = false, syncer_hung = false;
@@ -71,6 +87,8 @@ class World {
   void begin_fault();
   bool strikes(Cause cause, int seat, std::string_view phase = {});
   void destroy(std::size_t machine);
+  void lose_head();
+  void run_orphan(std::size_t machine);
   void run_island(std::size_t machine);
   void set_up(Learner& learner, int seat);
   void train(Learner& learner, int seat);
@@ -80,6 +98,7 @@ class World {
   bool gets_samples() const;
 
   const Scenario& scenario_;
+  const Options& options_;
   Weights merged_;
   Upload copy_;
   Nanos unmerged_time_ = 0;
