@@ -16,6 +16,7 @@ void bind_artifact(nanobind::module_& module);
 void bind_boundary(nanobind::module_& module);
 void bind_data(nanobind::module_& module);
 void bind_data_build(nanobind::module_& module);  // after bind_data
+void bind_file_lock(nanobind::module_& module);
 void bind_flags(nanobind::module_& module);
 void bind_lineage(nanobind::module_& module);
 void bind_mem(nanobind::module_& module);
@@ -23,6 +24,7 @@ void bind_rl_buffer(nanobind::module_& module);
 void bind_sim(nanobind::module_& module);
 void bind_rl_delta(nanobind::module_& module);
 void bind_rounding(nanobind::module_& module);
+void bind_transfer(nanobind::module_& module);
 void bind_weights(nanobind::module_& module);
 
 }  // namespace yeto::python

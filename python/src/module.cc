@@ -40,6 +40,7 @@ NB_MODULE(_core, module) {
   yeto::python::bind_boundary(module);
   yeto::python::bind_data(module);
   yeto::python::bind_data_build(module);
+  yeto::python::bind_file_lock(module);
   yeto::python::bind_flags(module);
   yeto::python::bind_lineage(module);
   yeto::python::bind_mem(module);
@@ -47,5 +48,6 @@ NB_MODULE(_core, module) {
   yeto::python::bind_sim(module);
   yeto::python::bind_rl_delta(module);
   yeto::python::bind_rounding(module);
+  yeto::python::bind_transfer(module);
   yeto::python::bind_weights(module);
 }

@@ -7,6 +7,13 @@ from typing import Any
 def version() -> str:
     """The version of Yeto this module was built from."""
 
+class _FileLock:
+    def fileno(self) -> int: ...
+    def release(self) -> None: ...
+
+def _try_lock(path: bytes, shared: bool, /) -> _FileLock | None:
+    """None if another holds the lock. Only an exclusive one creates its file. Raises OSError."""
+
 class BoundaryError(RuntimeError):
     """The exchange cannot go on. Its text begins with `error[CODE]` and says what to do."""
 
@@ -377,6 +384,25 @@ def _untied_head_warning(model_type: str, /) -> str:
 def recipe_changes(before: str, now: str) -> list[str]:
     """Why a training cannot go on: `field: old → new (reason)` for each difference of two recipes
     that counts. Both are JSON objects; what only one of them tells is not compared."""
+
+def _snapshot_steps(keys: list[str], /) -> list[int]:
+    """The steps of the complete snapshots among a store's keys, newest first."""
+
+def _plan_snapshot_upload(folder: str, keys: list[str], keep: int, /) -> list[tuple[str, str, str]]:
+    """The writes that add a snapshot to a store with these keys and prune it, in order:
+    ("upload", key, path), ("put", key, text) or ("delete", key, ""). Raises YetoError."""
+
+def _download_snapshot(
+    manifest: bytes, root: str, download: Callable[[str, str, int], None], /
+) -> None:
+    """Calls `download(key, path, max_bytes)` for each missing file, verifies it, and publishes the
+    snapshot in `root`. Raises YetoError."""
+
+def _receive_files(
+    files: list[tuple[str, int, str]], folder: str, next_piece: Callable[[], bytes], /
+) -> None:
+    """Replaces `folder` by these files (name, size, SHA-256), whose pieces arrive in order.
+    Raises YetoError."""
 
 def encode_delta(old: Any, new: Any) -> bytes:
     """The lossless delta between two uint16 arrays of equal length (src/yeto/rl/delta)."""

@@ -6,22 +6,20 @@ of its own below $YETO_HOME. Yeto is not installed there: its code is put on the
 This module needs only the standard library.
 """
 
-import fcntl
 import os
 import shlex
 import shutil
 import subprocess
 import sys
-import time
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
-from typing import IO
 
 import yeto
+from yeto._file_lock import locked
 from yeto.errors import YetoError
 
 # Only releases that have passed the cloud lab. The bridge also calls SkyPilot's provisioners, and a
@@ -98,12 +96,11 @@ def ensure(clouds: Sequence[str], say: Say) -> Path:
     own = _own()
     try:
         own.parent.mkdir(parents=True, exist_ok=True)
-        with open(_beside("lock"), "w") as lock:
-            _wait_for(lock, say)
+        with locked(_beside("lock"), lambda waits: _note_wait(waits, say)) as lock:
             if python := find(clouds):
                 return python
             # One server works for all clouds, so this environment gets those of the others too.
-            _install(set(clouds).union(*map(clouds_in, [own, *_complete()])), lock, say)
+            _install(set(clouds).union(*map(clouds_in, [own, *_complete()])), lock.fileno(), say)
     except OSError as error:
         what = f"cannot install SkyPilot: {error.strerror}"
         hint = "set YETO_HOME to a writable folder with 1 GB free"
@@ -152,18 +149,15 @@ def _complete() -> list[Path]:
     return [*own, Path(sys.prefix, "launcher"), Path(sys.prefix)]
 
 
-def _wait_for(lock: IO[str], say: Say) -> None:
-    for tick in range(10 * _INSTALL_S_MAX):
-        with suppress(BlockingIOError):
-            return fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        if tick % (10 * _PROGRESS_S) == 0:
-            say("waiting for another process that is installing SkyPilot")
-        time.sleep(0.1)  # flock has no timeout, so it is polled.
-    what = "another process has been installing SkyPilot for an hour"
-    raise YetoError("E_SETUP", what, lock.name, "end that process, and try again")
+def _note_wait(waits: int, say: Say) -> None:
+    if waits >= 10 * _INSTALL_S_MAX:
+        what = "another process has been installing SkyPilot for an hour"
+        raise YetoError("E_SETUP", what, str(_beside("lock")), "end that process, and try again")
+    if waits % (10 * _PROGRESS_S) == 0:
+        say("waiting for another process that is installing SkyPilot")
 
 
-def _install(clouds: set[str], lock: IO[str], say: Say) -> None:
+def _install(clouds: set[str], lock: int, say: Say) -> None:
     """The file `ready` is absent while pip may have left half a package. An environment that is
     found without it is built again."""
     own, ready, log = _own(), _beside("ready"), _beside("log")
@@ -194,7 +188,7 @@ def _install(clouds: set[str], lock: IO[str], say: Say) -> None:
     say("SkyPilot is installed")
 
 
-def _run(command: list[str], lock: IO[str], say: Say, env: dict[str, str] | None = None) -> bool:
+def _run(command: list[str], lock: int, say: Say, env: dict[str, str] | None = None) -> bool:
     """The command shares the lock, because it may outlive this process."""
     # With PYTHONPATH, pip would count packages as installed that are not in the environment.
     env = env or {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
@@ -206,7 +200,7 @@ def _run(command: list[str], lock: IO[str], say: Say, env: dict[str, str] | None
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
-            pass_fds=[lock.fileno()],
+            pass_fds=[lock],
         ) as child,
     ):
         for waited in range(_PROGRESS_S, _INSTALL_S_MAX, _PROGRESS_S):

@@ -2,7 +2,6 @@
 """The model that a branch loads: its base with the parent's frozen tensors merged in. Only the
 weight files that change are written again; the others are links."""
 
-import fcntl
 import json
 import shutil
 import subprocess
@@ -13,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from yeto import _core
+from yeto._file_lock import locked
 from yeto.errors import YetoError
 from yeto.learner._inheritance import Inheritance
 from yeto.learner.base import BaseFolder, open_base, read_header, stored_tensors
@@ -37,8 +37,7 @@ def start_model(
     folder = root / f"{base.path.name}-{inherited.digest[:16]}-{dtype}"
     try:
         root.mkdir(parents=True, exist_ok=True)
-        with open(root / "lock", "wb") as lock, tempfile.TemporaryDirectory(dir=root) as scratch:
-            fcntl.flock(lock, fcntl.LOCK_EX)
+        with locked(root / "lock"), tempfile.TemporaryDirectory(dir=root) as scratch:
             if not folder.is_dir():
                 _write(base, inherited, dtype, Path(scratch)).rename(folder)
     except OSError as error:

@@ -12,6 +12,7 @@ from importlib.util import find_spec
 from typing import NamedTuple
 
 from yeto import ascend
+from yeto._file_lock import cover_libraries
 from yeto.errors import EXIT_CODES, YetoError, install_hint
 from yeto.learner import _cuda_packages
 from yeto.learner.log_times import add_times
@@ -50,6 +51,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 def _run(argv: Sequence[str] | None) -> int:
     options = parse(argv)
+    cover_libraries()
     os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
     arguments = sys.argv[1:] if argv is None else argv
     with _importing():  # after parsing, so that --help and usage errors need no NumPy

@@ -2,7 +2,6 @@
 #include "yeto/artifact/draft.h"
 
 #include <fcntl.h>
-#include <sys/file.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -108,24 +107,21 @@ bool is_same_folder(const FileHandle& handle, const fs::path& path) {
 }
 
 // The folder, made if missing, that nobody else writes to.
-Result<FileHandle> lock_folder(const fs::path& folder) {
+Result<FileLock> lock_folder(const fs::path& folder) {
   for (;;) {
     std::error_code problem;
     fs::create_directories(folder, problem);
     YETO_TRY(io_status(problem, "cannot create folder", folder));
-    FileHandle lock(::open(folder.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-    if (!lock) {
-      if (errno == ENOENT) {
-        continue;
-      }
-      return fail(io_error("cannot open folder", folder.string(), errno));
+    Result<FileLock> lock = FileLock::take_existing(folder, 0);
+    if (!lock && lock.error().code == ErrorCode::kNotFound) {
+      continue;
     }
-    if (::flock(lock.get(), LOCK_EX | LOCK_NB) != 0) {
+    if (!lock && lock.error().code == ErrorCode::kConflict) {
       return fail(ErrorCode::kConflict, "another process is writing to this output folder",
                   folder.string(), "wait for it to finish, or choose another folder");
     }
     // Whoever had it may have published it just now: then the lock is on the finished artifact.
-    if (is_same_folder(lock, folder)) {
+    if (!lock || is_same_folder(lock->file(), folder)) {
       return lock;
     }
   }
@@ -229,7 +225,7 @@ Result<Draft> Draft::begin(const fs::path& given, DraftOptions options) {
     YETO_TRY(check_target(target));
   }
   fs::path folder = beside(target, "draft");
-  YETO_ASSIGN(FileHandle lock, lock_folder(folder));
+  YETO_ASSIGN(FileLock lock, lock_folder(folder));
   if (!options.go_on) {
     YETO_TRY(empty_folder(folder));
   }

@@ -9,6 +9,7 @@
 #include "yeto/artifact/manifest.h"
 #include "yeto/artifact/signature.h"
 #include "yeto/artifact/weights_check.h"
+#include "yeto/base/file_lock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/result.h"
 
@@ -63,7 +64,7 @@ class Draft {
   void discard();
 
  private:
-  Draft(std::filesystem::path target, std::filesystem::path folder, FileHandle lock, bool replace)
+  Draft(std::filesystem::path target, std::filesystem::path folder, FileLock lock, bool replace)
       : target_(std::move(target)),
         folder_(std::move(folder)),
         lock_(std::move(lock)),
@@ -71,7 +72,7 @@ class Draft {
 
   std::filesystem::path target_;
   std::filesystem::path folder_;
-  FileHandle lock_;  // the folder, locked; none once it is published, kept or discarded
+  FileLock lock_;  // the folder, locked; none once it is published, kept or discarded
   bool replace_;
 };
 

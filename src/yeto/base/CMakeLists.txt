@@ -6,7 +6,7 @@ else()
   set(own_program_source own_program_linux.cc)
 endif()
 yeto_room(base
-  SOURCES capture.cc child_process.cc files.cc json_impl.cc
+  SOURCES capture.cc child_process.cc file_lock.cc files.cc json_impl.cc
     process.cc recipe_version.cc words.cc ${own_program_source}
   WARM clock.cc log.cc result.cc terminal.cc
   HOT bytes.cc digest.cc json_text.cc rng.cc

@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <fcntl.h>
-#include <sys/file.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -65,19 +64,12 @@ Status LocalFolder::write_alone(Nanos patience) {
   if (alone_) {
     return Unit{};
   }
-  FileHandle folder(::open(folder_.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-  if (!folder) {
-    return fail(io_error("cannot open folder", folder_.string(), errno));
+  Result<FileLock> taken = FileLock::take_existing(folder_, patience);
+  if (!taken && taken.error().code == ErrorCode::kConflict) {
+    return fail(ErrorCode::kConflict, "another process is writing to this folder", folder_.string(),
+                "stop that process, or choose another folder");
   }
-  const Nanos limit = monotonic_now() + patience;
-  while (::flock(folder.get(), LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) {
-    if (monotonic_now() >= limit) {
-      return fail(ErrorCode::kConflict, "another process is writing to this folder",
-                  folder_.string(), "stop that process, or choose another folder");
-    }
-    std::this_thread::sleep_for(std::chrono::milliseconds(10));
-  }
-  alone_ = std::move(folder);
+  YETO_ASSIGN(alone_, std::move(taken));
   return Unit{};
 }
 

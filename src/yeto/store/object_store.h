@@ -16,6 +16,7 @@
 
 #include "yeto/base/bytes.h"
 #include "yeto/base/clock.h"
+#include "yeto/base/file_lock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/result.h"
 #include "yeto/base/thread.h"
@@ -54,10 +55,12 @@ class ObjectStore {
   virtual Status write_alone(Nanos /*patience*/) { return Unit{}; }
   // The file that holds a blob, if this kind of store has files. It may be missing.
   virtual std::optional<std::filesystem::path> file_of(std::string_view key) const;
-  // A blob of another store, created if absent. False: the key existed and stands as it was.
-  // kNotFound, kData (larger than `max_bytes`), kIo.
-  virtual Result<bool> copy_in(const ObjectStore& source, std::string_view source_key,
-                               std::string_view key, std::uint64_t max_bytes);
+  // The file replaces the blob, or the blob the file, whole or not at all. The stores of open_store
+  // keep it out of memory. Errors are those of put and get.
+  virtual Status upload(std::string_view key, const std::filesystem::path& path,
+                        std::uint64_t max_bytes);
+  virtual Status download(std::string_view key, const std::filesystem::path& path,
+                          std::uint64_t max_bytes) const;
 
   Result<bool> put(std::string_view key, std::string_view text, PutMode mode);
 };
@@ -98,7 +101,7 @@ class LocalFolder final : public ObjectStore {
   const std::filesystem::path folder_;
   const BeforeStep before_step_;
   Mutex mutex_;
-  FileHandle alone_ YETO_GUARDED_BY(mutex_);  // the folder, locked
+  FileLock alone_ YETO_GUARDED_BY(mutex_);  // the folder, locked
 };
 
 // Blobs in memory, gone with the object.

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The calls of the part wandb. One process serves one check, or one run."""
 
-import fcntl
+import atexit
 import functools
 import os
 import shutil
@@ -10,12 +10,19 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from yeto._file_lock import acquire
 from yeto.bridge.wandb.client import Client, Upload
 from yeto.bridge.wandb.rows import SYNCER
 from yeto.bridge.wandb.source import Target, read_outcome, read_run
 from yeto.errors import YetoError
 
 _FINISH_S = 60
+_FOR_HEAD = (
+    "WANDB_TAGS",
+    "WANDB_INSECURE_DISABLE_SSL",
+    "WANDB__SERVICE_WAIT",
+    "WANDB_INIT_TIMEOUT",
+)
 
 
 def check(project: str, online: bool, on_head: bool, ask_server: bool) -> dict[str, Any]:
@@ -30,9 +37,7 @@ def check(project: str, online: bool, on_head: bool, ask_server: bool) -> dict[s
         what = "a W&B identity token cannot be given to a head node"
         raise YetoError("E_CREDENTIALS", what, hint="use an API key, or --wandb-mode offline")
     variables = {"WANDB_API_KEY": login.key, "WANDB_BASE_URL": login.url}
-    variables |= {
-        name: os.environ.get(name) for name in ("WANDB_TAGS", "WANDB_INSECURE_DISABLE_SSL")
-    }
+    variables |= {name: os.environ.get(name) for name in _FOR_HEAD}
     return {
         "variables": [f"{name}={value}" for name, value in variables.items() if value and on_head],
         "note": note and f"{note}; the run will keep trying, and train meanwhile",
@@ -45,7 +50,7 @@ def _upload_of(folder: Path) -> Upload:
     files = folder / "wandb"
     files.mkdir(exist_ok=True)
     # The client of a controller that was killed may still be sending. The lock ends with us.
-    fcntl.flock(os.open(files / "lock", os.O_RDWR | os.O_CREAT, 0o644), fcntl.LOCK_EX)
+    atexit.register(acquire(files / "lock").release)
     # The client cannot append to an offline run, so each process writes all rows again.
     for earlier in files.glob(f"*run-*-{source.id}-*"):
         shutil.rmtree(earlier)

@@ -6,7 +6,6 @@ without code, for each package of the environment. uv then finds conflicts witho
 those packages, even for an environment that exists only as a lock file.
 """
 
-import fcntl
 import hashlib
 import platform
 import re
@@ -18,6 +17,7 @@ from pathlib import Path
 
 from packaging.utils import canonicalize_name
 
+from yeto._file_lock import locked
 from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.learner.outage import retrying
@@ -91,8 +91,7 @@ def _folder(packed: Path, baseline: Baseline, pins: Mapping[str, str]) -> Path:
 def _install_once(packed: Path, baseline: Baseline, pins: Mapping[str, str]) -> Path:
     folder = _folder(packed, baseline, pins)
     folder.parent.mkdir(parents=True, exist_ok=True)
-    with open(f"{folder}.lock", "w") as mutex:
-        fcntl.flock(mutex, fcntl.LOCK_EX)
+    with locked(f"{folder}.lock"):
         if (folder / _COMPLETE).exists():
             return folder
         log.info(f"installing --requirements into {folder}")

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from urllib.parse import quote
 
+from yeto._file_lock import has_flock
 from yeto.errors import YetoError, install_hint
 from yeto.learner.outage import is_network_error
 from yeto.rl.environments._requirements_file import CONSTRAINTS, REQUIREMENTS, VARIABLE
@@ -45,6 +46,9 @@ def install(packed: Path, arguments: Sequence[str]) -> None:
     command += ["--requirements", REQUIREMENTS, "--constraints", CONSTRAINTS]
     if settings.get("no-index", "").lower() in ("1", "true", "yes", "on"):
         command.append("--no-index")
+    caches = os.environ.get("UV_CACHE_DIR") or os.environ.get("XDG_CACHE_HOME") or "~/.cache"
+    if not has_flock(Path(caches).expanduser()):
+        command.append("--no-cache")  # uv then locks its downloads in the temporary folder.
     if "YETO_OFFLINE" in os.environ:
         command.append("--offline")
     try:

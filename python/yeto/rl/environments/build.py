@@ -2,7 +2,6 @@
 """Creates a virtual environment from its lock file, once per machine."""
 
 import asyncio
-import fcntl
 import hashlib
 import os
 import platform
@@ -13,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import yeto
+from yeto._file_lock import locked
 from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.learner.outage import is_network_error, retrying
@@ -60,12 +60,7 @@ class Lock:
         self.check_python()
         folder = self._folder(root)
         root.mkdir(parents=True, exist_ok=True)
-        with open(f"{folder}.lock", "w") as mutex:
-            try:
-                fcntl.flock(mutex, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                log.info(f"waiting for another process that installs {self.name}")
-                fcntl.flock(mutex, fcntl.LOCK_EX)
+        with locked(f"{folder}.lock", self._note_wait):
             if not self._ready(root):
                 size = f"{self.download_bytes / 1e9:.1f} GB"
                 log.info(f"installing {self.name} ({size}, once per machine); see {folder}.log")
@@ -73,6 +68,10 @@ class Lock:
                 retrying(lambda: self._run_installers(folder))
                 (folder / "complete").touch()
         return str(folder / "bin" / "python")
+
+    def _note_wait(self, waits: int) -> None:
+        if waits == 0:
+            log.info(f"waiting for another process that installs {self.name}")
 
     def _header(self, key: str) -> str:
         return str(re.findall(f"^# {key}: (.*)", self.path.read_text(), re.MULTILINE)[0])

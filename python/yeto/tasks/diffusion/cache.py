@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Folders KEY.ydc beside the token caches, which `yeto data ls` and `gc` know too."""
 
-import fcntl
 import hashlib
 import json
 import os
@@ -14,6 +13,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from yeto import home
+from yeto._file_lock import acquire
 from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.learner.options import Options
@@ -35,9 +35,7 @@ class CacheFolder:
         root = Path(options.recipe.get("cache_dir") or Path(home()) / "cache")
         self.path = root / f"{key_of(SCHEMA, *key)}.ydc"
         self.put("label", label.encode(errors="replace"))
-        handle = os.open(self.path, os.O_RDONLY)
-        weakref.finalize(self, os.close, handle)
-        fcntl.flock(handle, fcntl.LOCK_SH)
+        weakref.finalize(self, acquire(self.path, shared=True).release)
 
     def put(self, name: str, content: bytes) -> Path:
         unfinished = self.path / f".{uuid.uuid4().hex}"

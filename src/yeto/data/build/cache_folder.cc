@@ -2,7 +2,6 @@
 #include "yeto/data/build/cache_folder.h"
 
 #include <fcntl.h>
-#include <sys/file.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -10,7 +9,6 @@
 #include <cerrno>
 #include <chrono>
 #include <cstdlib>
-#include <thread>
 
 #include "yeto/base/clock.h"
 #include "yeto/data/tokens/cache_reader.h"
@@ -25,24 +23,16 @@ constexpr const char* kSuffix = ".ytc";
 constexpr const char* kDiffusionSuffix = ".ydc";
 constexpr const char* kLockSuffix = ".lock";
 constexpr const char* kFolderLock = ".builders";
-constexpr auto kWait = std::chrono::milliseconds(100);
+constexpr Nanos kWait = 100 * kMillisecond;
 
 std::string environment(const char* name) {
   const char* value = std::getenv(name);
   return value == nullptr ? "" : value;
 }
 
-Result<FileHandle> open_lock(const fs::path& path) {
-  FileHandle file(::open(path.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644));
-  if (!file) {
-    return fail(io_error("cannot open the lock file", path.string(), errno));
-  }
-  return file;
-}
-
 bool has_reader(const fs::path& cache) {
-  const FileHandle file(::open(cache.c_str(), O_RDONLY | O_CLOEXEC));
-  return file && ::flock(file.get(), LOCK_EX | LOCK_NB) != 0;
+  const Result<FileLock> lock = FileLock::take_existing(cache, 0);
+  return !lock && lock.error().code == ErrorCode::kConflict;
 }
 
 std::uint64_t cache_bytes(const fs::path& cache, std::error_code& problem) {
@@ -79,29 +69,23 @@ Result<BuildLock> CacheFolder::lock(const Sha256& key,
   }
   sweep();
   BuildLock out;
-  YETO_ASSIGN(out.folder, open_lock(dir_ / kFolderLock));
   // Waits only while another process sweeps.
-  while (::flock(out.folder.get(), LOCK_SH) != 0) {
-    if (errno != EINTR) {
-      return fail(io_error("cannot lock the cache folder", dir_.string(), errno));
-    }
-  }
+  YETO_ASSIGN(out.folder,
+              FileLock::take(dir_ / kFolderLock, FileLock::kForever, FileLock::Mode::kShared));
   const fs::path name = dir_ / ("." + hex(key) + kLockSuffix);
-  YETO_ASSIGN(out.key, open_lock(name));
-  while (::flock(out.key.get(), LOCK_EX | LOCK_NB) != 0) {
-    if (errno != EINTR && errno != EWOULDBLOCK) {
-      return fail(io_error("cannot lock a cache", name.string(), errno));
-    }
+  Result<FileLock> taken = FileLock::take(name, 0);
+  while (!taken && taken.error().code == ErrorCode::kConflict) {
     YETO_TRY(still_waiting());
-    std::this_thread::sleep_for(kWait);
+    taken = FileLock::take(name, kWait);
   }
+  YETO_ASSIGN(out.key, std::move(taken));
   return out;
 }
 
 // Removes what killed builders left behind, unless a builder is at work.
 void CacheFolder::sweep() const {
-  const Result<FileHandle> folder = open_lock(dir_ / kFolderLock);
-  if (!folder || ::flock(folder->get(), LOCK_EX | LOCK_NB) != 0) {
+  const Result<FileLock> alone = FileLock::take(dir_ / kFolderLock, 0);
+  if (!alone) {
     return;
   }
   std::error_code problem;

@@ -15,6 +15,7 @@
 #include <vector>
 
 #include "yeto/base/digest.h"
+#include "yeto/base/file_lock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/result.h"
 
@@ -28,8 +29,8 @@ struct CacheFile {
 };
 
 struct BuildLock {
-  FileHandle folder;  // shared: a builder is at work here
-  FileHandle key;     // exclusive
+  FileLock folder;  // shared: a builder is at work here
+  FileLock key;     // exclusive
 };
 
 class CacheFolder {

@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <fcntl.h>
-#include <sys/file.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -9,6 +8,7 @@
 #include <thread>
 #include <utility>
 
+#include "yeto/base/file_lock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
@@ -291,11 +291,7 @@ Result<fs::path> Remote::download(Object& object) {
     YETO_TRY(make_folder(cache_ / folder));
   }
   // Processes take turns. Mostly they want the same, and whoever comes second finds it.
-  const fs::path turn = cache_ / "lock";
-  const FileHandle lock(::open(turn.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644));
-  if (!lock || ::flock(lock.get(), LOCK_EX) != 0) {
-    return fail(io_error("cannot lock the download folder", turn.string(), errno));
-  }
+  YETO_ASSIGN(const FileLock lock, FileLock::take(cache_ / "lock", FileLock::kForever));
   for (int changes = 0; changes < kChangesMax; ++changes) {
     const std::string name = name_of(Json{object.url(), object.tag, object.bytes}.dump());
     const Result<std::string> known = read_text_file(cache_ / "seen" / name);

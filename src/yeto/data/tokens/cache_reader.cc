@@ -2,7 +2,6 @@
 #include "yeto/data/tokens/cache_reader.h"
 
 #include <fcntl.h>
-#include <sys/file.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -132,24 +131,24 @@ Error TokenCache::damaged(std::string what) const {
 
 Status TokenCache::map(const fs::path& path) {
   path_ = path;
-  handle_ = FileHandle(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
-  if (!handle_) {
+  const FileHandle handle(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
+  if (!handle) {
     if (errno == ENOENT || errno == ENOTDIR) {
       return fail(ErrorCode::kNotFound, "token cache does not exist", path.string());
     }
     return fail(io_error("cannot open token cache", path.string(), errno));
   }
   // Where locks are not to be had, the cache is read all the same.
-  static_cast<void>(::flock(handle_.get(), LOCK_SH | LOCK_NB));
+  lock_ = FileLock::take_existing(path, 0, FileLock::Mode::kShared).value_or(FileLock());
   struct stat info{};
-  if (::fstat(handle_.get(), &info) != 0) {
+  if (::fstat(handle.get(), &info) != 0) {
     return fail(io_error("cannot read token cache", path.string(), errno));
   }
   const auto bytes = static_cast<std::size_t>(info.st_size);
   if (!S_ISREG(info.st_mode) || bytes < kPage) {
     return fail(damaged(strf("the token cache is truncated ({} bytes)", bytes)));
   }
-  void* const at = ::mmap(nullptr, bytes, PROT_READ, MAP_SHARED, handle_.get(), 0);
+  void* const at = ::mmap(nullptr, bytes, PROT_READ, MAP_SHARED, handle.get(), 0);
   if (at == MAP_FAILED) {
     return fail(io_error("cannot map token cache", path.string(), errno));
   }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // TokenCache: a token cache read without trust, mapped into memory. Thread-safe once opened. While
-// it is open the file has a shared flock, so that who cleans the folder sees that it is in use.
+// it is open the file has a shared lock, so that who cleans the folder sees that it is in use.
 //
 // Each open checks sizes, bounds and the header's CRC. The digests of all sections, and every span
 // and id, are checked once per machine: a hidden file beside the cache (check_stamp) says that it
@@ -15,6 +15,7 @@
 #include <string_view>
 
 #include "yeto/base/bytes.h"
+#include "yeto/base/file_lock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/result.h"
 #include "yeto/data/tokens/cache_format.h"
@@ -61,8 +62,8 @@ class TokenCache {
   Error damaged(std::string what) const;
 
   std::filesystem::path path_;
-  FileHandle handle_;  // holds the lock
-  ByteView file_;      // the mapping
+  FileLock lock_;
+  ByteView file_;  // the mapping
   CacheCounts counts_;
   std::uint32_t vocabulary_ = 0;
   std::uint32_t id_bytes_ = 0;

@@ -78,7 +78,7 @@ Status update_over_ssh(const MirrorSource& source, const std::string& folder,
 
 Status update_from_controller(const RunPaths& paths) {
   YETO_ASSIGN(const RunRecord record, read_run_record(paths));
-  YETO_ASSIGN(const FileHandle lock, lock_run(paths, 60 * kSecond));
+  YETO_ASSIGN(const FileLock lock, lock_run(paths, 60 * kSecond));
   return Follower(paths, record).follow(ControlStore::Depth::kLogs, Follower::AtEnd::kOnlyReport);
 }
 

@@ -100,7 +100,7 @@ class Controller {
   Machines& machines_;
   const ControllerHooks hooks_;
   FleetCore core_;
-  FileHandle lock_;
+  FileLock lock_;
   std::optional<Journal> journal_;
   std::map<int, Live> live_;
   std::deque<Event> queue_;
@@ -113,6 +113,7 @@ class Controller {
   std::optional<Handle> send_;
   Nanos delivery_deadline_ = 0;  // of either
   std::map<int, SavedCut> cuts_;
+  bool replaces_head_ = false;    // Its journal may be older than its checkpoint.
   bool closed_ = false;           // nothing of the run is left
   std::filesystem::path staged_;  // delivery under way
   double status_seen_ = 0;

@@ -209,7 +209,7 @@ TEST_F(FleetFiles, R5UnknownKeysSurviveAndANewerStateIsNotWrittenOver) {
 
 TEST_F(FleetFiles, R3ThereIsOneWriterAndReadersNeverSeeHalfAState) {
   const RunPaths paths{dir_};
-  const FileHandle lock = lock_run(paths, 0).value();
+  const FileLock lock = lock_run(paths, 0).value();
   EXPECT_FALSE(lock_run(paths, 0));
   ASSERT_TRUE(write_state(paths, {}));
   std::atomic<bool> done = false;

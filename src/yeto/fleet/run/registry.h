@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "yeto/base/clock.h"
+#include "yeto/base/file_lock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/result.h"
 #include "yeto/fleet/run/run_paths.h"
@@ -37,7 +38,7 @@ class Registry {
 
   // Held while a claim is looked at and changed, so that two launches cannot both take over a stale
   // one.
-  Result<FileHandle> lock_claims() const;
+  Result<FileLock> lock_claims() const;
   std::optional<Claim> read_claim(const std::string& name) const;
   // kNameTaken if the claim exists.
   Status claim(const std::string& name, const Claim& claim) const;
@@ -63,7 +64,7 @@ class Registry {
 };
 
 // Of the one who may write into a run's folder. kNameTaken if another has it after `patience`.
-Result<FileHandle> lock_run(const RunPaths& paths, Nanos patience);
+Result<FileLock> lock_run(const RunPaths& paths, Nanos patience);
 
 // The run's secret (64 hex digits, mode 0600) and one key for each seat: HKDF-SHA256(secret,
 // "yeto-seat-<n>").

@@ -1,7 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <fcntl.h>
-#include <poll.h>
-#include <sys/file.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -71,14 +69,9 @@ fs::path yeto_home() {
                       : fs::absolute(home).lexically_normal();
 }
 
-Result<FileHandle> Registry::lock_claims() const {
+Result<FileLock> Registry::lock_claims() const {
   YETO_TRY(make_parents(dir_ / "claims"));
-  const fs::path path = dir_ / "claims" / ".lock";
-  FileHandle file(::open(path.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644));
-  if (!file || ::flock(file.get(), LOCK_EX) != 0) {
-    return fail(io_error("cannot lock the run registry", path.string(), errno));
-  }
-  return file;
+  return FileLock::take(dir_ / "claims" / ".lock", FileLock::kForever);
 }
 
 std::optional<Claim> Registry::read_claim(const std::string& name) const {
@@ -229,17 +222,11 @@ std::vector<RunPaths> Registry::list() const {
   return out;
 }
 
-Result<FileHandle> lock_run(const RunPaths& paths, Nanos patience) {
-  FileHandle lock(::open(paths.lock().c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644));
-  if (!lock) {
-    return fail(io_error("cannot open the run's lock", paths.lock().string(), errno));
-  }
-  for (const Nanos end = monotonic_now() + patience; ::flock(lock.get(), LOCK_EX | LOCK_NB) != 0;
-       ::poll(nullptr, 0, 20)) {
-    if (monotonic_now() >= end) {
-      return fail(ErrorCode::kNameTaken, "the run is locked by another controller or command",
-                  paths.lock().string(), "try again");
-    }
+Result<FileLock> lock_run(const RunPaths& paths, Nanos patience) {
+  Result<FileLock> lock = FileLock::take(paths.lock(), patience);
+  if (!lock && lock.error().code == ErrorCode::kConflict) {
+    return fail(ErrorCode::kNameTaken, "the run is locked by another controller or command",
+                paths.lock().string(), "try again");
   }
   return lock;
 }
