@@ -203,15 +203,44 @@ HeadType read_head(Row& row, const Catalogue& known) {
   return out;
 }
 
+constexpr int kUnlistedGbMax = 1024;
+constexpr int kOwnGpusPerNodeMax = 16;
+
+const std::vector<Card>& unlisted_gpus() {
+  static const std::vector<Card> all = [] {
+    std::vector<Card> out(kUnlistedGbMax + 1);
+    for (double memory_gb = 0; Card & gpu : out) {
+      gpu.name = unlisted_gpu_name(memory_gb);
+      gpu.device = "cuda";
+      gpu.memory_gb = memory_gb > 0 ? std::optional(memory_gb) : std::nullopt;
+      gpu.link = "pcie";
+      gpu.min_driver = "525";
+      gpu.bf16 = true;
+      gpu.nf4 = true;
+      gpu.confidence = "probe";
+      memory_gb += 1;
+    }
+    return out;
+  }();
+  return all;
+}
+
 }  // namespace
 
+std::string unlisted_gpu_name(double memory_gb) {
+  return memory_gb >= 1 && memory_gb <= kUnlistedGbMax ? strf("cuda-{:.0f}gb", memory_gb) : "cuda";
+}
+
 int Card::per_node_max_at(std::string_view cloud) const {
+  if (device == "cuda" && !cloud.empty() && !is_rented(cloud)) {  // The table has what clouds sell.
+    return kOwnGpusPerNodeMax;
+  }
   return std::atoi(per_node_max.of(cloud).c_str());
 }
 
 const Card* Catalogue::card(std::string_view name) const {
   const std::string plain = plain_name(name);
-  return find(cards, [&](const Card& card) {
+  return find(is_unlisted_gpu(plain) ? unlisted_gpus() : cards, [&](const Card& card) {
     return card.name == plain ||
            std::find(card.synonyms.begin(), card.synonyms.end(), plain) != card.synonyms.end();
   });

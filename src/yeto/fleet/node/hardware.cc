@@ -38,7 +38,7 @@ std::string card_of(std::string name, double memory_gib) {
       out = card.name;
     }
   }
-  return out;
+  return out.empty() && !name.starts_with("ascend") ? unlisted_gpu_name(memory_gib) : out;
 }
 
 std::string described(const Hardware::Gpu& gpu) {
@@ -67,9 +67,12 @@ Status check_cards(const Hardware& hardware, const Slot& slot) {
   const Card& card = *catalogue().card(slot.gpu);
   for (const Hardware::Gpu& gpu : std::span(gpus).first(static_cast<std::size_t>(slot.count))) {
     const bool of_family = card.name == device.family && !gpu.card.empty();
-    const bool upgraded = slot.cloud == "modal" && !slot.has("exact") &&
-                          gpu.memory_gib >= 0.9 * card.memory_gb.value_or(0);
-    if (gpu.card != card.name && !upgraded && !of_family) {
+    const bool goes_by_memory =
+        slot.is_rented() ? slot.cloud == "modal" && !slot.has("exact") : device.name == "cuda";
+    const bool is_enough =
+        goes_by_memory && !gpu.card.empty() && gpu.memory_gib >= 0.9 * card.memory_gb.value_or(0) &&
+        (!card.bf16 || is_unlisted_gpu(card.name) || catalogue().card(gpu.card)->bf16);
+    if (gpu.card != card.name && !is_enough && !of_family) {
       return fail(ErrorCode::kNodeUnfit, strf("the GPU is {}, not {}", described(gpu), card.name),
                   "", "pass that GPU type in --gpu");
     }

@@ -17,7 +17,7 @@ struct Hardware {
     std::string name;  // as the driver says it
     double memory_gib = 0;
     std::string driver;
-    std::string card;  // of the catalogue; empty if none has that name and memory
+    std::string card;  // As the catalogue names it; empty for an unknown device that is not CUDA.
   };
   double time = 0;  // wall seconds
   int cores = 0;

@@ -18,7 +18,7 @@ std::string unfit(const std::string& cards, const char* slot, double bytes = 0,
   return fit ? "" : fit.error().what;
 }
 
-TEST(Hardware, FB18CardsAreKnownByNameAndMemoryOrNotAtAll) {
+TEST(Hardware, FB18CardsAreKnownByNameOrElseByMemory) {
   const std::pair<std::string, const char*> rows[] = {
       {"NVIDIA H100 80GB HBM3, 81559", "h100"},
       {"NVIDIA H100 PCIe, 81559", "h100-pcie"},
@@ -30,13 +30,12 @@ TEST(Hardware, FB18CardsAreKnownByNameAndMemoryOrNotAtAll) {
       {"NVIDIA L40S, 46068", "l40s"},
       {"NVIDIA A10G, 23028", "a10g"},
       {"NVIDIA GeForce RTX 4090, 24564", "rtx-4090"},
-      {"NVIDIA GeForce RTX 4090 Laptop GPU, 16376", ""},
-      {"NVIDIA H800, 81559", ""}};
+      {"NVIDIA GeForce RTX 4090 Laptop GPU, 16376", "cuda-16gb"},
+      {"NVIDIA H800, 81559", "cuda-80gb"}};
   for (const auto& [said, card] : rows) {
     EXPECT_EQ(with(said + ", 570.1\n").gpus.at(0).card, card) << said;
   }
-  EXPECT_EQ(slot_of(with("NVIDIA H800, 81559, 570")).error().what,
-            "the machine has NVIDIA H800 with 80 GiB (unknown)");
+  EXPECT_EQ(slot_of(with("NVIDIA H800, 81559, 570")).value().text(), "local:1x1xcuda-80gb");
   EXPECT_EQ(slot_of(with("NVIDIA-SMI has failed\n")).value().text(), "local:1x8xcpu");
 }
 

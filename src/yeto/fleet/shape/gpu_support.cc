@@ -87,6 +87,9 @@ std::vector<std::string> gpu_support_notes(const ShapeAnswer& answer) {
     if (job.rules.flags().on("torch-compile") && (island.fitted.train.sharded || !is_dense)) {
       notes.insert("--torch-compile has no effect with FSDP, experts or linear attention");
     }
+    if (is_unlisted_gpu(gpu->name)) {
+      continue;
+    }
     const double capability = number_of(gpu->compute_capability).value_or(0);
     if (job.model.linear_layers > 0 && capability < 8) {
       notes.insert(strf(

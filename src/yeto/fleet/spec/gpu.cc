@@ -206,6 +206,7 @@ class SlotReader {
       return false;
     }
     slot.at_gpu = span_from(from);
+    slot.gpu = gpu_type_on(slot.cloud, slot.gpu);
     if (!passes(unknown_card(slot.gpu, slot.at_gpu))) {
       return false;
     }

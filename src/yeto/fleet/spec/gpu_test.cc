@@ -167,7 +167,7 @@ INSTANTIATE_TEST_SUITE_P(
         Refusal{"awz:8xh100", ErrorCode::kCloudUnknown, 0, 3, "did you mean aws"},
         Refusal{"awz:8xh100", ErrorCode::kCloudUnknown, 0, 3, "lambda local modal"},
         Refusal{"loca:1xcpu", ErrorCode::kCloudUnknown, 0, 4, "did you mean local"},
-        Refusal{"local:8xh101", ErrorCode::kGpuUnknown, 8, 4, "h100"},
+        Refusal{"aws:8xh101", ErrorCode::kGpuUnknown, 6, 4, "h100"},
         Refusal{"local:1xgpu", ErrorCode::kGpuUnknown, 8, 3, "name the GPU model"},
         Refusal{"H100:8", ErrorCode::kCloudUnknown, 0, 4, "aws:8xh100"},
         Refusal{"aws:8xmi300x", ErrorCode::kGpuUnknown, 6, 6, "no training backend"},

@@ -13,7 +13,7 @@
 namespace yeto::fleet {
 namespace {
 
-enum class Form { kFlag, kWhole, kMoney, kText, kBackend, kHost, kPath, kTime, kSbatch };
+enum class Form { kFlag, kWhole, kMoney, kText, kName, kBackend, kHost, kPath, kTime, kSbatch };
 
 // Which clouds know an option.
 enum class For {
@@ -53,9 +53,11 @@ constexpr OptionRule kOptions[] = {
     {"threads", Form::kWhole, For::kCores, "number of compute threads"},
     {"exact", Form::kFlag, For::kModal, "do not upgrade to a faster GPU"},
     {"login", Form::kHost, For::kSlurm, "the login node, which is reached by SSH"},
+    {"cluster", Form::kName, For::kSlurm, "which of the site's clusters runs the job"},
     {"account", Form::kText, For::kSlurm, "the account that is charged"},
     {"qos", Form::kText, For::kSlurm, "the quality of service"},
     {"time", Form::kTime, For::kSlurm, "the time limit of each job"},
+    {"notice", Form::kWhole, For::kSlurm, "seconds before the time limit at which the job saves"},
     {"gres", Form::kText, For::kSlurm, "the cluster's name of the GPUs, such as gpu:a100, or none"},
     {"constraint", Form::kText, For::kSlurm, "the features that the nodes must have"},
     {"sbatch", Form::kSbatch, For::kSlurm, "more options for sbatch"},
@@ -110,6 +112,10 @@ const char* wrong_value(Form form, const std::string& value) {
                                               : "needs a price in dollars per hour, such as 12.5";
     case Form::kText:
       return value.empty() ? "needs a value" : nullptr;
+    case Form::kName:
+      return value.empty() || value == "all" || value.find_first_of(", ") != value.npos
+                 ? "needs one name"
+                 : nullptr;
     case Form::kHost:
       return value.find_first_of("=/") == value.npos && is_one_host(value)
                  ? nullptr
@@ -122,7 +128,9 @@ const char* wrong_value(Form form, const std::string& value) {
       return are_free_sbatch_options(value)
                  ? nullptr
                  : "needs --NAME or --NAME=VALUE, and cannot change how Yeto names, sizes, times, "
-                   "starts and restarts the job";
+                   "starts and restarts the job; for --clusters, --signal and --time, use "
+                   "cluster=, "
+                   "notice= and time=";
     case Form::kBackend:
       return value == "torch" || value == "megatron" || value == "mlx"
                  ? nullptr
@@ -187,6 +195,14 @@ std::optional<Complaint> broken_options(const Slot& slot, const Cloud& cloud) {
     return Complaint{ErrorCode::kConflict, slot.options.at("spot").at,
                      "spot and on-demand exclude each other",
                      "an instance is either spot or on-demand", "remove one of them"};
+  }
+  constexpr std::int64_t kNoticeLimitS = 65536;  // Slurm stores it in 16 bits.
+  const std::int64_t limit_s =
+      std::min(kNoticeLimitS, slurm_seconds(slot.option("time")).value_or(kNoticeLimitS));
+  if (slot.has("notice") && slurm_notice_s(slot) >= limit_s) {
+    return Complaint{ErrorCode::kRange, slot.options.at("notice").at,
+                     strf("notice must be below {} seconds", limit_s),
+                     "the job must have time to train before its notice", "lower it"};
   }
   return std::nullopt;
 }
@@ -262,7 +278,8 @@ std::optional<Complaint> broken_place(const Slot& slot, const Cloud& cloud) {
   }
   if (slot.is_slurm() && !slot.zone.empty()) {
     return Complaint{ErrorCode::kCloudRule, slot.at_place, "slurm has no zones",
-                     "a partition follows the \"@\"", "name another cluster with [login=HOST]"};
+                     "a partition follows the \"@\"",
+                     "name another cluster with [cluster=NAME] or [login=HOST]"};
   }
   const bool pool = !slot.hosts.empty() && slot.hosts.front().starts_with("pool/");
   if (!slot.hosts.empty() && !pool && static_cast<int>(slot.hosts.size()) != slot.nodes) {
@@ -305,6 +322,20 @@ FlagError flag_error_of(const Complaint& complaint, std::string_view value) {
           {complaint.hint}};
 }
 
+std::string gpu_type_on(std::string_view cloud, const std::string& name) {
+  // Every model has a number, so other words are taken for typing errors.
+  if (is_rented(cloud) || catalogue().card(name) != nullptr ||
+      name.find_first_of("0123456789") == name.npos) {
+    return name;
+  }
+  for (const std::string& word : split(plain_name(name), '-')) {
+    if (word.ends_with("gb")) {
+      return unlisted_gpu_name(number_of(word.substr(0, word.size() - 2)).value_or(0));
+    }
+  }
+  return unlisted_gpu_name(0);
+}
+
 std::optional<Complaint> unknown_card(std::string_view name, Span at) {
   const Card* const card = catalogue().card(name);
   if (card != nullptr && card->device != "none") {
@@ -321,7 +352,7 @@ std::optional<Complaint> unknown_card(std::string_view name, Span at) {
     return Complaint{ErrorCode::kGpuUnknown, at, strf("{} is not supported", card->name),
                      "there is no training backend for this device", "use another GPU type"};
   }
-  const bool generic = plain_name(name) == "gpu" || plain_name(name) == "cuda";
+  const bool generic = plain_name(name) == "gpu";
   return Complaint{ErrorCode::kGpuUnknown, at, strf("unknown GPU type \"{}\"", name),
                    strf("known types: {}", joined(names)),
                    generic ? "name the GPU model, as in local:1xrtx-4090 or aws:8xh100; nvidia-smi "

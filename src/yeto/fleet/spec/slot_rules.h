@@ -27,4 +27,7 @@ std::optional<Complaint> unknown_card(std::string_view name, Span at);
 // The first rule that a choice breaks.
 std::optional<Complaint> broken_rule(const Slot& slot);
 
+// On the user's own machines, a GPU model that the table lacks is an unlisted CUDA GPU.
+std::string gpu_type_on(std::string_view cloud, const std::string& name);
+
 }  // namespace yeto::fleet

@@ -21,6 +21,22 @@ std::vector<std::string> sbatch_words(std::string_view text) {
 
 }  // namespace
 
+bool never_starts(std::string_view queue) {
+  const std::size_t begin = queue.find("PENDING (");
+  const auto mentions = [&](const std::string& word) {
+    return queue.find(word, begin) != queue.npos;
+  };
+  // Limits on minutes are budgets, except those on the minutes of running jobs.
+  if (mentions("Minutes") && !mentions("RunMinutes")) {
+    return true;
+  }
+  return std::ranges::any_of(
+      sbatch_words("PartitionTimeLimit PartitionNodeLimit PartitionConfig BadConstraints Invalid "
+                   "NotAllowed NeverSatisfied Held held PerJob PerNode MaxMemPerLimit QOSMin "
+                   "GrpWall ReservationDeleted"),
+      mentions);
+}
+
 std::optional<std::int64_t> slurm_seconds(std::string_view text) {
   constexpr std::array<std::int64_t, 4> kUnitsS = {86400, 3600, 60, 1};
   const std::vector<std::string> halves = split(text, '-');
@@ -57,6 +73,9 @@ bool are_free_sbatch_options(std::string_view text) {
 }
 
 std::int64_t slurm_notice_s(const Slot& slot) {
+  if (const std::optional<double> given_s = number_of(slot.option("notice"))) {
+    return static_cast<std::int64_t>(*given_s);
+  }
   const std::optional<std::int64_t> limit_s = slurm_seconds(slot.option("time"));
   return limit_s ? std::min(kTimeLimitWarningS, *limit_s / 4) : kTimeLimitWarningS;
 }
@@ -68,6 +87,9 @@ std::vector<std::string> sbatch_options(const Slot& slot) {
                                   "--cpus-per-task=" + slot.option("cpus", std::to_string(cores)),
                                   "--no-requeue",  // Only the controller restarts an island.
                                   strf("--signal=TERM@{}", slurm_notice_s(slot))};
+  if (slot.has("cluster")) {
+    out.push_back("--clusters=" + slot.option("cluster"));
+  }
   if (!slot.region.empty()) {
     out.push_back("--partition=" + slot.region);
   }

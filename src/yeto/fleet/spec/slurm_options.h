@@ -9,6 +9,12 @@
 
 namespace yeto::fleet {
 
+// The default --orphan-timeout of a job. Its snapshot outlives it, so it need not hold nodes long.
+inline constexpr double kJobOrphanS = 600;
+
+// Whether a text such as "PENDING (PartitionTimeLimit)" has a reason that waiting does not cure.
+bool never_starts(std::string_view queue);
+
 // Seconds of M, M:S, H:M:S, D-H, D-H:M or D-H:M:S. Nothing for other texts, and for zero.
 std::optional<std::int64_t> slurm_seconds(std::string_view text);
 
