@@ -27,6 +27,7 @@
 #include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/raw_rows.h"
 #include "yeto/data/rows/row_stream.h"
+#include "yeto/data/rows/sources.h"
 #include "yeto/data/rows/splits.h"
 #include "yeto/data/tokens/held_out.h"
 
@@ -294,6 +295,14 @@ void bind_data_build(nb::module_& module) {
   bind_tables(data);
   bind_prompts(data);
   bind_media(data);
+  data.def("_fetch_sources", [data](const nb::dict& flags) {
+    data::RowsRecipe rows = or_build_error(data::recipe_of(flags_of(flags)), data).rows;
+    rows.digests = false;
+    std::erase_if(rows.sources, [](const auto& word) { return word.place.starts_with('/'); });
+    if (!rows.sources.empty()) {
+      or_build_error(data::find_sources(rows), data);
+    }
+  });
   data.def(
       "build",
       [data](const nb::dict& recipe) {

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """`python -m yeto.preflight`: can this machine train the model of a learner's flags?
 
-A node asks before it fetches any weights. Exit 11 says that the machine is unfit, and another is
+A node asks before it starts its program. Exit 11 says that the machine is unfit, and another is
 tried. Only what is certain to fail counts: a size that cannot be found out is said, and passes.
 """
 
@@ -14,7 +14,7 @@ from importlib import import_module
 from pathlib import Path
 
 import yeto
-from yeto import ascend
+from yeto import _shared_answers, ascend
 from yeto.errors import EXIT_CODES, YetoError, install_hint
 from yeto.host import host_bytes
 from yeto.learner import _cuda_packages
@@ -23,6 +23,8 @@ from yeto.node_install import first_gpu
 
 UNFIT = EXIT_CODES["E_NODE_UNFIT"]
 _SENT_CONFIG = Path("model-config.json")  # Of a local model, from the node daemon.
+# From yeto._prefetch. Files that it is still downloading would count twice against the disk.
+_DISK_CHECKED = Path("weights-fit-on-disk")
 _OWN_FLAGS = ("--cards", "--ranks-here", "--weights-bytes", "--verdict", "--role")
 
 
@@ -50,8 +52,9 @@ def card_trouble(cards: int, backend: str = "torch", device: str = "auto") -> st
 
 def hub_weights(model: str, revision: str | None) -> Weights | None:
     """None if the Hub does not say; the learner tells why, or has them in its cache."""
-    if stored := stored_commit(model, revision):
-        return Weights(sum(file.stat().st_size for file in stored.glob("*.safetensors")))
+    from_login = _shared_answers.stored(["model", model, revision, True])
+    if stored := from_login or stored_commit(model, revision):
+        return Weights(sum(file.stat().st_size for file in Path(stored).glob("*.safetensors")))
     from huggingface_hub import snapshot_download
 
     try:
@@ -71,7 +74,7 @@ def hub_weights(model: str, revision: str | None) -> Weights | None:
 
 
 def disk_trouble(weights: Weights) -> str | None:
-    if weights.to_fetch == 0:
+    if weights.to_fetch == 0 or _DISK_CHECKED.exists():
         return None
     from huggingface_hub.constants import HF_HUB_CACHE
 

@@ -260,6 +260,9 @@ def find_media(text: bytes) -> dict[str, Any]:
 def pipeline_files(folder: bytes) -> list[str]:
     """The files of a Diffusers pipeline that are read, sorted. Raises `DataError`."""
 
+def _fetch_sources(recipe: dict[str, Any]) -> None:
+    """Downloads the sources that are not absolute paths into the cache."""
+
 def shrink_caches(recipe: dict[str, Any]) -> None:
     """Removes caches that nobody uses until those in --cache-dir fit into --cache-max."""
 

@@ -17,6 +17,8 @@ from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from yeto._file_lock import cover_libraries
+from yeto._shared_answers import answered_by_login, folder_from_login
 from yeto.bridge.dataset_config import MEDIA_NAME
 from yeto.errors import YetoError, install_hint
 from yeto.json_text import parse_json
@@ -42,6 +44,8 @@ except ImportError as error:
         "python -m yeto.bridge hub",
         install_hint("data"),
     ) from error
+
+cover_libraries()
 
 DATA_NAME = re.compile(r"(\.(jsonl|ndjson|json)(\.gz|\.zst)?|\.parquet|\.arrow)$")
 # Tables and text files often lie beside the data, so each pattern is tried only if those before it
@@ -173,6 +177,7 @@ def find_splits(
     return splits_by_name(names)
 
 
+@answered_by_login("resolve")
 def resolve(id: str, revision: str, config: str, split: str) -> dict[str, Any]:
     """The commit that the revision (else the main branch) is now, and the split's files there."""
     where = f"{id}@{revision}" if revision else id
@@ -212,6 +217,7 @@ def _choose_split(splits: dict[str, list[str]], split: str, where: str) -> tuple
     return wanted, list(dict.fromkeys(splits[wanted]))
 
 
+@answered_by_login("dataset_files")
 def dataset_files(id: str, revision: str) -> tuple[str, list[str]]:
     """A dataset's commit, and its files that are not hidden."""
     with _guarded(f"{id}@{revision}" if revision else id):
@@ -220,6 +226,7 @@ def dataset_files(id: str, revision: str) -> tuple[str, list[str]]:
     return str(info.sha), sorted(name for name in names if "/." not in f"/{name}")
 
 
+@answered_by_login("resolve_media")
 def resolve_media(
     id: str, revision: str, config: str, split: str
 ) -> tuple[str, list[str], list[str]]:
@@ -249,7 +256,14 @@ def pipeline(
     """The folder in the Hub's cache with a Diffusers pipeline. Of the many files that such
     repositories have, only its components are downloaded, each in one precision. The components
     in `without` get no weights."""
+    return folder_from_login(
+        ["model", id, revision, weights], lambda: _pipeline(id, revision, weights, offline, without)
+    )
 
+
+def _pipeline(
+    id: str, revision: str | None, weights: bool, offline: bool, without: Sequence[str]
+) -> Path:
     def download(wanted: list[str], unwanted: list[str]) -> Path:
         with _guarded(f"{id}@{revision}" if revision else id, "model"):
             found = snapshot_download(
@@ -313,7 +327,12 @@ def is_offline() -> bool:
 def download_model(id: str, revision: str | None, patterns: list[str], weights: bool) -> Path:
     """The folder in the Hub's cache with the files that match, and if `weights` is set with those
     that Transformers loads. Many repositories also hold copies of them in other layouts."""
+    return folder_from_login(
+        ["model", id, revision, weights], lambda: _download_model(id, revision, patterns, weights)
+    )
 
+
+def _download_model(id: str, revision: str | None, patterns: list[str], weights: bool) -> Path:
     def download(wanted: list[str], unwanted: list[str]) -> Path:
         return Path(
             snapshot_download(

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
+from yeto._shared_answers import answered_by_login
 from yeto.bridge.rpc import Method
 from yeto.errors import YetoError
 
@@ -132,10 +133,10 @@ METHODS: dict[str, Method] = {
     "region": _method("region_of"),
     "put": _method("put", "key path create"),
     "get": _method("get", "key path max_bytes"),
-    "head": _method("head", "key"),
+    "head": answered_by_login("head")(_method("head", "key")),
     "sign": _method("sign", "key seconds"),
     "get_part": _method("get_part", "key path begin end tag"),
     "list": _method("list_keys"),
-    "list_below": _method("list_below"),
+    "list_below": answered_by_login("list_below")(_method("list_below")),
     "delete": _method("delete", "key"),
 }

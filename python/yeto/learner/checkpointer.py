@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from yeto import _shared_answers
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
 from yeto.learner import snapshot
@@ -67,7 +68,9 @@ class Checkpointer:
         # A launched island's nodes are replaced together. Unless a snapshot leaves them, nothing
         # can resume from it, and collecting its shards on one node would only cost time.
         on_nodes = options.run_dir and int(os.environ.get("GROUP_WORLD_SIZE", "1")) > 1
-        self._skips = bool(slices and on_nodes and not (options.is_rl or options.snapshot_store))
+        on_shared_disk = _shared_answers.FOLDER_VARIABLE in os.environ
+        outlives_nodes = options.is_rl or options.snapshot_store or on_shared_disk
+        self._skips = bool(slices and on_nodes and not outlives_nodes)
         self._trail = _Trail(self._root / "last-step")
         # Steps and tokens after the snapshot that find() has found; None: unknown.
         self.lost: tuple[int, int] | None = 0, 0

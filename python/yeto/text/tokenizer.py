@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from yeto._shared_answers import once_per_file
 from yeto.errors import YetoError, first_line
 from yeto.json_text import parse_json
 
@@ -167,7 +168,7 @@ def tree_digest(folder: Path, names: list[str]) -> str:
     """SHA-256 of the lines `<sha256> <bytes> <relative path>`, sorted by path."""
     outer = hashlib.sha256()
     for name in sorted(names, key=lambda n: n.encode()):
-        size, digest = file_digest(folder / name)
+        size, digest = once_per_file(folder / name, file_digest)
         outer.update(f"{digest} {size} {name}\n".encode())
     return outer.hexdigest()
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto._core import data
+from yeto._shared_answers import once_per_file
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
@@ -111,7 +112,7 @@ class PipelineFolder(BaseFolder):
         for name, path in paths.items():
             with self._hashing:
                 if name not in self._digests:
-                    size, digest = file_digest(path)
+                    size, digest = once_per_file(path, file_digest)
                     self._digests[name] = f"{digest} {size} {name}\n"
             lines.update(self._digests[name].encode())
         return lines.hexdigest()

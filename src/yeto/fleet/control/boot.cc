@@ -10,6 +10,7 @@
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/control/handover.h"
 #include "yeto/fleet/control/inputs.h"
+#include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/control/stored_cuts.h"
@@ -17,6 +18,7 @@
 #include "yeto/fleet/providers/hosts.h"
 #include "yeto/fleet/relay/credentials.h"
 #include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/relay/link_files.h"
 
 namespace yeto::fleet {
 namespace {
@@ -93,6 +95,7 @@ build_wheel() {
 }
 # A command sent by ssh has no login shell, which is what adds Homebrew and python.org's Python.
 [ "$(uname -s)" != Darwin ] || PATH=$PATH:/opt/homebrew/bin:/usr/local/bin
+began=$(date +%s)
 install=
 if [ "$(yeto --build-id 2>/dev/null)" != "$version" ]; then
   install=--install
@@ -101,6 +104,7 @@ if [ "$(yeto --build-id 2>/dev/null)" != "$version" ]; then
   touch "$venv/ready"
   PATH=$venv/bin:$PATH
   unset YETO_PYTHON
+  export YETO_INSTALL_S=$(($(date +%s) - began))
 fi
 )sh";
 constexpr const char* kTakeTicket = R"sh(
@@ -128,8 +132,9 @@ yeto _python -m yeto.rl.startup "$@"
 // Islands get the wheel that the head has built.
 // A controller that is killed is started again, and takes the run over from its journal.
 constexpr const char* kHead = R"sh(
+[ -z "$install" ] || [ -z "$sdks" ] || python -m yeto.bridge.sky_environment $sdks >sky.log 2>&1 &
 [ -z "$install" ] || python -m pip install --progress-bar=off "yeto[$extras]==${version%+*}"
-[ -z "$install" ] || [ -z "$sdks" ] || python -m yeto.bridge.sky_environment $sdks
+wait $! || give_up "$(cat sky.log)"
 [ -z "$install" ] || [ ! -d "$venv/built" ] || cp "$venv"/built/*.whl run/wheels
 . ./secrets
 [ ! -d home ] || cp -R home/. "$HOME"
@@ -144,18 +149,19 @@ done
 tail -n 20 run/logs/controller.log
 )sh";
 
-// Linked where they can be: a model is large.
-Status add_files(const fs::path& root, const fs::path& place, const fs::path& to) {
-  for (const FileEntry& file : files_in(root, place)) {
-    std::error_code problem;
-    const fs::path source = fs::canonical(root / file.name, problem);
-    fs::create_directories((to / file.name).parent_path(), problem);
-    fs::create_hard_link(source, to / file.name, problem);
-    if (problem && !fs::copy_file(source, to / file.name, problem)) {
-      return fail(io_error("cannot copy", source.string(), problem.value()));
-    }
+// With this key a head reaches rented islands that it has not launched itself.
+Status make_island_key(const RunPaths& paths, const RunRecord& record) {
+  static Mutex mutex;  // The boot folders of several machines are filled at once.
+  const MutexLock lock(mutex);
+  std::set<std::string> clouds = clouds_of(record);
+  clouds.erase("modal");
+  if (!record.has_head() || clouds.empty() || size_of(paths.island_key()) > 0) {
+    return Unit{};
   }
-  return Unit{};
+  YETO_ASSIGN(const Captured ran, run_captured({"ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C",
+                                                "yeto", "-f", paths.island_key().string()}));
+  return ran.exit == 0 ? Status()
+                       : fail(ErrorCode::kSetup, "cannot create the run's SSH key: " + ran.err);
 }
 
 Status add_program(const RunPaths& paths, const RunRecord& record, const Slot& slot,
@@ -165,7 +171,7 @@ Status add_program(const RunPaths& paths, const RunRecord& record, const Slot& s
     YETO_ASSIGN(const Sha256 digest, sha256_file(paths.root / file.name));
     all.update(digest);
   }
-  YETO_TRY(add_files(paths.root, paths.wheels(), folder));
+  YETO_TRY(link_files(paths.root, paths.wheels(), folder));
   return put_file(folder / "boot.sh",
                   strf("set -e\nbuild_notice={}\nversion={} digest={:.16} rented={}{}{}",
                        shell_word(kSourceBuildNotice), shell_word(record.version),
@@ -232,6 +238,7 @@ Status make_wheels(const RunPaths& paths) {
 Status fill_for_island(const RunPaths& paths, const RunRecord& record, const Machine& machine,
                        const fs::path& folder) {
   const MachineName name = MachineName::parse(machine.name).value();
+  YETO_TRY(make_island_key(paths, record));
   const RentConfig limits;
   const long ticket_s = (kCopyTime + limits.boot + limits.source_build) / kSecond;
   for (int rank = 0; rank < machine.slot.nodes; ++rank) {
@@ -240,11 +247,16 @@ Status fill_for_island(const RunPaths& paths, const RunRecord& record, const Mac
                              machine.slot.is_slurm() ? kQueuedTicketS : ticket_s));
     YETO_TRY(put_file(folder / strf("ticket-{}", rank), encode(ticket), 0600));
   }
-  YETO_TRY(add_files(paths.root, paths.relay_address(), folder));
+  YETO_TRY(link_files(paths.root, paths.relay_address(), folder));
   const bool on_npus = slot_device(machine.slot).name == "npu";
   const bool sandbox = machine.slot.is_rented() && may_need_sandbox(record.flags);
   const std::string script = strf("{}{}{}exec yeto _node $install\n", kTakeTicket,
                                   sandbox ? kBubblewrap : "", on_npus ? kCann : "");
+  if (machine.slot.is_slurm() && !record.has_head() && size_of(paths.notify_target()) > 0) {
+    // The login node may have killed everything that could tell the user.
+    YETO_TRY(put_file(folder / "after.sh", strf("[ ! -d {0} ] || yeto _controller {0} --report\n",
+                                                shell_word(paths.root.string()))));
+  }
   // A cluster's nodes share one installation, and often cannot reach a package index.
   return machine.slot.is_slurm() ? put_file(folder / "boot.sh", "set -e\ninstall=" + script)
                                  : add_program(paths, record, machine.slot, script, folder);
@@ -254,7 +266,7 @@ Status fill_for_install(const RunPaths& paths, const RunRecord& record, int seat
                         const fs::path& folder) {
   const Slot& slot = record.islands.at(static_cast<std::size_t>(seat));
   const NodeSpec spec = node_spec(record, seat, slot);
-  YETO_TRY(add_files(paths.root, paths.code(), folder));
+  YETO_TRY(link_files(paths.root, paths.code(), folder));
   // A package index may need a variable of --reward-env.
   const std::string secrets = record.flags.has("requirements") ? export_script(spec.secrets) : "";
   YETO_TRY(put_file(folder / "secrets", secrets, 0600));
@@ -278,6 +290,8 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
   }
   if (is_only_local(paths, record)) {  // Else the syncer downloads it from the store.
     places.push_back(paths.checkpoint());
+  } else {
+    places.push_back(paths.checkpoint() / sync::checkpoint::kTermName);
   }
   for (int seat = 0; seat < seats_with_cuts(record); ++seat) {
     const std::int64_t step = store::newest_snapshot_step(cuts_folder(paths, seat));
@@ -285,14 +299,20 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
       places.push_back(cuts_folder(paths, seat) / store::snapshot_name(step));
     }
   }
+  if (const auto snapshot = rescued_snapshot(paths, record)) {
+    places.push_back(*snapshot);
+  }
+  YETO_TRY(make_island_key(paths, record));
+  places.insert(places.end(), {paths.island_key(), paths.island_key().concat(".pub")});
   for (const char* who : {"ca", "syncer", "controller"}) {
     places.insert(places.end(), {paths.certificate(who), paths.private_key(who)});
   }
+  drop_incomplete_lines(paths);
   for (const FileEntry& file : shown_files(paths)) {
     places.push_back(paths.root / file.name);
   }
   for (const fs::path& place : places) {
-    YETO_TRY(add_files(paths.root, place, folder / "run"));
+    YETO_TRY(link_files(paths.root, place, folder / "run"));
   }
   YETO_ASSIGN(Handover handover, handover_for_head(record, folder / "home"));
   std::vector<std::string>& variables = handover.variables;

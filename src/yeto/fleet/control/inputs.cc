@@ -18,7 +18,9 @@
 #include "yeto/fleet/providers/clouds.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
+#include "yeto/fleet/run/input_stamps.h"
 #include "yeto/fleet/run/registry.h"
+#include "yeto/fleet/spec/slurm_options.h"
 
 namespace yeto::fleet {
 namespace {
@@ -210,7 +212,9 @@ Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
 
 Status stage_inputs(const RunPaths& paths, const RunRecord& record) {
   YETO_ASSIGN(const std::vector<fs::path> files, input_files(record.flags));
+  std::string stamps;
   for (const fs::path& file : files) {
+    stamps += input_stamp(file) + "\n";
     const fs::path link = paths.inputs() / file.relative_path();
     std::error_code problem;
     fs::create_directories(link.parent_path(), problem);
@@ -218,6 +222,9 @@ Status stage_inputs(const RunPaths& paths, const RunRecord& record) {
     if (problem) {
       return fail(io_error("cannot link an input file", link.string(), problem.value()));
     }
+  }
+  if (!files.empty() && !record.slurm_offers().empty()) {
+    YETO_TRY(put_file(paths.root / kInputStamps, stamps));
   }
   std::string list;  // as sha256sum writes it
   for (const fs::path& place :
@@ -361,6 +368,9 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   out.stays = record.offers.contains(seat) && (flags.on("keep") || flags.on("keep-abandoned"));
   out.secrets = secrets_for(Holder::kNode, record.flags);
   out.orphan_s = flags.number("orphan-timeout", out.orphan_s);
+  if (slot.is_slurm() && !flags.given("orphan-timeout")) {
+    out.orphan_s = kJobOrphanS;
+  }
   return out;
 }
 

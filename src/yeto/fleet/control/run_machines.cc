@@ -7,10 +7,12 @@
 
 #include "yeto/base/log.h"
 #include "yeto/bridge/cancel_scope.h"
-#include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/control/boot.h"
+#include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/control/handover.h"
 #include "yeto/fleet/control/inputs.h"
+#include "yeto/fleet/control/job_files.h"
+#include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/relay/files.h"
@@ -24,17 +26,9 @@ namespace {
 
 constexpr const char* kWho = "controller";
 constexpr Nanos kFarewell = 30 * kSecond;  // for those who have joined to hear of the end
+constexpr Nanos kCollectingIdleMax = 180 * kSecond;
 constexpr Nanos kTrafficTick = 60 * kSecond;
 constexpr Nanos kSigning = 900 * kSecond;  // a signature ends with the credentials that made it
-
-void remove_job_files(const SlurmProvider& slurm, const RunRecord& record) {
-  for (const Slot& slot : record.slurm_offers()) {
-    if (const Status removed = slurm.remove_files(slot, rent_config(record).run); !removed) {
-      log(LogLevel::kWarn, kWho, "the run's files stay on {}: {}", slot.text(),
-          removed.error().what);
-    }
-  }
-}
 
 }  // namespace
 
@@ -48,12 +42,42 @@ RunMachines::RunMachines(RunPaths paths, RunRecord record, Provider* provider)
         apply_exchange_choice(paths_, current);
         NodeSpec spec = node_spec(current, seat, slot);
         spec.inputs = inputs_;
+        spec.rescue = rescue_spec(paths_, current, seat, slot);
         const MutexLock lock(secrets_mutex_);
         spec.secrets = node_secrets_.empty() ? spec.secrets : node_secrets_;
         return spec;
       }) {}
 
 RunMachines::~RunMachines() { ended_ = true; }
+
+Status RunMachines::hold_lease() {
+  std::vector<std::string> hosts = lease_hosts(record_);
+  if (hosts.empty() || has_ended(paths_)) {
+    return Unit{};
+  }
+  Board board;
+  board.paused = true;
+  board.limit_s = renter_->rentals().seconds_to_limit().value_or(-1);
+  desk_.post(std::move(board));
+  YETO_TRY(listen());  // The launching machine can grant the lease too.
+  lease_.emplace(paths_, std::move(hosts));
+  while (lease_->state() == HeadLease::State::kAwaited) {
+    ::poll(nullptr, 0, 50);
+  }
+  return Unit{};
+}
+
+HeadLease::State RunMachines::end_lease() {
+  const HeadLease::State state = lease_ ? lease_->release() : HeadLease::State::kHeld;
+  if (state == HeadLease::State::kRevoked) {
+    lease_->vacate_host();
+  }
+  return state;
+}
+
+bool RunMachines::fenced() const {
+  return (store_ && store_->fenced()) || (lease_ && lease_->state() != HeadLease::State::kHeld);
+}
 
 Status RunMachines::take_run() {
   YETO_ASSIGN(auto store, ControlStore::of(paths_, record_));
@@ -91,9 +115,46 @@ Result<event::Restored> RunMachines::open(Journal& journal, std::span<const Jour
       secrets_for(Holder::kHead, record_.flags)};
   renter_.emplace(paths_, Rentals(std::move(config), entries, steady_wall_now()), journal,
                   provider_, hooks);
+  std::error_code problem;
+  collects_state_ = std::filesystem::exists(paths_.replaces_head(), problem);
   post_board();  // before any node can ask
   YETO_TRY(listen());
-  return renter_->rentals().restored();
+  event::Restored restored = renter_->rentals().restored();
+  if (collects_state_) {
+    collect_state();
+  }
+  return restored;
+}
+
+// The islands may have a newer checkpoint or cut than the launching machine has given this head.
+void RunMachines::collect_state() {
+  log(LogLevel::kInfo, kWho, "collecting the newest state from the islands");
+  std::vector<Event> events;
+  std::error_code problem;
+  for (Nanos progress_at = monotonic_now();; ::poll(nullptr, 0, 50)) {
+    if (fenced()) {
+      return;
+    }
+    step([&](const Event& event) { events.push_back(event); });
+    const std::vector<int> awaited = backups_.awaited(renter_->rentals(), desk_.id());
+    if (awaited.empty() || down_requested() || std::filesystem::exists(paths_.down(), problem)) {
+      break;
+    }
+    const std::set<int> uploaders = count_folder_traffic();
+    if (std::ranges::any_of(awaited, [&](int seat) { return uploaders.contains(seat); })) {
+      progress_at = monotonic_now();
+    } else if (monotonic_now() - progress_at > kCollectingIdleMax) {
+      log(LogLevel::kWarn, kWho, "continuing without the state of island {}", awaited.front());
+      break;
+    }
+  }
+  early_events_ = std::move(events);
+  collects_state_ = false;
+  post_board();
+  std::filesystem::remove(paths_.replaces_head(), problem);
+  if (const CheckpointManifest newest = local_checkpoint(paths_).value_or(std::nullopt)) {
+    log(LogLevel::kInfo, kWho, "the newest checkpoint has global step {}", newest->state.global_step);
+  }
 }
 
 Status RunMachines::listen() {
@@ -120,7 +181,11 @@ void RunMachines::step(const Feed& feed) {
   if (fenced()) {
     return;
   }
+  for (const Event& event : std::exchange(early_events_, {})) {
+    feed(event);
+  }
   for (const auto& [node, beat] : desk_.take_beats()) {
+    backups_.hear(node, beat);
     note_link(node, beat.link);
     renter_->rentals().hear({node.seat, node.attempt, node.rank,
                              beat.exit < 0 ? std::nullopt : std::optional(beat.exit), beat.unfit,
@@ -161,6 +226,10 @@ void RunMachines::post_board() {
     board.seats[seat] = {holder.attempt, holder.slot, holder.drain,
                          cuts_.contains(seat) && cuts_.at(seat).is_downloading()};
   }
+  board.collects_state = collects_state_;
+  if (!collects_state_ && !board.seats.empty()) {
+    backups_.assign(board, slot_of(kHeadSeat), renter_->rentals().usd_h());
+  }
   desk_.post(std::move(board));
 }
 
@@ -172,25 +241,36 @@ void RunMachines::count_traffic() {
   const SyncerStatus status = read_syncer_status(paths_.status_json()).value_or(SyncerStatus{});
   // Nobody reports the bytes that go to buckets, so they count as planned.
   double usd = status.phase == "training" ? usd_of(record_.store_usd_h, next_traffic_ - due) : 0;
-  auto cut_bytes = desk_.take_cut_traffic();
   for (const SeatStatus& seat : status.seats) {
     const Slot there = slot_of(seat.seat);
-    const Reach reach = there.cloud != here.cloud     ? Reach::kInternet
-                        : there.region != here.region ? Reach::kCloud
-                                                      : Reach::kRegion;
-    const auto add = [&](const Slot& sender, double& counted, std::optional<std::int64_t> total,
-                         double of_cuts) {
+    const auto add = [&](double usd_gb, double& counted, std::optional<std::int64_t> total) {
       const double before = std::exchange(counted, static_cast<double>(total.value_or(0)));
       const double bytes =
           counted >= before ? counted - before : counted;  // a new syncer counts anew
-      usd += (bytes + of_cuts) / 1e9 * catalogue().egress_usd_gb(sender.cloud, reach).value_or(0);
+      usd += bytes / 1e9 * usd_gb;
     };
-    add(there, counted_[seat.seat].first, seat.bytes_pushed, cut_bytes[seat.seat].first);
-    add(here, counted_[seat.seat].second, seat.bytes_received, cut_bytes[seat.seat].second);
+    add(egress_between(there, here), counted_[seat.seat].first, seat.bytes_pushed);
+    add(egress_between(here, there), counted_[seat.seat].second, seat.bytes_received);
   }
+  count_folder_traffic();
+  usd += std::exchange(folders_usd_, 0);
   if (usd > 0 && !first) {  // the controller before has counted what is there at first
     renter_->rentals().add_traffic(usd);
   }
+}
+
+std::set<int> RunMachines::count_folder_traffic() {
+  const Slot here = slot_of(kHeadSeat);
+  std::set<int> uploaders;
+  for (const auto& [peer, bytes] : desk_.take_folder_traffic()) {
+    const auto [sent, received] = bytes;
+    const Slot there = peer == Desk::kLauncher ? Slot{} : slot_of(peer);
+    folders_usd_ += (sent * egress_between(there, here) + received * egress_between(here, there)) / 1e9;
+    if (sent > 0) {
+uploaders.insert(peer);
+}
+  }
+  return uploaders;
 }
 
 std::map<int, SavedCut> RunMachines::cuts() const {
@@ -229,7 +309,7 @@ bool RunMachines::close(bool down) {
   if (closed) {
     checkpoint_is_safe();  // before the state says that the head may be terminated
     if (renter_->rentals().left().empty() && !std::exchange(job_files_removed_, true)) {
-      remove_job_files(providers_.slurm, record_);
+      remove_job_files(providers_.slurm, record_, down);
     }
   }
   return closed;
@@ -345,7 +425,7 @@ Result<std::vector<std::string>> give_back(const RunPaths& paths, const RunRecor
     renter.step([](const Event&) {});
   }
   if (renter.rentals().left().empty() && !config.offers.contains(kHeadSeat)) {
-    remove_job_files(providers.slurm, record);
+    remove_job_files(providers.slurm, record, /*is_down=*/true);
   }
   return renter.rentals().left();
 }

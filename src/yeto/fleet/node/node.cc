@@ -17,9 +17,11 @@
 #include "yeto/config/secrets.h"
 #include "yeto/fleet/node/cut_uploader.h"
 #include "yeto/fleet/node/hardware.h"
+#include "yeto/fleet/node/input_fetcher.h"
 #include "yeto/fleet/node/neighbours.h"
+#include "yeto/fleet/node/rescue.h"
+#include "yeto/fleet/node/state_keeper.h"
 #include "yeto/fleet/providers/local.h"
-#include "yeto/fleet/relay/best_transfer.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/relay/kernel_transfer.h"
 #include "yeto/fleet/relay/relay.h"
@@ -39,7 +41,10 @@ constexpr Nanos kSignpostPoll = 15 * kSecond;
 constexpr Nanos kRenewal = kNodeCertificateS * kSecond / 24;  // so that it outlasts a long outage
 constexpr Nanos kDrain = 100 * kSecond;                       // within the controller's own limit
 constexpr Nanos kJoinPatience = 15 * kSecond;
-constexpr Nanos kLastCut = 60 * kSecond;  // besides the time for its bytes
+constexpr Nanos kLastCut = 60 * kSecond;        // besides the time for its bytes
+constexpr Nanos kOrphanDelay = 60 * kSecond;    // Of silence, before an island saves its state.
+constexpr Nanos kHostKillDelay = 10 * kSecond;  // From HostProvider's TERM to its KILL.
+constexpr Nanos kShutdownTime = 420 * kSecond;  // For the last rescue and the cloud's idle timer.
 constexpr int kPreempted = 81;
 constexpr std::ptrdiff_t kMaskedMax = 1024;  // The oldest have long expired, or are added again.
 
@@ -67,9 +72,21 @@ class Node {
   }
 
   Result<int> run() {
+    if (!variable("YETO_JOB_DIR").empty()) {  // The controller may have died while the job waited.
+      spec_.orphan_s = kJobOrphanS;
+    }
     YETO_TRY(show_ticket());
     YETO_TRY(enrol());
+    if (const std::string took = variable("YETO_INSTALL_S"); !took.empty()) {
+      say(strf("start-up: installing Yeto took {} s", took));
+    }
     Result<int> exit = work();
+    for (const Handle& process : setup_processes_) {
+      spawner_.signal(process, Force::kKill);
+    }
+    if (rescuer_ && relay_is_away_) {
+      rescuer_->keep_state();
+    }
     if (!exit) {
       say(exit.error().text());
       beat_.unfit = exit.error().code == ErrorCode::kNodeUnfit ? exit.error().what : "";
@@ -79,28 +96,34 @@ class Node {
       save_last_cut();
     }
     report_end(code);
+    if (rescuer_ && relay_is_away_) {
+      rescuer_->finish();
+    }
     return leaving_ ? 0 : exit;
   }
 
  private:
   Result<int> work() {
     YETO_TRY(learn_spec());
+    beat_.keeps_state = spec_.rank == 0 && !options_.offered;
     if (spec_.rank == 0) {
       probe_link();
     }
     const IslandSpec& island = spec_.island;
     YETO_ASSIGN(const std::string python, island.python.empty() ? find_python() : island.python);
-    if (options_.install && island.python.empty()) {
-      YETO_ASSIGN(const int exit,
-                  supervise("pip", {python, "-m", "yeto.node_install", spec_.extras}));
-      if (exit != 0) {
-        return fail(ErrorCode::kSetup, strf("pip install failed with exit code {}", exit));
-      }
+    end_step("connecting and checking the machine");
+    const bool installs = options_.install && island.python.empty();
+    if (installs) {
+      YETO_TRY(install_and_fetch(python));
     }
-    if (island.trains() || island.teaches() || island.program.back() == "yeto.rl.rollout") {
+    if (loads_model()) {
       YETO_TRY(ask_python_if_fit(python));
+      end_step("the preflight check");
     }
-    YETO_TRY(fetch_inputs());
+    if (!installs) {
+      YETO_TRY(fetch_inputs());
+      end_step("fetching the inputs");
+    }
     if (!options_.offered && !slot_.is_slurm()) {  // Slurm's nodes share the user's own caches.
       restore_kernels();
     }
@@ -108,7 +131,16 @@ class Node {
       YETO_TRY(restore_cut());
       start_uploader();
     }
+    if (spec_.rescue.restores && spec_.rank == 0) {
+      YETO_TRY(restore_cut());
+    }
+    if (spec_.rescue.enabled && spec_.rank == 0) {
+      rescuer_.emplace(
+          spec_, options_.ticket.run_id, [this] { return is_orphaned(); },
+          [this](const std::string& text) { say(text); });
+    }
     YETO_ASSIGN(std::vector<std::string> argv, program_argv(python));
+    end_step("restoring state and waiting for the syncer");
     std::error_code problem;
     fs::create_directories(paths_.island(spec_.seat), problem);
     if (island.heartbeat == HeartbeatSource::kFile) {
@@ -117,6 +149,36 @@ class Node {
     YETO_ASSIGN(const int exit, supervise(island.program.back(), std::move(argv)));
     // Only a trainer that is told to leave may still have finished its work.
     return leaving_ && !island.trains() ? kPreempted : exit;
+  }
+
+  bool loads_model() const {
+    const IslandSpec& island = spec_.island;
+    return island.trains() || island.teaches() || island.program.back() == "yeto.rl.rollout";
+  }
+
+  // The weights and the inputs arrive while pip runs. Nothing waits for the weights here.
+  Status install_and_fetch(const std::string& python) {
+    YETO_ASSIGN(const Handle pip, spawn("pip", {python, "-m", "yeto.node_install", spec_.extras}));
+    setup_processes_.push_back(pip);
+    if (loads_model()) {
+      std::vector<std::string> argv = {python, "-m", "yeto._prefetch",
+                                       spec_.island.teaches() ? "teacher" : "model"};
+      argv.insert(argv.end(), spec_.flags.begin(), spec_.flags.end());
+      YETO_ASSIGN(const Handle download, spawn("the download of the weights", std::move(argv)));
+      setup_processes_.push_back(download);
+    }
+    YETO_TRY(fetch_inputs());
+    end_step("fetching the inputs");
+    if (const int exit = await_exit(pip); exit != 0) {
+      return fail(ErrorCode::kSetup, strf("pip install failed with exit code {}", exit));
+    }
+    end_step("the rest of the package installation");
+    return Unit{};
+  }
+
+  void end_step(const char* name) {
+    const Nanos now = monotonic_now();
+    say(strf("start-up: {} took {:.1f} s", name, seconds(now - std::exchange(step_began_, now))));
   }
 
   // --- getting in
@@ -174,10 +236,7 @@ class Node {
     }
     slot_ = parsed.fleet.slots.front();
     YETO_TRY(take_secrets(spec_.secrets));
-    double bytes = 0;
-    for (const FileEntry& input : spec_.inputs) {
-      bytes += static_cast<double>(input.bytes);
-    }
+    YETO_ASSIGN(const double bytes, inputs_.plan(spec_.inputs, variable("YETO_SHARED_DIR")));
     const Nanos end = monotonic_now() + 50 * kSecond;  // a broken driver makes nvidia-smi hang
     YETO_ASSIGN(const Captured probed, run_captured({"sh", "-c", probe_script()}, {},
                                                     [&] { return monotonic_now() < end; }));
@@ -263,112 +322,7 @@ class Node {
     }
   }
 
-  // The files of `yeto join --data` by their digest. Only those of an input's size are read.
-  std::map<std::string, fs::path> find_copies() {
-    std::set<std::uint64_t> sizes;
-    for (const FileEntry& input : spec_.inputs) {
-      sizes.insert(input.bytes);
-    }
-    std::map<std::string, fs::path> out;
-    for (const FileEntry& file : files_in("/", options_.copies)) {
-      if (sizes.contains(file.bytes)) {
-        Sha256Stream digest;
-        for (std::uint64_t at = 0; at < file.bytes && pulse(); at += kChunkBytes) {
-          digest.update(as_bytes_view(read_chunk("/" + file.name, at).value_or("")));
-        }
-        out.emplace(hex(digest.finish()), "/" + file.name);
-      }
-    }
-    return out;
-  }
-
-  bool take_copy(const FileEntry& input, const fs::path& copy) {
-    if (!input.name.starts_with("inputs/") || !is_plain_name(input.name) || !pulse()) {
-      return false;
-    }
-    std::error_code problem;
-    fs::create_directories((paths_.root / input.name).parent_path(), problem);
-    // Rows may not name an image through a link that leaves their folder.
-    if (constexpr std::uint64_t kImageBytesMax = 256 << 20; input.bytes <= kImageBytesMax) {
-      return fs::copy_file(copy, paths_.root / input.name, problem);
-    }
-    fs::create_symlink(copy, paths_.root / input.name, problem);
-    return !problem;
-  }
-
-  Status fetch_inputs() {
-    constexpr std::size_t kCopiesNamed = 20;
-    const std::map<std::string, fs::path> copies = find_copies();
-    std::vector<FileEntry> missing;
-    std::size_t taken = 0;
-    for (const FileEntry& input : spec_.inputs) {
-      const auto copy = copies.find(input.sha256);
-      if (copy == copies.end() || !take_copy(input, copy->second)) {
-        missing.push_back(input);
-      } else if (++taken <= kCopiesNamed) {
-        say(strf("{}: using the local copy {}", input.name, copy->second.string()));
-      }
-    }
-    if (taken > kCopiesNamed) {
-      say(strf("using local copies of {} more files", taken - kCopiesNamed));
-    }
-    for (std::span<const FileEntry> left = missing; !left.empty();) {
-      YETO_ASSIGN(const std::size_t fetched, fetch_small(left));
-      YETO_TRY(fetched == 0 ? fetch(left.front()) : Unit{});
-      left = left.subspan(std::max<std::size_t>(fetched, 1));
-    }
-    return Unit{};
-  }
-
-  // Fetches as many of the first inputs as fit one message, so that images do not take a round trip
-  // each. Returns their number; fetch() is for an input that is large or faulty.
-  Result<std::size_t> fetch_small(std::span<const FileEntry> inputs) {
-    std::string names;
-    std::size_t count = 0;
-    for (std::uint64_t bytes = 0; count < std::min(inputs.size(), kInputsPerMessage); ++count) {
-      bytes += inputs[count].bytes;
-      if (bytes > kChunkBytes || !is_plain_name(inputs[count].name)) {
-        break;
-      }
-      names += (count == 0 ? "" : "\n") + inputs[count].name;
-    }
-    if (count < 2 || !pulse()) {
-      return 0;
-    }
-    YETO_ASSIGN(const Reply reply, insist({.method = "get-many", .bytes = std::move(names)}));
-    std::string_view left = reply.bytes;
-    for (std::size_t i = 0; i < count; ++i) {
-      const std::string_view content = left.substr(0, inputs[i].bytes);
-      if (hex(sha256(as_bytes_view(content))) != inputs[i].sha256) {
-        return i;
-      }
-      YETO_TRY(append_to(paths_.root / inputs[i].name, content));
-      left.remove_prefix(content.size());
-    }
-    return count;
-  }
-
-  Status fetch(const FileEntry& input) {
-    if (!is_plain_name(input.name)) {
-      return fail(ErrorCode::kProtocol, "an input file is outside the run folder", input.name);
-    }
-    Sha256Stream digest;
-    for (bool more = true; more;) {
-      if (!pulse()) {
-        return fail(ErrorCode::kClosed, "the download was interrupted");
-      }
-      YETO_ASSIGN(const Reply reply,
-                  insist({"get", input.name, size_of(paths_.root / input.name)}));
-      YETO_TRY(append_to(paths_.root / input.name, reply.bytes));
-      digest.update(as_bytes_view(reply.bytes));
-      more = reply.bytes.size() == kChunkBytes;
-    }
-    if (hex(digest.finish()) != input.sha256) {
-      return fail(ErrorCode::kDamaged, "the file has changed since the run was launched",
-                  input.name, "restore the file, or start a new run");
-    }
-    return Unit{};
-  }
+  Status fetch_inputs() { return inputs_.fetch_all(options_.copies); }
 
   // A cache that the user has put elsewhere stays there, and is not shared.
   void restore_kernels() {
@@ -410,16 +364,19 @@ class Node {
     // A Slurm job has the folder of the job before it.
     const auto here =
         std::max(store::newest_snapshot_step(root), store::newest_snapshot_step(rescued_cuts()));
-    YETO_TRY(fetch_cut(patiently, spec_.seat, root, here));
+    YETO_TRY(fetch_cut(patiently, saved(SavedFolder::Kind::kCut), here));
     YETO_TRY(move_newest_cut(rescued_cuts(), root));
     std::error_code problem;
     fs::remove_all(rescued_cuts(), problem);
     return Unit{};
   }
 
-  void start_uploader() {
+  SavedFolder saved(SavedFolder::Kind kind) const { return {kind, paths_, spec_.seat}; }
+
+  // For another thread.
+  RelayCall own_connection() const {
     const auto client = std::make_shared<std::optional<RelayClient>>();
-    const auto on_own_connection = [this, client](const Request& request) -> Result<Reply> {
+    return [this, client](const Request& request) -> Result<Reply> {
       YETO_ASSIGN(const net::Address address, relay_address());
       if (!*client || (*client)->address() != address) {
         YETO_ASSIGN(auto tls, load_tls(paths_, "node"));
@@ -431,7 +388,10 @@ class Node {
       }
       return reply;
     };
-    uploader_.emplace(cuts_folder(paths_, spec_.seat), on_own_connection,
+  }
+
+  void start_uploader() {
+    uploader_.emplace(saved(SavedFolder::Kind::kCut), own_connection(),
                       [this](const std::string& text) { say(text); });
   }
 
@@ -461,6 +421,9 @@ class Node {
     }
     beat_.unsaved_bytes = uploader_->unsaved_bytes();
     if (!uploader_->finished() && !slot_.is_slurm() && store::newest_snapshot_step(root) > 0) {
+      if (rescuer_ && relay_is_away_) {
+        rescuer_->keep_state();
+      }
       const fs::path kept = move_newest_cut(root, rescued_cuts()) ? rescued_cuts() : root;
       say(strf(
           "the controller has not confirmed the newest snapshot; it stays on this machine in {}",
@@ -517,16 +480,24 @@ class Node {
     if (leaving_) {
       return kPreempted;
     }
+    YETO_ASSIGN(const Handle handle, spawn(name, std::move(argv)));
+    return await_exit(handle);
+  }
+
+  Result<Handle> spawn(const std::string& name, std::vector<std::string> argv) {
     say("starting " + name);
     if (slot_.is_slurm()) {
       argv.insert(argv.begin(), {argv.front(), "-Sc", kBlockTerm});
     }
     Intent intent{name, std::move(argv), spec_.env, log_};
     intent.env.insert(intent.env.end(), spec_.secrets.begin(), spec_.secrets.end());
-    YETO_ASSIGN(const Handle handle, spawner_.create(std::move(intent)));
+    return spawner_.create(std::move(intent));
+  }
+
+  int await_exit(Handle handle) {
     SpawnReport report;
     for (std::optional<Nanos> asked; report.state == SpawnState::kUp; nap()) {
-      if (!pulse() && !asked) {
+      if (!pulse() && !asked && !may_have_been_signalled()) {
         asked = monotonic_now();
         if (slot_.is_slurm()) {
           ::kill(static_cast<pid_t>(handle.pid), SIGINT);
@@ -542,12 +513,40 @@ class Node {
     return leaving_ && report.exit != 0 ? kPreempted : report.exit.value_or(128 + report.signal);
   }
 
+  // `yeto down` signals every process on a host. A second signal would end the learner before its
+  // last snapshot, which an orphan needs.
+  bool may_have_been_signalled() const {
+    return rescuer_ && relay_is_away_ && signalled_ && slot_.cloud == "ssh" &&
+           monotonic_now() < *signalled_ + kHostKillDelay;
+  }
+
+  // --- without a controller
+
+  Nanos orphan_delay() const { return std::min(kOrphanDelay, from_seconds(spec_.orphan_s) / 2); }
+
+  // Called from the rescuer's thread.
+  bool is_orphaned() const {
+    const Nanos now = monotonic_now();
+    const bool is_ending = options_.must_leave() || preempted_;
+    return now - heard_ > orphan_delay() || (is_ending && now - relay_heard_ > 3 * kBeat);
+  }
+
+  // A controller enforces the limits itself.
+  bool is_past_limit() const {
+    const Nanos silence = monotonic_now() - relay_heard_;
+    const Nanos reserve = slot_.is_rented() ? kShutdownTime : 0;
+    return relay_is_away_ && orders_.limit_s >= 0 && silence > orphan_delay() &&
+           seconds(silence + reserve) > orders_.limit_s;
+  }
+
   // --- the relay
 
   // Does what is due. False once the node is to leave; it still beats then.
   bool pulse() {
     const Nanos now = monotonic_now();
-    if (options_.must_leave()) {
+    if (options_.must_leave() && !signalled_) {
+      signalled_ = now;
+      next_beat_ = now;
       beat_.noticed = true;  // a signal is all the notice that Modal gives
       leave("received a termination signal");
     }
@@ -555,22 +554,26 @@ class Node {
       next_notice_ = now + kNoticePoll;
       if (aws_gives_notice()) {
         beat_.noticed = true;
+        preempted_ = true;
         leave("the spot instance is being preempted");
       }
     }
     // A learner that steps has heard the syncer lately: alone it pauses.
     if (const std::uint64_t size = size_of(paths_.metrics(spec_.seat));
-        std::exchange(metrics_bytes_, size) != size) {
+        std::exchange(metrics_bytes_, size) != size && !leaving_) {
       heard_ = now;
     }
     if (now - heard_ > from_seconds(spec_.orphan_s)) {
       leave("no contact with the relay or the syncer (--orphan-timeout)");
     }
+    if (is_past_limit()) {
+      leave("no contact with the relay, and --max-hours or --max-cost is nearly reached");
+    }
     // The syncer needs the description for its checkpoint, however short the run is.
     if (now >= next_beat_ ||
         (reached_ && !whole_.contains("description") && size_of(paths_.description()) > 0)) {
       reached_ = beat() && ship(false);
-      next_beat_ = monotonic_now() + kBeat;
+      next_beat_ = monotonic_now() + (reached_ && owes_state() ? 0 : kBeat);
     }
     return !leaving_;
   }
@@ -590,6 +593,7 @@ class Node {
       return fail(ErrorCode::kFenced, "the reply came from a controller that has been replaced");
     }
     orders_ = reply->orders;
+    keep_backup();
     signpost_ = orders_.signpost.empty() ? signpost_ : orders_.signpost;
     if (orders_.drain) {
       leave("requested by the controller");
@@ -610,35 +614,98 @@ class Node {
     return take_certificate(renewed.bytes);
   }
 
+  void keep_backup() {
+    if (!backup_ && beat_.keeps_state && orders_.backup_every_s > 0) {
+      backup_.emplace(paths_, own_connection(), [this](const std::string& text) { say(text); });
+    }
+    if (backup_) {
+      backup_->set_interval(from_seconds(orders_.backup_every_s));
+      beat_.backup_problem = backup_->problem();
+    }
+  }
+
+  // A new controller may be on a new head, which lacks what the last one had received.
+  Status meet_controller() {
+    if (controller_ == orders_.controller) {
+      return Unit{};
+    }
+    if (controller_ != 0) {
+      for (const char* name : {"metrics", "log"}) {
+        YETO_ASSIGN(const Reply reply, call({"put", name, sent_[name]}));
+        sent_[name] = reply.size;
+      }
+      for (const std::string& name : std::exchange(whole_, {})) {
+        sent_.erase(name);
+      }
+      senders_.clear();
+      kernels_.offer_again();
+    }
+    controller_ = orders_.controller;
+    controller_since_ = monotonic_now();
+    return Unit{};
+  }
+
+  bool owes_state() const {
+    return orders_.collects_state && beat_.keeps_state && beat_.state_sent_to != orders_.controller;
+  }
+
+  // Sends a part of what the successor of a lost head needs before its syncer starts.
+  Status send_state() {
+    YETO_ASSIGN(const bool has_checkpoint, send_saved(SavedFolder::Kind::kCheckpoint, true));
+    YETO_ASSIGN(const bool has_best, has_checkpoint ? send_best(true) : false);
+    for (bool more = has_best; more;) {
+      YETO_ASSIGN(more, kernels_.send_next(relay_));
+      YETO_TRY(beat());
+    }
+    if (has_best && (!uploader_ || uploader_->is_confirmed_since(controller_since_))) {
+      beat_.state_sent_to = controller_;
+    }
+    return Unit{};
+  }
+
   Status ship(bool last) {
+    YETO_TRY(last ? beat() : Unit{});
+    while (last && owes_state()) {
+      YETO_TRY(ship(false));
+      YETO_TRY(beat());
+    }
+    YETO_TRY(meet_controller());
     YETO_TRY(send_whole("description", paths_.description()));
+    if (owes_state()) {
+      return send_state();
+    }
     YETO_TRY(send_folder(paths_.samples(spec_.seat)));
     YETO_TRY(send_lines("metrics", paths_.metrics(spec_.seat), false));
     YETO_TRY(send_lines("log", log_, last));
     if (spec_.rank == 0 && !last && !leaving_) {
-      YETO_TRY(kernels_.send_next([this](const Request& request) { return call(request); }));
+      YETO_TRY(kernels_.send_next(relay_));
     }
-    return last ? ship_results() : send_best(false);
+    if (last) {
+      return ship_results();
+    }
+    YETO_TRY(send_best(false));
+    return Unit{};
   }
 
   // A whole model is made of the syncer's checkpoint instead, where that alone is enough.
   Status ship_results() {
     const bool described = checkpoint_is_enough(paths_);
     YETO_TRY(send_folder(described ? paths_.adapter(spec_.seat) : paths_.result(spec_.seat)));
-    return send_best(true);
-  }
-
-  // During the run it gets one beat's time at once.
-  Status send_best(bool last) {
-    const RelayCall relay = [this](const Request& request) { return call(request); };
-    for (const Nanos end = monotonic_now() + kBeat; last || monotonic_now() < end;) {
-      YETO_ASSIGN(const bool sent, best_.step(relay, paths_.island(spec_.seat), last));
-      if (!sent) {
-        break;
-      }
+    for (bool is_sent = false; !is_sent;) {
+      YETO_ASSIGN(is_sent, send_best(true));
       YETO_TRY(beat());
     }
     return Unit{};
+  }
+
+  // These two send a part, and return whether they are done.
+  Result<bool> send_saved(SavedFolder::Kind kind, bool is_urgent) {
+    VersionSender& sender = senders_.try_emplace(kind, saved(kind)).first->second;
+    return beat_.keeps_state ? sender.step(relay_, is_urgent) : true;
+  }
+  Result<bool> send_best(bool is_urgent) {
+    YETO_ASSIGN(const bool has_adapter, send_saved(SavedFolder::Kind::kBestAdapter, is_urgent));
+    return has_adapter ? send_saved(SavedFolder::Kind::kBestModel, is_urgent) : false;
   }
 
   Status send_folder(const fs::path& folder) {
@@ -739,8 +806,11 @@ class Node {
     if (!client_ || client_->address() != address) {
       client_.emplace(address, tls_, options_.ticket.run_id);
     }
-    YETO_ASSIGN(Reply reply, client_->call(request));
-    heard_ = monotonic_now();
+    Result<Reply> answer = client_->call(request);
+    relay_is_away_ = !answer && !is_for_good(answer.error());
+    YETO_ASSIGN(Reply reply, std::move(answer));
+    relay_heard_ = monotonic_now();
+    heard_ = relay_heard_.load();
     next_signpost_ = heard_ + kSignpostPoll;
     own_host_ = client_->own_host();
     return reply;
@@ -757,7 +827,8 @@ class Node {
   // Whether to try again; it has waited a moment then.
   bool is_patient(const Error& error) {
     const Nanos patience = options_.offered ? kJoinPatience : from_seconds(spec_.orphan_s);
-    if (is_for_good(error) || options_.must_leave() || monotonic_now() - heard_ > patience) {
+    if (is_for_good(error) || options_.must_leave() || monotonic_now() - heard_ > patience ||
+        is_past_limit()) {
       return false;
     }
     if (std::exchange(trouble_, error.what) != error.what) {
@@ -792,14 +863,29 @@ class Node {
   std::map<std::string, std::uint64_t> sent_;
   std::set<std::string> whole_;
   std::uint64_t metrics_bytes_ = 0;
-  Nanos heard_ = monotonic_now(), next_beat_ = 0, next_notice_ = 0;
+  std::atomic<Nanos> heard_ = monotonic_now();  // The relay, or by the learner the syncer.
+  std::atomic<Nanos> relay_heard_ = monotonic_now();
+  std::atomic<bool> preempted_ = false;
+  bool relay_is_away_ = false;  // At the last call.
+  std::optional<Nanos> signalled_;
+  Nanos step_began_ = monotonic_now();
+  std::vector<Handle> setup_processes_;
+  Nanos next_beat_ = 0, next_notice_ = 0;
   Nanos next_renewal_ = 0, next_signpost_ = 0;
   std::optional<Nanos> next_secrets_;
   std::vector<std::string> masked_;  // The secrets, also those that were replaced.
   bool reached_ = false, leaving_ = false;
-  BestSender best_;
+  const RelayCall relay_ = [this](const Request& request) { return call(request); };
+  std::uint64_t controller_ = 0;  // The one that `sent_`, `whole_` and `senders_` are about.
+  Nanos controller_since_ = 0;
+  std::map<SavedFolder::Kind, VersionSender> senders_;
+  InputFetcher inputs_{{[this](const Request& request) { return insist(request); },
+                        [this] { return pulse(); },
+                        [this](const std::string& text) { say(text); }}};
   KernelArchives kernels_{"./kernel-archives"};
   std::optional<CutUploader> uploader_;
+  std::optional<BackupKeeper> backup_;
+  std::optional<Rescuer> rescuer_;
 };
 
 }  // namespace

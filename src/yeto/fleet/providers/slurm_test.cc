@@ -33,6 +33,28 @@ TEST(Slurm, OptionsThatCannotWorkAreRefused) {
   EXPECT_EQ(parse_fleet("aws:8xh100[qos=high]").errors.size(), 1U);
 }
 
+TEST(Slurm, ReasonsThatWaitingCuresAreToldFromTheOthers) {
+  for (const std::string reason : {"PartitionTimeLimit", "QOSMaxGRESPerJob", "InvalidAccount",
+                                   "AssocGrpBillingMinutes", "JobHeldAdmin", "QOSMinGRES"}) {
+    EXPECT_TRUE(never_starts("Slurm job 7: PENDING (" + reason + ")")) << reason;
+  }
+  for (const std::string reason : {"Priority", "Resources", "PartitionDown", "Dependency",
+                                   "QOSMaxJobsPerUserLimit", "AssocGrpCPURunMinutesLimit"}) {
+    EXPECT_FALSE(never_starts("Slurm job 7: PENDING (" + reason + ")")) << reason;
+  }
+  EXPECT_FALSE(never_starts("state unknown: Invalid user"));
+}
+
+TEST(Slurm, AJobMustFitItsPartition) {
+  const Slot slot = parse_fleet("slurm:2x4xgh200[time=60]").fleet.slots.at(0);
+  for (const char* limits : {"1:00:00|2", "infinite|1-infinite", ""}) {
+    EXPECT_TRUE(check_partition_limits(slot, "gpu", limits)) << limits;
+  }
+  for (const char* limits : {"59:00|1-infinite", "infinite|1", "2-00:00:00|4-64"}) {
+    EXPECT_FALSE(check_partition_limits(slot, "gpu", limits)) << limits;
+  }
+}
+
 TEST(Slurm, TimesHaveTheUnitsOfSbatch) {
   EXPECT_EQ(slurm_seconds("2"), 120);
   EXPECT_EQ(slurm_seconds("2:03"), 123);
