@@ -1,7 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // `yeto _controller RUN_DIR`: the controller of one run. Started by launch; started by hand it
-// takes over a run whose controller is gone. TERM means `yeto down`, except on a head. With
-// --signal-stops, which `launch --wait` adds, it means `yeto stop-run`.
+// takes over a run whose controller is gone. TERM ends the controller, but not the run. Options:
+//   --signal-stops  TERM means `yeto stop-run`; `launch --wait` adds it
+//   --job           what a job of --controller slurm runs
+//   --watch         waits for the controller's end, and notifies the user if the run is not over
+//   --report        the same without waiting, at the end of an island's Slurm job
 // `yeto _follow RUN_DIR` follows the controller of a head node from the machine that launched it.
 #include <signal.h>
 
@@ -9,21 +12,22 @@
 
 #include "verbs.h"
 #include "yeto/fleet/ops/controller.h"
-#include "yeto/fleet/ops/follow.h"
+#include "yeto/fleet/ops/controller_job.h"
+#include "yeto/fleet/ops/head_takeover.h"
 
 namespace yeto::apps {
 namespace {
 
-volatile sig_atomic_t down_seen = 0;
+volatile sig_atomic_t signal_seen = 0;
 
 // Each of these signals ends the controller's current wait early.
 void on_signal(int number) {
   if (number != SIGCHLD) {
-    down_seen = 1;
+    signal_seen = 1;
   }
 }
 
-Result<int> control(const fleet::RunPaths& paths, bool signal_stops) {
+Result<int> control(const fleet::RunPaths& paths, std::string_view option) {
   YETO_ASSIGN(const fleet::RunRecord record, ops::controller_record(paths));
   struct sigaction action{};
   action.sa_handler = on_signal;
@@ -38,15 +42,26 @@ Result<int> control(const fleet::RunPaths& paths, bool signal_stops) {
     ::signal(SIGTERM, SIG_DFL);
   }
   ops::Context context = terminal();
-  context.interrupted = [] { return down_seen != 0; };
-  return ops::control_run(paths, record, context, signal_stops);
+  context.interrupted = [] { return signal_seen != 0; };
+  if (option == "--job") {
+    YETO_TRY(ops::run_controller_job(paths, context));
+  } else if (option == "--watch") {
+    ops::watch_controller(paths, context);
+  } else if (option == "--report") {
+    ops::refresh_controller_job(paths);
+    ops::report_lost_controller(paths);
+  } else {
+    return ops::control_run(paths, record, context, option == "--signal-stops");
+  }
+  return 0;
 }
 
 }  // namespace
 
 int run_controller(int argc, char** argv) {
-  const bool signal_stops = argc == 3 && std::string_view(argv[2]) == "--signal-stops";
-  if (argc != 2 && !signal_stops) {
+  const std::string_view option = argc == 3 ? argv[2] : "";
+  if (argc != 2 && option != "--signal-stops" && option != "--job" && option != "--watch" &&
+      option != "--report") {
     std::fputs("usage: yeto _controller RUN_DIR\n", stderr);
     return 64;
   }
@@ -55,8 +70,7 @@ int run_controller(int argc, char** argv) {
   const std::filesystem::path folder = std::filesystem::is_symlink(argv[1], problem)
                                            ? std::filesystem::absolute(argv[1], problem)
                                            : std::filesystem::canonical(argv[1], problem);
-  return exit_code(control({problem ? std::filesystem::path(argv[1]) : folder}, signal_stops),
-                   false);
+  return exit_code(control({problem ? std::filesystem::path(argv[1]) : folder}, option), false);
 }
 
 int run_follow(int argc, char** argv) {

@@ -3,7 +3,6 @@
 
 import json
 import os
-import re
 import signal
 import sys
 from pathlib import Path
@@ -12,7 +11,7 @@ import pytest
 from shared.rl.rl_runs import numpy_rl
 from shared.runs.cli_fakes import until, write_program
 from shared.runs.lab import ENDLESS, lab
-from shared.runs.slurm_cluster import CACHE, slurm
+from shared.runs.slurm_cluster import CACHE, await_queue, await_training, lost_steps, slurm
 
 assert lab and slurm and numpy_rl  # fixtures
 slow = pytest.mark.slow(reason="waits for Slurm to schedule and end jobs")
@@ -34,44 +33,29 @@ raise SystemExit(81)
 """
 
 
-def await_queue(run, seat, text):
-    run.until(lambda: run.status()["islands"] and text in (run.island(seat)["queue"] or ""), text)
-
-
-def await_training(run, attempt):
-    def trains():
-        islands = run.status()["islands"]
-        return islands and (islands[0]["attempt"], islands[0]["state"]) == (attempt, "RUNNING")
-
-    run.until(trains, f"attempt {attempt}")
-    run.wait_for_step(run.step() + 2)
-
-
 def preempt(slurm):
     slurm("sbatch", "-purgent", "-N2", "--exclusive", "--wrap=true")
-
-
-def lost_steps(lab, run):
-    logs = lab("logs", run.name, "--stream", "all").stdout
-    return re.findall(r"resuming from .*; (\d+) later steps", logs)
 
 
 def test_a_refused_job_gives_slurms_reason_and_an_accepted_one_trains(lab, slurm):
     for island, reason in {
         "1xcpu@nowhere": "invalid partition specified: nowhere",
         "1xcpu[partition=main]": "write @PARTITION",
-        "1xcpu[time=2:00:00]": "Requested time limit is invalid",
+        "1xcpu[time=2:00:00]": "(PartitionTimeLimit): partition main allows a time of 1:00:00",
+        "1xcpu[time=2,notice=120]": "notice must be below 120 seconds",
         "1xh100[gres=gpu:big,cpus=1]": "Invalid generic resource",
         "1xcpu[setup=/no/such/file]": "No such file",
     }.items():
         done = lab("launch", f"--gpu=slurm:{island}", "--model=./model", "--data=rows.jsonl")
         assert done.returncode != 0 and reason in done.stderr, done.stderr
     assert "Slurm accepts the job" in lab("doctor", "--gpu=slurm:2x1xcpu").stdout
+    assert "PartitionTimeLimit" in lab("doctor", "--gpu=slurm:1xcpu[time=61]").stdout
     assert not slurm.jobs("-tall")
 
     run = lab.launch("short", "slurm:1xcpu", "--local-steps=8", "--controller-poll=1")
     run.expect_end("SUCCEEDED")
     assert lab("verify", str(run.output)).returncode == 0
+    assert "input files in place" in lab("logs", "short", "--stream=all").stdout
     assert len(slurm.jobs("-tall")) == 1 and not slurm.jobs()
 
 
@@ -145,10 +129,11 @@ def test_a_preempted_learner_gets_one_signal_and_time_to_save(lab, slurm):
 def test_a_job_that_was_accepted_before_is_submitted_until_it_is_again(lab, slurm):
     run = lab.launch("again", "slurm:1xcpu", *ENDLESS)
     await_training(run, 0)
-    slurm("scontrol", "update", "partition=main", "MinNodes=2")
+    refusal = "#!/bin/sh\necho sbatch: error: Invalid account >&2; exit 1\n"
+    write_program(slurm.wrappers / "sbatch", refusal)
     slurm("scancel", *slurm.jobs())
     run.until(lambda: "Slurm refuses" in (run.folder / "journal.jsonl").read_text(), "a refusal")
-    slurm("scontrol", "update", "partition=main", "MinNodes=1")
+    (slurm.wrappers / "sbatch").unlink()
     run.until(lambda: run.island(0)["state"] == "RUNNING" and run.island(0)["attempt"], "a job")
 
 

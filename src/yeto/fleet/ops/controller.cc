@@ -2,8 +2,13 @@
 #include "yeto/fleet/ops/controller.h"
 
 #include <fcntl.h>
+#include <signal.h>
 #include <sys/stat.h>
 
+#include <cstdlib>
+
+#include "yeto/base/log.h"
+#include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/wandb.h"
@@ -12,12 +17,17 @@
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/controller.h"
+#include "yeto/fleet/run/location.h"
+#include "yeto/fleet/spec/slurm_options.h"
 #include "yeto/fleet/view/run_look.h"
 #include "yeto/store/object_store.h"
 #include "yeto/sync/jobs/checkpoint.h"
 
 namespace yeto::fleet::ops {
 namespace {
+
+// The boot script of a head starts the controller again after an exit code above 128.
+constexpr int kExitAwaitLease = 129;
 
 // Touches the heartbeat on a thread, since the controller may spend minutes on copying a result.
 class ControllerHeartbeat {
@@ -85,20 +95,26 @@ Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Co
                         bool interrupt_stops) {
   LocalSpawner spawner;
   RunMachines machines(paths, record, context.provider);
+  std::optional<ControllerHeartbeat> heartbeat;
   bool stopping = false;
   const auto must_end = [&] {
     std::error_code problem;
-    return (context.interrupted() && !interrupt_stops) || machines.down_requested() ||
-           std::filesystem::exists(paths.down(), problem);
+    return machines.down_requested() || std::filesystem::exists(paths.down(), problem);
   };
   const auto wait = [&](Nanos limit) {
     context.sleep(seconds(limit));
-    stopping = stopping || (context.interrupted() && !must_end() && stop_for_signal(paths));
+    if (context.interrupted() && !interrupt_stops && !must_end()) {
+      log(LogLevel::kWarn, "controller",
+          "exiting on a signal; the run is kept for the next controller");
+      heartbeat.reset();
+      std::_Exit(128 + SIGTERM);  // The journal has all that the next one needs.
+    }
+    stopping = stopping ||
+               (interrupt_stops && context.interrupted() && !must_end() && stop_for_signal(paths));
   };
   const auto step = [&] { return checkpoint_step(paths).value_or(0); };
   WandbUploader wandb(paths, record);
   std::optional<Controller> controller;
-  std::optional<ControllerHeartbeat> heartbeat;
   std::optional<Notifier> notifier;
   const auto report = [&](std::optional<RunState> end) {
     if (!notifier) {  // Only now is it certain that no other controller has the run.
@@ -114,14 +130,49 @@ Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Co
   };
   controller.emplace(paths, record, spawner, machines,
                      ControllerHooks{own_handle(), must_end, wait, step, report});
-  YETO_ASSIGN(const int exit, controller->run());
+  YETO_TRY(machines.hold_lease());
+  YETO_ASSIGN(const int exit, machines.fenced() ? kExitFenced : controller->run());
+  if (const HeadLease::State lease = machines.end_lease(); lease != HeadLease::State::kHeld) {
+    return lease == HeadLease::State::kRevoked ? kExitFenced : kExitAwaitLease;
+  }
   notify_of_leftovers(paths);
   if (record.has_head()) {
     wait_for_submitter(paths, record, machines, context);
   } else {
     machines.store_end();
+    if (const auto state = read_state(paths); state && context.provider == nullptr) {
+      remove_rescued(paths, record, *state);
+    }
   }
   return exit;
+}
+
+void report_lost_controller(const RunPaths& paths) {
+  const RunLook look = glance_at(paths);
+  std::error_code problem;
+  if ((look.phase_text() != "CONTROL_LOST" && !never_starts(look.controller_queue)) ||
+      std::filesystem::exists(paths.down(), problem)) {
+    return;
+  }
+  const std::filesystem::path reported = paths.root / "loss-reported";
+  const Result<FileLock> lock = FileLock::take(reported.string() + ".lock", 0);
+  const std::string controller = read_text_file(paths.controller_json()).value_or("");
+  if (lock && read_text_file(reported) != controller && notify_now(paths)) {
+    static_cast<void>(write_file_atomic(reported, controller));
+  }
+}
+
+void watch_controller(const RunPaths& paths, const Context& context) {
+  const Handle controller = read_controller(paths).value_or(Handle{});
+  while (is_alive(controller)) {
+    context.sleep(0.2);
+  }
+  if (!glance_at(paths).is_over()) {
+    context.sleep(2);
+    // `yeto down --force` kills the controller, and then holds this lock until the run is over.
+    static_cast<void>(lock_run(paths, 120 * kSecond));
+    report_lost_controller(paths);
+  }
 }
 
 }  // namespace yeto::fleet::ops

@@ -10,8 +10,14 @@ namespace yeto::fleet::ops {
 // controller belongs on another machine.
 Result<RunRecord> controller_record(const RunPaths& paths);
 // Returns the run's exit code when the run is over and, on a head node, its result is fetched.
-// An interruption means `yeto down`, or with `interrupt_stops` what `yeto stop-run` asks for.
+// An interruption ends this process and leaves the run to the next controller, unless `yeto down`
+// has asked. With `interrupt_stops` it means what `yeto stop-run` asks for.
 Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Context& context,
                         bool interrupt_stops = false);
+
+// Notifies the user, once, if the run has lost its controller.
+void report_lost_controller(const RunPaths& paths);
+// Waits for the end of the run's controller on this machine, and then does the same.
+void watch_controller(const RunPaths& paths, const Context& context);
 
 }  // namespace yeto::fleet::ops

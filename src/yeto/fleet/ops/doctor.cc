@@ -201,8 +201,10 @@ class Doctor {
 
   void look_at_hosts(const Slot& choice, const std::vector<KnownHost>& hosts) {
     if (choice.is_slurm()) {
-      add(choice.text(),
-          providers_.check(choice).map([](Unit) { return std::string("Slurm accepts the job"); }),
+      Slot job = choice;
+      const Status accepted =
+          take_default_cluster(job).and_then([&](Unit) { return providers_.check(job); });
+      add(job.text(), accepted.map([](Unit) { return std::string("Slurm accepts the job"); }),
           true);
       return;
     }

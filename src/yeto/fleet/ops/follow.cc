@@ -5,6 +5,7 @@
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/control/head_loss.h"
+#include "yeto/fleet/ops/controller_job.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/location.h"
 #include "yeto/store/remote_store.h"
@@ -50,6 +51,7 @@ Status refuse_mirror(const RunPaths& paths) {
 }
 
 void refresh_run(const RunPaths& paths, const Context& context, bool with_logs) {
+  refresh_controller_job(paths);
   if (!is_far(paths) || size_of(paths.mirror()) > 0) {
     return;
   }
@@ -78,7 +80,9 @@ Status await_liveness(const RunPaths& paths, const Context& context) {
   const double beat = last_heartbeat(paths);
   RunLook run = glance_at(paths);
   const std::optional<double> sign = run.sign_of_life();
-  for (int turn = 0; run.sign_of_life() && last_heartbeat(paths) == beat; ++turn) {
+  for (int turn = 0;
+       run.sign_of_life() && last_heartbeat(paths) == beat && run.controller_queue.empty();
+       ++turn) {
     // A time in the future never lapses.
     if ((!run.controller_alive && run.sign_of_life() > sign) || turn > 20 * kHeartbeatLapseS) {
       return fail(ErrorCode::kConflict,

@@ -10,8 +10,10 @@
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/control/handover.h"
 #include "yeto/fleet/control/inputs.h"
+#include "yeto/fleet/control/job_files.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/wandb.h"
+#include "yeto/fleet/ops/controller_job.h"
 #include "yeto/fleet/ops/head_takeover.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/ops/notify.h"
@@ -319,12 +321,33 @@ Status start_local_controller(const Launch& launch, const Context& context) {
     context.sleep(0.02);
   }
   if (writes() > before) {
+    if (!launch.waits && !read_text_file(paths.notify_target()).value_or("").empty()) {
+      static_cast<void>(
+          spawn_detached({context.program, "_controller", paths.root.string(), "--watch"},
+                         paths.controller_log()));
+    }
     return Unit{};
   }
   LocalSpawner().signal(controller, Force::kKill);
   return fail(ErrorCode::kUnreachable, "the controller did not start",
               paths.controller_log().string(),
               "the end of its log: " + last_lines(paths.controller_log(), 5));
+}
+
+Status start_control(const Launch& launch, const Context& context) {
+  const RunRecord& record = launch.record;
+  // A launch that was killed during its downloads has left no controller.
+  if (launch.kind != Launch::Kind::kTakeOver ||
+      !(record.has_head() || read_controller(launch.paths))) {
+    YETO_TRY(fetch_for_jobs(launch.paths, record, [&](const std::string& text) {
+      context.say(text);
+      return !context.interrupted();
+    }));
+  }
+  if (record.has_controller_job()) {
+    return submit_controller_job(launch.paths, record, context);
+  }
+  return record.has_head() ? start_head(launch, context) : start_local_controller(launch, context);
 }
 
 std::string head_text(const RunRecord& record) {
@@ -507,8 +530,7 @@ Status start_run(const Launch& launch, const Context& context) {
   if (launch.kind == Launch::Kind::kDeliver) {
     return Unit{};
   }
-  Status started =
-      record.has_head() ? start_head(launch, context) : start_local_controller(launch, context);
+  Status started = start_control(launch, context);
   if (started) {
     return started;
   }
@@ -516,8 +538,13 @@ Status start_run(const Launch& launch, const Context& context) {
     context.say(strf("the run may still have machines; see: yeto status {}\n", record.name));
     return started;
   }
+  if (launch.kind == Launch::Kind::kResume && keeps_job_snapshots(record) && !record.has_head()) {
+    // A teardown would remove the snapshots.
+    context.say(strf("to try again: yeto launch --resume-run {}\n", record.name));
+    return started;
+  }
   // After Ctrl-C the user decides. If nobody can answer, nothing is terminated.
-  if (context.interrupted() && !launch.waits &&
+  if (context.interrupted() && !launch.waits && record.has_head() &&
       !context
            .ask({}, strf("\nthe head node ({}) and islands may be running; terminate "
                          "them now, or later with yeto down {}\n",

@@ -173,6 +173,10 @@ void Notifier::watch() {
   }
 }
 
+bool notify_now(const RunPaths& paths) {
+  return size_of(paths.notify_target()) > 0 && send_notification(read_status(paths));
+}
+
 void notify_of_leftovers(const RunPaths& paths) {
   if (read_state(paths).value_or(StoredState{}).state == RunState::kTeardownIncomplete) {
     notify_of_end(paths);

@@ -61,7 +61,11 @@ class Notifier {
   JoiningThread watcher_, end_sender_;
 };
 
+// Reports the run's problems at once. False without a target or on failure. Blocks up to 20 s.
+bool notify_now(const RunPaths& paths);
 // Reports at once that machines may be left after the run's end, if that is so. Blocks up to 20 s.
 void notify_of_leftovers(const RunPaths& paths);
+// Reports the end of a run that no controller has ended. Blocks up to 20 s.
+void notify_of_end(const RunPaths& paths);
 
 }  // namespace yeto::fleet::ops

@@ -12,6 +12,8 @@
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/stored_cuts.h"
+#include "yeto/fleet/ops/controller_job.h"
+#include "yeto/fleet/ops/doctor.h"
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/ops/offline.h"
@@ -21,6 +23,7 @@
 #include "yeto/fleet/shape/exchange.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/shape/work_at_risk.h"
+#include "yeto/fleet/spec/backups.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/spec/hosts.h"
 #include "yeto/fleet/spec/rl_rules.h"
@@ -80,9 +83,13 @@ Result<std::vector<Slot>> spelled_out(Slot choice, bool is_needed, int npus_take
     YETO_ASSIGN(const Slot found, probe_host(choice, 0).and_then(slot_of));
     choice.gpu = found.gpu;
     choice.count = found.count;
+  } else if (choice.is_slurm()) {
+    YETO_TRY(take_default_cluster(choice));
+  } else if (choice.gpu == unlisted_gpu_name(0)) {
+    const Status measured = name_variant(choice, 0);
+    YETO_TRY(is_needed ? measured : Unit{});
   } else if (const DeviceKind& device = slot_device(choice);
-             choice.cloud == "local" ? !device.family.empty()
-                                     : !choice.is_slurm() && choice.gpu == device.family) {
+             choice.cloud == "local" ? !device.family.empty() : choice.gpu == device.family) {
     const Status named = name_variant(choice, has_local_npus(choice) ? npus_taken : 0);
     YETO_TRY(is_needed ? named : Unit{});
   }
@@ -130,6 +137,25 @@ bool is_private(const net::Address& address) {
                                               (first == 192 && second == 168)));
 }
 
+void choose_control_store(FlagValues& flags, Notes& notes) {
+  const std::string place = store_beside(flags.text("output"));
+  if (place.empty()) {
+    return;
+  }
+  const bool may_ask = !contacts_nothing(flags) && !is_kept_offline();
+  if (const auto usable = may_ask ? check_store(place, ConditionalWrites::kEnforced) : std::string();
+      !usable && usable.error().code != ErrorCode::kUnreachable) {
+    notes.push_back(strf("the run gets no --control-store next to --output ({}: {})", place,
+                         usable.error().what));
+    return;
+  }
+  set_by_rule(flags, "control-store", place);
+  notes.push_back(strf(
+      "--control-store {}: placed next to --output, so that the run survives the loss of its head "
+      "node{}",
+      place, may_ask ? "" : ", if that store has create-only writes"));
+}
+
 Status place_controller(RunRecord& record, Notes& notes) {
   FlagValues& flags = record.flags;
   const std::vector<Slot> choices = all_choices(record);
@@ -139,6 +165,7 @@ Status place_controller(RunRecord& record, Notes& notes) {
   }
   const std::string place = flags.text("syncer-region");
   const bool far = place != "auto" && place != "local";
+  YETO_TRY(plan_controller_job(record, choices, notes));
   if (flags.text("controller") == "auto") {
     set_by_rule(flags, "controller", far ? "head" : "local");
   }
@@ -173,13 +200,8 @@ Status place_controller(RunRecord& record, Notes& notes) {
     return fail(ErrorCode::kConflict, "a rented head node cannot submit Slurm jobs", "",
                 "use --controller local, with a --syncer-public-addr that all islands reach");
   }
-  if (const std::string place_of_state = store_beside(flags.text("output"));
-      rented_head && !flags.has("control-store") && !place_of_state.empty()) {
-    set_by_rule(flags, "control-store", place_of_state);
-    notes.push_back(
-        strf("--control-store {}: placed next to --output, so that the run survives the loss of "
-             "its head node",
-             place_of_state));
+  if (rented_head && !flags.has("control-store")) {
+    choose_control_store(flags, notes);
   }
   return Unit{};
 }
@@ -254,6 +276,9 @@ std::vector<FlagError> check_access(const RunRecord& record, Notes& notes, const
   if (record.has_head()) {
     places.push_back(head_offer(record).slot);
   }
+  if (record.has_controller_job()) {
+    places.push_back(controller_slot(record));
+  }
   Providers real;
   real.slurm.set_default_login(head_host(record));
   Provider& providers = context.provider_or(real);
@@ -270,8 +295,11 @@ std::vector<FlagError> check_access(const RunRecord& record, Notes& notes, const
         notes.push_back(strf("a launch could not rent on {}: {}", slot.cloud, fit.error().what));
         continue;
       }
-      (fit.error().code == ErrorCode::kUnreachable ? away : out)
-          .push_back(config::flag_error_of(fit.error()));
+      Error error = fit.error();
+      if (record.has_controller_job() && &slot == &places.back()) {
+        error.hint = "this is the controller's job: set it with --controller-job";
+      }
+      (error.code == ErrorCode::kUnreachable ? away : out).push_back(config::flag_error_of(error));
       notes.push_back(fit.error().what);
     }
   }
@@ -281,8 +309,18 @@ std::vector<FlagError> check_access(const RunRecord& record, Notes& notes, const
 void add_warnings(const RunRecord& record, const ShapeAnswer* estimate, Notes& notes) {
   if (!record.offers.empty()) {
     const Figures figures = estimate == nullptr ? Figures{} : estimate->plan.figures;
-    const double steps = figures.together.value_or(Together{}).most_interval_steps();
-    notes.push_back(work_at_risk(record.flags, record.trainer_seats(), steps));
+    notes.push_back(work_at_risk(record.flags, record.trainer_seats(), figures));
+  }
+  for (const Slot& slot : all_choices(record)) {
+    const std::string note =
+        strf("{}: Yeto's table lacks this GPU, so its speed is unknown{}", slot.text(),
+             slot.gpu == unlisted_gpu_name(0)
+                 ? ", and its memory is measured only on the node; to check beforehand that the "
+                   "model fits, add the memory to its name, as in h20-96gb"
+                 : "");
+    if (is_unlisted_gpu(slot.gpu) && std::ranges::count(notes, note) == 0) {
+      notes.push_back(note);
+    }
   }
   if (!record.slurm_offers().empty()) {
     notes.emplace_back(
@@ -419,10 +457,12 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
   const double cuts = trainers == 0 ? 0
                                     : (flags.number("snapshot-keep") + 2) *
                                           (trainers > 1 ? 20 : 12) * workload.exchange.values;
+  // An island has its backup and the next one. The head pins a version for each that downloads.
+  const double backup = needs_backups(flags) ? workload.checkpoint_bytes() : 0;
   const std::string island_gb = flags.text("disk-size") == "auto"
-                                    ? strf("{:.0f}", std::ceil(std::max(150e9, disk + cuts) / 1e9))
+                                    ? strf("{:.0f}", std::ceil(std::max(150e9, disk + cuts + 2 * backup) / 1e9))
                                     : flags.text("disk-size");
-  disk += trainers * cuts;
+  disk += trainers * cuts + (kBackupIslandsMax + 1) * backup;
   for (const auto& [flag, bytes] : {std::pair(FlagName("disk-size"), std::max(150e9, disk)),
                                     {FlagName("syncer-memory"), workload.syncer_bytes()}}) {
     if (flags.text(flag) == "auto") {

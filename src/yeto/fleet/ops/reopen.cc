@@ -5,6 +5,7 @@
 #include "yeto/fleet/control/boot.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/inputs.h"
+#include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/providers/providers.h"
@@ -75,6 +76,7 @@ Status forget_controller(const RunPaths& paths, const RunRecord& record) {
   YETO_TRY(
       remove_places({paths.controller_json(), paths.down(), paths.relay_address(), paths.incoming(),
                      paths.heard(), paths.fetched(), paths.far().state_json()}));
+  YETO_TRY(remove_places({paths.controller_job()}));
   if (record.has_head()) {
     YETO_TRY(set_end_aside(paths, static_cast<int>(record.islands.size()), record.resumed));
     YETO_TRY(put_file(paths.heard(), "0"));
@@ -104,7 +106,7 @@ Status reopen_run(Launch& launch, const Context& context) {
   const RunPaths& paths = launch.paths;
   RunRecord& record = launch.record;
   // A command that follows the run must not write its previous end over the new state.
-  YETO_ASSIGN(const FileHandle lock, lock_run(paths, 60 * kSecond));
+  YETO_ASSIGN(const FileLock lock, lock_run(paths, 60 * kSecond));
   if (record.flags.has("resume-from")) {
     set_by_rule(record.flags, "resume-from", paths.parent().string());
   }
@@ -135,7 +137,7 @@ Status reopen_run(Launch& launch, const Context& context) {
 Status deliver_again(Launch& launch) {
   const RunPaths& paths = launch.paths;
   std::string& output = launch.record.output;
-  YETO_ASSIGN(const FileHandle lock, lock_run(paths, 60 * kSecond));
+  YETO_ASSIGN(const FileLock lock, lock_run(paths, 60 * kSecond));
   YETO_ASSIGN(StoredState state, read_state(paths));
   if (artifact::is_remote(output)) {
     YETO_TRY(artifact::send(paths.artifacts(), output, {launch.record.flags.on("hf-public")}));
@@ -148,6 +150,7 @@ Status deliver_again(Launch& launch) {
     state.exit = 0;
     state.error.clear();
   }
+  remove_rescued(paths, launch.record, state);
   return write_next_state(paths, state);
 }
 

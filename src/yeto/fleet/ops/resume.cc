@@ -12,6 +12,7 @@
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/control/head_loss.h"
+#include "yeto/fleet/control/job_files.h"
 #include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/control/stored_cuts.h"
@@ -363,7 +364,12 @@ std::vector<std::string> notes_of(Reached reached, const RunRecord& record) {
   std::vector<std::string> out = {
       strf("resuming after {} merges and {} tokens", *reached.rounds, *reached.tokens)};
   for (std::size_t seat = 0; seat < reached.steps.size(); ++seat) {
-    if (!reached.steps[seat] && !flags.has("snapshot-store")) {
+    if (keeps_job_snapshots(record) && record.islands.at(seat).is_slurm()) {
+      out.push_back(
+          strf("island {} keeps its optimizer state if its snapshot is on the cluster, "
+               "where it stays until yeto down",
+               seat));
+    } else if (!reached.steps[seat] && !flags.has("snapshot-store")) {
       out.push_back(strf("island {} has no snapshot: its optimizer state is reset", seat));
     }
   }
@@ -398,7 +404,8 @@ bool head_was_just_replaced(const RunLook& run) {
 
 // A run that is not over can only get a new controller, and only if its own is gone.
 Checked check_take_over(const RunLook& run, const FlagValues& given) {
-  if (run.phase_text() != "CONTROL_LOST" && !head_was_just_replaced(run)) {
+  if (run.phase_text() != "CONTROL_LOST" && !head_was_just_replaced(run) &&
+      run.controller_queue.empty()) {
     const bool leftovers = run.state && run.state->state == RunState::kTeardownIncomplete;
     return fail(cannot_resume(
         leftovers ? strf("processes of run {} are still alive", run.name)
@@ -509,7 +516,8 @@ Outcome<Launch> prepare_resume(const config::ParsedLine& line, const Context& co
     launch.kind = Launch::Kind::kTakeOver;
     YETO_TRY(run.far ? check_remote_run(run) : Unit{});
     YETO_TRY(check_take_over(run, given));
-    launch.notes = {"its controller was gone and has been replaced"};
+    launch.notes = {run.controller_queue.empty() ? "its controller was gone and has been replaced"
+                                                 : "its controller's job is submitted already"};
   }
   return launch;
 }

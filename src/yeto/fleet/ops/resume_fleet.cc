@@ -25,7 +25,8 @@ bool is_one_of(std::string_view flag, std::string_view names) {
 // Whether a recorded value says something about machines that the command replaces.
 bool is_replaced(const config::FlagSpec& spec, const FlagValues& given, const FlagValues& flags) {
   if (is_one_of(spec.name,
-                "controller syncer-region syncer-public-addr head-cost syncer-instance-type")) {
+                "controller controller-job syncer-region syncer-public-addr head-cost "
+                "syncer-instance-type")) {
     return is_typed(given, "gpu") || is_typed(given, "controller") ||
            is_typed(given, "syncer-region");
   }

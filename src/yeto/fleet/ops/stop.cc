@@ -56,6 +56,11 @@ Status await_answer(const RunPaths& paths, const std::string& id, double timeout
     if (acknowledged(paths, id) || now.is_over()) {
       return Unit{};
     }
+    if (!now.controller_queue.empty()) {
+      context.say(strf("the controller acts on this when it starts; it waits for {}\n",
+                       now.controller_queue));
+      return Unit{};
+    }
     if (monotonic_now() >= end) {
       const bool lost = now.phase_text() == "CONTROL_LOST";
       if (lost && now.far) {

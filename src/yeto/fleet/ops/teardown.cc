@@ -8,9 +8,11 @@
 
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/control/head_loss.h"
+#include "yeto/fleet/control/job_files.h"
 #include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/ops/controller_job.h"
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/ops/stop.h"
@@ -36,11 +38,10 @@ class Teardown {
 
   // What still lives at the end of the time.
   Result<std::vector<std::string>> run() {
-    YETO_TRY(ask_by_file());
     if (look_.far && !look_.is_over() && !options_.lost_head) {
       static_cast<void>(write_file_atomic(look_.paths.down(), ""));  // Its head is not replaced.
     }
-    end_controller();
+    YETO_TRY(end_control());
     YETO_ASSIGN(const FileLock lock, lock_run(look_.paths, time_left()));
     YETO_TRY(settle_head());
     const RunLook now = look_at(look_.paths);
@@ -64,6 +65,11 @@ class Teardown {
     if (by_hand && !look_.record->offers.empty()) {
       YETO_TRY(end_machines(left));
       collect_rescued();
+    }
+    if (look_.is_over() && !look_.moved && look_.record && keeps_job_snapshots(*look_.record)) {
+      Providers providers(look_.paths.known_hosts());
+      providers.slurm.set_default_login(head_host(*look_.record));
+      remove_job_files(providers.slurm, *look_.record, /*is_down=*/true);
     }
     YETO_TRY(write_end(left));
     if (store) {
@@ -193,8 +199,19 @@ class Teardown {
     return Unit{};
   }
 
-  // A signal does not reach a controller in another PID namespace, and one of `launch --wait` takes
-  // it for a stop. --force asks only a controller that it cannot kill.
+  Status end_control() {
+    Status asked = ask_by_file();
+    end_controller();
+    const bool has_jobs = look_.record && look_.record->has_controller_job() && !look_.is_over();
+    if (!has_jobs) {
+      return asked;
+    }
+    const Status cancelled = cancel_controller_jobs(look_.paths, *look_.record);
+    return options_.forget ? Unit{} : cancelled;
+  }
+
+  // Only controllers of older releases take TERM for this request. --force asks only a controller
+  // that it cannot kill.
   Status ask_by_file() const {
     if (look_.far || !look_.controller_alive || (options_.force && !look_.unseen())) {
       return Unit{};

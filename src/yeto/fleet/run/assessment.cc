@@ -103,9 +103,9 @@ void assess_training(const std::string& name, const RunFacts& facts, std::vector
 
 const char* RunProblem::level() const {
   constexpr auto kWarnings = std::to_array<std::string_view>(
-      {"backup_failing", "budget", "gradient_spike", "island_restarting", "island_silent",
-       "island_stalled", "logprob_mismatch", "non_finite", "non_finite_rows", "result_on_head",
-       "rl_responses", "syncer_restarts"});
+      {"backup_failing", "budget", "controller_queued", "gradient_spike", "island_restarting",
+       "island_silent", "island_stalled", "logprob_mismatch", "non_finite", "non_finite_rows",
+       "result_on_head", "rl_responses", "syncer_restarts"});
   return std::ranges::count(kWarnings, code) > 0 ? "warning" : "error";
 }
 

@@ -77,6 +77,15 @@ void add_failure(const RunStatus& run, const IslandStatus& island, Problems& out
        island.id});
 }
 
+RunProblem blocked_job(const RunStatus& run, const std::string& queue, std::optional<int> island) {
+  return {"job_cannot_start",
+          strf("{} cannot start, and waiting will not help: {}",
+               island ? strf("island {}", *island) : "the controller", queue),
+          {"change or release the job with scontrol, or ask the cluster's administrators",
+           "to end the run, so that you can launch with other options: yeto down " + run.name},
+          island};
+}
+
 void add_islands(const RunStatus& run, Problems& out) {
   for (const IslandStatus& island : run.islands) {
     const auto add = [&](const char* code, const char* what) {
@@ -86,18 +95,14 @@ void add_islands(const RunStatus& run, Problems& out) {
            {strf("to see its log: yeto logs {} --island {} --tail 20", run.name, island.id)},
            island.id});
     };
-    if (island.state == "EXITED") {
+    if (never_starts(island.queue)) {
+      out.push_back(blocked_job(run, island.queue, island.id));
+    } else if (island.state == "EXITED") {
       add("island_exited", "has exited and has not been restarted");
     } else if (island.state == "SUSPECT") {
       add("island_silent", "does not answer the syncer; it is restarted after --stall-timeout");
     } else if (island.stalled) {
       add("island_stalled", "makes no training step; it is restarted after --stall-timeout");
-    } else if (never_starts(island.queue)) {
-      out.push_back({"job_cannot_start",
-                     strf("island {} cannot start: {}", island.id, island.queue),
-                     {"correct the job with scontrol update, or release it with scontrol release",
-                      "to cancel it and launch with other options: yeto down " + run.name},
-                     island.id});
     } else if (!island.failure.empty()) {
       add_failure(run, island, out);
     }
@@ -266,6 +271,13 @@ std::vector<RunProblem> find_problems(const RunLook& look,
          (look.far ? "on the head node, " : "") + full,
          {strf("free some space; to see the run recover: yeto status {} --watch", run.name),
           look.far ? "to stop the run: yeto stop-run " + run.name : export_hint(run)}});
+  }
+  if (never_starts(look.controller_queue)) {
+    out.push_back(blocked_job(run, look.controller_queue, std::nullopt));
+  } else if (!look.controller_queue.empty()) {
+    out.push_back({"controller_queued",
+                   "nothing trains while the controller waits for " + look.controller_queue,
+                   {strf("to see it start: yeto status {} --watch", run.name)}});
   }
   const bool lost = run.phase == "CONTROL_LOST";
   if (lost) {

@@ -90,8 +90,13 @@ RunLook glance_once(const RunPaths& paths) {
     out.controller_alive = is_alive(*controller);
   }
   disown_if_moved(out);
+  if (!out.controller_alive && !out.moved && !out.is_over()) {
+    out.controller_queue = read_text_file(controller_queue_file(paths)).value_or("");
+  }
   // With --wait the launch outlives the handover to its controller.
-  const bool handed_over = out.far ? last_heard(paths) > 0 : out.controller.has_value();
+  const bool handed_over =
+      out.far ? last_heard(paths) > 0
+              : out.controller || ::access(controller_queue_file(paths).c_str(), F_OK) == 0;
   if (!out.controller_alive && !out.moved && !handed_over) {
     const std::optional<Claim> claim = Registry(paths.root.parent_path()).read_claim(out.name);
     out.launching = claim && claim->run_id == out.run_id && is_alive(claim->by);
@@ -127,6 +132,9 @@ std::string RunLook::phase_text() const {
   }
   if (state && state->state == RunState::kTeardownIncomplete) {
     return state->phase;
+  }
+  if (!controller_queue.empty()) {
+    return "CONTROL_QUEUED";
   }
   if (!controller_alive && !launching) {
     const bool waits = !state && !controller && ::access(paths.prepared().c_str(), F_OK) == 0;
