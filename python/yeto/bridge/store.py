@@ -145,7 +145,9 @@ def _access(url: str) -> dict[str, Any]:
     return options | {"region": aws.bucket_region(bucket, SILENCE.total_seconds() / 3)}
 
 
-def _open(url: str, quick: bool, access: dict[str, Any]) -> Any:
+def _open(
+    url: str, quick: bool, access: dict[str, Any], headers: dict[str, str] | None = None
+) -> Any:
     scheme = urlsplit(url).scheme
     if scheme not in SCHEMES:
         names = ", ".join(f"{name}://" for name in SCHEMES)
@@ -159,6 +161,8 @@ def _open(url: str, quick: bool, access: dict[str, Any]) -> Any:
         options["mkdir"] = True
     elif scheme != "memory":
         client: dict[str, Any] = dict(CLIENT)
+        if headers:
+            client["default_headers"] = headers
         if quick:
             client |= {"read_timeout": SILENCE, "timeout": timedelta(days=7)}
         # An endpoint that somebody names as plain http (a store on this machine, say) is meant so.
@@ -340,10 +344,20 @@ def _create_by_copy(url: str, key: str, path: Path) -> bool:
     return True
 
 
+def _create_on_oss(url: str, key: str, path: Path) -> bool:
+    """OSS refuses If-None-Match. It has a header of its own, which versioned buckets ignore."""
+    try:
+        _upload(_open(url, False, {}, {"x-oss-forbid-overwrite": "true"}), key, path)
+    except exceptions.BaseError as error:
+        if "FileAlreadyExists" not in str(error):
+            raise
+        return False
+    return True
+
+
 def _create(url: str, key: str, path: Path) -> bool:
     if _oss_endpoint(url):
-        what = "OSS has no conditional writes, which this use of a store needs"
-        raise YetoError("E_CONFIG", what, url, "use a folder, or an s3://, gs:// or az:// URL")
+        return _create_on_oss(url, key, path)
     if path.stat().st_size <= SINGLE_BYTES:
         return _create_at_once(url, key, path)
     if _exists(url, key):
@@ -366,11 +380,18 @@ def put(url: str, key: str, path: str, create: bool) -> dict[str, Any]:
 def write(url: str, key: str, content: bytes | Path) -> None:
     """Creates or replaces the object, whole or not at all."""
     with _guarded(f"{url}/{key}"):
-        size = content.stat().st_size if isinstance(content, Path) else len(content)
-        part = _part_bytes(size)
-        source = _parts(content, size) if isinstance(content, Path) and size > part else content
-        store = _store(url, quick=size <= QUICK_BYTES)
-        obstore.put(store, key, source, chunk_size=part, max_concurrency=8)
+        _upload(_store(url, quick=_size(content) <= QUICK_BYTES), key, content)
+
+
+def _size(content: bytes | Path) -> int:
+    return content.stat().st_size if isinstance(content, Path) else len(content)
+
+
+def _upload(store: Any, key: str, content: bytes | Path) -> None:
+    size = _size(content)
+    part = _part_bytes(size)
+    source = _parts(content, size) if isinstance(content, Path) and size > part else content
+    obstore.put(store, key, source, chunk_size=part, max_concurrency=8)
 
 
 def _check_size(size: int, max_bytes: int, where: str) -> None:

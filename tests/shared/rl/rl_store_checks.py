@@ -149,15 +149,24 @@ def test_snapshots_are_copied_and_fetched(url, tmp_path):
     assert snapshot.check(fetched) == snapshot.check(writer.newest)
 
 
-def test_oss_gets_its_own_credentials_and_no_conditional_write(oss, tmp_path):
+def test_oss_gets_its_own_credentials(oss):
     check_store("oss://runs/check")
     assert oss.refused == []
     for headers in oss.requests:
         assert "Credential=LTAIoss/" in headers["Authorization"]
         assert "/cn-test/s3/" in headers["Authorization"]
         assert "x-amz-security-token" not in headers
-    (tmp_path / "file").touch()
-    assert code_of(bridge.put, "oss://runs/check", "k", str(tmp_path / "file"), True) == "E_CONFIG"
+
+
+@pytest.mark.parametrize("size", [1, 6 << 20], ids=["one request", "in parts"])
+def test_oss_creates_an_object_only_once(oss, tmp_path, size):
+    url, file = f"oss://runs/once-{size}", tmp_path / "file"
+    for content, created in ((b"a", True), (b"b", False)):
+        file.write_bytes(content * size)
+        assert bridge.put(url, "k", str(file), True) == {"created": created}
+    assert bridge.read(url, "k", size) == b"a" * size
+    bridge.put(url, "k", str(file), False)
+    assert bridge.read(url, "k", size) == b"b" * size and oss.refused == []
 
 
 def test_the_oss_front_refuses_a_plain_s3_client(oss, environment, tmp_path):

@@ -53,6 +53,7 @@ class OssFront:
     def __init__(self, moto_url):
         self._moto = urlsplit(moto_url).netloc
         self.refused, self.requests = [], []
+        self.has_versioning = False
         self.http = Http(self._answer)
 
     def _answer(self, method, target, headers, body):
@@ -72,8 +73,12 @@ class OssFront:
         moto = http.client.HTTPConnection(self._moto)
         path = f"/{bucket}{url.path.rstrip('/')}" + (f"?{url.query}" if url.query else "")
         kept = {name: value for name, value in headers.items() if name.lower() != "host"}
+        if headers["x-oss-forbid-overwrite"] == "true" and not self.has_versioning:
+            kept["If-None-Match"] = "*"
         moto.request(method, path, body, kept)
         reply = moto.getresponse()
+        if reply.status == 412:
+            return 409, {}, b"<Error><Code>FileAlreadyExists</Code></Error>"
         return reply.status, {name.title(): one for name, one in reply.getheaders()}, reply.read()
 
 
