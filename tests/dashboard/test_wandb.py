@@ -164,6 +164,7 @@ def test_an_offline_run_that_was_resumed_is_delivered_by_wandb_sync(site):
 
 @pytest.mark.slow(reason="it waits for the client's timeouts")
 def test_a_run_ends_without_the_server_and_its_tape_is_uploaded_once(site):
+    site.lab.env["WANDB_INIT_TIMEOUT"] = "20"
     run = site.lab.launch("away", 1, *SHORT, "--wandb", *SECRET_FLAGS)
     run.expect_end("SUCCEEDED")
     assert "the upload is incomplete" in (run.folder / "logs" / "controller.log").read_text()
@@ -250,6 +251,7 @@ def test_a_head_logs_to_wandb_and_no_node_gets_the_key(site, mode):
 
 @pytest.mark.slow(reason="it waits for the client's timeouts")
 def test_training_continues_while_the_server_hangs_or_the_client_dies(site):
+    site.lab.env["WANDB_INIT_TIMEOUT"] = "20"
     site.start_server()
     run = site.lab.launch("hung", 1, *ENDLESS, "--wandb")
     run.until(lambda: site.column("0", "train/loss"), "rows")
@@ -290,3 +292,24 @@ def test_an_rl_run_logs_rewards_and_its_rollout_island(site):
     scores = [line["reward"] for line in run.events("rl_eval")]
     assert scores and site.column("0", "rl_eval/reward") == scores
     assert max(site.column("1", "rollout/version")) >= 2
+
+
+TIMEOUTS = """
+import json, wandb
+from yeto.bridge.wandb.methods import check
+for_head = check("project", online=True, on_head=True, ask_server=False)["variables"]
+settings = wandb.setup().settings
+print(json.dumps([settings.x_service_wait, settings.init_timeout, for_head]))
+"""
+
+
+@slow
+def test_the_timeouts_of_the_client_apply_here_and_on_a_head(site):
+    def timeouts(**variables):
+        command = [*site.lab.enter("hub"), sys.executable, "-c", TIMEOUTS]
+        return json.loads(subprocess.check_output(command, env=site.lab.env | variables))
+
+    assert timeouts()[:2] == [30, 90]
+    *own, for_head = timeouts(WANDB__SERVICE_WAIT="300", WANDB_INIT_TIMEOUT="600")
+    assert own == [300, 600]
+    assert {"WANDB__SERVICE_WAIT=300", "WANDB_INIT_TIMEOUT=600"} <= set(for_head)

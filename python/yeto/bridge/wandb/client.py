@@ -18,13 +18,12 @@ from yeto.bridge.wandb.source import Source, Target
 from yeto.errors import YetoError, first_line, install_hint
 
 DEFAULT_PROJECT = "yeto"
-_CONNECT_S = 20
 _VERIFY_S = 8
 _FINISH_THREADS = 64
 # The client's other variables could rename or merge our runs, or add to what is sent.
 _VARIABLES = (
     "API_KEY BASE_URL IDENTITY_TOKEN_FILE CREDENTIALS_FILE CONFIG_DIR CACHE_DIR DATA_DIR "
-    "INSECURE_DISABLE_SSL TAGS X_FILE_STREAM_TRANSMIT_INTERVAL"
+    "INSECURE_DISABLE_SSL TAGS X_FILE_STREAM_TRANSMIT_INTERVAL _SERVICE_WAIT INIT_TIMEOUT"
 )
 # The client resumes a run with the same fields, but does not pass them on: run.step stays 0.
 _LAST_ROW = """query LastRow($entity: String, $project: String, $name: String!) {
@@ -45,7 +44,6 @@ _SETTINGS = {
     "program": "yeto",
     "silent": True,
     "symlink": False,
-    "init_timeout": _CONNECT_S,
     "finish_timeout_raises": True,
 }
 
@@ -100,7 +98,7 @@ class Client:
             )
             self._settings = wandb.setup(settings).settings
         except (wandb.Error, ValueError) as error:
-            hint = "check --wandb-project and WANDB_BASE_URL"
+            hint = "check --wandb-project, WANDB_BASE_URL and the other WANDB_ variables"
             raise YetoError("E_CONFIG", f"W&B: {first_line(error)}", hint=hint) from error
         self._api = ServiceApi(self._settings)
         self._api_error = WandbApiFailedError
@@ -165,7 +163,7 @@ class Client:
             return 0
         names = {"entity": run.entity, "project": run.project, "name": run.id}
         try:
-            answer = self._api.execute_graphql(_LAST_ROW, names, _CONNECT_S)
+            answer = self._api.execute_graphql(_LAST_ROW, names, self._settings.init_timeout)
             rows = json.loads(answer["model"]["bucket"]["historyTail"])
             return json.loads(rows[-1])["_timestamp"] if rows else 0
         except (self._api_error, KeyError, TypeError, ValueError) as error:

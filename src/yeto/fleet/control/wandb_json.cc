@@ -3,9 +3,11 @@
 
 #include "yeto/base/json_impl.h"
 #include "yeto/base/log.h"
+#include "yeto/base/words.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/fleet/control/wandb.h"
+#include "yeto/fleet/run/registry.h"
 
 namespace yeto::fleet {
 namespace {
@@ -18,7 +20,12 @@ constexpr Nanos kWandbFinishLimit = 90 * kSecond;
 constexpr Nanos kWandbHurryLimit = 10 * kSecond;
 
 Result<std::string> call_wandb(bridge::Bridge& client, const char* method, const Json& params) {
-  return client.call(method, compact_json(params), kWandbCallLimit);
+  Nanos limit = kWandbCallLimit;
+  for (const char* name : {"WANDB__SERVICE_WAIT", "WANDB_INIT_TIMEOUT"}) {
+    const double wait_s = number_of(variable(name)).value_or(0);
+    limit += wait_s > 0 ? from_seconds(std::min(wait_s, 86400.0)) : 0;
+  }
+  return client.call(method, compact_json(params), limit);
 }
 
 }  // namespace
