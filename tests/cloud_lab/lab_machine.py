@@ -69,7 +69,8 @@ class Machine:
         }
         sshd = (
             f"ListenAddress {self.address}\nHostKey /run/lab/host_key\nPidFile none\n"
-            "AuthorizedKeysFile /run/lab/keys /run/lab/lab_key\nStrictModes no\nLogLevel ERROR\n"
+            "AuthorizedKeysFile /run/lab/keys /run/lab/lab_key .ssh/authorized_keys\n"
+            "StrictModes no\nLogLevel ERROR\n"
             f"KexAlgorithms curve25519-sha256\nSetEnv {settings}\n"
         )
         own = {"sshd_config": sshd, "bin/sudo": "#!/bin/sh\n"}

@@ -215,7 +215,7 @@ def test_the_sandbox_ends_with_boot_or_without_a_start(
     (folder / "boot.sh").write_text('echo "$1 $2 $(stat -c %a ticket) ${PWD#"$HOME"}"; exit 7')
     (folder / "ticket").touch(0o600)
     sandbox = Mock()
-    sandbox.filesystem.read_text.side_effect = [SandboxFilesystemNotFoundError(), "\n"]
+    sandbox.filesystem.read_text.side_effect = SandboxFilesystemNotFoundError()
     sandbox.filesystem.write_bytes = lambda data, path: Path(path).write_bytes(data)
     monkeypatch.setattr(part, "_sandbox", lambda name, id: sandbox)
     monkeypatch.setattr(part, "INBOX", str(tmp_path))
@@ -226,5 +226,8 @@ def test_the_sandbox_ends_with_boot_or_without_a_start(
     part.start(**MACHINE, folder=str(folder))
     ended = run()
     assert (ended.returncode, ended.stdout) == (7, f"0 127.0.0.1 600 /.yeto/nodes/{NAME}\n")
+    sandbox.filesystem.read_text = lambda path: Path(path).read_text()
+    (folder / "relay").write_text("new-head:29401")
     part.start(**MACHINE, folder=str(folder))
     assert not (tmp_path / "boot.tar").exists()
+    assert (tmp_path / ".yeto/nodes" / NAME / "relay").read_text() == "new-head:29401"

@@ -141,7 +141,7 @@ def test_a_plan_says_what_stays_billed_after_a_lost_head(model):
     def notes(fleet):
         return str(answer(NINE_B[0], f"--gpu={fleet}")["warnings"])
 
-    assert "verda has no automatic shutdown" in notes("aws:8xh100|verda:1xb200")
+    assert "is billed" not in notes("aws:8xh100|verda:1xb200")
     assert "its disk is billed" in notes("nebius:8xh100")
     assert "is billed" not in notes("aws:8xh100,nebius:8xh100[on-demand]")
 

@@ -6,6 +6,7 @@ import tarfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any
 
 from yeto.bridge import provider
@@ -41,6 +42,7 @@ mkdir -p -m 700 "$HOME/.yeto/nodes/$2"
 cd "$HOME/.yeto/nodes/$2"
 tar -xopf "$1/boot.tar"
 rm "$1/boot.tar"
+pwd >"$1/folder"
 exec sh boot.sh 0 127.0.0.1
 """
 CODES = (
@@ -139,7 +141,8 @@ def create(
 
 
 def start(cloud: str, name: str, id: str, folder: str) -> dict[str, Any]:
-    """Hands the folder to the waiting sandbox, once; as an archive, which keeps the modes."""
+    """Hands the folder to the waiting sandbox, once; as an archive, which keeps the modes. A
+    sandbox that was started before gets only the folder's `relay` file."""
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w", dereference=True) as archive:
         for path in provider.boot_folder(folder).iterdir():
@@ -151,6 +154,10 @@ def start(cloud: str, name: str, id: str, folder: str) -> dict[str, Any]:
         except exception.SandboxFilesystemNotFoundError:
             sandbox.filesystem.write_bytes(packed.getvalue(), f"{INBOX}/boot.tar")
             sandbox.filesystem.write_bytes(b"\n", f"{INBOX}/ready")
+        else:
+            if (relay := Path(folder, "relay")).exists():
+                node_folder = sandbox.filesystem.read_text(f"{INBOX}/folder").strip()
+                sandbox.filesystem.write_bytes(relay.read_bytes(), f"{node_folder}/relay")
         finally:
             sandbox.detach()
     return {}

@@ -48,8 +48,9 @@ def call(methods: Mapping[str, Method], request: Any) -> dict[str, Any]:
     if method is None:
         raise RpcError(METHOD_NOT_FOUND, f"there is no method {request.get('method')!r}")
     params = request.get("params", {})
-    names = list(inspect.signature(method).parameters)
-    if not isinstance(params, dict) or set(params) != set(names):
+    names = inspect.signature(method).parameters
+    required = {name for name, one in names.items() if one.default is one.empty}
+    if not isinstance(params, dict) or not required <= set(params) <= set(names):
         raise RpcError(INVALID_PARAMS, f"{request['method']} takes exactly: {', '.join(names)}")
     return method(**params)
 

@@ -46,6 +46,7 @@ def create(
     if Offer(**offer).region == "us-east-2":
         raise YetoError("E_NO_CAPACITY", "sold out")
     (CLOUD / name).mkdir()
+    (CLOUD / name / "maker").write_text(str(Path.home()))
     (CLOUD / f"{name}.json").write_text(json.dumps(offer | {"tags": tags, "ports": ports}))
     if (CLOUD / "slow").exists():
         time.sleep(600)
@@ -53,10 +54,39 @@ def create(
     return {"id": name, "address": address, "usd_h": None}
 
 
-def start(cloud: str, name: str, id: str, folder: str) -> Answer:
-    place = shutil.copytree(folder, CLOUD / name / "boot")
+def can_reach(name: str, key: str) -> bool:
+    """As with SkyPilot, only its maker has a login. Others need the run's key."""
+    with contextlib.suppress(FileNotFoundError):
+        if (CLOUD / name / "maker").read_text() == str(Path.home()):
+            return True
+        return (CLOUD / name / "boot/run-key.pub").read_text() == Path(f"{key}.pub").read_text()
+    return False
+
+
+def observe(cloud: str, name: str, id: str, key: str = "") -> Answer:
+    if can_reach(name, key) and (CLOUD / name / "boot/ended").exists():
+        return {"state": "idle"}
+    return {"state": "up" if (CLOUD / name).exists() else "gone"}
+
+
+def log(cloud: str, name: str, id: str, key: str = "") -> Answer:
+    file = CLOUD / name / "boot/boot.log"
+    return {"text": file.read_text() if can_reach(name, key) and file.exists() else ""}
+
+
+def start(cloud: str, name: str, id: str, folder: str, key: str = "") -> Answer:
+    if not can_reach(name, key):
+        raise YetoError("E_CLOUD_RULE", "the machine was not launched from this computer")
+    place = CLOUD / name / "boot"
+    if place.exists():
+        if key:
+            shutil.copy(Path(folder, "relay"), place)
+        return {}
+    shutil.copytree(folder, place)
+    if key:
+        shutil.copy(f"{key}.pub", place / "run-key.pub")
     own = {"HOME": str(CLOUD / name), "YETO_NODE": str(CLOUD / name)}
-    command = "exec sh boot.sh 0 127.0.0.1 >boot.log 2>&1 </dev/null"
+    command = "exec >boot.log 2>&1 </dev/null; sh boot.sh 0 127.0.0.1; touch ended"
     env = {key: value for key, value in os.environ.items() if not key.startswith("HF_TOKEN")}
     subprocess.Popen(command, shell=True, cwd=place, env=env | own, start_new_session=True)
     return {}
@@ -91,10 +121,7 @@ class Metadata(BaseHTTPRequestHandler):
 
 
 METHODS: Answer = {
-    one.__name__: one for one in (check, check_offer, create, start, terminate, find)
-} | {
-    "observe": lambda cloud, name, id: {"state": "up" if (CLOUD / name).exists() else "gone"},
-    "log": lambda cloud, name, id: {"text": (CLOUD / name / "boot/boot.log").read_text()},
+    one.__name__: one for one in (check, check_offer, create, start, terminate, find, observe, log)
 }
 
 if __name__ == "__main__":

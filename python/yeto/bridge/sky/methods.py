@@ -7,14 +7,16 @@ import os
 import re
 import shutil
 import sys
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
 import sky
 from sky import backends, exceptions, global_user_state
+from sky.adaptors import verda
 from sky.client import sdk
 from sky.clouds.cloud import CloudCapability
 from sky.skylet.autostop_lib import AutostopWaitFor
@@ -23,7 +25,17 @@ from sky.utils.registry import CLOUD_REGISTRY
 
 from yeto.bridge import provider
 from yeto.bridge.credentials import aws
-from yeto.bridge.sky import STATE, doctor, keys, market, nodes, tasks, vendors
+from yeto.bridge.sky import (
+    STATE,
+    _run_key,
+    _verda_timer,
+    doctor,
+    keys,
+    market,
+    nodes,
+    tasks,
+    vendors,
+)
 from yeto.errors import YetoError
 
 IDLE_MINUTES = 5  # from the end of boot.sh to the end of the machine
@@ -37,6 +49,10 @@ SETUP_FAILED = "Failed to (run setup commands|start (ray|skylet))"
 # Launches that start together race to create what they share, such as a security group or a role.
 LOST_RACE = r"(?i)\.Duplicate\b|already ?exists|InstanceSessionsPerInstanceProfile"
 RACE_RETRIES = 3
+_START_TIMER = (
+    "cd ~/.yeto-timer && python3 -c 'import timer' && "
+    "setsid -f flock -n lock python3 timer.py settings.json >>log 2>&1 </dev/null"
+)
 # What SkyPilot adds to a job's output: a prefix for each line, and its own first and last lines.
 JOB_NOISE = (
     r"^\([^)\n]*pid=\d+[^)\n]*\) |^(.*INFO worker.py|\W*Waiting for task resources|\W*Job started"
@@ -190,12 +206,37 @@ def _boot_status(handle: Any) -> Any:
     return next(iter(found.values()), None)
 
 
-def _boot_has_ended(cloud: str, name: str) -> bool:
+def _boot_has_ended(cloud: str, name: str, places: list[nodes.Place], key: str) -> bool:
     """False if that is unknown."""
     with suppress(YetoError), _guarded(cloud, name):
-        status = (handle := _reachable(name)) and _boot_status(handle)
+        handle = _reachable(name)
+        if key and not handle:
+            return "idle" in _run_key.ask(cloud, places, key, "state")
+        status = handle and _boot_status(handle)
         return bool(status and status.is_terminal())
     return False
+
+
+def _start_verda_timer(name: str, handle: Any) -> None:
+    """May be repeated. The API key travels as a file, since commands are logged."""
+    login = verda.get_verda_configuration()[2]
+    settings = _verda_timer.Settings(
+        login.base_url,
+        login.client_id,
+        login.client_secret,
+        hostname=f"{handle.cluster_name_on_cloud}-head",
+        pid_file=f"~/.yeto/nodes/{name}/pid",
+        start_wait_s=provider.START_WAIT_S - 60 * IDLE_MINUTES,
+        idle_s=60 * IDLE_MINUTES,
+    )
+    (runner,) = handle.get_command_runners()
+    with tempfile.TemporaryDirectory() as folder:
+        shutil.copy(_verda_timer.__file__, Path(folder, "timer.py"))
+        Path(folder, "settings.json").touch(0o600)
+        Path(folder, "settings.json").write_text(json.dumps(asdict(settings)))
+        runner.rsync(folder, "~/.yeto-timer", up=True, stream_logs=False)
+    if runner.run(_START_TIMER, stream_logs=False) != 0:
+        raise YetoError("E_UNREACHABLE", "cannot start the timer that deletes the machine", name)
 
 
 def check(cloud: str) -> dict[str, Any]:
@@ -268,21 +309,34 @@ def create(
             return {"id": first.place.id(), "address": first.address, "usd_h": None}
         else:
             handle = _launch(cloud, name, task)
+        if cloud == "verda":
+            with suppress(YetoError), _guarded(cloud, name):  # `start` tries again, and reports it.
+                _start_verda_timer(name, handle)
         usd_h = _usd_h(handle.launched_resources, handle.launched_nodes)
         return {"id": _place(cloud, handle).id(), "address": handle.head_ip or "", "usd_h": usd_h}
 
 
-def start(cloud: str, name: str, id: str, folder: str) -> dict[str, Any]:
-    """Runs boot.sh on every node, once. Only where the machine was made: the ssh key is there."""
+def start(cloud: str, name: str, id: str, folder: str, key: str = "") -> dict[str, Any]:
+    """Runs boot.sh on every node, once. A machine that another computer has started gets only the
+    folder's `relay` file. `key`, here and below, is the path of the run's SSH key."""
     with _guarded(cloud, name):
         path = provider.boot_folder(folder)
         handle = global_user_state.get_handle_from_cluster_name(name)
+        if handle is None and key:
+            _run_key.ask(
+                cloud, _places(cloud, name, id), key, "relay", (path / "relay").read_text()
+            )
+            return {}
         if handle is None:
             hint = "terminate it and launch a new one"
             raise YetoError(
                 "E_CLOUD_RULE", "the machine was not launched from this computer", name, hint
             )
         if _boot_status(handle) is None:
+            if cloud == "verda":
+                _start_verda_timer(name, handle)
+            if key:
+                _run_key.add_to(path, key)
             cards = handle.launched_resources.accelerators
             # The machine counts as idle during the upload, which may hold a whole model.
             size = sum(file.stat().st_size for file in path.rglob("*") if file.is_file())
@@ -325,7 +379,7 @@ def find(cloud: str, prefix: str) -> dict[str, Any]:
     return {"machines": machines}
 
 
-def observe(cloud: str, name: str, id: str) -> dict[str, Any]:
+def observe(cloud: str, name: str, id: str, key: str = "") -> dict[str, Any]:
     """Gone only if the cloud answers and has no node, stopped ones included. Idle if the machine
     is there and its boot.sh has ended."""
     try:
@@ -337,7 +391,7 @@ def observe(cloud: str, name: str, id: str) -> dict[str, Any]:
         return {"state": "unknown", "reason": f"{error.code}: {error.what}"}
     if states:
         state = "up" if any(one in nodes.ALIVE for one in states) else "unknown"
-        if state == "up" and _boot_has_ended(cloud, name):
+        if state == "up" and _boot_has_ended(cloud, name, places, key):
             return {"state": "idle", "reason": "boot.sh has ended"}
         return {"state": state, "reason": f"nodes: {', '.join(sorted(states))}"}
     if launching:
@@ -362,19 +416,25 @@ def terminate(cloud: str, name: str, id: str) -> dict[str, Any]:
     return {}
 
 
-def log(cloud: str, name: str, id: str) -> dict[str, Any]:
-    """Of boot.sh while the machine answers, otherwise of provisioning. Empty if made elsewhere."""
+def log(cloud: str, name: str, id: str, key: str = "") -> dict[str, Any]:
+    """Of boot.sh while the machine answers, otherwise of provisioning."""
     text = ""
     with _guarded(cloud, name), suppress(FileNotFoundError):
         text = _log_path(name).read_text()
     try:
         with _guarded(cloud, name):
+            said = ""
             if handle := _reachable(name):
-                tail = f"tail -qn {provider.LOG_LINES} ~/sky_logs/*{tasks.BOOT_JOB}/run.log"
                 _, said, _ = backends.CloudVmRayBackend().run_on_head(
-                    handle, tail, stream_logs=False, require_outputs=True, separate_stderr=True
+                    handle,
+                    tasks._TAIL,
+                    stream_logs=False,
+                    require_outputs=True,
+                    separate_stderr=True,
                 )
-                text = re.sub(JOB_NOISE, "", provider.plain(said), flags=re.MULTILINE) or text
+            elif key and not text:
+                said = "".join(_run_key.ask(cloud, _places(cloud, name, id), key, "log"))
+            text = re.sub(JOB_NOISE, "", provider.plain(said), flags=re.MULTILINE) or text
     except YetoError as error:
         text += f"\ncannot read the output of boot.sh: {error.what}"
     return {"text": provider.last_lines(text)}

@@ -12,7 +12,7 @@ from sky import skypilot_config
 from sky.clouds import CloudImplementationFeatures as Feature
 from sky.utils.registry import CLOUD_REGISTRY
 
-from yeto.bridge.provider import NAME_TAG, START_WAIT_S, Offer
+from yeto.bridge.provider import LOG_LINES, NAME_TAG, START_WAIT_S, Offer
 from yeto.bridge.sky import market
 from yeto.errors import YetoError
 
@@ -25,6 +25,7 @@ FAST_DISK = ("aws", "gcp", "nebius")
 FAST_DISK_GB = 220
 LAMBDA_NAME_MAX = 48  # SkyPilot shortens longer ones, and no label there holds the whole
 BOOT_JOB = "yeto-boot"
+_TAIL = f"tail -qn {LOG_LINES} ~/sky_logs/*{BOOT_JOB}/run.log"
 # Begins in SkyPilot's copy of the folder. SkyPilot has put uv into ~/.local/bin.
 BOOT = """set -e
 home="$HOME/.yeto/nodes/{name}"
@@ -32,6 +33,12 @@ home="$HOME/.yeto/nodes/{name}"
 mkdir -p -m 700 "$home"
 find . -mindepth 1 -maxdepth 1 -exec mv -t "$home" {{}} +
 cd "$home"
+echo $$ >pid.new && mv pid.new pid
+if [ -e run-key.pub ]; then
+  mkdir -p -m 700 "$HOME/.ssh"
+  entry="restrict,command=\\"sh '$home/run-key.sh'\\" $(cat run-key.pub)"
+  (umask 077; printf '\\n%s\\n' "$entry" >>"$HOME/.ssh/authorized_keys")
+fi
 export PATH="$PATH:$HOME/.local/bin"
 sh boot.sh "$SKYPILOT_NODE_RANK" "$(echo "$SKYPILOT_NODE_IPS" | head -n 1)"
 """

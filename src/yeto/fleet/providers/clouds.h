@@ -26,7 +26,9 @@ std::string owner_tag();
 
 class CloudProvider : public Provider {
  public:
-  explicit CloudProvider(CloudOptions options) : options_(std::move(options)) {}
+  // `island_key` is the run's SSH key for islands that were launched elsewhere. It may not exist.
+  explicit CloudProvider(CloudOptions options, std::filesystem::path island_key = {})
+      : options_(std::move(options)), island_key_(std::move(island_key)) {}
 
   Status check(const Slot& slot) override;
   Result<Machine> create(const Machine& wanted) override;
@@ -50,6 +52,7 @@ class CloudProvider : public Provider {
                            const std::string& params, Nanos limit);
 
   const CloudOptions options_;
+  const std::filesystem::path island_key_;
   Mutex mutex_;
   std::list<Line> lines_ YETO_GUARDED_BY(mutex_);
   bool cancelled_ YETO_GUARDED_BY(mutex_) = false;

@@ -21,6 +21,16 @@ Json about(const Machine& machine) {
   return {{"cloud", machine.slot.cloud}, {"name", machine.name}, {"id", machine.id}};
 }
 
+Json about(const Machine& machine, const std::filesystem::path& island_key) {
+  Json out = about(machine);
+  const bool is_head = MachineName::parse(machine.name).value_or(MachineName{}).seat == kHeadSeat;
+  std::error_code problem;
+  if (!is_head && machine.slot.cloud != "modal" && std::filesystem::exists(island_key, problem)) {
+    out["key"] = std::filesystem::absolute(island_key, problem).string();
+  }
+  return out;
+}
+
 Json offer_json(const Slot& slot) {
   const bool cards = slot.gpu != "cpu";
   const auto whole = [&](const char* option) { return std::stoi(slot.option(option, "0")); };
@@ -149,13 +159,13 @@ Result<std::vector<Machine>> CloudProvider::find(const Slot& slot, const std::st
 }
 
 Status CloudProvider::start(const Machine& machine, const std::filesystem::path& folder) {
-  Json params = about(machine);
+  Json params = about(machine, island_key_);
   params["folder"] = folder.string();
   return read(call(machine.slot.cloud, "start", params.dump(), kCopyLimit), nothing);
 }
 
 Result<Presence> CloudProvider::observe(const Machine& machine) {
-  return read(call(machine.slot.cloud, "observe", about(machine).dump(), kAskLimit),
+  return read(call(machine.slot.cloud, "observe", about(machine, island_key_).dump(), kAskLimit),
               [](const Json& json) {
                 return json.at("state") == "up"       ? Presence::kUp
                        : json.at("state") == "idle"   ? Presence::kIdle
@@ -170,7 +180,7 @@ Status CloudProvider::terminate(const Machine& machine) {
 }
 
 Result<std::string> CloudProvider::log(const Machine& machine) {
-  return read(call(machine.slot.cloud, "log", about(machine).dump(), 30 * kSecond),
+  return read(call(machine.slot.cloud, "log", about(machine, island_key_).dump(), 30 * kSecond),
               [](const Json& json) { return json.value("text", ""); });
 }
 

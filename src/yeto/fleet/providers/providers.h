@@ -5,14 +5,18 @@
 #include "yeto/fleet/providers/clouds.h"
 #include "yeto/fleet/providers/hosts.h"
 #include "yeto/fleet/providers/slurm.h"
+#include "yeto/fleet/run/run_paths.h"
 
 namespace yeto::fleet {
 
 class Providers : public Provider {
  public:
   // Without arguments: for a look that belongs to no run, and pins no key.
-  explicit Providers(std::filesystem::path known_hosts = "/dev/null", CloudOptions options = {})
-      : hosts(std::move(known_hosts)), clouds(std::move(options)) {}
+  explicit Providers(const std::filesystem::path& known_hosts = "/dev/null",
+                     CloudOptions options = {})
+      : hosts(known_hosts),
+        clouds(std::move(options), RunPaths{known_hosts.parent_path().parent_path()}.island_key()) {
+  }
 
   Status check(const Slot& slot) override { return of(slot).check(slot); }
   Result<Machine> create(const Machine& m) override { return of(m.slot).create(m); }

@@ -1,0 +1,54 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A Hub or an object store inside the network namespace of a `Lab`."""
+
+import json
+import signal
+import sys
+from pathlib import Path
+
+from shared.paths import TESTS
+from shared.runs.cli_fakes import until
+
+
+def start_service(lab, kind: str) -> dict[str, str]:
+    """Starts "hub", "s3", "oss" or "oss-versioned", and gives the lab its variables. The Hub has
+    the lab's model as org/tiny, and the stores have the bucket `runs`."""
+    file = lab.folder / f"{kind}.json"
+    module = ("-m", "shared.clouds.services", kind, str(file))
+    lab.spawn("hub", "env", f"PYTHONPATH={TESTS}", sys.executable, *module)
+    until(file.exists, f"the service {kind}")
+    variables = json.loads(file.read_text())
+    lab.env = {k: v for k, v in lab.env.items() if not k.startswith(("HF_", "AWS_", "XDG_CACHE"))}
+    lab.env |= variables | {"AWS_EC2_METADATA_DISABLED": "true"}
+    lab.env["AWS_EC2_METADATA_SERVICE_ENDPOINT"] = "http://127.0.0.1:8169"
+    return variables
+
+
+def _serve(kind: str, model: Path) -> dict[str, str]:
+    if kind == "hub":
+        from shared.hub_server import Hub
+
+        hub = Hub()
+        files = {file.name: file.read_bytes() for file in model.iterdir()}
+        hub.add("org/tiny", files | {"original/consolidated.safetensors": b"another copy"})
+        return {"HF_ENDPOINT": hub.url, "HF_HUB_DISABLE_XET": "1", "HF_TOKEN": "hf_ofThisTest"}
+    from shared.s3_server import S3
+
+    s3 = S3()
+    s3.check_signatures(False)
+    if kind == "s3":
+        return {"AWS_ENDPOINT_URL": s3.url, "AWS_REGION": "us-east-1"}
+    from shared.rl.rl_stores_fixtures import OSS_ENDPOINT, OssFront
+
+    front = OssFront(s3.url)
+    front.has_versioning = kind == "oss-versioned"
+    keys = {"OSS_ACCESS_KEY_ID": "LTAIoss", "OSS_ACCESS_KEY_SECRET": "oss-secret"}
+    return keys | {"HTTP_PROXY": front.http.url, "OSS_ENDPOINT": f"http://{OSS_ENDPOINT}"}
+
+
+if __name__ == "__main__":
+    target = Path(sys.argv[2])
+    draft = target.with_suffix(".new")
+    draft.write_text(json.dumps(_serve(sys.argv[1], target.with_name("model"))))
+    draft.rename(target)
+    signal.pause()
