@@ -43,8 +43,8 @@ SUBJECTS = {
     ),
     "cli": paths("base config fleet/ops fleet/view", "__ _api errors executable terminal", "apps"),
     "clouds": paths(
-        "bridge fleet/rent fleet/providers fleet/control",
-        "bridge/sky bridge/modal bridge/provider bridge/credentials",
+        "bridge fleet/rent fleet/providers fleet/control fleet/node",
+        "bridge/sky bridge/modal bridge/provider bridge/credentials bridge/_rescued _prefetch",
     ),
     "compat": paths(
         "base config artifact lineage wire data/tokens sync/jobs rl/buffer fleet/run "

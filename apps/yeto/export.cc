@@ -8,6 +8,7 @@
 #include "yeto/base/format.h"
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/export/deliver.h"
+#include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/run/delivery.h"
 
@@ -76,6 +77,10 @@ Status choose_checkpoint(const VerbLine& line, exporting::ExportOptions& options
     YETO_ASSIGN(fleet::NewestWeights newest, fleet::newest_weights(paths, *record));
     options.checkpoint = std::move(newest.checkpoint);
     options.cuts = std::move(newest.cuts);
+  }
+  if (const auto record = fleet::read_run_record(paths);
+      record && options.version == "last" && options.checkpoint == paths.root) {
+    options.checkpoint = fleet::rescued_snapshot(paths, *record).value_or(paths.root);
   }
   return Unit{};
 }

@@ -62,7 +62,7 @@ def test_without_a_store_the_checkpoint_comes_here_and_goes_to_the_next_head(lab
     # The submitter has room for the result, but not for the checkpoint.
     kill_all(f"YETO_HOME={lab.home}\0")
     small, yeto = run.folder / "incoming/syncer", lab.program
-    small.mkdir(parents=True)
+    small.mkdir(parents=True, exist_ok=True)
     mount = f'mount -t tmpfs -o size=24k none {small} && exec {lab.native} "$@"'
     script = f"#!/bin/sh\nexec {' '.join(lab.enter('hub'))} unshare -m sh -c '{mount}' - \"$@\"\n"
     lab.program = str(write_program(lab.folder / "short-of-disk", script))

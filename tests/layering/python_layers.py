@@ -28,6 +28,7 @@ LAYERS = {
     "legacy": 7,
     "preflight": 7,
     "self_test": 8,
+    "_prefetch": 8,
     "_inference": 8,
     "_gguf": 8,
     "__main__": 7,

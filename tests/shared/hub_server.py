@@ -33,6 +33,7 @@ class Hub:
         self.token_role = "write"
         self.scopes: dict[str, list[str]] = {}  # of a fine-grained token, by owner or repository
         self.is_away = False
+        self.public: set[str] = set()
         self.required_token: str | None = None  # if set, all repositories are private
         self.gated: dict[str, str] = {}  # the token that a repository's files need
         self.cards: dict[str, dict[str, Any]] = {}
@@ -131,6 +132,10 @@ class Answers(BaseHTTPRequestHandler):
             url = f"{self.hub.url}/{found[1]}/commit/{commit}"
             self.tell({"success": True, "commitOid": commit, "commitUrl": url, "hookOutput": ""})
 
+    def do_DELETE(self) -> None:
+        del self.hub.files[self.path.removeprefix("/api/models/").replace("/branch/", "@")]
+        self.tell({})
+
     def do_PUT(self) -> None:
         content = self.rfile.read(int(self.headers["Content-Length"]))
         self.hub.large[hashlib.sha256(content).hexdigest()] = content
@@ -180,7 +185,8 @@ class Answers(BaseHTTPRequestHandler):
                 digest = hashlib.sha256(content).hexdigest()
                 one["lfs"] = {"size": len(content), "sha256": digest, "pointerSize": 130}
         card = self.hub.cards[name]
-        self.tell({"id": name, "sha": commit, "siblings": siblings, "cardData": card})
+        info = {"id": name, "sha": commit, "siblings": siblings, "cardData": card}
+        self.tell(info | {"private": name not in self.hub.public})
 
     def list_files(self, name: str) -> None:
         listing = [

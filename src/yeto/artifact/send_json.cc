@@ -106,12 +106,13 @@ class Prefix {
   }
   const std::string& url() const { return url_; }
 
-  // Names with their sizes.
+  // Names with their sizes. What orphaned islands have saved is no part of any delivery.
   Result<Json> list() {
     YETO_ASSIGN(const Json listing, ask(bridge_, "list_below", {{"url", url_}}));
     Json out = Json::object();
     for (const Json& object : listing.value("objects", Json::array())) {
-      if (object.is_object() && object.contains("name") && object["name"].is_string()) {
+      if (object.is_object() && object.contains("name") && object["name"].is_string() &&
+          !object["name"].get<std::string>().starts_with("rescued/")) {
         out[object["name"].get<std::string>()] = object.value("bytes", Json());
       }
     }

@@ -15,6 +15,8 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr const char* kCutDescription = "description.bin";
+// Seen from islands/N/snapshots/step-S of a run folder.
+constexpr const char* kRunDescription = "../../../../description.safetensors";
 
 // Adds a rank's rows to the shapes. False if they do not fit those of the ranks before it.
 bool add_rows(const weights::SafetensorsView& rank, std::vector<weights::TensorInfo>& tensors) {
@@ -40,7 +42,9 @@ Result<Cut> open_cut_folder(const fs::path& folder) {
   for (const store::Snapshot::File& file : out.snapshot.files) {
     digests[file.name] = file.sha256;
   }
-  if (!digests.contains(kCutDescription)) {
+  out.is_rl = digests.contains(kCutDescription);
+  const fs::path description = folder / (out.is_rl ? kCutDescription : kRunDescription);
+  if (std::error_code problem; !out.is_rl && !fs::exists(description, problem)) {
     return fail(ErrorCode::kNotFound, "the snapshot has no description of the trained model",
                 folder.string(), "use the output that an island saved, or yeto rl export");
   }
@@ -50,13 +54,13 @@ Result<Cut> open_cut_folder(const fs::path& folder) {
                : fail(ErrorCode::kDamaged, name + " does not match its checksum", folder.string());
   };
   const auto file_of = [](std::size_t rank) { return strf("params-{}.safetensors", rank); };
-  YETO_ASSIGN(out.description, read_text_file(folder / kCutDescription, std::size_t{1} << 36));
+  YETO_ASSIGN(out.description, read_text_file(description, std::size_t{1} << 36));
   // All are opened before any is read, because a trainer that continues prunes its cuts.
   while (out.ranks.empty() || digests.contains(file_of(out.ranks.size()))) {
     YETO_ASSIGN(auto file, weights::SafetensorsFile::open(folder / file_of(out.ranks.size())));
     out.ranks.push_back(std::move(file));
   }
-  YETO_TRY(check(kCutDescription, as_bytes_view(out.description)));
+  YETO_TRY(out.is_rl ? check(kCutDescription, as_bytes_view(out.description)) : Unit{});
   out.tensors = out.ranks.front().view().tensors();
   for (std::size_t rank = 0; rank < out.ranks.size(); ++rank) {
     const weights::SafetensorsFile& file = out.ranks[rank];

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The weights in an RL trainer's cut, with their files open. Internal to this module; thread-safe.
+// The weights in an island's snapshot, with their files open. Internal to this module; thread-safe.
 #pragma once
 
 #include "yeto/store/snapshots.h"
@@ -10,7 +10,8 @@ namespace yeto::exporting {
 struct Cut {
   store::Snapshot snapshot;
   std::string description;
-  std::vector<weights::TensorInfo> tensors;     // With their whole shapes.
+  bool is_rl = true;                         // Only those of RL trainers contain their description.
+  std::vector<weights::TensorInfo> tensors;  // With their whole shapes.
   std::vector<weights::SafetensorsFile> ranks;  // The rows in each follow those of the one before.
 
   // Copies the values of a tensor from `first` on.

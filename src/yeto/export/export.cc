@@ -246,35 +246,6 @@ Result<Cut> open_first_intact(std::span<const std::string> places) {
   return open_first_intact(places.subspan(1));
 }
 
-Result<artifact::Manifest> export_cut(std::span<const std::string> places,
-                                      const ExportOptions& options, const fs::path& out) {
-  YETO_ASSIGN(artifact::Draft draft, artifact::Draft::begin(out));
-  YETO_ASSIGN(const Cut cut, open_first_intact(places));
-  const std::string name = store::snapshot_name(cut.snapshot.step);
-  YETO_ASSIGN(artifact::Manifest manifest,
-              artifact::unpack_description(as_bytes_view(cut.description), name, draft.folder()));
-  YETO_TRY(check_kind(manifest, options));
-  YETO_TRY(write_weights(cut, cut.tensors, manifest, draft.folder(), options));
-  auto rl = try_parse_json(manifest.others["rl"].text);
-  if (!rl.is_object()) {
-    rl = Json::object();
-  }
-  rl["rounds"] = cut.snapshot.step;
-  rl["source"] = {{"kind", "cut"},
-                  {"name", name},
-                  {"sha256", hex(sha256(as_bytes_view(cut.snapshot.manifest)))}};
-  manifest.others["rl"].text = rl.dump();
-  manifest.run.tokens = cut.snapshot.tokens;
-  manifest.run.targets.reset();
-  if (options.add_origin) {
-    options.add_origin(manifest);
-  }
-  artifact::SealOptions seal;
-  seal.key = options.key;
-  seal.rules.trained = false;  // Rounds without reward variance take no step.
-  return draft.publish(std::move(manifest), seal);
-}
-
 // As an island does when it saves a diffusion adapter. The adapter is complete without this file.
 void add_comfyui_file(const fs::path& folder) {
   const Result<Captured> ran = find_python().and_then([&](const std::string& python) {
@@ -287,6 +258,46 @@ void add_comfyui_file(const fs::path& folder) {
         "write the ComfyUI file with yeto diffusion export --style comfy; it failed here: {}",
         ran ? ran->err : ran.error().what);
   }
+}
+
+void add_rl_source(const Cut& cut, artifact::Manifest& manifest) {
+  auto rl = try_parse_json(manifest.others["rl"].text);
+  if (!rl.is_object()) {
+    rl = Json::object();
+  }
+  rl["rounds"] = cut.snapshot.step;
+  rl["source"] = {{"kind", "cut"},
+                  {"name", store::snapshot_name(cut.snapshot.step)},
+                  {"sha256", hex(sha256(as_bytes_view(cut.snapshot.manifest)))}};
+  manifest.others["rl"].text = rl.dump();
+}
+
+Result<artifact::Manifest> export_cut(std::span<const std::string> places,
+                                      const ExportOptions& options, const fs::path& out) {
+  YETO_ASSIGN(artifact::Draft draft, artifact::Draft::begin(out));
+  YETO_ASSIGN(const Cut cut, open_first_intact(places));
+  const std::string name = store::snapshot_name(cut.snapshot.step);
+  YETO_ASSIGN(artifact::Manifest manifest,
+              artifact::unpack_description(as_bytes_view(cut.description), name, draft.folder()));
+  YETO_TRY(check_kind(manifest, options));
+  YETO_TRY(write_weights(cut, cut.tensors, manifest, draft.folder(), options));
+  if (cut.is_rl || manifest.others.contains("rl")) {
+    add_rl_source(cut, manifest);
+  } else {
+    manifest.run.global_step = static_cast<std::uint64_t>(cut.snapshot.step);
+  }
+  if (manifest.kind == artifact::kDiffusionAdapter) {
+    add_comfyui_file(draft.folder());
+  }
+  manifest.run.tokens = cut.snapshot.tokens;
+  manifest.run.targets.reset();
+  if (options.add_origin) {
+    options.add_origin(manifest);
+  }
+  artifact::SealOptions seal;
+  seal.key = options.key;
+  seal.rules.trained = false;  // Rounds without reward variance take no step.
+  return draft.publish(std::move(manifest), seal);
 }
 
 Result<artifact::Manifest> export_last(const ExportOptions& options, const fs::path& out) {

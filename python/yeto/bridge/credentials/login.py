@@ -40,6 +40,7 @@ class Store:
     url: str
     writes: bool = False
     on_nodes: bool = False
+    for_rescue: bool = False  # Nodes use it only when they are orphaned, and can train without it.
 
 
 def variables(names: str) -> dict[str, str]:

@@ -16,5 +16,6 @@ LOGINS: dict[str, Callable[[], Login | None]] = {
     "runpod": vendors.runpod,
     "verda": vendors.verda,
 }
-# Here a machine needs the key to end itself; on aws and gcp it has a role, on verda no timer.
+# Here SkyPilot needs the key on a machine to end it. On aws and gcp the machine has a role, and on
+# verda the key comes with Yeto's own timer.
 NODE_NEEDS_KEY = ("azure", "lambda", "nebius", "runpod")

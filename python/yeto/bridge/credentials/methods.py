@@ -104,6 +104,11 @@ def _store_uses(run: Run, stores: list[Store], head: str | None) -> Iterator[Use
             yield Use(cloud, Login(error.what, travels=False), own)
 
 
+def _uses_with_rescue(run: Run) -> list[Use]:
+    stores = [*run.node_stores(), *(store for store in run.stores if store.for_rescue)]
+    return list(_store_uses(run, stores, None))
+
+
 def _machine_uses(run: Run, clouds: list[str]) -> Iterator[Use]:
 
     for cloud in clouds:
@@ -169,7 +174,10 @@ def for_head(run: dict[str, Any], home: str) -> dict[str, Any]:
 def for_nodes(run: dict[str, Any]) -> dict[str, Any]:
     """Called where the controller runs. If `renew_s` is not 0, call it again after that time."""
     wanted = Run.of(run)
-    uses = list(_store_uses(wanted, wanted.node_stores(), None))
+    try:
+        uses = _uses_with_rescue(wanted)
+    except YetoError:
+        uses = list(_store_uses(wanted, wanted.node_stores(), None))
     variables, renew_s = wanted.node_variables | _variables(uses), 0
     if short := [use.login for use in uses if use.login.renewable]:
         left_s = min(one.expires or NEVER for one in short) - time.time()
@@ -272,6 +280,14 @@ def _access_notes(
             yield f"it is unknown whether {who} can {action} {store.url}: {error.what}"
 
 
+def _rescue_notes(run: Run, dry_run: bool) -> Iterator[str]:
+    try:
+        uses = _uses_with_rescue(run)
+        yield from _access_notes(run, uses, run.node_variables | _variables(uses), False, dry_run)
+    except YetoError as error:
+        yield f"orphaned islands could not save their result ({error.what}); use --control-store"
+
+
 def check(run: dict[str, Any], dry_run: bool) -> dict[str, Any]:
     """Before anything is rented. Gives warnings, and the names of the variables that will travel.
     A dry run writes nothing into a store."""
@@ -283,6 +299,8 @@ def check(run: dict[str, Any], dry_run: bool) -> dict[str, Any]:
     node_uses = list(_store_uses(wanted, wanted.node_stores(), None))
     variables = wanted.node_variables | _variables(node_uses)
     notes += _access_notes(wanted, node_uses, variables, False, dry_run)
+    if any(store.for_rescue for store in wanted.stores):
+        notes += _rescue_notes(wanted, dry_run)
     if wanted.head:
         variables = _head_variables(wanted, uses)
         notes += _access_notes(wanted, uses, variables, True, dry_run)

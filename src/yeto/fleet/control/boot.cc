@@ -15,6 +15,7 @@
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/control/wandb.h"
+#include "yeto/fleet/node/node.h"
 #include "yeto/fleet/providers/hosts.h"
 #include "yeto/fleet/relay/credentials.h"
 #include "yeto/fleet/relay/files.h"
@@ -187,6 +188,20 @@ std::string export_script(const std::vector<std::string>& variables) {
   return out;
 }
 
+Status add_early_spec(const RunRecord& record, int seat, const Slot& slot, const fs::path& folder) {
+  const NodeSpec spec = node_spec(record, seat, slot);
+  Reply early;
+  // A package index may need a secret of --reward-env, and only the relay hands those out.
+  if (spec.island.python.empty() && !record.flags.has("reward-env")) {
+    early.spec.extras = spec.extras;
+    early.spec.env = spec.env;
+  }
+  if (record.flags.has("max-hours")) {
+    early.spec.orphan_s = std::min(early.spec.orphan_s, 3600 * record.flags.number("max-hours"));
+  }
+  return put_file(folder / kEarlySpec, encode(Result<Reply>(early)), 0600);
+}
+
 // The `code` reward uses the sandbox, and any code of the user's may call it.
 bool may_need_sandbox(const FlagValues& flags) {
   return flags.has("rl-env") || flags.has("custom-agent-function-path") ||
@@ -248,6 +263,9 @@ Status fill_for_island(const RunPaths& paths, const RunRecord& record, const Mac
     YETO_TRY(put_file(folder / strf("ticket-{}", rank), encode(ticket), 0600));
   }
   YETO_TRY(link_files(paths.root, paths.relay_address(), folder));
+  if (machine.slot.is_rented()) {
+    YETO_TRY(add_early_spec(record, name.seat, machine.slot, folder));
+  }
   const bool on_npus = slot_device(machine.slot).name == "npu";
   const bool sandbox = machine.slot.is_rented() && may_need_sandbox(record.flags);
   const std::string script = strf("{}{}{}exec yeto _node $install\n", kTakeTicket,

@@ -1,9 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
+#include "yeto/artifact/send.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/data/rows/sources.h"
 #include "yeto/fleet/control/handover.h"
 #include "yeto/fleet/control/inputs.h"
+#include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/store/remote_store.h"
 
@@ -35,7 +37,20 @@ Json bucket_places(const RunRecord& record) {
       add(flag, true, false);
     }
   }
+  if (rescues_to_output(record) && !artifact::is_on_hub(record.output)) {
+    if (!record.has_head()) {
+      add("output", true, false);
+    }
+    for (Json& place : out) {
+      place["for_rescue"] = place.at("url") == record.flags.text("output");
+    }
+  }
   return out;
+}
+
+// A head's secrets are those of the nodes and those of --output and of the stores of checkpoints.
+Holder node_holder(const RunRecord& record) {
+  return rescues_to_output(record) ? Holder::kHead : Holder::kNode;
 }
 
 Json run_for_bridge(const RunRecord& record) {
@@ -56,7 +71,7 @@ Json run_for_bridge(const RunRecord& record) {
     out["hours"] = flags.number("max-hours");
   }
   for (const auto& [key, holder] :
-       {std::pair("head_variables", Holder::kHead), {"node_variables", Holder::kNode}}) {
+       {std::pair("head_variables", Holder::kHead), {"node_variables", node_holder(record)}}) {
     out[key] = Json::object();
     for (const std::string& one : secrets_for(holder, flags)) {
       out[key][one.substr(0, one.find('='))] = one.substr(one.find('=') + 1);
@@ -103,10 +118,12 @@ Result<Handover> handover_for_head(const RunRecord& record, const std::filesyste
 }
 
 Result<Handover> handover_for_nodes(const RunRecord& record) {
-  const auto on_nodes = [](const Json& place) { return place.at("on_nodes") == true; };
+  const auto on_nodes = [](const Json& place) {
+    return place.at("on_nodes") == true || place.value("for_rescue", false);
+  };
   const Json places = bucket_places(record);
   if (!needs_bridge(record) || std::none_of(places.begin(), places.end(), on_nodes)) {
-    return Handover{secrets_for(Holder::kNode, record.flags)};
+    return Handover{secrets_for(node_holder(record), record.flags)};
   }
   return ask_credentials("for_nodes", record).and_then(handover_of);
 }

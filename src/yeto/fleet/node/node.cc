@@ -76,13 +76,16 @@ class Node {
       spec_.orphan_s = kJobOrphanS;
     }
     YETO_TRY(show_ticket());
+    YETO_TRY(start_early());
     YETO_TRY(enrol());
     if (const std::string took = variable("YETO_INSTALL_S"); !took.empty()) {
       say(strf("start-up: installing Yeto took {} s", took));
     }
     Result<int> exit = work();
-    for (const Handle& process : setup_processes_) {
-      spawner_.signal(process, Force::kKill);
+    for (const std::optional<Handle>& process : {pip_, download_}) {
+      if (process) {
+        spawner_.signal(*process, Force::kKill);
+      }
     }
     if (rescuer_ && relay_is_away_) {
       rescuer_->keep_state();
@@ -156,20 +159,33 @@ class Node {
     return island.trains() || island.teaches() || island.program.back() == "yeto.rl.rollout";
   }
 
+  Status start_early() {
+    const Result<Reply> early = decode_reply(read_text_file(kEarlySpec).value_or(""));
+    if (!early) {
+      return Unit{};
+    }
+    spec_ = early->spec;
+    YETO_ASSIGN(const std::string python, find_python());
+    return options_.install && !spec_.extras.empty() ? start_pip(python) : Unit{};
+  }
+
+  Status start_pip(const std::string& python) {
+    YETO_ASSIGN(pip_, spawn("pip", {python, "-m", "yeto.node_install", spec_.extras}));
+    return Unit{};
+  }
+
   // The weights and the inputs arrive while pip runs. Nothing waits for the weights here.
   Status install_and_fetch(const std::string& python) {
-    YETO_ASSIGN(const Handle pip, spawn("pip", {python, "-m", "yeto.node_install", spec_.extras}));
-    setup_processes_.push_back(pip);
+    YETO_TRY(pip_ ? Unit{} : start_pip(python));
     if (loads_model()) {
       std::vector<std::string> argv = {python, "-m", "yeto._prefetch",
                                        spec_.island.teaches() ? "teacher" : "model"};
       argv.insert(argv.end(), spec_.flags.begin(), spec_.flags.end());
-      YETO_ASSIGN(const Handle download, spawn("the download of the weights", std::move(argv)));
-      setup_processes_.push_back(download);
+      YETO_ASSIGN(download_, spawn("the download of the weights", std::move(argv)));
     }
     YETO_TRY(fetch_inputs());
     end_step("fetching the inputs");
-    if (const int exit = await_exit(pip); exit != 0) {
+    if (const int exit = await_exit(*pip_); exit != 0) {
       return fail(ErrorCode::kSetup, strf("pip install failed with exit code {}", exit));
     }
     end_step("the rest of the package installation");
@@ -869,7 +885,8 @@ class Node {
   bool relay_is_away_ = false;  // At the last call.
   std::optional<Nanos> signalled_;
   Nanos step_began_ = monotonic_now();
-  std::vector<Handle> setup_processes_;
+  std::optional<Handle> pip_;
+  std::optional<Handle> download_;  // Of the weights.
   Nanos next_beat_ = 0, next_notice_ = 0;
   Nanos next_renewal_ = 0, next_signpost_ = 0;
   std::optional<Nanos> next_secrets_;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // The node daemon: all that happens on one machine of an island, from its ticket to the learner's
-// end. It works in the current folder, of which it makes a part of the run's. Only the upload of
-// cuts has a thread of its own.
+// end. It works in the current folder, of which it makes a part of the run's. Transfers of state
+// and rescues have threads of their own.
 #pragma once
 
 #include <functional>
@@ -12,6 +12,10 @@
 #include "yeto/fleet/spec/gpu.h"
 
 namespace yeto::fleet {
+
+// In the boot folder of a rented node: an encoded Reply with `extras`, `env` and `orphan_s` of its
+// spec. The head node may need minutes more to open its relay.
+inline constexpr const char* kEarlySpec = "early-spec";
 
 struct NodeOptions {
   Ticket ticket;

@@ -143,7 +143,8 @@ void choose_control_store(FlagValues& flags, Notes& notes) {
     return;
   }
   const bool may_ask = !contacts_nothing(flags) && !is_kept_offline();
-  if (const auto usable = may_ask ? check_store(place, ConditionalWrites::kEnforced) : std::string();
+  if (const auto usable =
+          may_ask ? check_store(place, ConditionalWrites::kEnforced) : std::string();
       !usable && usable.error().code != ErrorCode::kUnreachable) {
     notes.push_back(strf("the run gets no --control-store next to --output ({}: {})", place,
                          usable.error().what));
@@ -459,9 +460,10 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
                                           (trainers > 1 ? 20 : 12) * workload.exchange.values;
   // An island has its backup and the next one. The head pins a version for each that downloads.
   const double backup = needs_backups(flags) ? workload.checkpoint_bytes() : 0;
-  const std::string island_gb = flags.text("disk-size") == "auto"
-                                    ? strf("{:.0f}", std::ceil(std::max(150e9, disk + cuts + 2 * backup) / 1e9))
-                                    : flags.text("disk-size");
+  const std::string island_gb =
+      flags.text("disk-size") == "auto"
+          ? strf("{:.0f}", std::ceil(std::max(150e9, disk + cuts + 2 * backup) / 1e9))
+          : flags.text("disk-size");
   disk += trainers * cuts + (kBackupIslandsMax + 1) * backup;
   for (const auto& [flag, bytes] : {std::pair(FlagName("disk-size"), std::max(150e9, disk)),
                                     {FlagName("syncer-memory"), workload.syncer_bytes()}}) {

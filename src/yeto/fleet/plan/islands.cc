@@ -65,11 +65,6 @@ Link link_of(const Job& job, const Route& route, std::optional<Reach> reach) {
           job.round_trip_s.value_or(known.round_trip_s)};
 }
 
-std::optional<double> egress_price(const Job& job, const std::string& cloud, Reach reach) {
-  const std::optional<double> known = catalogue().egress_usd_gb(cloud, reach);
-  return known || !job.guesses_egress ? known : catalogue().egress_usd_gb("aws", reach);
-}
-
 // A bucket whose region is not known counts as being in another one.
 Reach reach_of_bucket(const Bucket& bucket, const std::string& cloud, const std::string& region) {
   return cloud != bucket.cloud                        ? Reach::kInternet
@@ -97,6 +92,7 @@ void add_egress(const Job& job, Reach reach, Island& out) {
   out.egress_known = up && down;
   out.egress_usd = e.values * (e.bytes_up * up.value_or(0) + e.bytes_down * down.value_or(0)) / kGb;
   const std::string& region = out.offer == nullptr ? out.slot.region : out.offer->region;
+  out.download_usd_gb = down.value_or(0);
   out.cut_usd = job.snapshot_bytes() / kGb * up.value_or(0);
   out.snapshots_usd_h = job.snapshot_bytes() / kGb * kHour / job.copies.snapshot_every_s *
                         upload_usd_gb(job, job.copies.snapshot, out.slot.cloud, region);
@@ -274,9 +270,10 @@ void add_history(const Job& job, const Card& card, const Slot& pinned, Island& o
   out.reclaims = job.history.reclaims(
       pinned, {spot ? p.reclaims_spot : p.reclaims_on_demand, p.reclaims_weight_h});
   out.provision_s = job.history.provision_s(pinned, p.provision_s);
-  out.setup_s = job.history.setup_s(
-      pinned, work,
-      p.setup_s + 2 * (job.model.parameters + job.model.text_parameters) / p.weights_bytes_s);
+  // A node downloads the weights while its packages install.
+  const double download_s =
+      2 * (job.model.parameters + job.model.text_parameters) / p.weights_bytes_s;
+  out.setup_s = job.history.setup_s(pinned, work, std::max(p.setup_s, download_s));
   out.mfu = job.history.mfu(pinned, work,
                             share_of_peak(p, pinned, card) * (job.train.nf4 ? p.nf4_factor : 1));
   const bool is_given = share_of_peak(p, pinned, card) != share_of_peak({}, pinned, card) ||
@@ -354,6 +351,11 @@ std::vector<const Offer*> offers_for(const Job& job, const Slot& slot, bool spot
 std::shared_ptr<const Market> market_of_tables() {
   static const auto market = std::make_shared<const Market>();
   return market;
+}
+
+std::optional<double> egress_price(const Job& job, const std::string& cloud, Reach reach) {
+  const std::optional<double> known = catalogue().egress_usd_gb(cloud, reach);
+  return known || !job.guesses_egress ? known : catalogue().egress_usd_gb("aws", reach);
 }
 
 double checkpoint_bytes_h(const Job& job, double interval_s) {

@@ -36,6 +36,10 @@ struct Beat {
   bool noticed = false;        // its machine is about to be taken away
   std::int64_t heartbeat = 0;  // the heartbeat_stamp() of an island with HeartbeatSource::kFile
   std::uint64_t unsaved_bytes = 0;  // of cuts that the relay does not have yet
+  // It can keep a backup, and follows Orders::collects_state.
+  bool keeps_state = false;
+  std::uint64_t state_sent_to = 0;  // The Orders::controller that has all of its state.
+  std::string backup_problem = {};  // Why its backups keep failing.
 };
 
 struct Orders {
@@ -44,7 +48,20 @@ struct Orders {
   double time = 0;          // its wall clock, seconds
   int syncer_port = 0;      // at the relay's host; 0: not known yet
   std::string master = {};
-  std::string signpost = {};  // a URL that gives the address of any later relay
+  std::string signpost = {};     // a URL that gives the address of any later relay
+  std::uint64_t controller = 0;  // A random number, which each start of a controller changes.
+  bool collects_state = false;   // It replaces a lost head, and its syncer waits for the uploads.
+  double backup_every_s = 0;     // 0: this node keeps no backup of the checkpoint.
+  double limit_s = -1;  // Until --max-hours or --max-cost is reached; negative without them.
+};
+
+// What node 0 saves when it has lost the controller.
+struct RescueSpec {
+  bool enabled = false;
+  std::string output = {};  // A remote --output. Empty: the node's own disk.
+  bool is_public = false;   // --hf-public
+  bool snapshots = false;   // The island's own snapshots are state of the run.
+  bool restores = false;    // The relay has a lone island's rescued snapshot to resume from.
 };
 
 struct NodeSpec {
@@ -62,6 +79,7 @@ struct NodeSpec {
   bool stays = false;  // after its learner, for as long as it has its seat
   IslandSpec island = {};
   bool cuts = false;  // Node 0 fetches the island's newest cut, and uploads later ones.
+  RescueSpec rescue = {};
 };
 
 struct Request {
@@ -95,6 +113,12 @@ std::string encode(const Ticket& ticket);  // one word
 Result<Request> decode_request(std::string_view message);
 Result<Reply> decode_reply(std::string_view message);
 Result<Ticket> decode_ticket(std::string_view text);  // kTicket
+
+// Whether a call has failed without an answer of the relay.
+inline bool is_connection_error(const Error& error) {
+  return error.code == ErrorCode::kClosed || error.code == ErrorCode::kUnreachable ||
+         error.code == ErrorCode::kTimeout;
+}
 
 // A line of links.jsonl. Places are as Slot::place says them.
 std::string link_line(int seat, const std::string& from, const std::string& to, LinkRates link);

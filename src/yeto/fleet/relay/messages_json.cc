@@ -7,12 +7,14 @@ namespace yeto::fleet {
 
 YETO_JSON_FIELDS(FileEntry, name, bytes, sha256)
 YETO_JSON_FIELDS(LinkRates, up_kbit, down_kbit, rtt_us)
+YETO_JSON_FIELDS(RescueSpec, enabled, output, is_public, snapshots, restores)
 // Nodes outlive an upgrade of their controller, and lack its newer keys.
 YETO_OPTIONAL_JSON_FIELDS(Beat, exit, unfit, master, finish, link, noticed, heartbeat,
-                          unsaved_bytes)
-YETO_JSON_FIELDS(Orders, drain, epoch, time, syncer_port, master, signpost)
+                          unsaved_bytes, keeps_state, state_sent_to, backup_problem)
+YETO_OPTIONAL_JSON_FIELDS(Orders, drain, epoch, time, syncer_port, master, signpost, controller,
+                          collects_state, backup_every_s, limit_s)
 YETO_JSON_FIELDS(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env, secrets, inputs,
-                 orphan_s, stays, island, cuts)
+                 orphan_s, stays, island, cuts, rescue)
 YETO_JSON_FIELDS(Request, method, name, offset, last, beat)
 YETO_JSON_FIELDS(Reply, spec, orders, files, size)
 YETO_JSON_FIELDS(Ticket, relay, run_id, ca, certificate, private_key)
@@ -44,6 +46,7 @@ Result<Message> decode(std::string_view message) {
     if (json.contains("spec")) {  // A spec without this key means a trainer.
       json["spec"].emplace("island", IslandSpec());
       json["spec"].emplace("cuts", false);
+      json["spec"].emplace("rescue", RescueSpec());
     }
     auto out = json.get<Message>();
     out.bytes = message.substr(std::min(end + 1, message.size()));

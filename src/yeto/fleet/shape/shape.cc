@@ -22,6 +22,7 @@
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/shape/training.h"
 #include "yeto/fleet/spec/conflicts.h"
+#include "yeto/fleet/spec/lasting_place.h"
 #include "yeto/fleet/spec/rl_rules.h"
 
 namespace yeto::fleet {
@@ -597,6 +598,19 @@ void note_orphans(const ChosenFleet& fleet, Names& notes) {
   }
 }
 
+void note_no_lasting_place(const FlagValues& flags, const ShapeAnswer& answer, Names& notes) {
+  const auto has_none = [&](const Slot& slot) {
+    return slot.is_rented() && lasting_place(flags, slot) == LastingPlace::kNone;
+  };
+  const std::vector<Slot>& slots = answer.chosen.slots;
+  if (answer.request.job.syncer_cloud != "local" && !slots.empty() &&
+      std::ranges::all_of(slots, has_none)) {
+    notes.emplace_back(
+        "if the head node is lost while this machine is off, the islands have nowhere to save "
+        "their work: set --output to a bucket or hf://org/name, or add --control-store");
+  }
+}
+
 void note_rare_merges(const ShapeAnswer& answer, std::vector<std::string>& notes) {
   const Job& job = answer.request.job;
   const std::optional<Together>& together = answer.plan.figures.together;
@@ -660,11 +674,12 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   note_rare_merges(answer, notes);
   note_clouds(answer, notes);
   note_orphans(answer.chosen, notes);
+  note_no_lasting_place(flags, answer, notes);
   std::ranges::move(gpu_support_notes(answer), std::back_inserter(notes));
   std::ranges::move(rl_choice_notes(answer), std::back_inserter(notes));
   const Figures& figures = answer.plan.figures;
   if (const double usd_h = total_usd_h(answer.request, figures);
-      figures.usd_h && figures.traffic_usd_h() > kTrafficShareMax * usd_h) {
+      figures.usd_h && figures.training_traffic_usd_h() > kTrafficShareMax * usd_h) {
     std::string note =
         strf("traffic is {:.0f} % of the price", 100 * figures.traffic_usd_h() / usd_h);
     if (answer.request.job.exchange.gradients) {
@@ -794,7 +809,7 @@ Result<ShapeAnswer> plan_from(FlagValues& flags, bool choose_layouts, const Data
   set_picks(asked, freedom, flags, out);
   const Figures& figures = out.plan.figures;
   out.chosen.store_usd_h =
-      figures.rl ? figures.traffic_usd_h() - figures.rl->sync_usd_h : figures.copies_usd_h;
+      figures.rl ? figures.training_traffic_usd_h() - figures.rl->sync_usd_h : figures.copies_usd_h;
   add_notes(flags, out);
   if (out.chosen.errors.empty()) {
     if (!flags.has("gpu")) {
