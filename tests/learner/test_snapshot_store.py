@@ -143,6 +143,35 @@ def test_a_failed_copy_is_repeated_and_files_of_others_are_not_pruned(place, tmp
     assert all(path.exists() for path in theirs)
 
 
+def test_an_interrupted_download_continues_with_the_missing_files(tmp_path, monkeypatch):
+    writer, copies = copying_writer(tmp_path)
+    write(writer, 1)
+    assert copies.wait(60)
+    honest, asked = store.download, []
+
+    def download(url, key, path, max_bytes):
+        asked.append(key)
+        if len(asked) == 2:
+            raise YetoError("E_UNREACHABLE", "the store does not answer")
+        honest(url, key, path, max_bytes)
+
+    monkeypatch.setattr(store, "download", download)
+    with pytest.raises(YetoError, match="does not answer"):
+        copies.fetch(tmp_path / "new", -1)
+    assert newest(tmp_path / "new") == (None, [])
+    assert copies.fetch(tmp_path / "new", -1) == newest(tmp_path / "new")[0].path
+    assert [asked.count(key) for key in asked] == [1, 2, 2, 1]
+
+
+def test_a_snapshot_larger_than_the_disk_is_refused_before_its_download(place, tmp_path):
+    files = {"params-0.safetensors": {"bytes": 1 << 49, "sha256": ""}}
+    manifest = {"schema": "yeto.snapshot/1", "step": 1, "tokens": 1, "files": files}
+    place.mkdir()
+    (place / "step-000000001.MANIFEST.json").write_text(json.dumps(manifest))
+    with pytest.raises(YetoError, match=r"it needs .* are free"):
+        Copies(str(place), 1).fetch(tmp_path / "new", -1)
+
+
 # ---- islands
 
 

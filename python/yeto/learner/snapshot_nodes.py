@@ -2,6 +2,7 @@
 """Moves snapshot files between the nodes of an island, which share no disk. The whole snapshot is
 kept on the node of rank 0. A file travels in pieces, each after its length, and ends with a 0."""
 
+import json
 import shutil
 import uuid
 from collections.abc import Iterable, Iterator
@@ -11,8 +12,10 @@ from typing import Any
 
 import numpy as np
 
+from yeto import _core
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.ranks import Ranks
+from yeto.text.tokenizer import file_digest
 
 _PIECE = 16 << 20
 
@@ -49,18 +52,35 @@ def on_every_node(path: Path, names: Iterable[str], scratch: Path, ranks: Ranks)
     receives = missing and _create(copy)  # One rank of each node.
     try:
         for rank in (rank for rank, does in enumerate(ranks.gather(receives)) if does):
-            for name in names:
-                if ranks.rank == 0:
-                    send_file(ranks, rank, _pieces(path / name))
-                elif ranks.rank == rank:
-                    with open(copy / name, "wb") as file:
-                        file.writelines(receive_file(ranks, 0))
+            listed = ranks.first(lambda: _listed(path, names))
+            if ranks.rank == 0:
+                send_file(ranks, rank, (piece for name in names for piece in _pieces(path / name)))
+            elif ranks.rank == rank:
+                _receive_folder(ranks, listed, copy)
         ranks.gather(None)
         yield copy if missing else path
         ranks.gather(None)
     finally:
         if receives:
             shutil.rmtree(copy, ignore_errors=True)
+
+
+def _listed(path: Path, names: list[str]) -> list[tuple[str, int, str]]:
+    """The name, size and SHA-256 of each file, from the folder's manifest if that has them."""
+    try:
+        files = json.loads((path / "MANIFEST.json").read_bytes())["files"]
+        return [(name, files[name]["bytes"], files[name]["sha256"]) for name in names]
+    except (FileNotFoundError, KeyError):
+        return [(name, *file_digest(path / name)) for name in names]
+
+
+def _receive_folder(ranks: Ranks, listed: list[tuple[str, int, str]], folder: Path) -> None:
+    pieces = receive_file(ranks, 0)
+    try:
+        _core._receive_files(listed, str(folder), lambda: bytes(next(pieces, b"")))
+    finally:
+        for _ in pieces:  # An error must not leave the sender waiting.
+            pass
 
 
 def _create(folder: Path) -> bool:

@@ -5,23 +5,17 @@ The files of `step-000000500` become objects `step-000000500.NAME`, the manifest
 the others are no snapshot. Format page: docs/formats/snapshot.md.
 """
 
-import json
-import os
-import re
-import shutil
 import threading
 import time
 from pathlib import Path
-from typing import Any
 
+from yeto import _core
 from yeto.bridge.stores import open_store
 from yeto.errors import YetoError
-from yeto.json_text import parse_json
 from yeto.learner.log import log
 from yeto.learner.outage import Backoff
-from yeto.learner.snapshot import MANIFEST, check
+from yeto.learner.snapshot import MANIFEST
 
-_KEY = re.compile(r"(step-\d{9,})\.([\w.-]+)")
 _MANIFEST_BYTES_MAX = 64 << 20
 # Of one snapshot; anything else is wrong with the store itself.
 _DAMAGE = ("E_DAMAGED", "E_DATA", "E_NOT_FOUND")
@@ -62,18 +56,19 @@ class Copies:
     def newest(self) -> int:
         """The step of the newest complete copy, -1 if there is none. Raises YetoError if the store
         cannot be read."""
-        return max(map(_step, self._complete(self._keys())), default=-1)
+        return max(_core._snapshot_steps(self._store.keys()), default=-1)
 
     def fetch(self, root: Path, above: int, only: int | None = None) -> Path | None:
         """Brings the newest complete snapshot of a step after `above`, or that of step `only`, into
         `root`; None if there is none. Raises YetoError if the store cannot be read."""
-        for name in sorted(self._complete(self._keys()), key=_step, reverse=True):
-            if _step(name) <= above:
+        for step in _core._snapshot_steps(self._store.keys()):
+            name = f"step-{step:09d}"
+            if step <= above:
                 break
-            if only not in (None, _step(name)):
+            if only not in (None, step):
                 continue
             try:
-                return self._bring(name, root / name)
+                return self._download(name, root)
             except YetoError as error:
                 if error.code not in _DAMAGE:
                     raise
@@ -103,61 +98,18 @@ class Copies:
             return self.current
 
     def _copy(self, path: Path) -> None:
-        files = json.loads((path / MANIFEST).read_text(encoding="utf-8"))["files"]
-        # An earlier process may have copied the same step: nobody may find half of each.
-        self._store.delete(f"{path.name}.{MANIFEST}")
-        for name in (*files, MANIFEST):
-            self._store.put(f"{path.name}.{name}", path / name)
-        self._prune()
+        store = self._store
+        for action, key, value in _core._plan_snapshot_upload(str(path), store.keys(), self._keep):
+            if action == "delete":
+                store.delete(key)
+            else:
+                store.put(key, Path(value) if action == "upload" else value.encode())
 
-    def _prune(self) -> None:
-        """Removes older copies, and what copies that were broken off have left."""
-        keys = self._keys()
-        kept = sorted(self._complete(keys), key=_step, reverse=True)[: self._keep]
-        old = [key for key, (name, _) in keys.items() if name not in kept]
-        for key in sorted(old, key=lambda key: not key.endswith(MANIFEST)):
-            self._store.delete(key)
+    def _download(self, name: str, root: Path) -> Path:
+        def download(key: str, path: str, max_bytes: int) -> None:
+            self._store.download(key, Path(path), max_bytes)
 
-    def _keys(self) -> dict[str, tuple[str, str]]:
-        """Snapshot and file of each object that belongs to one."""
-        found = {key: _KEY.fullmatch(key) for key in self._store.keys()}
-        return {key: (match[1], match[2]) for key, match in found.items() if match}
-
-    @staticmethod
-    def _complete(keys: dict[str, tuple[str, str]]) -> list[str]:
-        return [name for name, file in keys.values() if file == MANIFEST]
-
-    def _bring(self, name: str, final: Path) -> Path:
-        folder = final.with_name(f"{name}.tmp-{os.getpid()}")
-        shutil.rmtree(folder, ignore_errors=True)
-        folder.mkdir(parents=True)
-        try:
-            self._get(name, MANIFEST, folder, _MANIFEST_BYTES_MAX)
-            for file, size in _sizes(folder / MANIFEST).items():
-                self._get(name, file, folder, size)
-            check(folder)
-            shutil.rmtree(final, ignore_errors=True)
-            folder.rename(final)
-        finally:
-            shutil.rmtree(folder, ignore_errors=True)
+        manifest = self._store.get(f"{name}.{MANIFEST}", _MANIFEST_BYTES_MAX)
+        _core._download_snapshot(manifest, str(root), download)
         log.info(f"snapshot {name} fetched from {self._url}")
-        return final
-
-    def _get(self, name: str, file: str, folder: Path, size: int) -> None:
-        self._store.download(f"{name}.{file}", folder / file, size)
-
-
-def _step(name: str) -> int:
-    return int(name.removeprefix("step-"))
-
-
-def _sizes(manifest: Path) -> dict[str, int]:
-    """Bytes of each file that a manifest names. The file comes from the store: any text."""
-    try:
-        files: dict[str, Any] = parse_json(manifest.read_text(encoding="utf-8"))["files"]
-        sizes = {str(name): int(entry["bytes"]) for name, entry in files.items()}
-    except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise YetoError("E_DAMAGED", f"its manifest cannot be read: {error}") from error
-    if not all(_KEY.fullmatch(f"step-{0:09}.{name}") for name in sizes):
-        raise YetoError("E_DAMAGED", "its manifest lists files outside the snapshot")
-    return sizes
+        return root / name

@@ -22,6 +22,9 @@ struct BestVersion {
 
 // Nothing if the folder has no manifest with a score.
 std::optional<BestVersion> read_scored(const std::filesystem::path& folder);
+// The same for the text of a manifest.
+std::optional<BestVersion> parse_scored(std::string_view text,
+                                        const std::filesystem::path& folder = {});
 // The best of the folders islands/N/best in a run's folder.
 std::optional<BestVersion> find_best(const std::filesystem::path& run);
 

@@ -18,8 +18,13 @@ bool BestVersion::beats(const BestVersion& other) const {
 }
 
 std::optional<BestVersion> read_scored(const std::filesystem::path& folder) {
+  return parse_scored(read_manifest_text(folder).value_or(""), folder);
+}
+
+std::optional<BestVersion> parse_scored(std::string_view text,
+                                        const std::filesystem::path& folder) {
   using Measure = BestVersion::Measure;
-  const Result<Manifest> manifest = read_manifest(folder);
+  const Result<Manifest> manifest = manifest_from_json(text, folder.string());
   if (!manifest) {
     return std::nullopt;
   }

@@ -37,11 +37,17 @@ std::optional<std::filesystem::path> ObjectStore::file_of(std::string_view) cons
   return std::nullopt;
 }
 
-Result<bool> ObjectStore::copy_in(const ObjectStore& source, std::string_view source_key,
-                                  std::string_view key, std::uint64_t max_bytes) {
-  YETO_ASSIGN(const Bytes bytes, source.get(source_key, max_bytes));
-  const ByteView part = bytes;
-  return put(key, {&part, 1}, PutMode::kCreate);
+Status ObjectStore::upload(std::string_view key, const std::filesystem::path& path,
+                           std::uint64_t max_bytes) {
+  YETO_ASSIGN(const std::string bytes, read_text_file(path, max_bytes));
+  YETO_TRY(put(key, bytes, PutMode::kReplace));
+  return Unit{};
+}
+
+Status ObjectStore::download(std::string_view key, const std::filesystem::path& path,
+                             std::uint64_t max_bytes) const {
+  YETO_ASSIGN(const Bytes bytes, get(key, max_bytes));
+  return write_file_atomic(path, bytes);
 }
 
 Result<bool> MemoryStore::put(std::string_view key, std::span<const ByteView> parts, PutMode mode) {

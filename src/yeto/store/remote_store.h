@@ -38,9 +38,10 @@ class RemoteStore final : public ObjectStore {
   Status remove_unfinished() override;
   std::string place() const override { return url_; }
   bool is_shared() const override { return true; }
-  // Uploads the source's file as it is, if it has one.
-  Result<bool> copy_in(const ObjectStore& source, std::string_view source_key, std::string_view key,
-                       std::uint64_t max_bytes) override;
+  Status upload(std::string_view key, const std::filesystem::path& path,
+                std::uint64_t max_bytes) override;
+  Status download(std::string_view key, const std::filesystem::path& path,
+                  std::uint64_t max_bytes) const override;
   // As put and get, but the object is never in memory. get_file gives its size.
   Result<bool> put_file(std::string_view key, const std::filesystem::path& path,
                         PutMode mode) const;
@@ -58,10 +59,7 @@ class RemoteStore final : public ObjectStore {
   mutable bridge::Bridge bridge_;
 };
 
-// The file replaces the blob, or the blob the file, whole or not at all. Those of open_store stream
-// it.
-Status upload_file(ObjectStore& store, std::string_view key, const std::filesystem::path& path,
-                   std::uint64_t max_bytes);
+// ObjectStore::download, after making the file's folder.
 Status download_file(const ObjectStore& store, std::string_view key,
                      const std::filesystem::path& path, std::uint64_t max_bytes);
 

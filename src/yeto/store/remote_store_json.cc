@@ -121,26 +121,6 @@ Result<bool> RemoteStore::put(std::string_view key, std::span<const ByteView> pa
   return put_file(key, file.path(), mode);
 }
 
-Result<bool> RemoteStore::copy_in(const ObjectStore& source, std::string_view source_key,
-                                  std::string_view key, std::uint64_t max_bytes) {
-  const std::optional<fs::path> path = source.file_of(source_key);
-  if (!path) {
-    return ObjectStore::copy_in(source, source_key, key, max_bytes);
-  }
-  YETO_TRY(check_key(key));
-  std::error_code error;
-  const std::uint64_t size = fs::file_size(*path, error);
-  if (error) {
-    return fail(error == std::errc::no_such_file_or_directory
-                    ? Error{ErrorCode::kNotFound, "file does not exist", path->string(), ""}
-                    : io_error("cannot read file", path->string(), error.value()));
-  }
-  if (size > max_bytes) {
-    return fail(too_large(path->string(), size, max_bytes));
-  }
-  return put_file(key, *path, PutMode::kCreate);
-}
-
 Result<std::uint64_t> RemoteStore::get_file(std::string_view key, const fs::path& path,
                                             std::uint64_t max_bytes) const {
   YETO_TRY(check_key(key));
@@ -189,40 +169,28 @@ Status RemoteStore::remove(std::string_view key) {
 
 Status RemoteStore::remove_unfinished() { return Unit{}; }
 
-Status upload_file(ObjectStore& store, std::string_view key, const fs::path& path,
-                   std::uint64_t max_bytes) {
-  if (const auto* remote = dynamic_cast<const RemoteStore*>(&store)) {
-    YETO_TRY(remote->put_file(key, path, PutMode::kReplace));
-    return Unit{};
-  }
-  if (const auto* shared = dynamic_cast<const SharedFolder*>(&store)) {
-    return shared->put_file(key, path);
-  }
-  YETO_ASSIGN(const std::string bytes, read_text_file(path, max_bytes));
-  YETO_TRY(store.put(key, bytes, PutMode::kReplace));
+Status RemoteStore::upload(std::string_view key, const fs::path& path, std::uint64_t) {
+  YETO_TRY(put_file(key, path, PutMode::kReplace));
   return Unit{};
 }
 
-Status download_file(const ObjectStore& store, std::string_view key, const fs::path& path,
-                     std::uint64_t max_bytes) {
+Status RemoteStore::download(std::string_view key, const fs::path& path,
+                             std::uint64_t max_bytes) const {
   const fs::path folder = fs::absolute(path).parent_path();
-  std::error_code ignored;  // The write reports it.
-  fs::create_directories(folder, ignored);
-  if (const auto* shared = dynamic_cast<const SharedFolder*>(&store)) {
-    return shared->get_file(key, path, max_bytes);
-  }
-  const auto* remote = dynamic_cast<const RemoteStore*>(&store);
-  if (remote == nullptr) {
-    YETO_ASSIGN(const Bytes bytes, store.get(key, max_bytes));
-    return write_file_atomic(path, bytes);
-  }
   const ScratchFile part(folder / strf(".{}.part", path.filename().string()));
-  YETO_TRY(remote->get_file(key, part.path(), max_bytes));
+  YETO_TRY(get_file(key, part.path(), max_bytes));
   const FileHandle file(::open(part.path().c_str(), O_RDONLY | O_CLOEXEC));
   if (!file || ::fsync(file.get()) != 0 || ::rename(part.path().c_str(), path.c_str()) != 0) {
     return fail(io_error("cannot write file", path.string(), errno));
   }
   return sync_directory(folder);
+}
+
+Status download_file(const ObjectStore& store, std::string_view key, const fs::path& path,
+                     std::uint64_t max_bytes) {
+  std::error_code ignored;  // The write reports it.
+  fs::create_directories(path.parent_path(), ignored);
+  return store.download(key, path, max_bytes);
 }
 
 bool is_store_url(std::string_view text) {

@@ -97,28 +97,13 @@ TEST_F(RemoteStoreTest, ErrorsOfTheFarSideArriveAndKeysAreCheckedHere) {
   EXPECT_TRUE(fs::is_empty(folder_ / "scratch"));
 }
 
-TEST_F(RemoteStoreTest, FilesOfAFolderAreCopiedAsTheyAre) {
-  ASSERT_NE(store_, nullptr);
-  auto source = *LocalFolder::open(folder_ / "source");
-  ASSERT_TRUE(source->put("x", "content", PutMode::kCreate));
-  EXPECT_TRUE(*store_->copy_in(*source, "x", "y", 7));
-  EXPECT_FALSE(*store_->copy_in(*source, "x", "y", 7)) << "created if absent";
-  EXPECT_EQ(store_->copy_in(*source, "x", "z", 6).error().code, ErrorCode::kData);
-  EXPECT_EQ(store_->copy_in(*source, "none", "z", 6).error().code, ErrorCode::kNotFound);
-  EXPECT_EQ(store_->get("y", 7)->size(), 7U);
-  MemoryStore memory;
-  ASSERT_TRUE(memory.put("m", "mem", PutMode::kCreate));
-  EXPECT_TRUE(*store_->copy_in(memory, "m", "m", 3)) << "a source without files";
-  EXPECT_EQ(store_->get("m", 3)->size(), 3U);
-}
-
 TEST_F(RemoteStoreTest, AFileIsReplacedByAWholeDownloadOrNotAtAll) {
   ASSERT_NE(store_, nullptr);
   MemoryStore memory;
   ASSERT_TRUE(write_file_atomic(folder_ / "source", "content"));
   for (ObjectStore* store : std::initializer_list<ObjectStore*>{store_.get(), &memory}) {
     const fs::path back = folder_ / "new" / "back";
-    ASSERT_TRUE(upload_file(*store, "x", folder_ / "source", 7));
+    ASSERT_TRUE(store->upload("x", folder_ / "source", 7));
     ASSERT_TRUE(download_file(*store, "x", back, 7));
     EXPECT_EQ(download_file(*store, "x", back, 6).error().code, ErrorCode::kData);
     EXPECT_EQ(download_file(*store, "none", back, 7).error().code, ErrorCode::kNotFound);

@@ -99,12 +99,6 @@ Result<bool> SharedFolder::put(std::string_view key, std::span<const ByteView> p
   return put_bytes(key, std::move(bytes), mode);
 }
 
-Result<bool> SharedFolder::copy_in(const ObjectStore& source, std::string_view source_key,
-                                   std::string_view key, std::uint64_t max_bytes) {
-  YETO_ASSIGN(Bytes bytes, source.get(source_key, max_bytes));
-  return put_bytes(key, std::move(bytes), PutMode::kCreate);
-}
-
 Result<std::uint64_t> SharedFolder::size_of(std::string_view key, std::uint64_t max_bytes) const {
   YETO_TRY(check_key(key));
   const auto measure = [path = path_ / key] { return bytes_in(path); };
@@ -122,13 +116,13 @@ Result<Bytes> SharedFolder::get(std::string_view key, std::uint64_t max_bytes) c
   });
 }
 
-Status SharedFolder::put_file(std::string_view key, const fs::path& path) const {
+Status SharedFolder::upload(std::string_view key, const fs::path& path, std::uint64_t) {
   YETO_TRY(check_key(key));
   YETO_ASSIGN(const std::uint64_t size, bytes_in(path));
   return call<Unit>(size, [path, to = path_ / key] { return copy_whole(path, to); });
 }
 
-Status SharedFolder::get_file(std::string_view key, const fs::path& path,
+Status SharedFolder::download(std::string_view key, const fs::path& path,
                               std::uint64_t max_bytes) const {
   YETO_ASSIGN(const std::uint64_t size, size_of(key, max_bytes));
   return call<Unit>(size, [from = path_ / key, path] { return copy_whole(from, path); });

@@ -24,12 +24,10 @@ class SharedFolder final : public ObjectStore {
   Status remove(std::string_view key) override;
   Status remove_unfinished() override;
   std::string place() const override { return folder_->place(); }
-  Result<bool> copy_in(const ObjectStore& source, std::string_view source_key, std::string_view key,
-                       std::uint64_t max_bytes) override;
-  // As put (kReplace) and get, but the blob is never in memory.
-  Status put_file(std::string_view key, const std::filesystem::path& path) const;
-  Status get_file(std::string_view key, const std::filesystem::path& path,
-                  std::uint64_t max_bytes) const;
+  Status upload(std::string_view key, const std::filesystem::path& path,
+                std::uint64_t max_bytes) override;
+  Status download(std::string_view key, const std::filesystem::path& path,
+                  std::uint64_t max_bytes) const override;
 
  private:
   SharedFolder(std::filesystem::path path, Nanos timeout)

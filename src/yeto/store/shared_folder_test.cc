@@ -37,7 +37,7 @@ TEST(SharedFolderTest, FilesAreCopiedAndThoseOfOthersStay) {
   const std::filesystem::path notes = root.path() / "store" / ".notes.tmp";
   ASSERT_TRUE(write_file_atomic(notes, "abc"));
   ASSERT_TRUE(store->remove_unfinished());
-  ASSERT_TRUE(upload_file(*store, "a", notes, 3));
+  ASSERT_TRUE(store->upload("a", notes, 3));
   EXPECT_FALSE(store->put("a", "other", PutMode::kCreate).value());
   const std::filesystem::path back = root.path() / "new" / "a";
   EXPECT_EQ(download_file(*store, "a", back, 2).error().code, ErrorCode::kData);

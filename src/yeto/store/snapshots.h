@@ -3,24 +3,16 @@
 // trainer are called cuts. Thread-safe; calls block.
 #pragma once
 
-#include "yeto/store/object_store.h"
+#include "yeto/store/transfer.h"
 
 namespace yeto::store {
 
 inline constexpr const char* kSnapshotManifest = "MANIFEST.json";
 
-struct Snapshot {
-  struct File {
-    std::string name;
-    std::uint64_t bytes = 0;
-    std::string sha256;  // In hex.
-  };
-  std::string manifest;  // The text that the rest was read from.
+struct Snapshot : FolderManifest {
   std::int64_t step = 0;
   std::uint64_t tokens = 0;
   std::uint64_t joined_at = 0;  // The syncer's global step when the cut's trainer joined.
-  std::vector<File> files;
-  std::uint64_t bytes = 0;  // Of all files; never 0.
 };
 
 // "step-000000025"
@@ -36,13 +28,12 @@ Result<std::vector<std::int64_t>> snapshot_steps(const ObjectStore& store);
 // 0 if there is none.
 std::int64_t newest_snapshot_step(const std::filesystem::path& root);
 
-// Adds the manifest to `draft`, whose files are verified and durable, and moves it into `root`.
-Status publish_snapshot(const Snapshot& snapshot, const std::filesystem::path& draft,
-                        const std::filesystem::path& root);
 // Downloads `snapshot.files` and publishes them in `root`. kDamaged, and the store's errors.
 Status download_snapshot(const ObjectStore& store, const Snapshot& snapshot,
                          const std::filesystem::path& root);
-// Uploads the manifest last, and then removes all but `keep` snapshots up to this one.
-Status upload_snapshot(ObjectStore& store, const std::filesystem::path& folder, std::size_t keep);
+// Uploads the manifest last, and then removes all but `keep` snapshots up to this one. With
+// `pins` (see FolderSource::pin), the folder may be pruned meanwhile.
+Status upload_snapshot(ObjectStore& store, const std::filesystem::path& folder, std::size_t keep,
+                       const std::filesystem::path& pins = {});
 
 }  // namespace yeto::store

@@ -2,11 +2,9 @@
 #include <algorithm>
 #include <charconv>
 
-#include "yeto/base/digest.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/store/key.h"
-#include "yeto/store/remote_store.h"
 #include "yeto/store/snapshots.h"
 
 namespace yeto::store {
@@ -14,8 +12,7 @@ namespace {
 
 namespace fs = std::filesystem;
 
-constexpr std::size_t kSnapshotManifestBytesMax = 4 << 20;
-constexpr std::uint64_t kSnapshotBytesMax = std::uint64_t{1} << 50;
+constexpr std::size_t kSnapshotManifestBytesMax = 64 << 20;
 
 std::string snapshot_key(std::int64_t step, std::string_view file) {
   return strf("{}.{}", snapshot_name(step), file);
@@ -58,18 +55,17 @@ Result<Snapshot> parse_snapshot(std::string manifest) {
     out.joined_at = json.value("joined_at", out.joined_at);
     for (const auto& [name, entry] : json.at("files").items()) {
       const auto bytes = entry.at("bytes").get<std::uint64_t>();
-      valid = valid && check_key(name) && name != kSnapshotManifest &&
-              bytes <= kSnapshotBytesMax - out.bytes;
+      valid = valid && check_key(name);
       out.files.push_back({name, bytes, entry.at("sha256").get<std::string>()});
-      out.bytes += bytes;
     }
   } catch (const Json::exception&) {
     valid = false;
   }
+  YETO_ASSIGN(static_cast<FolderManifest&>(out),
+              FolderManifest::of(kSnapshotManifest, std::move(manifest), out.files));
   if (!valid || out.step < 0 || out.bytes == 0) {
     return fail(ErrorCode::kDamaged, "the snapshot's manifest is invalid");
   }
-  out.manifest = std::move(manifest);
   return out;
 }
 
@@ -115,40 +111,22 @@ std::int64_t newest_snapshot_step(const fs::path& root) {
   return steps.empty() ? 0 : steps.front();
 }
 
-Status publish_snapshot(const Snapshot& snapshot, const fs::path& draft, const fs::path& root) {
-  YETO_TRY(write_file_atomic(draft / kSnapshotManifest, snapshot.manifest));
-  const fs::path folder = root / snapshot_name(snapshot.step);
-  std::error_code problem;
-  fs::remove_all(folder, problem);
-  fs::rename(draft, folder, problem);
-  return problem ? fail(io_error("cannot save a snapshot", folder.string(), problem.value()))
-                 : sync_directory(root);
-}
-
 Status download_snapshot(const ObjectStore& store, const Snapshot& snapshot, const fs::path& root) {
-  const fs::path draft = root / "downloading";
-  std::error_code problem;
-  fs::remove_all(draft, problem);
-  for (const Snapshot::File& file : snapshot.files) {
-    const std::string key = snapshot_key(snapshot.step, file.name);
-    YETO_TRY(download_file(store, key, draft / file.name, kSnapshotBytesMax));
-    YETO_ASSIGN(const Sha256 digest, sha256_file(draft / file.name));
-    if (hex(digest) != file.sha256) {
-      return fail(ErrorCode::kDamaged, key + " does not match its checksum", store.place());
-    }
-  }
-  return publish_snapshot(snapshot, draft, root);
+  YETO_ASSIGN(FolderManifest wanted,
+              FolderManifest::of(kSnapshotManifest, snapshot.manifest, snapshot.files));
+  FolderTarget target(root / snapshot_name(snapshot.step), root / "downloading");
+  return transfer(StoreSource(std::move(wanted), store, snapshot_key(snapshot.step, "")), target);
 }
 
-Status upload_snapshot(ObjectStore& store, const fs::path& folder, std::size_t keep) {
+Status upload_snapshot(ObjectStore& store, const fs::path& folder, std::size_t keep,
+                       const fs::path& pins) {
   YETO_ASSIGN(const Snapshot snapshot, read_snapshot(folder));
+  FolderSource source(snapshot, folder);
+  YETO_TRY(pins.empty() ? Unit{} : source.pin(pins));
   const std::string manifest = snapshot_key(snapshot.step, kSnapshotManifest);
   YETO_TRY(store.remove(manifest));  // An earlier trainer may have reached the same step.
-  for (const Snapshot::File& file : snapshot.files) {
-    YETO_TRY(
-        upload_file(store, snapshot_key(snapshot.step, file.name), folder / file.name, file.bytes));
-  }
-  YETO_TRY(store.put(manifest, snapshot.manifest, PutMode::kReplace));
+  StoreTarget target(store, snapshot_key(snapshot.step, ""), manifest);
+  YETO_TRY(transfer(source, target));
   return prune_snapshots(store, snapshot.step, keep);
 }
 

@@ -117,8 +117,7 @@ Status put_start_files(const RunPaths& paths, ObjectStore& run) {
   for (const auto& place : {paths.lineage_json(), paths.parent(), paths.code()}) {
     for (const FileEntry& file : files_in(paths.root, place)) {
       YETO_ASSIGN(const Sha256 digest, sha256_file(paths.root / file.name));
-      YETO_TRY(
-          store::upload_file(run, "file-" + hex(digest), paths.root / file.name, kFileBytesMax));
+      YETO_TRY(run.upload("file-" + hex(digest), paths.root / file.name, kFileBytesMax));
       index += strf("{}  {}\n", hex(digest), file.name);
     }
   }
@@ -211,8 +210,7 @@ Status ControlStore::push(Depth depth, bool last) {
       const bool is_result = depth_of(file.name) == Depth::kResult;
       const std::string name =
           is_result ? result_ + file.name.substr(file.name.find('/') + 1) : file.name;
-      YETO_TRY(store::upload_file(*store_, key_of(epoch_, name), paths_.root / file.name,
-                                  kFileBytesMax));
+      YETO_TRY(store_->upload(key_of(epoch_, name), paths_.root / file.name, kFileBytesMax));
       pushed_[file.name] = file.bytes;
     }
   }
@@ -233,8 +231,7 @@ Status ControlStore::push_best() {
   for (const FileEntry& file :
        best ? files_in(paths_.root, best->folder) : std::vector<FileEntry>()) {
     if (!pushed_.contains(file.name)) {
-      YETO_TRY(store::upload_file(*store_, key_of(epoch_, file.name), paths_.root / file.name,
-                                  kFileBytesMax));
+      YETO_TRY(store_->upload(key_of(epoch_, file.name), paths_.root / file.name, kFileBytesMax));
       pushed_[file.name] = file.bytes;
     }
   }

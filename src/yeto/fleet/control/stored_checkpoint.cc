@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/control/stored_checkpoint.h"
 
-#include <tuple>
-
 #include "yeto/store/remote_store.h"
 #include "yeto/sync/jobs/checkpoint_copy.h"
 
@@ -25,18 +23,12 @@ Result<CheckpointManifest> stored_checkpoint(const RunRecord& record) {
   if (found.newest_manifest.empty()) {
     return CheckpointManifest();
   }
-  YETO_ASSIGN(const Bytes bytes,
-              copy->get(found.newest_manifest, sync::checkpoint::kMaxManifestBytes));
-  YETO_ASSIGN(auto manifest, sync::checkpoint::manifest_from_json(
-                                 std::string(bytes.begin(), bytes.end()), copy->place()));
+  YETO_ASSIGN(auto manifest, sync::checkpoint::read_newest(*copy, found));
   return CheckpointManifest(std::move(manifest));
 }
 
 bool is_newer(const CheckpointManifest& one, const CheckpointManifest& other) {
-  const auto age = [](const sync::CoreState& state) {
-    return std::tuple(state.term, state.global_step, state.final);
-  };
-  return one && (!other || age(one->state) > age(other->state));
+  return one && (!other || sync::checkpoint::supersedes(*one, *other));
 }
 
 bool is_only_local(const RunPaths& paths, const RunRecord& record) {

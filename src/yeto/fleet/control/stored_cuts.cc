@@ -95,22 +95,6 @@ std::int64_t stored_cut(const RunRecord& record, int seat) {
   return seat < seats_with_cuts(record) ? newest_step_at(cuts_url(record, seat)) : 0;
 }
 
-Status fetch_cuts_from_head(const RunPaths& paths, const RunRecord& record, const RelayCall& call) {
-  for (int seat = 0; seat < seats_with_cuts(record); ++seat) {
-    if (const Result<Reply> found = call({"cut-find", std::to_string(seat)}); !found) {
-      // The head is of an earlier release, is known to be gone, or has left its cuts in the store.
-      const ErrorCode code = found.error().code;
-      const bool expected = code == ErrorCode::kRefused || code == ErrorCode::kNotFound ||
-                            record.flags.has("control-store");
-      return expected ? Status() : fail(found.error());
-    }
-    const fs::path root = cuts_folder(paths, seat);
-    YETO_TRY(fetch_cut(call, seat, root,
-                       std::max(store::newest_snapshot_step(root), stored_cut(record, seat))));
-  }
-  return Unit{};
-}
-
 Result<NewestWeights> newest_weights(const RunPaths& paths, const RunRecord& record) {
   NewestWeights out{paths.root};
   // A store that hangs must not keep the weights in the folder from being delivered.
@@ -148,7 +132,7 @@ Result<NewestWeights> newest_weights(const RunPaths& paths, const RunRecord& rec
   return fail(ErrorCode::kNotFound, "no trained round is saved in the run's folder or its stores",
               paths.root.string(),
               "wait for the first snapshot (--snapshot-every); those of a head node without "
-              "--control-store arrive here when the run ends");
+              "--control-store arrive here with the next backup");
 }
 
 CutMirror::CutMirror(const RunPaths& paths, const RunRecord& record, int seat,
@@ -220,19 +204,11 @@ Status CutMirror::download() {
   return Unit{};
 }
 
-// From links, because newer cuts may replace this one before the upload ends.
 Status CutMirror::upload(std::int64_t step) {
-  const fs::path cut = root_ / store::snapshot_name(step);
-  const fs::path pinned = root_ / "uploading";
-  std::error_code problem;
-  fs::remove_all(pinned, problem);
-  fs::copy(cut, pinned, fs::copy_options::recursive | fs::copy_options::create_hard_links, problem);
-  Status sent = store::upload_snapshot(*store_, problem ? cut : pinned, keep_);
-  fs::remove_all(pinned, problem);
-  if (sent) {
-    stored_ = step;
-  }
-  return sent;
+  YETO_TRY(store::upload_snapshot(*store_, root_ / store::snapshot_name(step), keep_,
+                                  root_ / "uploading"));
+  stored_ = step;
+  return Unit{};
 }
 
 std::int64_t CutMirror::newest() const {

@@ -5,7 +5,7 @@
 
 #include <atomic>
 
-#include "yeto/fleet/relay/cut_transfer.h"
+#include "yeto/fleet/relay/folder_transfer.h"
 #include "yeto/fleet/run/run_record.h"
 
 namespace yeto::fleet {
@@ -16,8 +16,6 @@ int seats_with_cuts(const RunRecord& record);
 std::string cuts_url(const RunRecord& record, int seat);
 // The round of the control store's newest cut; 0 if it has none or cannot be read.
 std::int64_t stored_cut(const RunRecord& record, int seat);
-// Downloads the cuts that would be lost with a head node.
-Status fetch_cuts_from_head(const RunPaths& paths, const RunRecord& record, const RelayCall& call);
 
 struct NewestWeights {
   std::string checkpoint;  // The run's folder, or the URL of a newer copy.

@@ -14,19 +14,17 @@ constexpr const char* kUploadedFile = "uploaded-step";
 
 }  // namespace
 
-CutUploader::CutUploader(std::filesystem::path root, RelayCall call, Say say)
-    : root_(std::move(root)), call_(std::move(call)), say_(std::move(say)) {
+CutUploader::CutUploader(SavedFolder cuts, RelayCall call, Say say)
+    : cuts_(std::move(cuts)),
+      root_(cuts_folder(cuts_.paths, cuts_.seat)),
+      call_(std::move(call)),
+      say_(std::move(say)) {
   static_cast<void>(put_file(root_ / kUploadedFile, "0"));
   thread_ = JoiningThread([this] { run(); });
 }
 
 std::uint64_t CutUploader::unsaved_bytes() const {
-  const std::int64_t newest = store::newest_snapshot_step(root_);
-  if (newest <= step_) {
-    return left_;
-  }
-  const auto cut = store::read_snapshot(root_ / store::snapshot_name(newest));
-  return left_ + (cut ? cut->bytes : 0);
+  return left_ + (cuts_.newest_step() > step_ ? cuts_.newest_bytes() : 0);
 }
 
 void CutUploader::finish(bool only_newest) {
@@ -42,7 +40,11 @@ void CutUploader::run() {
     if (monotonic_now() < due && !(trouble.empty() && (last || newest > step_))) {
       continue;
     }
+    const Nanos begun = monotonic_now();
     const Status sent = newest > 0 ? upload() : Unit{};
+    if (sent && step_ >= newest) {
+      confirmed_at_ = begun;
+    }
     due = monotonic_now() + (sent ? kOfferAgain : kSecond);
     finished_ = last && sent && step_ >= newest;
     const std::string what = sent ? "" : sent.error().what;
@@ -50,7 +52,7 @@ void CutUploader::run() {
       say_(strf("the snapshot of round {} has not reached the controller yet: {}", newest, what));
     }
     if (!sent && sent.error().code == ErrorCode::kDamaged) {
-      reader_.reset();
+      cut_.reset();
       due += 60 * kSecond;  // Only a newer cut can succeed.
     }
   }
@@ -60,19 +62,19 @@ Status CutUploader::upload() {
   const auto is_outdated = [&] {
     return only_newest_ && step_ < store::newest_snapshot_step(root_);
   };
-  if (!reader_ || left_ == 0 || left_ == reader_->cut().bytes || is_outdated()) {
-    const std::int64_t newest = store::newest_snapshot_step(root_);
-    YETO_ASSIGN(reader_, CutReader::open(root_ / store::snapshot_name(newest)));
-    if (newest != step_) {
-      left_ = reader_->cut().bytes;
+  if (!cut_ || left_ == 0 || left_ == cut_->manifest().bytes || is_outdated()) {
+    cut_.reset();
+    YETO_ASSIGN(cut_, cuts_.pin("upload"));
+    if (const std::int64_t newest = cuts_.step_of(cut_->manifest().manifest); newest != step_) {
+      left_ = cut_->manifest().bytes;
       step_ = newest;
     }
   }
-  YETO_TRY(send_cut(call_, *reader_, [&](std::uint64_t left) {
+  YETO_TRY(send_version(call_, cuts_, *cut_, [&](std::uint64_t left) {
     left_ = left;
     return !stopped_ && !is_outdated();
   }));
-  reader_.reset();
+  cut_.reset();
   if (left_.exchange(0) > 0) {
     say_(strf("the controller has the snapshot of round {}", step_.load()));
     static_cast<void>(put_file(root_ / kUploadedFile, std::to_string(step_)));

@@ -5,7 +5,7 @@
 
 #include <atomic>
 
-#include "yeto/fleet/relay/cut_transfer.h"
+#include "yeto/fleet/relay/folder_transfer.h"
 
 namespace yeto::fleet {
 
@@ -13,7 +13,7 @@ class CutUploader {
  public:
   using Say = std::function<void(const std::string&)>;
   // Its thread calls `call` and `say`.
-  CutUploader(std::filesystem::path root, RelayCall call, Say say);
+  CutUploader(SavedFolder cuts, RelayCall call, Say say);
   ~CutUploader() { stopped_ = true; }
 
   // What must still be sent until the relay has the newest cut.
@@ -23,18 +23,22 @@ class CutUploader {
   void finish(bool only_newest);
   // Whether the relay has confirmed the newest cut since finish().
   bool finished() const { return finished_; }
+  // Whether it has confirmed a cut since then, or there is none.
+  bool is_confirmed_since(Nanos time) const { return confirmed_at_ >= time; }
 
  private:
   void run();
   Status upload();
 
+  const SavedFolder cuts_;
   const std::filesystem::path root_;
   const RelayCall call_;
   const Say say_;
-  std::optional<CutReader> reader_;      // Kept after an error, so that the upload continues.
-  std::atomic<std::int64_t> step_ = 0;   // Of the cut that is being sent, or was sent last.
-  std::atomic<std::uint64_t> left_ = 0;  // Its bytes that the relay lacks.
+  std::unique_ptr<store::FolderSource> cut_;  // Kept after an error, so that the upload continues.
+  std::atomic<std::int64_t> step_ = 0;        // Of the cut that is being sent, or was sent last.
+  std::atomic<std::uint64_t> left_ = 0;       // Its bytes that the relay lacks.
   std::atomic<bool> finishing_ = false, only_newest_ = false, finished_ = false, stopped_ = false;
+  std::atomic<Nanos> confirmed_at_ = 0;
   JoiningThread thread_;
 };
 

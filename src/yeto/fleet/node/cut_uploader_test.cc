@@ -31,13 +31,18 @@ struct Cuts : ::testing::Test {
     return cut;
   }
   Status send(const fs::path& cut) const {
-    return send_cut(call, CutReader::open(cut).value(), [](std::uint64_t) { return true; });
+    return send_version(call, on("node"),
+                        store::FolderSource(store::read_snapshot(cut).value(), cut));
+  }
+  SavedFolder on(const char* machine) const {
+    return {SavedFolder::Kind::kCut, {folder.path() / machine}};
   }
 
   testing::TemporaryFolder folder;
-  fs::path node = folder.path() / "node", head = folder.path() / "head";
-  fs::path next = folder.path() / "next";
-  CutInbox inbox{head, 2};
+  fs::path node = cuts_folder(on("node").paths, 0);
+  fs::path head = cuts_folder(on("head").paths, 0);
+  fs::path next = cuts_folder(on("next").paths, 0);
+  FolderServer inbox{on("head"), "node"};
   RelayCall call = [this](const Request& request) { return inbox.answer(request); };
 };
 
@@ -52,7 +57,7 @@ TEST_F(Cuts, AnUploadContinuesAfterEachLostReplyAndShowsOnlyAtItsEnd) {
     EXPECT_FALSE(send(cut));
   }
   EXPECT_TRUE(send(cut));
-  ASSERT_TRUE(fetch_cut(call, 0, next, 0));
+  ASSERT_TRUE(fetch_cut(call, on("next"), 0));
   for (const FileEntry& file : files_in(node, cut)) {
     EXPECT_EQ(sha256_file(next / file.name).value(), sha256_file(node / file.name).value());
   }
@@ -71,13 +76,14 @@ TEST_F(Cuts, TheyArriveThoughEachIsPrunedBeforeItIsSent) {
     }
     return reply;
   };
-  const CutUploader uploader(node, slow, [](const std::string&) {});
+  const CutUploader uploader(on("node"), slow, [](const std::string&) {});
   EXPECT_EQ(arrived.get_future().get(), (Steps{7, 4}));
 }
 
 TEST_F(Cuts, WhatTheRelayLacksIsUnsaved) {
   const CutUploader uploader(
-      node, [](const Request&) { return fail(ErrorCode::kClosed, "away"); }, [](const auto&) {});
+      on("node"), [](const Request&) { return fail(ErrorCode::kClosed, "away"); },
+      [](const auto&) {});
   EXPECT_EQ(uploader.unsaved_bytes(), 0U);
   save(1);
   EXPECT_GE(uploader.unsaved_bytes(), 14U);
@@ -87,10 +93,39 @@ TEST_F(Cuts, ADamagedOneIsNeitherKeptNorHandedOn) {
   ASSERT_TRUE(send(save(1)) && send(save(2)) && put_file(save(3) / "c", "x"));
   EXPECT_EQ(send(node / store::snapshot_name(3)).error().code, ErrorCode::kDamaged);
   EXPECT_EQ(store::snapshot_steps(head), (Steps{2, 1}));
-  ASSERT_TRUE(put_file(head / store::snapshot_name(2) / "c", "x") && fetch_cut(call, 0, next, 0));
+  ASSERT_TRUE(put_file(head / store::snapshot_name(2) / "c", "x") &&
+              fetch_cut(call, on("next"), 0));
   EXPECT_EQ(store::snapshot_steps(next), Steps{1});
   fs::remove(head / store::snapshot_name(1) / "b");
-  EXPECT_EQ(fetch_cut(call, 0, next, 0).error().code, ErrorCode::kDamaged);
+  EXPECT_EQ(fetch_cut(call, on("third"), 0).error().code, ErrorCode::kDamaged);
+}
+
+TEST_F(Cuts, AnInterruptedDownloadCompletesItsVersionThoughThatIsPruned) {
+  ASSERT_TRUE(send(save(1, kChunkBytes)));
+  std::vector<std::uint64_t> asked;
+  const RelayCall flaky = [&](const Request& request) -> Result<Reply> {
+    if (request.method == "cut-get") {
+      asked.push_back(request.offset);
+      if (asked.size() == 2) {
+        return fail(ErrorCode::kClosed, "lost");
+      }
+    }
+    return inbox.answer(request);
+  };
+  EXPECT_FALSE(fetch_version(flaky, on("next"), {.continues = true}));
+  ASSERT_TRUE(send(save(2)) && send(save(3)));
+  ASSERT_EQ(store::snapshot_steps(head), (Steps{3, 2}));
+  ASSERT_TRUE(fetch_version(flaky, on("next"), {.continues = true}));
+  EXPECT_EQ(store::snapshot_steps(next), Steps{1});
+  EXPECT_EQ(asked, (std::vector<std::uint64_t>{0, kChunkBytes, kChunkBytes, kChunkBytes + 3}));
+  EXPECT_TRUE(fs::is_empty(on("head").paths.incoming())) << "the pins are released";
+}
+
+TEST_F(Cuts, ADownloadSurvivesRestartsOfTheRelay) {
+  ASSERT_TRUE(send(save(1)));
+  call = [&](const Request& request) { return FolderServer(on("head"), "next").answer(request); };
+  ASSERT_TRUE(fetch_cut(call, on("next"), 0));
+  EXPECT_EQ(store::snapshot_steps(next), Steps{1});
 }
 
 TEST_F(Cuts, AManifestNamesNoFileOutsideItsFolder) {

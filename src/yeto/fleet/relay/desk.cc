@@ -7,8 +7,8 @@
 #include "yeto/base/digest.h"
 #include "yeto/base/files.h"
 #include "yeto/base/log.h"
+#include "yeto/base/rng.h"
 #include "yeto/base/words.h"
-#include "yeto/fleet/relay/best_transfer.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/relay/kernel_transfer.h"
 #include "yeto/wire/identity.h"
@@ -38,6 +38,24 @@ bool is_input(const std::string& name) {
           name == "run.json" || name == "lineage.json");
 }
 
+// `sent` has what a node has added to its island's `metrics`, and a new head lacks it. It notes
+// that by an empty file. The node then starts again, and its first lines show where its part
+// begins.
+Status recover_sent_metrics(const Request& request, const fs::path& sent, const fs::path& metrics) {
+  if (request.offset > 0) {
+    return append_to(sent, "");
+  }
+  if (!is_there(sent) || request.bytes.empty()) {
+    return Unit{};
+  }
+  const std::string text = read_text_file(metrics).value_or("");
+  std::string_view rest = text;
+  while (!rest.starts_with(request.bytes) && !request.bytes.starts_with(rest)) {
+    rest.remove_prefix(std::min(rest.find('\n'), rest.size() - 1) + 1);
+  }
+  return append_to(sent, rest);
+}
+
 }  // namespace
 
 Desk::Desk(RunPaths paths, const RunRecord& record, SpecOf spec_of)
@@ -45,12 +63,9 @@ Desk::Desk(RunPaths paths, const RunRecord& record, SpecOf spec_of)
       run_id_(record.run_id),
       slots_(static_cast<int>(record.islands.size())),
       seats_(record.seats()),
-      spec_of_(std::move(spec_of)) {
-  const auto keep = static_cast<std::size_t>(record.flags.integer("snapshot-keep", 2));
-  for (int seat = 0; seat < std::min(slots_, record.trainer_seats()); ++seat) {
-    cuts_.try_emplace(seat, cuts_folder(paths_, seat), keep);
-  }
-}
+      cuts_kept_(static_cast<std::size_t>(record.flags.integer("snapshot-keep", 2))),
+      id_((random_u64() >> 12) + 1),
+      spec_of_(std::move(spec_of)) {}
 
 Result<Reply> Desk::answer(std::span<const std::string> uris, const Request& request) {
   if (std::ranges::count(uris, wire::identity_of(run_id_, wire::Role::kController, wire::kNoSeat)) >
@@ -58,6 +73,9 @@ Result<Reply> Desk::answer(std::span<const std::string> uris, const Request& req
     return answer_owner(request);
   }
   const MutexLock lock(mutex_);
+  if (board_.paused) {
+    return fail(ErrorCode::kIo, "the head node is checking that it has not been replaced");
+  }
   if (const auto node = place_of(uris, run_id_, "node")) {
     return answer_node(*node, request);
   }
@@ -82,9 +100,15 @@ Result<Reply> Desk::answer_owner(const Request& request) {
   if (request.method == "get" && open) {
     return get(request);
   }
-  if (request.method == "cut-find" || request.method == "cut-get") {
+  if (const auto method = FolderMethod::parse(request.method); method && !method->is_upload()) {
     const MutexLock lock(mutex_);
-    return cut(std::atoi(request.name.c_str()), request);
+    return transfer(kLauncher, std::atoi(request.name.c_str()), method->kind, request);
+  }
+  if (request.method == "lease") {
+    if (!request.bytes.empty()) {  // With a full disk, the head asks the islands' hosts instead.
+      static_cast<void>(write_file_atomic(paths_.head_lease(), request.bytes));
+    }
+    return Reply{.orders = {.time = wall_now()}};
   }
   if (request.method == "stop") {
     YETO_TRY(write_file_atomic(paths_.stop(), request.bytes));
@@ -117,14 +141,16 @@ Result<Reply> Desk::answer_node(NodePlace node, const Request& request) {
   if (request.method == "put") {
     return put(node, request);
   }
-  if (request.method.starts_with("cut-") && node.seat < slots_ && node.rank == 0) {
+  if (const auto method = FolderMethod::parse(request.method);
+      method && node.seat < slots_ && node.rank == 0) {
     if (request.method == "cut-find" && board_.seats.at(node.seat).awaits_cut) {
       return fail(ErrorCode::kIo, "the newest snapshot is still coming from the control store");
     }
-    YETO_ASSIGN(Reply reply, cut(node.seat, request));
-    cut_traffic_[node.seat].first += static_cast<double>(request.bytes.size());
-    cut_traffic_[node.seat].second += static_cast<double>(reply.bytes.size());
-    return reply;
+    if (method->kind == SavedFolder::Kind::kCheckpoint && method->is_upload() &&
+        !board_.collects_state) {
+      return fail(ErrorCode::kIo, "the syncer has started, so its checkpoint cannot be replaced");
+    }
+    return transfer(node.seat, node.seat, method->kind, request);
   }
   if (request.method == "kernels-get" && node.seat < slots_) {
     return kernel_archive_at(paths_.island(node.seat) / "kernels", request.offset);
@@ -231,10 +257,12 @@ Result<Reply> Desk::beat(NodePlace node, const Beat& beat) {
           paths_, {"early-stop", StopMode::kFinish, strf("island {}", node.seat), "--early-stop"}));
     }
   }
-  return Reply{.orders = {node.seat < slots_ ? board_.seats.at(node.seat).drain : board_.over,
-                          board_.epoch, wall_now(),
-                          endpoint_port(read_text_file(paths_.endpoint_json()).value_or("")),
-                          masters_[{node.seat, node.attempt, 0}], board_.signpost}};
+  return Reply{
+      .orders = {
+          node.seat < slots_ ? board_.seats.at(node.seat).drain : board_.over, board_.epoch,
+          wall_now(), endpoint_port(read_text_file(paths_.endpoint_json()).value_or("")),
+          masters_[{node.seat, node.attempt, 0}], board_.signpost, id_, board_.collects_state,
+          node.seat < slots_ ? board_.seats.at(node.seat).backup_every_s : 0, board_.limit_s}};
 }
 
 // Bytes count only at the file's end; the answer says where that is.
@@ -247,7 +275,7 @@ Result<Reply> Desk::put(NodePlace node, const Request& request) const {
     return not_allowed(request);
   }
   if (name.starts_with("best/") && node.seat < slots_) {
-    return receive_best(request, paths_.incoming() / node.text(), paths_.island(node.seat));
+    return receive_best_file(request, paths_.incoming() / node.text(), paths_, node.seat);
   }
   const fs::path file = name == "log" ? paths_.node_log(node.seat, node.attempt, node.rank)
                                       : paths_.incoming() / node.text() / name;
@@ -258,6 +286,9 @@ Result<Reply> Desk::put(NodePlace node, const Request& request) const {
   // Who has joined has no say in what is delivered.
   if (lines ? size_of(file) >= kLogBytesMax : again || node.seat >= slots_) {
     return taken;
+  }
+  if (name == "metrics" && size_of(file) == 0) {
+    YETO_TRY(recover_sent_metrics(request, file, paths_.metrics(node.seat)));
   }
   if (request.offset != size_of(file)) {
     return Reply{.size = size_of(file)};
@@ -295,18 +326,27 @@ Result<Reply> Desk::get_many(const Request& request) const {
   return out;
 }
 
-Result<Reply> Desk::cut(int seat, const Request& request) {
-  return cuts_.contains(seat) ? cuts_.at(seat).answer(request) : not_allowed(request);
+Result<Reply> Desk::transfer(int peer, int seat, SavedFolder::Kind kind, const Request& request) {
+  const auto [server, is_new] =
+      transfers_.try_emplace({peer, seat, kind}, SavedFolder{kind, paths_, seat, cuts_kept_},
+                             peer == kLauncher ? "launcher" : strf("island-{}", peer));
+  YETO_ASSIGN(Reply reply, server->second.answer(request));
+  if (request.method.ends_with("-put")) {  // A repeated offer is no sign of progress.
+    folder_traffic_[peer].first += static_cast<double>(request.bytes.size());
+  }
+  folder_traffic_[peer].second += static_cast<double>(reply.bytes.size());
+  return reply;
 }
 
-std::map<int, std::pair<double, double>> Desk::take_cut_traffic() {
+std::map<int, std::pair<double, double>> Desk::take_folder_traffic() {
   const MutexLock lock(mutex_);
-  return std::exchange(cut_traffic_, {});
+  return std::exchange(folder_traffic_, {});
 }
 
 void Desk::post(Board board) {
   const MutexLock lock(mutex_);
   board_ = std::move(board);
+  std::erase_if(transfers_, [](const auto& entry) { return entry.second.is_abandoned(); });
 }
 
 std::map<NodePlace, Beat> Desk::take_beats() {

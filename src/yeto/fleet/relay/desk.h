@@ -9,7 +9,7 @@
 
 #include "yeto/base/thread.h"
 #include "yeto/fleet/relay/credentials.h"
-#include "yeto/fleet/relay/cut_transfer.h"
+#include "yeto/fleet/relay/folder_transfer.h"
 
 namespace yeto::fleet {
 
@@ -18,12 +18,16 @@ struct Board {
     int attempt = 0;
     Slot slot = {};
     bool drain = false;
-    bool awaits_cut = false;  // Its newest cut is still on its way from the control store.
+    bool awaits_cut = false;    // Its newest cut is still on its way from the control store.
+    double backup_every_s = 0;  // As in Orders.
   };
   std::map<int, Seat> seats;
   std::uint64_t epoch = 0;
   bool over = false;  // who has joined is to leave
   std::string signpost = {};
+  bool paused = false;          // The head has no lease, so nodes must try again.
+  double limit_s = -1;          // As in Orders.
+  bool collects_state = false;  // As in Orders. Only then may islands upload a checkpoint.
 };
 
 class Desk {
@@ -37,8 +41,10 @@ class Desk {
   void post(Board board);
   // The newest of each node since the last call.
   std::map<NodePlace, Beat> take_beats();
-  // By seat, the bytes of cuts that it has sent and received since the last call.
-  std::map<int, std::pair<double, double>> take_cut_traffic();
+  // By seat, the bytes of saved folders that it has sent and received since the last call.
+  static constexpr int kLauncher = -2;
+  std::map<int, std::pair<double, double>> take_folder_traffic();
+  std::uint64_t id() const { return id_; }  // Orders::controller
   // Seats of `yeto join` whose nodes are there.
   std::vector<int> joined() const;
   bool down_requested() const { return down_; }
@@ -53,7 +59,8 @@ class Desk {
   Result<Reply> spec(NodePlace node, const Request& request) const YETO_REQUIRES(mutex_);
   Result<Reply> beat(NodePlace node, const Beat& beat) YETO_REQUIRES(mutex_);
   Result<Reply> put(NodePlace node, const Request& request) const;
-  Result<Reply> cut(int seat, const Request& request) YETO_REQUIRES(mutex_);
+  Result<Reply> transfer(int peer, int seat, SavedFolder::Kind kind, const Request& request)
+      YETO_REQUIRES(mutex_);
   Result<Reply> get(const Request& request) const;
   Result<Reply> get_many(const Request& request) const;
   int newest_attempt(int seat) const;
@@ -61,14 +68,18 @@ class Desk {
   const RunPaths paths_;
   const std::string run_id_;
   const int slots_, seats_;
+  const std::size_t cuts_kept_;
+  const std::uint64_t id_;
   const SpecOf spec_of_;
   std::atomic<bool> down_ = false;
   mutable Mutex mutex_;
   Board board_ YETO_GUARDED_BY(mutex_);
   std::map<NodePlace, Beat> beats_ YETO_GUARDED_BY(mutex_);
   std::map<NodePlace, std::string> masters_ YETO_GUARDED_BY(mutex_);
-  std::map<int, CutInbox> cuts_ YETO_GUARDED_BY(mutex_);
-  std::map<int, std::pair<double, double>> cut_traffic_ YETO_GUARDED_BY(mutex_);
+  // By peer, seat and kind.
+  std::map<std::tuple<int, int, SavedFolder::Kind>, FolderServer> transfers_
+      YETO_GUARDED_BY(mutex_);
+  std::map<int, std::pair<double, double>> folder_traffic_ YETO_GUARDED_BY(mutex_);
   std::map<int, Nanos> taken_until_ YETO_GUARDED_BY(mutex_);  // seats of `yeto join`
 };
 

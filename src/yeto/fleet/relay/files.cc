@@ -22,13 +22,6 @@ void make_folder_of(const fs::path& file) {
 
 }  // namespace
 
-bool is_plain_name(const std::string& name) {
-  const fs::path path(name);
-  return !name.empty() && name.find('\0') == name.npos && path.is_relative() &&
-         std::none_of(path.begin(), path.end(),
-                      [](const fs::path& part) { return part == ".." || part == "."; });
-}
-
 std::uint64_t size_of(const fs::path& file) {
   std::error_code problem;
   const std::uint64_t size = fs::file_size(file, problem);
@@ -95,7 +88,13 @@ std::vector<FileEntry> shown_files(const RunPaths& paths) {
   std::error_code problem;
   for (const auto& island : fs::directory_iterator(paths.island(0).parent_path(), problem)) {
     places.push_back(island.path() / paths.metrics(0).filename());
+    places.push_back(island.path() / paths.anomalies(0).filename());
     places.push_back(island.path() / paths.samples(0).filename());
+  }
+  for (const auto& report : fs::directory_iterator(paths.backup_problems(), problem)) {
+    if (report.path().filename().string().starts_with("island-")) {
+      places.push_back(report.path());
+    }
   }
   std::vector<FileEntry> out;
   for (const fs::path& place : places) {
@@ -104,6 +103,21 @@ std::vector<FileEntry> shown_files(const RunPaths& paths) {
   // The adapters of sample grids are large, and come with the result.
   std::erase_if(out, [](const FileEntry& file) { return file.name.ends_with(".safetensors"); });
   return out;
+}
+
+void drop_incomplete_lines(const RunPaths& paths) {
+  for (const FileEntry& file : shown_files(paths)) {
+    const fs::path path = paths.root / file.name;
+    if (path.extension() != ".jsonl" &&
+        path.parent_path() != paths.node_log(0, 0, 0).parent_path()) {
+      continue;
+    }
+    const std::uint64_t begin = file.bytes - std::min<std::uint64_t>(file.bytes, kChunkBytes);
+    const std::string tail = read_chunk(path, begin).value_or("");
+    if (std::error_code problem; !tail.empty() && tail.back() != '\n' && path != paths.journal()) {
+      fs::resize_file(path, begin + (tail.rfind('\n') + 1), problem);
+    }
+  }
 }
 
 }  // namespace yeto::fleet

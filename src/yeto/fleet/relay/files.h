@@ -6,11 +6,12 @@
 
 #include "yeto/fleet/relay/messages.h"
 #include "yeto/fleet/run/run_paths.h"
+#include "yeto/store/transfer.h"
 
 namespace yeto::fleet {
 
-// Whether a peer's name stays below the folder that it is joined to.
-bool is_plain_name(const std::string& name);
+using store::is_plain_name;
+
 // 0 for a file that is not there.
 std::uint64_t size_of(const std::filesystem::path& file);
 // At most kChunkBytes; none at the end. kNotFound.
@@ -26,5 +27,8 @@ std::vector<FileEntry> files_in(const std::filesystem::path& root,
 // What status, logs and plot read, and the next controller needs. The state comes first, so that no
 // other is older than it.
 std::vector<FileEntry> shown_files(const RunPaths& paths);
+// Removes the half line at the end of each mirrored tape, metrics file and node log, so that a new
+// head continues them from the same byte as this folder.
+void drop_incomplete_lines(const RunPaths& paths);
 
 }  // namespace yeto::fleet

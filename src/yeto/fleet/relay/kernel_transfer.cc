@@ -28,16 +28,16 @@ Status KernelArchives::fetch_all(const RelayCall& call) {
   return Unit{};
 }
 
-Status KernelArchives::send_next(const RelayCall& call) {
+Result<bool> KernelArchives::send_next(const RelayCall& call) {
   for (const FileEntry& file : files_in(folder_, folder_)) {
     // Each gets one try, so that a bad link is left to the heartbeats.
     if (is_kernel_archive(file.name, file.bytes) && offered_.insert(file.name).second) {
       YETO_ASSIGN(std::string bytes, read_chunk(folder_ / file.name, 0));
       YETO_TRY(call({.method = "kernels-put", .name = file.name, .bytes = std::move(bytes)}));
-      break;
+      return true;
     }
   }
-  return Unit{};
+  return false;
 }
 
 Result<Reply> kernel_archive_at(const std::filesystem::path& folder, std::uint64_t index) {

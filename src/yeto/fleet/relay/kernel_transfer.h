@@ -5,7 +5,7 @@
 
 #include <set>
 
-#include "yeto/fleet/relay/cut_transfer.h"
+#include "yeto/fleet/relay/folder_transfer.h"
 
 namespace yeto::fleet {
 
@@ -21,7 +21,10 @@ class KernelArchives {
 
   Status fetch_all(const RelayCall& call);
   // Sends one archive of the folder that the controller has not been offered, if there is one.
-  Status send_next(const RelayCall& call);
+  // Returns whether there was.
+  Result<bool> send_next(const RelayCall& call);
+  // For a new head, which has none of them.
+  void offer_again() { offered_.clear(); }
 
  private:
   std::filesystem::path folder_;

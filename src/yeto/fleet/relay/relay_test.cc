@@ -130,6 +130,29 @@ TEST(Relay, LinesThatAreSentTwiceAreKeptOnceAndAnOldAttemptIsRefused) {
   EXPECT_EQ(read_text_file(run.paths.metrics(0)).value(), "a\nb\n");
 }
 
+TEST(Relay, ANewHeadContinuesMetricsAfterTheLastWholeLineOfItsCopy) {
+  const Served run;
+  put_file(run.paths.metrics(0), "one\nold\none\ntwo\nth").value();
+  drop_incomplete_lines(run.paths);
+  RelayClient node = run.node({});
+  const std::string own = "one\ntwo\nthree\nfour\n";
+  for (std::uint64_t sent = own.find("four"); sent < own.size();) {
+    sent = node.call({"put", "metrics", sent, false, {}, own.substr(sent)}).value().size;
+  }
+  EXPECT_EQ(read_text_file(run.paths.metrics(0)).value(), "one\nold\n" + own);
+}
+
+TEST(Relay, OnlyTheRunsOwnIslandsUploadACheckpointAndOnlyBeforeTheSyncerStarts) {
+  Served run;
+  RelayClient node = run.node({});
+  const Request offer{.method = "checkpoint-offer", .bytes = "no manifest"};
+  EXPECT_EQ(code_of(node.call(offer)), ErrorCode::kIo);
+  run.desk->post({.seats = {{0, {}}}, .collects_state = true});
+  EXPECT_EQ(code_of(node.call(offer)), ErrorCode::kDamaged);
+  EXPECT_EQ(code_of(run.node({kAnySeat, 0, 0}).call(offer)), ErrorCode::kRefused);
+  EXPECT_EQ(code_of(run.client("controller").call(offer)), ErrorCode::kRefused);
+}
+
 TEST(Relay, S5WhoJoinsGetsAFreeSeatAndNoSecrets) {
   const Served run;
   RelayClient first = run.node({kAnySeat, 71, 0});

@@ -5,6 +5,7 @@
 #include <charconv>
 #include <cstring>
 #include <set>
+#include <tuple>
 
 #include "yeto/base/format.h"
 #include "yeto/codec/codec.h"
@@ -187,6 +188,22 @@ std::vector<FileEntry> files_of(const Manifest& manifest) {
   }
   files.insert(files.end(), manifest.fragments.begin(), manifest.fragments.end());
   return files;
+}
+
+Result<store::FolderManifest> folder_manifest(const Manifest& manifest, std::string text) {
+  std::vector<store::FolderManifest::File> files;
+  for (const FileEntry& file : files_of(manifest)) {
+    files.push_back({file.name, file.bytes, hex(file.sha256)});
+  }
+  return store::FolderManifest::of(kManifestName, std::move(text), std::move(files));
+}
+
+bool supersedes(const Manifest& one, const Manifest& other) {
+  const auto age = [](const Manifest& manifest) {
+    const CoreState& state = manifest.state;
+    return std::tuple(state.term, state.global_step, state.final, manifest.description.has_value());
+  };
+  return age(one) > age(other);
 }
 
 Status write_manifest(store::ObjectStore& store, const Manifest& manifest) {

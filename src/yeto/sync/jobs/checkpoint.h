@@ -23,7 +23,7 @@
 #include "yeto/base/digest.h"
 #include "yeto/base/result.h"
 #include "yeto/merge/merge.h"
-#include "yeto/store/object_store.h"
+#include "yeto/store/transfer.h"
 #include "yeto/sync/core/events.h"
 #include "yeto/tensor/layout.h"
 
@@ -97,6 +97,10 @@ struct Manifest {
 
 // Every file of the checkpoint.
 std::vector<FileEntry> files_of(const Manifest& manifest);
+// The same for a transfer; `text` is the manifest's JSON. kDamaged.
+Result<store::FolderManifest> folder_manifest(const Manifest& manifest, std::string text);
+// Whether `one` comes later in the run's history. A higher term does, even with fewer steps.
+bool supersedes(const Manifest& one, const Manifest& other);
 
 // Deterministic, two-space indented, newline at the end.
 std::string manifest_to_json(const Manifest& manifest);

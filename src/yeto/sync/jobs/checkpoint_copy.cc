@@ -44,39 +44,13 @@ bool is_manifest(std::string_view key) {
          key.ends_with(kManifestName);
 }
 
-tl::unexpected<Error> damaged_copy(const store::ObjectStore& target, std::string_view key,
-                                   std::string what) {
-  return fail(ErrorCode::kDamaged, "the copy of the checkpoint is damaged: " + std::move(what),
-              strf("{} in {}", key, target.place()),
-              "remove the objects of that term, or start a new run at another URL");
-}
+}  // namespace
 
 Result<Manifest> read_newest(const store::ObjectStore& target, const CopyFound& found) {
   YETO_ASSIGN(const Bytes bytes, target.get(found.newest_manifest, kMaxManifestBytes));
   const std::string_view text(reinterpret_cast<const char*>(bytes.data()), bytes.size());
   return manifest_from_json(text, strf("{} in {}", found.newest_manifest, target.place()));
 }
-
-// Checked here as well as at every restore: a damaged object must not become a local file that
-// looks as if the disk had damaged it.
-Status fetch_file(const store::ObjectStore& target, std::uint64_t term, const FileEntry& file,
-                  store::ObjectStore& folder) {
-  const std::string key = file_key(term, file.name);
-  Result<Bytes> bytes = target.get(key, file.bytes);
-  if (!bytes &&
-      (bytes.error().code == ErrorCode::kNotFound || bytes.error().code == ErrorCode::kData)) {
-    return damaged_copy(target, key, "an object is missing or too large");
-  }
-  YETO_TRY(bytes);
-  if (bytes->size() != file.bytes || sha256(*bytes) != file.sha256) {
-    return damaged_copy(target, key, "an object does not match the manifest");
-  }
-  const ByteView part = *bytes;
-  YETO_TRY(folder.put(file.name, {&part, 1}, store::PutMode::kReplace));
-  return Unit{};
-}
-
-}  // namespace
 
 Result<CopyFound> look_at_copy(const store::ObjectStore& target) {
   YETO_ASSIGN(const std::vector<std::string> keys, target.list());
@@ -105,11 +79,15 @@ Status fetch_copy(const store::ObjectStore& target, const CopyFound& found, std:
                 strf("the checkpoint belongs to run {}, not to {}", manifest.run_id, run_id),
                 target.place(), "pass the checkpoint URL of this run");
   }
-  const std::uint64_t term = found.manifest_term;
-  for (const FileEntry& file : files_of(manifest)) {
-    YETO_TRY(fetch_file(target, term, file, folder));
+  YETO_ASSIGN(auto files, folder_manifest(manifest, manifest_to_json(manifest)));
+  const store::StoreSource source(std::move(files), target, term_prefix(found.manifest_term));
+  store::StoreTarget local(folder, "", std::string(kManifestName));
+  Status fetched = store::transfer(source, local);
+  if (!fetched && fetched.error().code == ErrorCode::kDamaged) {
+    fetched.error().what.insert(0, "the copy of the checkpoint is damaged: ");
+    fetched.error().hint = "remove the objects of that term, or start a new run at another URL";
   }
-  return write_manifest(folder, manifest);
+  return fetched;
 }
 
 }  // namespace checkpoint
@@ -228,18 +206,6 @@ Result<std::vector<std::string>> CheckpointCopy::list_below_own_term() const {
   return out;
 }
 
-Status CheckpointCopy::copy_file(const checkpoint::FileEntry& file) {
-  if (copied_.contains(file.name)) {
-    return Unit{};
-  }
-  const std::string key = checkpoint::file_key(options_.term, file.name);
-  // An object of that key is one that an earlier try had sent before it failed: keys of a claimed
-  // term have one writer, and a file of one name never changes within a term.
-  YETO_TRY(options_.target->copy_in(*options_.source, file.name, key, file.bytes));
-  copied_.insert(file.name);
-  return Unit{};
-}
-
 // The target could not be reached when the syncer began.
 Status CheckpointCopy::claim() {
   YETO_ASSIGN(const bool ours,
@@ -253,20 +219,17 @@ Status CheckpointCopy::claim() {
 }
 
 Status CheckpointCopy::copy(const checkpoint::Manifest& manifest) {
-  YETO_TRY(list_below_own_term());
+  YETO_ASSIGN(const std::vector<std::string> present, list_below_own_term());
   if (!claimed_) {
     YETO_TRY(claim());
   }
-  for (const checkpoint::FileEntry& file : checkpoint::files_of(manifest)) {
-    YETO_TRY(copy_file(file));
-  }
-  const std::string key = checkpoint::manifest_key(options_.term, manifest.state.global_step);
-  const std::string text = checkpoint::manifest_to_json(manifest);
-  YETO_ASSIGN(const bool created, options_.target->put(key, text, store::PutMode::kCreate));
-  if (!created) {
-    // A second checkpoint of one step (the run was asked to end meanwhile): the term is ours alone.
-    YETO_TRY(options_.target->put(key, text, store::PutMode::kReplace));
-  }
+  YETO_ASSIGN(auto files,
+              checkpoint::folder_manifest(manifest, checkpoint::manifest_to_json(manifest)));
+  // A claimed term has one writer, and a file of one name never changes within a term.
+  store::StoreTarget target(*options_.target, checkpoint::term_prefix(options_.term),
+                            checkpoint::manifest_key(options_.term, manifest.state.global_step),
+                            {present.begin(), present.end()});
+  YETO_TRY(store::transfer(store::StoreSource(std::move(files), *options_.source, ""), target));
   if (const Status removed = remove_old_objects(manifest); !removed) {
     log(LogLevel::kWarn, "checkpoint", "cannot remove old objects from {}: {}",
         options_.target->place(), removed.error().what);
@@ -277,13 +240,10 @@ Status CheckpointCopy::copy(const checkpoint::Manifest& manifest) {
 Status CheckpointCopy::remove_old_objects(const checkpoint::Manifest& manifest) {
   std::set<std::string> keep{checkpoint::claim_key(options_.term),
                              checkpoint::manifest_key(options_.term, manifest.state.global_step)};
-  std::set<std::string> names;
   for (const checkpoint::FileEntry& file : checkpoint::files_of(manifest)) {
     keep.insert(checkpoint::file_key(options_.term, file.name));
-    names.insert(file.name);
   }
   YETO_ASSIGN(const std::vector<std::string> keys, list_below_own_term());
-  std::erase_if(copied_, [&](const std::string& name) { return !names.contains(name); });
   for (const std::string& key : keys) {
     if (!keep.contains(key)) {
       YETO_TRY(options_.target->remove(key));

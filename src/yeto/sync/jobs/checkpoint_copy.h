@@ -35,6 +35,7 @@ struct CopyFound {
 };
 // kIo, kPermission, kNotFound (no such bucket), kUnreachable.
 Result<CopyFound> look_at_copy(const store::ObjectStore& target);
+Result<Manifest> read_newest(const store::ObjectStore& target, const CopyFound& found);
 // Takes the term. False: somebody else has it.
 Result<bool> claim_term(store::ObjectStore& target, std::uint64_t term, std::string_view run_id);
 // Loads the newest checkpoint of the target into an empty folder, its manifest last. kConflict if
@@ -82,13 +83,11 @@ class CheckpointCopy {
   void copy_offers();
   Status copy(const checkpoint::Manifest& manifest);
   Status claim();
-  Status copy_file(const checkpoint::FileEntry& file);
   Result<std::vector<std::string>> list_below_own_term() const;
   Status remove_old_objects(const checkpoint::Manifest& manifest);
 
   const Options options_;
-  bool claimed_;                  // the thread's own, as is
-  std::set<std::string> copied_;  // files of this term in the target
+  bool claimed_;  // Only the thread uses it.
   mutable Mutex mutex_;
   mutable ConditionVariable changed_;
   std::optional<Waiting> next_ YETO_GUARDED_BY(mutex_);

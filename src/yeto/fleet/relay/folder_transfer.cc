@@ -1,0 +1,255 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/relay/folder_transfer.h"
+
+#include "yeto/artifact/manifest.h"
+#include "yeto/base/log.h"
+#include "yeto/fleet/relay/files.h"
+
+namespace yeto::fleet {
+namespace {
+
+namespace fs = std::filesystem;
+
+constexpr Nanos kTransferAbandoned = 1800 * kSecond;
+constexpr const char* kContinueVersion = "continue";
+
+// How "put" and "get" say which version they mean.
+std::string version_name(const SavedFolder& folder, const std::string& manifest) {
+  return folder.kind == SavedFolder::Kind::kCut ? store::snapshot_name(folder.step_of(manifest))
+                                                : hex(sha256(as_bytes_view(manifest)));
+}
+
+std::string folder_method(const SavedFolder& folder, std::string_view action) {
+  return strf("{}-{}", folder.name(), action);
+}
+
+class RelayTarget final : public store::Target {
+ public:
+  RelayTarget(const RelayCall& call, const SavedFolder& folder) : call_(call), folder_(folder) {}
+
+  Result<std::uint64_t> begin(const store::FolderManifest& manifest) override {
+    name_ = version_name(folder_, manifest.manifest);
+    return ask({.method = folder_method(folder_, "offer"), .bytes = manifest.manifest});
+  }
+  Result<std::uint64_t> take(const store::Source& source, std::uint64_t position) override {
+    Request request{folder_method(folder_, "put"), name_, position};
+    YETO_ASSIGN(request.bytes, source.read(position));
+    return ask(request);
+  }
+  Status publish() override { return Unit{}; }  // The relay has done so with the last chunk.
+
+ private:
+  Result<std::uint64_t> ask(const Request& request) const {
+    YETO_ASSIGN(const Reply reply, call_(request));
+    return reply.size;
+  }
+
+  const RelayCall& call_;
+  const SavedFolder& folder_;
+  std::string name_;
+};
+
+using ChunkRequest = std::function<Request(const store::FolderManifest&, std::uint64_t position)>;
+
+Status download_version(const RelayCall& call, const SavedFolder& folder, const std::string& text,
+                        const FetchOptions& options, const ChunkRequest& request_for) {
+  YETO_ASSIGN(const store::FolderManifest manifest, folder.parse(text));
+  if (!folder.wants(text) || (options.is_wanted && !options.is_wanted(text))) {
+    return Unit{};
+  }
+  const store::StreamSource source(manifest, [&](std::uint64_t position) -> Result<std::string> {
+    YETO_ASSIGN(Reply reply, call(request_for(manifest, position)));
+    return std::move(reply.bytes);
+  });
+  SavedFolderTarget target(folder, text, folder.scratch());
+  return store::transfer(source, target);
+}
+
+// The head of an earlier release pins nothing, but serves each file by its name.
+Status fetch_by_file_names(const RelayCall& call, const SavedFolder& folder,
+                           const FetchOptions& options) {
+  const fs::path manifest_name = folder.manifest_path(0).lexically_relative(folder.paths.root);
+  std::string text;
+  for (bool more = true; more;) {
+    const Result<Reply> reply = call({"get", manifest_name, text.size()});
+    if (!reply) {
+      return reply.error().code == ErrorCode::kNotFound ? Status() : fail(reply.error());
+    }
+    text += reply->bytes;
+    more = reply->bytes.size() == kChunkBytes;
+  }
+  const auto request_for = [&](const store::FolderManifest& manifest, std::uint64_t position) {
+    const auto [index, offset] = manifest.locate(position);
+    return Request{"get", manifest_name.parent_path() / manifest.files[index].name, offset};
+  };
+  return download_version(call, folder, text, options, request_for);
+}
+
+}  // namespace
+
+Status send_version(const RelayCall& call, const SavedFolder& folder, const store::Source& version,
+                    const store::OnProgress& on_progress) {
+  RelayTarget target(call, folder);
+  return store::transfer(version, target, on_progress);
+}
+
+Status fetch_version(const RelayCall& call, const SavedFolder& folder,
+                     const FetchOptions& options) {
+  Request find{folder_method(folder, "find"), std::to_string(folder.seat)};
+  if (std::error_code problem; options.continues && fs::exists(folder.scratch(), problem)) {
+    find.bytes = kContinueVersion;
+  }
+  for (Status fetched = Unit{};;) {
+    const Result<Reply> found = call(find);
+    if (!found && found.error().code == ErrorCode::kRefused) {
+      return fetch_by_file_names(call, folder, options);
+    }
+    YETO_TRY(found);
+    if (found->bytes.empty() && found->size == 0) {
+      return folder.newest_step() > 0 ? Unit{} : fetched;
+    }
+    const std::string name = strf("{}/{}", folder.seat, version_name(folder, found->bytes));
+    const auto request_for = [&](const store::FolderManifest&, std::uint64_t position) {
+      return Request{folder_method(folder, "get"), name, position};
+    };
+    fetched = download_version(call, folder, found->bytes, options, request_for);
+    if (!fetched && is_connection_error(fetched.error())) {
+      return fetched;
+    }
+    static_cast<void>(call({folder_method(folder, "done"), name}));  // Otherwise the pins expire.
+    if (fetched || fetched.error().code != ErrorCode::kDamaged || found->size == 0) {
+      return fetched;
+    }
+    log(LogLevel::kWarn, "relay", "skipping the damaged snapshot of round {}: {}", found->size,
+        fetched.error().what);
+    find.offset = found->size;
+  }
+}
+
+Status fetch_cut(const RelayCall& call, const SavedFolder& cuts, std::int64_t above) {
+  const auto is_newer = [&](const std::string& manifest) { return cuts.step_of(manifest) > above; };
+  const Status fetched = fetch_version(call, cuts, {is_newer});
+  return !fetched && fetched.error().code == ErrorCode::kDamaged && above > 0 ? Unit{} : fetched;
+}
+
+std::optional<FolderMethod> FolderMethod::parse(const std::string& method) {
+  for (const SavedFolder::Kind kind : SavedFolder::kKinds) {
+    for (const char* action : {"offer", "put", "find", "get", "done"}) {
+      if (method == folder_method({kind, {}}, action)) {
+        return FolderMethod{kind, action};
+      }
+    }
+  }
+  return std::nullopt;
+}
+
+bool FolderServer::is_abandoned() const { return monotonic_now() - used_at_ > kTransferAbandoned; }
+
+Result<Reply> FolderServer::answer(const Request& request) {
+  used_at_ = monotonic_now();
+  if (request.method.ends_with("-offer")) {
+    return offer(request.bytes);
+  }
+  if (request.method.ends_with("-put")) {
+    if (!upload_ || request.offset != upload_->position()) {
+      return fail(ErrorCode::kProtocol, "the upload must begin with a new offer");
+    }
+    return continue_upload(upload_->append(request.bytes));
+  }
+  if (request.method.ends_with("-find")) {
+    return find(request);
+  }
+  if (request.method.ends_with("-get")) {
+    return get(request);
+  }
+  pinned_.reset();
+  return Reply{};
+}
+
+Result<Reply> FolderServer::offer(const std::string& manifest) {
+  YETO_ASSIGN(const store::FolderManifest offered, folder_.parse(manifest));
+  if (!folder_.wants(manifest)) {
+    drop_upload();
+    return Reply{.size = offered.bytes};
+  }
+  if (upload_ && upload_->manifest().manifest == manifest) {
+    return Reply{.size = upload_->position()};
+  }
+  upload_.emplace(folder_, manifest, folder_.scratch("from-" + peer_),
+                  SavedFolderTarget::Reuse::kNo);
+  return continue_upload(upload_->begin(offered));
+}
+
+Result<Reply> FolderServer::continue_upload(const Result<std::uint64_t>& position) {
+  if (!position || *position == upload_->manifest().bytes) {
+    const Status published = position ? upload_->publish() : fail(position.error());
+    drop_upload();
+    YETO_TRY(published);
+  }
+  return Reply{.size = *position};
+}
+
+void FolderServer::drop_upload() {
+  if (std::error_code problem; upload_) {
+    fs::remove_all(upload_->draft(), problem);
+    upload_.reset();
+  }
+}
+
+Status FolderServer::pin(std::int64_t below) {
+  pinned_.reset();
+  YETO_ASSIGN(pinned_, folder_.pin(peer_, below));
+  pinned_name_ = version_name(folder_, pinned_->manifest().manifest);
+  return Unit{};
+}
+
+Reply FolderServer::find(const Request& request) {
+  const auto below = static_cast<std::int64_t>(request.offset);
+  if ((pinned_ && request.bytes == kContinueVersion && below == 0) || pin(below)) {
+    const std::string& manifest = pinned_->manifest().manifest;
+    return {.size = static_cast<std::uint64_t>(folder_.step_of(manifest)), .bytes = manifest};
+  }
+  // There is none, or it is damaged. The peer finds that out, and may ask for an older one.
+  return {.size = static_cast<std::uint64_t>(folder_.newest_step(below)),
+          .bytes = folder_.newest_manifest(below)};
+}
+
+Result<Reply> FolderServer::get(const Request& request) {
+  if (!pinned_) {  // The controller has restarted since "find".
+    const std::string step = request.name.substr(request.name.rfind('-') + 1);
+    YETO_TRY(pin(std::int64_t{std::atoi(step.c_str())} + 1));
+  }
+  if (!request.name.ends_with(pinned_name_)) {
+    return fail(ErrorCode::kDamaged, "that version has been replaced");
+  }
+  YETO_ASSIGN(std::string bytes, pinned_->read(request.offset));
+  return Reply{.bytes = std::move(bytes)};
+}
+
+Result<Reply> receive_best_file(const Request& request, const fs::path& incoming,
+                                const RunPaths& paths, int seat) {
+  const fs::path file = incoming / request.name;
+  std::error_code problem;
+  if (request.offset == 0) {
+    fs::remove(file, problem);
+  } else if (request.offset != size_of(file)) {
+    return Reply{.size = size_of(file)};
+  }
+  YETO_TRY(append_to(file, request.bytes));
+  YETO_TRY(request.last ? move_file(file, file) : Unit{});  // This makes it durable.
+  for (const SavedFolder::Kind kind : SavedFolder::kBestKinds) {
+    const SavedFolder best{kind, paths, seat};
+    if (request.last && paths.island(seat) / request.name == best.manifest_path(0)) {
+      const fs::path arrived = file.parent_path();
+      YETO_ASSIGN(const artifact::Manifest manifest, artifact::read_manifest(arrived));
+      YETO_TRY(artifact::check_files(arrived, manifest, artifact::Depth::kSizes));
+      if (best.wants(read_text_file(file).value_or(""))) {
+        YETO_TRY(store::replace_folder(arrived, best.path(0)));
+      }
+      fs::remove_all(arrived, problem);
+    }
+  }
+  return Reply{.size = request.offset + request.bytes.size()};
+}
+
+}  // namespace yeto::fleet
