@@ -153,7 +153,8 @@ void RunMachines::collect_state() {
   post_board();
   std::filesystem::remove(paths_.replaces_head(), problem);
   if (const CheckpointManifest newest = local_checkpoint(paths_).value_or(std::nullopt)) {
-    log(LogLevel::kInfo, kWho, "the newest checkpoint has global step {}", newest->state.global_step);
+    log(LogLevel::kInfo, kWho, "the newest checkpoint has global step {}",
+        newest->state.global_step);
   }
 }
 
@@ -265,10 +266,11 @@ std::set<int> RunMachines::count_folder_traffic() {
   for (const auto& [peer, bytes] : desk_.take_folder_traffic()) {
     const auto [sent, received] = bytes;
     const Slot there = peer == Desk::kLauncher ? Slot{} : slot_of(peer);
-    folders_usd_ += (sent * egress_between(there, here) + received * egress_between(here, there)) / 1e9;
+    folders_usd_ +=
+        (sent * egress_between(there, here) + received * egress_between(here, there)) / 1e9;
     if (sent > 0) {
-uploaders.insert(peer);
-}
+      uploaders.insert(peer);
+    }
   }
   return uploaders;
 }

@@ -5,6 +5,8 @@
 
 #include <set>
 #include "yeto/fleet/control/control_store.h"
+#include "yeto/fleet/control/head_lease.h"
+#include "yeto/fleet/control/island_backups.h"
 #include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/relay/relay.h"
@@ -26,10 +28,14 @@ class RunMachines : public Machines {
   void step(const Feed& feed) override;
   std::map<int, SavedCut> cuts() const override;
   void describe(StoredState& state) const override;
-  bool fenced() const override { return store_ && store_->fenced(); }
+  bool fenced() const override;
   bool close(bool down) override;
   std::vector<std::string> left() const override { return renter_->rentals().left(); }
 
+  // Before the controller starts: waits for the head's lease, if it needs one.
+  Status hold_lease();
+  // After the controller. kHeld also without a lease. A replaced head vacates its host.
+  HeadLease::State end_lease();
   // Opens the relay, if the run needs one and it is not open.
   Status listen();
   bool down_requested() const { return desk_.down_requested(); }
@@ -48,6 +54,9 @@ class RunMachines : public Machines {
   ControlStore::Depth store_depth() const;
   void post_board();
   void count_traffic();
+  // Returns the islands that have uploaded anything since the last call.
+  std::set<int> count_folder_traffic();
+  void collect_state();
 
   const RunPaths paths_;
   const RunRecord record_;
@@ -55,12 +64,17 @@ class RunMachines : public Machines {
   Mutex secrets_mutex_;  // The relay's threads take it, so it outlives them.
   std::vector<std::string> node_secrets_ YETO_GUARDED_BY(secrets_mutex_);
   std::unique_ptr<ControlStore> store_;
+  std::optional<HeadLease> lease_;
   std::map<int, CutMirror> cuts_;
   Providers providers_;
   Provider& provider_;
   Desk desk_;
   std::unique_ptr<Relay> relay_;
   std::optional<Renter> renter_;
+  IslandBackups backups_{paths_, record_};
+  bool collects_state_ = false;
+  std::vector<Event> early_events_;  // From the time of collect_state().
+  double folders_usd_ = 0;           // Not yet in the journal.
   std::optional<Nanos> closing_since_;
   bool job_files_removed_ = false;
   Nanos next_traffic_ = 0;

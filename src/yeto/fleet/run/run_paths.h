@@ -48,7 +48,9 @@ struct RunPaths {
     return security() / (who + ".pem");
   }
   std::filesystem::path known_hosts() const { return security() / "known_hosts"; }
-  std::filesystem::path tickets() const { return root / "tickets"; }  // those that are used
+  std::filesystem::path island_key() const { return security() / "island_key"; }  // For SSH.
+  std::filesystem::path rescues() const { return root / "rescues.txt"; }  // Those fetched so far.
+  std::filesystem::path tickets() const { return root / "tickets"; }      // those that are used
   std::filesystem::path used_ticket(const std::string& name) const { return tickets() / name; }
   std::filesystem::path incoming() const { return root / "incoming"; }  // from other machines
   // What nodes get: links to files of the submitter's machine, their digests, and this program.
@@ -63,6 +65,10 @@ struct RunPaths {
   RunPaths far() const { return {root / "far"}; }
   std::filesystem::path heard() const { return root / "far" / "heard"; }
   std::filesystem::path fetched() const { return root / "far" / "fetched"; }  // the result's place
+  // When the launching machine last renewed the lease of an SSH head; in far(), its own record.
+  std::filesystem::path head_lease() const { return root / "head-lease"; }
+  // What the provider last said about a silent head.
+  std::filesystem::path head_finding() const { return root / "far" / "finding"; }
   // On a head that replaces a lost one, until it has the newest state of the islands.
   std::filesystem::path replaces_head() const { return root / "replaces-head"; }
   // A file for each machine whose backups have failed: why, or empty once they work again.
@@ -99,6 +105,7 @@ struct RunPaths {
     return seats;
   }
   std::filesystem::path metrics(int seat) const { return island(seat) / "metrics.jsonl"; }
+  std::filesystem::path anomalies(int seat) const { return island(seat) / "anomalies.jsonl"; }
   std::filesystem::path heartbeat(int seat) const { return island(seat) / "heartbeat"; }
   std::filesystem::path samples(int seat) const { return island(seat) / "samples"; }
   std::filesystem::path adapter(int seat) const { return island(seat) / "adapter"; }

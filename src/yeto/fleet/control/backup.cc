@@ -1,0 +1,178 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/control/backup.h"
+
+#include "yeto/artifact/best.h"
+#include "yeto/base/file_lock.h"
+#include "yeto/base/log.h"
+#include "yeto/fleet/control/island_backups.h"
+#include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/control/stored_checkpoint.h"
+#include "yeto/fleet/control/stored_cuts.h"
+#include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/spec/backups.h"
+
+namespace yeto::fleet {
+namespace {
+
+namespace fs = std::filesystem;
+using FolderKind = SavedFolder::Kind;
+
+Result<FileLock> lock_backup(const RunPaths& paths) {
+  std::error_code problem;
+  fs::create_directories(paths.incoming(), problem);
+  return FileLock::take(paths.incoming() / "backup.lock", FileLock::kForever);
+}
+
+// It has one byte for each failure in a row.
+fs::path backup_failures_file(const RunPaths& paths) {
+  return paths.incoming() / "backup-failures";
+}
+
+SavedFolder saved_cuts(const RunPaths& paths, const RunRecord& record, int seat) {
+  return {FolderKind::kCut, paths, seat,
+          static_cast<std::size_t>(record.flags.integer("snapshot-keep", 2))};
+}
+
+// A syncer may have begun a term without saving a checkpoint in it.
+Status keep_higher_term(const RunPaths& paths, const std::string& term) {
+  const fs::path file = paths.checkpoint() / sync::checkpoint::kTermName;
+  const auto offered = std::atoll(term.c_str());
+  const auto own = std::atoll(read_text_file(file).value_or("").c_str());
+  return offered > own ? put_file(file, strf("{}\n", offered)) : Unit{};
+}
+
+Status fetch_checkpoint(const RunPaths& paths, const RelayCall& call, const FetchOptions& options) {
+  YETO_TRY(fetch_version(call, {FolderKind::kCheckpoint, paths}, options));
+  const Result<Reply> term =
+      call({"get", paths.checkpoint().filename() / sync::checkpoint::kTermName});
+  return term ? keep_higher_term(paths, term->bytes) : Unit{};
+}
+
+Status fetch_best(const RunPaths& paths, const RunRecord& record, const RelayCall& call,
+                  const FetchOptions& options) {
+  for (int seat = 0; seat < std::ssize(record.islands); ++seat) {
+    for (const FolderKind kind : SavedFolder::kBestKinds) {
+      const Status fetched = fetch_version(call, {kind, paths, seat}, options);
+      if (!fetched && fetched.error().code != ErrorCode::kDamaged) {
+        return fetched;
+      }
+      if (!fetched) {
+        log(LogLevel::kWarn, "backup", "skipping the damaged best version of island {}: {}", seat,
+            fetched.error().what);
+      }
+    }
+  }
+  return Unit{};
+}
+
+Status fetch_backups(const RunPaths& paths, const RunRecord& record, const RelayCall& call) {
+  for (int seat = 0; seat < seats_with_cuts(record); ++seat) {
+    YETO_TRY(fetch_version(call, saved_cuts(paths, record, seat), {.continues = true}));
+  }
+  if (needs_backups(record.flags)) {
+    YETO_TRY(fetch_checkpoint(paths, call, {.continues = true}));
+  }
+  const auto is_best_of_run = [&](const std::string& manifest) {
+    const auto offered = artifact::parse_scored(manifest);
+    const auto kept = artifact::find_best(paths.root);
+    return offered && (!kept || offered->beats(*kept));
+  };
+  return fetch_best(paths, record, call, {is_best_of_run, true});
+}
+
+// A damaged cut gives way to an older one.
+Status copy_if_newer(const RunPaths& from, const SavedFolder& to) {
+  const SavedFolder origin{to.kind, from, to.seat};
+  Status copied = Unit{};
+  std::int64_t step = origin.newest_step();
+  do {
+    const std::string text = read_text_file(origin.manifest_path(step)).value_or("");
+    if (to.wants(text)) {
+      YETO_ASSIGN(store::FolderManifest manifest, to.parse(text));
+      SavedFolderTarget target(to, text, to.scratch());
+      copied = store::transfer(store::FolderSource(std::move(manifest), origin.path(step)), target);
+    }
+    step = origin.newest_step(step);
+  } while (step > 0);
+  return copied;
+}
+
+}  // namespace
+
+Status back_up_run(const RunPaths& paths, const RunRecord& record, const RelayCall& call) {
+  if (record.flags.has("control-store")) {
+    return Unit{};
+  }
+  YETO_ASSIGN(const auto lock, lock_backup(paths));
+  Status fetched = fetch_backups(paths, record, call);
+  const fs::path failures = backup_failures_file(paths);
+  const fs::path report = paths.backup_problems() / "launcher";
+  if (std::error_code problem; fetched) {
+    fs::remove(failures, problem);
+    fs::remove(report, problem);
+  } else if (append_to(failures, "x") && size_of(failures) >= kBackupFailuresReported &&
+             !is_connection_error(fetched.error())) {
+    static_cast<void>(
+        put_file(report, "this machine cannot back up the run: " + fetched.error().what));
+  }
+  return fetched;
+}
+
+Nanos launcher_backup_interval(const RunPaths& paths, const RunRecord& record) {
+  const std::uint64_t checkpoint = SavedFolder{FolderKind::kCheckpoint, paths}.newest_bytes();
+  // The only trainer of an RL run changes the checkpoint only at its end.
+  std::uint64_t bytes = seats_with_cuts(record) == 1 ? 0 : checkpoint;
+  for (int seat = 0; seat < seats_with_cuts(record); ++seat) {
+    bytes += saved_cuts(paths, record, seat).newest_bytes();
+  }
+  if (const auto best = artifact::find_best(paths.root)) {
+    for (const FileEntry& file : files_in(best->folder, best->folder)) {
+      bytes += file.bytes;
+    }
+  }
+  const double usd = static_cast<double>(bytes) / 1e9 * egress_between(head_offer(record).slot, {});
+  const double fleet_usd_h =
+      std::max(read_state(paths).value_or(StoredState{}).usd_h, head_offer(record).usd_h);
+  const double interval_s = backup_interval_s(record.flags.number("snapshot-every", 300), usd,
+                                              fleet_usd_h, kLauncherBackupShare);
+  return from_seconds(next_backup_s(interval_s, checkpoint > 0 || !needs_backups(record.flags),
+                                    static_cast<int>(size_of(backup_failures_file(paths)))));
+}
+
+Status fetch_final_state(const RunPaths& paths, const RunRecord& record, const RelayCall& call) {
+  YETO_ASSIGN(const auto lock, lock_backup(paths));
+  if (const Result<Reply> reached = call({"list", paths.checkpoint().filename()}); !reached) {
+    const bool is_expected =
+        reached.error().code == ErrorCode::kNotFound || record.flags.has("control-store");
+    return is_expected ? drop_outdated_checkpoint(paths, record) : fail(reached.error());
+  }
+  YETO_TRY(fetch_best(paths, record, call, {}));
+  const auto is_not_stored = [&](const std::string& manifest) {
+    const auto offered = sync::checkpoint::manifest_from_json(manifest, "the head node");
+    return offered && is_newer(*offered, stored_checkpoint(record).value_or(std::nullopt));
+  };
+  YETO_TRY(fetch_checkpoint(paths, call, {is_not_stored}));
+  for (int seat = 0; seat < seats_with_cuts(record); ++seat) {
+    YETO_TRY(fetch_cut(call, saved_cuts(paths, record, seat), stored_cut(record, seat)));
+  }
+  return drop_outdated_checkpoint(paths, record);
+}
+
+Status take_newer_state(const RunPaths& from, const RunPaths& to, const RunRecord& record) {
+  YETO_ASSIGN(const CheckpointManifest offered, local_checkpoint(from));
+  if (offered && offered->run_id != record.run_id) {
+    return fail(ErrorCode::kConflict,
+                strf("the checkpoint belongs to run {}, not to {}", offered->run_id, record.run_id),
+                from.checkpoint().string());
+  }
+  YETO_ASSIGN(const auto lock, lock_backup(to));
+  Status taken = copy_if_newer(from, {FolderKind::kCheckpoint, to});
+  for (int seat = 0; seat < seats_with_cuts(record); ++seat) {
+    if (Status cut = copy_if_newer(from, saved_cuts(to, record, seat)); !cut) {
+      taken = std::move(cut);
+    }
+  }
+  return taken;
+}
+
+}  // namespace yeto::fleet
