@@ -178,7 +178,7 @@ class Night {
     flush();
     auto awaited = rentals_->holders();
     for (std::size_t machine = 0; machine < world_.learners.size(); ++machine) {
-      const bool uploads = copies_.uploads_to_successor() &&
+      const bool uploads = copies_.uploads_to_successor() && checks_.may_recover_more() &&
                            world_.learners[machine].on_disk.step > world_.on_head.step;
       if (world_.reaches_head(machine) && uploads) {
         head_since_ = world_.now;
@@ -187,6 +187,7 @@ class Night {
       }
     }
     if (awaited.empty() || world_.now - head_since_ > kCollectingIdleMax) {
+      world_.last_work = world_.now;  // The set-up of the new head.
       enter(Head::kControlling);
     }
   }

@@ -113,6 +113,9 @@ void World::lose_head() {
 void World::run_orphan(std::size_t machine) {
   Learner& one = learners[machine];
   FakeMachine& host = cloud.machines[machine];
+  if (node_runs(machine) && !has(Cause::kHubAway) && one.loaded < fetch_time()) {
+    one.loaded += kTick;  // Its boot folder says what to fetch.
+  }
   const Nanos silence = time_without_head(machine);
   const bool near_limit =
       silence > kOrphanDelay && one.limit_at && now + kOrphanReserve > *one.limit_at;
@@ -221,6 +224,13 @@ void World::run_island(std::size_t machine) {
   }
 }
 
+// Until a node has its packages and the weights.
+Nanos World::fetch_time() const {
+  const Nanos download = scenario_.setup - kInstallTime - kLoadTime;
+  return options_.prefetches_weights ? std::max(kInstallTime, kPrefetchDelay + download)
+                                     : kInstallTime + download;
+}
+
 void World::set_up(Learner& learner, int seat) {
   last_work = now;
   if (has(Cause::kHubAway)) {
@@ -233,11 +243,7 @@ void World::set_up(Learner& learner, int seat) {
   if (trains && scenario_.is_rl() && learner.loaded >= kInstallTime) {
     learner.on_disk = newer(learner.on_disk, on_head);  // Its node restores the cut.
   }
-  const Nanos download = scenario_.setup - kInstallTime - kLoadTime;
-  const Nanos setup = options_.prefetches_weights
-                          ? std::max(kInstallTime, kPrefetchDelay + download) + kLoadTime
-                          : scenario_.setup;
-  if (learner.loaded >= setup && (syncer_answers() || !trains)) {
+  if (learner.loaded >= fetch_time() + kLoadTime && (syncer_answers() || !trains)) {
     learner.joined = now;
     learner.in_step = 0;
     learner.stamp = 1;

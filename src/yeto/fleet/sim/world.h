@@ -57,7 +57,9 @@ class World {
   // Whether such a fault is going on.
   bool has(Cause cause) const;
   bool is_trainer(std::size_t machine) const;
-  bool syncer_answers() const { return syncer_up && !syncer_hung && !has(Cause::kHeadDiskFull); }
+  bool syncer_answers() const {
+    return syncer_up && !syncer_hung && !has(Cause::kSyncerCrash) && !has(Cause::kHeadDiskFull);
+  }
   bool launcher_is_awake() const;
   bool node_runs(std::size_t machine) const;
   bool reaches_head(std::size_t machine) const;
@@ -90,6 +92,7 @@ class World {
   void lose_head();
   void run_orphan(std::size_t machine);
   void run_island(std::size_t machine);
+  Nanos fetch_time() const;
   void set_up(Learner& learner, int seat);
   void train(Learner& learner, int seat);
   void run_syncer();
