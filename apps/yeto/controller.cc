@@ -48,7 +48,6 @@ Result<int> control(const fleet::RunPaths& paths, std::string_view option) {
   } else if (option == "--watch") {
     ops::watch_controller(paths, context);
   } else if (option == "--report") {
-    ops::refresh_controller_job(paths);
     ops::report_lost_controller(paths);
   } else {
     return ops::control_run(paths, record, context, option == "--signal-stops");

@@ -53,7 +53,7 @@ def as_dataset(rows):
 
 def remove_flock(lab):
     """On the login node, and in the jobs that have the returned option."""
-    lab.env |= without_flock(lab.folder)
+    lab.env |= without_flock(lab.folder) | {"UV_CACHE_DIR": str(lab.folder / "uv")}
     (lab.folder / "setup").write_text(f"export LD_PRELOAD={lab.env['LD_PRELOAD']}\n")
     return f"setup={lab.folder}/setup"
 
@@ -160,6 +160,7 @@ def test_diffusion_reads_its_pipeline_and_pictures_from_the_shared_disk(lab, sit
 
 
 def test_commands_work_while_the_controllers_job_waits(lab, site):
+    told = notifications(lab)
     run = lab.launch("queued", "slurm:1xcpu", *ENDLESS, "--controller-job=slurm:1xcpu@closed")
     run.until(lambda: "PartitionDown" in problems(run)["controller_queued"], "Slurm's reason")
     assert run.status()["phase"] == "CONTROL_QUEUED" and lab("logs", "queued").returncode == 0
@@ -171,6 +172,7 @@ def test_commands_work_while_the_controllers_job_waits(lab, site):
     site("scontrol", "hold", *site.jobs("-tPD"))
     site("scancel", running_job(site, "-controller-")[0])
     run.until(lambda: "JobHeld" in problems(run).get("job_cannot_start", ""), "the held job")
+    run.until(lambda: "the controller cannot start" in told(), "the message")
     assert lab("stop-run", "queued").returncode == 0
     site("scontrol", "release", *site.jobs("-tPD"))
     run.expect_end("STOPPED")
@@ -228,14 +230,14 @@ def test_a_job_that_can_no_longer_start_is_reported_with_slurms_reason(lab, slur
     await_training(run, 1)
 
 
-@pytest.mark.parametrize("exchange", ["weights", "gradients", "none"])
-def test_a_stop_and_resume_keeps_the_optimizer(lab, slurm, exchange):
+@pytest.mark.parametrize(("exchange", "islands"), [("weights", 2), ("gradients", 2), ("none", 1)])
+def test_a_stop_and_resume_keeps_the_optimizer(lab, slurm, exchange, islands):
     def launch(*flags):
         done = lab("launch", *flags)
         assert done.returncode == 0 and "is reset" not in done.stdout + done.stderr, done.stderr
 
     launch(
-        "--gpu=slurm:1xcpu", "--model=./model", "--data=rows.jsonl", "--seq-len=128",
+        f"--gpu={islands}*slurm:1xcpu", "--model=./model", "--data=rows.jsonl", "--seq-len=128",
         "--epochs=100000", f"--exchange={exchange}", *lab.backend,
     )  # fmt: skip
     run = RunOf(lab, "yeto", None)
@@ -248,19 +250,22 @@ def test_a_stop_and_resume_keeps_the_optimizer(lab, slurm, exchange):
     run.until(lambda: metrics.read_text().count('"loss"') > before + 2, "more steps")
     assert lab("stop-run", "yeto").returncode == 0
     run.expect_end("STOPPED")
-    print(lab("logs", "yeto", "--stream=all").stdout)
+    assert "starts anew" not in lab("logs", "yeto", "--stream=all").stdout
+    if exchange != "gradients":  # There the syncer has the optimizer.
+        assert lost_steps(lab, run) == ["0"] * islands
     assert lab("down", "yeto").returncode == 0 and not list(lab.home.glob("slurm/*"))
 
 
 def test_a_file_that_nodes_do_not_recognise_is_copied_once(lab, slurm):
+    large = lab.model / "large.txt"
+    large.write_bytes(bytes(5 << 20))
     run = lab.launch("copy", "2*slurm:1xcpu@closed", *ENDLESS)
-    weights = lab.model / "model.safetensors"
-    os.utime(weights, (0, 0))
+    os.utime(large, (0, 0))
     slurm("scontrol", "update", "partition=closed", "state=up")
-    await_training(run, 0)
+    run.until(lambda: [one["state"] for one in run.status()["islands"]] == ["RUNNING"] * 2, "both")
     seen = list(lab.home.glob(f"slurm/*/*/node-0/inputs{lab.model}"))
-    (copy,) = {(folder / weights.name).resolve() for folder in seen}
-    assert len(seen) == 2 and copy != weights and copy.read_bytes() == weights.read_bytes()
+    (copy,) = {(folder / large.name).resolve() for folder in seen}
+    assert len(seen) == 2 and copy != large and copy.read_bytes() == large.read_bytes()
     assert {(folder / "config.json").resolve() for folder in seen} == {lab.model / "config.json"}
 
 

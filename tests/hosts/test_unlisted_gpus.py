@@ -27,4 +27,4 @@ def test_the_plan_claims_only_what_is_known(islands, gpu, memory_gb, tflops):
     done = islands("shape", f"--gpu=slurm:4x{gpu}", "--model=./model", "--offline", "-o", "json")
     assert done.returncode == 0, done.stderr
     (island,) = json.loads(done.stdout)["islands"]
-    assert (island["gpu"]["memory_gb"], island["gpu"]["tflops"]) == (memory_gb, tflops)
+    assert (island["memory"]["card_gb"], island["gpu"]["tflops"]) == (memory_gb, tflops)

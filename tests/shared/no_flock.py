@@ -4,12 +4,27 @@
 import subprocess
 from pathlib import Path
 
-SOURCE = "#include <errno.h>\nint flock(int file, int operation) { errno = 524; return -1; }\n"
+SOURCE = """
+#include <errno.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+int flock(int file, int operation) {
+  char link[64], path[4096] = "";
+  snprintf(link, sizeof link, "/proc/self/fd/%d", file);
+  if (readlink(link, path, sizeof path - 1) < 0 || strstr(path, FOLDER) != path)
+    return syscall(SYS_flock, file, operation);
+  errno = 524;
+  return -1;
+}
+"""
 
 
 def without_flock(folder: Path) -> dict[str, str]:
-    """The environment variables with which every call fails, as on a Cray's compute nodes."""
+    """The environment variables with which flock fails below `folder`, as on a Cray's homes."""
     library = str(folder / "no_flock.so")
-    command = ["cc", "-shared", "-fPIC", "-o", library, "-xc", "-"]
+    command = ["cc", "-shared", "-fPIC", f'-DFOLDER="{folder}"', "-o", library, "-xc", "-"]
     subprocess.run(command, input=SOURCE, text=True, check=True)
     return {"LD_PRELOAD": library}

@@ -33,7 +33,7 @@ for _ in range(50):
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory):
-    return os.environ | without_flock(tmp_path_factory.mktemp("library"))
+    return os.environ | without_flock(tmp_path_factory.getbasetemp())
 
 
 @pytest.fixture

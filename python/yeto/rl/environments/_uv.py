@@ -32,6 +32,15 @@ _VARIABLES = {
 _UNREACHABLE = re.compile(r"error sending request|dns error|timed out|server error", re.IGNORECASE)
 
 
+def _lockable() -> dict[str, str]:
+    """uv fails if it cannot lock its cache. These variables then give it a temporary one."""
+    caches = os.environ.get("UV_CACHE_DIR") or os.environ.get("XDG_CACHE_HOME") or "~/.cache"
+    if has_flock(Path(caches).expanduser()):
+        return {}
+    temporary = os.environ.get("TMPDIR", "/tmp")
+    return {"UV_NO_CACHE": "1", "TMPDIR": temporary if has_flock(Path(temporary)) else "/tmp"}
+
+
 def install(packed: Path, arguments: Sequence[str]) -> None:
     """Installs a packed requirements file. Raises E_CONFLICT if no versions fit."""
     text = "".join((packed / name).read_text("utf-8") for name in (REQUIREMENTS, CONSTRAINTS))
@@ -46,16 +55,13 @@ def install(packed: Path, arguments: Sequence[str]) -> None:
     command += ["--requirements", REQUIREMENTS, "--constraints", CONSTRAINTS]
     if settings.get("no-index", "").lower() in ("1", "true", "yes", "on"):
         command.append("--no-index")
-    caches = os.environ.get("UV_CACHE_DIR") or os.environ.get("XDG_CACHE_HOME") or "~/.cache"
-    if not has_flock(Path(caches).expanduser()):
-        command.append("--no-cache")  # uv then locks its downloads in the temporary folder.
     if "YETO_OFFLINE" in os.environ:
         command.append("--offline")
     try:
         ran = subprocess.run(
             command,
             cwd=packed,
-            env=variables | with_overlay(os.environ, None) | {"UV_NO_WRAP": "1"},
+            env=variables | with_overlay(os.environ, None) | {"UV_NO_WRAP": "1"} | _lockable(),
             stdin=subprocess.DEVNULL,
             capture_output=True,
             encoding="utf-8",

@@ -10,6 +10,7 @@
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/spec/backends.h"
 
 namespace yeto::fleet {
 namespace {
@@ -115,8 +116,17 @@ Status fetch_for_jobs(const RunPaths& paths, const RunRecord& record,
 }
 
 bool keeps_job_snapshots(const RunRecord& record) {
-  return !record.slurm_offers().empty() && !config::is_rl(record.flags) &&
-         !config::has_one_optimizer(record.flags) && !record.flags.has("snapshot-store");
+  const FlagValues& flags = record.flags;
+  if (config::is_rl(flags) || config::exchanges_gradients(flags) || flags.has("snapshot-store")) {
+    return false;
+  }
+  // An island that trains alone uploads the state of these optimizers and backends to the syncer.
+  const std::set<std::string> optimizers = {"adamw", "muon"};
+  const std::set<std::string> backends = {"torch", "fsdp", "megatron"};
+  return std::ranges::any_of(record.slurm_offers(), [&](const Slot& slot) {
+    return !config::trains_alone(flags) || !optimizers.contains(flags.text("optimizer")) ||
+           !backends.contains(backend_of(flags, slot));
+  });
 }
 
 void remove_job_files(const SlurmProvider& slurm, const RunRecord& record, bool is_down) {

@@ -12,10 +12,12 @@
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/wandb.h"
+#include "yeto/fleet/ops/controller_job.h"
 #include "yeto/fleet/ops/notify.h"
 #include "yeto/fleet/ops/wait.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
+#include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/controller.h"
 #include "yeto/fleet/run/location.h"
 #include "yeto/fleet/spec/slurm_options.h"
@@ -148,6 +150,7 @@ Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Co
 }
 
 void report_lost_controller(const RunPaths& paths) {
+  refresh_controller_job(paths);
   const RunLook look = glance_at(paths);
   std::error_code problem;
   if ((look.phase_text() != "CONTROL_LOST" && !never_starts(look.controller_queue)) ||
@@ -163,6 +166,13 @@ void report_lost_controller(const RunPaths& paths) {
 }
 
 void watch_controller(const RunPaths& paths, const Context& context) {
+  while (size_of(controller_queue_file(paths)) > 0 && !glance_at(paths).is_over()) {
+    if (context.interrupted()) {
+      return;
+    }
+    report_lost_controller(paths);
+    context.sleep(5);
+  }
   const Handle controller = read_controller(paths).value_or(Handle{});
   while (is_alive(controller)) {
     context.sleep(0.2);

@@ -15,9 +15,10 @@ Result<RunRecord> controller_record(const RunPaths& paths);
 Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Context& context,
                         bool interrupt_stops = false);
 
-// Notifies the user, once, if the run has lost its controller.
+// Notifies the user, once, if the run has lost its controller, or the controller's job cannot
+// start.
 void report_lost_controller(const RunPaths& paths);
-// Waits for the end of the run's controller on this machine, and then does the same.
+// Does the same until the controller on this machine, or its chain of jobs, has ended.
 void watch_controller(const RunPaths& paths, const Context& context);
 
 }  // namespace yeto::fleet::ops

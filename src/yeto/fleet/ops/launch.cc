@@ -321,11 +321,6 @@ Status start_local_controller(const Launch& launch, const Context& context) {
     context.sleep(0.02);
   }
   if (writes() > before) {
-    if (!launch.waits && !read_text_file(paths.notify_target()).value_or("").empty()) {
-      static_cast<void>(
-          spawn_detached({context.program, "_controller", paths.root.string(), "--watch"},
-                         paths.controller_log()));
-    }
     return Unit{};
   }
   LocalSpawner().signal(controller, Force::kKill);
@@ -344,10 +339,17 @@ Status start_control(const Launch& launch, const Context& context) {
       return !context.interrupted();
     }));
   }
-  if (record.has_controller_job()) {
-    return submit_controller_job(launch.paths, record, context);
+  if (record.has_head()) {
+    return start_head(launch, context);
   }
-  return record.has_head() ? start_head(launch, context) : start_local_controller(launch, context);
+  const RunPaths& paths = launch.paths;
+  YETO_TRY(record.has_controller_job() ? submit_controller_job(paths, record, context)
+                                       : start_local_controller(launch, context));
+  if (!launch.waits && !read_text_file(paths.notify_target()).value_or("").empty()) {
+    static_cast<void>(spawn_detached(
+        {context.program, "_controller", paths.root.string(), "--watch"}, paths.controller_log()));
+  }
+  return Unit{};
 }
 
 std::string head_text(const RunRecord& record) {

@@ -51,7 +51,7 @@ printf %s "$SLURM_CLUSTERS"
 constexpr const char* kPartitionLimits = R"sh(
 qos=${qos:-$SBATCH_QOS}
 clean sacctmgr -nP show qos ${qos:+"name=$qos"} format=flags 2>/dev/null | grep -q Partition ||
-  listing sinfo --all --noheader --partition="$partition" --format='%l|%s' | head -n 1
+  listing sinfo --noheader --partition="$partition" --format='%l|%s' | head -n 1
 )sh";
 // The shell outlives a TERM, because Slurm kills the nodes when it ends.
 // The path is absolute, because a node that lacks the folder starts in /tmp.
