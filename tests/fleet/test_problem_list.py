@@ -64,14 +64,14 @@ def test_all_reports_name_what_happened_early_in_a_long_run(islands: Islands) ->
     assert (run.folder / "islands/0/metrics.jsonl").stat().st_size > 290_000
 
     status = run.status()
-    assert codes(status) == ["non_finite", "gradient_spike"]
-    assert status["problems"][0]["message"].startswith("3 steps skipped")
+    assert codes(status) == ["non_finite_rows", "non_finite", "gradient_spike"]
+    assert status["problems"][1]["message"].startswith("3 steps skipped")
     assert json.loads((run.output / "summary.json").read_text())["problems"] == status["problems"]
     assert (islands.folder / "told").read_text().split() == codes(status)
     succeed(islands, "dashboard", "export", "run", "--out=page.html")
     for page in islands.folder / "page.html", run.output / "loss.html":
         assert alerts_in(page) == described(status["problems"])
-    advice = status["problems"][0]["next"][0].partition(": yeto ")[2]
+    advice = status["problems"][1]["next"][0].partition(": yeto ")[2]
     assert "rows.jsonl" in succeed(islands, *shlex.split(advice))
 
 

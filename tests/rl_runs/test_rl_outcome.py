@@ -26,6 +26,11 @@ def steered(prompts, completion_ids, log, **_):
 HELD_OUT = ("--val-data", "held_out.jsonl", "--rl-eval-every", "4")
 
 
+def outcome_codes(status):
+    """A tiny model's responses are always cut off."""
+    return [code for code in codes(status) if code != "rl_responses"]
+
+
 def start(rl, *flags):
     with (rl.lab.folder / "rewards.py").open("a") as file:
         file.write(STEERED)
@@ -51,7 +56,7 @@ def test_a_collapse_is_reported_and_the_best_version_is_kept(numpy_rl, flags):
     run.await_round(12)
     steer(numpy_rl, "zero")
     status = run.wait_for_end()
-    assert codes(status) == ["worse_than_base", "ended_early"] and status["progress"] < 1
+    assert outcome_codes(status) == ["worse_than_base", "ended_early"] and status["progress"] < 1
     assert run.json("artifacts/summary.json")["problems"] == status["problems"]
     best = export_best(run)
     if flags:
@@ -97,7 +102,8 @@ def test_a_stop_is_clean_and_a_resume_counts_tokens_once(numpy_rl):
 
 def test_a_run_without_a_step_says_so(numpy_rl):
     run = numpy_rl.tiny("job", 2, reward="always")
-    assert codes(run.wait_for_end()) == ["no_step"]
+    assert codes(run.wait_for_end()) == ["no_step", "rl_responses"]
+    assert "took no optimizer step" in (run.output / "reward.html").read_text()
 
 
 @pytest.mark.slow(reason="waits until a speed is stale")
