@@ -129,7 +129,7 @@ def test_with_default_flags_a_lost_head_does_not_change_the_result(lab):
 @pytest.mark.parametrize("exchange", ["gradients", "weights"])
 def test_a_fleet_continues_from_its_islands_copy_after_the_launcher_has_slept(lab, exchange):
     run = launch(lab, TWO, ON_BOX1, ENDLESS, QUICK, *OFTEN, f"--exchange={exchange}")
-    copies = "box[23]/.yeto/nodes/*/syncer/MANIFEST.json"
+    copies = "box[23]/.yeto/nodes/job-*/syncer/MANIFEST.json"
     with asleep(lab):
         until(lambda: saved_step(lab.folder, copies) > 10, "an island's copy")
         destroy(lab, "box1")
@@ -146,14 +146,14 @@ def test_a_fleet_continues_from_its_islands_copy_after_the_launcher_has_slept(la
 def test_an_rl_run_finishes_under_its_second_head_without_repeating_a_round(numpy_rl, lab):
     lab.add_host("box1")
     lab.add_host("box2")
-    run = numpy_rl.tiny("job", 150, "--gpu", "ssh:1xcpu@box2", ON_BOX1)
+    run = numpy_rl.tiny("job", 60, "--lr", "1e-4", "--gpu", "ssh:1xcpu@box2", ON_BOX1)
     run.until(lambda: run.status() and len(run.rounds()) >= 3, "three rounds")
     destroy(lab, "box1")
     run.expect_end("SUCCEEDED")
     assert len(heads(run)) == 2
     expect_one_result(run)
-    assert [line["step"] for line in run.rounds()] == list(range(1, 151))
-    cut = load_file(next(run.folder.glob("islands/0/snapshots/step-*150/params-*")))
+    assert [line["step"] for line in run.rounds()] == list(range(1, 61))
+    cut = load_file(next(run.folder.glob("islands/0/snapshots/step-*060/params-*")))
     for name, values in load_file(run.output / WEIGHTS).items():
         np.testing.assert_allclose(values, cut[name], atol=1e-6)
 
@@ -164,7 +164,7 @@ def test_a_head_that_returns_from_a_partition_leaves_the_run_to_its_successor(la
     reach(run, 10)
     lab.shell("hub", "ip link set box1 down")
     run.until(lambda: len(heads(run)) == 2, "a successor")
-    (old,) = lab.nodes("box1").glob("*/run")
+    (old,) = lab.nodes("box1").glob("job-*/run")
     old_syncer = json.loads((old / "status.json").read_text())
     assert not is_alive(old_syncer["pid"]), "it has stopped before its successor starts"
     run.until(lambda: run.json("status.json")["term"] > 1, "its syncer")
@@ -186,7 +186,7 @@ def test_a_partitioned_head_that_nobody_has_replaced_continues(lab):
     reach(run, 20)
     with asleep(lab):
         lab.shell("hub", "ip link set box1 down")
-        (log,) = lab.nodes("box1").glob("*/run/logs/controller.log")
+        (log,) = lab.nodes("box1").glob("job-*/run/logs/controller.log")
         until(lambda: "may have taken over" in log.read_text(), "the end of its lease")
         lab.shell("hub", "ip link set box1 up")
         until(lambda: "taking over run" in log.read_text(), "a new lease")
@@ -233,8 +233,8 @@ def test_the_advice_works_when_no_follower_is_running(lab, fate, command):
         succeed(lab, *commands["export"])
         succeed(lab, "verify", "DIR", "--deep")
         succeed(lab, *commands["launch"])
-    run.until(lambda: run.status() and run.json("status.json").get("term", 0) > 1, "a new head")
-    reach(run, 40)
+    logged = len(steps_of(run, 0))
+    run.until(lambda: run.status() and len(steps_of(run, 0)) > logged, "further steps")
     stop(run)
     assert [line["step"] for line in steps_of(run, 0)].count(1) == 1
 

@@ -189,13 +189,8 @@ std::string export_script(const std::vector<std::string>& variables) {
 }
 
 Status add_early_spec(const RunRecord& record, int seat, const Slot& slot, const fs::path& folder) {
-  const NodeSpec spec = node_spec(record, seat, slot);
-  Reply early;
-  // A package index may need a secret of --reward-env, and only the relay hands those out.
-  if (spec.island.python.empty() && !record.flags.has("reward-env")) {
-    early.spec.extras = spec.extras;
-    early.spec.env = spec.env;
-  }
+  Reply early{.spec = node_spec(record, seat, slot)};
+  early.spec.orphan_s = NodeSpec{}.orphan_s;  // A short --orphan-timeout is not for a head's boot.
   if (record.flags.has("max-hours")) {
     early.spec.orphan_s = std::min(early.spec.orphan_s, 3600 * record.flags.number("max-hours"));
   }
@@ -318,6 +313,7 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
     }
   }
   if (const auto snapshot = rescued_snapshot(paths, record)) {
+    places.push_back(paths.description());  // An export of the snapshot needs it.
     places.push_back(*snapshot);
   }
   YETO_TRY(make_island_key(paths, record));

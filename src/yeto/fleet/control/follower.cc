@@ -272,7 +272,7 @@ Status Follower::save_end(StoredState& state, bool last) {
   return Unit{};
 }
 
-// The artifact and the best version. Before the `last` time, while machines are kept, only the
+// The artifact and an offline W&B run. Before the `last` time, while machines are kept, only the
 // artifact.
 Status Follower::fetch_result(StoredState& state, bool last) {
   if (!last && size_of(paths_.fetched()) > 0) {
@@ -282,15 +282,8 @@ Status Follower::fetch_result(StoredState& state, bool last) {
   const bool sent = !state.artifact.empty() && !state.artifact.starts_with('/');
   const Result<Reply> there = call({"list"});
   if (there) {
-    std::vector<fs::path> folders;
-    for (int seat = 0; last && seat < record_.seats(); ++seat) {
-      folders.push_back(paths_.island(seat) / "best");
-    }
     if (!sent && !verify_artifact(paths_.artifacts())) {
-      folders.push_back(paths_.artifacts());
-    }
-    for (const fs::path& folder : folders) {
-      YETO_TRY(fetch_folder(folder));
+      YETO_TRY(fetch_folder(paths_.artifacts()));
     }
     if (last && record_.flags.on("wandb") && record_.flags.text("wandb-mode") == "offline") {
       discard(paths_.wandb());  // The head has written the whole run again.

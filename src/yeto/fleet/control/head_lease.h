@@ -6,7 +6,7 @@
 
 #include "yeto/base/thread.h"
 #include "yeto/fleet/providers/hosts.h"
-#include "yeto/fleet/relay/cut_transfer.h"
+#include "yeto/fleet/relay/folder_transfer.h"
 #include "yeto/fleet/run/run_record.h"
 
 namespace yeto::fleet {

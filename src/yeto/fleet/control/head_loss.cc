@@ -197,6 +197,7 @@ Status LostHead::retire(const HeadFinding& finding, Nanos limit) {
     return write_resumed_record(paths_, moved);
   }
   YETO_TRY(head->slot.is_rented() ? Unit{} : salvage(*head));
+  YETO_TRY(note({.kind = "ending", .token = head->name, .reason = finding.reason}));
   YETO_TRY(Follower(paths_, record_).end_head(limit));
   YETO_ASSIGN(const std::optional<Machine> left, head_machine());
   if (left) {

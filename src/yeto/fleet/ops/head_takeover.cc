@@ -134,8 +134,11 @@ void end_leftover_head(const RunPaths& paths, const RunRecord& record, const Con
 
 Status follow_head(const RunPaths& paths, const Context& context) {
   YETO_ASSIGN(RunRecord record, read_run_record(paths));
-  // The process that followed the previous head may be about to exit.
-  YETO_ASSIGN(const auto alone, lock_run(paths.far(), 5 * kSecond));
+  // The process that followed the previous head either continues or is about to exit.
+  const auto alone = lock_run(paths.far(), 5 * kSecond);
+  if (!alone) {
+    return alone.error().code == ErrorCode::kNameTaken ? Status() : fail(alone.error());
+  }
   // These are the problems that the head cannot report.
   const Notifier notifier(paths, {"head_silent", "teardown_incomplete"});
   std::optional<HeadWatch> watch;

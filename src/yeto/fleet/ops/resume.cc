@@ -187,14 +187,17 @@ std::vector<FlagError> refuse_ended(const RunLook& run, const FlagValues& given,
         "a --lockstep run cannot be resumed after its first merge",
         {strf("start a new run; yeto export {} saves what this one has trained", run.name)})};
   }
-  if (!reached.state && reached.merged > 0 && (run.far || run.moved)) {
-    return {cannot_resume(
-        strf("the checkpoint of run {} is not here", run.name),
-        strf("the run had made {} merges, and {} has no checkpoint", reached.merged,
-             run.paths.checkpoint().string()),
-        {run.far ? "it was lost with the head node: start a new run with --branch-from ADAPTER"
-                 : "copy the whole folder of the run"},
-        ErrorCode::kNotFound)};
+  const bool has_snapshot = config::is_rl(run.record->flags)
+                                ? reached.rounds > 0 && run.record->trainer_seats() == 1
+                                : rescued_snapshot(run.paths, *run.record).has_value();
+  if (!reached.state && !(run.far && has_snapshot) && reached.merged > 0 &&
+      (run.far || run.moved)) {
+    return {cannot_resume(strf("the checkpoint of run {} is not here", run.name),
+                          strf("the run had made {} merges, and {} has no checkpoint",
+                               reached.merged, run.paths.checkpoint().string()),
+                          {run.far ? "it was lost with the head node: start a new run"
+                                   : "copy the whole folder of the run"},
+                          ErrorCode::kNotFound)};
   }
   if (run.state->state != RunState::kSucceeded || any_limit(given)) {
     return {};
@@ -446,6 +449,11 @@ Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launc
                    refuse_busy_name(record.name, context.registry)}));
   convert_total_steps(launch);
   YETO_TRY(change_fleet(given, launch, context));
+  if (launch.resized && rescued_snapshot(run.paths, *run.record)) {
+    return fail(cannot_resume(strf("run {} must first resume on one island", run.name),
+                              "its newest state is a snapshot that its island has rescued",
+                              {"yeto launch --resume-run " + run.name}));
+  }
   copy_checkpoints_to_store(record);  // A rented head may have been given a store.
   YETO_TRY(fail_if_any({only_delivery ? std::vector<FlagError>() : refuse_spent_cost(run, record),
                         config::kind_conflicts(config::kLaunch, record.flags),
@@ -463,7 +471,7 @@ Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launc
     YETO_ASSIGN(record.programs, own_programs());
   }
   YETO_TRY(use_own_programs(record.programs));
-  if (!launch.resized && rescued_snapshot(run.paths, *run.record)) {
+  if (rescued_snapshot(run.paths, *run.record)) {
     launch.notes.push_back(strf("resuming from the island's rescued snapshot of step {}",
                                 reached.steps.front().value_or(0)));
   } else {

@@ -20,18 +20,21 @@ bool head_shares_host(const RunPaths& paths) {
 
 }  // namespace
 
-bool is_lost_with_head(const RunPaths& paths) {
+std::optional<bool> has_copy_of_training(const RunPaths& paths) {
+  if (!is_far(paths) || !is_submitter(paths)) {
+    return std::nullopt;
+  }
   const Result<RunRecord> record = read_run_record(paths);
-  if (!is_submitter(paths) || !record || record->flags.has("checkpoint-copy") ||
+  if (!record || record->flags.has("checkpoint-copy") ||
       (seats_with_cuts(*record) > 0 && record->flags.has("snapshot-store"))) {
-    return false;
+    return std::nullopt;
   }
   const CheckpointManifest checkpoint = local_checkpoint(paths).value_or(std::nullopt);
   bool has_state = checkpoint && checkpoint->state.global_step > 0;
   for (int seat = 0; seat < record->trainer_seats(); ++seat) {
     has_state = has_state || store::newest_snapshot_step(cuts_folder(paths, seat)) > 0;
   }
-  return !has_state;
+  return has_state;
 }
 
 RunProblem silent_head(const RunLook& look, const RunStatus& run) {

@@ -8,7 +8,8 @@
 namespace yeto::fleet {
 
 RunProblem silent_head(const RunLook& look, const RunStatus& run);
-// For a run that is over: it had a head node, and neither its folder nor a store has trained state.
-bool is_lost_with_head(const RunPaths& paths);
+// Whether the launching machine has trained state of a run with a head node. Its logs may be newer
+// or older than that. Nothing for other runs, and if a store has the state.
+std::optional<bool> has_copy_of_training(const RunPaths& paths);
 
 }  // namespace yeto::fleet

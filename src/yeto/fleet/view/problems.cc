@@ -193,6 +193,7 @@ void add_result(const std::optional<SyncerStatus>& syncer, const RunStatus& run,
                                    !std::filesystem::is_empty(run.paths.checkpoint(), problem);
   const bool undelivered =
       run.artifact.empty() || run.exit == error_exit_code(ErrorCode::kDelivery);
+  const auto has_copy = undelivered ? has_copy_of_training(run.paths) : std::nullopt;
   const char* const nothing_saved = nothing_saved_text(run.rl.has_value(), run.trains_alone);
   if (undelivered &&
       std::filesystem::exists(run.paths.artifacts() / artifact::kManifestName, problem)) {
@@ -200,7 +201,7 @@ void add_result(const std::optional<SyncerStatus>& syncer, const RunStatus& run,
         {"not_delivered",
          "the result was not delivered, but it is safe in " + run.paths.artifacts().string(),
          {redelivery_hint(run.name)}});
-  } else if (undelivered && (merged || run.facts.has_cut) && is_lost_with_head(run.paths)) {
+  } else if (undelivered && (merged || run.facts.has_cut) && has_copy == false) {
     out.push_back({"no_result",
                    "the run ended without a result, and no checkpoint had reached this machine",
                    {strf("to see the logs: yeto logs {} --tail 50", run.name)}});
@@ -208,7 +209,7 @@ void add_result(const std::optional<SyncerStatus>& syncer, const RunStatus& run,
     out.push_back({"no_result",
                    "the run ended without a result, but its policy is in a snapshot",
                    {strf("to save it: yeto export {} --out DIR", run.name), resume_hint(run)}});
-  } else if (undelivered && merged) {
+  } else if (undelivered && has_copy.value_or(merged)) {
     out.push_back({"no_result",
                    "the run ended without a result, but its checkpoint is kept",
                    {export_hint(run), resume_hint(run)}});
