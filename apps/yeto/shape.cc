@@ -97,11 +97,7 @@ ops::Outcome<int> run_shape(const VerbLine& line) {
   }
   ops::check_as_launch(answer, terminal());
   if (answer.launch.has("gpu")) {
-    const auto trainers = fleet::parse_fleet(answer.launch.text("gpu")).fleet.slots.size();
-    const double steps =
-        answer.plan.figures.together.value_or(fleet::Together{}).most_interval_steps();
-    answer.chosen.notes.push_back(
-        fleet::work_at_risk(answer.launch, static_cast<int>(trainers), steps));
+    answer.chosen.notes.push_back(fleet::work_at_risk(answer));
   }
   const std::string text = line.json              ? shape_json(answer)
                            : flags.has("explain") ? explanation(flags, answer)

@@ -358,4 +358,5 @@ def test_links_are_capped_by_streams_and_known_traffic_counts(model: str) -> Non
     assert [one["link"]["up_mbit"] for one in found["islands"]] == [5000, 1000]
     assert found["egress_usd_h"] is None and found["egress_usd_h_min"] > 0
     usd_h = found["budget_cost_with_margin"] + found["egress_usd_h_min"]
-    assert found["cost_total"] == pytest.approx(found["hours"] * usd_h)
+    usd = found["hours"] * (usd_h + found["cost"]["backups_usd_h"]) + found["backups"]["first_usd"]
+    assert found["cost_total"] == pytest.approx(usd)

@@ -161,4 +161,6 @@ def test_the_cuts_of_an_rl_trainer_are_priced(model):
     line = (*RL[:2], "--gpu=aws:8xh100@us-east-2", "--syncer-region=us-west-2")
     plan = answer(*line, "--snapshot-every=600")
     assert plan["work_at_risk_s"] == 600
-    assert plan["cost"]["traffic_usd_h"] == pytest.approx(6 * 12e-9 * plan["trained_values"] * 0.02)
+    gb = 12e-9 * plan["trained_values"]
+    to_launcher = 3600 / plan["backups"]["launcher_every_s"] * gb * 0.09
+    assert plan["cost"]["traffic_usd_h"] == pytest.approx(6 * gb * 0.02 + to_launcher)

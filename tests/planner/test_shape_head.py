@@ -67,7 +67,8 @@ def test_one_island_pays_only_for_uploads_of_its_state(model):
     assert (cost["exchange"], cost["broadcast_bytes"]) == ("none", 0)
     assert cost["push_bytes"] == 12 * plan["trained_values"]
     # Within an AWS region, both ends pay 0.01 $/GB.
-    assert cost["traffic_usd_h"] == pytest.approx(6 * cost["push_bytes"] * 0.02e-9, rel=0.01)
+    usd_gb = 0.02 + 0.09  # To the head, and from there to the launching machine.
+    assert cost["traffic_usd_h"] == pytest.approx(6e-9 * cost["push_bytes"] * usd_gb, rel=0.01)
     assert 600 < plan["work_at_risk_s"] < 610
 
 

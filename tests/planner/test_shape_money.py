@@ -28,13 +28,45 @@ def test_the_quick_start_stays_within_its_budget_with_little_traffic(output):
     cost = plan["cost"]
     machines = sum(island["price"]["usd_h"] for island in plan["islands"])
     traffic = plan["egress_usd_h_min"] + cost["copies_usd_h"]
-    assert cost["total_usd_h"] == pytest.approx(machines + 0.4 + traffic)
+    assert cost["total_usd_h"] == pytest.approx(machines + 0.4 + traffic + cost["backups_usd_h"])
     assert cost["total_usd_h"] < cost["budgeted_usd_h"] <= 40
     assert 0 < traffic <= 0.1 * cost["total_usd_h"]
     assert (cost["copies_usd_h"] > 0) == bool(output)
     for island in plan["islands"]:
         assert island["tokens_per_s"] > 0.05 * plan["tokens_per_s"]
         assert "atl2" not in str(island["offers"]), "a Local Zone"
+
+
+@pytest.mark.parametrize("tuning", ["lora", "full"])
+def test_backups_count_in_the_price_and_stay_within_their_share(tuning):
+    plan = answer(*TWO_CLOUDS, f"--tuning={tuning}")
+    cost, backups = plan["cost"], plan["backups"]
+    machines = cost["islands_usd_h"] + cost["head_usd_h"]
+    assert 0 < cost["backups_usd_h"] <= 0.07 * machines + 1e-9
+    assert cost["traffic_usd_h"] == pytest.approx(plan["egress_usd_h_min"] + cost["backups_usd_h"])
+    assert backups["islands"] == 2
+    assert (backups["island_every_s"] > 300) == (tuning == "full")
+    assert plan["head_work_at_risk_s"] == pytest.approx(backups["island_every_s"] + 30)
+
+
+def test_a_bucket_takes_the_place_of_backups():
+    plan = answer(*TWO_CLOUDS, BUCKET)
+    assert plan["cost"]["backups_usd_h"] == plan["backups"]["islands"] == 0
+
+
+@pytest.mark.parametrize(
+    ("hosts", "backups", "head_loss"),
+    [
+        ("bc", "to 2 islands every 5m00s and to this machine", "which islands make every 300 s"),
+        ("ab", "to 1 island every 5m00s and to this machine", "which islands make every 300 s"),
+        ("b", "to this machine every 5m00s", "a lost head node, none"),
+        ("a", "to this machine every 5m00s", "which only this machine makes every 300 s"),
+    ],
+)
+def test_own_hosts_are_told_what_a_lost_head_costs(hosts, backups, head_loss):
+    fleet = ",".join(f"ssh:8xh100@{host}" for host in hosts)
+    text = shape("--model=qwen35-9b", f"--gpu={fleet}", "--syncer-region=ssh:a").stdout
+    assert f"backups    {backups}" in text and head_loss in text
 
 
 def test_the_text_has_the_plan_and_price_first_and_details_only_on_request():
@@ -141,7 +173,9 @@ def test_the_whole_job_ends_at_its_first_limit():
     training_h = 2e9 / plan["tokens_per_s"] / 3600
     assert job["hours"] == pytest.approx(job["start_hours"] + training_h)
     idle = job["start_hours"] * cost["traffic_usd_h"]
-    assert job["usd"] == pytest.approx(job["hours"] * cost["total_usd_h"] - idle)
+    assert job["usd"] == pytest.approx(
+        job["hours"] * cost["total_usd_h"] - idle + plan["backups"]["first_usd"]
+    )
     shorter = answer(*TWO_CLOUDS, "--tokens=2B", "--local-steps=100")["cost"]["job"]
     assert shorter["work"] == "100 steps per island" and shorter["usd"] < job["usd"]
     assert answer(*TWO_CLOUDS)["cost"]["job"] is None

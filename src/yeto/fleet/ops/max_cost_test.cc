@@ -62,7 +62,7 @@ TEST_F(MaxCostTest, TheControllerGetsThePlannedTraffic) {
   const RentConfig config = rent_config(controller_record(launch.paths).value());
   EXPECT_GT(config.store_usd_h, 0);
   EXPECT_DOUBLE_EQ(config.store_usd_h + 2 * config.offers.at(0).front().traffic_usd_h,
-                   launch.estimate->plan.figures.traffic_usd_h());
+                   launch.estimate->plan.figures.training_traffic_usd_h());
 }
 
 // The dear host comes first in the file, and would leave no budget for the second island.

@@ -316,7 +316,7 @@ bool Purchase::keeps_budget() const {
 
 double Purchase::worth_per_usd() const {
   return plan.figures.together.value_or(Together{}).worth_tokens_per_s /
-         std::max(total_usd_h(request, plan.figures), 1e-6);
+         std::max(training_usd_h(request, plan.figures), 1e-6);
 }
 
 bool Purchase::beats(const Purchase& other, double gain) const {
@@ -372,8 +372,9 @@ std::optional<JobTotal> job_total(const PlanRequest& request, const Plan& plan,
     traffic_h -= std::fmod(training_h, figures.together->interval_s / kHour);
   }
   if (figures.usd_h) {
-    out.usd = out.hours * (*figures.usd_h + request.head_usd_h) +
-              traffic_h * figures.traffic_usd_h() + figures.end_uploads_usd;
+    out.training_usd = out.hours * (*figures.usd_h + request.head_usd_h) +
+                       traffic_h * figures.training_traffic_usd_h() + figures.end_uploads_usd;
+    out.usd = out.training_usd + traffic_h * figures.backups.usd_h + figures.backups.first_usd;
   }
   return out;
 }

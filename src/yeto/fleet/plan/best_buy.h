@@ -31,7 +31,8 @@ struct JobTotal {
   double hours = 0;       // With the start-up.
   double start_hours = 0;
   std::optional<double> usd;
-  double tokens = 0;  // That are trained; 0 in RL.
+  double tokens = 0;        // That are trained; 0 in RL.
+  double training_usd = 0;  // Without backups.
 };
 // Nothing if its length or the fleet's speed is unknown.
 std::optional<JobTotal> job_total(const PlanRequest& request, const Plan& plan,

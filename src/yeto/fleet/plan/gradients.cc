@@ -91,7 +91,7 @@ Purchase with_gradients(const PlanRequest& asked, const TrafficFreedom& freedom,
   const Figures& figures = usual.plan.figures;
   // Two bits cost some quality, which only dear traffic justifies.
   const bool is_dear =
-      figures.egress_usd_h > kTrafficShareMax * total_usd_h(usual.request, figures);
+      figures.egress_usd_h > kTrafficShareMax * training_usd_h(usual.request, figures);
   if (!freedom.codec || !is_dear) {
     return usual;
   }
@@ -144,7 +144,7 @@ bool prefers_gradients(const Purchase& gradients, const Purchase& weights, const
   constexpr double kNearly = 1 + kSlowerShareMax;
   return (avoids_weights ? kNearly : 1) * gradients.worth_per_usd() >= weights.worth_per_usd() ||
          (ours.hours < kNearly * theirs.hours &&
-          ours.usd.value_or(0) <= kNearly * theirs.usd.value_or(0));
+          ours.training_usd <= kNearly * theirs.training_usd);
 }
 
 }  // namespace yeto::fleet

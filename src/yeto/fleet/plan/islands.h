@@ -73,6 +73,7 @@ struct Island {
   bool egress_known = true;    // both are
   double snapshots_usd_h = 0;  // For their copies to a bucket.
   double cut_usd = 0;          // For sending one cut of an RL trainer to the head.
+  double download_usd_gb = 0;  // What the head pays for sending to it.
   double host_need_gb = 0;     // of a node, beside its cards
   std::optional<double> host_gb;  // that it has
   Learned mfu;
@@ -87,6 +88,8 @@ struct Island {
   double start_s() const { return provision_s.value + setup_s.value; }
 };
 
+// Dollars per GB; see Job::guesses_egress.
+std::optional<double> egress_price(const Job& job, const std::string& cloud, Reach reach);
 // The syncer's checkpoints on their way to the bucket, if a fragment is merged every `interval_s`.
 // The price is 0 where it is not known.
 double checkpoint_bytes_h(const Job& job, double interval_s);

@@ -272,12 +272,14 @@ void add_speed(const PlanRequest& request, const std::vector<const Island*>& isl
   out.tflops = tflops;
   out.egress_usd_h = egress_usd_h;
   out.copies_usd_h += checkpoint_usd_h(job, together.interval_s);
+  out.backups = backup_figures(job, islands,
+                               {out.usd_h.value_or(0) + request.head_usd_h, together.interval_s});
   out.end_uploads_usd = job.exchange.none ? 2 * islands.front()->egress_usd : 0;
   if (request.tokens) {
     out.hours = (start_s + together.upload_s + *request.tokens / together.tokens_per_s) / kHour;
   }
   if (out.hours && out.usd_h) {
-    out.usd = *out.hours * request.budgeted(out) + out.end_uploads_usd;
+    out.usd = *out.hours * request.budgeted(out) + out.end_uploads_usd + out.backups.first_usd;
   }
 }
 
@@ -387,6 +389,7 @@ void add_bounds(const PlanRequest& request, const std::vector<Island>& islands, 
            a.pace.gather_s == b.pace.gather_s && a.tflops >= b.tflops &&
            a.pace.tokens_per_s >= b.pace.tokens_per_s && (!risky || a.live >= b.live) &&
            a.egress_usd <= b.egress_usd && a.snapshots_usd_h <= b.snapshots_usd_h &&
+           a.download_usd_gb <= b.download_usd_gb &&
            (!request.tokens || a.start_s() <= b.start_s());
   };
 }
@@ -635,7 +638,9 @@ std::vector<std::string> ways_out(const PlanRequest& request) {
 }  // namespace
 
 double PlanRequest::budgeted(const Figures& figures) const {
-  return budgeted(figures.usd_h.value_or(0)) + figures.traffic_usd_h();
+  const double usd_h = figures.usd_h.value_or(0);
+  return budgeted(usd_h) + figures.training_traffic_usd_h() +
+         std::max(0.0, figures.backups.usd_h - margin * usd_h);
 }
 
 std::vector<const Island*> pointers_to(const std::vector<Island>& islands) {

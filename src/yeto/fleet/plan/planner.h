@@ -7,6 +7,7 @@
 #include <string>
 #include <vector>
 
+#include "yeto/fleet/plan/backup_traffic.h"
 #include "yeto/fleet/plan/islands.h"
 #include "yeto/fleet/plan/rl_speed.h"
 #include "yeto/fleet/plan/solver.h"
@@ -45,7 +46,7 @@ struct PlanRequest {
 
   // What machines of that price count against `usd_h_max`.
   double budgeted(double usd_h) const { return usd_h * (1 + margin) + head_usd_h; }
-  // The same of a fleet, with its traffic.
+  // The same of a fleet, with its traffic. Backups are paid from the margin, as far as it goes.
   double budgeted(const Figures& figures) const;
 };
 
@@ -58,6 +59,7 @@ struct Figures {
   bool egress_known = true;            // all are
   double copies_usd_h = 0;             // Checkpoints and snapshots that go to a bucket.
   double end_uploads_usd = 0;          // One island's state after its first and its last step.
+  BackupFigures backups;
   int islands = 0;
   int quorum = 0;
   double quorum_live = 0;       // share of the time in which so many are there
@@ -65,7 +67,9 @@ struct Figures {
   std::optional<double> usd;    // the same, with margin, syncer and egress
   std::optional<RlFigures> rl;  // With it, `hours` and `usd` are those of the rounds asked for.
 
-  double traffic_usd_h() const { return egress_usd_h.value_or(0) + copies_usd_h; }
+  // Backups bound their own cost, so no training setting changes for them.
+  double training_traffic_usd_h() const { return egress_usd_h.value_or(0) + copies_usd_h; }
+  double traffic_usd_h() const { return training_traffic_usd_h() + backups.usd_h; }
 };
 
 struct Rejection {

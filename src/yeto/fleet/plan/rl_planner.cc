@@ -378,13 +378,22 @@ Plan rl_plan_of(const PlanRequest& request, const Layout& layout, std::vector<Is
                       : std::nullopt;
   out.figures.egress_known = rl.prices_known;
   out.figures.rl = rl;
+  // Where the speed is unknown, every backup counts as having something new.
+  const double merge_every_s =
+      rl.sync_bytes_h > 0
+          ? kHour * rl.trainers * request.job.exchange.bytes_both() / rl.sync_bytes_h
+          : 1;
+  out.figures.backups =
+      backup_figures(request.job, pointers_to(out.islands),
+                     {out.figures.usd_h.value_or(0) + request.head_usd_h,
+                      rl.trainers > 1 ? merge_every_s : 0, rl.trainers, rl.cuts_h});
   if (const std::optional<double> rounds = request.job.rl->rounds; rounds && rl.rounds_h > 0) {
     const double start_s = std::ranges::max_element(out.islands, {}, &Island::start_s)->start_s();
     const double training_h = *rounds / rl.rounds_h;
     out.figures.hours = start_s / kHour + training_h;
     if (out.figures.usd_h) {
       out.figures.usd = *out.figures.hours * request.budgeted(*out.figures.usd_h) +
-                        training_h * rl.traffic_usd_h();
+                        training_h * out.figures.traffic_usd_h() + out.figures.backups.first_usd;
     }
   }
   return out;

@@ -66,8 +66,8 @@ bool is_worth_it(const PlanRequest& request, const Plan& now, const Plan& then) 
   if (!now.figures.together || !then.figures.together || !std::ranges::all_of(then.islands, fits)) {
     return false;
   }
-  const double usd_h = now.figures.traffic_usd_h();
-  const double saved = usd_h - then.figures.traffic_usd_h();
+  const double usd_h = now.figures.training_traffic_usd_h();
+  const double saved = usd_h - then.figures.training_traffic_usd_h();
   const double budget = request.usd_h_max.value_or(HUGE_VAL);
   if (request.budgeted(now.figures) > budget) {
     return saved > kSavingMin * usd_h || request.budgeted(then.figures) <= budget;
@@ -77,7 +77,7 @@ bool is_worth_it(const PlanRequest& request, const Plan& now, const Plan& then) 
       std::max(now.figures.together->interval_s, request.job.copies.snapshot_every_s)) {
     return false;
   }
-  const double total = total_usd_h(request, now.figures);
+  const double total = training_usd_h(request, now.figures);
   const double worth = now.figures.together->worth_tokens_per_s;
   const double gained = then.figures.together->worth_tokens_per_s - worth;
   // A longer interval may lose a larger share of the worth than it saves of the price.
@@ -95,7 +95,8 @@ void shorten_interval(PlanRequest& request, const TrafficFreedom& freedom, Plan&
     apply(Change::kQ4, freedom, trial.job);
     Plan then = replanned(trial, plan);
     if (is_worth_it(request, plan, then) && is_acceptable(trial, then) &&
-        then.figures.traffic_usd_h() <= kTrafficShareMax * total_usd_h(trial, then.figures)) {
+        then.figures.training_traffic_usd_h() <=
+            kTrafficShareMax * training_usd_h(trial, then.figures)) {
       request = std::move(trial);
       plan = std::move(then);
       return;
@@ -156,6 +157,10 @@ double total_usd_h(const PlanRequest& request, const Figures& figures) {
   return figures.usd_h.value_or(0) + request.head_usd_h + figures.traffic_usd_h();
 }
 
+double training_usd_h(const PlanRequest& request, const Figures& figures) {
+  return total_usd_h(request, figures) - figures.backups.usd_h;
+}
+
 Plan replanned(const PlanRequest& request, const Plan& fleet) {
   std::vector<Island> islands = remade(request.job, fleet.figures, fleet.islands);
   return fleet.figures.rl ? rl_plan_of(request, fleet.figures.rl->layout, std::move(islands))
@@ -188,7 +193,7 @@ void move_syncer(PlanRequest& request, const TrafficFreedom& freedom, const Plan
     const double hours = figures.together ? figures.together->interval_s / kHour
                          : figures.rl && figures.rl->rounds_h > 0 ? 1 / figures.rl->rounds_h
                                                                   : 0;
-    return std::tuple(std::llround(1e9 * hours * figures.traffic_usd_h()),
+    return std::tuple(std::llround(1e9 * hours * figures.training_traffic_usd_h()),
                       -std::ranges::count(fleet.islands, place, place_of_island), place != usual,
                       place.first != usual.first);
   };

@@ -47,6 +47,8 @@ struct TrafficFreedom {
 
 // Dollars an hour at today's prices: islands, syncer and traffic.
 double total_usd_h(const PlanRequest& request, const Figures& figures);
+// The same without backups, for the choice of training settings.
+double training_usd_h(const PlanRequest& request, const Figures& figures);
 
 // The same machines with the settings of `request`.
 Plan replanned(const PlanRequest& request, const Plan& fleet);

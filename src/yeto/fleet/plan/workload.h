@@ -25,6 +25,10 @@ struct Copies {
   bool momentum = true;           // The checkpoint has that of the outer optimizer.
   Bucket snapshot;
   double snapshot_every_s = 300;
+  // Without a store, other machines keep backups: spec/backups.h.
+  bool backups = false;
+  double backup_every_s = 300;
+  std::string head_host = {};
 };
 
 // What the flags say about the backend of an SFT island. The options of its slot come first.

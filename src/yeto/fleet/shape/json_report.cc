@@ -8,6 +8,7 @@
 #include "yeto/fleet/shape/layouts.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/shape/training.h"
+#include "yeto/fleet/shape/work_at_risk.h"
 
 namespace yeto::fleet {
 namespace {
@@ -333,6 +334,14 @@ Json relative_json(const ShapeAnswer& answer) {
   return nullptr;
 }
 
+Json backups_json(const BackupFigures& backups) {
+  const auto interval = [](double every_s) { return every_s > 0 ? Json(every_s) : Json(); };
+  return {{"islands", backups.islands},
+          {"island_every_s", interval(backups.island_every_s)},
+          {"launcher_every_s", interval(backups.launcher_every_s)},
+          {"first_usd", backups.first_usd}};
+}
+
 // Null without a fleet. Prices leave out the traffic whose price is unknown.
 Json cost_json(const ShapeAnswer& answer) {
   const Job& job = answer.request.job;
@@ -348,6 +357,7 @@ Json cost_json(const ShapeAnswer& answer) {
           {"head_usd_h", answer.request.head_usd_h},
           {"traffic_usd_h", only_if(timed, figures.traffic_usd_h())},
           {"copies_usd_h", only_if(timed, figures.copies_usd_h)},
+          {"backups_usd_h", only_if(timed, figures.backups.usd_h)},
           {"total_usd_h", only_if(priced, total_usd_h(answer.request, figures))},
           {"budgeted_usd_h", only_if(priced, answer.request.budgeted(figures))},
           {"all_prices_known", priced && timed && figures.egress_known},
@@ -467,6 +477,8 @@ std::string shape_json(const ShapeAnswer& answer) {
       {"tokens_per_s", together(&Together::tokens_per_s)},
       {"worth", worth_json(figures)},
       {"work_at_risk_s", or_null(work_at_risk_s(plan))},
+      {"head_work_at_risk_s", or_null(head_work_at_risk_s(answer))},
+      {"backups", backups_json(figures.backups)},
       {"merge_interval_s", together(&Together::interval_s)},
       {"hours", or_null(figures.hours)},
       {"est_cost_per_hour", or_null(figures.usd_h)},

@@ -13,6 +13,7 @@
 #include "yeto/fleet/shape/layouts.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/shape/training.h"
+#include "yeto/fleet/shape/work_at_risk.h"
 #include "yeto/fleet/view/table.h"
 
 namespace yeto::fleet {
@@ -252,12 +253,33 @@ std::string idle_lines(const ShapeAnswer& answer) {
   return out;
 }
 
-std::string risk_line(const Plan& plan) {
-  const std::optional<double> lost_s = work_at_risk_s(plan);
-  return lost_s && can_train(plan)
-             ? strf("at risk    a lost island loses up to {} of its training\n",
-                    human_seconds(*lost_s))
-             : "";
+std::string risk_line(const ShapeAnswer& answer) {
+  const std::optional<double> lost_s = work_at_risk_s(answer.plan);
+  if (!lost_s || !can_train(answer.plan)) {
+    return "";
+  }
+  std::string out =
+      strf("at risk    a lost island loses up to {} of its training", human_seconds(*lost_s));
+  if (const std::optional<double> head_s = head_work_at_risk_s(answer)) {
+    out += "; a lost head node, " + (*head_s > 0 ? "up to " + human_seconds(*head_s) : "none");
+  }
+  return out + "\n";
+}
+
+std::string backups_line(const BackupFigures& backups) {
+  std::string out;
+  if (backups.islands > 0) {
+    out = strf("to {} island{} every {}", backups.islands, backups.islands == 1 ? "" : "s",
+               human_seconds(backups.island_every_s));
+  }
+  if (backups.launcher_every_s > 0) {
+    out += strf("{}to this machine every {}", out.empty() ? "" : " and ",
+                human_seconds(backups.launcher_every_s));
+  }
+  if (backups.usd_h > 0) {
+    out += strf(": {:.2f} $/h of the traffic", backups.usd_h);
+  }
+  return out.empty() ? "" : strf("backups    {}\n", out);
 }
 
 std::string price_age_line(const Plan& plan) {
@@ -365,12 +387,12 @@ std::string alternatives_text(const ShapeAnswer& answer) {
 
 std::string plan_summary(const ShapeAnswer& answer) {
   const Figures& figures = answer.plan.figures;
-  std::string out = headline(answer) + price_line(answer.request, figures) +
-                    slurm_line(answer.plan) + total_line(answer) +
-                    budget_line(answer.request, figures) + training_lines(answer) +
-                    worth_line(answer.model, answer.plan) + idle_lines(answer) +
-                    exchange_lines(answer) + alternatives_text(answer) + risk_line(answer.plan) +
-                    price_age_line(answer.plan) + layout_lines(answer);
+  std::string out =
+      headline(answer) + price_line(answer.request, figures) + slurm_line(answer.plan) +
+      total_line(answer) + budget_line(answer.request, figures) + training_lines(answer) +
+      worth_line(answer.model, answer.plan) + idle_lines(answer) + exchange_lines(answer) +
+      alternatives_text(answer) + risk_line(answer) + backups_line(answer.plan.figures.backups) +
+      price_age_line(answer.plan) + layout_lines(answer);
   if (const auto& better = answer.better; better && figures.rl && answer.chosen.errors.empty() &&
                                           better->rounds_h > 1.1 * figures.rl->rounds_h) {
     out += strf("faster     about {:.0f} rounds per hour on the same machines with {}\n",

@@ -13,7 +13,9 @@
 #include "yeto/fleet/plan/head.h"
 #include "yeto/fleet/shape/layouts.h"
 #include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/shape/work_at_risk.h"
 #include "yeto/fleet/spec/backends.h"
+#include "yeto/fleet/spec/backups.h"
 #include "yeto/fleet/spec/lone_island.h"
 
 namespace yeto::fleet {
@@ -215,7 +217,10 @@ Copies copies_of(const FlagValues& flags, double values) {
               each_merge && !config::trains_alone(flags) ? 0 : flags.number("checkpoint-every"),
           .momentum = !rl && outer != "sgd" && outer != "direct",
           .snapshot = {rl ? "" : store_cloud(flags.text("snapshot-store"))},
-          .snapshot_every_s = std::max(30.0, flags.number("snapshot-every"))};
+          .snapshot_every_s = std::max(30.0, flags.number("snapshot-every")),
+          .backups = needs_backups(flags),
+          .backup_every_s = flags.number("snapshot-every"),
+          .head_host = named_head_host(flags)};
 }
 
 RlWork rl_work(const FlagValues& flags) {

@@ -5,12 +5,61 @@
 
 #include "yeto/base/format.h"
 #include "yeto/config/conditions.h"
-#include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/spec/backups.h"
 #include "yeto/fleet/spec/lone_island.h"
 
 namespace yeto::fleet {
+namespace {
 
-std::string work_at_risk(const config::FlagValues& flags, int trainers, double planned_steps) {
+// `has_all_state`: the first island is the only one that trains, and has its own optimizer.
+std::string head_loss_text(const config::FlagValues& flags, bool has_all_state,
+                           const BackupFigures& backups) {
+  const std::vector<Slot> slots = parse_fleet(flags.text("gpu")).fleet.slots;
+  const auto can_keep = [&](const Slot& slot) {
+    return can_keep_backup(slot, named_head_host(flags));
+  };
+  if (has_all_state && !slots.empty() && (slots.front().is_slurm() || can_keep(slots.front()))) {
+    return "no more than that";
+  }
+  const double checkpoint_s = flags.number("checkpoint-every", 30);
+  if (!needs_backups(flags)) {
+    return strf("at most {:g} s of merges (--checkpoint-every) and an upload", checkpoint_s);
+  }
+  const bool on_islands = std::ranges::any_of(slots, can_keep);
+  const double planned_s = on_islands ? backups.island_every_s : backups.launcher_every_s;
+  const double wanted_s = flags.number("snapshot-every", 300);
+  return strf("the training since the last backup, which {} every {:.0f} s ({})",
+              on_islands ? "islands make" : "only this machine makes",
+              std::max(planned_s, wanted_s),
+              planned_s > wanted_s ? "more often would cost too much traffic" : "--snapshot-every");
+}
+
+}  // namespace
+
+std::string named_head_host(const config::FlagValues& flags) {
+  const std::string place = flags.text("syncer-region");
+  return place.starts_with("ssh:") ? place.substr(4) : "";
+}
+
+std::optional<double> head_work_at_risk_s(const ShapeAnswer& answer) {
+  if (answer.request.job.syncer_cloud == "local" || !work_at_risk_s(answer.plan)) {
+    return std::nullopt;
+  }
+  return answer.plan.figures.backups.at_risk_s;
+}
+
+std::string work_at_risk(const ShapeAnswer& answer) {
+  config::FlagValues flags = answer.launch;
+  const std::string store = store_beside(flags.text("output"));
+  if (needs_backups(flags) && !store.empty() && is_rented(answer.request.job.syncer_cloud)) {
+    flags.set("control-store", {store, "", "rule"});  // As the launch will.
+  }
+  const auto trainers = parse_fleet(flags.text("gpu")).fleet.slots.size();
+  return work_at_risk(flags, static_cast<int>(trainers), answer.plan.figures);
+}
+
+std::string work_at_risk(const config::FlagValues& flags, int trainers, const Figures& figures) {
+  const double planned_steps = figures.together.value_or(Together{}).most_interval_steps();
   const bool rl = config::is_rl(flags);
   const std::string interval = flags.has("rl-cut-every")
                                    ? strf("{} rounds (--rl-cut-every)", flags.text("rl-cut-every"))
@@ -37,17 +86,8 @@ std::string work_at_risk(const config::FlagValues& flags, int trainers, double p
   if (head == "auto" || head == "local") {
     return island;
   }
-  if (!flags.has("control-store") &&
-      (head.starts_with("ssh:") || store_beside(flags.text("output")).empty())) {
-    return island + (flags.has(rl ? FlagName("snapshot-store") : FlagName("checkpoint-copy"))
-                         ? "; without --control-store, losing the head node ends the run"
-                         : "; without --control-store, losing the head node can lose all training");
-  }
-  return strf("{}; losing the head node costs {}, and yeto launch --resume-run replaces it", island,
-              is_alone || (rl && trainers == 1)
-                  ? "no more than that"
-                  : strf("at most {:g} s of merges (--checkpoint-every) and an upload",
-                         flags.number("checkpoint-every", 30)));
+  return strf("{}; losing the head node costs {}, and this machine replaces it while it is on",
+              island, head_loss_text(flags, is_alone || (rl && trainers == 1), figures.backups));
 }
 
 }  // namespace yeto::fleet

@@ -4,12 +4,18 @@
 
 #include <string>
 
-#include "yeto/config/flags.h"
+#include "yeto/fleet/shape/shape.h"
 
 namespace yeto::fleet {
 
-// `flags` are those of a launch, with the planner's choices. `planned_steps` lie between two merges
-// by the plan; 0 if that is unknown.
-std::string work_at_risk(const config::FlagValues& flags, int trainers, double planned_steps);
+// `flags` are those of a launch, with the planner's choices. `figures` are empty without a plan.
+std::string work_at_risk(const config::FlagValues& flags, int trainers, const Figures& figures);
+// The same for a plan that has a fleet.
+std::string work_at_risk(const ShapeAnswer& answer);
+
+// Nothing without a head node, or if the fleet's speed is unknown.
+std::optional<double> head_work_at_risk_s(const ShapeAnswer& answer);
+// The SSH host in --syncer-region, or empty.
+std::string named_head_host(const config::FlagValues& flags);
 
 }  // namespace yeto::fleet
