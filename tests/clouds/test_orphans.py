@@ -10,7 +10,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from shared.clouds.rented_fleet import JOB, LAUNCH, cloud, machines
+from shared.clouds.rented_fleet import LAUNCH, cloud, machines
 from shared.clouds.services import start_service
 from shared.hub_server import hub
 from shared.rl.rl_runs import destroy, numpy_rl
@@ -66,7 +66,7 @@ def test_down_keeps_the_last_step_of_a_lone_island(lab, head):
     lab.add_host("box1")
     lab.add_host("box2")
     run = launch_lone_island(lab, *ON_HOSTS, "--output=out", "--checkpoint-every=3600")
-    (trail,) = lab.nodes("box1").glob("*/islands/0/snapshots/last-step")
+    (trail,) = lab.nodes("box1").glob("*-a0/islands/0/snapshots/last-step")
     stop_follower(run)
     if head == "unplugged":  # Then each call of the node waits for seconds.
         lab.shell("box2", "ip route add blackhole 10.7.0.11")
@@ -123,7 +123,7 @@ def test_an_orphaned_rl_trainer_saves_its_last_round(lab, numpy_rl):
     stop_follower(run)
     destroy(lab, "box2")
     run.until(lambda: not processes_with(f"YETO_NODE={lab.nodes('box1')}"), "the orphan ends")
-    (metrics,) = lab.nodes("box1").glob("*/islands/0/metrics.jsonl")
+    (metrics,) = lab.nodes("box1").glob("*-a0/islands/0/metrics.jsonl")
     last = max(line["step"] for line in read_metrics(metrics) if "rl" in line)
     (rescue,) = rescues(lab)
     rounds = manifest_of(rescue / "result")["rl"]["rounds"]
@@ -172,11 +172,12 @@ def test_an_orphan_does_not_idle_past_max_hours(lab, cloud):
 
 def test_the_plan_warns_if_orphans_have_no_lasting_place(lab, cloud):
     warning = "nowhere to save their work: set --output"
-    assert warning in succeed(lab, "shape", *JOB, "--gpu=aws:1xl4")
+    shape = ("shape", "--model=model", "--offline", "--gpu=aws:1xl4")
+    assert warning in succeed(lab, *shape)
     line = (*LAUNCH, "--gpu=aws:1xl4", "--dry-run")
     assert warning in succeed(lab, *line, "--output=out")
     for advice in ("--output=hf://org/name", "--output=s3://runs", "--control-store=s3://runs/a"):
-        assert warning not in succeed(lab, "shape", *JOB, "--gpu=aws:1xl4", advice)
+        assert warning not in succeed(lab, *shape, advice)
 
 
 @pytest.mark.slow(reason="starts moto and checks two launches")

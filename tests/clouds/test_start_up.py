@@ -64,14 +64,18 @@ while "yeto.bridge.sky_environment" in sys.orig_argv:
     time.sleep(1)
 """
     (site / "sitecustomize.py").write_text(SITECUSTOMIZE + on_head)
+    start_service(lab, "hub")
     lab.env |= without_yeto(lab)
     lab.env["PYTHONPATH"] = f"{site}{os.pathsep}{lab.env['PYTHONPATH']}"
     del lab.env["YETO_HOME"]  # Each machine installs into its own home.
-    line = [lab.program, *LAUNCH, "--gpu=aws:1xl4", "-y"]
+    lab.env["PATH"] = f"{lab.folder}/bin:{lab.env['PATH']}"
+    job = ["org/tiny" if word == "model" else word for word in LAUNCH]
+    line = [lab.program, *job, "--gpu=aws:1xl4", "-y"]
     launch = subprocess.Popen(line, env=lab.env, cwd=lab.folder)
     try:
         (log,) = until(lambda: list(cloud.glob("*-l0-a0/boot/node.log")), "the node starts", 300)
-        until(lambda: "starting pip" in log.read_text(), "pip starts")
+        until(lambda: weights_in(log.parents[1] / ".cache"), "the weights", 300)
+        assert "starting pip" in log.read_text() and not log.with_name("early-spec").exists()
         assert not any(cloud.glob("*-head-a0/boot/run/relay"))
     finally:
         launch.kill()

@@ -57,7 +57,6 @@ Status RunMachines::hold_lease() {
   }
   Board board;
   board.paused = true;
-  board.limit_s = renter_->rentals().seconds_to_limit().value_or(-1);
   desk_.post(std::move(board));
   YETO_TRY(listen());  // The launching machine can grant the lease too.
   lease_.emplace(paths_, std::move(hosts));
@@ -231,6 +230,7 @@ void RunMachines::post_board() {
   if (!collects_state_ && !board.seats.empty()) {
     backups_.assign(board, slot_of(kHeadSeat), renter_->rentals().usd_h());
   }
+  board.limit_s = renter_->rentals().seconds_to_limit().value_or(-1);
   desk_.post(std::move(board));
 }
 

@@ -59,6 +59,13 @@ bool is_for_good(const Error& error) {
          error.code == ErrorCode::kNotFound;
 }
 
+Result<Hardware> probe_this_machine() {
+  const Nanos end = monotonic_now() + 50 * kSecond;  // a broken driver makes nvidia-smi hang
+  YETO_ASSIGN(const Captured probed, run_captured({"sh", "-c", probe_script()}, {},
+                                                  [&] { return monotonic_now() < end; }));
+  return parse_hardware(probed.out);
+}
+
 void nap() { ::poll(nullptr, 0, 100); }
 
 class Node {
@@ -165,24 +172,34 @@ class Node {
       return Unit{};
     }
     spec_ = early->spec;
+    std::error_code problem;
+    fs::remove(kEarlySpec, problem);
+    if (!options_.install || !spec_.island.python.empty()) {
+      return Unit{};
+    }
+    const Slot slot = parse_fleet(spec_.slot).fleet.slots.at(0);
+    if (const auto hardware = probe_this_machine();
+        !hardware || !preflight(*hardware, slot, 0, 0)) {
+      return Unit{};  // The check is repeated when the controller can be told.
+    }
     YETO_ASSIGN(const std::string python, find_python());
-    return options_.install && !spec_.extras.empty() ? start_pip(python) : Unit{};
+    return start_downloads(python);
   }
 
-  Status start_pip(const std::string& python) {
+  Status start_downloads(const std::string& python) {
     YETO_ASSIGN(pip_, spawn("pip", {python, "-m", "yeto.node_install", spec_.extras}));
-    return Unit{};
-  }
-
-  // The weights and the inputs arrive while pip runs. Nothing waits for the weights here.
-  Status install_and_fetch(const std::string& python) {
-    YETO_TRY(pip_ ? Unit{} : start_pip(python));
     if (loads_model()) {
       std::vector<std::string> argv = {python, "-m", "yeto._prefetch",
                                        spec_.island.teaches() ? "teacher" : "model"};
       argv.insert(argv.end(), spec_.flags.begin(), spec_.flags.end());
       YETO_ASSIGN(download_, spawn("the download of the weights", std::move(argv)));
     }
+    return Unit{};
+  }
+
+  // The weights and the inputs arrive while pip runs. Nothing waits for the weights here.
+  Status install_and_fetch(const std::string& python) {
+    YETO_TRY(pip_ ? Unit{} : start_downloads(python));
     YETO_TRY(fetch_inputs());
     end_step("fetching the inputs");
     if (const int exit = await_exit(*pip_); exit != 0) {
@@ -253,10 +270,7 @@ class Node {
     slot_ = parsed.fleet.slots.front();
     YETO_TRY(take_secrets(spec_.secrets));
     YETO_ASSIGN(const double bytes, inputs_.plan(spec_.inputs, variable("YETO_SHARED_DIR")));
-    const Nanos end = monotonic_now() + 50 * kSecond;  // a broken driver makes nvidia-smi hang
-    YETO_ASSIGN(const Captured probed, run_captured({"sh", "-c", probe_script()}, {},
-                                                    [&] { return monotonic_now() < end; }));
-    YETO_ASSIGN(const Hardware hardware, parse_hardware(probed.out));
+    YETO_ASSIGN(const Hardware hardware, probe_this_machine());
     say(strf("island {}, node {} of {}; {} of input files", spec_.seat, spec_.rank, spec_.slot,
              human_bytes(bytes)));
     return preflight(hardware, slot_, bytes, ahead_s);

@@ -13,8 +13,8 @@
 
 namespace yeto::fleet {
 
-// In the boot folder of a rented node: an encoded Reply with `extras`, `env` and `orphan_s` of its
-// spec. The head node may need minutes more to open its relay.
+// In the boot folder of a rented node: an encoded Reply with its spec, since the head node may need
+// minutes more to open its relay. It has secrets, so the node removes it.
 inline constexpr const char* kEarlySpec = "early-spec";
 
 struct NodeOptions {
