@@ -61,7 +61,11 @@ SUBJECTS = {
         "fleet/plan/memory fleet/plan/rl_speed fleet/relay/kernel_transfer",
         "backends/torch tasks/causal_lm rl/trainers rl/engines learner/_kernel_cache self_test",
     ),
-    "hosts": paths("fleet/node fleet/providers fleet/relay", "wheel host", "docker/join"),
+    "hosts": paths(
+        "fleet/node fleet/providers fleet/relay fleet/ops/controller fleet/control/job_files",
+        "wheel host _file_lock _login_fetch _shared_answers",
+        "docker/join",
+    ),
     "install": paths(
         "fleet/control/boot",
         "wheel node_install",

@@ -146,6 +146,19 @@ def test_the_login_node_fetches_requirements_a_teacher_and_prompts(lab, site, nu
     assert list(lab.home.glob("cluster-hf/hub/*teacher/snapshots/*/model.safetensors"))
 
 
+@pytest.mark.parametrize("on_head", [False, True])
+def test_a_login_node_that_is_reached_by_ssh_fetches_too(lab, site, on_head):
+    serve_hub(lab, model=lab.model, rows=as_dataset(lab.rows))
+    lab.model, lab.rows = "lab/model", "lab/rows"
+    path = f"{site.variables['PATH']}:{Path(lab.native).parent}"
+    lab.start_sshd("hpc", "hub", site.variables | {"PATH": path})
+    fleet = "slurm:1xcpu" if on_head else "slurm:1xcpu[login=10.7.0.1]"
+    head = ["--syncer-region=ssh:10.7.0.1", "--syncer-public-addr=10.7.0.1:29400"]
+    run = lab.launch("far", fleet, "--local-steps=8", *(head if on_head else []))
+    run.expect_end("SUCCEEDED")
+    assert list(lab.folder.glob("hpc/.cache/huggingface/hub/*/snapshots/*/model.safetensors"))
+
+
 @pytest.mark.parametrize("data", ["lab/pictures", "./data"])
 def test_diffusion_reads_its_pipeline_and_pictures_from_the_shared_disk(lab, site, data):
     launches.prepare(lab, "sd15")

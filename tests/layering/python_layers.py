@@ -8,7 +8,9 @@ from pathlib import Path
 # A part of the package may import only parts in lower layers.
 LAYERS = {
     "": 0,
-    "_core": 1,
+    "_core": 0,
+    "_file_lock": 1,
+    "_shared_answers": 1,
     "errors": 1,
     "executable": 1,
     "host": 1,
@@ -28,6 +30,7 @@ LAYERS = {
     "legacy": 7,
     "preflight": 7,
     "self_test": 8,
+    "_login_fetch": 8,
     "_prefetch": 8,
     "_inference": 8,
     "_gguf": 8,
