@@ -176,10 +176,10 @@ def test_ctrl_c_leaves_a_head_that_can_be_forgotten_and_ended(lab: Lab, cloud: P
     launch = subprocess.Popen(
         line, env=lab.env, cwd=lab.folder, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE
     )
-    until(lambda: machines(cloud), "a head", 240)
+    until(lambda: len(machines(cloud)) == 2, "a head and its island", 240)
     launch.send_signal(signal.SIGINT)
     said = launch.communicate(timeout=900)[1]
-    assert launch.returncode == 130 and b"yeto down yeto" in said and machines(cloud)
+    assert launch.returncode == 130 and b"yeto down yeto" in said and len(machines(cloud)) == 1
     (cloud / "deaf").touch()
     assert lab("down", "yeto", "--forget=other").returncode == 64
     forgot = lab("down", "yeto", "--timeout=1", "--forget=yeto")
@@ -226,7 +226,7 @@ def test_down_needs_no_head(lab: Lab, cloud: Path, head_lives: bool) -> None:
     assert lab(*LAUNCH, "--gpu=local:1xcpu", "--cluster-prefix=paid").returncode == 73
     done = lab("down", "paid")
     if not head_lives:
-        assert done.returncode == 2 and len(machines(cloud)) == 2, "it may only be out of reach"
+        assert done.returncode == 2 and len(machines(cloud)) == 1, "it may only be out of reach"
         done = lab("down", "paid", "--discard-artifact")
     assert done.returncode == 0, done.stderr
     assert not machines(cloud) and run.status()["state"] == "DOWN"

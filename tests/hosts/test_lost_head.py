@@ -55,6 +55,10 @@ def saved_step(folder, pattern):
     return max(steps, default=0)
 
 
+def has_trained(metrics):
+    return metrics.read_text().count('"loss"') > 5
+
+
 def journal(run, name="journal.jsonl"):
     return [json.loads(line[:-9]) for line in (run.folder / name).read_text().splitlines()]
 
@@ -240,6 +244,23 @@ def test_the_advice_works_when_no_follower_is_running(lab, fate, command):
 
 
 @slow
+@pytest.mark.parametrize("mode", ["finish", "now"])
+def test_a_stop_that_waits_for_the_next_head_delivers_the_last_step(lab, mode):
+    run = launch(lab, ONE, ON_BOX1, ENDLESS, QUICK)
+    with asleep(lab):
+        metrics = "job-*/islands/0/metrics.jsonl"
+        until(lambda: any(map(has_trained, lab.nodes("box2").glob(metrics))), "a step")
+        destroy(lab, "box1")
+        asked = lab("stop-run", "job", f"--mode={mode}", "--timeout=1")
+        assert "the request is stored" in asked.stderr
+    run.expect_end("STOPPED")
+    last = steps_of(run, 0)[-1]["step"]
+    succeed(lab, "export", "job", "--out=again")
+    assert (lab.folder / "again" / WEIGHTS).read_bytes() == (run.output / WEIGHTS).read_bytes()
+    assert f"of step {last}" in succeed(lab, "launch", "--resume-run=job")
+
+
+@slow
 def test_down_releases_the_islands_of_a_head_that_may_still_be_working(lab):
     pinned = "--syncer-public-addr=10.7.0.11:29400"  # So the head cannot move.
     run = launch(lab, ONE, ON_BOX1, ENDLESS, QUICK, pinned)
@@ -287,7 +308,7 @@ def test_a_rented_successor_adopts_an_island_that_the_launcher_never_saw(lab, cl
         head, island = machines(cloud)
         preempt(island)
         metrics = "*-l0-a1/boot/islands/0/metrics.jsonl"
-        until(lambda: any('"loss"' in one.read_text() for one in cloud.glob(metrics)), "the next")
+        until(lambda: any(map(has_trained, cloud.glob(metrics))), "the next")
         preempt(head)
         lab.shell("hub", "ip addr flush dev lan; ip addr add 10.8.0.1/24 dev lan")
     run.until(lambda: run.json("status.json")["term"] > 1, "the second head")

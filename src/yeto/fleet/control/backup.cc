@@ -6,6 +6,7 @@
 #include "yeto/base/log.h"
 #include "yeto/fleet/control/island_backups.h"
 #include "yeto/fleet/control/settings.h"
+#include "yeto/config/conditions.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/relay/files.h"
@@ -78,6 +79,24 @@ Status fetch_backups(const RunPaths& paths, const RunRecord& record, const Relay
     return offered && (!kept || offered->beats(*kept));
   };
   return fetch_best(paths, record, call, {is_best_of_run, true});
+}
+
+// A run that ends right after its head was replaced has its newest state in the island's snapshot.
+Status fetch_lone_snapshot(const RunPaths& paths, const RunRecord& record, const RelayCall& call) {
+  YETO_ASSIGN(const CheckpointManifest checkpoint, local_checkpoint(paths));
+  const auto step = static_cast<std::int64_t>(checkpoint ? checkpoint->state.global_step : 0);
+  const SavedFolder snapshots = saved_cuts(paths, record, 0);
+  YETO_TRY(fetch_cut(call, snapshots, step));
+  if (snapshots.newest_step() <= step || size_of(paths.description()) > 0) {
+    return Unit{};
+  }
+  std::string description;  // An export of the snapshot needs it.
+  for (std::size_t received = kChunkBytes; received == kChunkBytes;) {
+    YETO_ASSIGN(const Reply part, call({"get", paths.description().filename(), description.size()}));
+    description += part.bytes;
+    received = part.bytes.size();
+  }
+  return put_file(paths.description(), description);
 }
 
 // A damaged cut gives way to an older one.
@@ -154,6 +173,9 @@ Status fetch_final_state(const RunPaths& paths, const RunRecord& record, const R
   YETO_TRY(fetch_checkpoint(paths, call, {is_not_stored}));
   for (int seat = 0; seat < seats_with_cuts(record); ++seat) {
     YETO_TRY(fetch_cut(call, saved_cuts(paths, record, seat), stored_cut(record, seat)));
+  }
+  if (config::trains_alone(record.flags) && needs_backups(record.flags)) {
+    YETO_TRY(fetch_lone_snapshot(paths, record, call));
   }
   return drop_outdated_checkpoint(paths, record);
 }

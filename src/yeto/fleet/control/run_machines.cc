@@ -280,6 +280,9 @@ std::map<int, SavedCut> RunMachines::cuts() const {
   for (const auto& [seat, mirror] : cuts_) {
     out[seat] = {mirror.newest(), mirror.problem()};
   }
+  if (record_.has_head() && config::trains_alone(record_.flags)) {  // Sent after a lost head.
+    out[0].rounds = store::newest_snapshot_step(cuts_folder(paths_, 0));
+  }
   return out;
 }
 

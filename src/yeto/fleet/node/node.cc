@@ -102,6 +102,9 @@ class Node {
       beat_.unfit = exit.error().code == ErrorCode::kNodeUnfit ? exit.error().what : "";
     }
     const int code = exit ? *exit : leaving_ ? kPreempted : error_exit_code(exit.error().code);
+    if (code != 0 && senders_.contains(SavedFolder::Kind::kCut) && !relay_is_away_) {
+      start_uploader();  // The new head's syncer may not have got the learner's state yet.
+    }
     if (uploader_) {
       save_last_cut();
     }
@@ -682,7 +685,10 @@ class Node {
   // Sends a part of what the successor of a lost head needs before its syncer starts.
   Status send_state() {
     YETO_ASSIGN(const bool has_checkpoint, send_saved(SavedFolder::Kind::kCheckpoint, true));
-    YETO_ASSIGN(const bool has_best, has_checkpoint ? send_best(true) : false);
+    const bool trains_alone = spec_.rescue.snapshots && !spec_.cuts;
+    YETO_ASSIGN(const bool has_snapshot,
+                trains_alone ? send_saved(SavedFolder::Kind::kCut, true) : true);
+    YETO_ASSIGN(const bool has_best, has_checkpoint && has_snapshot ? send_best(true) : false);
     for (bool more = has_best; more;) {
       YETO_ASSIGN(more, kernels_.send_next(relay_));
       YETO_TRY(beat());
