@@ -46,16 +46,21 @@ bool is_on_network([[maybe_unused]] const FileHandle& file) {
 std::string process_table_id() {
   std::string text(256, '\0');
   ::gethostname(text.data(), text.size());
+#ifdef __linux__
   std::error_code problem;
   text += read_text_file("/proc/sys/kernel/random/boot_id").value_or("");
   text += fs::read_symlink("/proc/self/ns/pid", problem).string();
+#endif
   return strf("{:.16}", hex(sha256(as_bytes_view(text))));
 }
 
 bool has_process_ended(pid_t pid) {
-  const bool is_zombie =
-      read_text_file(strf("/proc/{}/stat", pid)).value_or("").find(") Z ") != std::string::npos;
-  return is_zombie || (::kill(pid, 0) != 0 && errno == ESRCH);
+#ifdef __linux__
+  if (read_text_file(strf("/proc/{}/stat", pid)).value_or("").find(") Z ") != std::string::npos) {
+    return true;  // A zombie.
+  }
+#endif
+  return ::kill(pid, 0) != 0 && errno == ESRCH;
 }
 
 // In seconds of the file server's clock. Opening the file makes an NFS client ask for it.
