@@ -69,8 +69,8 @@ while "yeto.bridge.sky_environment" in sys.orig_argv:
     lab.env["PYTHONPATH"] = f"{site}{os.pathsep}{lab.env['PYTHONPATH']}"
     del lab.env["YETO_HOME"]  # Each machine installs into its own home.
     lab.env["PATH"] = f"{lab.folder}/bin:{lab.env['PATH']}"
-    job = ["org/tiny" if word == "model" else word for word in LAUNCH]
-    line = [lab.program, *job, "--gpu=aws:1xl4", "-y"]
+    job = ["org/tiny" if word == "model" else word for word in LAUNCH if word != "--offline"]
+    line = [lab.program, *job, "--gpu=aws:1xl4@us-west-2", "-y"]
     launch = subprocess.Popen(line, env=lab.env, cwd=lab.folder)
     try:
         (log,) = until(lambda: list(cloud.glob("*-l0-a0/boot/node.log")), "the node starts", 300)

@@ -11,13 +11,14 @@ import shlex
 import shutil
 import signal
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import numpy as np
 import pytest
 from safetensors.numpy import load_file
 from shared.clouds.rented_fleet import cloud, machines
+from shared.diffusion.launches import prepare
 from shared.rl.rl_runs import destroy, numpy_rl, rl
 from shared.runs.cli_fakes import is_alive, until
 from shared.runs.faults import WEIGHTS
@@ -163,6 +164,22 @@ def test_an_rl_run_finishes_under_its_second_head_without_repeating_a_round(nump
 
 
 @slow
+def test_a_diffusion_run_finishes_under_its_second_head(lab):
+    lab.use_torch()
+    lab.add_host("box1")
+    lab.add_host("box2")
+    job = *prepare(lab, "sdxl"), "--name=job", "--output=job", "--local-steps=30", "--log-every=1"
+    succeed(lab, "launch", ONE, ON_BOX1, *job)
+    run = RunOf(lab, "job", lab.folder / "job")
+    reach(run, 1)
+    destroy(lab, "box1")
+    run.expect_end("SUCCEEDED")
+    assert len(heads(run)) == 2
+    expect_one_result(run)
+    assert [line["step"] for line in steps_of(run, 0)] == list(range(1, 31))
+
+
+@slow
 def test_a_head_that_returns_from_a_partition_leaves_the_run_to_its_successor(lab):
     run = launch(lab, TWO, ON_BOX1, ENDLESS, QUICK, *OFTEN)
     reach(run, 10)
@@ -215,7 +232,7 @@ def test_a_head_that_only_the_launcher_cannot_reach_is_left_alone(lab):
 
 @slow
 @pytest.mark.parametrize("command", ["launch", "down"])
-@pytest.mark.parametrize("fate", ["destroyed", "rebooted", "unreachable"])
+@pytest.mark.parametrize("fate", ["destroyed", "rebooted", "hung", "unreachable"])
 def test_the_advice_works_when_no_follower_is_running(lab, fate, command):
     run = launch(lab, ONE, ON_BOX1, ENDLESS, QUICK, *OFTEN)
     os.kill(follower(lab), signal.SIGKILL)
@@ -224,7 +241,9 @@ def test_the_advice_works_when_no_follower_is_running(lab, fate, command):
         lab.shell("hub", "ip link set box1 down")
         run.until(lambda: "launch" in advice(run, "head_silent"), "the end of its lease")
     else:
-        kill_all(f"YETO_NODE={lab.nodes('box1')}")
+        for pid in processes_with(f"YETO_NODE={lab.nodes('box1')}"):
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGSTOP if fate == "hung" else signal.SIGKILL)
         if fate == "destroyed":
             shutil.rmtree(lab.nodes("box1"))
         (run.folder / "far/heard").write_text(str(time.time() - 61))  # As it is a minute later.
@@ -289,6 +308,20 @@ def test_a_launcher_that_wakes_too_late_rents_nothing_and_has_the_rescued_state(
     reach(run, steps_of(run, 0)[-1]["step"] + 5)
     stop(run)
     assert [line["step"] for line in steps_of(run, 0)].count(20) == 1
+
+
+@slow
+def test_the_result_on_a_rebooted_head_is_delivered(lab):
+    run = launch(lab, ONE, ON_BOX1, "--local-steps=40", "--val-data=heldout.jsonl", QUICK)
+    with asleep(lab):
+        (state,) = lab.nodes("box1").glob("job-*/run/state.json")
+        until(lambda: "SUCCEEDED" in state.read_text(), "the end")
+        kill_all(f"YETO_NODE={lab.nodes('box1')}")
+    run.expect_end("SUCCEEDED")
+    assert len(heads(run)) == 1
+    expect_one_result(run)
+    succeed(lab, "export", "job", "--version=best", "--out=best")
+    assert lab.is_clean("box1", "box2")
 
 
 def preempt(machine):

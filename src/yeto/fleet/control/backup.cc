@@ -4,9 +4,9 @@
 #include "yeto/artifact/best.h"
 #include "yeto/base/file_lock.h"
 #include "yeto/base/log.h"
+#include "yeto/config/conditions.h"
 #include "yeto/fleet/control/island_backups.h"
 #include "yeto/fleet/control/settings.h"
-#include "yeto/config/conditions.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/relay/files.h"
@@ -44,6 +44,9 @@ Status keep_higher_term(const RunPaths& paths, const std::string& term) {
 
 Status fetch_checkpoint(const RunPaths& paths, const RelayCall& call, const FetchOptions& options) {
   YETO_TRY(fetch_version(call, {FolderKind::kCheckpoint, paths}, options));
+  if (size_of(paths.checkpoint() / sync::checkpoint::kManifestName) == 0) {
+    return Unit{};
+  }
   const Result<Reply> term =
       call({"get", paths.checkpoint().filename() / sync::checkpoint::kTermName});
   return term ? keep_higher_term(paths, term->bytes) : Unit{};
@@ -92,7 +95,8 @@ Status fetch_lone_snapshot(const RunPaths& paths, const RunRecord& record, const
   }
   std::string description;  // An export of the snapshot needs it.
   for (std::size_t received = kChunkBytes; received == kChunkBytes;) {
-    YETO_ASSIGN(const Reply part, call({"get", paths.description().filename(), description.size()}));
+    YETO_ASSIGN(const Reply part,
+                call({"get", paths.description().filename(), description.size()}));
     description += part.bytes;
     received = part.bytes.size();
   }

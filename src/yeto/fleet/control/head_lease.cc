@@ -22,11 +22,15 @@ constexpr double kAskHostsAfterS = 20;
 // Each side writes its own file before it reads the other's, so they cannot both succeed.
 constexpr const char* kRenewOnHost = R"sh(
 mkdir -p "$home/heads" && cd "$home/heads" && date +%s >"$name.new" && mv "$name.new" "$name" || exit 1
-[ -e "$name.revoked" ] && echo revoked || echo renewed
+if [ -e "$name.blocked" ]; then echo blocked
+elif [ -e "$name.revoked" ]; then echo revoked
+else echo renewed; fi
 )sh";
-constexpr const char* kRevokeOnHost = R"sh(
-mkdir -p "$home/heads" && touch "$home/heads/$name.revoked" || exit 1
-)sh";
+constexpr const char* kBlockOnHost =
+    R"(mkdir -p "$home/heads" && touch "$home/heads/$name.blocked")";
+constexpr const char* kUnblockOnHost = R"(rm -f "$home/heads/$name.blocked")";
+constexpr const char* kRevokeOnHost =
+    R"(mv "$home/heads/$name.blocked" "$home/heads/$name.revoked")";
 constexpr const char* kLeaseAgeOnHost = R"sh(
 echo $(($(date +%s) - $(cat "$home/heads/$name" 2>/dev/null || echo 0)))
 )sh";
@@ -89,10 +93,19 @@ Status check_lease_expired(const RunPaths& paths, const RunRecord& record,
 
 Status revoke_lease(const RunPaths& paths, const RunRecord& record, const std::string& head) {
   const HostProvider provider(paths.known_hosts());
+  const auto block = [&]() -> Status {
+    for (const std::string& host : lease_hosts(record)) {
+      YETO_TRY(provider.run(head_at(head, host), 0, kBlockOnHost));
+    }
+    return check_lease_expired(paths, record, head);
+  };
+  // The head removes itself when it finds the lease revoked, so that must be final.
+  Status blocked = block();
   for (const std::string& host : lease_hosts(record)) {
-    YETO_TRY(provider.run(head_at(head, host), 0, kRevokeOnHost));
+    static_cast<void>(
+        provider.run(head_at(head, host), 0, blocked ? kRevokeOnHost : kUnblockOnHost));
   }
-  return check_lease_expired(paths, record, head);
+  return blocked;
 }
 
 HeadLease::HeadLease(RunPaths paths, std::vector<std::string> hosts)

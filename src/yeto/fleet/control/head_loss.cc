@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/control/head_loss.h"
 
+#include "yeto/artifact/send.h"
+#include "yeto/base/log.h"
 #include "yeto/base/words.h"
 #include "yeto/fleet/control/backup.h"
 #include "yeto/fleet/control/follower.h"
@@ -17,6 +19,28 @@ namespace {
 // The lost syncer may have been restarted since the last backup, and islands may hold weights of
 // those terms. A store records all terms, so it needs no gap.
 constexpr std::uint64_t kTermsSkipped = 1000;
+
+constexpr const char* kKillAndFindFolder = R"sh(
+kill -9 $(ours) 2>/dev/null
+[ ! -d "$dir/run" ] || echo "$dir/run"
+)sh";
+
+// Moves what the follower would have downloaded from the head.
+Status take_results(const RunPaths& from, const RunPaths& to, int seats) {
+  std::vector<FileEntry> files = shown_files(from);
+  for (int seat = 0; seat < seats; ++seat) {
+    std::ranges::move(files_in(from.root, from.island(seat) / "best"), std::back_inserter(files));
+  }
+  if (has_ended(from)) {
+    std::ranges::move(files_in(from.root, from.artifacts()), std::back_inserter(files));
+  }
+  for (const FileEntry& file : files) {
+    if (from.root / file.name != from.state_json()) {
+      YETO_TRY(move_file(from.root / file.name, to.root / file.name));
+    }
+  }
+  return has_ended(from) ? move_file(from.state_json(), to.far().state_json()) : Unit{};
+}
 
 Status skip_terms(const RunPaths& paths) {
   YETO_ASSIGN(const auto folder, store::LocalFolder::open(paths.checkpoint()));
@@ -173,8 +197,12 @@ Result<HeadLoss> LostHead::describe_loss() {
   YETO_ASSIGN(out.islands_alive, has_live_island());
   const std::string place = read_state(paths_.far()).value_or(StoredState{}).artifact;
   out.delivered = size_of(paths_.fetched()) > 0 || (!place.empty() && !place.starts_with('/'));
-  out.failed_heads = static_cast<int>(
-      std::ranges::count(head_replacements(paths_), progress_text(), &JournalEntry::token));
+  out.may_deliver_unseen =
+      artifact::is_remote(record_.output) && !record_.flags.has("control-store");
+  YETO_ASSIGN(const std::vector<JournalEntry> entries, read_journal(paths_.far().journal()));
+  const auto since = std::ranges::find(entries, progress_text(), &JournalEntry::token);
+  out.failed_heads =
+      static_cast<int>(std::ranges::count(since, entries.end(), "rented", &JournalEntry::kind));
   return out;
 }
 
@@ -207,21 +235,28 @@ Status LostHead::retire(const HeadFinding& finding, Nanos limit) {
   return Unit{};
 }
 
-// A host that was rebooted still has the head's folder, perhaps with the only final weights.
+// A host that was rebooted still has the head's folder, perhaps with the only result. A head that
+// still runs is killed first, so that its files do not change.
 Status LostHead::salvage(const Machine& head) {
-  YETO_ASSIGN(const std::string folder,
-              providers_.hosts.run(head, 0, R"([ ! -d "$dir/run" ] || echo "$dir/run")"));
+  YETO_ASSIGN(const std::string folder, providers_.hosts.run(head, 0, kKillAndFindFolder));
   if (folder.empty()) {
     return Unit{};
   }
   const RunPaths copy{paths_.far().root / "salvage"};
-  const std::vector<std::string> rules = {"--include=*/", "--include=/syncer/*",
-                                          "--include=/islands/*/snapshots/step-*/*", "--exclude=*"};
+  std::vector<std::string> rules = {"--include=*/"};
+  for (const char* pattern :
+       {"syncer/*", "islands/*/snapshots/step-*/*", "islands/*/best/**", "islands/*/metrics.jsonl",
+        "artifacts/**", "events/*", "logs/**", "state.json", "status.json", "journal.jsonl"}) {
+    rules.push_back(strf("--include=/{}", pattern));
+  }
+  rules.emplace_back("--exclude=*");
   YETO_TRY(providers_.hosts.download(head_host(record_), folder, rules, copy.root));
   const Status taken = take_newer_state(copy, paths_, record_);
+  YETO_TRY(taken || taken.error().code == ErrorCode::kDamaged ? Unit{} : taken);
+  YETO_TRY(take_results(copy, paths_, record_.seats()));
   std::error_code problem;
   std::filesystem::remove_all(copy.root, problem);
-  return taken || taken.error().code == ErrorCode::kDamaged ? Unit{} : taken;
+  return Unit{};
 }
 
 Result<RunRecord> LostHead::prepare_successor(const HeadFinding& finding) {
@@ -237,7 +272,10 @@ Result<RunRecord> LostHead::prepare_successor(const HeadFinding& finding) {
                                              from_seconds(wall_now()))) {
     YETO_TRY(journal.append(std::move(line)));
   }
-  YETO_TRY(fetch_rescued(paths_, record_));
+  YETO_ASSIGN(const std::vector<std::string> rescues, fetch_rescued(paths_, record_));
+  for (const std::string& sentence : rescues) {
+    log(LogLevel::kInfo, "rescue", "{}", sentence);
+  }
   YETO_TRY(record_.flags.has("checkpoint-copy") ? Unit{} : skip_terms(paths_));
   const JournalEntry decision{.kind = "decision",
                               .token = progress_text(),

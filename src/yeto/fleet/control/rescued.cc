@@ -3,6 +3,7 @@
 
 #include <unistd.h>
 
+#include <cstdio>
 #include <set>
 
 #include "yeto/artifact/manifest.h"
@@ -15,6 +16,7 @@
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/providers/hosts.h"
 #include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/spec/lasting_place.h"
 #include "yeto/store/snapshots.h"
 
@@ -139,6 +141,27 @@ Status take_rescued_state(const RescuePlace& place, const std::string& folder,
   return taken;
 }
 
+// A run that was stopped early may not have caught up with a rescue that could not be fetched.
+Status remove_outdated(const RunPaths& paths, const RunRecord& record, const std::string& name,
+                       const StoredState& state) {
+  RescuePlace place(paths, record, name);
+  if (state.state == RunState::kSucceeded) {
+    return place.remove();
+  }
+  const SyncerStatus status = read_syncer_status(paths.status_json()).value_or(SyncerStatus{});
+  YETO_ASSIGN(const std::vector<std::string> files, place.list());
+  for (const std::string& file : files) {
+    int seat = 0;
+    long long step = 0;
+    if (std::sscanf(file.c_str(), "island-%d-step-%lld", &seat, &step) == 2 &&
+        step > status.weights_step(config::trains_alone(record.flags)) &&
+        step > store::newest_snapshot_step(cuts_folder(paths, seat))) {
+      return fail(ErrorCode::kConflict, "it is newer than the delivered result");
+    }
+  }
+  return files.empty() ? Unit{} : place.remove();
+}
+
 }  // namespace
 
 RescueSpec rescue_spec(const RunPaths& paths, const RunRecord& record, int seat, const Slot& slot) {
@@ -213,7 +236,7 @@ void remove_rescued(const RunPaths& paths, const RunRecord& record, const Stored
   removals.reserve(names.size());
   for (const std::string& name : names) {
     removals.emplace_back([&] {
-      if (const Status removed = RescuePlace(paths, record, name).remove(); !removed) {
+      if (const Status removed = remove_outdated(paths, record, name, state); !removed) {
         log(LogLevel::kInfo, "rescue", "any rescued state stays in {}: {}", name,
             removed.error().what);
       }

@@ -4,9 +4,11 @@
 #include <poll.h>
 
 #include <cstdlib>
+#include <limits>
 
 #include "yeto/base/log.h"
 #include "yeto/bridge/cancel_scope.h"
+#include "yeto/config/conditions.h"
 #include "yeto/fleet/control/boot.h"
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/control/handover.h"
@@ -15,6 +17,7 @@
 #include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
+#include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/link_check.h"
@@ -25,6 +28,7 @@ namespace yeto::fleet {
 namespace {
 
 constexpr const char* kWho = "controller";
+constexpr Nanos kFirstRenewal = 10 * kSecond;
 constexpr Nanos kFarewell = 30 * kSecond;  // for those who have joined to hear of the end
 constexpr Nanos kCollectingIdleMax = 180 * kSecond;
 constexpr Nanos kTrafficTick = 60 * kSecond;
@@ -60,9 +64,18 @@ Status RunMachines::hold_lease() {
   desk_.post(std::move(board));
   YETO_TRY(listen());  // The launching machine can grant the lease too.
   lease_.emplace(paths_, std::move(hosts));
-  while (lease_->state() == HeadLease::State::kAwaited) {
-    ::poll(nullptr, 0, 50);
+  const auto await_lease = [this](Nanos end) {
+    while (lease_->state() == HeadLease::State::kAwaited && monotonic_now() < end) {
+      ::poll(nullptr, 0, 50);
+    }
+  };
+  await_lease(monotonic_now() + kFirstRenewal);
+  const auto syncer = read_state(paths_).value_or(StoredState{}).syncer.handle;
+  const std::string location = read_location(paths_);
+  if (fenced() && syncer && !location.empty() && owns_process(paths_, location, *syncer)) {
+    LocalSpawner().signal(*syncer, Force::kKill);  // It has outlived a killed controller.
   }
+  await_lease(std::numeric_limits<Nanos>::max());
   return Unit{};
 }
 

@@ -251,6 +251,8 @@ Slot controller_slot(const RunRecord& record) {
 
 Status submit_controller_job(const RunPaths& paths, const RunRecord& record,
                              const Context& context) {
+  std::error_code absent;
+  fs::remove(paths.down(), absent);  // Of a `yeto down` that has failed.
   YETO_TRY(store_job_variables(paths, record));
   YETO_TRY(put_file(failed_jobs_file(paths), ""));
   YETO_TRY(submit_next_job(paths, record));

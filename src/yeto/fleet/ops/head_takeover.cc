@@ -49,6 +49,12 @@ class BackupThread {
 Status replace_head(const RunPaths& paths, LostHead& lost, const HeadFinding& finding,
                     const Context& context) {
   YETO_TRY(lost.retire(finding, kHeadTeardown));
+  YETO_ASSIGN(const RunRecord before, read_run_record(paths));
+  static_cast<void>(Follower(paths, before).follow(ControlStore::Depth::kState));
+  if (has_ended(paths)) {
+    context.say("the run had already ended on its head node\n");
+    return Unit{};
+  }
   context.say(strf("replacing the head node: {}\n", finding.reason));
   YETO_ASSIGN(const RunRecord record, lost.prepare_successor(finding));
   const auto is_wanted = [&] { return !context.interrupted() && !is_going_down(paths); };

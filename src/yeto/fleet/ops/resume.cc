@@ -437,6 +437,10 @@ Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launc
   take_places(given, run.paths, record);
   copy_checkpoints_to_store(record);
   YETO_TRY(check_store(run, record));
+  if (run.far && run.state->artifact.empty() && !given.on("dry-run")) {
+    // A place may have been unreachable when the run ended.
+    YETO_ASSIGN(launch.notes, fetch_rescued(run.paths, *run.record));
+  }
   YETO_ASSIGN(const Reached reached, find_reached(run, record));
   // After the last sweep, and without a new limit, only the delivery is left to do.
   const bool undelivered = run.state->exit == error_exit_code(ErrorCode::kDelivery);

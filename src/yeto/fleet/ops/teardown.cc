@@ -6,6 +6,7 @@
 
 #include <algorithm>
 
+#include "yeto/artifact/send.h"
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/control/head_loss.h"
 #include "yeto/fleet/control/job_files.h"
@@ -64,6 +65,9 @@ class Teardown {
     }
     if (by_hand && !look_.record->offers.empty()) {
       YETO_TRY(end_machines(left));
+    }
+    const bool lacks_result = look_.far && look_.is_over() && look_.state->artifact.empty();
+    if (by_hand || (look_.record && lacks_result)) {
       collect_rescued();
     }
     if (look_.is_over() && !look_.moved && look_.record && keeps_job_snapshots(*look_.record)) {
@@ -92,7 +96,10 @@ class Teardown {
     if (!follower.head_answered() && is_submitter(look_.paths) && !has_ended(look_.paths)) {
       LostHead lost(look_.paths, *look_.record);
       finding_ = lost.examine();
-      if (finding_->has_stopped()) {
+      // The disk of an SSH host that answers can be read without its relay.
+      const bool is_readable = finding_->fate == HeadFate::kSilent && !options_.lost_head &&
+                               !head_host(*look_.record).empty();
+      if (finding_->has_stopped() || is_readable) {
         const Status retired = lost.retire(*finding_, time_left() / 2);
         context_.say(retired ? "" : strf("warning: {}\n", retired.error().what));
         static_cast<void>(follower.follow(ControlStore::Depth::kState));  // It may have delivered.
@@ -118,12 +125,15 @@ class Teardown {
         give_back(look_.paths, *look_.record, config, look_.paths.journal(), context_.provider);
     collect_rescued();
     const std::string trouble = left ? left_text(*left) : left.error().what;
-    return {ErrorCode::kDelivery,
-            "the head node is kept, because its trained weights could not be downloaded; " +
-                (trouble.empty() ? "the islands are terminated" : trouble),
-            look_.paths.root.string(),
-            "try again later, or give those weights up: " +
-                discard_command(look_.name, finding_.value_or(HeadFinding{HeadFate::kSilent}))};
+    return {
+        ErrorCode::kDelivery,
+        "the head node is kept, because its trained weights could not be downloaded; " +
+            (trouble.empty()
+                 ? "the islands are terminated, but it may start new ones if it is still working"
+                 : trouble),
+        look_.paths.root.string(),
+        "try again later, or give those weights up: " +
+            discard_command(look_.name, finding_.value_or(HeadFinding{HeadFate::kSilent}))};
   }
 
   // Islands without a controller save their state when they are terminated.
@@ -306,6 +316,9 @@ class Teardown {
         state.state = RunState::kFailed;
         state.exit = error_exit_code(ErrorCode::kUnreachable);
         state.error = "the head node was lost, and the islands have ended";
+        if (artifact::is_remote(look_.record->output)) {
+          state.error += "; check whether it had delivered to " + look_.record->output;
+        }
       }
       if (ledger_) {
         state.usd_h = ledger_->usd_h();

@@ -56,6 +56,21 @@ Rentals::Rentals(RentConfig config, std::span<const JournalEntry> journal, Nanos
     if (one != nullptr && one->kept && !one->ending && from_seconds(entry.ts) >= one->asked) {
       given_up_[entry.who] = entry.reason;
     }
+    // The launching machine has tried the first offers, and asking again takes minutes.
+    if (entry.kind == "refused" && entry.what == error_name(ErrorCode::kNoCapacity) &&
+        entry.who != kHeadSeat) {
+      restore_sold_out(entry);
+    }
+  }
+}
+
+void Rentals::restore_sold_out(const JournalEntry& refusal) {
+  const auto one = std::ranges::find(ledger_.rentals(), refusal.token, &Rental::token);
+  const Nanos until = from_seconds(refusal.ts) + kCoolDowns.front();
+  if (one != ledger_.rentals().end() && until > now_ && from_seconds(refusal.ts) >= config_.began &&
+      is_rented(one->offer.substr(0, one->offer.find(':')))) {
+    standings_[one->offer].cool_until = until;
+    standings_[one->offer].error = fault(ErrorCode::kNoCapacity, refusal.reason);
   }
 }
 

@@ -185,6 +185,7 @@ class Rentals {
   };
 
   void restore(std::size_t index);
+  void restore_sold_out(const JournalEntry& refusal);
   void advance_seat(int number, Seat& seat);
   const PricedSlot* choose(int number);
   bool is_out_of_retries(int number, const std::string& cloud) const;

@@ -6,6 +6,9 @@
 namespace yeto::fleet {
 namespace {
 
+// A launching machine that is awake notices a lost head sooner.
+constexpr Nanos kUnseenDelivery = 120 * kSecond;
+
 // A cloud's list does not name the offer, but its ids often have the region.
 const PricedSlot* likely_offer(const std::vector<PricedSlot>& offers, const Machine& machine) {
   const PricedSlot* out = nullptr;
@@ -50,8 +53,8 @@ Succession decide_succession(const HeadLoss& loss) {
   if (loss.failed_heads >= kFailedHeadsMax) {
     return loss.islands_alive ? Succession::kWait : Succession::kEndRun;
   }
-  return loss.islands_alive || loss.silence < loss.orphan_timeout ? Succession::kReplace
-                                                                  : Succession::kEndRun;
+  const Nanos patience = loss.may_deliver_unseen ? kUnseenDelivery : loss.orphan_timeout;
+  return loss.islands_alive || loss.silence < patience ? Succession::kReplace : Succession::kEndRun;
 }
 
 std::vector<JournalEntry> catch_up_journal(const RentConfig& config,

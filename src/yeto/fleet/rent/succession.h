@@ -15,6 +15,8 @@ struct HeadLoss {
   bool islands_alive = false;
   bool delivered = false;
   int failed_heads = 0;
+  // To a remote output, where a successor would replace the result with an older one.
+  bool may_deliver_unseen = false;
 };
 
 enum class Succession {

@@ -12,6 +12,10 @@ constexpr Nanos kOneHour = 3600 * kSecond;
 TEST(Succession, NothingIsRentedForARunThatMayHaveFinished) {
   HeadLoss loss{.silence = kSecond, .orphan_timeout = kOneHour};
   EXPECT_EQ(decide_succession(loss), Succession::kReplace);
+  loss.silence = kOneHour / 2;
+  loss.may_deliver_unseen = true;
+  EXPECT_EQ(decide_succession(loss), Succession::kEndRun);
+  loss.may_deliver_unseen = false;
   loss.silence = 8 * kOneHour;
   EXPECT_EQ(decide_succession(loss), Succession::kEndRun);
   loss.islands_alive = true;

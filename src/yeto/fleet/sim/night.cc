@@ -151,6 +151,7 @@ class Night {
 
   void decide_on_successor() {
     HeadLoss loss{.silence = world_.now - launcher_heard_, .orphan_timeout = kOrphanTimeout};
+    loss.may_deliver_unseen = scenario_.output == Output::kHub;
     std::vector<Machine> listed;
     for (std::size_t machine = 0; machine < world_.learners.size(); ++machine) {
       if (const FakeMachine& one = world_.cloud.machines[machine]; !one.ended) {
