@@ -35,6 +35,18 @@ def test_an_image_is_used_or_the_launch_says_where_it_is_not(lab: Lab, cloud: Pa
     assert unused == [("1", "lambda"), ("2", "aws"), ("3", "verda")]
 
 
+def test_without_a_store_a_disk_has_space_for_two_checkpoints(lab: Lab, cloud: Path) -> None:
+    job = "--model=llama31-8b", "--tuning=full", "--data=rows.jsonl", "--gpu=2*aws:8xh100"
+    plain, stored = (
+        lab("launch", *job, "--exchange=weights", "--offline", "--dry-run", *flags)
+        for flags in ((), ("--checkpoint-copy=s3://bucket/copy",))
+    )
+    assert plain.returncode == stored.returncode == 0, plain.stderr + stored.stderr
+    larger, smaller = (int(re.findall(r"disk=(\d+)", done.stdout)[0]) for done in (plain, stored))
+    assert larger - smaller >= 2 * 8 * 8  # 8 billion weights and their momentum, in fp32.
+    assert "since the last backup, which islands make" in plain.stdout + plain.stderr
+
+
 def test_the_disk_of_a_branch_has_space_for_a_copy_of_the_model(lab: Lab, cloud: Path) -> None:
     def disk_gb(*flags: str) -> int:
         job = ("--model=llama31-8b", "--data=rows.jsonl", "--gpu=aws:8xh100", "--offline")

@@ -83,8 +83,7 @@ def test_two_islands_keep_backups_and_a_third_takes_over_from_a_lost_one(lab):
 
 
 def test_a_new_head_gets_what_the_launching_machine_has_missed(lab):
-    best = "--keep-best=1", "--val-data=rows.jsonl", "--eval-every=5"
-    run = launch(lab, HOSTS[1:], "--syncer-region=ssh:box1", *best)
+    run = launch(lab, HOSTS[1:], "--syncer-region=ssh:box1", "--eval-every=0.01")
     run.wait_for_step(3)
     await_new_backup(run, run.folder)
     run.until(lambda: any(run.folder.glob("islands/*/best/adapter")), "the best version")
