@@ -325,7 +325,8 @@ class LaunchFlags(TypedDict, total=False):
     snapshot_store: Text | None
     rl_checkpoint_store: Text | None
     preempt_grace: float | None
-    controller: Literal["auto", "head", "local"] | None
+    controller: Literal["auto", "head", "local", "slurm"] | None
+    controller_job: Text | None
     control_store: Text | None
     syncer_public_addr: Text | None
     external_learners: int | None
