@@ -397,17 +397,21 @@ Status check_remote_run(const RunLook& run) {
   return Unit{};
 }
 
-// Then --resume-run has nothing left to do, and must not fail for having come second.
-bool head_was_just_replaced(const RunLook& run) {
+// The follower is replacing the head, or has just done so. --resume-run must not fail for having
+// come second.
+bool head_was_just_lost(const RunLook& run) {
   constexpr double kRecentS = 3600;
+  if (!run.far || has_ended(run.paths)) {
+    return false;
+  }
   const std::vector<JournalEntry> replacements = head_replacements(run.paths);
-  return run.far && !has_ended(run.paths) && !replacements.empty() &&
-         wall_now() - replacements.back().ts < kRecentS;
+  return read_head_finding(run.paths).value_or(HeadFinding{}).has_stopped() ||
+         (!replacements.empty() && wall_now() - replacements.back().ts < kRecentS);
 }
 
 // A run that is not over can only get a new controller, and only if its own is gone.
 Checked check_take_over(const RunLook& run, const FlagValues& given) {
-  if (run.phase_text() != "CONTROL_LOST" && !head_was_just_replaced(run) &&
+  if (run.phase_text() != "CONTROL_LOST" && !head_was_just_lost(run) &&
       run.controller_queue.empty()) {
     const bool leftovers = run.state && run.state->state == RunState::kTeardownIncomplete;
     return fail(cannot_resume(
