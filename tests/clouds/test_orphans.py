@@ -146,6 +146,9 @@ def test_a_rented_orphan_saves_to_the_output_until_the_run_delivers(lab, cloud, 
         return json.loads(backup.read_text())["global_step"] if backup.exists() else 0
 
     run.until(lambda: backup_step() > 0, "a backup on the island")
+    on_island = set(processes_with(f"YETO_NODE={island}"))
+    for secret in ("HF_TOKEN=", "AWS_SECRET_ACCESS_KEY="):
+        assert on_island.isdisjoint(processes_with(secret))
     kill_all(f"YETO_NODE={head}")
     head.rename(lab.folder / "lost-head")
     run.until((island / "boot/ended").exists, "the orphan ends")

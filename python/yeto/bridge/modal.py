@@ -42,7 +42,7 @@ mkdir -p -m 700 "$HOME/.yeto/nodes/$2"
 cd "$HOME/.yeto/nodes/$2"
 tar -xopf "$1/boot.tar"
 rm "$1/boot.tar"
-pwd >"$1/folder"
+pwd >"$1/node-folder"
 exec sh boot.sh 0 127.0.0.1
 """
 CODES = (
@@ -156,7 +156,7 @@ def start(cloud: str, name: str, id: str, folder: str) -> dict[str, Any]:
             sandbox.filesystem.write_bytes(b"\n", f"{INBOX}/ready")
         else:
             if (relay := Path(folder, "relay")).exists():
-                node_folder = sandbox.filesystem.read_text(f"{INBOX}/folder").strip()
+                node_folder = sandbox.filesystem.read_text(f"{INBOX}/node-folder").strip()
                 sandbox.filesystem.write_bytes(relay.read_bytes(), f"{node_folder}/relay")
         finally:
             sandbox.detach()

@@ -104,9 +104,8 @@ def _store_uses(run: Run, stores: list[Store], head: str | None) -> Iterator[Use
             yield Use(cloud, Login(error.what, travels=False), own)
 
 
-def _uses_with_rescue(run: Run) -> list[Use]:
-    stores = [*run.node_stores(), *(store for store in run.stores if store.for_rescue)]
-    return list(_store_uses(run, stores, None))
+def _rescue_uses(run: Run) -> list[Use]:
+    return list(_store_uses(run, [store for store in run.stores if store.for_rescue], None))
 
 
 def _machine_uses(run: Run, clouds: list[str]) -> Iterator[Use]:
@@ -174,11 +173,17 @@ def for_head(run: dict[str, Any], home: str) -> dict[str, Any]:
 def for_nodes(run: dict[str, Any]) -> dict[str, Any]:
     """Called where the controller runs. If `renew_s` is not 0, call it again after that time."""
     wanted = Run.of(run)
-    try:
-        uses = _uses_with_rescue(wanted)
-    except YetoError:
-        uses = list(_store_uses(wanted, wanted.node_stores(), None))
-    variables, renew_s = wanted.node_variables | _variables(uses), 0
+    return _renewable(wanted.node_variables, list(_store_uses(wanted, wanted.node_stores(), None)))
+
+
+def _for_rescue(run: dict[str, Any]) -> dict[str, Any]:
+    """As `for_nodes`, for the upload of an orphan's work to --output."""
+    wanted = Run.of(run)
+    return _renewable(wanted.head_variables, _rescue_uses(wanted))
+
+
+def _renewable(given: dict[str, str], uses: list[Use]) -> dict[str, Any]:
+    variables, renew_s = given | _variables(uses), 0
     if short := [use.login for use in uses if use.login.renewable]:
         left_s = min(one.expires or NEVER for one in short) - time.time()
         renew_s = int(max(1, min(_RENEW_S_MAX, left_s / 4)))
@@ -282,8 +287,8 @@ def _access_notes(
 
 def _rescue_notes(run: Run, dry_run: bool) -> Iterator[str]:
     try:
-        uses = _uses_with_rescue(run)
-        yield from _access_notes(run, uses, run.node_variables | _variables(uses), False, dry_run)
+        uses = _rescue_uses(run)
+        yield from _access_notes(run, uses, run.head_variables | _variables(uses), False, dry_run)
     except YetoError as error:
         yield f"orphaned islands could not save their result ({error.what}); use --control-store"
 
@@ -308,3 +313,4 @@ def check(run: dict[str, Any], dry_run: bool) -> dict[str, Any]:
 
 
 METHODS = {one.__name__: one for one in (check, for_head, for_nodes, expiry)}
+METHODS["for_rescue"] = _for_rescue

@@ -17,6 +17,8 @@ struct Handover {
 Result<Handover> handover_for_head(const RunRecord& record, const std::filesystem::path& home);
 // Call it where the controller runs.
 Result<Handover> handover_for_nodes(const RunRecord& record);
+// For the process that uploads an orphan's work to --output. Empty if the run has no such islands.
+Result<Handover> handover_for_rescue(const RunRecord& record);
 // When the first of the controller's credentials expires, in wall time, if that is known.
 std::optional<Nanos> credentials_expiry(const RunRecord& record);
 

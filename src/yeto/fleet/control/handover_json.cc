@@ -48,11 +48,6 @@ Json bucket_places(const RunRecord& record) {
   return out;
 }
 
-// A head's secrets are those of the nodes and those of --output and of the stores of checkpoints.
-Holder node_holder(const RunRecord& record) {
-  return rescues_to_output(record) ? Holder::kHead : Holder::kNode;
-}
-
 Json run_for_bridge(const RunRecord& record) {
   std::set<std::string> islands = clouds_of(record);
   for (const auto& [seat, offers] : record.offers) {
@@ -71,7 +66,7 @@ Json run_for_bridge(const RunRecord& record) {
     out["hours"] = flags.number("max-hours");
   }
   for (const auto& [key, holder] :
-       {std::pair("head_variables", Holder::kHead), {"node_variables", node_holder(record)}}) {
+       {std::pair("head_variables", Holder::kHead), {"node_variables", Holder::kNode}}) {
     out[key] = Json::object();
     for (const std::string& one : secrets_for(holder, flags)) {
       out[key][one.substr(0, one.find('='))] = one.substr(one.find('=') + 1);
@@ -118,14 +113,22 @@ Result<Handover> handover_for_head(const RunRecord& record, const std::filesyste
 }
 
 Result<Handover> handover_for_nodes(const RunRecord& record) {
-  const auto on_nodes = [](const Json& place) {
-    return place.at("on_nodes") == true || place.value("for_rescue", false);
-  };
+  const auto on_nodes = [](const Json& place) { return place.at("on_nodes") == true; };
   const Json places = bucket_places(record);
   if (!needs_bridge(record) || std::none_of(places.begin(), places.end(), on_nodes)) {
-    return Handover{secrets_for(node_holder(record), record.flags)};
+    return Handover{secrets_for(Holder::kNode, record.flags)};
   }
   return ask_credentials("for_nodes", record).and_then(handover_of);
+}
+
+Result<Handover> handover_for_rescue(const RunRecord& record) {
+  if (!rescues_to_output(record)) {
+    return Handover{};
+  }
+  if (artifact::is_on_hub(record.output)) {
+    return Handover{secrets_for(Holder::kHead, record.flags)};
+  }
+  return ask_credentials("for_rescue", record).and_then(handover_of);
 }
 
 std::optional<Nanos> credentials_expiry(const RunRecord& record) {

@@ -49,6 +49,9 @@ RunMachines::RunMachines(RunPaths paths, RunRecord record, Provider* provider)
         spec.rescue = rescue_spec(paths_, current, seat, slot);
         const MutexLock lock(secrets_mutex_);
         spec.secrets = node_secrets_.empty() ? spec.secrets : node_secrets_;
+        if (!spec.rescue.output.empty()) {
+          spec.rescue.secrets = rescue_secrets_;
+        }
         return spec;
       }) {}
 
@@ -389,9 +392,16 @@ Nanos RunMachines::renew_secrets() {
     }
     return 60 * kSecond;
   }
+  // The launch has warned if there are none, and islands can train without them.
+  Result<Handover> rescue = handover_for_rescue(record_);
   const MutexLock lock(secrets_mutex_);
   node_secrets_ = std::move(found->variables);
-  return found->renew_after;
+  if (rescue) {
+    rescue_secrets_ = std::move(rescue->variables);
+  }
+  const Nanos rescue_after = rescue ? rescue->renew_after : 60 * kSecond;
+  const auto [sooner, later] = std::minmax(found->renew_after, rescue_after);
+  return sooner > 0 ? sooner : later;
 }
 
 // Nodes get keys that last about an hour, and ask for their spec again to get newer ones.

@@ -62,6 +62,7 @@ class RunMachines : public Machines {
   const RunRecord record_;
   std::vector<FileEntry> inputs_;
   Mutex secrets_mutex_;  // The relay's threads take it, so it outlives them.
+  std::vector<std::string> rescue_secrets_ YETO_GUARDED_BY(secrets_mutex_);
   std::vector<std::string> node_secrets_ YETO_GUARDED_BY(secrets_mutex_);
   std::unique_ptr<ControlStore> store_;
   std::optional<HeadLease> lease_;

@@ -279,17 +279,23 @@ class Node {
     return preflight(hardware, slot_, bytes, ahead_s);
   }
 
+  void mask_in_logs(const std::vector<std::string>& secrets) {
+    for (const std::string& one : secrets) {
+      if (std::ranges::count(masked_, one) == 0) {
+        masked_.push_back(one);
+      }
+    }
+    masked_.erase(masked_.begin(), masked_.end() - std::min(std::ssize(masked_), kMaskedMax));
+  }
+
   // A process's environment cannot change, so the secrets that expire also go into a file, which
   // the learner reads again every minute.
   Status take_secrets(const std::vector<std::string>& secrets) {
     std::map<std::string, std::string> values;
     for (const std::string& one : secrets) {
       values[one.substr(0, one.find('='))] = one.substr(one.find('=') + 1);
-      if (std::ranges::count(masked_, one) == 0) {
-        masked_.push_back(one);
-      }
     }
-    masked_.erase(masked_.begin(), masked_.end() - std::min(std::ssize(masked_), kMaskedMax));
+    mask_in_logs(secrets);
     const std::optional<double> period_s = number_of(values["YETO_RENEW_S"]);
     if (!period_s) {
       return Unit{};
@@ -640,6 +646,12 @@ class Node {
       YETO_ASSIGN(const Reply newer, call({"spec"}));
       YETO_TRY(take_secrets(newer.spec.secrets));
     }
+    if (rescuer_ && !spec_.rescue.output.empty() && monotonic_now() >= next_rescue_secrets_) {
+      YETO_ASSIGN(Reply newer, call({"spec", "", spec_.inputs.size()}));
+      mask_in_logs(newer.spec.rescue.secrets);
+      rescuer_->set_secrets(std::move(newer.spec.rescue.secrets));
+      next_rescue_secrets_ = monotonic_now() + kOrphanDelay;
+    }
     if (monotonic_now() < next_renewal_) {
       return Unit{};
     }
@@ -688,7 +700,7 @@ class Node {
     const bool trains_alone = spec_.rescue.snapshots && !spec_.cuts;
     YETO_ASSIGN(const bool has_snapshot,
                 trains_alone ? send_saved(SavedFolder::Kind::kCut, true) : true);
-    YETO_ASSIGN(const bool has_best, has_checkpoint && has_snapshot ? send_best(true) : false);
+    YETO_ASSIGN(const bool has_best, has_checkpoint&& has_snapshot ? send_best(true) : false);
     for (bool more = has_best; more;) {
       YETO_ASSIGN(more, kernels_.send_next(relay_));
       YETO_TRY(beat());
@@ -910,6 +922,7 @@ class Node {
   Nanos next_beat_ = 0, next_notice_ = 0;
   Nanos next_renewal_ = 0, next_signpost_ = 0;
   std::optional<Nanos> next_secrets_;
+  Nanos next_rescue_secrets_ = 0;
   std::vector<std::string> masked_;  // The secrets, also those that were replaced.
   bool reached_ = false, leaving_ = false;
   const RelayCall relay_ = [this](const Request& request) { return call(request); };

@@ -42,7 +42,13 @@ Rescuer::Rescuer(NodeSpec spec, std::string run_id, std::function<bool()> is_orp
       run_id_(std::move(run_id)),
       is_orphaned_(std::move(is_orphaned)),
       say_(std::move(say)) {
+  set_secrets(spec_.rescue.secrets);
   thread_.emplace([this] { run(); });
+}
+
+void Rescuer::set_secrets(std::vector<std::string> secrets) {
+  const MutexLock lock(mutex_);
+  secrets_ = std::move(secrets);
 }
 
 fs::path Rescuer::newest() const {
@@ -167,7 +173,11 @@ Status Rescuer::run_step(std::vector<std::string> argv) {
                        .env = spec_.env,
                        .streams = ChildStreams::kLogFile,
                        .log_file = "./node.log"};
-  options.env.insert(options.env.end(), spec_.secrets.begin(), spec_.secrets.end());
+  {
+    const MutexLock lock(mutex_);
+    const std::vector<std::string>& secrets = secrets_.empty() ? spec_.secrets : secrets_;
+    options.env.insert(options.env.end(), secrets.begin(), secrets.end());
+  }
   YETO_ASSIGN(ChildProcess child, ChildProcess::start(std::move(options)));
   while (!child.poll() && monotonic_now() < deadline_) {
     ::poll(nullptr, 0, kRescuePollMs);

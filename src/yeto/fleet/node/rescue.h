@@ -20,6 +20,8 @@ class Rescuer {
   Rescuer(NodeSpec spec, std::string run_id, std::function<bool()> is_orphaned, Say say);
   ~Rescuer() { deadline_ = 0; }
 
+  // Replaces the credentials of --output, which may be temporary.
+  void set_secrets(std::vector<std::string> secrets);
   // Hard-links the newest state into the rescue folder, which takes no time at any size.
   void keep_state();
   // Saves the newest state, and waits for that as long as its size may need.
@@ -40,6 +42,7 @@ class Rescuer {
   const Say say_;
   mutable Mutex mutex_;
   std::filesystem::path newest_ YETO_GUARDED_BY(mutex_);
+  std::vector<std::string> secrets_ YETO_GUARDED_BY(mutex_);
   std::string link_problem_ YETO_GUARDED_BY(mutex_);
   std::atomic<Nanos> deadline_ = INT64_MAX;
   std::atomic<bool> finishing_ = false;

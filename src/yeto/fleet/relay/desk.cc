@@ -242,6 +242,9 @@ Result<Reply> Desk::spec(NodePlace node, const Request& request) const {
   inputs.erase(inputs.begin(), inputs.begin() + known);
   inputs.resize(std::min(inputs.size(), kInputsPerMessage));
   out.spec.rank = node.rank;
+  if (node.rank > 0) {
+    out.spec.rescue.secrets.clear();
+  }
   out.orders.time = wall_now();
   return out;
 }

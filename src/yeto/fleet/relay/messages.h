@@ -62,6 +62,7 @@ struct RescueSpec {
   bool is_public = false;   // --hf-public
   bool snapshots = false;   // The island's own snapshots are state of the run.
   bool restores = false;    // The relay has a lone island's rescued snapshot to resume from.
+  std::vector<std::string> secrets = {};  // Of `output`. The island's program does not get them.
 };
 
 struct NodeSpec {

@@ -7,7 +7,7 @@ namespace yeto::fleet {
 
 YETO_JSON_FIELDS(FileEntry, name, bytes, sha256)
 YETO_JSON_FIELDS(LinkRates, up_kbit, down_kbit, rtt_us)
-YETO_JSON_FIELDS(RescueSpec, enabled, output, is_public, snapshots, restores)
+YETO_JSON_FIELDS(RescueSpec, enabled, output, is_public, snapshots, restores, secrets)
 // Nodes outlive an upgrade of their controller, and lack its newer keys.
 YETO_OPTIONAL_JSON_FIELDS(Beat, exit, unfit, master, finish, link, noticed, heartbeat,
                           unsaved_bytes, keeps_state, state_sent_to, backup_problem)
