@@ -54,7 +54,7 @@ def test_all_reports_name_what_happened_early_in_a_long_run(islands: Islands) ->
     write_rows(islands.rows, [talk(f"Question {i}?", "Yes.") for i in range(8)])
     (islands.folder / "faulty.py").write_text(NAN_STEPS_AND_A_SPIKE)
     islands.env["PYTHONPATH"] += f":{islands.folder}"
-    islands.env["YETO_NOTIFY"] = 'echo "$YETO_NOTIFY_PROBLEMS" > told'
+    islands.env["YETO_NOTIFY"] = 'echo "$YETO_NOTIFY_PROBLEMS" > $$; mv $$ $YETO_NOTIFY_EVENT'
     job = "--name=run --gpu=local:1xcpu --model=./model --data=rows.jsonl --output=out"
     job += " --local-steps=600 --log-every=1 --batch-examples=1 --island-backend=faulty"
     succeed(islands, "launch", *job.split())
@@ -67,7 +67,8 @@ def test_all_reports_name_what_happened_early_in_a_long_run(islands: Islands) ->
     assert codes(status) == ["non_finite_rows", "non_finite", "gradient_spike"]
     assert status["problems"][1]["message"].startswith("3 steps skipped")
     assert json.loads((run.output / "summary.json").read_text())["problems"] == status["problems"]
-    assert (islands.folder / "told").read_text().split() == codes(status)
+    run.until((islands.folder / "end").exists, "the last notification")
+    assert (islands.folder / "end").read_text().split() == codes(status)
     succeed(islands, "dashboard", "export", "run", "--out=page.html")
     for page in islands.folder / "page.html", run.output / "loss.html":
         assert alerts_in(page) == described(status["problems"])

@@ -295,7 +295,9 @@ std::vector<RunProblem> find_problems(const RunLook& look,
 }
 
 void add_assessment(const StoredState& state, RunStatus& run) {
-  for (RunProblem& problem : assess_run(state, run.facts)) {
+  StoredState named = state;
+  named.name = run.name;  // A state may lack it, and the advice needs it.
+  for (RunProblem& problem : assess_run(named, run.facts)) {
     std::string cause;
     if (problem.code == "stalled" && !run.over) {
       cause = stall_cause(run);
