@@ -324,6 +324,24 @@ def test_the_result_on_a_rebooted_head_is_delivered(lab):
     assert lab.is_clean("box1", "box2")
 
 
+@slow
+def test_a_stop_waits_for_an_island_that_has_not_found_the_new_controller(lab):
+    run = launch(lab, ONE, ENDLESS)
+    reach(run, 20)
+    pids = run.json("controller.json")["pid"], run.json("state.json")["syncer"]["pid"]
+    for pid in pids:
+        os.kill(pid, signal.SIGKILL)
+    until(lambda: not any(map(is_alive, pids)), "their end")
+    trained = steps_of(run, 0)[-1]["step"]
+    (run.folder / "relay").unlink()  # The next controller takes another port.
+    stop(run)
+    assert steps_of(run, 0)[-1]["step"] > trained
+    last = steps_of(run, 0)[-1]["step"]
+    succeed(lab, "export", "job", "--out=again")
+    assert (lab.folder / "again" / WEIGHTS).read_bytes() == (run.output / WEIGHTS).read_bytes()
+    assert f"of step {last}" in succeed(lab, "launch", "--resume-run=job")
+
+
 def preempt(machine):
     kill_all(f"YETO_NODE={machine}\0")
     shutil.rmtree(machine)

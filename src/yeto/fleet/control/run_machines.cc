@@ -143,7 +143,8 @@ Result<event::Restored> RunMachines::open(Journal& journal, std::span<const Jour
 
 // The islands may have a newer checkpoint or cut than the launching machine has given this head.
 void RunMachines::collect_state() {
-  log(LogLevel::kInfo, kWho, "collecting the newest state from the islands");
+  log(LogLevel::kInfo, kWho,
+      "the head node was lost and is replaced; collecting the newest state from the islands");
   std::vector<Event> events;
   std::error_code problem;
   for (Nanos progress_at = monotonic_now();; ::poll(nullptr, 0, 50)) {
@@ -296,7 +297,8 @@ std::map<int, SavedCut> RunMachines::cuts() const {
   for (const auto& [seat, mirror] : cuts_) {
     out[seat] = {mirror.newest(), mirror.problem()};
   }
-  if (record_.has_head() && config::trains_alone(record_.flags)) {  // Sent after a lost head.
+  // A lone island sends its snapshot after the loss of a head or a controller.
+  if (record_.offers.contains(0) && config::trains_alone(record_.flags)) {
     out[0].rounds = store::newest_snapshot_step(cuts_folder(paths_, 0));
   }
   return out;

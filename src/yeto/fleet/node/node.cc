@@ -102,8 +102,9 @@ class Node {
       beat_.unfit = exit.error().code == ErrorCode::kNodeUnfit ? exit.error().what : "";
     }
     const int code = exit ? *exit : leaving_ ? kPreempted : error_exit_code(exit.error().code);
-    if (code != 0 && senders_.contains(SavedFolder::Kind::kCut) && !relay_is_away_) {
-      start_uploader();  // The new head's syncer may not have got the learner's state yet.
+    if (code != 0 && has_new_controller_ && trains_alone() && beat_.keeps_state &&
+        !slot_.is_slurm() && !relay_is_away_) {
+      start_uploader();  // A restarted syncer may not have got the learner's state yet.
     }
     if (uploader_) {
       save_last_cut();
@@ -683,12 +684,15 @@ class Node {
         sent_.erase(name);
       }
       senders_.clear();
+      has_new_controller_ = true;
       kernels_.offer_again();
     }
     controller_ = orders_.controller;
     controller_since_ = monotonic_now();
     return Unit{};
   }
+
+  bool trains_alone() const { return spec_.rescue.snapshots && !spec_.cuts; }
 
   bool owes_state() const {
     return orders_.collects_state && beat_.keeps_state && beat_.state_sent_to != orders_.controller;
@@ -697,9 +701,8 @@ class Node {
   // Sends a part of what the successor of a lost head needs before its syncer starts.
   Status send_state() {
     YETO_ASSIGN(const bool has_checkpoint, send_saved(SavedFolder::Kind::kCheckpoint, true));
-    const bool trains_alone = spec_.rescue.snapshots && !spec_.cuts;
     YETO_ASSIGN(const bool has_snapshot,
-                trains_alone ? send_saved(SavedFolder::Kind::kCut, true) : true);
+                trains_alone() ? send_saved(SavedFolder::Kind::kCut, true) : true);
     YETO_ASSIGN(const bool has_best, has_checkpoint&& has_snapshot ? send_best(true) : false);
     for (bool more = has_best; more;) {
       YETO_ASSIGN(more, kernels_.send_next(relay_));
@@ -933,6 +936,7 @@ class Node {
                         [this] { return pulse(); },
                         [this](const std::string& text) { say(text); }}};
   KernelArchives kernels_{"./kernel-archives"};
+  bool has_new_controller_ = false;
   std::optional<CutUploader> uploader_;
   std::optional<BackupKeeper> backup_;
   std::optional<Rescuer> rescuer_;

@@ -441,7 +441,7 @@ Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launc
   take_places(given, run.paths, record);
   copy_checkpoints_to_store(record);
   YETO_TRY(check_store(run, record));
-  if (run.far && run.state->artifact.empty() && !given.on("dry-run")) {
+  if (run.state->state != RunState::kSucceeded && !launch.moved && !given.on("dry-run")) {
     // A place may have been unreachable when the run ended.
     YETO_ASSIGN(launch.notes, fetch_rescued(run.paths, *run.record));
   }

@@ -85,6 +85,13 @@ class Teardown {
  private:
   Nanos time_left() const { return std::max(end_ - monotonic_now(), 5 * kSecond); }
 
+  // Hosts that answer are clean within seconds, and an island on the lost head's host never is.
+  Nanos time_for_islands() const {
+    const bool has_only_hosts =
+        clouds_of(*look_.record).empty() && look_.record->slurm_offers().empty();
+    return finding_ && has_only_hosts ? std::min(time_left(), 60 * kSecond) : time_left();
+  }
+
   // Lets the head end the run, or else finds out why it is silent, and retires it if it has
   // stopped.
   Status settle_head() {
@@ -120,7 +127,7 @@ class Teardown {
   Error keep_only_head() {
     RentConfig config = rent_config(*look_.record);
     config.search = true;
-    config.teardown = time_left();
+    config.teardown = time_for_islands();
     const auto left =
         give_back(look_.paths, *look_.record, config, look_.paths.journal(), context_.provider);
     collect_rescued();
@@ -198,7 +205,7 @@ class Teardown {
     const auto journal =
         entries ? look_.paths.journal() : look_.paths.root / "journal-of-down.jsonl";
     config.search = !entries || (look_.far && !never_had_head());
-    config.teardown = time_left();
+    config.teardown = time_for_islands();
     YETO_ASSIGN(const auto more,
                 give_back(look_.paths, record, config, journal, context_.provider));
     left.insert(left.end(), more.begin(), more.end());

@@ -443,8 +443,9 @@ void Rentals::watch(Held& held) {
       limit_ == StopMode::kNow && now_ >= limit_since_ + config_.drain + time_to_save();
   const Nanos upload =
       over_limit || let_go_.contains(rental(held).seat) ? 0 : transfer_time(held.most_unsaved);
-  if (held.drain_until && held.unsaved() == 0 ? held.suspect
-                                              : silence >= config_.dead && !held.readdress) {
+  const bool is_silent =
+      held.drain_until && held.unsaved() == 0 ? held.suspect : silence >= config_.dead;
+  if (is_silent && !held.readdress) {
     lose(held, std::nullopt, silent());
   } else if (held.drain_until && now_ >= *held.drain_until + upload) {
     lose(held, std::nullopt, "it did not shut down in time");
