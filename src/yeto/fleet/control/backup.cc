@@ -69,17 +69,32 @@ Status fetch_best(const RunPaths& paths, const RunRecord& record, const RelayCal
   return Unit{};
 }
 
+// An early copy of a large model would cost more than the training that it protects.
+FetchOptions if_affordable(const SavedFolder& folder, const RunRecord& record) {
+  const double usd_gb = egress_between(head_offer(record).slot, {});
+  const double spent_usd = read_state(folder.paths).value_or(StoredState{}).spent_usd;
+  const double usd_max = std::max(kFirstBackupUsdMax, kLauncherBackupShare * spent_usd);
+  const auto is_affordable = [=](const std::string& manifest) {
+    const auto offered = folder.parse(manifest);
+    return !offered || static_cast<double>(offered->bytes) / 1e9 * usd_gb <= usd_max;
+  };
+  return {is_affordable, true};
+}
+
 Status fetch_backups(const RunPaths& paths, const RunRecord& record, const RelayCall& call) {
   for (int seat = 0; seat < seats_with_cuts(record); ++seat) {
-    YETO_TRY(fetch_version(call, saved_cuts(paths, record, seat), {.continues = true}));
+    const SavedFolder cuts = saved_cuts(paths, record, seat);
+    YETO_TRY(fetch_version(call, cuts, if_affordable(cuts, record)));
   }
   if (needs_backups(record.flags)) {
-    YETO_TRY(fetch_checkpoint(paths, call, {.continues = true}));
+    YETO_TRY(
+        fetch_checkpoint(paths, call, if_affordable({FolderKind::kCheckpoint, paths}, record)));
   }
+  const auto is_affordable = if_affordable({FolderKind::kBestModel, paths}, record).is_wanted;
   const auto is_best_of_run = [&](const std::string& manifest) {
     const auto offered = artifact::parse_scored(manifest);
     const auto kept = artifact::find_best(paths.root);
-    return offered && (!kept || offered->beats(*kept));
+    return offered && (!kept || offered->beats(*kept)) && is_affordable(manifest);
   };
   return fetch_best(paths, record, call, {is_best_of_run, true});
 }

@@ -24,7 +24,6 @@ BackupFigures backup_figures(const Job& job, const std::vector<const Island*>& i
   const double gb = job.checkpoint_bytes() / kGb;
   // Only files that have changed are downloaded again.
   const auto add_checkpoints = [&](double usd_gb, double every_s) {
-    out.first_usd += gb * usd_gb;
     if (merges) {
       out.usd_h +=
           gb * usd_gb * kHour / std::max({every_s, load.merge_every_s, copies.checkpoint_every_s});
@@ -45,6 +44,7 @@ BackupFigures backup_figures(const Job& job, const std::vector<const Island*>& i
     out.island_every_s =
         backup_interval_s(copies.backup_every_s, gb * usd_gb, load.fleet_usd_h, kIslandBackupShare);
     add_checkpoints(usd_gb, out.island_every_s);
+    out.first_usd += gb * usd_gb;
   }
 
   if (job.syncer_cloud != "local") {
@@ -54,6 +54,9 @@ BackupFigures backup_figures(const Job& job, const std::vector<const Island*>& i
     out.launcher_every_s = backup_interval_s(copies.backup_every_s, changing_gb * usd_gb,
                                              load.fleet_usd_h, kLauncherBackupShare);
     add_checkpoints(usd_gb, out.launcher_every_s);
+    if (gb * usd_gb <= kFirstBackupUsdMax) {
+      out.first_usd += gb * usd_gb;
+    }
     out.usd_h +=
         cut_gb * usd_gb * std::min(load.cuts_h, load.rl_trainers * kHour / out.launcher_every_s);
   }

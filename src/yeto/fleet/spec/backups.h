@@ -12,6 +12,9 @@ inline constexpr int kBackupIslandsMax = 2;
 // The share of the fleet's price that backups may cost: those of all islands, and the launcher's.
 inline constexpr double kIslandBackupShare = 0.05;
 inline constexpr double kLauncherBackupShare = 0.02;
+// A dearer first copy for the launching machine waits until it is within that share of the
+// spending.
+inline constexpr double kFirstBackupUsdMax = 1;
 
 // Seconds between two backups that cost `backup_usd` each: `wanted_s` (--snapshot-every), or longer
 // if they would cost more than `share` of the machines' hourly price.
