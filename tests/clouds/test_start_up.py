@@ -21,7 +21,7 @@ SITECUSTOMIZE = """
 import os, shutil, sys, time, types
 shutil.disk_usage = lambda _: types.SimpleNamespace(free=int(os.environ.get("FREE", 10**12)))
 while "yeto.node_install" in sys.orig_argv and not os.path.exists(os.path.expanduser("~/go")):
-    time.sleep(0.05)
+    time.sleep(0.05)  # Polls for the file that the test creates.
 """
 
 

@@ -171,14 +171,14 @@ void watch_controller(const RunPaths& paths, const Context& context) {
       return;
     }
     report_lost_controller(paths);
-    context.sleep(5);
+    context.sleep(5);  // Slurm can only be polled.
   }
   const Handle controller = read_controller(paths).value_or(Handle{});
   while (is_alive(controller)) {
-    context.sleep(0.2);
+    context.sleep(0.2);  // It is not our child, so we cannot wait for it.
   }
   if (!glance_at(paths).is_over()) {
-    context.sleep(2);
+    context.sleep(2);  // Whoever has killed it gets time to take the lock.
     // `yeto down --force` kills the controller, and then holds this lock until the run is over.
     static_cast<void>(lock_run(paths, 120 * kSecond));
     report_lost_controller(paths);

@@ -80,7 +80,7 @@ void stop_left_processes(const RunPaths& paths, const Context& context) {
   for (const Force force : {Force::kAsk, Force::kKill}) {
     // Slurm may have signalled the syncer already, and a second signal would cost its checkpoint.
     for (const Nanos end = monotonic_now() + kSyncerExit; !left.empty() && monotonic_now() < end;) {
-      context.sleep(0.1);
+      context.sleep(0.1);  // They are not our children, so we cannot wait for them.
       std::erase_if(left, has_ended);
     }
     for (const Recorded& one : left) {
@@ -156,6 +156,7 @@ class ControllerJob {
     const Nanos begun = monotonic_now();
     Nanos next_try = begun + 4 * kQueuePoll;
     bool is_healthy = false;
+    // Polls, because signals and the queue need attention while the controller runs.
     for (bool has_ended = false; !has_ended; context_.sleep(0.5)) {
       has_ended = controller.poll().has_value();
       if (context_.interrupted() && !has_ended) {

@@ -118,7 +118,7 @@ class HeadWatch {
 
 Status end_headless_run(const RunPaths& paths, const Context& context) {
   YETO_TRY(tear_down(paths, {.lost_head = true}, context));
-  notify_of_end(paths);
+  notify_now(paths);
   return Unit{};
 }
 
@@ -132,6 +132,7 @@ void end_leftover_head(const RunPaths& paths, const RunRecord& record, const Con
         lock && Follower(paths, record).end_head(30 * kSecond) == std::vector<std::string>()) {
       break;
     }
+    // An outage of the provider may take long to end.
     context.sleep(10 * record.flags.number("controller-poll"));
   }
 }

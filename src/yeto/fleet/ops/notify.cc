@@ -179,13 +179,7 @@ bool notify_now(const RunPaths& paths) {
 
 void notify_of_leftovers(const RunPaths& paths) {
   if (read_state(paths).value_or(StoredState{}).state == RunState::kTeardownIncomplete) {
-    notify_of_end(paths);
-  }
-}
-
-void notify_of_end(const RunPaths& paths) {
-  if (size_of(paths.notify_target()) > 0) {
-    send_notification(read_status(paths));
+    notify_now(paths);
   }
 }
 

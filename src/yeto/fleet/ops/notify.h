@@ -65,7 +65,5 @@ class Notifier {
 bool notify_now(const RunPaths& paths);
 // Reports at once that machines may be left after the run's end, if that is so. Blocks up to 20 s.
 void notify_of_leftovers(const RunPaths& paths);
-// Reports the end of a run that no controller has ended. Blocks up to 20 s.
-void notify_of_end(const RunPaths& paths);
 
 }  // namespace yeto::fleet::ops
