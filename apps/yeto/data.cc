@@ -31,6 +31,9 @@ data::FlagTexts data_flags(const config::FlagValues& values) {
       out[std::string(name)] = values.list(name);
     }
   }
+  if (values.has("chat-template")) {  // Jinja text may have several lines.
+    out["chat-template"] = {values.text("chat-template")};
+  }
   // A short name stands for a model of the Hub; a folder of that name wins.
   const std::string model = values.text("model");
   const fleet::KnownModel* const known = fleet::catalogue().model(model);

@@ -55,7 +55,9 @@ _ORDER = (
 _NOT_WITH_URL = "tasks against compare loss-only".split()
 _ONLY_WITH_URL = "served-model request-timeout".split()
 _ONLY_WITH_RESULT = """base nf4-base device dtype engine trust-remote-code seq-len chat-template
-    allow-special-tokens image-max-tokens train-on reasoning train-reasoning train-tool-calls dedup
+    conventions special-token
+    image-max-tokens image-max-pixels
+    allow-special-tokens train-on reasoning train-reasoning train-tool-calls dedup
     rollout-python rollout-engine-arg rollout-num-gpus-per-engine rollout-memory-fraction""".split()
 
 

@@ -14,7 +14,13 @@ from yeto._inference.request import Request, say
 from yeto._inference.results import Result, learner_options, open_result
 from yeto.errors import YetoError
 from yeto.host import host_bytes
-from yeto.learner.base import BaseFolder, open_base, weight_shapes
+from yeto.learner.base import (
+    BaseFolder,
+    _quantizes_on_load,
+    _weight_format,
+    open_base,
+    weight_shapes,
+)
 from yeto.learner.options import Options
 from yeto.rl.chat import ChatTokenizer
 from yeto.rl.engines import ENGINES, Pool, check_engine, memory, open_pool
@@ -22,6 +28,7 @@ from yeto.rl.engines.settings import ModelFacts, Settings, engine_environment
 from yeto.rl.engines.weights import DTYPES
 from yeto.rl.ports import Policy, Sampling
 from yeto.text._parent_files import with_parent_files
+from yeto.text._template_flags import read_overrides
 from yeto.text.processor import ImageProcessor
 from yeto.text.tokenizer import open_tokenizer
 
@@ -51,26 +58,28 @@ class Models:
     def __init__(self, request: Request, scratch: Path) -> None:
         self.request, self.scratch = request, scratch
         self.notes: list[str] = []
+        self._plain_copies: dict[Path, BaseFolder] = {}
         self.result = open_result(request.result)
         self.options = learner_options(request, self.result.recipe)
         own = self._side("result", self.result)
         recipe = self.options.recipe
         folder = own.model.path
         if own.adapter:
-            folder = with_parent_files(folder, own.adapter.folder, recipe.get("image_max_tokens"))
+            folder = with_parent_files(folder, own.adapter.folder, recipe)
         self.text = replace(own.model, path=folder)
-        path = recipe.get("chat_template")
-        self.template = Path(path).read_text(encoding="utf-8") if path else None
+        overrides = read_overrides(folder, recipe)
+        self.template = overrides.template
         self.template_args = dict(map(template_arg, recipe.get("template_arg", ())))
         special = "allow_special_tokens" in recipe
-        self.chat = ChatTokenizer(folder, self.template, self.template_args, special)
+        self.chat = ChatTokenizer(folder, self.template, self.template_args, special, overrides)
         self.sides = [*filter(None, [self._baseline(own)]), own]
         limits = (ModelFacts.read(side.model.path).positions for side in self.sides)
         # An engine needs one more position, also to score.
         self.length_max = min([request.seq_len, *(limit - 1 for limit in limits if limit)])
         if request.nf4_base and not own.adapter:
             raise YetoError("E_CONFLICT", "--nf4-base needs an adapter", hint="remove it")
-        is_qlora = own.adapter and self.result.recipe.get("base_quantization") == "nf4"
+        quantization = self.result.recipe.get("base_quantization")
+        is_qlora = own.adapter and _quantizes_on_load(quantization, own.model)
         if is_qlora and not request.nf4_base:
             self.notes.append(
                 "this QLoRA adapter runs on the unquantized base, as after yeto merge; "
@@ -96,7 +105,7 @@ class Models:
         """An adapter that the engine cannot apply is merged on disk. Any other gets the same
         checks, such as that it belongs to this base."""
         if side.adapter is None:
-            return side
+            return self._dequantized(side)
         settings, out, nf4 = self.settings(side), self.scratch / side.name, self.request.nf4_base
         merges = nf4 or not ENGINES[self.request.engine].serves_adapters(settings)
         if merges:
@@ -112,7 +121,19 @@ class Models:
         except YetoError as error:
             if merges or error.code != "E_DELIVERY":  # The last check is for disk space.
                 raise
-        return self._side(side.name, Result(out)) if merges else side
+        return self._side(side.name, Result(out)) if merges else self._dequantized(side)
+
+    def _dequantized(self, side: Side) -> Side:
+        """Every engine then has the weights that training saw. Both sides may share one copy."""
+        source = side.model.path
+        if not _weight_format(side.model):
+            return side
+        if source not in self._plain_copies:
+            out = self.scratch / f"{side.name}-dequantized"
+            say(f"dequantizing {side.model.reference} into a temporary model in {out}")
+            call("merge", dict(adapter=source, out=out, dtype=DTYPES[self.settings(side).dtype]))
+            self._plain_copies[source] = self._side(side.name, Result(out)).model
+        return replace(side, model=self._plain_copies[source])
 
     def _side(self, name: str, result: Result) -> Side:
         code = self.options.trust_remote_code

@@ -19,7 +19,8 @@ from yeto.text.tokenizer import optional_json
 _MANIFEST = "yeto_manifest.json"
 # None of these may name code or a file, because a manifest can come from anyone.
 _INHERITED = """template_arg reasoning train_on train_reasoning train_tool_calls val_seed
-    allow_special_tokens image_max_tokens rl_prompt_format rollout_stop""".split()
+    allow_special_tokens image_max_tokens image_max_pixels rl_prompt_format rollout_stop
+    conventions special_token""".split()
 
 
 @dataclass(frozen=True)
@@ -58,7 +59,7 @@ class Result:
                     raise YetoError("E_MODEL", "its files have changed since the run", name)
             return base
         except YetoError as error:
-            hint = "name the unquantized base with --base, as a directory or a Hub ID"
+            hint = "name the base with --base, as a directory or a Hub ID"
             where = str(self.folder) if error.where in ("", "--model") else error.where
             raise YetoError(error.code, f"base model: {error.what}", where, hint) from None
 
@@ -80,7 +81,9 @@ def learner_options(request: Request, recipe: dict[str, Any]) -> Options:
     """For the readers, rewards and engines: the given flags, and else those of training."""
 
     def key(word: str) -> list[str]:
-        return word.split("=")[: 2 if word.startswith("--template-arg") else 1]
+        if word.startswith("--image-max-"):  # Either limit replaces both.
+            return ["--image-max"]
+        return word.split("=")[: 2 if word.startswith(("--template-arg", "--special-token")) else 1]
 
     words = []
     for name in filter(recipe.get, _INHERITED):

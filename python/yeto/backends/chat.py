@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """What all backends share of --sample-prompt: the prompt's tokens, and the rules of decoding."""
 
-from pathlib import Path
 from typing import Any
 
 from yeto.learner.base import BaseFolder
+from yeto.text._template_flags import adds_bos_to_chats, read_overrides
 from yeto.text.template import ChatTemplate, TemplateOptions
 from yeto.text.tokenizer import open_tokenizer
 
@@ -16,11 +16,11 @@ class Chat:
     """Uses the chat template that the training rows were rendered with."""
 
     def __init__(self, base: BaseFolder, recipe: dict[str, Any]) -> None:
-        path = recipe.get("chat_template")
-        source = Path(path).read_text(encoding="utf-8") if path else None
-        self._tokenizer = open_tokenizer(str(base.path))
+        overrides = read_overrides(base.path, recipe)
+        self._tokenizer = overrides.with_tokens(open_tokenizer(str(base.path)))
+        self._adds_bos = adds_bos_to_chats(recipe)
         self._template = ChatTemplate(
-            self._tokenizer, TemplateOptions(source=source, turns_needed=False)
+            self._tokenizer, TemplateOptions(source=overrides.template, turns_needed=False)
         )
         self.stop_ids = sorted(self._template.stop_ids)
 
@@ -28,7 +28,7 @@ class Chat:
         """A user's message, up to where the answer begins."""
         text = self._template.render([{"role": "user", "content": prompt}], None, True)
         ids: list[int] = self._tokenizer.backend.encode(text, add_special_tokens=False).ids
-        begin = self._tokenizer.begin_id
+        begin = self._tokenizer.begin_id if self._adds_bos else None
         return ids if begin is None or ids[:1] == [begin] else [begin, *ids]
 
     def decode(self, ids: list[int]) -> str:

@@ -6,8 +6,8 @@ src/yeto/adapter/model_files.h applies that to the base's files."""
 import json
 import shutil
 import tempfile
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -17,6 +17,7 @@ from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.log import log
 from yeto.learner.stop_tokens import GENERATION_CONFIG, generation_config, missing_stop_ids
+from yeto.text._template_flags import Overrides, adds_bos_to_chats, read_overrides
 from yeto.text.tokenizer import TextTokenizer, open_tokenizer, optional_json
 
 # The class that takes tokenizer.json as it is, by its name in Transformers 4 and 5.
@@ -34,6 +35,15 @@ def stop_token_notes(base: BaseFolder, tokenizer: Any, trained: Sequence[int]) -
     ]
 
 
+def _apply_text_flags(tokenizer: Any, base: BaseFolder, recipe: Mapping[str, Any]) -> None:
+    """Gives a tokenizer of Transformers --chat-template and --special-token, for the result."""
+    overrides = read_overrides(base.path, recipe)
+    if overrides.template is not None:
+        tokenizer.chat_template = overrides.template
+    for name, token in overrides.tokens.items():
+        setattr(tokenizer, name, token)
+
+
 @dataclass(frozen=True)
 class ServingFiles:
     """`tokenizer` is that of `load_tokenizer`, and is changed by the first `write`. `stop_ids` are
@@ -45,8 +55,12 @@ class ServingFiles:
     stop_ids: Sequence[int] = ()
     chat: bool = False
     template_args: Sequence[str] = ()
+    recipe: Mapping[str, Any] = field(default_factory=dict)  # That of `Options`.
+    _overrides: Overrides = field(init=False)
 
     def __post_init__(self) -> None:
+        # A template file may be gone when training ends.
+        object.__setattr__(self, "_overrides", read_overrides(self.base.path, self.recipe))
         _check_text_files(self.base)
 
     def write(self, folder: Path) -> None:
@@ -82,10 +96,14 @@ class ServingFiles:
             tokenizer.backend_tokenizer.model = trained.backend.model
             tokenizer.backend_tokenizer.save(str(folder / "tokenizer.json"))
         tokenizer.chat_template = tokenizer.chat_template or trained.template
-        if wants_bos and self.chat:
+        if wants_bos and self.chat and adds_bos_to_chats(self.recipe):
             self._begin_templates_with_bos()
-        stops = self._end_as_trained()
-        _write_json(folder / GENERATION_CONFIG, generation_config(self.base, stops))
+        stops = self._end_as_trained() + self._overrides.stop_ids(trained)
+        generation = generation_config(self.base, stops)
+        if "bos_token" in self._overrides.tokens:
+            generation["bos_token_id"] = tokenizer.bos_token_id
+            generation.pop("_from_model_config", None)
+        _write_json(folder / GENERATION_CONFIG, generation)
         settings = self._changed_settings(trained)
         _write_json(folder / _TOKENIZER_CONFIG, settings)
         return settings
@@ -105,6 +123,7 @@ class ServingFiles:
                 for name, before in trained.named.items()
                 if named.get(name) != before
             }
+        settings |= self._overrides.tokens
         first_new_id = trained.vocabulary
         settings["added_tokens_decoder"] = {
             token_id: token.__getstate__()
@@ -135,7 +154,7 @@ class ServingFiles:
         """Makes a new stop token the EOS token, which is all that some servers read. Returns the
         ids that the generation config must have."""
         tokenizer, stops = self.tokenizer, list(self.stop_ids)
-        if not missing_stop_ids(self.base, stops[:1]):
+        if "eos_token" in self._overrides.tokens or not missing_stop_ids(self.base, stops[:1]):
             return stops
         before = [] if tokenizer.eos_token_id is None else [tokenizer.eos_token_id]
         token = tokenizer.added_tokens_decoder.get(stops[0])

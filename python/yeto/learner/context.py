@@ -21,7 +21,8 @@ def fit_context(options: Options, dataset: Dataset) -> tuple[Options, list[str]]
     what = f"the longest row has {longest:,} tokens, but the model's context is {context:,}"
     hint = f"pass --seq-len {context}; --overlong says what happens to longer rows"
     if options.recipe_has("ContextLimit"):
-        if options.seq_len == parse(["--model=model", "--data=data", "--check"]).seq_len:
+        is_default = options.seq_len == parse(["--model=model", "--data=data", "--check"]).seq_len
+        if is_default and options.overlong != "turns":  # That has cut the rows already.
             return replace(options, seq_len=context), [f"--seq-len {context}: {what}"]
         if dataset.model_config.get("model_type") in _POSITION_TABLES or "strict" in options.recipe:
             raise YetoError("E_RANGE", what, f"--seq-len {options.seq_len}", hint)

@@ -15,6 +15,7 @@ from yeto.errors import YetoError
 from yeto.learner.capabilities import require
 from yeto.learner.options import Options
 from yeto.learner.outage import retrying
+from yeto.text._image_limits import ImageLimits
 from yeto.text.images import ImageReader
 from yeto.text.processor import ImageInput, ImageProcessor
 from yeto.text.tokenizer import optional_json
@@ -144,13 +145,15 @@ def open_dataset(options: Options, model_folder: Path | None = None) -> Dataset:
 
     os.environ.setdefault("YETO_PYTHON", sys.executable)  # for the processes that tokenise
     recipe = options.recipe | {"model": str(model_folder or options.model)}
+    if options.overlong == "turns":
+        recipe |= {"overlong": options.overlong, "seq_len": options.seq_len}
     summary = json.loads(retrying(lambda: data.summary(recipe, publish=not options.check)))
     cache = data.TokenCache(summary["cache"])
     config = optional_json(Path(recipe["model"], "config.json"))
     images = None
     if summary["images"]:
         require("images", options)
-        images = ImageReader(recipe["model"], recipe.get("image_max_tokens"))
+        images = ImageReader(recipe["model"], *ImageLimits.of(recipe))
     elif options.train_vision:
         raise YetoError("E_CONFLICT", "no row has an image", "--train-vision", "remove it")
     return Dataset(cache, summary, json.loads(cache.meta), config, images)

@@ -2,12 +2,12 @@
 """The tokens with which training ends an answer, and a generation config that stops at them."""
 
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any
 
 from yeto.learner.base import BaseFolder
 from yeto.learner.dataset import Dataset
 from yeto.learner.options import Options
+from yeto.text._template_flags import read_overrides
 from yeto.text.template import ChatTemplate, TemplateOptions
 from yeto.text.tokenizer import open_tokenizer, optional_json
 
@@ -31,8 +31,7 @@ def trained_stop_ids(options: Options, base: BaseFolder, dataset: Dataset) -> li
     # The first release did not record them in its token caches.
     if not uses_chat_template(dataset):
         return []
-    path = options.recipe.get("chat_template")
-    source = Path(path).read_text(encoding="utf-8") if path else None
+    source = read_overrides(base.path, options.recipe).template
     tokenizer = open_tokenizer(str(base.path))
     stops = ChatTemplate(tokenizer, TemplateOptions(source=source, turns_needed=False)).stop_ids
     return sorted(stops, key=lambda i: (i in tokenizer.end_ids, i))

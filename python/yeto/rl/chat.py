@@ -11,6 +11,7 @@ from yeto.errors import YetoError
 from yeto.json_text import parse_json
 from yeto.rl import _reasoning
 from yeto.rl.samples import Message
+from yeto.text._template_flags import Overrides
 from yeto.text.conversation import THINK_CLOSE, THINK_OPEN, RowRefused
 from yeto.text.dialect import find_dialect
 from yeto.text.render import Renderer
@@ -33,9 +34,11 @@ class ChatTokenizer:
         template: str | None = None,
         arguments: Mapping[str, Any] | None = None,
         allow_special_tokens: bool = False,
+        overrides: Overrides | None = None,
     ) -> None:
         """`template` replaces the tokenizer's own, and `arguments` are its variables."""
-        self.tokenizer = tokenizer = open_tokenizer(str(folder))
+        tokenizer = open_tokenizer(str(folder))
+        self.tokenizer = tokenizer = overrides.with_tokens(tokenizer) if overrides else tokenizer
         given = TextOptions(template_args=dict(arguments or {})).template_args
         source = tokenizer.template if template is None else template
         self.has_template = source is not None

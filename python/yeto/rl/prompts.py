@@ -13,7 +13,6 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -29,6 +28,8 @@ from yeto.learner.options import Options
 from yeto.rl.chat import ChatTokenizer, message_text, refuse_media
 from yeto.rl.images import PromptImages
 from yeto.rl.samples import Episode, Group, Message, Prompt
+from yeto.text._image_limits import ImageLimits
+from yeto.text._template_flags import read_overrides
 from yeto.text.conversation import RowRefused, with_parts
 from yeto.text.images import ImageReader, RowImage, prompt_images
 
@@ -87,6 +88,7 @@ class Prompts:
         self._open_model(base, read.has_images)
         sees = self.processor is not None
         self.image_tokens_max = 0  # Of one image, among the rows that have been read.
+        self._image_notes: dict[str, str] = {}  # By place, among the same rows.
         self._read_mappings()
         if "strict" in options.recipe and options.recipe_has("ExtendedStrict"):
             for fault in self._unused_system_prompts():
@@ -115,13 +117,13 @@ class Prompts:
 
     def _open_model(self, base: BaseFolder, has_images: bool) -> None:
         options = self._options
-        self._images = ImageReader(base.path, options.recipe.get("image_max_tokens"))
+        limits = ImageLimits.of(options.recipe)
+        self._images = ImageReader(base.path, *limits, options.recipe_has("ImageChecks"))
         sees = has_images and not self._images.refusal  # Otherwise `_check` names the rows.
         self.processor = self._images.processor if sees else None
-        path = options.recipe.get("chat_template")
         self.chat = ChatTokenizer(
             base.path,
-            Path(path).read_text(encoding="utf-8") if path else None,
+            read_overrides(base.path, options.recipe).template,
             json.loads(self._table["template_args"]),
             "allow_special_tokens" in options.recipe,
         )
@@ -208,7 +210,14 @@ class Prompts:
             f"first prompt: {first.place}, column `{column}`: {len(first.ids)} tokens, {form}",
             *[f"rows with images: {self._table['image_rows']:,}"] * bool(self.processor),
             *self._column_notes(column),
+            *self._image_lines(),
         ]
+
+    def _image_lines(self) -> list[str]:
+        lines = [f"{place}: {note}" for place, note in self._image_notes.items()]
+        if len(lines) > 5:
+            lines[5:] = [f"images lose content in {len(lines) - 5:,} more rows"]
+        return lines
 
     def _column_notes(self, prompt: str) -> list[str]:
         rendered = (prompt, "tools", "chat_template_kwargs", *self._renamed.values())
@@ -418,6 +427,10 @@ class Prompts:
             error.hint = f"lower --image-max-tokens, {error.hint}"
             raise error
         self._images.check_tokens(ids, files)
+        for note in filter(None, (file.note for file in files)):
+            if "strict" in self._options.recipe:
+                raise RowRefused("image", f"--strict: {note}")
+            self._image_notes[short.place] = note
         images = PromptImages(self._images, files, len(ids), short.ids)
         self.image_tokens_max = max(self.image_tokens_max, *(one.tokens for one in images.inputs))
         return replace(short, ids=ids, content=with_parts(messages), images=images)

@@ -5,13 +5,18 @@ The text of a row is tokenised once, with character offsets and without added sp
 token is a target if it holds a character of a trained piece.
 """
 
-from collections.abc import Collection, MutableSequence, Sequence
+from collections.abc import MutableSequence, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import groupby
 from typing import Any, NamedTuple
 
 from yeto.errors import YetoError
-from yeto.text import _prompt_boundary, omissions, special
+from yeto.text import _prompt_boundary, _truncation, omissions, special
+from yeto.text._conventions import CONVENTIONS, Conventions, Conversation
+from yeto.text._image_limits import ImageLimits
+from yeto.text._rendered import Rendered
+from yeto.text._template_flags import is_preference, resolve
 from yeto.text.choice import Templates
 from yeto.text.conversation import (
     IMAGE_MARK,
@@ -25,7 +30,7 @@ from yeto.text.images import ImageReader, RowImage
 from yeto.text.spans import CALL, REASONING, TEXT, Located, Piece
 from yeto.text.template import MASK_MODES, ChatTemplate, TemplateOptions
 from yeto.text.tokenizer import TextTokenizer
-from yeto.text.tokens import Edge, Tokens, tokenize
+from yeto.text.tokens import Edge, Tokens, _tokenize_parts, tokenize
 
 # Raised when the ids or spans of an unchanged row change: caches made before are not used again.
 RENDERER = 3
@@ -49,6 +54,12 @@ class TextOptions:
     first_release: bool = False
     image_max_tokens: int | None = None
     check_prompt_boundary: bool = False
+    image_max_pixels: int | None = None
+    check_images: bool = True
+    conventions: str | None = None
+    special_token: Sequence[str] = ()  # NAME=TOKEN
+    training_mode: str = "sft"  # With "dpo", each chosen row is followed by its rejected one.
+    turns_cutoff: int | None = None  # --seq-len, with --overlong turns.
 
     def __post_init__(self) -> None:
         """Raises YetoError (E_USAGE) for a value that no flag can have."""
@@ -64,6 +75,14 @@ class TextOptions:
                     f"{name} cannot be {getattr(self, name)!r}",
                     hint="one of: " + ", ".join(values),
                 )
+        own_masks = not self.train_reasoning or not self.train_tool_calls
+        if self.conventions and (own_masks or self.mask_mode != "auto"):
+            raise YetoError(
+                "E_CONFLICT",
+                f"--conventions {self.conventions} decides the loss mask",
+                hint="remove it, or --train-reasoning, --train-tool-calls and "
+                "--assistant-mask-mode",
+            )
         taken = {"messages", "tools", "add_generation_prompt"} & set(self.template_args)
         if taken:
             raise YetoError(
@@ -107,37 +126,37 @@ class Result:
         self.samples, self.dropped = [], (refused.rule, str(refused))
 
 
-class _Text(NamedTuple):
-    """One text to tokenise. `end` is an id to put behind it; `stops` close a turn."""
-
-    text: str
-    pieces: Sequence[Piece]
-    end: int | None = None
-    stops: Collection[int] = ()
-    hidden: special.Hidden | None = None
-    images: Sequence[tuple[int, int, RowImage]] | None = None  # With their characters.
-    prompt_ends: Sequence[int] = ()  # The characters at which a server would start to generate.
-
-
 class Encoder:
     """Rows to samples. Not thread-safe; holds no rows."""
 
     def __init__(self, tokenizer: TextTokenizer, options: TextOptions) -> None:
         """Raises YetoError. Without any chat template, text rows still work."""
-        self.tokenizer = tokenizer
+        overrides = resolve(tokenizer, vars(options))
+        self.tokenizer = tokenizer = overrides.with_tokens(tokenizer)
+        self._is_preference = is_preference(vars(options))
+        self._conventions: Conventions | None = None
+        if options.conventions:
+            self._conventions = CONVENTIONS[options.conventions](
+                tokenizer,
+                options.train_on,
+                self._is_preference,
+                overrides.turn_ends,
+                options.chat_template,
+            )
         self.options = options
-        self.images = ImageReader(tokenizer.place, options.image_max_tokens)
+        limits = ImageLimits.of(vars(options))
+        self.images = ImageReader(tokenizer.place, *limits, options.check_images)
         untrained = [] if options.train_reasoning else [REASONING]
         untrained += [] if options.train_tool_calls else [CALL]
         self.templates = Templates(
             tokenizer,
             TemplateOptions(
-                options.chat_template,
+                overrides.template,
                 options.template_args,
                 options.mask_mode,
                 options.reasoning == "keep",
                 untrained,
-                options.train_on != "all",
+                options.train_on != "all" and not options.conventions,
                 options.first_release,
             ),
         )
@@ -150,7 +169,7 @@ class Encoder:
     def encode(self, rows: Sequence[dict[str, Any]]) -> list[Result]:
         """One result for each row, in order."""
         results = [Result() for _ in rows]
-        rendered: list[tuple[Result, list[_Text]]] = []
+        rendered: list[tuple[Result, list[Rendered]]] = []
         # Rendering all rows before tokenizing any is faster than taking turns.
         for row, result in zip(rows, results, strict=True):
             try:
@@ -162,18 +181,25 @@ class Encoder:
                 result.samples = [self._sample(item, result) for item in texts]
             except RowRefused as refused:
                 result.drop(refused)
+        if self._is_preference and (limit := self.options.turns_cutoff):
+            count = 2 if self.options.training_mode == "dpo" else 1
+            for first in range(0, len(results), count):
+                _shorten_sides(results[first : first + count], count, limit)
         return results
 
     # -- from rows to texts ----------------------------------------------------------------------
 
-    def _texts(self, row: dict[str, Any], result: Result) -> list[_Text]:
+    def _texts(self, row: dict[str, Any], result: Result) -> list[Rendered]:
         if row["kind"] == "chat":
             return self._chat(row, result)
         prompt = row["prompt"] if row["kind"] == "completion" else ""
         text = prompt + (row["completion"] if row["kind"] == "completion" else row["text"])
-        self._note_begin(text, result)
+        if not self._conventions:
+            self._note_begin(text, result)
         if self.tokenizer.end_id is None:
             raise RowRefused("template", "the tokenizer has no EOS token to end the text with")
+        if self._conventions:
+            return [self._conventions.plain(prompt, text[len(prompt) :])]
         end = self.tokenizer.end_id
         if not self.options.first_release:  # A text that brings its end token gets no second one.
             bare = text.rstrip()
@@ -181,7 +207,7 @@ class Encoder:
                 if bare.endswith(spelling, len(prompt)):
                     text, end = bare, end_id
         pieces = [Piece(len(prompt), len(text), TEXT, 0)]
-        return [_Text(text, pieces, end, prompt_ends=[len(prompt)])]
+        return [Rendered(text, pieces, end, prompt_ends=[len(prompt)])]
 
     @cached_property
     def _end_spellings(self) -> list[tuple[int, str]]:
@@ -195,36 +221,28 @@ class Encoder:
                 ("bos-in-text", "the text already starts with the BOS token, so none is added")
             )
 
-    def _chat(self, row: dict[str, Any], result: Result) -> list[_Text]:
+    def _chat(self, row: dict[str, Any], result: Result) -> list[Rendered]:
         options = self.options
         images: list[RowImage] = []
         if "images" in row:
             row = dict(row)
             row["messages"], images = self.images.read(row["messages"], row.pop("images"))
+            result.notes += [("image", image.note) for image in images if image.note][:1]
         if options.reasoning == "strip":
             row = {**row, "messages": without_reasoning(row["messages"], options.first_release)}
         hidden = None
-        if not options.allow_special_tokens and not options.first_release:
+        if not (options.allow_special_tokens or options.first_release or options.conventions):
             hidden = self._special.hide(row)
             row = hidden.row if hidden else row
         template, unread = self.templates.of_row(row)
         messages, tools = row["messages"], row.get("tools")
-        if not options.first_release:
+        if not options.first_release and not options.conventions:
             messages = template.reasoning_forms.apply(messages)
         texts = []
         notes = dict([special.note(hidden)] if hidden else [])
         for talk, trained in self._talks(messages):
-            found = (
-                self._everything(template, talk, tools)
-                if options.train_on == "all"
-                else template.locate(talk, tools, trained)
-            )
-            result.differing += found.differing
-            ends = []
-            if options.train_on != "all":
-                ends = _prompt_boundary.prompt_ends(found, template.generation_prompt)
-            stops = template.closing_ids
-            texts.append(_Text(found.text, found.pieces, None, stops, hidden, prompt_ends=ends))
+            found = self._conversation(Conversation(template, talk, tools, trained), result)
+            texts.append(found._replace(hidden=hidden))
             if images:
                 count = sum(message["content"].count(IMAGE_MARK) for message in talk)
                 texts[-1] = self._expanded(texts[-1], images[:count])
@@ -237,7 +255,20 @@ class Encoder:
         result.notes += notes.items()
         return texts
 
-    def _expanded(self, item: _Text, images: list[RowImage]) -> _Text:
+    def _conversation(self, chat: Conversation, result: Result) -> Rendered:
+        if self._conventions:
+            return self._conventions.chat(chat)
+        template = chat.template
+        ends = []
+        if self.options.train_on == "all":
+            found = self._everything(template, chat.messages, chat.tools)
+        else:
+            found = template.locate(chat.messages, chat.tools, chat.trained)
+            ends = _prompt_boundary.prompt_ends(found, template.generation_prompt)
+        result.differing += found.differing
+        return Rendered(found.text, found.pieces, stops=template.closing_ids, prompt_ends=ends)
+
+    def _expanded(self, item: Rendered, images: list[RowImage]) -> Rendered:
         text, ranges = self.images.expand(item.text, images)
         placeholder = len(self.images.processor.marker)
 
@@ -249,7 +280,14 @@ class Encoder:
         pieces = [replace(one, begin=moved(one.begin), end=moved(one.end)) for one in item.pieces]
         placed = [(*place, image) for place, image in zip(ranges, images, strict=True)]
         ends = [moved(end) for end in item.prompt_ends]
-        return item._replace(text=text, pieces=pieces, images=placed, prompt_ends=ends)
+        return item._replace(
+            text=text,
+            pieces=pieces,
+            images=placed,
+            prompt_ends=ends,
+            splits=[moved(split) for split in item.splits],
+            answers=[(moved(begin), moved(end)) for begin, end in item.answers],
+        )
 
     def _talks(self, messages: list[Message]) -> list[tuple[list[Message], tuple[int, ...]]]:
         """The conversation of each sample, and the indices of its trained answers."""
@@ -281,12 +319,16 @@ class Encoder:
 
     # -- from texts to samples -------------------------------------------------------------------
 
-    def _tokens(self, item: _Text) -> Tokens:
+    def _tokens(self, item: Rendered) -> Tokens:
         backend, text = self.tokenizer.backend, item.text
         places = {place for piece in item.pieces for place in (piece.begin, piece.end)}
-        places.update(item.prompt_ends)
+        places.update(item.prompt_ends, *item.answers)
         if item.images:
             places.update(place for image in item.images for place in image[:2])
+        if item.ids is not None:
+            return Tokens(item.ids, {place: Edge(place, place) for place in places})
+        if item.splits:
+            return _tokenize_parts(backend, text, item.splits, places)
         if item.hidden:
             return self._special.tokenize(item.hidden, text, places)
         tokens = tokenize(backend, text, places)
@@ -296,19 +338,16 @@ class Encoder:
         if not tokens.edges[start].holding == 0 < tokens.edges[start].after:
             return tokens
         # The whole prompt and the start of the completion are one token, which nothing predicts.
-        prompt, ids = (tokenize(backend, part, ()).ids for part in (text[:start], text[start:]))
-        for token in reversed(prompt):
-            ids.insert(0, token)
-        edges = {start: len(prompt), len(text): len(ids)}
-        return Tokens(ids, {place: Edge(token, token) for place, token in edges.items()})
+        return _tokenize_parts(backend, text, [start], places)
 
-    def _note_boundary(self, item: _Text, tokens: Tokens, result: Result) -> None:
+    def _note_boundary(self, item: Rendered, tokens: Tokens, result: Result) -> None:
         note = self._boundary.check(item.text, tokens, item.prompt_ends, is_chat=item.end is None)
         if note and _prompt_boundary.RULE not in dict(result.notes):
             result.notes.append((_prompt_boundary.RULE, note))
 
-    def _sample(self, item: _Text, result: Result) -> Sample:
+    def _sample(self, item: Rendered, result: Result) -> Sample:
         tokens = self._tokens(item)
+        result.notes += [note for note in item.notes if note[0] not in dict(result.notes)]
         if self.options.check_prompt_boundary:
             self._note_boundary(item, tokens, result)
         ids = tokens.ids
@@ -318,7 +357,7 @@ class Encoder:
             last = spans.pop() if spans else Span(len(ids) - 1, len(ids), 1.0, TEXT, 0)
             spans.append(last._replace(end=len(ids)))
         begin, length = self.tokenizer.begin_id, len(ids)
-        if begin is not None and (not ids or ids[0] != begin):
+        if begin is not None and not self._conventions and (not ids or ids[0] != begin):
             ids.insert(0, begin)
             spans = [span._replace(begin=span.begin + 1, end=span.end + 1) for span in spans]
         if item.images is not None:
@@ -338,9 +377,15 @@ class Encoder:
         if not spans:
             raise RowRefused("no-target", "no token of the row contributes to the loss")
         result.straddling += straddling
-        return Sample(ids, spans)
+        limit = self.options.turns_cutoff
+        if not limit or len(ids) <= limit or self._is_preference:
+            return Sample(ids, spans)
+        answers = [(tokens.edges[a].after, tokens.edges[b].after) for a, b in item.answers]
+        from_last = self.options.train_on == "last"
+        kept = _truncation.kept_of_turns(answers or _answers(spans), len(ids), limit, from_last)
+        return _shortened(Sample(ids, spans), kept, result)
 
-    def _spans(self, item: _Text, tokens: Tokens) -> tuple[list[Span], int]:
+    def _spans(self, item: Rendered, tokens: Tokens) -> tuple[list[Span], int]:
         """Maps characters to tokens; checks that each trained turn ends with a stop id."""
         spans: list[Span] = []
         straddling = end = 0
@@ -363,6 +408,49 @@ class Encoder:
             if begin < end:
                 spans.append(Span(begin, end, 1.0, piece.role, piece.message))
         return spans, straddling
+
+
+def _answers(spans: list[Span]) -> list[tuple[int, int]]:
+    """The tokens [begin, end) of each trained message."""
+    groups = (list(group) for _, group in groupby(spans, lambda span: span.message))
+    return [(group[0].begin, group[-1].end) for group in groups]
+
+
+def _shorten_sides(sides: list[Result], count: int, limit: int) -> None:
+    """--overlong turns for the `count` sides of a preference row."""
+    samples = [side.samples[0] for side in sides if side.samples]
+    longest = max((len(sample.ids) for sample in samples), default=0)
+    if longest <= limit or len(samples) < len(sides):
+        return
+    try:
+        if len(sides) < count:
+            raise RowRefused("too-long", "the tokenizer process crashed on this pair")
+        prompt_length = min(sample.spans[0].begin for sample in samples)
+        kept = _truncation.kept_of_sides(prompt_length, longest, limit)
+        for side in sides:
+            side.samples = [_shortened(side.samples[0], kept, side)]
+    except RowRefused as refused:
+        sides[0].drop(refused)
+
+
+def _shortened(sample: Sample, kept: list[range], result: Result) -> Sample:
+    """The `kept` tokens of a row's latest sample. Moves its images. Raises RowRefused."""
+    moved = partial(_truncation.new_position, kept)
+    ids = [token for part in kept for token in sample.ids[part.start : part.stop]]
+    spans = [
+        one._replace(begin=max(1, moved(one.begin)), end=moved(one.end)) for one in sample.spans
+    ]
+    spans = [span for span in spans if span.begin < span.end]
+    if not spans:
+        raise RowRefused("too-long", "no trained token is left within --seq-len")
+    if result.images:
+        images = result.images[-1]
+        if any(moved(end) - moved(begin) < end - begin for begin, end, _ in images):
+            raise RowRefused("too-long", "shortening the row to --seq-len would cut an image")
+        result.images[-1] = [(moved(begin), moved(end), image) for begin, end, image in images]
+    if "too-long" not in dict(result.notes):
+        result.notes.append(("too-long", f"shortened from {len(sample.ids)} tokens to {len(ids)}"))
+    return Sample(ids, spans)
 
 
 def _outside(spans: list[Span], begin: int, end: int) -> list[Span]:

@@ -152,6 +152,10 @@ class ChatTemplate:
                 "mask", f"cannot find the message in the rendered text: {problem}"
             ) from problem
 
+    def _marked(self, messages: list[Message], tools: Any) -> tuple[str, list[tuple[int, int]]]:
+        """The text, and the ranges of its generation tags. Raises RowRefused."""
+        return self._renderer.marked(self._dialect.messages(messages), tools)
+
     # -- facts about the template ----------------------------------------------------------------
 
     def _keeping(self, renderer: Renderer) -> Renderer:
@@ -242,7 +246,7 @@ def _source(tokenizer: TextTokenizer, options: TemplateOptions) -> str:
             "E_MODEL",
             "the tokenizer has no chat template",
             tokenizer.place,
-            "use an instruction-tuned model, or pass a template with --chat-template FILE",
+            "use an instruction-tuned model, or pass a template with --chat-template FILE or NAME",
         )
     return source
 

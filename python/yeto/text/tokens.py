@@ -6,7 +6,9 @@ tokenized in overlapping windows. Two windows are joined only where both give th
 """
 
 from array import array
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, MutableSequence
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 WINDOW = 1 << 17  # characters
@@ -54,6 +56,23 @@ def tokenize(backend: Any, text: str, places: Iterable[int]) -> Tokens:
             edges[place] = Edge(*(min(token, last) + shift for token in edge))
         ids.extend(encoding.ids[first:last])
     return Tokens(ids, edges | dict.fromkeys(waiting, Edge(len(ids), len(ids))))
+
+
+def _tokenize_parts(
+    backend: Any, text: str, splits: Iterable[int], places: Iterable[int]
+) -> Tokens:
+    """As `tokenize`, but the parts between `splits` are tokenized separately."""
+    ids = array("I")
+    edges = {}
+    ordered = sorted(places)
+    for begin, end in pairwise(sorted({0, *splits, len(text)})):
+        inside = ordered[bisect_left(ordered, begin) : bisect_left(ordered, end)]
+        part = tokenize(backend, text[begin:end], [place - begin for place in inside])
+        for place, edge in part.edges.items():
+            edges[begin + place] = Edge(len(ids) + edge.holding, len(ids) + edge.after)
+        ids.extend(part.ids)
+    edges[len(text)] = Edge(len(ids), len(ids))
+    return Tokens(ids if len(text) > WINDOW else ids.tolist(), edges)
 
 
 def _encode(backend: Any, text: str) -> Any:

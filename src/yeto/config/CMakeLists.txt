@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(config
-  SOURCES aliases.cc auto_training.cc commands.cc conditions.cc config.cc config_json.cc flag_error.cc
+  SOURCES aliases.cc auto_training.cc chat_templates.cc commands.cc conditions.cc config.cc config_json.cc flag_error.cc
     flag_error_json.cc flag_help.cc flag_values.cc flags.cc hints.cc job_kind.cc nearest.cc
     odd_characters.cc rules.cc rules_json.cc secrets.cc shared_rules.cc trainer_choice.cc
   # yeto._core must not link this file: Debian's static yaml-cpp cannot go into a shared library.

@@ -12,6 +12,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
+#include "yeto/config/chat_templates.h"
 #include "yeto/config/conditions.h"
 
 namespace yeto::lineage {
@@ -275,14 +276,16 @@ void inherit_template_args(const Parent& parent, FlagValues& flags) {
   const std::vector<std::string> given = flags.list("template-arg");
   const bool replaces_template = flags.has("chat-template");
   const std::string source =
-      replaces_template ? read_text_file(flags.text("chat-template")).value_or("") : "";
+      replaces_template ? config::read_template_flag(flags.text("chat-template"), "").value_or("")
+                        : "";
   std::string words = flags.text("template-arg");
   for (const Json& argument : recorded_value(parent, "template_arg")) {
     const std::string word = argument.is_string() ? argument.get<std::string>() : "";
     const std::string name = word.substr(0, word.find('='));
     const bool is_given = std::ranges::any_of(
         given, [&](const std::string& one) { return one.starts_with(name + "="); });
-    const bool is_read = !replaces_template || source.find(name) != source.npos;
+    const bool is_read = !replaces_template || config::is_template_name(source, "") ||
+                         source.find(name) != source.npos;
     // A line break would split the word. The delivered template has it as a default.
     if (!name.empty() && !is_given && is_read && word.find('\n') == word.npos) {
       words += (words.empty() ? "" : "\n") + word;
@@ -344,9 +347,14 @@ void inherit_data_flags(const Parent& parent, FlagValues& flags) {
     return;
   }
   inherit_template_args(parent, flags);
-  const Json tokens = recorded_value(parent, "image_max_tokens");
-  if (tokens.is_string() && !flags.has("image-max-tokens")) {
+  if (flags.has("image-max-tokens") || flags.has("image-max-pixels")) {
+    return;
+  }
+  if (const Json tokens = recorded_value(parent, "image_max_tokens"); tokens.is_string()) {
     set_data_flag(flags, "image-max-tokens", tokens.get<std::string>());
+  }
+  if (const Json pixels = recorded_value(parent, "image_max_pixels"); pixels.is_string()) {
+    set_data_flag(flags, "image-max-pixels", pixels.get<std::string>());
   }
 }
 

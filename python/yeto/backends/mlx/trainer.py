@@ -13,7 +13,12 @@ import numpy as np
 from yeto.backends.chat import Chat
 from yeto.backends.mlx.config import choose_targets, read_config
 from yeto.backends.pretrained import load_tokenizer, quiet_libraries
-from yeto.backends.serving import ServingFiles, _check_text_files, stop_token_notes
+from yeto.backends.serving import (
+    ServingFiles,
+    _apply_text_flags,
+    _check_text_files,
+    stop_token_notes,
+)
 from yeto.errors import YetoError, install_hint
 from yeto.learner._inheritance import Inheritance, TrainedModules, split_parent
 from yeto.learner._parent import find_parent
@@ -110,8 +115,7 @@ class MlxTrainer(Trainer):
         config = read_config(options, open_model(options, fetch_weights=False))
         self.open(base := open_model(options, fetch_weights=True))
         tokenizer = load_tokenizer(base, config=config)
-        if template := options.recipe.get("chat_template"):  # It is saved with the result.
-            tokenizer.chat_template = Path(template).read_text(encoding="utf-8")
+        _apply_text_flags(tokenizer, base, options.recipe)
         dataset = open_dataset(options, base.path)
         self.data = TokenData(options, dataset, packing=options.packing != "off")
         stops = trained_stop_ids(options, base, dataset)
@@ -119,7 +123,9 @@ class MlxTrainer(Trainer):
         for note in stop_token_notes(base, tokenizer, stops) + rows.notes:
             log.info(note)
         arguments = options.recipe.get("template_arg", ())
-        self._serving = ServingFiles(base, tokenizer, stops, uses_chat_template(dataset), arguments)
+        self._serving = ServingFiles(
+            base, tokenizer, stops, uses_chat_template(dataset), arguments, options.recipe
+        )
         inherited = _inherit(options, base, config)
         start = start_model(options, base, inherited, choose_device(options)[1] == mx.float32)
         self.engine = Engine(options, start, read_config(options, start))

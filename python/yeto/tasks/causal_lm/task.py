@@ -9,7 +9,7 @@ from typing import Any
 import torch
 
 from yeto.backends.pretrained import load_config, load_tokenizer
-from yeto.backends.serving import ServingFiles, stop_token_notes
+from yeto.backends.serving import ServingFiles, _apply_text_flags, stop_token_notes
 from yeto.backends.torch.devices import choose_device
 from yeto.backends.torch.memory import Memory
 from yeto.backends.torch.model import TrainableModel
@@ -85,8 +85,7 @@ class CausalModel(TaskBase):
         self._options = options
         self._base = base
         self._ranks = ranks
-        if template := options.recipe.get("chat_template"):  # it is saved with the result
-            self.tokenizer.chat_template = Path(template).read_text(encoding="utf-8")
+        _apply_text_flags(self.tokenizer, base, options.recipe)
         _tuning.expect(options, self._known_data)
         self._load_weights(options, base, ranks)
 
@@ -168,7 +167,9 @@ class CausalLM(CausalModel, Task):
         for note in stop_token_notes(base, tokenizer, stops) + rows.notes:
             log.info(note)
         arguments = options.recipe.get("template_arg", ())
-        serving = ServingFiles(base, tokenizer, stops, uses_chat_template(dataset), arguments)
+        serving = ServingFiles(
+            base, tokenizer, stops, uses_chat_template(dataset), arguments, options.recipe
+        )
         self._saver = artifact.Saver(model, options, base, serving)
         data = TokenData(options, dataset, self._plans_packed())
         self.data, self.longest = data, data.longest

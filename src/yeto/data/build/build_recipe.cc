@@ -8,6 +8,7 @@
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/config/chat_templates.h"
 #include "yeto/data/build/cache_folder.h"
 
 namespace yeto::data {
@@ -30,6 +31,10 @@ constexpr FlagName kFlags[] = {"data",
                                "model",
                                "chat-template",
                                "template-arg",
+                               "special-token",
+                               "conventions",
+                               "overlong",
+                               "seq-len",
                                "assistant-mask-mode",
                                "train-on",
                                "reasoning",
@@ -47,6 +52,7 @@ constexpr FlagName kFlags[] = {"data",
                                "training-mode",
                                "image-folder",
                                "allow-image-urls",
+                               "image-max-pixels",
                                "image-max-tokens"};
 
 constexpr std::size_t kWorkersMax = 32;
@@ -216,8 +222,15 @@ Result<BuildRecipe> recipe_of(const FlagTexts& texts) {
   YETO_TRY(read_rows(flags, out.rows));
   YETO_TRY(read_split(flags, out));
   out.model = flags.text("model");
-  if (const std::string file = flags.text("chat-template"); !file.empty()) {
-    YETO_ASSIGN(out.chat_template, read_text_file(file, std::size_t{1} << 24));
+  out.conventions = flags.choice("conventions", {"", "axolotl", "llama-factory", "trl"});
+  if (const std::string value = flags.text("chat-template"); !value.empty()) {
+    YETO_ASSIGN(out.chat_template, config::read_template_flag(value, out.conventions));
+  }
+  const std::span<const std::string> special_tokens = flags.list("special-token");
+  out.special_tokens.assign(special_tokens.begin(), special_tokens.end());
+  std::ranges::sort(out.special_tokens);
+  if (flags.text("overlong") == "turns") {
+    out.turns_cutoff = flags.count("seq-len", 0);
   }
   YETO_ASSIGN(out.template_args, template_args_json(flags.list("template-arg")));
   out.mask_mode = flags.choice("assistant-mask-mode", {"auto", "native", "spans"});
@@ -226,6 +239,7 @@ Result<BuildRecipe> recipe_of(const FlagTexts& texts) {
   out.train_reasoning = flags.choice("train-reasoning", {"yes", "no"}) == "yes";
   out.train_tool_calls = flags.choice("train-tool-calls", {"yes", "no"}) == "yes";
   out.image_max_tokens = flags.count("image-max-tokens", 0);
+  out.image_max_pixels = flags.count("image-max-pixels", 0);
   out.allow_special_tokens = flags.on("allow-special-tokens");
   YETO_TRY(read_preference(flags, out));
   out.rows.cache = flags.text("cache-dir", CacheFolder::default_dir().string()) + "/downloads";

@@ -36,7 +36,7 @@ struct BuildRecipe {
   std::uint64_t val_seed = 0;
   std::string model;   // folder or Hub id; its tokenizer files are read
   std::string parent;  // An adapter whose tokenizer files replace those; may be empty.
-  std::optional<std::string> chat_template;  // text that replaces the tokenizer's own
+  std::optional<std::string> chat_template;  // Jinja or a name, to replace the tokenizer's own
   std::string template_args = "{}";          // JSON
   std::string mask_mode = "auto";
   std::string train_on = "assistant";
@@ -44,7 +44,13 @@ struct BuildRecipe {
   bool train_reasoning = true;
   bool train_tool_calls = true;
   bool allow_special_tokens = false;
+  std::string conventions;                  // Empty for Yeto's own.
+  std::vector<std::string> special_tokens;  // NAME=TOKEN
+  // --seq-len with --overlong turns, else 0. A cache does not record where untrained turns begin,
+  // so rows are shortened before they are stored.
+  std::uint64_t turns_cutoff = 0;
   std::uint64_t image_max_tokens = 0;  // 0: the default of the model
+  std::uint64_t image_max_pixels = 0;  // 0: no limit
 };
 
 // What changes no byte of the cache.

@@ -28,6 +28,18 @@ Json source_json(const Source& source, RowFormat format) {
   if (source.word.rows) {
     out["rows"] = *source.word.rows;
   }
+  if (source.word.min_tokens > 0) {
+    out["min_tokens"] = source.word.min_tokens;
+  }
+  if (source.word.drops_system) {
+    out["drops_system"] = true;
+  }
+  if (source.word.skip > 0) {
+    out["skip"] = source.word.skip;
+  }
+  for (const FieldFormat& one : source.word.fields) {
+    out["fields"].push_back(Json::array({one.field, one.texts, one.columns}));
+  }
   if (source.word.held_out) {
     out["held_out"] = true;
   }
@@ -46,6 +58,15 @@ Json masks_json(const BuildRecipe& recipe) {
            {"train_tool_calls", recipe.train_tool_calls}};
   if (recipe.allow_special_tokens) {
     out["allow_special_tokens"] = true;
+  }
+  if (!recipe.conventions.empty()) {
+    out["conventions"] = recipe.conventions;
+  }
+  if (!recipe.special_tokens.empty()) {
+    out["special_token"] = recipe.special_tokens;
+  }
+  if (recipe.turns_cutoff > 0) {
+    out["turns_cutoff"] = recipe.turns_cutoff;
   }
   // It changes no token, but a cache that was built without the check lacks its notes.
   if (recipe.rows.has(Behavior::kPromptBoundaryCheck)) {
@@ -86,6 +107,15 @@ std::string worker_settings(const BuildRecipe& recipe) {
   if (recipe.image_max_tokens > 0) {
     out["image_max_tokens"] = recipe.image_max_tokens;
   }
+  if (recipe.rows.preference != Preference::kNone) {
+    out["training_mode"] = recipe.rows.preference == Preference::kPairs ? "dpo" : "kto";
+  }
+  if (recipe.image_max_pixels > 0) {
+    out["image_max_pixels"] = recipe.image_max_pixels;
+  }
+  if (!recipe.rows.has(Behavior::kImageChecks)) {
+    out["check_images"] = false;
+  }
   out["keep_empty"] = recipe.rows.keep_empty;
   out["first_release"] = !recipe.rows.has(Behavior::kWholeAnswerTokens);
   return canonical_json(out);
@@ -104,6 +134,9 @@ std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sourc
     }
     if (recipe.rows.preference != Preference::kNone) {
       list.back()["preference"] = recipe.rows.preference == Preference::kPairs ? "pairs" : "labels";
+      if (recipe.rows.has(Behavior::kWholePairs)) {
+        list.back()["whole_pairs"] = true;
+      }
     }
     for (const ColumnMapping& mapping : recipe.rows.columns) {
       list.back()["columns"].push_back(mapping.field + "=" + mapping.column);
@@ -125,6 +158,9 @@ std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sourc
             {"versions", parse_json(greeting.versions)}});
   if (images) {
     out["images"] = {{"files", hex(*images)}, {"processor", greeting.processor_sha256}};
+    if (rows.has(Behavior::kImageChecks)) {
+      out["images"]["checked"] = true;
+    }
   }
   return canonical_json(out);
 }

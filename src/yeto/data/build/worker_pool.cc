@@ -212,7 +212,8 @@ void WorkerPool::retry(Piece piece) {
     --batch.missing;
     return;
   }
-  const std::size_t middle = piece.begin + rows / 2;
+  // The sides of a pair stay together as long as possible, because --overlong turns needs both.
+  const std::size_t middle = piece.begin + (rows == 2 ? 1 : (rows + 2) / 4 * 2);
   waiting_.push_front({piece.batch, middle, piece.end, 0, true});
   waiting_.push_front({piece.batch, piece.begin, middle, 0, true});
 }

@@ -70,6 +70,9 @@ std::uint32_t quantile(std::span<const std::uint64_t> counts, std::uint64_t tota
 }  // namespace
 
 std::optional<Overlong> overlong_of(std::string_view name) {
+  if (name == "turns") {  // The cache has shortened all rows, except those that came as token ids.
+    return Overlong::kRight;
+  }
   const auto at = std::find(kOverlongNames.begin(), kOverlongNames.end(), name);
   if (at == kOverlongNames.end()) {
     return std::nullopt;

@@ -142,7 +142,8 @@ std::uint64_t RuleReport::noted() const {
 
 Status RuleReport::judge(bool strict, double dropped_max) const {
   // Templates hide earlier reasoning on purpose, as they do at inference.
-  if (strict && noted() + dropped() > of(Rule::kEarlierReasoning).noted) {
+  const auto accepted = of(Rule::kEarlierReasoning).noted + of(Rule::kTooLong).noted;
+  if (strict && noted() + dropped() > accepted) {
     return fail(ErrorCode::kData,
                 strf("--strict: {} dropped and {} noted", rows_text(dropped()), noted()), text(),
                 "fix these rows, or remove --strict");

@@ -8,6 +8,7 @@
 #include "yeto/artifact/pipeline.h"
 #include "yeto/base/files.h"
 #include "yeto/base/words.h"
+#include "yeto/config/chat_templates.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/secrets.h"
 #include "yeto/data/build/build_recipe.h"
@@ -26,6 +27,11 @@ namespace yeto::fleet {
 namespace {
 
 namespace fs = std::filesystem;
+
+bool has_template_file(const FlagValues& flags) {
+  return flags.has("chat-template") &&
+         !config::is_inline_template(flags.text("chat-template"), flags.text("conventions"));
+}
 
 constexpr std::size_t kDigestDigits = 64;
 
@@ -195,8 +201,10 @@ Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
   if (flags.has("teacher")) {
     YETO_TRY(add_model_files(flags.text("teacher"), out));
   }
-  for (const FlagName flag :
-       FlagNames{"chat-template", "diffusion-adapter", "model-file", "training-adapter"}) {
+  if (has_template_file(flags)) {
+    out.insert(flags.text("chat-template"));
+  }
+  for (const FlagName flag : FlagNames{"diffusion-adapter", "model-file", "training-adapter"}) {
     for (const std::string& file : flags.list(flag)) {
       out.insert(file);
     }
@@ -326,6 +334,9 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   for (const FlagName flag :
        FlagNames{"model", "teacher", "chat-template", "diffusion-adapter", "model-file",
                  "training-adapter", "data", "val-data", "image-folder"}) {
+    if (flag == "chat-template" && !has_template_file(flags)) {
+      continue;
+    }
     std::string text;
     for (const std::string& place : flags.list(flag)) {
       text += strf("{}{}{}", text.empty() ? "" : "\n",

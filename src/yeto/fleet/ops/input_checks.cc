@@ -10,6 +10,7 @@
 #include "yeto/artifact/send.h"
 #include "yeto/artifact/signature.h"
 #include "yeto/base/words.h"
+#include "yeto/config/chat_templates.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/ops/launch_steps.h"
@@ -46,7 +47,7 @@ void check_flag(FlagValues& values, FlagName flag, const FlagRule& rule,
 
 // Each check below gets the value of one flag, and leaves it as the run will use it.
 
-Status check_template(std::string& path) {
+Status check_file(std::string& path) {
   make_absolute(path);
   std::error_code problem;
   if (!fs::exists(path, problem)) {
@@ -59,6 +60,16 @@ Status check_template(std::string& path) {
     return fail(ErrorCode::kData, "the file cannot be read", path, "change its permissions");
   }
   return Unit{};
+}
+
+Status check_template(std::string& path, const std::string& conventions) {
+  if (config::is_inline_template(path, conventions)) {
+    return Unit{};
+  }
+  if (path.find_first_of("/.") == path.npos) {  // For a misspelled name, this lists the names.
+    YETO_TRY(config::read_template_flag(path, conventions));
+  }
+  return check_file(path);
 }
 
 Status check_folder(std::string& path) {
@@ -100,6 +111,12 @@ Status check_model(const FlagValues& values, std::string& text) {
             ? "pass a folder with model_index.json, or a Hub id; for a single-file checkpoint, "
               "name its base too: --model sdxl --model-file FILE"
             : "pass a folder with config.json and safetensors files, or a Hub id OWNER/NAME");
+  }
+  if (fs::exists(fs::path(text) / "adapter_config.json", problem) &&
+      !fs::exists(fs::path(text) / "config.json", problem)) {
+    return fail(ErrorCode::kModel, "is a LoRA adapter, not a model", text,
+                "to train it further, pass it as --branch-from and its base as --model; yeto merge "
+                "makes a model of it");
   }
   if (artifact::is_pipeline(text) && !config::is_diffusion(values)) {
     return fail(ErrorCode::kConflict, "the model is a diffusion pipeline", text,
@@ -196,8 +213,7 @@ std::optional<FlagError> busy_name(const Registry& registry, const std::string& 
   error.why =
       strf("run {} holds it: {}{}{}, started {} ago", claim->run_id, look.state_text(),
            phase.empty() ? "" : " ", phase, human_seconds(std::max(0.0, wall_now() - claim->at)));
-  error.hints = {strf("end that run: yeto down {}", name),
-                 "or choose another name: --cluster-prefix OTHER"};
+  error.hints = {strf("end that run: yeto down {}", name), "or choose another name: --name OTHER"};
   return error;
 }
 
@@ -207,11 +223,14 @@ std::vector<FlagError> check_inputs(FlagValues& values) {
     check_flag(values, flag, [&](std::string& text) { return check_model(values, text); }, errors);
   }
   check_sources(values, errors);
-  check_flag(values, "chat-template", check_template, errors);
+  check_flag(
+      values, "chat-template",
+      [&](std::string& value) { return check_template(value, values.text("conventions")); },
+      errors);
   check_flag(values, "image-folder", check_each<check_folder>, errors);
-  check_flag(values, "diffusion-adapter", check_template, errors);
-  check_flag(values, "training-adapter", check_template, errors);
-  check_flag(values, "model-file", check_each<check_template>, errors);
+  check_flag(values, "diffusion-adapter", check_file, errors);
+  check_flag(values, "training-adapter", check_file, errors);
+  check_flag(values, "model-file", check_each<check_file>, errors);
   return errors;
 }
 

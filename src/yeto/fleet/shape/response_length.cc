@@ -8,6 +8,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
+#include "yeto/config/chat_templates.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/conflicts.h"
@@ -22,8 +23,9 @@ std::optional<std::string> local_chat_template(const FlagValues& flags) {
   const auto read = [](const std::filesystem::path& path) {
     return read_text_file(path, std::size_t{16} << 20).value_or("");
   };
-  if (flags.has("chat-template")) {
-    return read(flags.text("chat-template"));
+  // With a named template, the model's own tells whether it reasons.
+  if (flags.has("chat-template") && !config::is_template_name(flags.text("chat-template"), "")) {
+    return config::read_template_flag(flags.text("chat-template"), "").value_or("");
   }
   const std::filesystem::path folder = flags.text("model");
   if (std::error_code problem; !std::filesystem::is_directory(folder, problem)) {
