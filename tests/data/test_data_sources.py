@@ -76,6 +76,12 @@ def test_rows_of_a_store_and_of_the_hub_are_trained_as_local_ones(
     assert build(environment, tmp_path, f"org/set@{commit}") == of_hub
 
 
+def test_files_selects_files_of_a_hub_dataset(environment, hub, tmp_path):
+    hub.add("org/set", {"en/a.csv": b"text\nyes\n", "train.jsonl": b'{"text": "ja"}'})
+    shown = read(environment, tmp_path, "data preview", "org/set#files=en/**")
+    assert "org/set/en/a.csv:2" in shown and "train.jsonl" not in shown
+
+
 def test_a_table_in_a_store_or_on_the_hub_is_read_as_a_local_one(
     environment: dict[str, str], hub: Hub, s3: S3, tmp_path: Path
 ) -> None:

@@ -17,6 +17,7 @@ from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from yeto import _core
 from yeto._file_lock import cover_libraries
 from yeto._shared_answers import answered_by_login, folder_from_login
 from yeto.bridge.dataset_config import MEDIA_NAME
@@ -178,12 +179,15 @@ def find_splits(
 
 
 @answered_by_login("resolve")
-def resolve(id: str, revision: str, config: str, split: str) -> dict[str, Any]:
+def resolve(id: str, revision: str, config: str, split: str, patterns: str = "") -> dict[str, Any]:
     """The commit that the revision (else the main branch) is now, and the split's files there."""
     where = f"{id}@{revision}" if revision else id
     with _guarded(where):
         info = HfApi().dataset_info(id, revision=revision or None)
     names = [one.rfilename for one in info.siblings or []]
+    if patterns:
+        chosen = [one for part in patterns.split("|") for one in _matching(names, part, where)]
+        return {"commit": info.sha, "split": "", "files": [{"name": one} for one in chosen]}
     present = [pattern for pattern in DATA_NAMES if any(map(pattern.search, names))]
     failures: list[YetoError] = []
     for pattern in present or [DATA_NAME]:
@@ -205,6 +209,14 @@ def resolve(id: str, revision: str, config: str, split: str) -> dict[str, Any]:
                 ],
             }
     raise next((error for error in failures if error.code != "E_DATA"), failures[0])
+
+
+def _matching(names: list[str], pattern: str, where: str) -> list[str]:
+    found = sorted(name for name in names if matches(pattern, name))
+    found = [name for name in found if any(kind.search(name) for kind in DATA_NAMES)]
+    if not found:
+        raise YetoError("E_NOT_FOUND", f"no data file matches {pattern}", where, "check files=")
+    return found
 
 
 def _choose_split(splits: dict[str, list[str]], split: str, where: str) -> tuple[str, list[str]]:
@@ -346,6 +358,8 @@ def _download_model(id: str, revision: str | None, patterns: list[str], weights:
         if (folder / "adapter_config.json").exists() and not (folder / "config.json").exists():
             names = ["adapter_model.safetensors"]
         if weights:
+            if (config := folder / "config.json").is_file():  # It refuses unsupported formats.
+                _core._weight_format(config.read_text("utf-8", "replace"), id)
             with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
                 index = parse_json((folder / "model.safetensors.index.json").read_bytes())
                 names = sorted(set(map(str, index["weight_map"].values())))

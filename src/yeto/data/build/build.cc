@@ -2,6 +2,7 @@
 #include "yeto/data/build/build.h"
 
 #include <algorithm>
+#include <cmath>
 #include <optional>
 #include <unordered_set>
 #include <utility>
@@ -191,12 +192,16 @@ class Builder {
     }
     YETO_TRY(rules_.judge(settings_.strict, settings_.dropped_max));
     const std::string meta = meta_json(recipe_json, greeting, tally_, rules_);
-    return writer_->publish(meta, recipe_.val_rows > 0 ? held_out_.rows() : twins()).map([](bool) {
-      return Unit{};
-    });
+    return writer_->publish(meta, validation_rows()).map([](bool) { return Unit{}; });
   }
 
   Status add(const TokenRow& row) {
+    const std::uint64_t least = rows_->sources()[row.row.place.source].word.min_tokens;
+    if (!row.encoded.samples.empty() && row.encoded.samples.back().ids.size() < least) {
+      rules_.add(Rule::kTooShort, Verdict::kDrop, row.row.place, strf("under {} tokens", least));
+      ++progress_.dropped;
+      return Unit{};
+    }
     bool trained = false;
     for (std::size_t i = 0; i < row.encoded.samples.size(); ++i) {
       const WorkerSample& sample = row.encoded.samples[i];
@@ -232,14 +237,16 @@ class Builder {
     out.preference = (label == Label::kNone ? 0 : kPreferenceRow) |
                      (label == Label::kRejected ? kRejectedRow : 0) | (has_pairs_ ? kPairRow : 0);
     out.validation = rows_->sources()[row.place.source].word.held_out ||
-                     held_out_by_fraction(key, recipe_.val_fraction);
+                     (!splits_by_count() && held_out_by_fraction(key, recipe_.val_fraction));
     const std::uint64_t number = writer_->counts().rows;
     if (const Status added = writer_->add(out); !added) {
       Error error = added.error();
       error.where = row.place.text + (error.where.empty() ? "" : ": " + error.where);
       return fail(std::move(error));
     }
-    if (recipe_.val_rows > 0) {
+    if (splits_by_count()) {
+      counted_split_.add(tally_.source_rows, key);
+    } else if (recipe_.val_rows > 0) {
       held_out_.add(key, number);
     } else if (rows_->sources()[row.place.source].word.held_out) {
       val_keys_.insert(key);
@@ -251,6 +258,21 @@ class Builder {
     progress_.rows = writer_->counts().rows;
     progress_.tokens = writer_->counts().tokens;
     return Unit{};
+  }
+
+  bool splits_by_count() const {
+    return !recipe_.conventions.empty() && (recipe_.val_rows > 0 || recipe_.val_fraction > 0);
+  }
+
+  std::vector<std::uint64_t> validation_rows() const {
+    if (!splits_by_count()) {
+      return recipe_.val_rows > 0 ? held_out_.rows() : twins();
+    }
+    const double share = std::ceil(recipe_.val_fraction * static_cast<double>(tally_.source_rows));
+    const std::uint64_t count = recipe_.val_rows + static_cast<std::uint64_t>(share);
+    // Axolotl shuffles before it splits only if there are several datasets.
+    const bool takes_last = recipe_.conventions == "axolotl" && rows_->sources().size() == 1;
+    return counted_split_.rows(count, takes_last);
   }
 
   void count_ends(const std::vector<std::uint32_t>& ids, const std::vector<Span>& spans) {
@@ -311,6 +333,7 @@ class Builder {
   std::optional<CacheStore> store_;
   std::unique_ptr<TokenCacheWriter> writer_;
   SmallestKeys held_out_;
+  CountedSplit counted_split_;
   std::vector<std::uint64_t> data_keys_;  // with --val-data, which is read last: of each row before
   std::unordered_set<std::uint64_t> val_keys_;
   RuleReport rules_;

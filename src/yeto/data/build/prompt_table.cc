@@ -50,6 +50,12 @@ Result<PromptTable> read_prompt_table(const BuildRecipe& recipe, const BuildSett
   if (!rows.has(Behavior::kExtendedRowFields)) {
     rows.version = RecipeVersion(2);  // The first version with RL.
   }
+  for (const SourceWord& word : rows.sources) {
+    if (word.min_tokens > 0 || word.drops_system) {
+      return fail(ErrorCode::kConflict, "min-tokens= and drop= are not for prompts", word.text,
+                  "remove the option");
+    }
+  }
   PromptTable table;
   YETO_ASSIGN(table.sources, find_sources(rows));
   YETO_TRY(settings.strict ? refuse_doubtful_files(table.sources) : Unit{});

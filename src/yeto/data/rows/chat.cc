@@ -122,6 +122,10 @@ std::string prompt_text(const Conversation& chat) {
 }
 
 bool Normaliser::finish_chat() {
+  if (source_ != nullptr && source_->word.drops_system && chat_.messages.size() > 1 &&
+      chat_.messages.front().role == Role::kSystem) {
+    chat_.messages.erase(chat_.messages.begin());
+  }
   if (chat_.messages.empty()) {
     return refuse(Rule::kSchema, "the conversation has no messages");
   }
@@ -198,6 +202,10 @@ std::string Normaliser::odd_order() const {
     }
     if (before == Role::kUser && message.role == Role::kUser) {
       return strf("message {} is a second consecutive user message", i + 1);
+    }
+    if (before == Role::kAssistant && message.role == Role::kAssistant &&
+        recipe_.preference != Preference::kNone && recipe_.has(Behavior::kWholePairs)) {
+      return strf("message {} is a second consecutive assistant message", i + 1);
     }
     const bool known = message.tool_call_id.empty() || ids.contains(message.tool_call_id);
     if (message.role == Role::kTool && (calls == 0 || !known)) {

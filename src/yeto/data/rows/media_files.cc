@@ -46,6 +46,11 @@ std::vector<std::filesystem::path> dataset_configs_in(const std::filesystem::pat
 }
 
 Result<bool> find_media(Source& source) {
+  if (source.word.slice || source.word.files || !source.word.fields.empty() ||
+      source.word.min_tokens > 0 || source.word.drops_system) {
+    return fail(ErrorCode::kConflict, "an option of this source is only for rows of text",
+                source.word.text, "use rows=, a pattern or --data-columns");
+  }
   namespace fs = std::filesystem;
   const std::string& word = source.word.place;
   const fs::path place = absolute_place(word);

@@ -1,8 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/data/rows/parsed_rows.h"
 
+#include <utility>
+
 #include "yeto/base/format.h"
 #include "yeto/base/utf8.h"
+#include "yeto/data/rows/field_formats.h"
 #include "yeto/data/rows/fields.h"
 #include "yeto/data/rows/json_hints.h"
 
@@ -92,7 +95,19 @@ void ParsedRows::set_place(const Record& record) {
   }
 }
 
+Result<std::uint64_t> ParsedRows::skip(std::uint64_t count) {
+  for (std::uint64_t skipped = 0; skipped < count; ++skipped) {
+    Record record;
+    YETO_ASSIGN(const bool more, next_record(record));
+    if (!more) {
+      return skipped;
+    }
+  }
+  return count;
+}
+
 Result<bool> ParsedRows::next(RuleReport& report) {
+  YETO_TRY(skip(std::exchange(to_skip_, 0)));
   std::string first_defect;
   for (std::uint64_t dropped = 0; dropped < kUnreadableRowsMax; ++dropped) {
     Record record;
@@ -151,6 +166,20 @@ std::optional<ParsedRows::Defect> ParsedRows::parse(const Record& record, RuleRe
   }
   if (!row().is(JsonKind::kObject)) {
     return Defect{Rule::kJson, strf("not a JSON object but {}", json_kind_name(row().kind()))};
+  }
+  return source_.word.fields.empty() ? std::nullopt : format_fields();
+}
+
+std::optional<ParsedRows::Defect> ParsedRows::format_fields() {
+  formatted_ = formatted_row(row(), source_.word.fields);
+  if (formatted_.size() > recipe_.row_bytes_max) {
+    return Defect{Rule::kTooBig, "the formatted row is larger than --max-row-bytes"};
+  }
+  if (const std::optional<JsonFault> fault = tree_.parse(formatted_)) {
+    return Defect{Rule::kEncoding, strf("in the source's options: {}", fault->what)};
+  }
+  if (row().size() == 0) {
+    return Defect{Rule::kSchema, "the row has none of the columns that the source names"};
   }
   return std::nullopt;
 }

@@ -27,6 +27,8 @@ class ParsedRows {
   // The next row that is an object; false at the end. Counts it, and the rows before it that
   // cannot be read and are dropped. kData where reading must stop.
   Result<bool> next(RuleReport& report);
+  // Passes over at most `count` rows, readable or not, and returns how many there were.
+  Result<std::uint64_t> skip(std::uint64_t count);
   using Listener = std::function<void(const std::string& text)>;
   // Is told how files are read where that is not obvious, as when a title is skipped.
   void on_notice(Listener listener) { on_notice_ = std::move(listener); }
@@ -45,6 +47,7 @@ class ParsedRows {
     std::string text;
   };
   std::optional<Defect> parse(const Record& record, RuleReport& report);
+  std::optional<Defect> format_fields();
   std::string encoding_fault(const Record& record, const JsonFault& fault) const;
   Status refuse_columns(const Record& record) const;
 
@@ -58,6 +61,8 @@ class ParsedRows {
   std::uint64_t done_ = 0;  // bytes of the files before this one
   JsonTree tree_;
   std::string repaired_;
+  std::string formatted_;
+  std::uint64_t to_skip_ = source_.word.skip;
   RowPlace place_;
   Listener on_notice_;
   Listener on_drop_;

@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <charconv>
+#include <cmath>
 #include <limits>
 #include <set>
 #include <tuple>
@@ -10,6 +11,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
+#include "yeto/data/rows/field_formats.h"
 #include "yeto/data/rows/fields.h"
 
 namespace yeto::data {
@@ -25,7 +27,9 @@ constexpr std::pair<RowFormat, std::string_view> kFormats[] = {
     {RowFormat::kTokens, "tokens"},
 };
 constexpr std::uint64_t kRepeatMax = 1'000'000;
-constexpr std::string_view kOptions = "weight, format, split, rows, repeat, config, caption, reg";
+constexpr std::string_view kOptions =
+    "weight, format, split, rows, repeat, config, caption, reg, slice, files, only, min-tokens, "
+    "drop=system, or a field";
 
 std::string with_hashes(std::string_view text) {
   std::string out(text);
@@ -77,7 +81,75 @@ Status set_weight(const Option& option, SourceWord& word) {
   return Unit{};
 }
 
+std::string unescaped_option(std::string_view text) {
+  std::string out;
+  while (!text.empty()) {
+    unsigned char code = 0;
+    const bool is_escape =
+        text.size() >= 3 && text.front() == '%' &&
+        std::from_chars(text.data() + 1, text.data() + 3, code, 16).ptr == text.data() + 3;
+    out += is_escape ? static_cast<char>(code) : text.front();
+    text.remove_prefix(is_escape ? 3 : 1);
+  }
+  return out;
+}
+
+std::optional<SliceEnd> slice_end(std::string_view text, SliceEnd if_empty) {
+  if (text.empty()) {
+    return if_empty;
+  }
+  const bool is_percent = text.ends_with('%');
+  text.remove_suffix(is_percent ? 1 : 0);
+  const std::optional<double> value = number_of(text);
+  if (!value || *value != std::trunc(*value) || std::abs(*value) > (is_percent ? 100 : 1e15)) {
+    return std::nullopt;
+  }
+  return SliceEnd{*value, is_percent};
+}
+
+Status set_slice(std::string_view text, SourceWord& word) {
+  const std::vector<std::string> ends = split(text, ':');
+  const std::optional<SliceEnd> from = slice_end(ends.front(), {0, false});
+  const std::optional<SliceEnd> to = slice_end(ends.back(), {100, true});
+  if (ends.size() != 2 || !from || !to) {
+    return fail(ErrorCode::kType, strf("slice={} is not FROM:TO", text), word.text,
+                "use whole numbers of rows or percent, such as :20%, 100:500 or -50:");
+  }
+  word.slice = {*from, *to};
+  return Unit{};
+}
+
+Status add_field_format(std::string_view name, std::string_view text, SourceWord& word) {
+  YETO_ASSIGN(word.fields.emplace_back(), parse_field_format(name, text));
+  // Otherwise `output=answer` would train that word.
+  if (word.fields.back().columns.empty() && name != "system") {
+    return fail(ErrorCode::kUsage, strf("{}= names no column", name), word.text,
+                strf("write a column in braces: {}={{{}}}", name, text));
+  }
+  return Unit{};
+}
+
+Status set_alpaca_text(SourceWord& word) {
+  word.format = RowFormat::kPromptCompletion;
+  const std::string task = "\n\n### Instruction:\n{instruction}\n\n";
+  const std::string with_input =
+      std::string(kAlpacaPreambles[0]) + task + "### Input:\n{input}\n\n";
+  for (const std::string& start : {with_input, std::string(kAlpacaPreambles[1]) + task}) {
+    YETO_TRY(add_field_format("prompt", start + "### Response:\n", word));
+  }
+  return add_field_format("completion", "{output}", word);
+}
+
 Status set_option(const Option& option, SourceWord& word) {
+  if (has_name(kMappableRowFields, option.name)) {
+    return add_field_format(option.name, unescaped_option(option.value), word);
+  }
+  if (option.name == "format" && option.value == "alpaca-text") {
+    return set_alpaca_text(word);
+  }
+  if (option.name == "slice") {
+    return set_slice(option.value, word);
+  }
   if (option.name == "weight") {
     return set_weight(option, word);
   }
@@ -96,6 +168,16 @@ Status set_option(const Option& option, SourceWord& word) {
     word.split = with_hashes(option.value);
   } else if (option.name == "config") {
     word.config = with_hashes(option.value);
+  } else if (option.name == "min-tokens") {
+    YETO_ASSIGN(word.min_tokens, count_of(option, word.text));
+  } else if (option.name == "drop" && option.value == "system") {
+    word.drops_system = true;
+  } else if (option.name == "only") {
+    for (const std::string& column : split(canonical_text(unescaped_option(option.value)), '|')) {
+      word.fields.push_back({column, {"", ""}, {column}});
+    }
+  } else if (option.name == "files") {
+    word.files = unescaped_option(option.value);
   } else if (option.name == "caption") {
     word.caption = with_hashes(option.value);
   } else if (option.name == "reg") {
@@ -211,7 +293,7 @@ Result<SourceWord> parse_source(std::string_view text) {
                   strf("write name=value; options: {}", kOptions));
     }
     const Option option{part.substr(0, equals), part.substr(equals + 1)};
-    if (!given.insert(option.name).second) {
+    if (!given.insert(option.name).second && !has_name(kMappableRowFields, option.name)) {
       return fail(ErrorCode::kConflict, strf("{} is given twice", option.name), word.text);
     }
     YETO_TRY(set_option(option, word));
@@ -221,6 +303,16 @@ Result<SourceWord> parse_source(std::string_view text) {
                 "remove one: the weight already sets how often the source is sampled");
   }
   return word;
+}
+
+std::string escaped_option(std::string_view text) {
+  std::string out;
+  for (const char c : text) {
+    const auto code = static_cast<unsigned char>(c);
+    const bool is_special = c == ',' || c == '%' || c == '#' || code < ' ';
+    out += is_special ? strf("%{:02X}", code) : std::string(1, c);
+  }
+  return out;
 }
 
 std::string text_with_place(const SourceWord& word, std::string_view place) {

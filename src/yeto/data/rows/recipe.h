@@ -9,6 +9,7 @@
 #include <span>
 #include <string>
 #include <string_view>
+#include <utility>
 #include <vector>
 
 #include "yeto/base/recipe_version.h"
@@ -29,6 +30,26 @@ enum class Preference : std::uint8_t { kNone, kPairs, kLabels };
 std::string_view format_name(RowFormat format);
 std::optional<RowFormat> format_of(std::string_view name);
 
+// One end of `slice=`. A negative one counts from the last row.
+struct SliceEnd {
+  double value = 0;
+  bool is_percent = false;
+};
+
+// A source option such as `prompt=Q: {question}`. The strings are canonical JSON text.
+struct FieldFormat {
+  std::string field;
+  std::vector<std::string> texts;  // Before, between and after the columns.
+  std::vector<std::string> columns;
+};
+
+// The two prompts of Stanford Alpaca, with and without an input, begin so.
+inline constexpr std::string_view kAlpacaPreambles[] = {
+    "Below is an instruction that describes a task, paired with an input that provides further "
+    "context. Write a response that appropriately completes the request.",
+    "Below is an instruction that describes a task. Write a response that appropriately completes "
+    "the request."};
+
 // One `--data` word: SRC[#option=value,…]. Nothing is looked up.
 struct SourceWord {
   std::string text;                     // as it was written, for messages
@@ -44,7 +65,17 @@ struct SourceWord {
   // Only for images and clips.
   std::optional<std::string> caption{};  // of the files that have none
   std::optional<bool> regularization{};  // empty: the names of the folders decide
+  // Only for rows. find_sources() turns the slice into `skip` and `rows`.
+  std::optional<std::pair<SliceEnd, SliceEnd>> slice{};
+  std::uint64_t skip = 0;
+  std::uint64_t min_tokens = 0;
+  bool drops_system = false;
+  std::optional<std::string> files{};  // Patterns within a Hub dataset, separated by |.
+  std::vector<FieldFormat> fields{};   // If there are any, a row has only these.
 };
+
+// A text as the value of `files=` or of a field: with %2C for a comma, and so on.
+std::string escaped_option(std::string_view text);
 
 // kUsage (an option that does not exist), kType, kRange, kConflict (an option given twice).
 Result<SourceWord> parse_source(std::string_view text);

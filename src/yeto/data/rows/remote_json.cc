@@ -148,7 +148,8 @@ Status Remote::find_hub(Source& source, const std::string& revision) {
   const std::string config = source.word.config.value_or("");
   const std::string split = source.word.split.value_or("");
   const auto record_of = [&](const std::string& commit) {
-    return cache_ / "hub" / (name_of(Json{id, commit, config, split}.dump()) + ".json");
+    const std::string key = Json{id, commit, config, split}.dump() + source.word.files.value_or("");
+    return cache_ / "hub" / (name_of(key) + ".json");
   };
   source.kind = SourceKind::kHub;
   if (is_commit(wanted)) {
@@ -157,10 +158,11 @@ Status Remote::find_hub(Source& source, const std::string& revision) {
       return Unit{};
     }
   }
-  YETO_ASSIGN(
-      const std::string text,
-      call(hub_, "resolve",
-           Json{{"id", id}, {"revision", wanted}, {"config", config}, {"split", split}}.dump()));
+  Json request{{"id", id}, {"revision", wanted}, {"config", config}, {"split", split}};
+  if (source.word.files) {
+    request["patterns"] = *source.word.files;
+  }
+  YETO_ASSIGN(const std::string text, call(hub_, "resolve", request.dump()));
   Json listing = try_parse_json(text);
   const std::string commit = text_at(listing, "commit");
   std::vector<std::string> names;

@@ -14,6 +14,7 @@ using namespace yeto::data;
 
 constexpr std::string_view kExamples[] = {
     "rows.jsonl#weight=0.3,format=openai,split=train,rows=5000",
+    "a/b#slice=-20%:5,files=x/*,prompt={{%0A{a.0},prompt={b},format=alpaca-text",
     "hub:org/name@main#config=a,repeat=2",
     "d/**/[a-c]*.jsonl.zst d/x/y/b1.jsonl.zst",
     "a%23b/*?*?* a#b/cccccccccc",

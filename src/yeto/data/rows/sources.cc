@@ -2,10 +2,12 @@
 #include "yeto/data/rows/sources.h"
 
 #include <algorithm>
+#include <cmath>
 #include <memory>
 
 #include "yeto/base/format.h"
 #include "yeto/data/rows/local_files.h"
+#include "yeto/data/rows/parsed_rows.h"
 #include "yeto/data/rows/remote.h"
 
 namespace yeto::data {
@@ -22,6 +24,29 @@ Status refuse_stray_text(const Source& source) {
   return fail(ErrorCode::kConfig,
               strf("the pattern matches the text file {} and files of other types", text->name),
               source.word.text, "select one type, or pass the text files as a source of their own");
+}
+
+// Percentages are rounded as the datasets library rounds them.
+Status resolve_slice(Source& source, const RowsRecipe& recipe) {
+  SourceWord& word = source.word;
+  if (!word.slice) {
+    return Unit{};
+  }
+  const auto [from, to] = *word.slice;
+  const bool is_absolute = !from.is_percent && !to.is_percent && from.value >= 0 && to.value >= 0;
+  const std::uint64_t enough = is_absolute ? static_cast<std::uint64_t>(to.value) : UINT64_MAX;
+  YETO_ASSIGN(const std::uint64_t count, ParsedRows(source, 0, recipe).skip(enough));
+  const auto row_at = [all = static_cast<double>(count)](SliceEnd end) {
+    const double row = end.is_percent ? std::nearbyint(end.value * all / 100) : end.value;
+    return static_cast<std::uint64_t>(std::clamp(row < 0 ? all + row : row, 0.0, all));
+  };
+  word.skip = row_at(from);
+  if (row_at(to) <= word.skip) {
+    return fail(ErrorCode::kData, strf("the slice has none of the {} rows", count), word.text,
+                "choose a wider slice");
+  }
+  word.rows = std::min(row_at(to) - word.skip, word.rows.value_or(UINT64_MAX));
+  return Unit{};
 }
 
 class Finder {
@@ -147,6 +172,11 @@ Result<std::vector<Source>> find_sources(const RowsRecipe& recipe) {
     YETO_TRY(finder.find(source));
     YETO_TRY(refuse_stray_text(source));
     YETO_TRY(add_digests(source, recipe.digests));
+    if (word.files && source.kind != SourceKind::kHub) {
+      return fail(ErrorCode::kConflict, "files= is only for Hub datasets", word.text,
+                  "name the files in the path");
+    }
+    YETO_TRY(resolve_slice(source, recipe));
     sources.push_back(std::move(source));
   }
   YETO_TRY(finder.check_revision());

@@ -47,4 +47,28 @@ std::vector<std::uint64_t> SmallestKeys::rows() const {
   return out;
 }
 
+void CountedSplit::add(std::uint64_t example, std::uint64_t key) {
+  if (example == examples_.size()) {
+    const std::uint64_t row = examples_.empty() ? 0 : examples_.back().end;
+    examples_.push_back({key, row, row});
+  }
+  ++examples_.back().end;
+}
+
+std::vector<std::uint64_t> CountedSplit::rows(std::uint64_t count, bool takes_last) const {
+  std::vector<Example> chosen(examples_.rbegin(), examples_.rend());
+  if (!takes_last) {
+    std::ranges::stable_sort(chosen, {}, &Example::key);
+  }
+  chosen.resize(std::min<std::uint64_t>(count, chosen.size()));
+  std::vector<std::uint64_t> out;
+  for (const Example& example : chosen) {
+    for (std::uint64_t row = example.begin; row < example.end; ++row) {
+      out.push_back(row);
+    }
+  }
+  std::ranges::sort(out);
+  return out;
+}
+
 }  // namespace yeto::data
