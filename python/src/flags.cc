@@ -294,6 +294,7 @@ void bind_auto_training(nb::module_& flags) {
       .def_rw("batch", &TrainingRequest::batch)
       .def_rw("min_batch", &TrainingRequest::min_batch)
       .def_rw("epochs", &TrainingRequest::epochs)
+      .def_rw("conventions", &TrainingRequest::conventions)
       .def_rw("lr", &TrainingRequest::lr);
   nb::class_<TrainingChoice>(flags, "_TrainingChoice")
       .def_ro("batch", &TrainingChoice::batch)

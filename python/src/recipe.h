@@ -38,6 +38,12 @@ inline wire::Recipe recipe_of(nanobind::handle object) {
       if (counts != wire::SampleCounts{}) {
         value = counts;
       }
+    } else if constexpr (std::is_same_v<T, std::optional<wire::Conventions>>) {
+      const nanobind::object given = nanobind::getattr(object, name, nanobind::none());
+      if (!given.is_none()) {
+        value = wire::Conventions{nanobind::cast<double>(given.attr("epsilon")),
+                                  nanobind::cast<std::uint8_t>(given.attr("trainer_steps"))};
+      }
     } else {
       value = nanobind::cast<T>(object.attr(name));
     }

@@ -49,6 +49,7 @@ class _TrainingRequest:
     sequences: int
     batch: int | None
     min_batch: int
+    conventions: str
     epochs: float | None
     lr: float | None
 

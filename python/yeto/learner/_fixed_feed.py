@@ -107,7 +107,7 @@ class FixedFeed(Feed):
         return replace(step, following=self._read_ahead.bins if self._read_ahead else ())
 
     def take(self, count: int) -> FixedStep | None:
-        positions = self._lease(count) if self._leases else list(islice(self._pending, count))
+        positions = self._lease(count) if self._leases else self._own(count)
         if not positions:
             return None
         bins = self._samples.sequences(self._samples.at(positions))
@@ -115,8 +115,9 @@ class FixedFeed(Feed):
             for one in bins:
                 self._pool.submit(self._prepare, one)
         training = self._training
-        first = positions[0] - positions[0] % training.batch
-        end = first + max(training.batch, count)
+        step = training.step_of(positions[0])
+        first = step.start
+        end = first + count if count > training.batch else step.stop
         if positions[0] < training.total_samples:
             end = min(end, training.total_samples)
         digest = hashlib.sha256(f"{training.options.seed} {positions[0]}".encode()).digest()
@@ -180,6 +181,12 @@ class FixedFeed(Feed):
         total = self._training.total_samples
         own = (self._seat + index * self._seats for index in done.missing())
         self._pending = takewhile(lambda position: not total or position < total, own)
+
+    def _own(self, count: int) -> list[int]:
+        positions = list(islice(self._pending, 1))
+        if positions and self._training.trainer_warmup is not None:
+            count = min(count, self._epoch_size - positions[0] % self._epoch_size)
+        return positions + list(islice(self._pending, count - 1))
 
     def _lease(self, count: int) -> list[int]:
         assert self._leases is not None

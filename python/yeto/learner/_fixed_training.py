@@ -40,6 +40,17 @@ class FixedTraining(Training):
     data_steps: int  # The steps that they take.
     packs_samples: bool = False  # A sample is a packed sequence.
     sequence_multiple: int = 1  # So many sequences keep all devices equally busy.
+    # With --conventions: that trainer's warmup steps. No batch then spans two epochs.
+    trainer_warmup: int | None = None
+
+    def step_of(self, position: int) -> range:
+        """The positions of the optimizer step that has this one."""
+        if self.trainer_warmup is None:
+            first = position - position % self.batch
+            return range(first, first + self.batch)
+        epoch, offset = divmod(position, self.survey["bins"])
+        first = position - offset % self.batch
+        return range(first, min(first + self.batch, (epoch + 1) * self.survey["bins"]))
 
     @property
     def steps(self) -> int | None:
@@ -73,11 +84,15 @@ def choose_training(
         request.batch = saved.sequences
     if options.epochs != "auto":
         request.epochs = options.epochs or 0
+    merges_weights = options.seats > 1 and not options.exchanges_gradients
+    counts_steps = bool(options.epochs or options.local_steps) and not options.tokens
+    conventions = options.recipe.get("conventions") if counts_steps and not merges_weights else None
+    if conventions:
+        request.conventions = conventions
     choice = _choose_training(options.kind, request)
 
     if options.epochs == "auto":
         options = replace(options, epochs=int(choice.epochs))
-    merges_weights = options.seats > 1 and not options.exchanges_gradients
     follows_batch = options.recipe_has("RateFromBatch") and not merges_weights
     if follows_batch and isinstance(options.inner_lr, _AutomaticRate):
         options = replace(options, inner_lr=_AutomaticRate(choice.lr * (options.lr_scale or 1)))
@@ -92,7 +107,22 @@ def choose_training(
         samples_at_once=at_once,
         total_samples=choice.samples,
         data_steps=choice.steps,
+        trainer_warmup=_trainer_warmup(options, request, choice.steps) if conventions else None,
     )
+
+
+def _trainer_warmup(options: Options, request: _TrainingRequest, data_steps: int) -> int:
+    ratio = round(float(options.warmup), 12)  # As written in the file, before it became percent.
+    steps: int = min(filter(None, (options.local_steps, data_steps)))
+    if request.conventions != "axolotl":
+        return options.warmup_steps or math.ceil(ratio * steps)
+    if not data_steps:  # Axolotl's ratio refers to its default of one epoch, if that is shorter.
+        request.epochs = 1
+        steps = min(steps, _choose_training(options.kind, request).steps)
+    warmup = int(ratio * steps)
+    if options.warmup_steps:
+        warmup = min(warmup, options.warmup_steps) if ratio else options.warmup_steps
+    return 2 if warmup == 1 else warmup
 
 
 def choose_text_training(

@@ -11,6 +11,14 @@ from yeto.learner.trainer import TensorRole, Trainer
 
 
 @dataclass(frozen=True)
+class _Conventions:
+    """As `wire::Conventions`."""
+
+    epsilon: float
+    trainer_steps: int = 0
+
+
+@dataclass(frozen=True)
 class OptimizerRecipe:
     """The RECIPE message. All but `micro_batch` must be equal on all islands; 0 is no limit."""
 
@@ -30,6 +38,7 @@ class OptimizerRecipe:
     expert_rank: int = 0
     epoch_samples: int = 0  # With fixed batches, these two replace `data_tokens`.
     data_samples: int = 0
+    conventions: _Conventions | None = None
 
 
 def _bits(role: TensorRole, muon: bool) -> int:
@@ -56,9 +65,13 @@ def optimizer_recipe(options: Options, trainer: Trainer) -> OptimizerRecipe:
         data_tokens=training.data_tokens or 0,
         tensors=[_bits(role, muon) for role in roles],
         expert_rank=expert_rank(options) if has_experts else 0,
+        conventions=_Conventions(options._epsilon) if options.adam_epsilon else None,
     )
     if not isinstance(training, FixedTraining):
         return recipe
+    if training.trainer_warmup is not None:
+        conventions = _Conventions(options._epsilon, trainer_steps=1)
+        recipe = replace(recipe, warmup_steps=training.trainer_warmup, conventions=conventions)
     return replace(
         recipe,
         micro_batch=training.samples_at_once,

@@ -53,6 +53,7 @@ _RECORDED_ONLY_IF_SET = (
     "lr_scale",
     "lora_expert_r",
     "train_vision",
+    "adam_epsilon",
     "rl_prompt_sampling",
     "rl_filter_metric",
 )
@@ -145,6 +146,11 @@ class Options(_Values):
     @property
     def is_diffusion(self) -> bool:
         return bool(self.model_kind == "diffusion")
+
+    @property
+    def _epsilon(self) -> float:
+        """Of AdamW. The flag has no default, so that earlier runs keep their recipe."""
+        return float(self.adam_epsilon if self.adam_epsilon and self.optimizer != "muon" else 1e-8)
 
     @property
     def exchanges_gradients(self) -> bool:

@@ -68,6 +68,21 @@ double automatic_rate(const JobKind& kind, const TrainingRequest& request, doubl
   return with_two_digits(rate * std::pow(batch_examples / batch, kBatchExponent));
 }
 
+// In other trainers, each epoch ends with a smaller batch. Axolotl does not count it as a whole
+// step.
+void count_as_trainer(const TrainingRequest& request, std::uint64_t epoch, TrainingChoice& choice) {
+  const std::uint64_t epoch_steps = (epoch + choice.batch - 1) / choice.batch;
+  double steps = std::ceil(choice.epochs * static_cast<double>(epoch_steps));
+  if (request.conventions == "axolotl") {
+    const auto samples = static_cast<double>(epoch);
+    const auto batch = static_cast<double>(choice.batch);
+    steps = request.sequences != 0 ? std::floor(std::floor(samples / batch) * choice.epochs)
+                                   : std::ceil(samples * choice.epochs / batch);
+  }
+  choice.steps = static_cast<std::uint64_t>(std::max(1.0, steps));
+  choice.samples = choice.steps / epoch_steps * epoch + choice.steps % epoch_steps * choice.batch;
+}
+
 }  // namespace
 
 TrainingChoice choose_training(const JobKind& kind, const TrainingRequest& request) {
@@ -79,7 +94,9 @@ TrainingChoice choose_training(const JobKind& kind, const TrainingRequest& reque
   out.epochs = request.epochs.value_or(automatic_epochs(kind, request));
   const double share = static_cast<double>(out.batch) / static_cast<double>(epoch);
   out.lr = request.lr.value_or(automatic_rate(kind, request, share * examples));
-  if (out.epochs > 0) {
+  if (out.epochs > 0 && !request.conventions.empty()) {
+    count_as_trainer(request, epoch, out);
+  } else if (out.epochs > 0) {
     // A part of an epoch is rounded as the syncer's data leases round it.
     const double whole = std::floor(out.epochs);
     const double rest = std::round((out.epochs - whole) * static_cast<double>(epoch));

@@ -6,6 +6,7 @@
 
 #include <cstdint>
 #include <optional>
+#include <string>
 
 #include "yeto/config/job_kind.h"
 
@@ -22,6 +23,7 @@ struct TrainingRequest {
   std::uint64_t min_batch = 0;   // Applies to the automatic batch.
   std::optional<double> epochs;  // 0: another limit ends the run.
   std::optional<double> lr;
+  std::string conventions;  // The trainer whose way of counting steps applies, if any.
 };
 
 struct TrainingChoice {

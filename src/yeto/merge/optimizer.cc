@@ -74,6 +74,7 @@ class StepPasses {
       : rule_(rule), in_(in), out_(out) {
     const auto step = static_cast<double>(rule.step);
     adam_.one_minus_beta1 = static_cast<float>(1 - rule.beta1);
+    adam_.epsilon = static_cast<float>(rule.epsilon);
     adam_.beta2 = static_cast<float>(rule.beta2);
     adam_.one_minus_beta2 = static_cast<float>(1 - rule.beta2);
     adam_.step_size = static_cast<float>(rule.lr / (1 - std::pow(rule.beta1, step)));

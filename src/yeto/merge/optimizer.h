@@ -29,6 +29,7 @@ struct OptimizerRule {
   double lr = 0.0;
   double beta1 = 0.9;  // Also Muon's Nesterov momentum.
   double beta2 = 0.999;
+  double epsilon = 1e-8;
   // The published weights are master − look_ahead × lr × the update of the momentum alone.
   double look_ahead = 0.0;
   std::vector<TensorRule> tensors;  // One for each tensor of the layout.

@@ -76,6 +76,7 @@ struct AdamStep {
   float one_minus_beta2 = 0.0F;
   float step_size = 0.0F;        // lr/(1 − β1^t)
   float root_correction = 1.0F;  // 1/√(1 − β2^t)
+  float epsilon = 1e-8F;
   float look_ahead = 0.0F;
 };
 

@@ -7,8 +7,6 @@
 namespace yeto {
 namespace {
 
-constexpr float kAdamEpsilon = 1e-8F;
-
 bool adamw(const AdamStep& given, float* ahead, std::size_t count) {
   const AdamStep step = given;  // No store can change a local copy, so it stays in registers.
   std::uint32_t bad = 0;
@@ -20,7 +18,7 @@ bool adamw(const AdamStep& given, float* ahead, std::size_t count) {
     const float m = step.momentum[i] + step.one_minus_beta1 * (g - step.momentum[i]);
     const float v = step.beta2 * step.variance[i] + step.one_minus_beta2 * g * g;
     const float update =
-        step.step_size * m / (__builtin_sqrtf(v) * step.root_correction + kAdamEpsilon);
+        step.step_size * m / (__builtin_sqrtf(v) * step.root_correction + step.epsilon);
     const float value = step.values[i] * step.decay - update;
     const float published = value - step.look_ahead * update;
     step.new_values[i] = value;

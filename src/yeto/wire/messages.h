@@ -363,6 +363,20 @@ struct SampleCounts {
   bool operator==(const SampleCounts&) const = default;
 };
 
+// What a run needs to train as the Trainer of Transformers does.
+struct Conventions {
+  static constexpr std::uint32_t kTag = 0x564e4f43;  // "CONV"
+  double epsilon = 1e-8;                             // Of AdamW.
+  // 1: no batch spans two epochs, and a step's rate is that of its start.
+  std::uint8_t trainer_steps = 0;
+  template <class S, class F>
+  static void fields(S& s, F&& f) {
+    f("epsilon", s.epsilon);
+    f("trainer_steps", s.trainer_steps);
+  }
+  bool operator==(const Conventions&) const = default;
+};
+
 // How the syncer's optimizer trains. A limit of 0 is none.
 struct Training {
   static constexpr std::uint8_t kDecays = 1;
@@ -384,6 +398,11 @@ struct Training {
   std::uint64_t expert_rank = 0;
   std::vector<std::uint8_t> tensors;  // The bits above for each tensor of the layout.
   std::optional<SampleCounts> samples = {};
+  std::optional<Conventions> conventions = {};
+  // The samples of an epoch if the steps are those of Transformers' Trainer, and otherwise 0.
+  std::uint64_t trainer_epoch() const {
+    return samples && conventions && conventions->trainer_steps != 0 ? samples->epoch_samples : 0;
+  }
   template <class S, class F>
   static void fields(S& s, F&& f) {
     f("batch", s.batch);
@@ -400,6 +419,7 @@ struct Training {
     f("expert_rank", s.expert_rank);
     f("tensors", s.tensors, Max{1U << 20});
     f("samples", s.samples);
+    f("conventions", s.conventions);
   }
   bool operator==(const Training&) const = default;
 };

@@ -27,6 +27,8 @@ std::vector<std::string> numbers_of(const Training& training) {
   Schedule::fields(training.schedule, add);
   const SampleCounts samples = training.samples.value_or(SampleCounts{});
   SampleCounts::fields(samples, add);
+  const Conventions conventions = training.conventions.value_or(Conventions{});
+  Conventions::fields(conventions, add);
   return out;
 }
 
@@ -42,6 +44,7 @@ std::string recipe_fault(const Recipe& recipe) {
       {"beta1", it.beta1 >= 0 && it.beta1 < 1},
       {"beta2", it.beta2 >= 0 && it.beta2 < 1},
       {"weight_decay", is_within(it.weight_decay, 0, 1)},
+      {"epsilon", !it.conventions || is_within(it.conventions->epsilon, 1e-30, 1)},
       {"clip", it.clip > 0},
       {"warmup", is_within(it.schedule.warmup, 0, 1)},
       {"min_ratio", is_within(it.schedule.min_ratio, 0, 1)},

@@ -15,7 +15,6 @@ from yeto.learner.options import Options
 from yeto.learner.trainer import StepResult
 
 _MOMENTS = {"adamw": ("exp_avg", "exp_avg_sq"), "sgd": ("momentum_buffer",)}
-_EPSILON = 1e-8
 
 
 class Optimizer:
@@ -59,7 +58,7 @@ class Optimizer:
         mean = first * mean + (1 - first) * gradient
         square = second * square + (1 - second) * mx.square(gradient)
         self._moments = [mean, square]
-        size = mx.sqrt(square) / math.sqrt(1 - second**self.steps) + _EPSILON
+        size = mx.sqrt(square) / math.sqrt(1 - second**self.steps) + self._options._epsilon
         decayed = vector * (1 - lr * self._options.weight_decay)
         return decayed - lr / (1 - first**self.steps) * mean / size
 

@@ -306,11 +306,10 @@ class Optimizer:
         return StepResult(True, mean, norm, clipped, rate, work.tokens, work.targets)
 
 
-def tensor_roles(adapted: TrainableModel) -> list[TensorRole]:
+def tensor_roles(adapted: TrainableModel, options: Options | None = None) -> list[TensorRole]:
     """What an optimizer on the island would do with each tensor."""
-    decays = {
-        one: group["weight_decay"] > 0 for group in _groups(adapted, 1) for one in group["params"]
-    }
+    groups = _groups(adapted, 1, options)
+    decays = {one: group["weight_decay"] > 0 for group in groups for one in group["params"]}
     axes = {tensor: layout.axis for tensor, layout in factor_layouts(adapted.model).items()}
     return [
         TensorRole(decays[tensor], is_hidden_matrix(name, kind, tensor), axes.get(tensor))
@@ -321,14 +320,16 @@ def tensor_roles(adapted: TrainableModel) -> list[TensorRole]:
 def _make(adapted: TrainableModel, options: Options, ranks: Ranks) -> torch.optim.Optimizer:
     if options.exchanges_gradients:
         return GradientSum(adapted, ranks)
-    groups = _groups(adapted, options.weight_decay)
+    groups = _groups(adapted, options.weight_decay, options)
     # Fused updates work in place. The others make a temporary copy of all trained values.
     if options.optimizer == "sgd":
         fused = kind_of(adapted.device).has_fused_sgd  # or else one tensor at a time
         momentum = options.betas[0]
         return torch.optim.SGD(groups, lr=0.0, momentum=momentum, foreach=False, fused=fused)
     if options.optimizer == "adamw":
-        return torch.optim.AdamW(groups, lr=0.0, betas=options.betas, fused=True)
+        return torch.optim.AdamW(
+            groups, lr=0.0, betas=options.betas, eps=options._epsilon, fused=True
+        )
     if options.optimizer == "muon":
         return make_muon(adapted, groups, options.betas, ranks)
     if adapted.device.type != "cuda":
@@ -346,15 +347,16 @@ def _make(adapted: TrainableModel, options: Options, ranks: Ranks) -> torch.opti
             f"--optimizer {options.optimizer} needs the package bitsandbytes: {error}",
             hint=f"{install_hint('qlora')}, or use --optimizer adamw",
         ) from error
-    return AdamW8bit(groups, lr=0.0, betas=options.betas)
+    return AdamW8bit(groups, lr=0.0, betas=options.betas, eps=options._epsilon)
 
 
-def _groups(adapted: TrainableModel, decay: float) -> list[dict[str, Any]]:
-    """Weights decay; norms, biases, magnitudes and embeddings do not."""
+def _groups(adapted: TrainableModel, decay: float, options: Options | None) -> list[dict[str, Any]]:
+    """Weights decay; norms, biases and magnitudes do not. Embeddings do only in other trainers."""
+    spares_embeddings = options is None or not options.recipe.get("conventions")
     embeddings = {
         id(parameter)
         for module in adapted.model.modules()
-        if isinstance(module, torch.nn.Embedding)
+        if spares_embeddings and isinstance(module, torch.nn.Embedding)
         for parameter in module.parameters(recurse=False)
     }
     plain: list[torch.nn.Parameter] = []

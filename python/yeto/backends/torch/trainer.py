@@ -272,7 +272,7 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
         return GradientTransfers(self._model, self._optimizer, self._ranks)
 
     def tensor_roles(self) -> list[TensorRole]:
-        return tensor_roles(self._model)
+        return tensor_roles(self._model, self._options)
 
     def evaluate(self, batches: Iterable[Step]) -> float:
         def collate(batch: Step) -> MicroBatch:

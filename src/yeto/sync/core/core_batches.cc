@@ -46,6 +46,9 @@ bool Core::plan_fixed_batch(BatchRequest request, std::vector<Candidate> candida
     }
   }
   wire::RowSet later = open_rows();
+  if (const std::uint64_t epoch = limited_training().trainer_epoch(); epoch > 0 && !later.empty()) {
+    request.batch = std::min(request.batch, epoch - later.spans().front().first % epoch);
+  }
   wire::RowSet batch = later.take_first(request.batch);
   if (request.round == limited_training().max_steps) {
     later = {};

@@ -60,6 +60,7 @@ merge::OptimizerRule rule_of(const OptimizerStep& step, std::uint64_t version, d
                             .lr = step.lr,
                             .beta1 = training.beta1,
                             .beta2 = training.beta2,
+                            .epsilon = training.conventions.value_or(wire::Conventions{}).epsilon,
                             .look_ahead = step.look_ahead,
                             .tensors = {}};
   for (const std::uint8_t bits : training.tensors) {
