@@ -52,6 +52,11 @@ SUBJECTS = {
         "legacy _api _core py.typed learner/options learner/step_size",
         "python/src include",
     ),
+    "configs": paths(
+        "translate config/chat_templates",
+        "text learner/_fixed",
+        "tests/engines/axolotl tests/engines/llamafactory tests/engines/trl",
+    ),
     "dashboard": paths(python="report bridge/wandb"),
     "data": paths("data", "text bridge/dataset_config json_text", "python/src/data"),
     "diffusion": paths("data/rows/media", "tasks/diffusion media", "examples/diffusion"),
@@ -74,6 +79,7 @@ SUBJECTS = {
     "layering": paths(other="*"),
     "learner": paths("sync/boundary", "learner preflight backends/torch"),
     "models": paths("fleet/catalogue/models", "backends/pretrained tasks/causal_lm"),
+    "notebook": paths("fleet/ops/wait", "_api rl/_captured rl/user_code", "examples/python"),
     "planner": paths(
         "fleet/shape fleet/plan fleet/spec fleet/catalogue config", other="tests/golden/shape"
     ),

@@ -10,7 +10,7 @@ add_executable(yeto
 target_include_directories(yeto PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
 target_link_libraries(yeto PRIVATE yeto_options yeto_fleet_ops yeto_fleet_shape yeto_fleet_view yeto_fleet_control yeto_fleet_node
   yeto_fleet_providers yeto_fleet_run yeto_fleet_plan yeto_fleet_spec
-  yeto_adapter yeto_artifact yeto_export yeto_lineage yeto_data_build yeto_data_plan yeto_data_traces yeto_sync_server yeto_sync_jobs yeto_sync_sim yeto_sync_link yeto_net yeto_store yeto_wire yeto_base yeto::dep::json)
+  yeto_adapter yeto_artifact yeto_export yeto_lineage yeto_translate yeto_data_build yeto_data_plan yeto_data_traces yeto_sync_server yeto_sync_jobs yeto_sync_sim yeto_sync_link yeto_net yeto_store yeto_wire yeto_base yeto::dep::json)
 yeto_compile_fast(yeto cold)
 # Only commit.cc is compiled again when the commit or the build id changes.
 add_custom_target(yeto_commit

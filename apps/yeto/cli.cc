@@ -19,10 +19,12 @@
 #include "yeto/config/aliases.h"
 #include "yeto/config/config.h"
 #include "yeto/config/nearest.h"
+#include "yeto/data/rows/local_files.h"
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/ops/notify.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/merge/merge.h"
+#include "yeto/translate/translate.h"
 
 namespace yeto::apps {
 namespace {
@@ -35,6 +37,34 @@ void on_interrupt(int) { interrupt_seen = true; }
 
 bool answers_in_lines = false;    // of the process, as stdout is
 config::FlagValues parsed_flags;  // so that errors can name the aliases that were typed
+
+bool takes_local_path(const config::FlagSpec& spec) {
+  constexpr std::string_view kValueNames[] = {"DIR",   "DIR|URL", "FILE",   "FILE.html", "KEY",
+                                              "MODEL", "PATH",    "RESULT", "RUN",       "SOURCE",
+                                              "SRC",   "URL",     "URL|DIR"};
+  // Each island finds an interpreter in its own home.
+  return std::ranges::count(kValueNames, spec.value_name) > 0 &&
+         !std::string_view(spec.name).ends_with("-python");
+}
+
+// No shell has expanded the ~ of --flag=~/x, of a config file or of the Python API.
+void expand_home(config::Verb verb, config::FlagValues& flags) {
+  const config::FlagValues parsed = flags;
+  for (auto [name, setting] : parsed.all()) {
+    const config::FlagSpec* const spec = config::find_flag(verb, name);
+    if (spec == nullptr || !takes_local_path(*spec) ||
+        setting.text.find('~') == std::string::npos) {
+      continue;
+    }
+    std::string expanded;
+    const auto paths = spec->repeats ? split(setting.text, '\n') : std::vector{setting.text};
+    for (const std::string& path : paths) {
+      expanded += (expanded.empty() ? "" : "\n") + data::with_home(path);
+    }
+    setting.text = expanded;
+    flags.set(config::FlagName::unchecked(name), setting);
+  }
+}
 
 // With the syncer's own numbers. What a rule has no use for stays unset, and is refused if given.
 void apply_outer_preset(config::FlagValues& flags) {
@@ -77,6 +107,24 @@ void hide_notify_target(config::ParsedLine& line, std::span<char*> words) {
       std::fill_n(word + std::strlen(word) - target.size(), target.size(), '*');
     }
   }
+}
+
+std::string prefixed_lines(std::string_view prefix, const std::vector<std::string>& texts) {
+  std::string out;
+  for (std::string text : texts) {
+    std::ranges::replace_if(text, [](char c) { return c == '\n' || c == '\r'; }, ' ');
+    out += strf("{}{}\n", prefix, text);
+  }
+  return out;
+}
+
+// A translated file begins with what became of the original's keys.
+std::string config_with_notes(config::Verb verb, const config::ParsedLine& line) {
+  std::string out = prefixed_lines("# ", line.notes);
+  if (!out.empty()) {
+    out += prefixed_lines("# warning: ", line.warnings) + "\n";
+  }
+  return out + config::print_config(verb, line.values);
 }
 
 }  // namespace
@@ -126,11 +174,18 @@ void print_table(const Table& rows, const std::vector<std::string>& warnings,
 
 config::ParsedLine parse_arguments(config::Verb verb, int argc, char** argv) {
   const std::vector<std::string> args(argv + std::min(argc, 1), argv + argc);
-  config::ParsedLine line = config::parse_line(
-      verb, args, [](const std::string& file) { return read_text_file(file, kConfigBytesMax); },
+  config::ParsedLine line = translate::parse_line(
+      verb, args,
+      [](const std::string& file) {
+        return read_text_file(data::with_home(file), kConfigBytesMax);
+      },
       [](const std::string& name) { return fleet::variable(name); });
   if (config::find_flag(verb, "notify") != nullptr) {
     hide_notify_target(line, {argv, static_cast<std::size_t>(argc)});
+  }
+  expand_home(verb, line.values);
+  if (!line.values.on("print-config") && !line.help) {
+    print_err(prefixed_lines("note: ", line.notes));
   }
   apply_outer_preset(line.values);
   if (verb == config::kLaunch || verb == config::kShape) {
@@ -153,7 +208,7 @@ std::optional<int> answer_question(config::Verb verb, const config::ParsedLine& 
   const std::string text = line.help                  ? config::help_text(verb, line.help_topic)
                            : line.values.on("schema") ? config::config_schema(verb)
                            : explains                 ? config::explain_flags(verb, line.values)
-                                                      : config::print_config(verb, line.values);
+                                                      : config_with_notes(verb, line);
   print_answer(text);
   return 0;
 }

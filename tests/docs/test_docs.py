@@ -121,12 +121,6 @@ def test_every_example_with_a_known_model_has_a_plan(tmp_path: Path) -> None:
     assert planned >= 12
 
 
-def test_the_converted_axolotl_file_is_accepted(tmp_path: Path) -> None:
-    page = (ROOT / "docs/guide/from_trl.md").read_text()
-    (tmp_path / "run.yaml").write_text(page.split("```yaml\n")[1].split("```")[0])
-    assert parse_errors(["yeto", "launch", "--config", "run.yaml"], tmp_path) == []
-
-
 def test_a_wrong_command_in_a_page_is_found(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     command = "A=1 yeto launch … --gpu awz:1xl4 --standby-head \\\n --lora-rnk 8 > log  # comment"
@@ -239,7 +233,15 @@ def test_protocol_page_has_the_settings() -> None:
 
 @pytest.mark.parametrize(
     "struct",
-    ["Training", "Schedule", "GradientPull", "GradientPush", "SampleCounts", "IslandState"],
+    [
+        "Training",
+        "Schedule",
+        "GradientPull",
+        "GradientPush",
+        "SampleCounts",
+        "Conventions",
+        "IslandState",
+    ],
 )
 def test_protocol_page_has_the_fields_of_gradient_exchange(struct):
     rows = [re.findall(r"`(\w+)`", row) for row in PROTOCOL.splitlines()]

@@ -51,6 +51,7 @@ FLOORS: dict[str, int] = {
     "rl/sim": 5,
     "adapter": 5,
     "lineage": 6,
+    "translate": 6,
     "fleet/catalogue": 4,
     "fleet/spec": 5,
     "export": 6,

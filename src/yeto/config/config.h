@@ -14,6 +14,8 @@ namespace yeto::config {
 struct Config {
   FlagValues values;              // with origin "config"; no defaults
   std::vector<FlagError> errors;  // kConfig, each with file, line and column
+  std::vector<std::string> warnings = {};
+  std::vector<std::string> notes = {};
 };
 
 // Keys are names of flags, with - or _; maps only group them. Keys of `yeto launch` that `verb`

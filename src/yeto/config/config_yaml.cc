@@ -300,24 +300,19 @@ Config parse_config(Verb verb, const std::string& text, const std::string& file)
   if (lines.find('\n') == std::string::npos) {  // yaml-cpp does not know a lone CR as a line end.
     std::ranges::replace(lines, '\r', '\n');
   }
-  return ConfigReader(verb, std::move(lines), file).read();
+  Config config = ConfigReader(verb, std::move(lines), file).read();
+  if (const std::string odd = first_invisible_character(text); !odd.empty()) {
+    config.warnings.push_back(strf("{}: {}", file, odd));
+  }
+  return config;
 }
 
 ParsedLine parse_line(Verb verb, std::span<const std::string> args, ReadConfig read,
                       ReadVariable environment) {
-  std::vector<std::string> warnings;
   const auto load = [&](const std::string& file) {
-    return read(file).map([&](const std::string& text) {
-      if (const std::string odd = first_invisible_character(text); !odd.empty()) {
-        warnings.push_back(strf("{}: {}", file, odd));
-      }
-      return parse_config(verb, text, file);
-    });
+    return read(file).map([&](const std::string& text) { return parse_config(verb, text, file); });
   };
-  ParsedLine line =
-      read_line(verb, args, read != nullptr ? LoadConfig(load) : nullptr, environment);
-  line.warnings.insert(line.warnings.end(), warnings.begin(), warnings.end());
-  return line;
+  return read_line(verb, args, read != nullptr ? LoadConfig(load) : nullptr, environment);
 }
 
 std::string print_config(Verb verb, const FlagValues& values) {

@@ -316,6 +316,8 @@ class LineReader {
       }
       const Config& config = *loaded;
       out_.errors.insert(out_.errors.end(), config.errors.begin(), config.errors.end());
+      std::ranges::copy(config.warnings, std::back_inserter(out_.warnings));
+      std::ranges::copy(config.notes, std::back_inserter(out_.notes));
       for (const auto& [name, setting] : config.values.all()) {
         if (!of_line.has(FlagName::unchecked(name)) && config.errors.empty()) {
           out_.values.set(FlagName::unchecked(name), setting);
@@ -347,7 +349,7 @@ class LineReader {
     if (out_.values.on("print-config") && out_.values.wants_json()) {
       refuse(ErrorCode::kConflict, "-o", "--print-config always prints YAML").hints = {"remove -o"};
     }
-    out_.warnings = reconcile_aliases(verb_, out_.values);
+    std::ranges::move(reconcile_aliases(verb_, out_.values), std::back_inserter(out_.warnings));
     if ((verb_ & kSshLaunch) != 0 && !out_.values.has("training-mode")) {
       out_.values.set("training-mode", {"rl", "", "rule"});
     }

@@ -245,6 +245,7 @@ struct ParsedLine {
   std::string help_topic;             // the word after --help: one of help_topics(), or empty
   std::vector<std::string> warnings;  // about flags that are accepted but may not do what is meant
   std::vector<FlagError> errors;      // all that is wrong with the line
+  std::vector<std::string> notes;     // how the config files of other trainers were read
 };
 
 using ReadConfig = Result<std::string> (*)(const std::string& file);

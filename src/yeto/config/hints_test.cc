@@ -74,8 +74,8 @@ TEST(Hints, AFlagOrValueOfAnotherToolGetsItsEquivalent) {
 }
 
 TEST(Hints, ANameThatOnlyLooksAlikeIsNotSuggested) {
-  for (const char* name : {"dataloader-pin-memory", "max-tokens", "max-samples", "log-level",
-                           "label-smoothing-factor", "adam-epsilon", "tf32"}) {
+  for (const char* name :
+       {"dataloader-pin-memory", "max-tokens", "log-level", "label-smoothing-factor"}) {
     EXPECT_EQ(joined(similar_flags(kLaunch, name)), "") << name;
   }
 }

@@ -203,8 +203,10 @@ def _check_flags(spec: AlgorithmSpec, options: Options) -> None:
 
 def _read(name: str) -> dict[str, Any]:
     try:
-        with open(user_code.locate(name), "rb") as file:
-            content = file.read(_FILE_BYTES_MAX + 1)
+        content = name.encode()
+        if not user_code._is_json_text(name):
+            with open(user_code.locate(name), "rb") as file:
+                content = file.read(_FILE_BYTES_MAX + 1)
         if len(content) > _FILE_BYTES_MAX:
             raise ValueError(f"it has more than {_FILE_BYTES_MAX} bytes")
         text = content.decode("utf-8-sig")

@@ -1,0 +1,8 @@
+# SPDX-License-Identifier: Apache-2.0
+yeto_room(translate
+  SOURCES axolotl.cc axolotl_datasets.cc datasets.cc document.cc llama_factory.cc
+    training_arguments.cc translate.cc translation.cc trl.cc
+  DEPS config data/rows fleet/catalogue fleet/spec
+  PRIVATE_LIBS yeto::dep::yaml
+  TESTS document_test.cc
+  FUZZ translate_fuzz.cc)

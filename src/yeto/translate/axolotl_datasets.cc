@@ -1,0 +1,297 @@
+// SPDX-License-Identifier: Apache-2.0
+// Axolotl's `datasets`, with their prompt formats and chat templates.
+#include <algorithm>
+#include <set>
+
+#include "yeto/base/format.h"
+#include "yeto/base/words.h"
+#include "yeto/data/rows/recipe.h"
+#include "yeto/translate/trainers.h"
+
+namespace yeto::translate {
+namespace {
+
+constexpr Gap kDatasetRefusals[] = {
+    {"roles_to_train", "training other roles; use train_on_inputs for all", "assistant gpt"},
+    {"train_on_eos train_on_eot", "other end tokens than those of the trained turns", "turn"},
+    {"message_field_training_detail", "training parts of a message"},
+    {"drop_system_message split_thinking input_transform",
+     "this change of the rows; make it in the data"},
+    {"shards", "shards; use a slice in split"},
+    {"field_thinking template_thinking_key", "this name for reasoning",
+     "reasoning_content thinking"},
+};
+
+struct PromptStyle {
+  std::string_view name;
+  std::string_view system;
+  std::string_view question;
+  std::string_view with_input = {};
+  std::string_view answer_end = {};
+};
+
+constexpr PromptStyle kPromptStyles[] = {
+    {"chat", "SYSTEM: {system}\n",
+     "USER: {instruction}\nASSISTANT:", "USER: {instruction}\n{input}\nASSISTANT:"},
+    {"phi", "<|system|>\n{system}<|end|>\n", "<|user|>\n{instruction}<|end|>\n<|assistant|>\n",
+     "<|user|>\n{instruction}<|end|>{input}<|assistant|>"},
+    {"chatml", "<|im_start|>system\n{system}<|im_end|>\n",
+     "<|im_start|>user\n{instruction}<|im_end|>\n<|im_start|>assistant\n",
+     "<|im_start|>user\n{instruction}\n{input}<|im_end|>\n<|im_start|>assistant\n", "<|im_end|>"},
+    {"llama3", "<|start_header_id|>system<|end_header_id|>\n\n{system}<|eot_id|>",
+     "<|start_header_id|>user<|end_header_id|>\n\n{instruction}<|eot_id|>"
+     "<|start_header_id|>assistant<|end_header_id|>\n\n",
+     "", "<|eot_id|>"},
+};
+
+// The second half of a type such as chatml.intel.
+struct PreferenceLayout {
+  Names names;  // With the training mode.
+  Names question_columns;
+  std::string_view answer_part = {};
+};
+
+constexpr PreferenceLayout kPreferenceLayouts[] = {
+    {"dpo.default", "prompt input question instruction"},
+    {"dpo.intel kto.intel", "question"},
+    {"dpo.icr", "input"},
+    {"kto.argilla", "instruction"},
+    {"dpo.prompt_pairs kto.prompt_pairs kto.ultra", "prompt"},
+    {"dpo.ultra", "prompt", ".1.content"},
+    {"dpo.argilla_chat", "chosen.0.content", ".1.content"},
+    {"kto.argilla_chat", "completion.0.content", ".1.content"},
+};
+
+using Replacements = std::vector<std::pair<std::string, std::string>>;
+
+// In one pass, so that a replacement is not replaced again.
+std::string with_replacements(std::string_view text, const Replacements& replacements) {
+  std::string out;
+  while (!text.empty()) {
+    const auto found = std::ranges::find_if(
+        replacements, [&](const auto& one) { return text.starts_with(one.first); });
+    out += found != replacements.end() ? found->second : std::string(1, text.front());
+    text.remove_prefix(found != replacements.end() ? found->first.size() : 1);
+  }
+  return out;
+}
+
+// From {NAME} to the column that field_NAME names.
+Replacements field_columns(Translation& job, const Node& type, Names names) {
+  Replacements out = {{"{{", "{{"}};
+  for (const std::string& name : split(names, ' ')) {
+    out.emplace_back("{" + name + "}", "{" + job.text(type.take("field_" + name), name) + "}");
+  }
+  return out;
+}
+
+std::vector<std::string> answer_fields(const Translation& job) {
+  return split(job.value("training-mode") == "dpo" ? "chosen rejected" : "completion", ' ');
+}
+
+void add_own_instruction_format(Translation& job, const Node& type, DataSource& source) {
+  const Replacements columns = field_columns(job, type, "system instruction input output");
+  const std::string system = job.text(type.take("system_format"), "{system}");
+  const std::string preset =
+      with_replacements(job.text(type.take("system_prompt")), {{"{", "{{"}, {"}", "}}"}});
+  const std::string with_input = job.text(type.take("format"), "{instruction} {input} ");
+  const std::string without = job.text(type.take("no_input_format"), "{instruction} ");
+  for (const std::string& start :
+       {with_replacements(system, columns),
+        preset.empty() ? preset : with_replacements(system, {{"{system}", preset}})}) {
+    if (with_input.find("{input}") != std::string::npos) {
+      source.add("prompt", start + with_replacements(with_input, columns));
+    }
+    source.add("prompt", start + with_replacements(without, columns));
+  }
+  if (with_input.find("{input}") == std::string::npos && with_input != without) {
+    job.differ(type.take("format"),
+               "it has no {input}, so all rows get no_input_format; in Axolotl, those without an "
+               "input do");
+  }
+  source.add("completion", with_replacements("{output}", columns));
+}
+
+void add_own_preference_format(Translation& job, const Node& type, DataSource& source) {
+  Replacements columns = field_columns(job, type, "system prompt chosen rejected completion label");
+  for (const std::string& field : answer_fields(job)) {
+    source.add(field, with_replacements(job.text(type.take(field + "_format"), "{" + field + "}"),
+                                        columns));
+  }
+  source.add("label",
+             job.value("training-mode") == "kto" ? with_replacements("{label}", columns) : "");
+  const std::string prompt = job.text(type.take("prompt_format"), "{prompt}");
+  source.add("prompt", with_replacements(prompt, columns));
+  columns.emplace(columns.begin(), "{system}", "");
+  source.add("prompt", with_replacements(prompt, columns));
+}
+
+void add_preference_style(const Translation& job, const PromptStyle& style,
+                          const PreferenceLayout& layout, DataSource& source) {
+  for (const std::string& column : split(layout.question_columns, ' ')) {
+    const std::string question =
+        with_replacements(style.question, {{"{instruction}", "{" + column + "}"}});
+    source.add("prompt", column.ends_with(".content") ? "" : std::string(style.system) + question);
+    source.add("prompt", question);
+  }
+  for (const std::string& field : answer_fields(job)) {
+    source.add(field, strf("{{{}{}}}{}", field, layout.answer_part, style.answer_end));
+  }
+  source.add_column("label", job.value("training-mode") == "kto" ? "label" : "");
+}
+
+// For types such as alpaca:chatml and llama3.ultra. False if there is no such type.
+bool add_named_style(const Translation& job, const std::string& type, DataSource& source) {
+  const std::string mode = job.value("training-mode");
+  for (const PromptStyle& style : kPromptStyles) {
+    if (mode == "sft" && type == strf("alpaca:{}", style.name) && !style.with_input.empty()) {
+      const auto preamble = [&](std::string_view text) {
+        return with_replacements(style.system, {{"{system}", std::string(text)}});
+      };
+      source.add("prompt", preamble(data::kAlpacaPreambles[0]).append(style.with_input));
+      source.add("prompt", preamble(data::kAlpacaPreambles[1]).append(style.question));
+      source.add_column("completion", "output");
+      return true;
+    }
+    for (const PreferenceLayout& layout : kPreferenceLayouts) {
+      if (!style.answer_end.empty() && type.starts_with(style.name) &&
+          is_among(layout.names, mode + type.substr(style.name.size()))) {
+        add_preference_style(job, style, layout, source);
+        return true;
+      }
+    }
+  }
+  return false;
+}
+
+void add_conversation(Translation& job, const Node& entry, DataSource& source) {
+  const std::string messages = job.text(entry.take("field_messages"), "messages");
+  if (job.value("training-mode") == "dpo") {
+    source.add("format", "alpaca");  // It applies the template to a string too.
+    source.add_column("prompt", entry.find("type").text.ends_with("argilla_chat") ? "" : messages);
+    for (const std::string& field : answer_fields(job)) {
+      source.add_column(field, job.text(entry.take("field_" + field), field));
+    }
+  } else {
+    source.add("format", "openai");
+    source.add("drop", entry.take("drop_system_message").is_on() ? "system" : "");
+    source.add_column("messages", messages);
+    for (const std::string field : {"system", "tools"}) {
+      source.add_column(field, job.text(entry.take("field_" + field), field));
+    }
+    if (job.take("processor_type").is_on()) {
+      source.add_column("images", "images");
+      source.add_column("images", "image");
+    }
+  }
+  const Node& mappings = entry.take("message_property_mappings");
+  for (const std::string field : {"role", "content"}) {
+    translate_message_key(job, field, mappings.take(field));
+    translate_message_key(job, field, entry.take("message_field_" + field));
+  }
+  job.close(mappings);
+  translate_message_key(job, "train", entry.take("message_field_training"));
+  for (const Node& role : entry.take("roles").children) {
+    check_role_names(job, role.key, role);
+  }
+}
+
+bool uses_chat_template(const Node& entry) {
+  return is_among("chat_template chat_template.default chat_template.argilla_chat",
+                  entry.find("type").text);
+}
+
+void add_axolotl_dataset(Translation& job, FlagName flag, const Node& entry) {
+  const Node& type = entry.take("type");
+  const bool is_sft = job.value("training-mode") == "sft";
+  DataSource source;
+  if (!type.is_on()) {
+    source.add("format", is_sft ? "tokens" : "");
+  } else if (uses_chat_template(entry)) {
+    add_conversation(job, entry, source);
+  } else if (is_sft && is_among("alpaca alpaca:instruct", type.text)) {
+    source.add("format", "alpaca-text");
+  } else if (is_sft && type.text == "completion") {
+    source.add_column("text", job.text(entry.take("field"), "text"));
+  } else if (type.is_map()) {
+    source.add("format", "prompt-completion");
+    (is_sft ? add_own_instruction_format : add_own_preference_format)(job, type, source);
+    job.close(type);
+  } else if (add_named_style(job, type.text, source)) {
+    source.add("format", "prompt-completion");
+  } else {
+    job.refuse(type, strf("Yeto has no dataset type \"{}\", and runs no code that a config names; "
+                          "convert the rows, and use chat_template, alpaca or completion",
+                          type.text));
+    return;
+  }
+  if (const Node& least = job.take("min_sample_len"); least.is_on() && is_sft) {
+    source.add("min-tokens", strf("{:.0f}", job.number(least, 1)));
+    if (type.text == "completion") {
+      job.differ(least, "it applies to whole texts, so the short last window of a long text stays");
+    }
+  }
+  emit_dataset(job, flag, entry, source);
+  job.close(entry, {"ds_type trust_remote_code preprocess_shards chat_template* train_on_split "
+                    "conversation field*",
+                    kDatasetRefusals});
+}
+
+// A dataset's own template comes before that of the file.
+void translate_axolotl_template(Translation& job, const Node& datasets) {
+  const Node* owner = &job.root();
+  std::set<std::string> templates;
+  for (const Node& entry : datasets.children) {
+    if (uses_chat_template(entry)) {
+      owner = entry.find("chat_template chat_template_jinja") ? &entry : &job.root();
+      templates.insert(owner->take("chat_template").text + owner->take("chat_template_jinja").text);
+    }
+  }
+  if (templates.size() > 1) {
+    job.refuse(datasets, "they have different chat templates; choose one for all");
+  }
+  const Node& name = owner->take("chat_template");
+  if (const Node& jinja = owner->take("chat_template_jinja");
+      jinja && (!name || name.text == "jinja")) {
+    job.set("chat-template", job.text(jinja), jinja);
+  } else if (name.text != "tokenizer_default") {
+    translate_template_name(job, name);
+  }
+  translate_template_args(job, job.take("chat_template_kwargs"));
+  job.classify(job.root(), {"chat_template*"});
+  if (job.value("training-mode") != "sft") {
+    return;
+  }
+  for (const std::string& token :
+       templates.empty() ? std::vector<std::string>{} : job.items(job.take("eot_tokens"))) {
+    job.set("special-token", "eot_token=" + token);
+  }
+  // Axolotl's collator for images finds the answers only in these templates.
+  constexpr Names kMasked = "qwen2_vl qwen3_5 gemma3* gemma4* llama4 pixtral mistral_v7_tekken";
+  const bool masks_nothing = job.take("processor_type").is_on() && !is_among(kMasked, name.text);
+  job.set("train-on", job.take("train_on_inputs").is_on() || masks_nothing ? "all" : "assistant");
+}
+
+}  // namespace
+
+void translate_axolotl_datasets(Translation& job) {
+  const Node& datasets = job.take("datasets");
+  translate_axolotl_template(job, datasets);
+  for (const Node& entry : datasets.children) {
+    add_axolotl_dataset(job, "data", entry);
+  }
+  for (const Node& entry : job.take("test_datasets").children) {
+    add_axolotl_dataset(job, "val-data", entry);
+  }
+  const auto is_text = [](const Node& entry) { return entry.find("type").text == "completion"; };
+  if (std::ranges::any_of(datasets.children, is_text)) {
+    job.set("overlong", "split");
+    if (!std::ranges::all_of(datasets.children, is_text)) {
+      job.differ(
+          datasets,
+          "long rows of all datasets are split into windows, not only those of type completion");
+    }
+  }
+}
+
+}  // namespace yeto::translate

@@ -1,0 +1,116 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/translate/document.h"
+
+#include <yaml-cpp/yaml.h>
+
+#include <algorithm>
+#include <map>
+
+#include "yeto/base/format.h"
+#include "yeto/base/words.h"
+
+namespace yeto::translate {
+namespace {
+
+class TreeBuilder {
+ public:
+  explicit TreeBuilder(std::string file) : file_(std::move(file)) {}
+
+  // Throws YAML::Exception.
+  Node build(const YAML::Node& value, const std::string& key, const YAML::Mark& at, int depth) {
+    // Aliases can make a small file huge, or endless.
+    bytes_ += sizeof(Node) + key.size() + value.Scalar().size();
+    if (depth > kDepthMax || bytes_ > kBytesMax) {
+      throw YAML::ParserException(at, "the file is too large or too deeply nested");
+    }
+    Node node{Node::Kind::kNull, key, value.Scalar(), {}, {file_, at.line + 1, at.column + 1}};
+    if (value.IsScalar()) {
+      node.kind = Node::Kind::kScalar;
+    } else if (value.IsSequence()) {
+      node.kind = Node::Kind::kList;
+      for (const YAML::Node& item : value) {
+        node.children.push_back(build(item, key, item.Mark(), depth + 1));
+      }
+    } else if (value.IsMap()) {
+      node.kind = Node::Kind::kMap;
+      node.children = members(value, depth + 1);
+    }
+    return node;
+  }
+
+ private:
+  std::vector<Node> members(const YAML::Node& map, int depth) {
+    std::map<std::string, Node> by_key;
+    for (const auto& entry : map) {
+      const std::string key = entry.first.Scalar();
+      Node member = build(entry.second, key, entry.first.Mark(), depth);
+      if (key != "<<") {
+        by_key[key] = std::move(member);
+        continue;
+      }
+      for (const Node& merged : member.is_map() ? std::vector{member} : member.children) {
+        for (const Node& inherited : merged.children) {
+          by_key.emplace(inherited.key, inherited);
+        }
+      }
+    }
+    std::vector<Node> out;
+    out.reserve(by_key.size());
+    for (auto& [key, member] : by_key) {
+      out.push_back(std::move(member));
+    }
+    return out;
+  }
+
+  static constexpr int kDepthMax = 32;
+  static constexpr std::size_t kBytesMax = std::size_t{16} << 20;
+  std::string file_;
+  std::size_t bytes_ = 0;
+};
+
+}  // namespace
+
+bool is_among(Names names, std::string_view name) {
+  return std::ranges::any_of(split(names, ' '), [&](std::string_view one) {
+    return one.ends_with('*') ? name.starts_with(one.substr(0, one.size() - 1))
+                              : !one.empty() && one == name;
+  });
+}
+
+bool Node::is_on() const {
+  if (kind != Kind::kScalar) {
+    return !children.empty();
+  }
+  return !text.empty() && !is_among("false no off none", plain_name(text)) && number_of(text) != 0;
+}
+
+const Node& Node::find(Names keys) const {
+  static const Node kMissing;
+  for (const std::string& name : split(keys, ' ')) {
+    const auto found = std::ranges::find(children, name, &Node::key);
+    if (is_map() && found != children.end() && *found) {
+      return *found;
+    }
+  }
+  return kMissing;
+}
+
+const Node& Node::take(Names keys) const {
+  const Node& found = find(keys);
+  found.was_read = true;
+  return found;
+}
+
+Result<Node> parse_document(const std::string& text, const std::string& file) {
+  try {
+    const YAML::Node root = YAML::Load(text);
+    if (!root.IsMap()) {
+      return fail(ErrorCode::kConfig, "the file is not a map of keys and values", file);
+    }
+    return TreeBuilder(file).build(root, "", root.Mark(), 0);
+  } catch (const YAML::Exception& problem) {
+    return fail(ErrorCode::kConfig, strf("line {}: {}", problem.mark.line + 1, problem.msg), file);
+  }
+}
+
+}  // namespace yeto::translate

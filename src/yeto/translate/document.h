@@ -1,0 +1,44 @@
+// SPDX-License-Identifier: Apache-2.0
+// A YAML or JSON file as a tree that remembers which keys were read, so that none is overlooked.
+// Not thread-safe.
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "yeto/base/result.h"
+#include "yeto/config/flag_error.h"
+
+namespace yeto::translate {
+
+// Names separated by spaces. One that ends in * stands for all that begin so.
+using Names = std::string_view;
+bool is_among(Names names, std::string_view name);
+
+struct Node {
+  enum class Kind : std::uint8_t { kNull, kScalar, kList, kMap };
+  Kind kind = Kind::kNull;
+  std::string key;  // An item of a list has the key of the list.
+  std::string text;
+  std::vector<Node> children;
+  config::FilePlace place;
+  mutable bool was_read = false;
+
+  explicit operator bool() const { return kind != Kind::kNull; }
+  bool is_map() const { return kind == Kind::kMap; }
+  // Not null, false, 0, "none" or empty.
+  bool is_on() const;
+  bool is_false() const { return *this && !is_on(); }
+  // The first of these keys that has a value, or a null node.
+  const Node& find(Names keys) const;
+  // The same, and the key counts as translated.
+  const Node& take(Names keys) const;
+};
+
+// Aliases and merge keys are resolved. Of a repeated key the last counts, as in PyYAML.
+// kConfig if the text is not a map, or expands to too much.
+Result<Node> parse_document(const std::string& text, const std::string& file);
+
+}  // namespace yeto::translate

@@ -1,0 +1,58 @@
+// SPDX-License-Identifier: Apache-2.0
+// The translation of each trainer, and the parts that they share.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "yeto/translate/translation.h"
+
+namespace yeto::translate {
+
+void translate_axolotl(Translation& job);
+void translate_axolotl_datasets(Translation& job);
+void translate_llama_factory(Translation& job);
+void translate_trl(Translation& job);
+// The keys of TRL's GRPOConfig, which Axolotl has in a map of their own.
+void translate_grpo(Translation& job, const Node& map, double step_responses);
+
+struct TrainerDefaults {
+  std::string_view conventions;
+  double device_batch = 8;
+  std::string_view epochs = "3";
+  std::string_view schedule = "linear";
+  std::string_view learning_rate;
+};
+
+// The keys of Transformers' TrainingArguments, after --training-mode is set. Returns the examples
+// or packed sequences of a step.
+double translate_training(Translation& job, const TrainerDefaults& defaults, bool packs);
+// Closes the root with this table, and with that of the keys that all trainers share.
+void close_training(Translation& job, const KeyTable& table);
+
+// Sets the flags of a new adapter that have no key of their own in a table.
+void translate_adapter(Translation& job, const std::string& targets, std::string_view dropout);
+// --lora-targets for the `target_modules` of PEFT.
+std::string peft_targets(Translation& job, const Node& modules);
+void translate_template_name(Translation& job, const Node& name);
+void translate_template_args(Translation& job, const Node& map);
+// A fraction, or a number of rows.
+void translate_validation_size(Translation& job, const Node& size);
+
+// A --data word in the making.
+struct DataSource {
+  std::string place;
+  std::vector<std::string> options = {};
+
+  void add(std::string_view name, std::string_view value);  // An empty value adds nothing.
+  void add_column(std::string_view field, const std::string& column);
+  // `split` may have slices, as in "train[:10%]+test".
+  void emit(Translation& job, FlagName flag, const Node& split, std::string_view preset = {}) const;
+};
+// From the arguments of datasets.load_dataset, which `entry` has.
+void emit_dataset(Translation& job, FlagName flag, const Node& entry, DataSource source);
+// For the keys and role names within messages. Most need no flag.
+void translate_message_key(Translation& job, std::string_view field, const Node& key);
+void check_role_names(Translation& job, std::string_view role, const Node& names);
+
+}  // namespace yeto::translate

@@ -1,0 +1,83 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/translate/translate.h"
+
+#include <map>
+
+#include "yeto/translate/trainers.h"
+
+namespace yeto::translate {
+namespace {
+
+struct OtherTrainer {
+  std::string_view name;
+  Names model_key;
+  Names own_keys;  // A file has at least one.
+  void (*translate)(Translation&);
+};
+
+constexpr OtherTrainer kOtherTrainers[] = {
+    {"Axolotl", "base_model", "base_model", translate_axolotl},
+    {"LLaMA-Factory", "model_name_or_path", "stage finetuning_type template dataset cutoff_len",
+     translate_llama_factory},
+    {"TRL", "model_name_or_path dataset_name", "model_name_or_path dataset_name", translate_trl},
+};
+
+const OtherTrainer* trainer_of(const Node& root) {
+  for (const OtherTrainer& trainer : kOtherTrainers) {
+    // In Yeto's own files, a map of any name groups keys.
+    if (!root.find(trainer.model_key).text.empty() && root.find(trainer.own_keys)) {
+      return &trainer;
+    }
+  }
+  return nullptr;
+}
+
+config::Config for_command(config::Verb verb, config::Config translated) {
+  const config::FlagValues all = translated.values;
+  for (const auto& [name, setting] : all.all()) {
+    if (config::find_flag(verb, name) == nullptr) {
+      translated.values.forget(FlagName::unchecked(name));
+    }
+  }
+  if (!translated.errors.empty()) {
+    translated.notes.resize(1);
+    translated.warnings.clear();
+  }
+  return translated;
+}
+
+}  // namespace
+
+config::ParsedLine parse_line(config::Verb verb, std::span<const std::string> args,
+                              config::ReadConfig read, config::ReadVariable environment) {
+  std::map<std::string, std::string> texts;  // A pipe can be read only once.
+  const config::FlagValues* given = nullptr;
+  bool has_other_file = false;
+  const auto load = [&](const std::string& file) -> Result<config::Config> {
+    if (!texts.contains(file)) {
+      YETO_ASSIGN(std::string text, read(file));
+      texts.emplace(file, std::move(text));
+    }
+    const Node root = parse_document(texts[file], file).value_or(Node{});
+    const OtherTrainer* const trainer = trainer_of(root);
+    if (trainer == nullptr) {
+      return config::parse_config(verb, texts[file], file);
+    }
+    has_other_file = true;
+    if (given == nullptr) {
+      return config::Config{};
+    }
+    Translation job(root, *given, read);
+    trainer->translate(job);
+    return for_command(verb, job.finish(trainer->name));
+  };
+  // A translation depends on the other flags, such as --gpu, so those are read first.
+  config::ParsedLine own = config::read_line(verb, args, load, environment);
+  if (!has_other_file || (verb & config::kCare) != 0) {
+    return own;
+  }
+  given = &own.values;
+  return config::read_line(verb, args, load, environment);
+}
+
+}  // namespace yeto::translate

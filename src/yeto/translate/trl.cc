@@ -1,0 +1,219 @@
+// SPDX-License-Identifier: Apache-2.0
+// The YAML files of `trl sft`, `trl dpo`, `trl kto` and `trl grpo`, as of TRL 1.20.
+#include "yeto/base/format.h"
+#include "yeto/base/words.h"
+#include "yeto/translate/trainers.h"
+
+namespace yeto::translate {
+namespace {
+
+constexpr Gap kTrlRefusals[] = {
+    {"loss_type", "this loss", "nll chunked_nll kto"},
+    {"f_divergence_type", "this variant of DPO", "reverse_kl"},
+    {"completion_only_loss",
+     "a loss on the prompt column; join prompt and completion in a column text", "true"},
+    {"max_prompt_length max_completion_length",
+     "separate limits for prompt and answer; set max_length"},
+    {"lora_task_type", "other tasks", "CAUSAL_LM"},
+    {"bnb_4bit_quant_type", "this type", "nf4"},
+    {"dataset_kwargs", "a script's own preprocessing"},
+    {"dataset_mixer dataset_mixture",
+     "the alignment handbook's mixtures; list them under datasets"},
+};
+
+constexpr Names kTrlNoEffect =
+    "env pad_token shuffle_dataset disable_dropout packing_strategy use_bnb_nested_quant "
+    "bnb_4bit_quant_storage dataset_name dataset_config dataset_train_split dataset_test_split "
+    "ignore_bias_buffers discopop_tau f_alpha_divergence_coef num_processes num_machines "
+    "accelerate_config mixed_precision preprocessing_num_workers";
+
+// Yeto would read others too, such as an instruction beside the text.
+constexpr std::string_view kTrlColumns =
+    "text|messages|conversations|prompt|completion|chosen|rejected|label|tools|image|images|"
+    "chat_template_kwargs|input_ids|labels|completion_mask|assistant_masks";
+
+constexpr Rename kGrpoRenames[] = {
+    {"num_generations", "n-samples-per-prompt", "8"},
+    {"max_completion_length", "rollout-max-response-len", "512"},
+    {"max_prompt_length", "rollout-max-prompt-len"},
+    {"temperature", "rollout-temperature", "1"},
+    {"top_p", "rollout-top-p"},
+    {"top_k", "rollout-top-k"},
+    {"beta", "rl-kl-coef", "0"},
+};
+
+constexpr Gap kGrpoRefusals[] = {
+    {"reward_model_name_or_path", "reward models; wrap it in a --reward-function"},
+    {"num_iterations", "this key; remove it, and pass --rl-update-epochs", "1"},
+    {"generation_batch_size steps_per_generation",
+     "this key; remove it, and pass --rollout-batch-size and --rl-mini-batches"},
+    {"min_p generation_kwargs vllm_structured_outputs_regex vllm_guided_decoding_regex",
+     "this way of sampling"},
+    {"repetition_penalty top_entropy_quantile", "another value than 1", "1 1.0"},
+    {"multi_objective_aggregation", "normalizing each reward by itself", "sum_then_normalize"},
+    {"sync_ref_model off_policy_mask_threshold use_adaptive_entropy replay_buffer_size "
+     "rollout_func",
+     "this variant of GRPO"},
+};
+
+// A file does not say which command it is for.
+std::string trl_mode(const Translation& job) {
+  const Node& root = job.root();
+  if (job.given().given("training-mode")) {
+    return job.given().text("training-mode");
+  }
+  if (root.find("reward_funcs reward_model_name_or_path num_generations use_vllm")) {
+    return "rl";
+  }
+  const Node& loss = root.find("loss_type");
+  if (root.find("desirable_weight undesirable_weight") || loss.text == "kto") {
+    return "kto";
+  }
+  return root.find("beta") || (loss && !is_among("nll chunked_nll dft", loss.text)) ? "dpo" : "sft";
+}
+
+void translate_trl_datasets(Translation& job) {
+  DataSource source;
+  if (const Node& column = job.take("dataset_text_field"); column && column.text != "text") {
+    source.add_column("text", job.text(column));
+  } else if (job.value("training-mode") != "rl") {
+    source.add("only", kTrlColumns);
+  }
+  const Node& datasets = job.take("datasets");
+  for (const Node& entry : datasets.children) {
+    DataSource own = source;
+    if (const Node& columns = entry.take("columns");
+        columns && !job.root().find("dataset_text_field")) {
+      own = {};
+      own.add("only", joined_by(job.items(columns), "|"));
+    }
+    emit_dataset(job, "data", entry, own);
+    job.close(entry);
+  }
+  translate_validation_size(job, job.take("test_split_size"));
+  if (datasets.is_on() || !job.root().find("dataset_name")) {
+    return;
+  }
+  source.place = job.text(job.take("dataset_name"));
+  source.add("config", job.text(job.take("dataset_config")));
+  source.emit(job, "data", job.take("dataset_train_split"));
+  if (job.take("eval_strategy evaluation_strategy").is_on()) {
+    source.emit(job, "val-data", job.take("dataset_test_split"), "test");
+  }
+}
+
+void translate_trl_model(Translation& job) {
+  job.close(job.take("model_init_kwargs"),
+            {"dtype torch_dtype attn_implementation use_cache device_map"});
+  job.set("tuning", job.take("use_peft").is_on() ? "lora" : "full");
+  if (job.take("load_in_4bit").is_on()) {
+    job.set("base-quantization", "nf4");
+    job.set("nf4-double", job.take("use_bnb_nested_quant").is_on() ? "on" : "off");
+  }
+  if (job.value("tuning") == "lora") {
+    job.rename({{"lora_r", "lora-r", "16"}, {"lora_alpha", "lora-alpha", "32"}});
+    const Node& modules = job.take("lora_target_modules");
+    translate_adapter(job, peft_targets(job, modules), "0.05");
+  }
+  job.note("a vision tower stays frozen unless you pass --train-vision");
+  job.rename({{"chat_template_path chat_template", "chat-template"}});
+  if (const Node& token = job.take("eos_token")) {
+    job.set("special-token", "eos_token=" + job.text(token), token);
+  }
+}
+
+void translate_trl_length(Translation& job, bool packs) {
+  job.rename({{"max_length max_seq_length", "seq-len", "1024"}});
+  job.set("overlong",
+          job.choose(job.take("truncation_mode"), "keep_start=right keep_end=left", "keep_start"));
+  if (packs) {
+    job.set("overlong", job.choose(job.take("packing_strategy"),
+                                   "bfd=right bfd_split=split wrapped=split", "bfd"));
+  }
+  for (const Node& node : job.root().children) {
+    if (node.key == "max_length" && !node) {
+      job.set("seq-len", "2048");
+      job.set("overlong", "error");
+      job.note(
+          "max_length is null, so no row is truncated; for rows above 2048 tokens, raise "
+          "--seq-len");
+    }
+  }
+}
+
+}  // namespace
+
+void translate_grpo(Translation& job, const Node& map, double step_responses) {
+  job.rename(map, kGrpoRenames);
+  const double responses = number_of(job.value("n-samples-per-prompt")).value_or(1);
+  job.set("rollout-batch-size", strf("{:.15g}", step_responses / responses),
+          map.find("num_generations"));
+  job.set("rl-max-policy-age", "0");
+  job.set("rl-prompt-sampling", "uniform");
+  const double clip = job.number(map.take("epsilon"), 0.2);
+  job.set(
+      "rl-algorithm-spec",
+      strf(
+          R"({{"advantage":"{}","loss":"{}","aggregation":"{}","clip_low":{},"clip_high":{},)"
+          R"("dual_clip":{},"entropy_coef":{},"mask_truncated":{}}})",
+          job.choose(map.take("scale_rewards"), "group=grpo true=grpo none=dr_grpo false=dr_grpo",
+                     "group"),
+          job.choose(map.take("importance_sampling_level"), "token=clipped sequence=gspo", "token"),
+          job.choose(map.take("loss_type"), "dapo=token_mean grpo=sequence_mean dr_grpo=constant",
+                     "dapo"),
+          clip, job.number(map.take("epsilon_high"), clip), job.number(map.take("delta"), 0),
+          job.number(map.take("entropy_coef"), 0), map.take("mask_truncated_completions").is_on()));
+  const Node& rewards = map.take("reward_funcs");
+  for (const std::string& name : job.items(rewards)) {
+    if (name == "accuracy_reward") {
+      job.set("reward-function", "math:solution");
+    } else if (!job.given().given("reward-function")) {
+      job.refuse(rewards, strf("{} is code, which runs only if you ask; pass each reward as "
+                               "--reward-function MODULE:NAME",
+                               name));
+    }
+  }
+  job.set("reward-weights", joined_by(job.items(map.take("reward_weights")), ","));
+  translate_template_args(job, map.take("chat_template_kwargs"));
+  job.differ({},
+             "GRPO has no dropout here, each step gets the rate of its middle, and a step without "
+             "reward variance is skipped");
+  job.classify(
+      map, {"use_vllm vllm_* log_* num_completions_to_print num_generations_eval use_liger_loss "
+            "ds3_gather_for_generation reward_num_workers",
+            kGrpoRefusals});
+}
+
+void translate_trl(Translation& job) {
+  const std::string mode = trl_mode(job);
+  job.set("training-mode", mode);
+  if (!job.given().given("training-mode")) {
+    job.note(
+        strf("the file does not name its trainer, and its keys suggest --training-mode {}", mode));
+  }
+  const bool packs = job.take("packing").is_on() && mode == "sft";
+  const double batch = translate_training(
+      job, {.conventions = "trl", .learning_rate = mode == "sft" ? "2e-5" : "1e-6"}, packs);
+  translate_trl_model(job);
+  translate_trl_datasets(job);
+  if (mode == "rl") {
+    translate_grpo(job, job.root(), batch);
+  } else {
+    translate_trl_length(job, packs);
+  }
+  if (mode == "sft") {
+    job.set("train-on", job.take("assistant_only_loss").is_on() ? "assistant" : "all");
+  } else if (mode == "dpo") {
+    const Node& types = job.take("loss_type");
+    job.rename({{"beta", "beta", "0.1"}});
+    job.set("loss-type", joined_by(job.items(types), ","), types);
+    job.set("loss-weights", joined_by(job.items(job.take("loss_weights")), ","));
+  } else if (mode == "kto") {
+    job.rename({{"beta", "beta", "0.1"},
+                {"desirable_weight", "desirable-weight"},
+                {"undesirable_weight", "undesirable-weight"}});
+  }
+  close_training(job, {kTrlNoEffect, kTrlRefusals});
+}
+
+}  // namespace yeto::translate

@@ -1,0 +1,13 @@
+# SPDX-License-Identifier: Apache-2.0
+model_name_or_path: model
+do_train: true
+stage: dpo
+dataset: pairs
+template: chatml
+lora_target: q_proj,up_proj
+pref_beta: 0.2
+num_train_epochs: 2.0
+lr_scheduler_type: constant_with_warmup
+warmup_steps: 3
+report_to: none
+output_dir: theirs

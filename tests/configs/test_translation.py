@@ -1,0 +1,196 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What `--print-config` makes of other trainers' files."""
+
+import os
+import subprocess
+
+import pytest
+import yaml
+from shared.data.data_command import data, marked
+from shared.data.trainer_project import CONFIGS, write_datasets
+from shared.models.chat_fixtures import talk
+
+from yeto.rl.algorithms import spec
+
+__all__ = ["data"]  # a fixture
+AXOLOTL = "base_model: m\nlearning_rate: 1e-4\ndatasets: [{path: org/rows, type: alpaca}]\n"
+LORA = AXOLOTL + "adapter: lora\nlora_r: 4\nlora_alpha: 4\n"
+FACTORY = "model_name_or_path: m\ndataset: tasks\n"
+TRL = "model_name_or_path: m\ndataset_name: org/rows\n"
+
+
+@pytest.fixture
+def translate(tmp_path):
+    write_datasets(tmp_path)
+
+    def run(text, *flags):
+        (tmp_path / "run.yaml").write_text(text)
+        command = [os.environ["YETO_BIN"], "launch", "--config=run.yaml", "--print-config", *flags]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+
+    return run
+
+
+def flags_of(done):
+    assert done.returncode == 0, done.stderr
+    return yaml.safe_load(done.stdout)
+
+
+@pytest.mark.parametrize("path", sorted(CONFIGS.glob("*.yaml")), ids=lambda path: path.stem)
+def test_the_printed_file_gives_the_same_flags(translate, path):
+    done = translate(path.read_text())
+    assert flags_of(translate(done.stdout)) == flags_of(done)
+    assert "warning: --" not in done.stdout
+
+
+@pytest.mark.parametrize(
+    "text, line, expected",
+    [
+        (AXOLOTL, "", {"tuning": "full", "seq-len": 512, "epochs": 1, "overlong": "drop"}),
+        (FACTORY, "", {"lora-r": 8, "lora-alpha": 16, "epochs": 3, "batch-examples": 8}),
+        (FACTORY, "--lora-r=32", {"lora-alpha": 64}),
+        (FACTORY, "--max-steps=5", {"epochs": None}),
+        (FACTORY, "--gpu=2*aws:4xl4", {"batch-examples": 64, "exchange": "gradients"}),
+        (FACTORY + "max_steps: 7\nnum_train_epochs: 2", "", {"local-steps": 7, "epochs": None}),
+        (FACTORY + "lr_scheduler_type: constant\nwarmup_steps: 9", "", {"warmup-steps": 0}),
+        (FACTORY + "trust_remote_code: true", "", {"trust-remote-code": None}),
+        (TRL, "", {"tuning": "full", "seq-len": 1024, "train-on": "all", "overlong": "right"}),
+        (TRL + "use_peft: true", "--training-mode=dpo", {"beta": 0.1, "lora-dropout": None}),
+        (TRL + "eval_strategy: steps", "--val-rows=3", {"val-data": None}),
+        (TRL + "push_to_hub: true\nhub_model_id: a/b", "", {"output": None}),
+        (AXOLOTL + "sample_packing: true\nmicro_batch_size: 3", "", {"global-batch-size": 3}),
+        (AXOLOTL + "context_parallel_size: 4", "--gpu=aws:8xh100", {"batch-examples": 2}),
+        (AXOLOTL + "sequence_len: 32_768", "", {"seq-len": 32768}),
+        (AXOLOTL + "optimizer: adamw_bnb_8bit", "--gpu=aws:1xl4", {"optimizer": "adamw-8bit"}),
+        (AXOLOTL + "optimizer: adamw_bnb_8bit", "--gpu=local:1xcpu", {"optimizer": "adamw"}),
+        (LORA + "lora_target_modules: .*q_proj", "", {"lora-targets": "re:.*q_proj"}),
+        ("base_model: {model: m}", "", {"model": "m", "conventions": None}),
+    ],
+)
+def test_a_file_gets_the_defaults_of_its_trainer(translate, text, line, expected):
+    flags = flags_of(translate(text, *line.split()))
+    assert {name: flags.get(name) for name in expected} == expected
+
+
+@pytest.mark.parametrize(
+    "start, key, obstacle",
+    [
+        (AXOLOTL, "neftune_noise_alpha: 5", "NEFTune"),
+        (AXOLOTL, "plugins: [mine.Plugin]", "runs no plugins"),
+        (AXOLOTL, "datasets: [{path: a, type: mine.load}]", "runs no code"),
+        (AXOLOTL, "datasets: [{path: a, type: chat_template, train_on_eos: last}]", "end tokens"),
+        (AXOLOTL, "lerning_rate: 1", "lerning_rate: this key has no translation"),
+        (AXOLOTL, "micro_batch_size: [1]", "a number is expected"),
+        (AXOLOTL, "deepspeed: {scheduler: {type: WarmupLR}}", "own optimizer or scheduler"),
+        (LORA, "peft_layers_to_transform: [0]", "layers by number"),
+        (FACTORY, "finetuning_type: oft", '"oft" is not supported'),
+        (FACTORY, "dataset: other", 'has no dataset "other"'),
+        (FACTORY, "template: unheard_of", 'no template "unheard_of"'),
+        (TRL, "completion_only_loss: false", "a loss on the prompt"),
+        (TRL, "reward_funcs: [mine.score]", "runs only if you ask"),
+    ],
+)
+def test_what_would_change_the_result_is_refused_by_name(translate, start, key, obstacle):
+    done = translate(start + key)
+    assert done.returncode != 0 and done.stderr.count("error[") == 1, done.stderr
+    assert obstacle in done.stderr and f"run.yaml:{len(start.splitlines()) + 1}:" in done.stderr
+
+
+def test_other_keys_are_listed_without_their_values(translate):
+    printed = translate(LORA + "tf32: true\nhub_token: s3cret\nload_in_8bit: true\nqat:").stdout
+    assert "beyond rounding: hub_token, tf32\n" in printed and "s3cret" not in printed
+    assert "warning: run.yaml:9: load_in_8bit" in printed
+
+
+def test_grpo_gets_the_loss_of_trl(translate):
+    flags = flags_of(translate(TRL + "reward_funcs: [accuracy_reward]\nnum_generations: 2"))
+    assert (flags["rollout-batch-size"], flags["reward-function"]) == (4, ["math:solution"])
+    assert spec._read(flags["rl-algorithm-spec"])["aggregation"] == "token_mean"
+
+
+def preview(data, source):
+    return data.json("preview", "--model", data.model("qwen"), "--data", source, "--rows=99")[
+        "rows"
+    ]
+
+
+@pytest.mark.parametrize(
+    "options, rows",
+    [("slice=25%:35%", [2, 3]), ("slice=-3:,rows=2", [7, 8]), ("slice=8:50", [8, 9])],
+)
+def test_a_slice_has_the_rows_of_the_datasets_library(data, options, rows):
+    data.rows(*({"prompt": "Say ", "completion": str(n)} for n in range(10)))
+    assert [int(marked(row)[0]) for row in preview(data, f"rows.jsonl#{options}")] == rows
+
+
+def test_a_field_gets_the_first_format_whose_columns_are_filled(data):
+    data.rows({"q": 'a"{b}', "hint": "h", "a": [1, 2]}, {"q": "c", "hint": "", "a": [3, 4]})
+    rows = preview(data, "rows.jsonl#prompt={q}%2C{hint}%0A,prompt={{{q}}},completion={a.1}!")
+    texts = ["".join(piece["text"] for piece in row["pieces"]) for row in rows]
+    assert texts == ['a"{b},h\n2!<|im_end|>', "{c}4!<|im_end|>"]
+
+
+@pytest.mark.parametrize("options", ["slice=5", "slice=4:2", "text={a", "output=answer", "files=x"])
+def test_a_wrong_source_option_is_refused(data, options):
+    data.rows({"text": "a"})
+    done = data("check", "--model", data.model("qwen"), "--data", f"rows.jsonl#{options}")
+    assert done.returncode != 0 and options.partition("=")[0] in done.stderr
+
+
+def test_a_validation_share_is_rounded_up_as_in_the_other_trainers(data):
+    data.rows(*[{"text": "the same"}] * 30)
+    flags = ("--data=rows.jsonl", "--val-fraction=0.11", "--conventions=llama-factory")
+    assert data.json("stats", "--model", data.model("qwen"), *flags)["heldout_rows"] == 4
+
+
+def test_short_rows_and_system_messages_can_be_left_out(data):
+    data.rows(*({"system": "x" * 99, "question": "q", "answer": "a" * n} for n in (1, 2, 99)))
+    source = "--data=rows.jsonl#min-tokens=99,drop=system"
+    (rule,) = data.json("stats", "--model", data.model("qwen"), source)["rules"]
+    assert (rule["rule"], rule["dropped"]) == ("too-short", 2)
+
+
+TURN = {"role": "assistant", "content": "good"}
+PAIRS = "base_model: qwen\nlearning_rate: 1\nrl: dpo\ndatasets: [{path: rows.jsonl, type: %s}]"
+
+
+@pytest.mark.parametrize(
+    "config, row, prompt",
+    [
+        (
+            "model_name_or_path: qwen\ndataset_name: rows.jsonl",
+            {"text": ">good", "instruction": "a", "output": "b"},
+            ">",
+        ),
+        (
+            PAIRS % "chat_template.default",
+            {"messages": "Q", "chosen": "good", "rejected": "bad"},
+            "user\nQ",
+        ),
+        (
+            PAIRS % "chat_template.default, field_messages: c",
+            {"c": talk("Q"), "chosen": TURN, "rejected": TURN | {"content": "bad"}},
+            "user\nQ",
+        ),
+        (
+            PAIRS % "chat_template.argilla_chat",
+            {"chosen": talk("Q", "good"), "rejected": talk("Q", "bad")},
+            "user\nQ",
+        ),
+        (
+            PAIRS % "chatml.ultra",
+            {"prompt": "Q", "chosen": talk("", "good"), "rejected": talk("", "bad")},
+            "user\nQ",
+        ),
+        (
+            PAIRS % "{field_prompt: q, prompt_format: '{system}[{prompt}]'}",
+            {"q": "Q", "chosen": "good", "rejected": "bad"},
+            "[Q]",
+        ),
+    ],
+)
+def test_rows_are_read_as_their_trainer_reads_them(data, config, row, prompt):
+    data.model("qwen")
+    data.rows(row).with_name("run.yaml").write_text(config)
+    first = data.json("preview", "--config=run.yaml")["rows"][0]
+    assert prompt in first["pieces"][0]["text"] and "good<|im_end|>" in marked(first)
