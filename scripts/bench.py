@@ -246,6 +246,8 @@ def verdict(figure: dict[str, Any]) -> str:
 
 def cells(figure: dict[str, Any]) -> list[str]:
     numbers = {name: shown(figure.get(name)) for name in COLUMNS[1:-1] if name != "unit"}
+    if figure["n"] == 1:
+        numbers["spread"] = shown(None)
     return [
         str(figure["figure"]), numbers["value"], str(figure["unit"]), numbers["limit"],
         numbers["goal"], numbers["aim"], numbers["spread"], numbers["n"], verdict(figure),

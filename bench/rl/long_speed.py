@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 PROMPT_TOKENS, RESPONSE_TOKENS = 200, 256
+PAIRS = 3
 
 
 def reward(completion_ids: list[list[int]], **_: Any) -> list[float]:
@@ -39,15 +40,16 @@ def figures() -> Iterator[str]:
     from bench.figures import Figure
     from bench.rl.arms import Job, demo_model, train_trl, train_yeto
 
-    speeds = []
+    speeds: dict[str, list[float]] = {"yeto": [], "trl": []}
     with tempfile.TemporaryDirectory(prefix="yeto-rl-") as temporary:
         model, data = demo_model(), Path(temporary, "prompts.jsonl")
         write_prompt(model, data)
         job = Job(model, data, f"{__file__}:reward", 1, RESPONSE_TOKENS, rounds=1, rate=1e-5)
-        for name, train in (("yeto", train_yeto), ("trl", train_trl)):
-            done = train(job, 0, Path(temporary, name))
+        for name, train in (("yeto", train_yeto), ("trl", train_trl)) * PAIRS:
+            done = train(job, 0, Path(temporary, f"{name}-{len(speeds[name])}"))
             tokens = sum(done.lengths) * job.prompts * job.samples
             seconds = done.seconds[-1] - done.ready
-            speeds.append(tokens / seconds)
+            speeds[name].append(tokens / seconds)
             yield f"{name}: {tokens:.0f} tokens in {seconds:.1f} CPU s, {done.ready:.1f} to start"
-    yield Figure("rl/long_speed", "x TRL").line([speeds[0] / speeds[1]])
+    pairs = zip(speeds["yeto"], speeds["trl"], strict=True)
+    yield Figure("rl/long_speed", "x TRL").line([ours / theirs for ours, theirs in pairs])

@@ -172,6 +172,11 @@ def test_missed_goal_fails_only_where_asked(
     assert bench.run_all([], update=False, gate=gate, arguments=[]) == code
 
 
+def test_a_single_run_shows_no_spread():
+    figure = FIGURE | {"n": 1, "spread": 0}
+    assert dict(zip(bench.COLUMNS, bench.cells(figure), strict=True))["spread"] == "–"
+
+
 def test_spread_of_a_negative_figure_is_positive():
     figure = runpy.run_path(str(bench.FOLDER / "figures.py"))["Figure"]("rl/score", "points")
     assert json.loads(figure.line([-3, -2, -1]))["spread"] == 0.5
