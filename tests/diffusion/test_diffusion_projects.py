@@ -19,6 +19,7 @@ from tokenizers import Tokenizer
 from yeto._core import data
 from yeto.bridge.dataset_config import DatasetConfig
 from yeto.errors import YetoError
+from yeto.tasks.diffusion import sources
 from yeto.tasks.diffusion.__main__ import preview
 from yeto.tasks.diffusion.check import check
 from yeto.tasks.diffusion.examples import Examples
@@ -70,6 +71,70 @@ def test_a_kohya_project_has_masks_and_balanced_class_images(read, tmp_path, ima
     }
 
 
+def test_folders_are_skipped_and_repeated_as_in_kohya(load, tmp_path):
+    trained = {"img/20_sks dog": 20, "img/05_side": 5, "img/3": 3, "img/reg/1_dog": 28}
+    skipped = ["img/0_off", "img/20_sks dog/old", "img/rejects", "img/rejects/9_dog"]
+    folders = [*trained, *skipped]
+    write(tmp_path, *(f"{f}/a.png" for f in folders), texts={f"{f}/a.txt": "x" for f in folders})
+    found = load(tmp_path, "--resolution=32", "--strict")
+    assert roles(found) == {f"{f}/a.png": ("x", repeats, None) for f, repeats in trained.items()}
+    (note,) = found.warnings()
+    assert sorted(note.split("as in kohya (4): ")[1].split(";")[0].split(", ")) == skipped
+    before = roles(load(tmp_path, "--resolution=32", "--strict", version=3))
+    assert len(before) == 8 and before["img/05_side/a.png"][1] == 1
+
+
+@pytest.mark.parametrize("folders", [["05_side"], ["2024_trip", "5_dog"], ["old", "img/5_dog"]])
+def test_a_folder_that_kohya_would_train_differently_is_named(read, tmp_path, folders):
+    write(tmp_path, *(f"{folder}/a.png" for folder in folders))
+    with pytest.raises(YetoError, match="--strict") as caught:
+        read(tmp_path, "--instance-prompt=x", "--strict")
+    assert f"trained once (1): {folders[0]};" in caught.value.where
+
+
+def test_a_path_that_is_matched_by_its_end_is_printed(read, tmp_path):
+    def config(path):
+        texts = {"d.toml": f"[[datasets]]\nimage_dir = '{path}'", "images/a.txt": "x"}
+        return write(tmp_path, "images/a.png", texts=texts) / "d.toml"
+
+    assert "D:/dogs/images as images" in read(config(r"D:\dogs\images"), "--strict").warnings()[-1]
+    with pytest.raises(YetoError, match="--strict") as caught:
+        read(config("dogs/images"), "--strict")
+    assert "dogs/images as images" in caught.value.where
+
+
+def test_json_caption_files_give_their_caption(read, tmp_path):
+    texts = {"i/a.json": '{"caption": "a\ndog"}', "i/b.json": '{"style": 1}', "i/c.json": "{"}
+    texts["job.yaml"] = "config: {process: [{datasets: [{folder_path: i, caption_ext: json}]}]}"
+    write(tmp_path, "i/a.png", "i/b.png", "i/c.png", texts=texts)
+    found = read(tmp_path / "job.yaml", "--max-dropped=50")
+    assert captions(found) == {"i/a.png": "a dog", "i/b.png": '{"style": 1}'}
+    said = "\n".join(found.warnings())
+    assert "whole text is trained (1): i/b.json" in said and "c.json is not valid JSON" in said
+
+
+def test_a_subset_indexes_only_its_own_files(read, tmp_path, monkeypatch):
+    counts = []
+    index = sources.SideFiles
+    monkeypatch.setattr(sources, "SideFiles", lambda d, s: counts.append(len(d)) or index(d, s))
+    config = "".join(f"[[datasets]]\nimage_dir = '{name}'\n" for name in "abc")
+    write(tmp_path, "a/1.png", "b/1.png", "c/1.png", texts={"d.toml": config})
+    assert len(read(tmp_path / "d.toml", "--instance-prompt=x").training) == 3
+    assert counts == [1, 1, 1]
+
+
+def test_an_image_that_turns_blank_is_named(read, tmp_path):
+    logo = Image.new("RGBA", (64, 64))
+    logo.paste("white", (8, 8, 24, 24))
+    logo.save(tmp_path / "logo.png")
+    assert read(tmp_path, "--instance-prompt=x", "--strict", "--alpha-mask").training
+    picture(0).convert("F").save(tmp_path / "float.tif")
+    with pytest.raises(YetoError, match="--strict") as caught:
+        read(tmp_path, "--instance-prompt=x", "--strict")
+    assert "made white (1): logo.png" in caught.value.where
+    assert "black or white (1): float.tif" in caught.value.where
+
+
 def test_a_source_has_its_own_caption_and_regularization_switch(read, tmp_path):
     write(tmp_path, "reg/a.png", "dogs/b.png", "dogs/c.png")
     more = f"--data={tmp_path}/dogs#reg=true,caption=a dog", "--trigger-word=sks"
@@ -110,7 +175,9 @@ def test_caption_files_with_other_spellings_are_read(read, tmp_path):
         (["2.png", "mask/2.png"], {}, "without one (1): 1.png"),
         (["a/1.png", "mask/1.png"], {}, "several images (1): mask/1.png"),
         (["1_mask.png"], {}, "trained as pictures (1): 1_mask.png"),
-        (["5_a mask/2.png", "img_masks/2.png"], {}, "as pictures (1): img_masks/2.png"),
+        (["5_a mask/2.png", "img_masks/2.png"], {}, "(1): img_masks; loss masks"),
+        (["img_masks/2.png"], {}, "as pictures (1): img_masks/2.png"),
+        (["5_dog/2.png"], {}, "skipped, as in kohya (1): .;"),
         (
             ["a/2.png"],
             {"set.toml": "[[datasets]]\nsubsets=[{image_dir='a'}, {image_dir='../reg/a'}]"},

@@ -39,6 +39,7 @@ class DatasetConfig:
 
     def __init__(self, path: Path, has: Callable[[str], bool] | None = None) -> None:
         self.path, self._has = path, has
+        self._found_by_end: dict[str, str] = {}  # Paths that `locate` has shortened, with results.
         self.is_job = path.suffix.lower() != ".toml"
         try:
             if path.stat().st_size > _BYTES_MAX:
@@ -82,9 +83,12 @@ class DatasetConfig:
             above = [one for one in folder.parents if one.is_relative_to(root)]
             tried = [one / path for one in (folder / beside, folder, *above)]
         parts = path.split("/")
-        tried += [folder.joinpath(*parts[begin:]) for begin in range(1, len(parts))]
-        for name in (os.path.relpath(one, folder) for one in tried if "\0" not in path):
+        endings = [folder.joinpath(*parts[begin:]) for begin in range(1, len(parts))]
+        for candidate in [] if "\0" in path else tried + endings:
+            name = os.path.relpath(candidate, folder)
             if self._has(name) if self._has else os.path.exists(os.path.normpath(folder / name)):
+                if candidate not in tried:
+                    self._found_by_end[path] = name
                 return name
         return None
 

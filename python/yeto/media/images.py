@@ -12,7 +12,7 @@ import pillow_heif
 from PIL import ExifTags, Image, ImageCms, ImageOps
 
 from yeto.errors import first_line
-from yeto.media import hdr
+from yeto.media import _lost_content, hdr
 
 PIXELS_MAX = 80_000_000
 # Pillow goes by a file's content, and knows formats that run programs.
@@ -71,22 +71,38 @@ def read_image(path: Path | bytes, on_white: bool = True) -> Image.Image:
 def checked_size(path: Path | bytes) -> tuple[int, int]:
     """The size and the errors of `read_image`. A JPEG is decoded at an eighth of its size and keeps
     its colors, which is many times faster."""
+    return _checked(path)[0]
+
+
+def _checked(path: Path | bytes) -> tuple[tuple[int, int], str]:
+    """`checked_size`, and what the image loses in conversion, if anything."""
     with opened(path) as stored:
         if stored.format not in ("JPEG", "MPO"):
-            return read_image(path).size
+            image, losses = _converted(stored)
+            return image.size, losses.always or losses.on_white
         width, height = stored.size
         stored.draft(None, (1, 1))
         ImageOps.exif_transpose(stored)
         is_turned = stored.getexif().get(ExifTags.Base.Orientation) in (5, 6, 7, 8)
-        return (height, width) if is_turned else (width, height)
+        return ((height, width) if is_turned else (width, height)), ""
+
+
+def _converted(stored: Image.Image) -> tuple[Image.Image, _lost_content.Losses]:
+    """As `read_image`, for an image that is open but not loaded yet."""
+    # Pillow keeps only the high bytes of 16-bit color, and forgets that when it loads the image.
+    has_16_bits = any(";16" in str(tile[3]) for tile in getattr(stored, "tile", ()))
+    upright = ImageOps.exif_transpose(stored)
+    image = in_srgb(upright)
+    always = _lost_content.in_values(upright, has_16_bits) or _lost_content.in_frames(stored)
+    return image, _lost_content.Losses(always, _lost_content.on_white(upright, image))
 
 
 def in_8_bits(image: Image.Image) -> Image.Image:
     if not image.mode.startswith(("I", "F")):
         return image
-    top = 1 if image.mode == "F" else 65535  # Pillow would clip these at 255.
-    values = np.asarray(image, dtype=np.float32) * (255 / top)
-    return Image.fromarray(values.round().clip(0, 255).astype(np.uint8))
+    top = _lost_content.white_value(image)  # Pillow would clip these at 255.
+    values = np.nan_to_num(np.asarray(image, dtype=np.float32)).clip(0, top) * (255 / top)
+    return Image.fromarray(values.round().astype(np.uint8))
 
 
 def in_srgb(image: Image.Image, on_white: bool = True) -> Image.Image:

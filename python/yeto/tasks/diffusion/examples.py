@@ -28,6 +28,7 @@ from yeto.tasks.diffusion.sources import Entry, MediaFile, Problem, Source
 LISTED = 20
 _NAMED = 5  # In one line of a launch's warnings.
 _ENLARGED_MAX = 4  # Per side. A smaller file would teach the model to blur.
+_PROBES = "probes-2.json"  # The number rises when `Probe` gets a field.
 _HINTS = {
     "uncaptioned": "add NAME.txt beside each file, --prompt-column NAME, or --instance-prompt TEXT",
     "tiny": "lower --resolution, or use larger files",
@@ -225,7 +226,7 @@ class Examples:
         """Of each file the fields of its `Probe`, or the rule and text of its problem."""
         known: dict[str, list[Any]] = {}
         with suppress(OSError, ValueError):
-            known = json.loads((source.cache.path / "probes.json").read_bytes())
+            known = json.loads((source.cache.path / _PROBES).read_bytes())
 
         def key(file: MediaFile) -> str:
             return f"{file.digest} {'clip' if self._is_clip(file) else 'image'}"
@@ -249,7 +250,7 @@ class Examples:
                 found = pool.map(probe, new.values())
                 shown = with_progress(found, len(new), "checking files", self._options.check)
                 known |= zip(new, shown, strict=True)
-            source.cache.put("probes.json", json.dumps(known).encode())
+            source.cache.put(_PROBES, json.dumps(known).encode())
         return {file: known[key(file)] for file in files}
 
     def _examples(
@@ -288,6 +289,8 @@ class Examples:
             if mask.is_dark and entry.mask != entry.file:
                 what = "files with a black mask, from which next to nothing is learned"
                 self.sources[source].findings.warn(what, [entry.place], "paint the subject white")
+        if self._options.recipe_has("ImageChecks"):
+            _report_lost_content(entry, probes, self.sources[source].findings)
         cuts = buckets.cuts(probe) if self._is_clip(entry.file) else [()]
         if family.takes == "first-frame" and not (cuts := [cut for cut in cuts if len(cut) > 1]):
             raise MediaError("short", "image-to-video needs a clip of several frames")
@@ -383,6 +386,20 @@ class Examples:
             where = "\n    ".join([recipe["data"][index], *self._finding_lines(_NAMED)])
             raise YetoError("E_DATA", "nothing is left to train on", where, hint)
         self.refuse_warnings_if_strict()
+
+
+def _report_lost_content(
+    entry: Entry, probes: dict[MediaFile, list[Any]], findings: Findings
+) -> None:
+    files = [("image", entry.file), *(("control image", one) for one in entry.controls)]
+    if entry.mask and entry.mask != entry.file:
+        files.append(("mask", entry.mask))
+    for role, file in files:
+        probe = Probe(*probes[file])
+        on_white = "" if file == entry.mask else probe.loss_on_white
+        if loss := probe.loss or on_white:
+            what, _, hint = loss.partition("; ")
+            findings.warn(f"files whose {role} {what}", [entry.place], hint)
 
 
 def _identity(example: Example) -> tuple[Any, ...]:

@@ -12,10 +12,10 @@ from typing import Any
 import numpy as np
 from PIL import Image, ImageChops, ImageOps, ImageSequence
 
-from yeto.media import hdr
+from yeto.media import _lost_content, hdr
 from yeto.media.images import PIXELS_MAX as PIXELS_MAX
 from yeto.media.images import MediaError as MediaError
-from yeto.media.images import check_pixels, decoding, in_8_bits, in_srgb, opened
+from yeto.media.images import _converted, check_pixels, decoding, in_8_bits, in_srgb, opened
 from yeto.media.images import read_image as read_image
 from yeto.tasks.diffusion.family import Size
 
@@ -36,14 +36,22 @@ class Probe:
     is_hdr: bool = False  # A clip in HLG or PQ, which is to be tone-mapped.
     has_alpha: bool = False
     is_dark: bool = False  # As a mask it would hide everything, as labels of 0 and 1 do.
+    loss: str = ""  # What it loses in conversion.
+    loss_on_white: str = ""  # The same, only if transparent areas are made white.
 
 
 def probe_image(path: Path, heif: bool) -> Probe:
     """Decodes all of it. Raises MediaError."""
     with opened(path, heif) as stored:
-        image = in_srgb(ImageOps.exif_transpose(stored))
+        image, losses = _converted(stored)
         is_dark = not any(image.getchannel("R").histogram()[_NEAR:])
-        return Probe(*image.size, has_alpha=stored.has_transparency_data, is_dark=is_dark)
+        return Probe(
+            *image.size,
+            has_alpha=stored.has_transparency_data,
+            is_dark=is_dark,
+            loss=losses.always,
+            loss_on_white=losses.on_white,
+        )
 
 
 def read_mask(path: Path, only_alpha: bool) -> Image.Image:
@@ -127,10 +135,13 @@ def probe_clip(path: Path) -> Probe:
     """Decodes all of it, so that damage shows before training. Raises MediaError."""
     too_long = MediaError("oversized", f"it is longer than {CLIP_SECONDS_MAX} s; cut it into clips")
     if is_animation(path):
-        for end, image in _animation(path):
+        loss = ""
+        for number, (end, image) in enumerate(_animation(path)):
             if end > CLIP_SECONDS_MAX:
                 raise too_long
-            found = Probe(image.width, image.height, end)
+            if number == 0 or loss:  # Single frames may be blank on purpose.
+                loss = _lost_content.on_white(image, in_srgb(image))
+            found = Probe(image.width, image.height, end, loss_on_white=loss)
         return found
     with _video(path) as (container, stream):
         if (container.duration or 0) > CLIP_SECONDS_MAX * 1_000_000:

@@ -8,21 +8,24 @@ import random
 import re
 import struct
 import sys
+from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import cached_property
 from itertools import islice
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any
 
 from yeto import version
 from yeto._core import data
-from yeto.bridge.dataset_config import MEDIA_NAME
+from yeto.bridge.dataset_config import _ABSOLUTE, MEDIA_NAME
 from yeto.errors import YetoError, first_line
 from yeto.json_text import parse_json
 from yeto.learner.options import Options
 from yeto.tasks.diffusion import tables
+from yeto.tasks.diffusion._repeat_folders import RepeatFolders
 from yeto.tasks.diffusion.cache import CacheFolder, key_of
 from yeto.tasks.diffusion.columns import ColumnFinder, Columns
 from yeto.tasks.diffusion.findings import Findings
@@ -111,6 +114,9 @@ class Source:
         self.notes: list[str] = []
         self.findings = Findings()
         self._has_roles = options.recipe_has("MediaRoles")
+        self._follows_kohya = options.recipe_has("KohyaFolders")
+        self._repeat_folders = RepeatFolders()
+        self._table_sides: dict[Subset, SideFiles] = {}
         self._listing = listing = _listing(options, word, text, held_out)
         self.name, self.revision = listing.name, listing.revision
         with ThreadPoolExecutor() as pool:
@@ -152,6 +158,7 @@ class Source:
         except YetoError:
             is_complete = False
         self.findings = findings
+        self._report_shortened_paths()
         if is_complete:
             self._report_unused()
         else:
@@ -163,13 +170,15 @@ class Source:
         """Of each subset the rows of its tables, and then the files that no table lists."""
         self._used = {self._listing.config_name}
         for subset in self._subsets:
-            digests = self._digests
-            sides = SideFiles(digests, subset) if self._has_roles else PlainSideFiles(digests)
+            sides = self._side_files(subset)
             listed: dict[str, str] = {}  # The table that names each file first.
             for table in self._tables(subset):
                 yield from self._table_entries(table, listed, subset, sides)
             captions = self._captions_json(subset.captions_file) if subset.captions_file else None
-            for name in self._unlisted(subset, sides.media):
+            unlisted = self._unlisted(subset, sides.media)
+            if self._follows_kohya and not self._listing.config:
+                unlisted = self._without_skipped_folders(unlisted, sides)
+            for name in unlisted:
                 caption = _caption_in(captions, name) if captions else ""
                 if caption is not None:
                     bare = Entry(name, self._file(name), caption, None, 1, subset=subset)
@@ -177,6 +186,67 @@ class Source:
                         yield self._completed(bare, name, sides)
                     except MediaError as error:
                         yield Problem(name, error.rule, str(error))
+
+    @cached_property
+    def _names_by_folder(self) -> dict[str, list[str]]:
+        """The listing's names at any depth below each folder, in their order."""
+        out = defaultdict(list)
+        for name in self._listing.paths:
+            for folder in map(str, PurePosixPath(name).parents):
+                if name_within(folder, name):
+                    out[folder].append(name)
+        return out
+
+    def _side_files(self, subset: Subset) -> SideFiles | PlainSideFiles:
+        """Indexes only a subset's own folders. Tables can name any file, and share an index."""
+        digests = self._digests
+        if not self._has_roles:
+            return PlainSideFiles(digests)
+        if subset.folder:
+            names = (name for folder in subset.folders for name in self._names_by_folder[folder])
+            return SideFiles({name: digests[name] for name in names if name in digests}, subset)
+        key = Subset(
+            mask_folders=subset.mask_folders,
+            control_folders=subset.control_folders,
+            caption_suffix=subset.caption_suffix,
+        )
+        if key not in self._table_sides:
+            self._table_sides[key] = SideFiles(digests, subset)
+        return self._table_sides[key]
+
+    def _without_skipped_folders(
+        self, media: list[str], sides: SideFiles | PlainSideFiles
+    ) -> list[str]:
+        self._repeat_folders = folders = RepeatFolders(media)
+        kept = []
+        for name in media:
+            if not folders.is_skipped(name):
+                folders.report(name, self.findings)
+                kept.append(name)
+                continue
+            what = "folders whose pictures are skipped, as in kohya"
+            hint = "it trains only the pictures directly in folders named like 5_dog"
+            folder = posixpath.dirname(name) or "."
+            if self._is_named_like_mask(name, Subset()):
+                self.findings.warn(what, [folder], "loss masks belong in mask/ inside --data")
+            elif folders.is_root(folder):  # Loose pictures were hardly set aside on purpose.
+                self.findings.warn(what, [folder], hint)
+            else:
+                self.findings.note(what, [folder], hint)
+            self._used.update(filter(None, (name, sides.caption(name))))
+            self._used.update(sides.images("mask", name), sides.images("control", name))
+        return kept
+
+    def _report_shortened_paths(self) -> None:
+        """An absolute path is usually from another machine, but a relative one may be a mistake."""
+        config = self._listing.config
+        for path, name in config._found_by_end.items() if config else ():
+            what = "paths that do not exist, matched by their end"
+            if self._follows_kohya and not _ABSOLUTE.match(path):
+                hint = "write them relative to the config's folder"
+                self.findings.warn(what, [f"{path} as {name}"], hint)
+            else:
+                self.findings.note(what, [f"{path} as {name}"])
 
     def _choose_split(self, wanted: str | None, text: str, held_out: bool) -> list[str]:
         """Returns the files of the other splits."""
@@ -210,7 +280,7 @@ class Source:
             subsets = read_subsets(listing.config, self.findings)
             # Such a folder would be missing on other machines, which get copies of files.
             for folder in (folder for one in subsets for folder in one.folders):
-                if not any(name_within(folder, name) for name in listing.paths):
+                if not self._names_by_folder[folder]:
                     hint = "add the files, or remove the folder from the config"
                     raise listing.config.error(f"{folder} has no images or clips", hint)
             self.notes.append(
@@ -249,13 +319,14 @@ class Source:
     def _report_unused(self) -> None:
         listing, findings = self._listing, self.findings
         # What a table or config does not name is left out on purpose, unless it is in its folders.
-        folders = [folder for one in self._subsets for folder in one.folders]
+        folders = {folder for one in self._subsets for folder in one.folders}
         has_split_tables = any(name.lower().endswith(TABLE_SUFFIXES) for name in self._other_splits)
         for name in (*self._digests, *listing.unread):
             if name in self._used or name in self._generated:
                 continue
             is_meant = not (listing.named or listing.config) or any(
-                name_within(folder, name) for folder in folders
+                name_within(folder, name)
+                for folder in folders.intersection(map(str, PurePosixPath(name).parents))
             )
             if _NO_DATA.search(name):
                 findings.note("documents, settings and caches, not read", [name])
@@ -391,7 +462,7 @@ class Source:
     def _completed(self, entry: Entry, name: str, sides: SideFiles | PlainSideFiles) -> Entry:
         """Adds what the file's folder, side files and subset say about it."""
         subset, parent = entry.subset, posixpath.dirname(normal(name))
-        folder = REPEATS_FOLDER.fullmatch(posixpath.basename(parent))
+        folder = self._repeat_folders.match(name)
         controls = entry.controls or self._side_images(sides.images("control", name), name)
         mask = entry.mask or next(
             iter(self._side_images(sides.images("mask", name)[:1], name)), None
@@ -449,9 +520,26 @@ class Source:
         if (path := self._file(name).path).stat().st_size > CAPTION_BYTES_MAX:
             raise MediaError("uncaptioned", f"{name} has more than {CAPTION_BYTES_MAX} bytes")
         try:
-            return tables.decode(path.read_bytes()).replace("\r\n", "\n").strip()
+            text = tables.decode(path.read_bytes()).replace("\r\n", "\n").strip()
         except UnicodeDecodeError as error:
             raise MediaError("uncaptioned", f"{name} is not UTF-8") from error
+        if text and self._follows_kohya and name.lower().endswith(".json"):
+            return self._json_caption(name, text)
+        return text
+
+    def _json_caption(self, name: str, text: str) -> str:
+        """ai-toolkit reads `caption`, and allows line breaks in it."""
+        try:
+            value = parse_json(text.replace("\n", " "))
+        except ValueError as error:
+            raise MediaError("uncaptioned", f"{name} is not valid JSON") from error
+        if not isinstance(value, dict) or "caption" not in value:
+            what = "JSON files without `caption`, whose whole text is trained"
+            self.findings.warn(what, [name], "add that key, or use .txt files if this is intended")
+            return text
+        if not isinstance(caption := value["caption"] or "", str):
+            raise MediaError("uncaptioned", f"`caption` in {name} is not text")
+        return caption.strip()
 
 
 def local_subsets(options: Options) -> list[Subset]:

@@ -114,21 +114,38 @@ JsonValue list_in_cell(JsonValue value, std::string& text, JsonTree& tree) {
   return tree.parse(text) ? value : tree.root();
 }
 
+bool has_image_suffix(std::string_view text) {
+  const std::size_t dot = text.rfind('.');
+  return dot != std::string_view::npos && is_image_name("a" + std::string(text.substr(dot, 8)));
+}
+
+void visit_image_tags(std::string_view text, const ImageVisitor& visit) {
+  while (const std::optional<ImageTag> tag = find_image_tag(text)) {
+    if (JsonTree tree; !tree.parse(tag->reference)) {
+      visit(tree.root());
+    }
+    text = tag->after;
+  }
+}
+
 // `is_image` says that the value is that of a field for images.
-void visit_images(JsonValue given, bool is_image, const ImageVisitor& visit) {
+void visit_images(JsonValue given, bool is_image, const RowsRecipe& recipe,
+                  const ImageVisitor& visit) {
   std::string text;
   JsonTree tree;
   const JsonValue value = list_in_cell(given, text, tree);
   if (value.is(JsonKind::kArray)) {
     for (JsonValue item = value.first(); item; item = item.next()) {
-      visit_images(item, is_image, visit);
+      visit_images(item, is_image, recipe, visit);
     }
   } else if (is_image ? has_media(value) : has_name(kImagePartTypes, value.find("type").text())) {
     visit(value);
   } else if (value.is(JsonKind::kObject)) {
     for (JsonValue key = value.first(); key; key = key.next().next()) {
-      visit_images(key.next(), has_name(kImageFields, folded_name(key.text())), visit);
+      visit_images(key.next(), has_name(kImageFields, folded_name(key.text())), recipe, visit);
     }
+  } else if (recipe.has(Behavior::kImageChecks)) {
+    visit_image_tags(value.text(), visit);
   }
 }
 
@@ -136,7 +153,7 @@ void visit_row_images(JsonValue row, const RowsRecipe& recipe, const ImageVisito
   const Fields fields(row, Level::kRow, recipe, "");
   for (const Fields::Member& member : fields.members()) {
     if (!member.ignored) {
-      visit_images(member.value, has_name(kImageFields, member.folded), visit);
+      visit_images(member.value, has_name(kImageFields, member.folded), recipe, visit);
     }
   }
 }
@@ -146,9 +163,22 @@ void visit_row_images(JsonValue row, const RowsRecipe& recipe, const ImageVisito
 bool has_media(JsonValue value) { return !is_empty_value(value) && !value.is(JsonKind::kFalse); }
 
 bool names_image(JsonValue value) {
-  const std::string_view text = (value.is(JsonKind::kArray) ? value.first() : value).text();
-  const std::size_t dot = text.rfind('.');
-  return dot != std::string_view::npos && is_image_name("a" + std::string(text.substr(dot, 8)));
+  return has_image_suffix((value.is(JsonKind::kArray) ? value.first() : value).text());
+}
+
+std::optional<ImageTag> find_image_tag(std::string_view text) {
+  constexpr std::string_view kOpen = "<img>";
+  constexpr std::string_view kClose = "</img>";
+  for (std::size_t at = text.find(kOpen); at != text.npos; at = text.find(kOpen, at + 1)) {
+    const std::string_view rest = text.substr(at + kOpen.size());
+    const std::string_view name = rest.substr(0, rest.find_first_of("<\""));
+    const bool is_url = has_name("http: https: data:", name.substr(0, name.find(':') + 1));
+    if (rest.substr(name.size()).starts_with(kClose) && (is_url || has_image_suffix(name))) {
+      return ImageTag{text.substr(0, at), strf("\"{}\"", name),
+                      rest.substr(name.size() + kClose.size())};
+    }
+  }
+  return std::nullopt;
 }
 
 JsonValue image_member(JsonValue object) {

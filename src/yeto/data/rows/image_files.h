@@ -5,6 +5,7 @@
 
 #include <cstdint>
 #include <filesystem>
+#include <optional>
 #include <set>
 #include <string>
 #include <vector>
@@ -26,6 +27,15 @@ struct ImageSource {
   std::string name;         // For messages: as the row has it, but a URL without its secrets.
   std::uint64_t bytes = 0;  // Unknown for a URL.
 };
+
+// Qwen-VL's way to name an image inside a text: <img>NAME</img>.
+struct ImageTag {
+  std::string_view before;
+  std::string reference;  // NAME as a JSON string.
+  std::string_view after;
+};
+// The first tag in canonical text that names an image file or a URL.
+std::optional<ImageTag> find_image_tag(std::string_view text);
 
 // Whether a field such as `images` or `video` holds anything.
 bool has_media(JsonValue value);

@@ -112,6 +112,35 @@ bool Normaliser::media_part(Fields& from, std::string_view type, JsonValue objec
   return true;
 }
 
+// Only captions have no question: --data-columns names their column, and no row asks anything.
+void Normaliser::note_missing_question(const Message& question) {
+  if (!is_blank(question.content)) {
+    source_with_questions_ = source_;
+  } else if (!has_mapped("output") || source_with_questions_ == source_) {
+    note_once(Rule::kEmptyPrompt,
+              "the row has an image, but no question; if that is intended, write <image> as its "
+              "question");
+  }
+}
+
+bool Normaliser::read_image_tags(Message& message) {
+  std::string text;
+  std::string_view rest = message.content;
+  while (const std::optional<ImageTag> tag = find_image_tag(rest)) {
+    JsonTree tree;
+    std::string mark;
+    if (!image(tree.parse(tag->reference) ? JsonValue() : tree.root(), mark)) {
+      return false;
+    }
+    text.append(tag->before).append(mark);
+    rest = tag->after;
+  }
+  if (!text.empty()) {
+    message.content = keep(text.append(rest));
+  }
+  return true;
+}
+
 // Parts say where images stand. Without parts the markers do, and without markers the images stand
 // before the first question, as in TRL.
 void Normaliser::open_image_places(std::span<Message> messages, std::size_t images) {
@@ -119,6 +148,9 @@ void Normaliser::open_image_places(std::span<Message> messages, std::size_t imag
     return;
   }
   const auto question = std::ranges::find(messages, Role::kUser, &Message::role);
+  if (question != messages.end() && recipe_.has(Behavior::kImageChecks)) {
+    note_missing_question(*question);
+  }
   if (std::ranges::none_of(messages, has_image_marker) && question != messages.end()) {
     question->content = keep(std::string(2 * images, kOpenPlace).append(question->content));
   }
@@ -136,8 +168,13 @@ bool Normaliser::place_images(std::span<Message> messages, const std::vector<std
   if (!marks.empty()) {
     open_image_places(messages, marks.size());
   }
+  const bool checks = recipe_.has(Behavior::kImageChecks);
+  const bool reads_tags = checks && std::ranges::none_of(messages, has_image_part);
   std::size_t places = 0;
   for (Message& message : messages) {
+    if (reads_tags && message.role != Role::kAssistant && !read_image_tags(message)) {
+      return false;
+    }
     if (!has_image_part(message)) {
       continue;
     }
@@ -161,13 +198,12 @@ bool Normaliser::place_images(std::span<Message> messages, const std::vector<std
                   strf("the row lists {} image{}, but has {} image marker{}", marks.size(),
                        marks.size() == 1 ? "" : "s", places, places == 1 ? "" : "s"));
   }
-  if (std::ranges::any_of(messages, has_image_marker) &&
-      std::ranges::count(out_.row.notes, Rule::kImage, &RowNote::rule) == 0) {
-    out_.row.notes.push_back({Rule::kImage,
-                              "an <image> marker has no image, and is kept as text; "
-                              "--data-columns images=COLUMN names a column of images"});
+  if (std::ranges::any_of(messages, has_image_marker)) {
+    note_once(Rule::kImage,
+              "an <image> marker has no image, and is kept as text; "
+              "--data-columns images=COLUMN names a column of images");
   }
-  return true;
+  return !checks || images_.empty() || check_message_placeholders(messages);
 }
 
 // This follows the digests, which must not depend on where the files are.
@@ -202,6 +238,9 @@ Normalised Normaliser::prompt_images(JsonValue row, const Field& prompt) {
   if (media(fields, listed_images_) && (!is_chat || messages(prompt, RowFormat::kOpenai)) &&
       place_images(chat_.messages, listed_images_) && !images_.empty()) {
     std::string& json = out_.row.json = chat_text(chat_).written;
+    if (!check_row_placeholders(row, out_.row)) {
+      return std::move(out_);
+    }
     out_.row.digest = sha256(as_bytes_view(json));
     std::string columns;
     for (const Fields::Member& member : fields.members()) {
