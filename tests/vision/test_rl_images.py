@@ -64,12 +64,14 @@ def test_the_hf_server_takes_images_and_the_probe_has_one(flags, tmp_path, warm_
 
 
 @slow
-@pytest.mark.parametrize("name", ["vllm", "sglang"])
-def test_an_engine_takes_images(name, tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    ("name", "family"), [("vllm", "qwen3_vl"), ("vllm", "qwen2_5_vl"), ("sglang", "qwen3_vl")]
+)
+def test_an_engine_takes_images(name, family, tmp_path, monkeypatch):
     vision = f"{engine_envs.LISTS / 'vision_shims'}:{engine_envs.install('vision')}"
     monkeypatch.setenv("YETO_TEST_VLLM_PATH", vision)
     flags = f"--rollout-engine={name}", f"--rollout-python={engine_envs.engine_python(name)}"
-    run_isolated(rl_image_checks.__file__, tmp_path, "qwen3_vl", *flags)
+    run_isolated(rl_image_checks.__file__, tmp_path, family, *flags)
 
 
 @pytest.fixture(scope="module")
@@ -99,6 +101,15 @@ def test_the_digest_covers_pictures_and_processor_settings(base, tmp_path):
 def test_what_cannot_see_is_refused(base, tmp_path, flags, text):
     with pytest.raises(YetoError, match=text):
         check(replace(image_options(base, write_prompts(tmp_path), *flags), out_dir=""))
+
+
+@slow
+@pytest.mark.parametrize(("family", "engine"), [("mistral3", "vllm"), ("qwen2_vl", "sglang")])
+def test_an_engine_refuses_a_family_before_launch(tmp_path, family, engine):
+    model = make_vision_model(tmp_path / "model", family)
+    options = image_options(model, write_prompts(tmp_path), f"--rollout-engine={engine}")
+    with pytest.raises(YetoError, match=f"{engine} does not take images for {family}"):
+        check(replace(options, out_dir=""))
 
 
 def test_the_check_tells_the_planner_the_size_of_the_images(base, tmp_path):

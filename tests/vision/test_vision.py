@@ -61,7 +61,8 @@ def whole_logprobs(model, rows):
 
 
 def with_gradients(adapted, loss):
-    return loss.detach(), *torch.autograd.grad(loss, adapted.tensors)
+    unused = getattr(adapted.base.config, "vision_feature_layer", -1) != -1  # LLaVA's last layer.
+    return loss.detach(), *torch.autograd.grad(loss, adapted.tensors, materialize_grads=unused)
 
 
 def reference(adapted, rows):
@@ -85,6 +86,8 @@ def assert_same(found, expected):
     [
         ("qwen3_5", ""),
         ("gemma3", ""),
+        ("qwen2_5_vl", ""),
+        ("ministral3", ""),
         *(variant(family, "") for family in ("qwen3_vl", "gemma4", "gemma4_unified", "idefics3")),
         *(variant(family, TRAIN_ALL) for family in (*VISION_FAMILIES, *VARIANTS)),
         variant("gemma4", "--tuning full"),
@@ -213,17 +216,38 @@ def test_tokens_and_pixels_equal_those_of_the_saved_processor(models, family, tm
         theirs = whole_processor(tmp_path)
         drawn = [(sizes.randint(1, 90), sizes.randint(1, 90)) for _ in range(20)]
         for size in [(1, 1), (3, 40), (40, 3), *drawn]:
-            expected = theirs(text=[ours.marker], images=[[picture(*size)]], return_tensors="pt")
+            try:
+                expected = theirs(
+                    text=[ours.marker], images=[[picture(*size)]], return_tensors="pt"
+                )
+            except ValueError:  # Pixtral scales a narrow image to no pixels.
+                with pytest.raises(ValueError, match="too narrow"):
+                    ours.expansion(size)
+                continue
             assert ours.expansion_ids(size) == expected["input_ids"][0].tolist(), size
             assert ours.tokens(size) == ours.expansion_ids(size).count(ours.token_id)
             for name, array in ours.pixels(picture(*size)).items():
                 np.testing.assert_array_equal(array, expected[name].numpy())
-        assert limit is None or limit / 2 < ours.tokens((90, 60)) <= limit
+        largest = (
+            (90, 90) if ours.marker == "[IMG]" else (90, 60)
+        )  # Pixtral limits the longer side.
+        assert limit is None or limit / 2 < ours.tokens(largest) <= limit
+
+
+@torch.no_grad()
+def test_mistral3_takes_an_image_of_one_token(models):
+    model, processor = open_published(models("ministral3")), ImageProcessor(models("ministral3"))
+    image = processor.image("dot", (3, 3), lambda: picture(3, 3))
+    twice = {name: torch.tensor(np.concatenate([one, one])) for name, one in image.pixels().items()}
+    expected = model.model.get_image_features(**twice).pooler_output[0]
+    torch.testing.assert_close(
+        encoder.Encoder(model)([image], model.device)["dot"].values[0], expected
+    )
 
 
 def test_unusable_models_and_limits_are_refused(models, tmp_path):
-    with pytest.raises(YetoError, match="type mistral3 is not supported with images"):
-        ImageProcessor(make_published(tmp_path / "other", "mistral3"))
+    with pytest.raises(YetoError, match="not supported for llama4 models"):
+        ImageProcessor(make_published(tmp_path / "other", "llama4"))
     for family, least in (("gemma3", 4), ("gemma4", 70), ("idefics3", 4)):
         with pytest.raises(YetoError, match=f"needs {least} tokens"):
             ImageProcessor(models(family), least - 1)

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The learner trains on files with images. Transformers and PEFT judge what it delivers."""
 
+import json
+import math
 import subprocess
 
 import pytest
@@ -44,6 +46,8 @@ def flags(folder, family, out, *more):
     ("family", "more"),
     [
         ("qwen3_5", ""),
+        pytest.param("llava", "--train-vision all", marks=slow),
+        pytest.param("ministral3", "", marks=slow),
         *(
             pytest.param(family, more, marks=slow)
             for family in VISION_FAMILIES
@@ -55,7 +59,8 @@ def test_an_adapter_has_its_processor_loads_in_peft_and_merges(tmp_path, family,
     assert main(flags(tmp_path, family, "out", *more.split())) == 0
     adapter, merged = tmp_path / "out/adapter", tmp_path / "merged"
     saved = load_file(adapter / "adapter_model.safetensors")
-    assert all(tensor.any() for tensor in saved.values())
+    for name, tensor in saved.items():  # LLaVA does not use its tower's last layer.
+        assert tensor.any() or (family == "llava" and ".encoder.layers.1." in name)
     if "nf4" not in more:
         model = PeftModel.from_pretrained(open_published(tmp_path / "base"), adapter)
         assert heldout_loss(model, adapter) == reported_loss(adapter)
@@ -72,6 +77,9 @@ def test_an_adapter_has_its_processor_loads_in_peft_and_merges(tmp_path, family,
         ("qwen3_vl", "--tuning full --train-vision all"),
         ("gemma3", "--base-quantization nf4 --train-vision all"),
         ("gemma4", "--tuning full"),
+        ("qwen2_5_vl", "--tuning full --train-vision all"),
+        ("llava", "--tuning full --train-vision all"),
+        ("mistral3", "--train-vision all"),
         ("idefics3", "--tuning full --train-vision projector"),
     ],
 )
@@ -86,6 +94,34 @@ def test_sharded_ranks_with_and_without_images_equal_one_process(tmp_path, famil
     if "full" in more:
         result = tmp_path / "two/model"
         assert heldout_loss(open_published(result), result) == reported_loss(result)
+
+
+@slow
+@pytest.mark.parametrize(
+    ("family", "more"), [("qwen2_5_vl", []), ("mistral3", ["--conventions=llama-factory"])]
+)
+def test_eval_and_a_dpo_branch_keep_the_pixel_limit(tmp_path, family, more):
+    line = flags(tmp_path, family, "out", *more)
+    limit = line.index("--image-max-tokens")
+    del line[limit : limit + 2]
+    assert main([*line, "--image-max-pixels=120"]) == 0
+    adapter, merged = tmp_path / "out/adapter", tmp_path / "merged"
+    subprocess.run(
+        [YETO, "merge", "--adapter", adapter, "--out", merged, "--dtype=fp32"], check=True
+    )
+    for result in (adapter, merged):
+        command = [YETO, "eval", result, "--data", tmp_path / "val.jsonl", "--max-new-tokens=2"]
+        report = json.loads(subprocess.check_output([*command, "--json"]))
+        assert report["metrics"]["loss"]["result"]["value"] == reported_loss(adapter)
+
+    pair = {"question": "What?", "chosen": "zzz", "rejected": "no"}
+    write_rows(tmp_path / "train.jsonl", [pair | {"image": "0.png"}])
+    write_rows(tmp_path / "val.jsonl", [pair | {"image": "1.png"}])
+    line[line.index("--out-dir") + 1] = str(tmp_path / "dpo")
+    assert main([*line, f"--branch-from={adapter}", "--training-mode=dpo"]) == 0
+    manifest = json.loads((tmp_path / "dpo/adapter/yeto_manifest.json").read_text())
+    assert manifest["recipe"]["image_max_pixels"] == "120"
+    assert manifest["score"]["eval_loss"] < math.log(2)
 
 
 @slow

@@ -35,6 +35,7 @@ from yeto.rl.rewards.conventions import answer_of
 from yeto.rl.rewards.reasoning import final_answer
 from yeto.rl.samples import Prompt
 from yeto.tasks.preference import MODES as PREFERENCE_MODES
+from yeto.text._image_limits import ImageLimits
 from yeto.text.conversation import THINK_CLOSE, RowRefused
 from yeto.text.images import ImageReader, RowImage
 from yeto.text.processor import ImageProcessor
@@ -229,7 +230,7 @@ class _ModelReader(Reader):
         super().__init__(models.request, options, was_rl)
         self._models = models
         self._chat = models.chat
-        self._images = ImageReader(models.text.path, options.recipe.get("image_max_tokens"))
+        self._images = ImageReader(models.text.path, *ImageLimits.of(options.recipe))
 
     def _open_prompts(self) -> Prompts:
         return Prompts(self._options, self._models.text)

@@ -17,6 +17,7 @@ from yeto.errors import YetoError
 from yeto.learner import targets
 from yeto.learner.options import Options
 from yeto.learner.tensor_file import StoredTensor, read_header
+from yeto.text._image_limits import ImageLimits
 from yeto.text._parent_files import cache_draft, cache_root, keep_draft
 from yeto.text.processor import _default_limit_warnings
 from yeto.text.tokenizer import file_digest, optional_json
@@ -115,11 +116,13 @@ def find_parent(options: Options) -> Parent | None:
 
 
 def image_size_warnings(options: Options, model: Path) -> list[str]:
-    """For a run with images. Only another trainer's adapter can have seen larger ones."""
+    """For a run with images. Only an adapter of another trainer, or with its conventions, can have
+    seen larger ones."""
     parent = find_parent(options)
-    if parent is None or options.base_tokenizer or "image_max_tokens" in options.recipe:
+    if parent is None or options.base_tokenizer or not ImageLimits.of(options.recipe).is_default:
         return []
-    if not parent.is_whole or optional_json(parent.folder / "yeto_manifest.json").get("recipe"):
+    recipe = optional_json(parent.folder / "yeto_manifest.json").get("recipe")
+    if not parent.is_whole or (recipe and not recipe.get("conventions")):
         return []
     return _default_limit_warnings(model)
 

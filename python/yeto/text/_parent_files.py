@@ -6,9 +6,10 @@ import hashlib
 import os
 import shutil
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 from yeto import _core, home
 from yeto.errors import YetoError
@@ -21,12 +22,14 @@ from yeto.text.tokenizer import (
     tree_digest,
 )
 
+_IMAGE_SIZE_FLAGS = ("image_max_tokens", "image_max_pixels")
+
 
 def with_parent_files(
-    model: Path, parent: Path, image_max_tokens: int | str | None, template_args: Iterable[str] = ()
+    model: Path, parent: Path, flags: Mapping[str, Any], template_args: Iterable[str] = ()
 ) -> Path:
     """A cached folder that has the adapter's text files, and links to the model's other files; or
-    `model` if the adapter changes nothing. Raises YetoError.
+    `model` if the adapter changes nothing. `flags` is the run's recipe. Raises YetoError.
 
     A run's `template_args` (NAME=VALUE) become defaults here already. So it trains with the text
     that it delivers, and --resume-from finds the same digests.
@@ -44,8 +47,11 @@ def with_parent_files(
             what = "the adapter's tokenizer files cannot be read"
             hint = "repair them; a branch can use the model's with --base-tokenizer"
             raise YetoError("E_MODEL", what, str(error).strip(), hint) from error
-        if image_max_tokens and str(image_max_tokens) != recipe.get("image_max_tokens"):
-            for path in model.glob("*processor_config.json"):  # The flag can only lower a limit.
+        given = {name: str(flags[name]) for name in _IMAGE_SIZE_FLAGS if flags.get(name)}
+        if given and given != {
+            name: recipe[name] for name in _IMAGE_SIZE_FLAGS if recipe.get(name)
+        }:
+            for path in model.glob("*processor_config.json"):  # The flags can only lower a limit.
                 shutil.copyfile(path, draft / path.name)
         names = [path.relative_to(draft).as_posix() for path in draft.rglob("*") if path.is_file()]
         equal, _, _ = filecmp.cmpfiles(draft, model, names, shallow=False)

@@ -21,7 +21,7 @@ from yeto.json_text import parse_json
 from yeto.text.conversation import IMAGE_MARK as IMAGE_MARK
 from yeto.text.conversation import Message, RowRefused
 from yeto.text.conversation import with_parts as with_parts
-from yeto.text.processor import MODEL_TYPES, ImageInput, ImageProcessor
+from yeto.text.processor import ImageInput, ImageProcessor, _refusal
 from yeto.text.tokenizer import PROCESSOR_FILES, optional_json, tree_digest
 
 RULE = "image"
@@ -34,6 +34,7 @@ class RowImage(NamedTuple):
     data: bytes  # The file as it is stored.
     size: tuple[int, int]  # Width and height after EXIF rotation.
     expansion: str  # The text that replaces its placeholder.
+    note: str = ""  # What it loses in conversion.
 
     @property
     def key(self) -> str:
@@ -44,23 +45,36 @@ class ImageReader:
     """Reads images for the model in a folder. Its processor is loaded at the first image, so text
     needs neither Pillow nor Transformers. Methods raise RowRefused."""
 
-    def __init__(self, folder: Path | str, max_tokens: int | str | None = None) -> None:
+    def __init__(
+        self,
+        folder: Path | str,
+        max_tokens: int | str | None = None,
+        max_pixels: int | None = None,
+        conventions: str | None = None,
+        checks: bool = True,
+    ) -> None:
+        """The limits are those of `ImageProcessor`. `checks` is the recipe's ImageChecks."""
         self._folder = Path(folder)
         self._max_tokens = max_tokens
+        self._max_pixels = max_pixels
+        self._conventions = conventions
+        self._checks = checks
 
     @cached_property
     def refusal(self) -> str:
         """Why the model takes no images; empty if it does."""
-        kind = optional_json(self._folder / "config.json").get("model_type", "unknown")
-        if kind in MODEL_TYPES:
-            return ""
-        return f"images are not supported for {kind} models, only for {', '.join(MODEL_TYPES)}"
+        config = optional_json(self._folder / "config.json")
+        if config.get("model_type") == "mistral3" and not self._checks:  # Such runs dropped them.
+            return "images for mistral3 models need --recipe-version 4"
+        return _refusal(config)
 
     @cached_property
     def digest(self) -> str:
         """Of the processor's settings."""
         names = [name for name in PROCESSOR_FILES if (self._folder / name).is_file()]
         settings = f"{tree_digest(self._folder, names)} {self._max_tokens}"
+        if self._max_pixels or self._conventions:
+            settings += f" {self._max_pixels} {self._conventions}"
         return hashlib.sha256(settings.encode()).hexdigest()
 
     @cached_property
@@ -69,7 +83,9 @@ class ImageReader:
         try:
             import yeto.media.images  # noqa: F401
 
-            return ImageProcessor(self._folder, self._max_tokens)
+            return ImageProcessor(
+                self._folder, self._max_tokens, self._max_pixels, self._conventions
+            )
         except ImportError as error:
             what = f"images need the package {error.name}"
             raise YetoError("E_SETUP", what, hint=install_hint("launcher")) from error
@@ -122,16 +138,18 @@ class ImageReader:
     def _image(self, place: dict[str, Any]) -> RowImage:
         if self.refusal:
             raise RowRefused("media", f"the row has an image, but {self.refusal}")
-        return _checked_image(place, self.processor.expansion)
+        image = _checked_image(place, self.processor.expansion)
+        return image if self._checks else image._replace(note="")
 
 
 def _checked_image(place: dict[str, Any], expansion: Callable[[tuple[int, int]], str]) -> RowImage:
-    from yeto.media.images import MediaError, checked_size
+    from yeto.media.images import MediaError, _checked
 
     try:
         data = _load(place)
-        size = checked_size(data)
-        return RowImage(data, size, expansion(size))
+        size, loss = _checked(data)
+        note = f"the image {place['name']} {loss}" if loss else ""
+        return RowImage(data, size, expansion(size), note)
     except MediaError as error:
         problem = f"is {error.rule}: {error}"
     except OSError as error:

@@ -200,10 +200,9 @@ def _encoder(options: Any) -> Encoder:
         from yeto.text._parent_files import with_parent_files
 
         folder = Path(open_tokenizer(model).place)
-        tokens = options.get("image_max_tokens")
         arguments = options.get("template_args", {})
         words = [f"{name}={json.dumps(value)}" for name, value in arguments.items()]
-        model = str(with_parent_files(folder, Path(parent), tokens, words))
+        model = str(with_parent_files(folder, Path(parent), options, words))
     return Encoder(open_tokenizer(model), TextOptions(**options))
 
 

@@ -134,7 +134,10 @@ async def check_engine(job, tolerance=1e-4):
 if __name__ == "__main__":
     folder, family, *flags = sys.argv[1:]
     shape = dict(head_dim=64, intermediate_size=64)  # The engines have no smaller kernels.
-    if family.startswith("qwen"):
+    if family.startswith("qwen2"):  # Its heads divide the hidden size.
+        rope = dict(rope_type="default", rope_theta=100.0, mrope_section=[4, 6, 6])
+        shape = dict(num_attention_heads=1, num_key_value_heads=1, rope_parameters=rope)
+    elif family.startswith("qwen"):
         shape["rope_parameters"] = dict(
             rope_type="default", rope_theta=100.0, mrope_section=[12, 10, 10],
             mrope_interleaved=True,

@@ -9,6 +9,7 @@ from yeto.rl.engines.server import Server, Tokens
 from yeto.rl.engines.settings import Settings, device_of
 from yeto.rl.images import PromptImages
 from yeto.rl.ports import Sampling
+from yeto.text._image_limits import ImageLimits
 
 _SAMPLING = ("max_tokens", "stop_ids", "temperature", "top_p", "top_k", "seed")
 
@@ -28,8 +29,9 @@ class Hf(Server):
         words += [f"--batch-size={settings.batch_size}"]
         if settings.processor:
             words += [f"--processor={settings.base}"]
-            if tokens := settings.options.recipe.get("image_max_tokens"):
-                words += [f"--image-max-tokens={tokens}"]
+            for name, value in ImageLimits.of(settings.options.recipe)._asdict().items():
+                if value:
+                    words += [f"--{name.replace('_', '-')}={value}"]
         if not settings.on_cpu:
             words += [f"--memory-fraction={settings.memory_fraction}"]
         return words

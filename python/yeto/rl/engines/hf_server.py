@@ -28,6 +28,7 @@ from yeto.rl.engines.hf_decoder import Decoder, Request, Token
 from yeto.rl.engines.hf_model import Model, without_gradients
 from yeto.rl.engines.server import KEY_VARIABLE
 from yeto.rl.ports import Sampling
+from yeto.text._image_limits import ImageLimits
 from yeto.text.images import ImageReader
 from yeto.text.processor import ImageInput
 
@@ -205,6 +206,8 @@ def main() -> int:
     parser.add_argument("--memory-fraction", type=float, help="share of the GPU's memory")
     parser.add_argument("--processor", type=Path, help="the folder of the image processor")
     parser.add_argument("--image-max-tokens", type=int)
+    parser.add_argument("--image-max-pixels", type=int)
+    parser.add_argument("--conventions")
     parser.add_argument("--trust-remote-code", action="store_true")
     arguments = parser.parse_args()
     if not (key := os.environ.get(KEY_VARIABLE)):
@@ -221,7 +224,8 @@ def main() -> int:
     except YetoError as error:
         sys.stderr.write(error.text())
         return error.exit_code
-    reader = arguments.processor and ImageReader(arguments.processor, arguments.image_max_tokens)
+    limits = ImageLimits.of(vars(arguments))
+    reader = arguments.processor and ImageReader(arguments.processor, *limits)
     decoder = Decoder(model, arguments.batch_size, arguments.prefill_tokens)
     service = Service(model, decoder, key, reader)
     asyncio.run(service.serve(arguments.host, arguments.port))

@@ -126,7 +126,8 @@ class Sglang(Server):
     @classmethod
     def takes_images(cls, settings: Settings) -> bool:
         # It has no SmolVLM. With Gemma it tokenizes the prompt again, or drops image delimiters.
-        return settings.model.kind.startswith("qwen")
+        # The other families have not been checked with it.
+        return settings.model.kind.startswith("qwen3")
 
     async def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:
         # On GPUs, seeds replace SGLang's sampling kernels by much slower code.

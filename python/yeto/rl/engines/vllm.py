@@ -96,6 +96,11 @@ class Vllm(Server):
         return words
 
     @classmethod
+    def takes_images(cls, settings: Settings) -> bool:
+        # It has its own preprocessing for these, which has not been compared with the trainer's.
+        return settings.model.kind not in ("mistral3", "llava")
+
+    @classmethod
     def variables(cls, settings: Settings, key: str) -> dict[str, str]:
         variables = {
             "VLLM_API_KEY": key,

@@ -29,6 +29,7 @@ from yeto.tasks.causal_lm.check import check_policy
 from yeto.tasks.causal_lm.logprobs import Sampler, TargetLogprobs
 from yeto.tasks.causal_lm.model import load_adapted
 from yeto.tasks.causal_lm.task import CausalModel
+from yeto.text._image_limits import ImageLimits
 from yeto.text.processor import ImageProcessor
 
 _CHECK_TOKENS = 8
@@ -160,5 +161,5 @@ class ImagePolicyTask(PolicyTask):
     def __init__(
         self, options: Options, base: BaseFolder, ranks: Ranks, spec: AlgorithmSpec
     ) -> None:
-        self.processor = ImageProcessor(base.path, options.recipe.get("image_max_tokens"))
+        self.processor = ImageProcessor(base.path, *ImageLimits.of(options.recipe))
         super().__init__(options, base, ranks, spec)

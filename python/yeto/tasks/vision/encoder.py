@@ -4,6 +4,7 @@
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
 from typing import Any, NamedTuple
 
 import torch
@@ -68,9 +69,11 @@ class Encoder:
         inputs = {name: torch.from_numpy(array) for name, array in arrays.items()}
         values, grid = [], inputs.pop("image_grid_thw", None)
         layout = {} if grid is None else _patch_layout(self._model.model.visual, grid, device)
+        if "image_sizes" in inputs:  # Pixtral slices by these, so they stay on the host.
+            layout["image_sizes"] = inputs.pop("image_sizes")
         for part in _passes(inputs, 1 if device.type == "cpu" else _GPU_TILES):
             moved = _moved(part, device) | layout
-            out = self._model.model.get_image_features(**moved, return_dict=True)
+            out = _image_features(self._model.model, moved)
             levels = [out.pooler_output, *out.get("deepstack_features", ())]
             values.append(torch.stack([torch.vstack(tuple(level)) for level in levels]))
         return Features(torch.cat(values, dim=1), grid)
@@ -112,22 +115,39 @@ class _Decoder:
                 return
 
 
+def _image_features(model: Any, inputs: dict[str, torch.Tensor]) -> Any:
+    with ExitStack() as hooks:
+        if model.config.model_type == "mistral3":
+            # It squeezes a batch axis that is not there, and so fails on an image of one token.
+            projector = model.multi_modal_projector
+            hooks.enter_context(projector.register_forward_hook(lambda _, __, out: out[None]))
+        return model.get_image_features(**inputs, return_dict=True)
+
+
 def _patch_layout(tower: Any, grid: torch.Tensor, device: torch.device) -> dict[str, torch.Tensor]:
     """What Qwen's tower derives from the grid. It would do so on the device, and wait for that in
     each layer."""
     from transformers import vision_utils as library
 
     merge = tower.spatial_merge_size
-    indices, weights = library.get_vision_interpolation_indices_and_weights(
-        grid,
-        tower.num_grid_per_side,
-        tower.interpolation_mode,
-        tower.interpolation_align_corners,
-        merge,
-    )
-    positions = library.get_vision_position_ids(grid, merge)
-    layout = {"interp_indices": indices, "interp_weights": weights, "position_ids": positions}
-    return _moved(layout, device) | {"image_grid_thw": grid}
+    on_device = {"position_ids": library.get_vision_position_ids(grid, merge)}
+    on_host = {"image_grid_thw": grid}
+    if hasattr(tower, "num_grid_per_side"):  # Qwen3 has learned positions.
+        indices, weights = library.get_vision_interpolation_indices_and_weights(
+            grid,
+            tower.num_grid_per_side,
+            tower.interpolation_mode,
+            tower.interpolation_align_corners,
+            merge,
+        )
+        on_device |= {"interp_indices": indices, "interp_weights": weights}
+    if hasattr(tower, "window_size"):  # Qwen2.5 attends within windows.
+        order, ends = library.get_vision_window_index(
+            grid, merge, tower.window_size, tower.patch_size
+        )
+        on_device["window_index"] = order
+        on_host["cu_window_seqlens"] = ends
+    return _moved(on_device, device) | on_host
 
 
 def _moved(tensors: dict[str, torch.Tensor], device: torch.device) -> dict[str, torch.Tensor]:

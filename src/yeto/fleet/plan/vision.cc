@@ -2,6 +2,7 @@
 #include "yeto/fleet/plan/vision.h"
 
 #include <algorithm>
+#include <cmath>
 
 namespace yeto::fleet {
 namespace {
@@ -16,12 +17,24 @@ double patches_of(const TowerShape& tower, const TrainShape& train, double tiles
 
 }  // namespace
 
+double TowerShape::largest_image(double max_tokens, double max_pixels, bool has_conventions) const {
+  if (token_pixels == 0) {
+    return max_tokens > 0 ? max_tokens : image_tokens;
+  }
+  const double by_default = max_pixels > 0 || has_conventions ? uncapped_tokens : image_tokens;
+  const double tokens = max_tokens > 0 ? max_tokens : by_default;
+  // Both sides may be rounded up to whole tokens.
+  const double side = std::ceil(std::sqrt(max_pixels / token_pixels));
+  return max_pixels > 0 ? std::min(tokens, side * side) : tokens;
+}
+
 double vision_trained_values(const ModelShape& model, const TrainShape& train) {
   const TowerShape& tower = model.vision;
   if (train.full) {
     return train.trains_tower ? model.tower : train.trains_projector ? tower.projector : 0;
   }
-  const double blocks = train.trains_tower ? tower.layers * (10 * tower.hidden + 2 * tower.ff) : 0;
+  const double block = 8 * tower.hidden + tower.mlp_matrices * (tower.hidden + tower.ff);
+  const double blocks = train.trains_tower ? tower.layers * block : 0;
   return train.lora_r * (blocks + (train.trains_projector ? tower.projector_width : 0));
 }
 
@@ -32,15 +45,18 @@ double vision_bytes(const ModelShape& model, const TrainShape& train) {
   }
   // A block keeps the inputs of its norms and layers, queries, keys, values, and two of the MLP.
   // Qwen's values are a view, which also keeps the queries and keys from before their rotation.
-  const double block = (tower.tile_patches > 0 ? 8 : 10) * tower.hidden + 2 * tower.ff;
-  const double blocks = tower.layers * (train.checkpointing ? tower.hidden : block);
+  // A gate adds two more.
+  const double mlp = 2 * (tower.mlp_matrices - 1) * tower.ff;
+  const double block = (tower.tile_patches > 0 ? 8 : 10) * tower.hidden + mlp;
+  const double mask = tower.dense_mask ? patches_of(tower, train, 1) : 0;
+  const double blocks = tower.layers * (train.checkpointing ? tower.hidden : block) + mask;
   const double projector =
       std::max(4 * tower.hidden * tower.patches_per_token, tower.projector_width);
   const double token = 2 * model.hidden + (train.trains_projector ? projector : 0) +
                        (train.trains_tower ? blocks * tower.patches_per_token : 0);
   // The tower computes one image at a time.
   return train.value_bytes * (train.tokens() / train.sequences * token +
-                              patches_of(tower, train, kTilesPerPass) * block);
+                              patches_of(tower, train, kTilesPerPass) * (block + mask));
 }
 
 double vision_flops_per_token(const ModelShape& model, const TrainShape& train) {
