@@ -74,6 +74,27 @@ void add_rejected(EncodedRow& pair, EncodedRow rejected, RowKind kind) {
   }
 }
 
+// Scores both sides from the same token, or drops a pair whose tokens differ before that.
+void require_one_prompt(EncodedRow& pair) {
+  if (pair.samples.size() != 2) {
+    return;
+  }
+  WorkerSample& chosen = pair.samples[0];
+  WorkerSample& rejected = pair.samples[1];
+  const std::uint32_t begin = std::min(chosen.spans.front().begin, rejected.spans.front().begin);
+  if (chosen.spans.front().message == rejected.spans.front().message &&
+      std::equal(chosen.ids.begin(), chosen.ids.begin() + begin, rejected.ids.begin())) {
+    chosen.spans.front().begin = begin;
+    rejected.spans.front().begin = begin;
+    return;
+  }
+  pair.dropped = RuleNote{
+      std::string(rule_name(Rule::kPreference)),
+      "the two sides have different prompts: an answer starts with a message that is not trained, "
+      "or the chat template writes the prompt differently for each answer"};
+  pair.samples.clear();
+}
+
 }  // namespace
 
 // Finds rows that were there before. Without --dedup they are only counted.
@@ -130,6 +151,10 @@ Result<std::unique_ptr<EncodedRows>> EncodedRows::open(const BuildRecipe& recipe
 
 EncodedRows::EncodedRows(const BuildRecipe& recipe, EncodeOptions options, PoolOptions pool)
     : options_(std::move(options)),
+      // Unscored reasoning and tool calls are context that the user wants each side to have.
+      needs_one_prompt_(recipe.rows.preference == Preference::kPairs &&
+                        recipe.rows.has(Behavior::kWholePairs) && recipe.train_reasoning &&
+                        recipe.train_tool_calls),
       pool_(std::move(pool)),
       repeats_(std::make_unique<Repeats>(recipe.rows.dedup)),
       queue_(kBatchesRead) {}
@@ -234,6 +259,9 @@ Status EncodedRows::take_batch() {
                                                      : std::move((*done)[next++]);
     if (!row.partner.empty()) {
       add_rejected(tokens, std::move((*done)[next++]), row.kind);
+      if (needs_one_prompt_) {
+        require_one_prompt(tokens);
+      }
     }
     ready_.push_back({std::move(row), std::move(tokens)});
   }

@@ -81,6 +81,7 @@ class EncodedRows {
   void finish();
 
   const EncodeOptions options_;
+  const bool needs_one_prompt_;  // Whether a pair's tokens must be equal until they are scored.
   WorkerPool pool_;
   Greeting greeting_;
   std::vector<Source> sources_;

@@ -70,6 +70,13 @@ bool text_repeats_output(const Fields& row) {
          ends_with_answer(text.value.text(), output);
 }
 
+// Plain text has no place for a system prompt or earlier turns.
+bool has_context_beside_prompt(const Fields& row) {
+  return row.find(field::kPrompt).value.is(JsonKind::kString) &&
+         (!is_empty_value(row.find(field::kSystem).value) ||
+          !is_empty_value(row.find(field::kHistory).value));
+}
+
 // What the first rows of a source say about its format.
 class FormatVotes {
  public:
@@ -88,6 +95,9 @@ class FormatVotes {
                                ? RowFormat::kAuto
                                : pair_format(row).value_or(RowFormat::kAuto);
     pairs_ += pair == RowFormat::kAuto ? 0 : 1;
+    if (recipe.preference != Preference::kNone && recipe.has(Behavior::kWholePairs)) {
+      needs_template_ = needs_template_ || has_context_beside_prompt(row);
+    }
     labels_ += row.find(field::kLabel).value.absent() ? 0 : 1;
     for (std::size_t i = 0; i < kKnownFormats.size(); ++i) {
       const NameMatch as_pair = pair == kKnownFormats[i] ? NameMatch::kExact : NameMatch::kNone;
@@ -134,7 +144,8 @@ class FormatVotes {
                     keys_text(source), "set the format with SRC#format=NAME or --data-format NAME");
       }
       if (!best.empty()) {
-        return best.front();
+        const bool is_plain = best.front() == RowFormat::kPromptCompletion;
+        return is_plain && needs_template_ ? RowFormat::kAlpaca : best.front();
       }
     }
     const std::string dropped = unreadable.dropped() > 0 ? "\n" + unreadable.text(kRowsNamed) : "";
@@ -192,6 +203,7 @@ class FormatVotes {
   std::size_t preferences_ = 0;
   std::size_t pairs_ = 0;
   std::size_t labels_ = 0;
+  bool needs_template_ = false;
   std::string first_preference_;
   std::string wrapped_hint_;  // Set if the first row looks like a whole dataset.
 };

@@ -75,8 +75,11 @@ bool Normaliser::preference(Fields& row, RowFormat format) {
 // Beside the rows of SFT, an answer may have any form that it has in a pair.
 bool Normaliser::labelled(Fields& row, RowFormat format) {
   const Names answer = format == RowFormat::kAlpaca ? field::kOutput : field::kCompletion;
-  if (format == RowFormat::kOpenai || format == RowFormat::kSharegpt ||
-      !has_messages(row.find(answer).value)) {
+  const JsonValue value = row.find(answer).value;
+  const bool is_like_pair = has_messages(value) ||
+                            (recipe_.has(Behavior::kWholePairs) && is_request(value)) ||
+                            (format == RowFormat::kAlpaca && has_transcript_prompt(row));
+  if (format == RowFormat::kOpenai || format == RowFormat::kSharegpt || !is_like_pair) {
     return this->format(row, format);
   }
   std::size_t context = std::string::npos;
@@ -106,6 +109,9 @@ bool Normaliser::pair(Fields& row, RowFormat format) {
     }
   }
   const auto is_text = [&](const Field& found) {
+    if (recipe_.has(Behavior::kWholePairs) && is_request(found.value)) {
+      return false;
+    }
     return found.value.absent() || (scalar_text(found.value) && !has_messages(found.value));
   };
   if (!media(row, listed_images_)) {
@@ -175,13 +181,21 @@ bool Normaliser::chat_pair(Fields& row, const PairFields& answers) {
   std::array<Conversation, 2> chats;
   std::size_t context = std::string::npos;
   const Fields unread = row;
+  // In ms-swift, a list of rejected messages replaces all that follows the last user message.
+  const bool replaces_tool_calls = recipe_.has(Behavior::kWholePairs) &&
+                                   answers[0].name == row.find(field::kMessages).name &&
+                                   has_messages(answers[1].value);
   for (std::size_t side = 0; side < chats.size(); ++side) {
     row = unread;
-    if (!pair_side(row, answers[side], context)) {
+    if (!pair_side(row, answers[side], context, replaces_tool_calls)) {
       return false;
     }
     chats[side] = std::exchange(chat_, {});
   }
+  if (chats[0].tools.sorted != chats[1].tools.sorted) {
+    return refuse(Rule::kPreference, "the two sides have different tools");
+  }
+  chats[1].tools = chats[0].tools;  // Their keys may be in another order.
   const std::vector<Message>& chosen = chats[0].messages;
   const auto [left, right] = std::ranges::mismatch(chosen, chats[1].messages, same_message);
   if (left == chosen.end() && right == chats[1].messages.end()) {
@@ -215,6 +229,29 @@ bool Normaliser::has_messages(JsonValue value) {
          (value.text().starts_with('[') && is_one_message(cell(value).first()));
 }
 
+// An object with `messages` and perhaps `tools`, as OpenAI writes it, or its JSON text.
+bool Normaliser::is_request(JsonValue value) {
+  if (value.is(JsonKind::kString) && value.text().find("messages") == std::string_view::npos) {
+    return false;  // Most texts need not be parsed.
+  }
+  return is_one_message(cell(value).find("messages").first());
+}
+
+bool Normaliser::request(const Field& found) {
+  Fields inner = open(cell(found.value), Level::kNested, "");
+  inner.take("parallel_tool_calls");
+  if (!messages(inner.take("messages"), RowFormat::kOpenai) || !tools(inner.take("tools"))) {
+    return false;
+  }
+  close(inner, strf("{}.", found.name));
+  return true;
+}
+
+bool Normaliser::has_transcript_prompt(const Fields& row) const {
+  return recipe_.has(Behavior::kWholePairs) &&
+         row.find(field::kInstruction).value.text().starts_with(canonical_text(kHumanTurn));
+}
+
 // `text` is plain, and starts with a human turn.
 void Normaliser::add_transcript(std::string_view text) {
   for (bool human = true; !text.empty(); human = !human) {
@@ -228,7 +265,8 @@ void Normaliser::add_transcript(std::string_view text) {
 
 // Reads the prompt and one answer. Sets `context` to the prompt's messages, unless the answer is a
 // conversation.
-bool Normaliser::pair_side(Fields& row, const Field& answer, std::size_t& context) {
+bool Normaliser::pair_side(Fields& row, const Field& answer, std::size_t& context,
+                           bool replaces_tool_calls) {
   std::vector<Message>& all = chat_.messages;
   path_ = strf("{}.", answer.name);
   if (has_messages(answer.value)) {
@@ -236,10 +274,15 @@ bool Normaliser::pair_side(Fields& row, const Field& answer, std::size_t& contex
                                      : !messages(answer, RowFormat::kSharegpt)) {
       return false;
     }
+  } else if (recipe_.has(Behavior::kWholePairs) && is_request(answer.value)) {
+    if (!request(answer)) {
+      return false;
+    }
   } else if (answer.value.text().starts_with(canonical_text(kHumanTurn))) {
     add_transcript(plain_text(answer.value.text()));
   } else if (const std::optional<std::string_view> text = scalar_text(answer.value)) {
-    add(Role::kAssistant, *text);
+    const bool has_separator = text->starts_with(' ') && has_transcript_prompt(row);
+    add(Role::kAssistant, text->substr(has_separator ? 1 : 0));
   } else {
     return refuse_type(answer, "a string, a message or a list of messages");
   }
@@ -247,6 +290,10 @@ bool Normaliser::pair_side(Fields& row, const Field& answer, std::size_t& contex
   const bool whole = !reply.empty() && reply.front().role != Role::kAssistant;
   if (!pair_prompt(row, whole)) {
     return false;
+  }
+  while (replaces_tool_calls && !whole && !all.empty() &&
+         (all.back().role == Role::kAssistant || all.back().role == Role::kTool)) {
+    all.pop_back();
   }
   if (whole && !all.empty()) {  // The answer may repeat the prompt, or all but its system message.
     const bool keeps = all.front().role == Role::kSystem && reply.front().role != Role::kSystem;
@@ -269,16 +316,11 @@ bool Normaliser::pair_side(Fields& row, const Field& answer, std::size_t& contex
 
 // With `lists_only` a prompt that is not messages stays unused, as the answers have their own.
 bool Normaliser::pair_prompt(Fields& row, bool lists_only) {
-  const JsonValue request = cell(row.find(field::kInput).value);
-  if (is_one_message(request.find("messages").first())) {  // As OpenAI writes it.
-    const Field input = row.take(field::kInput);
-    Fields inner = open(request, Level::kNested, "");
-    inner.take("parallel_tool_calls");
-    if (!messages(inner.take("messages"), RowFormat::kOpenai) || !tools(inner.take("tools"))) {
-      return false;
-    }
-    close(inner, strf("{}.", input.name));
-    return true;
+  if (is_request(row.find(field::kInput).value)) {
+    return request(row.take(field::kInput));
+  }
+  if (recipe_.has(Behavior::kWholePairs) && is_request(row.find(field::kPrompt).value)) {
+    return request(row.take(field::kPrompt));
   }
   for (const Names names :
        {field::kInstruction, field::kMessages, field::kConversations, field::kInput}) {
@@ -297,6 +339,14 @@ bool Normaliser::pair_prompt(Fields& row, bool lists_only) {
   }
   if (lists_only ||
       (row.find(field::kInstruction).value.absent() && row.find(field::kInput).value.absent())) {
+    return true;
+  }
+  if (has_transcript_prompt(row)) {
+    add_transcript(plain_text(row.take(field::kInstruction).value.text()));
+    if (const Message& last = chat_.messages.back();
+        last.role == Role::kAssistant && is_blank(last.content)) {
+      chat_.messages.pop_back();  // The turn that the answers fill.
+    }
     return true;
   }
   const Field instruction = row.take(field::kInstruction);
