@@ -512,7 +512,7 @@ def test_a_busy_name_is_refused_until_it_is_free(yeto: Yeto) -> None:
     done = yeto(*LAUNCH, "--cluster-prefix", "demo")
     assert done.returncode == 73
     assert "  --cluster-prefix demo\n                   ^^^^\n" in done.stderr
-    for part in (run.run_id, "RUNNING TRAINING", "ago", "yeto down demo", "--cluster-prefix OTHER"):
+    for part in (run.run_id, "RUNNING TRAINING", "ago", "yeto down demo", "--name OTHER"):
         assert part in done.stderr
     assert run.state()["seq"] == before
     run.put("end", "0")

@@ -167,7 +167,7 @@ def test_the_planner_counts_a_micro_batch_for_each_rented_device(inputs: Path) -
     def worth_with_gradients(flags: str) -> float:
         job = f"--model model --gpu 2*nebius:1xh100@eu-north1 {MICRO_BATCH} {flags}"
         text = yeto(inputs, f"shape --offline {job}")
-        (worth,) = re.findall(r"gradients(?::| would be) worth ([\d,.]+)", text)
+        (worth,) = re.findall(r"gradients(?:: effectively| would give) ([\d,.]+)", text)
         return float(worth.replace(",", ""))
 
     expected = worth_with_gradients("--global-batch-size 16")

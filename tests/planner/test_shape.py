@@ -77,8 +77,8 @@ def test_worth_is_shown_and_does_not_cut_speed_time_or_cost(model: str) -> None:
     assert plan["hours"] == pytest.approx(job["start_hours"] + 1e9 / speed / 3600)
     assert plan["worth"]["tokens_per_s"] == pytest.approx(speed * 5.04 / 8, rel=0.01)
     assert plan["worth"]["share"] == pytest.approx(5.04 / 8, rel=0.01)
-    (worth,) = [one for one in shape(*line).stdout.splitlines() if one.startswith("worth ")]
-    assert "63 %" in worth and "tiny model far from its optimum" in worth
+    (worth,) = [one for one in shape(*line).stdout.splitlines() if one.startswith("efficiency ")]
+    assert "63 %" in worth and "tiny model" in worth
 
     home = Path(os.environ["YETO_HOME"])
     home.mkdir(exist_ok=True)
@@ -212,7 +212,7 @@ def test_refused_lines(model: str, words: list[str], code: str, expected: str) -
 @pytest.mark.parametrize(
     ("name", "code", "expected"),
     [
-        ("gptoss-20b", "E_MODEL", "use --model gptoss-20b-bf16"),
+        ("kimi-k2-thinking", "E_MODEL", "use --model kimi-k2-thinking-bf16"),
         ("flux", "E_CONFLICT", "use --model-kind diffusion"),
         ("nothing", "E_MODEL", "there is no model nothing"),
     ],

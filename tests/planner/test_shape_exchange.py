@@ -15,7 +15,7 @@ def test_lora_in_one_region_exchanges_gradients_and_is_worth_more():
     assert plan["cost"]["syncer"] == "nebius/eu-north1"
     assert plan["worth"]["share"] > 0.95 > 0.8 > weights["worth"]["share"]
     text = shape(*JOB, NEAR).stdout
-    assert "weights would be worth" in text and "--exchange=gradients" in text
+    assert "weights would give" in text and "--exchange=gradients" in text
 
 
 @pytest.mark.parametrize(

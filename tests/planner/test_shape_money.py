@@ -59,7 +59,7 @@ def test_a_bucket_takes_the_place_of_backups():
     [
         ("bc", "to 2 islands every 5m00s and to this machine", "which islands make every 300 s"),
         ("ab", "to 1 island every 5m00s and to this machine", "which islands make every 300 s"),
-        ("b", "to this machine every 5m00s", "a lost head node, none"),
+        ("b", "to this machine every 5m00s", "if the head node fails, nothing"),
         ("a", "to this machine every 5m00s", "which only this machine makes every 300 s"),
     ],
 )

@@ -105,10 +105,10 @@ Status check_free(const std::string& place, const std::string& name, const Claim
   if (is_terminal(run_state_of(state).value_or(RunState::kPending))) {
     return Unit{};
   }
-  return fail(
-      ErrorCode::kNameTaken,
-      strf("the name {} is in use by run {}, which is {}", name, claims.newest, state), place,
-      strf("yeto down {} --control-store {}; or choose another --cluster-prefix", name, place));
+  return fail(ErrorCode::kNameTaken,
+              strf("the name {} is in use by run {}, which is {}", name, claims.newest, state),
+              place,
+              strf("yeto down {} --control-store {}; or choose another --name", name, place));
 }
 
 // By digest, since a key cannot hold every name that a file can have.
@@ -303,7 +303,7 @@ Status claim_name(const RunPaths& paths, const RunRecord& record) {
   return won ? Status(Unit{})
              : fail(ErrorCode::kNameTaken,
                     strf("another launch has just taken the name {}", record.name), place,
-                    "choose another --cluster-prefix");
+                    "choose another --name");
 }
 
 Result<std::pair<std::string, std::string>> find_in_store(const std::string& place,

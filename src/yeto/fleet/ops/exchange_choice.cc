@@ -31,7 +31,7 @@ void make_merges_lossless(Launch& launch) {
     settings += " --max-lag 0";
   }
   const std::string_view flag = given_merge_flag(flags);
-  launch.notes.push_back(strf("one island: {}it exchanges {} with the syncer{}{}",
+  launch.notes.push_back(strf("one island: {}it exchanges {} as several would{}{}",
                               flag.empty() ? "" : strf("because of --{}, ", flag),
                               gradients ? "gradients" : "weights", settings.empty() ? "" : ", with",
                               settings));
@@ -73,8 +73,7 @@ void settle_lone_island(Launch& launch) {
     make_merges_lossless(launch);
   } else if (!config::trains_alone(flags)) {
     launch.notes.push_back(
-        strf("--exchange {} -> none: one island runs the optimizer itself, and the syncer keeps "
-             "its checkpoints",
+        strf("--exchange {} -> none: one machine trains alone, so there is nothing to synchronize",
              flags.text("exchange", "auto")));
     set_by_rule(flags, "exchange", "none");
   }

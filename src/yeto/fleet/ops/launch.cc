@@ -107,9 +107,11 @@ void choose_outer_optimizer(Launch& launch, bool is_short) {
   const bool resumes = launch.start && launch.start->mode == "resume";
   if (resumes ? told_by(launch.start->parent, "outer") == "\"direct\"" : is_short) {
     set_by_rule(flags, "outer", "direct");
-    launch.notes.push_back(
-        strf("--outer direct: {}", resumes ? "as in the resumed run"
-                                           : "outer momentum would overshoot in a run this short"));
+    launch.notes.push_back(strf(
+        "--outer direct: {}",
+        resumes
+            ? "as in the resumed run"
+            : "weights are averaged without momentum, which would overshoot in a run this short"));
   }
 }
 
@@ -125,9 +127,8 @@ void lower_sync_interval(Launch& launch) {
   if (is_short) {
     set_by_rule(flags, "sync-interval-steps", std::to_string(lowered));
     launch.notes.push_back(
-        strf("--sync-interval-steps {} -> {}: an island makes about {} steps, and each fragment "
-             "should be "
-             "merged at least {} times",
+        strf("--sync-interval-steps {} -> {}: an island makes about {} steps, and the weights "
+             "should be averaged at least {} times",
              interval, lowered, steps, kMergesWanted));
   }
   choose_outer_optimizer(launch, is_short);

@@ -178,6 +178,7 @@ std::string launched_text(const Launch& launch) {
       strf("run {} ({}) {}: {} island{}{}\n", record.name, record.run_id,
            launch.kind == Launch::Kind::kNew ? "started" : "resumed", record.islands.size(),
            record.islands.size() == 1 ? "" : "s", record.offers.empty() ? " on this machine" : "");
+  out += "  An island is a group of devices that trains on its part of the data.\n";
   out += strf("  folder    {}\n{}  output    {}\n", launch.paths.root.string(),
               check_text(launch.check),
               record.output.empty() ? launch.paths.artifacts().string() : record.output);

@@ -27,7 +27,8 @@ void tune_optimizer(Launch& launch) {
         "--lr-scale {:.2g}: islands that exchange weights need a higher learning rate", scale));
     if (!flags.given("betas") && flags.text("optimizer") != "muon") {
       set_by_rule(flags, "betas", kIslandBetas);
-      launch.notes.push_back(strf("--betas {}: merges take the place of momentum", kIslandBetas));
+      launch.notes.push_back(
+          strf("--betas {}: averaging the weights takes the place of momentum", kIslandBetas));
     }
   }
 }
@@ -42,7 +43,8 @@ void merge_often(Launch& launch) {
   set_by_rule(launch.record.flags, "sync-interval-steps", strf("{:g}", kIntervalStepsMin));
   set_by_rule(launch.record.flags, "wire-dtype", "q4");
   launch.notes.push_back(
-      strf("--sync-interval-steps {:g} --wire-dtype q4: frequent, compressed merges learn more",
+      strf("--sync-interval-steps {:g} --wire-dtype q4: averaging the weights often, with 4-bit "
+           "updates, learns more",
            kIntervalStepsMin));
 }
 

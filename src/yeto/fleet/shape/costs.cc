@@ -127,7 +127,7 @@ std::vector<TrafficSetting> traffic_settings(const ShapeAnswer& answer) {
   if (job.exchange.none) {
     const double every_s = job.copies.checkpoint_every_s;
     return {{"checkpoint-every", strf("{:g}", every_s),
-             strf("the island uploads {} of state, {:g} s after the last upload",
+             strf("the island uploads a checkpoint of {}, {:g} s after the last upload",
                   human_bytes(job.exchange.bytes_both()), every_s)}};
   }
   if (job.exchange.bytes_up == kQ2Bytes) {
@@ -142,7 +142,7 @@ std::vector<TrafficSetting> traffic_settings(const ShapeAnswer& answer) {
   if (const double steps = job.exchange.interval_steps, usual = Exchange{}.interval_steps;
       steps > usual) {
     out.push_back({"sync-interval-steps", strf("{:.0f}", steps),
-                   strf("updates are merged every {:.0f} steps instead of {:.0f}", steps, usual),
+                   strf("weights are averaged every {:.0f} steps instead of {:.0f}", steps, usual),
                    steps == kIntervalStepsMax && answer.plan.islands.size() > 1
                        ? std::optional(kLongestIntervalLossPercent)
                        : std::nullopt});
@@ -150,7 +150,7 @@ std::vector<TrafficSetting> traffic_settings(const ShapeAnswer& answer) {
   if (const double every_s = job.copies.checkpoint_every_s;
       every_s >= 60 && !job.copies.checkpoint.cloud.empty()) {
     out.push_back({"checkpoint-every", strf("{:g}", every_s),
-                   strf("if the syncer fails, up to {:g} s of merges are lost", every_s)});
+                   strf("a restart from the checkpoint loses up to {:g} s of training", every_s)});
   }
   return out;
 }

@@ -35,7 +35,7 @@ std::string need_for_weights(const FlagValues& flags) {
                 flags.on("lockstep") ? "lockstep" : other);
   }
   if (const std::string name = flags.text("optimizer"); name != "adamw" && name != "muon") {
-    return "the syncer has no --optimizer " + name;
+    return "gradient exchange has no --optimizer " + name;
   }
   if (!config::recipe_has(flags, Behavior::kAutoGradientExchange)) {
     return strf("--recipe-version {} trains as release 0.1.0 did",
@@ -100,7 +100,9 @@ ExchangeChoice exchange_on_own_machines(const FlagValues& flags) {
   }
   if (flags.text("tuning") == "full" &&
       std::ranges::count(slots, "cpu", &Slot::gpu) < std::ssize(slots)) {
-    return {false, "the syncer's CPU cannot update a whole model as fast as GPUs train it"};
+    return {false,
+            "with gradients a CPU runs the optimizer, and it cannot update a whole model as fast "
+            "as GPUs train it"};
   }
   if (has_links) {
     return {true,
@@ -167,7 +169,7 @@ std::string exchange_lines(const ShapeAnswer& answer) {
                          answer.exchange_reason.empty() ? "" : ": ", answer.exchange_reason);
   if (const std::optional<Purchase>& other = answer.other_exchange; other && together) {
     out.pop_back();
-    out += strf(": worth {}; {} would be worth {}\n",
+    out += strf(": effectively {}; exchanging {} would give {}\n",
                 worth_and_price(answer.model, answer.request, answer.plan),
                 gradients ? "weights" : "gradients",
                 worth_and_price(answer.model, other->request, other->plan));
@@ -179,12 +181,13 @@ std::string exchange_lines(const ShapeAnswer& answer) {
   }
   if (gradients && together) {
     out += strf(
-        "           a global batch of {:.0f} takes {:.1f} s; the round trip takes {:.1f} s, and "
-        "{:.0f} % of a batch is stale\n",
+        "           a global batch of {:.0f} takes {:.1f} s and its synchronization {:.1f} s; "
+        "meanwhile, "
+        "{:.0f} % of the next batch is computed with the old weights\n",
         together->batch, together->interval_s, together->round_trip_s, 100 * together->stale_share);
     if (const Share& first = together->shares.front(); first.bound_by == "rounds") {
       out +=
-          strf("           the round trip is slow, so islands compute only {:.0f} % of the time\n",
+          strf("           synchronization is slow, so islands compute only {:.0f} % of the time\n",
                100 * first.working);
     }
   }

@@ -8,6 +8,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/shell.h"
+#include "yeto/fleet/plan/quantized_base.h"
 #include "yeto/fleet/shape/exchange.h"
 #include "yeto/fleet/shape/idle_gpus.h"
 #include "yeto/fleet/shape/layouts.h"
@@ -55,12 +56,13 @@ std::string headline(const ShapeAnswer& answer) {
   const std::string speed = fleet_speed_text(answer.model, plan.figures);
   const bool one = plan.islands.size() == 1;
   const bool fits = can_train(plan);
-  return strf("plan       {} island{} {} {} ({}){}\n", plan.islands.size(), one ? "" : "s",
+  const std::string format = base_format_text(answer.model.shape, answer.request.job.train);
+  return strf("plan       {} island{} {} {} ({}{}){}\n", plan.islands.size(), one ? "" : "s",
               !fits ? "cannot train"
               : one ? "trains"
                     : "train",
               answer.model.name, answer.request.job.train.full ? "all weights" : "LoRA",
-              fits ? " at " + speed : "");
+              format.empty() ? "" : ", base in " + format, fits ? " at " + speed : "");
 }
 
 std::string price_line(const PlanRequest& request, const Figures& figures) {
@@ -131,13 +133,12 @@ std::string worth_line(const SizedModel& model, const Plan& plan) {
   }
   const double share = together->worth_share();
   if (plan.islands.size() == 1) {
-    return strf("worth      {:.0f} % of the island's full speed\n", 100 * share);
+    return strf("efficiency {:.0f} % of the GPUs' full speed\n", 100 * share);
   }
   return strf(
-      "worth      {:.0f} %, or {:.1f} of {} islands: they learn as much as one island at {} "
-      "(measured on a tiny model far from its optimum)\n",
-      100 * share, share * static_cast<double>(plan.islands.size()), plan.islands.size(),
-      speed_text(model, together->worth_tokens_per_s));
+      "efficiency {:.0f} %: the {} islands learn as fast as one machine would at {} (estimated "
+      "from tests with a tiny model)\n",
+      100 * share, plan.islands.size(), speed_text(model, together->worth_tokens_per_s));
 }
 
 std::string where_text(const Island& island) {
@@ -258,10 +259,11 @@ std::string risk_line(const ShapeAnswer& answer) {
   if (!lost_s || !can_train(answer.plan)) {
     return "";
   }
-  std::string out =
-      strf("at risk    a lost island loses up to {} of its training", human_seconds(*lost_s));
+  std::string out = strf("failures   if an island fails, up to {} of its training is lost",
+                         human_seconds(*lost_s));
   if (const std::optional<double> head_s = head_work_at_risk_s(answer)) {
-    out += "; a lost head node, " + (*head_s > 0 ? "up to " + human_seconds(*head_s) : "none");
+    out += "; if the head node fails, " +
+           (*head_s > 0 ? "up to " + human_seconds(*head_s) : "nothing");
   }
   return out + "\n";
 }
@@ -321,7 +323,7 @@ std::string machines_table(const ShapeAnswer& answer) {
   const Job& job = answer.request.job;
   Table rows = {{"island", "GPUs", "where", "$/h",
                  job.rl ? "role" : strf("{}/s", work_unit(answer.model)), "memory per GPU",
-                 "substitutes"}};
+                 "fallback machines"}};
   for (std::size_t seat = 0; seat < answer.plan.islands.size(); ++seat) {
     rows.push_back(island_row(answer, seat));
   }
@@ -333,10 +335,11 @@ std::string machines_table(const ShapeAnswer& answer) {
     rows.push_back({"head", "none", where, strf("{:.2f}", answer.request.head_usd_h)});
   }
   return table_text(rows, "  ") +
-         strf("  An island is a machine that {}. The {} {}.\n",
+         strf("  An island is a machine that {}. {} {}.\n",
               job.rl ? "trains or generates responses" : "trains on its part of the data",
-              is_rented(job.syncer_cloud) ? "head node" : "syncer",
-              job.exchange.none ? "keeps its checkpoint" : "merges the islands' updates");
+              is_rented(job.syncer_cloud) ? "The head node is a CPU machine that"
+                                          : "A coordinating process",
+              job.exchange.none ? "keeps its checkpoint" : "averages the islands' updates");
 }
 
 std::string settings_text(const ShapeAnswer& answer) {
@@ -376,7 +379,8 @@ std::string alternatives_text(const ShapeAnswer& answer) {
                 purchase_text(answer, *answer.with_weights));
   }
   if (answer.quickest) {
-    out += strf("quickest   --objective worth rents {}\n", purchase_text(answer, *answer.quickest));
+    out += strf("quickest   the fastest choice within the budget (--objective worth) is {}\n",
+                purchase_text(answer, *answer.quickest));
     if (answer.quickest->plan.islands.size() > 1 &&
         !answer.quickest->request.job.exchange.gradients && !answer.quickest->plan.figures.rl) {
       out += "           they exchange weights, which trains differently from one machine\n";

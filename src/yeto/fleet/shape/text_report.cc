@@ -6,6 +6,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/shell.h"
 #include "yeto/config/config.h"
+#include "yeto/fleet/plan/quantized_base.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/conflicts.h"
 
@@ -22,12 +23,13 @@ std::string model_text(const ShapeAnswer& answer) {
            model.active < model.parameters ? strf(", {} active per token", count_text(model.active))
                                            : "",
            answer.model.source);
+  const std::string format = base_format_text(model, job.train);
   out += strf("training   {}{}{}: {} trainable parameters, sequence length {:.0f}\n",
               job.train.full ? "full fine-tuning" : strf("LoRA rank {:.0f}", job.train.lora_r),
               model.has_experts() && job.train.expert_r > 0
                   ? strf(" (experts: {:.0f})", job.train.expert_r)
                   : "",
-              job.train.nf4 ? " on a 4-bit base model" : "",
+              format.empty() ? "" : ", base in " + format,
               count_text(trained_values(model, job.train)), job.train.seq_len);
   return out;
 }
@@ -310,10 +312,10 @@ std::string next_best_text(const ShapeAnswer& answer) {
     const Figures& figures = next.figures;
     const Together together = figures.together.value_or(Together{});
     out += strf("next best  {} for {:.2f} $/h: {}\n",
-                figures.rl
-                    ? strf("{:.1f} rounds per hour", figures.rl->rounds_h)
-                    : strf("{} (worth {:.0f} %)", speed_text(answer.model, together.tokens_per_s),
-                           100 * together.worth_share()),
+                figures.rl ? strf("{:.1f} rounds per hour", figures.rl->rounds_h)
+                           : strf("{} ({:.0f} % efficient)",
+                                  speed_text(answer.model, together.tokens_per_s),
+                                  100 * together.worth_share()),
                 total_usd_h(answer.request, figures), gpu_text(next));
   }
   return out;

@@ -69,7 +69,8 @@ std::string work_at_risk(const config::FlagValues& flags, int trainers, const Fi
       rl ? strf("losing a trainer costs at most {}, plus the time that a snapshot takes to upload",
                 interval)
          : strf(
-               "losing an island costs its steps since the last merge, about {:.0f} at most "
+               "losing an island costs its steps since weights were last averaged, about {:.0f} at "
+               "most "
                "(--sync-interval-steps)",
                std::max({1.0, planned_steps, flags.number("sync-interval-steps", 24)}));
   if (config::exchanges_gradients(flags)) {

@@ -191,6 +191,13 @@ std::vector<std::string> fleet_warnings(config::Verb verb, const FlagValues& val
   for (const std::string& warning : config::ineffective_flags(verb, values)) {
     std::erase(out, warning);  // The parser has reported these.
   }
+  if (values.given("total-steps") && !config::is_rl(values) && !values.has("resume-run") &&
+      !values.has("resume-from") && values.text("exchange", "auto") == "auto") {
+    out.emplace_back(
+        "--total-steps selects weight exchange, which can learn less, and counts how often weights "
+        "are averaged; "
+        "for optimizer steps, use --max-steps");
+  }
   if (verb == config::kShape) {  // A launch rejects these.
     for (const FlagError& error : rental_flags_without_rentals(values, parse)) {
       out.push_back(strf("{} has no effect: {}", error.flag, error.why));
