@@ -3,15 +3,38 @@
 // or waits.
 #include "yeto/fleet/ops/launch.h"
 
+#include <sys/ioctl.h>
 #include <unistd.h>
 
 #include "verbs.h"
+#include "yeto/base/terminal.h"
 #include "yeto/data/build/report.h"
 #include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/ops/wait.h"
+#include "yeto/fleet/run/registry.h"
 
 namespace yeto::apps {
 namespace {
+
+// Replaces the terminal's last line. One that wraps could not be replaced again.
+void rewrite_line(const std::string& text) {
+  winsize size{};
+  const bool is_known = ::ioctl(STDERR_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_col > 0;
+  const std::size_t columns = is_known ? size.ws_col : 80;
+  std::fprintf(stderr, "\r%s\x1b[K", show_controls(text).substr(0, columns - 1).c_str());
+}
+
+Result<int> wait_in_terminal(const ops::Launch& launch, double since, ops::Context context) {
+  context.say = [](const std::string& text) {
+    if (!text.empty()) {
+      rewrite_line("");
+      print_err(text);
+    }
+  };
+  Result<int> exit = ops::wait_for_run(launch, since, context, rewrite_line);
+  rewrite_line("");
+  return exit;
+}
 
 ops::Outcome<int> stay_with(const ops::Launch& launch, double since, ops::Context context) {
   std::fflush(stdout);
@@ -21,7 +44,10 @@ ops::Outcome<int> stay_with(const ops::Launch& launch, double since, ops::Contex
     }
     return interrupted();
   };
-  YETO_ASSIGN(const int exit, ops::wait_for_run(launch, since, context));
+  const bool is_terminal = ::isatty(STDOUT_FILENO) != 0 && ::isatty(STDERR_FILENO) != 0 &&
+                           fleet::variable("TERM") != "dumb";
+  YETO_ASSIGN(const int exit, is_terminal ? wait_in_terminal(launch, since, context)
+                                          : ops::wait_for_run(launch, since, context, nullptr));
   return exit;
 }
 

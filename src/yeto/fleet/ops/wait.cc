@@ -34,6 +34,28 @@ int exit_code_of_run(const RunStatus& run) {
                                                 : 1);
 }
 
+std::string progress_line(const RunStatus& run) {
+  std::string out = strf("{}: {}", run.name, run.phase.empty() ? run.state : run.phase);
+  if (run.progress) {
+    out += strf(" {}%", static_cast<int>(100 * *run.progress + 1e-6));
+  }
+  if (run.eta_s > 0) {
+    out += strf(", {} left", human_seconds(*run.eta_s));
+  }
+  if (run.spent_usd > 0) {
+    out += strf(", ${:.2f} spent", *run.spent_usd);
+  }
+  if (run.loss) {
+    out += strf(", loss {:.4f}", *run.loss);
+  }
+  for (const auto& [name, value] : run.headline) {
+    if (value) {
+      out += strf(", {} {:.4f}", name, *value);
+    }
+  }
+  return out;
+}
+
 }  // namespace
 
 Status stop_for_signal(const RunPaths& paths) {
@@ -44,7 +66,8 @@ Status stop_for_signal(const RunPaths& paths) {
   return write_stop(paths, {make_ulid(), StopMode::kFinish, "a signal", "yeto launch --wait"});
 }
 
-Result<int> wait_for_run(Launch launch, double since, const Context& context) {
+Result<int> wait_for_run(Launch launch, double since, const Context& context,
+                         const std::function<void(const std::string&)>& show_progress) {
   const RunPaths& paths = launch.paths;
   const Nanos patience = from_seconds(launch.record.flags.number("stall-timeout"));
   LogReader logs(paths, {.since = utc_text(since)});
@@ -66,7 +89,9 @@ Result<int> wait_for_run(Launch launch, double since, const Context& context) {
     context.say(warning == warned ? "" : warning);
     const RunLook look = glance_at(paths);
     logs.read([&](const LogSource& source, std::string_view line) {
-      context.say(strf("{} | {}\n", source.label, line));
+      if (!show_progress || line.find("warning: ") != line.npos) {
+        context.say(strf("{} | {}\n", source.label, line));
+      }
     });
     const RunStatus run = status_of(look);
     if (is_settled(look)) {
@@ -77,6 +102,9 @@ Result<int> wait_for_run(Launch launch, double since, const Context& context) {
       return exit_code_of_run(run);
     }
     context.say(run.over ? "" : new_problems_text(run, problems));
+    if (show_progress) {
+      show_progress(progress_line(run));
+    }
     // A head is not heard of while another process downloads its result.
     const bool lost = end_on_head(look) ? !warning.empty() : run.phase == "CONTROL_LOST";
     well_at = lost && !is_replacing_head(paths) ? well_at : monotonic_now();

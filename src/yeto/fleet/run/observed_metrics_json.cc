@@ -105,6 +105,29 @@ void read_training_losses(const std::filesystem::path& path, RunFacts& out) {
   });
 }
 
+// A single line may be about one example.
+NamedMetrics read_recent_metrics(const std::filesystem::path& path) {
+  constexpr int kRecentLines = 20;
+  NamedMetrics means;
+  std::map<std::string, int> counts;
+  int lines = 0;
+  each_line_from_end(path, kMetricsNearBytes, [&](std::string_view line) {
+    const Json json = try_parse_json(line);
+    if (!is_step_line(json)) {
+      return true;
+    }
+    for (const auto& [name, value] : metrics_in(json)) {
+      means[name] += value;
+      ++counts[name];
+    }
+    return ++lines < kRecentLines;
+  });
+  for (auto& [name, value] : means) {
+    value /= counts[name];
+  }
+  return means;
+}
+
 // The newest line of each kind, or null.
 struct MetricsEnd {
   Json step = nullptr, state = nullptr, evaluation = nullptr;
@@ -300,7 +323,9 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
   out.checkpoint_error = read_checkpoint_error(paths, syncer);
   take_response_warnings("last round", member(newest.step, "rl"), out);
   take_response_warnings("held-out evaluation", newest.evaluation, out);
-  out.metrics = metrics_in(newest.step);
+  if (!metrics_in(newest.step).empty()) {
+    out.metrics = read_recent_metrics(paths.metrics(newest_seat));
+  }
   out.stepped = rl_steps ? *rl_steps > 0 : stepped;
   out.training_reward = {reward_in(member(newest.state, "first_rounds")),
                          reward_in(member(newest.state, "last_rounds"))};

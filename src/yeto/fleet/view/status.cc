@@ -331,10 +331,12 @@ std::string metrics_text(const RunFacts& facts) {
   for (const auto& [name, _] : loss.latest ? facts.heldout_latest : facts.heldout_before) {
     out += line(name, metric(facts.heldout_before, name), metric(facts.heldout_latest, name));
   }
-  for (const auto& [name, newest] : facts.metrics) {
-    training += strf(", {} {:.4f}", name, newest);
+  for (const auto& [name, mean] : facts.metrics) {
+    training += strf(", {} {:.4f}", name, mean);
   }
-  return training.empty() ? out : strf("{}  training{}\n", out, training.substr(1));
+  return training.empty()
+             ? out
+             : strf("{}  training{} (means of the last steps)\n", out, training.substr(1));
 }
 
 std::string best_version_text(const RunStatus& run) {

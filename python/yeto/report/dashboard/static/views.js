@@ -51,7 +51,7 @@ function headlineTile({ status, evaluations }) {
   const [[name, value], ...rest] = Object.entries(status.headline);
   const before = (key) => status.heldout_metrics_before[key] != null && `from ${fixed(status.heldout_metrics_before[key], 3)}`;
   return tile(
-    `${evaluations.length ? "Held-out" : "Training"} ${name}`,
+    `${evaluations.length ? "Held-out" : "Recent training"} ${name}`,
     [field(`headline.${name}`, fixed(value, 3)), h("small", before(name))],
     rest.map(([key, one]) => h("p", `${metricTitle(key)} `, field(`headline.${key}`, fixed(one, 3)), " ", before(key))),
     h("p", "Training loss ", field("loss", fixed(status.loss, 4))),
