@@ -48,7 +48,7 @@ def fields(command: str) -> list[str]:
 
 def stubs() -> str:
     text = HEAD
-    for command in ("launch", "shape", "merge", "export", "logs"):
+    for command in ("launch", "shape", "merge", "export", "eval", "logs"):
         base, known = ("LaunchFlags", fields("launch")) if command == "shape" else ("TypedDict", [])
         text += f"\nclass {command.title()}Flags({base}, total=False):\n"
         text += "".join(line for line in fields(command) if line not in known)

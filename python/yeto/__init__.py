@@ -11,17 +11,18 @@ from pkgutil import extend_path
 # A source tree takes the native module from the installed package.
 __path__ = extend_path(__path__, __name__)
 __all__ = ["Run", "YetoError", "home", "launch", "merge", "shape", "version"]
+_PUBLIC = [*__all__, "eval"]  # `from yeto import *` must not hide Python's eval.
 
 
 def __getattr__(name: str) -> object:
     """Loads the Python API at its first use. __init__.pyi declares it for editors."""
-    if name not in __all__:
+    if name not in _PUBLIC:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(import_module("yeto._api"), name)
 
 
 def __dir__() -> list[str]:
-    return list({*globals(), *__all__})
+    return list({*globals(), *_PUBLIC})
 
 
 def home() -> str:

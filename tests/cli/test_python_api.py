@@ -11,7 +11,6 @@ import signal
 import subprocess
 import sys
 import traceback
-from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -65,6 +64,7 @@ def test_a_run_outlasts_a_timeout_and_keeps_its_identity(job, capsys, monkeypatc
     monkeypatch.setitem(sys.modules, "ipykernel", None)
     run = yeto.launch(**job, epochs=100_000, notify="touch told", seq_len=128)
     assert error_of(run.wait, timeout=0).code == "E_TIMEOUT"
+    assert "no result" in error_of(yeto.launch, **job, branch_from=run).what
     assert "\ryeto: " in capsys.readouterr().err
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt, match="run continues"):
         patch.setattr("yeto._api.run.ProgressLine.show", Mock(side_effect=KeyboardInterrupt))
@@ -78,6 +78,40 @@ def test_a_run_outlasts_a_timeout_and_keeps_its_identity(job, capsys, monkeypatc
     later.down()
     error = error_of(later.wait)
     assert error.code == "E_RUN_FAILED" and "DOWN" in error.what
+
+
+def test_paths_start_at_home_and_metrics_end_with_the_result(job, islands, monkeypatch):
+    monkeypatch.setenv("HOME", str(islands.folder))
+    Path("job.yaml").write_text("output: ~/adapter\nval-data: [~/heldout.jsonl]\n")
+    run = yeto.launch(**job | {"model": "~/model"}, config="~/job.yaml", cache_dir=Path("~/cache"))
+    status = run.wait()
+    scores = [line for line in run.metrics() if line.get("event") == "eval"]
+    assert [line["when"] for line in scores if line["when"] != "during"] == ["before", "after"]
+    assert scores[-1]["loss"] == status["heldout_loss_latest"]
+    steps = [{"ts": 2e9 + n, "step": n, "metrics": {"accuracy": n % 2}} for n in range(30)]
+    (run.folder / "islands/0/metrics.jsonl").write_text("\n".join(map(json.dumps, steps)))
+    assert run.status()["metrics"] == {"accuracy": 0.5}  # A mean, and not the last step's 1.
+    yeto.merge(run, "~/merged")
+    yeto.Run("~/home/runs/yeto").export("~/again")
+    assert {"adapter", "cache", "merged", "again"} <= set(os.listdir()) and not Path("~").exists()
+    assert "--branch-from" in error_of(yeto.launch, **job | {"model": "~/adapter"}).hint
+
+
+FAILING_BACKEND = """
+import paced_numpy, yeto
+
+class TRAINER(paced_numpy.TRAINER):
+    def __init__(self, *arguments):
+        raise yeto.YetoError("E_CONFLICT", "the cable is loose", hint="plug it in")
+"""
+
+
+def test_wait_raises_the_error_of_the_island(job, islands, monkeypatch):
+    Path("failing.py").write_text(FAILING_BACKEND)
+    monkeypatch.setenv("PYTHONPATH", str(islands.folder), prepend=os.pathsep)
+    error = error_of(yeto.launch(**job | {"island_backend": "failing"}).wait)
+    assert "the cable is loose" in error.what and error.hint.startswith("plug it in")
+    assert "resume" not in error.hint and error.hint.count("yeto logs") == 1
 
 
 def test_wait_ends_when_no_process_of_the_run_is_left(job, islands):
@@ -120,8 +154,8 @@ def test_a_function_is_named_if_the_islands_can_import_it():
         (dict(output=["a", "b"]), "E_TYPE", ["output does not take"]),
         (dict(output=True), "E_TYPE", ["output does not take"]),
         (dict(dry_run=True), "E_USAGE", ["yeto.shape()"]),
-        (dict(reward_function=lambda sample: 1), "E_TYPE", ["<lambda>", "%%writefile"]),
-        (dict(reward_function=partial(max, 0)), "E_TYPE", ["instance of partial", "calls it"]),
+        (dict(output=lambda: 1), "E_TYPE", ["output does not take"]),
+        (dict(data=[{"text": "a", "score": np.inf}]), "E_DATA", ["data[0]", "`score`"]),
         (dict(model=Mock(["save_pretrained"])), "E_TYPE", ["not a loaded", "pass that folder"]),
         (dict(template_arg={"a": [{1}]}), "E_TYPE", ["template_arg", "type set"]),
         (dict(data=[{"text": "a"}, "b"]), "E_DATA", ["data[1]", "type str"]),
@@ -189,4 +223,4 @@ def test_the_manual_lists_what_is_public():
     listed = set(re.findall(r"`(yeto\.[\w.]+)", PAGE))
     assert all(map(pkgutil.resolve_name, listed))
     methods = [f"Run.{name}" for name in vars(yeto.Run) if name[0] != "_"]
-    assert {f"yeto.{name}" for name in (*yeto.__all__, *methods)} <= listed
+    assert {f"yeto.{name}" for name in (*yeto._PUBLIC, *methods)} <= listed

@@ -87,7 +87,8 @@ def test_a_trainers_lock_agrees_with_yetos_own_requirements(name):
     ours = map(Requirement, extras["train"] + extras["data"] + extras["rl-rollout"])
     ours = {canonicalize_name(one.name): one.specifier for one in ours}
     pins = pins_of(name)
-    assert set(ours) - set(pins) == {"yeto", "math-verify", "uv"}  # Used in Yeto's environment.
+    only_for_yeto = {"yeto", "math-verify", "uv"} | ({"cloudpickle"} if name == "miles" else set())
+    assert set(ours) - set(pins) == only_for_yeto  # Rewards run in Yeto's environment.
     assert not [one for one in set(ours) & set(pins) if pins[one] not in ours[one]]
     for need in requirements_in(build.LOCKS / "trainer.in"):
         assert need.specifier == ours[canonicalize_name(need.name)] or need.name == "torch"

@@ -26,6 +26,7 @@ ENGINES = ("vllm", "sglang")
 FRAMEWORKS = ("miles", "verl")
 QUICK_SUITE = ("vllm", *FRAMEWORKS, "megatron", "kernels")
 CONDA_PACKAGES = {"llama.cpp": "llama.cpp=9222=cpu*", "ollama": "ollama=0.24.0=cpu*"}
+CONDA_PACKAGES["python"] = "python=3.11" if sys.version_info >= (3, 13) else "python=3.14"
 LISTS = Path(__file__).resolve().parent.parent / "engines"
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "yeto" / "test-engines"
 # Put this before a command to give it a network with nothing but loopback.

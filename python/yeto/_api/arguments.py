@@ -10,7 +10,7 @@ from typing import Any
 
 from yeto._api.rows import as_sources
 from yeto._core.flags import flags_of
-from yeto.errors import YetoError
+from yeto.errors import YetoError, install_hint
 
 ROW_FLAGS = ("data", "val-data")
 # Flags that would change what a function returns, with what to do instead.
@@ -42,6 +42,8 @@ def arguments(command: str, flags: Mapping[str, object]) -> Iterator[str]:
             yield f"--{name}={json.dumps(value)}"
         elif value is not None:
             value = as_sources(keyword, value) if flag["name"] in ROW_FLAGS else value
+            if flag["value_name"].startswith("MODULE:"):
+                value = _named(value, flags.get("reward_env"))
             if isinstance(value, Mapping) and "=" in flag["value_name"]:
                 texts = [f"{key}={_setting(keyword, one)}" for key, one in value.items()]
             elif isinstance(value, list | tuple) and (flag["repeats"] or flag["comma_list"]):
@@ -68,24 +70,31 @@ def _text(keyword: str, value: object) -> str:
     if hasattr(value, "save_pretrained"):
         what = f"{keyword} takes a folder or a Hub ID, not a loaded {type(value).__name__}"
         raise YetoError("E_TYPE", what, hint="call its save_pretrained(), and pass that folder")
-    if callable(value):
-        return _import_name(keyword, value)
+    if callable(value) and (name := _import_name(value)):
+        return name
     what = f"{keyword} does not take a value of type {type(value).__name__}"
     raise YetoError("E_TYPE", what, hint="write it as on the command line")
 
 
-def _import_name(keyword: str, code: Any) -> str:
+def _named(code: object, reward_env: Any) -> object:
+    """Replaces each function, class or callable object by a name that the islands can import."""
+    if isinstance(code, list | tuple):
+        return [_named(one, reward_env) for one in code]
+    if not callable(code) or hasattr(code, "save_pretrained"):
+        return code
+    if name := _import_name(code):
+        return name
+    try:
+        from yeto._api.capture import capture
+    except ModuleNotFoundError as error:
+        what = f"code from a notebook or script needs the package {error.name}"
+        raise YetoError("E_SETUP", what, hint=install_hint("rl-rollout")) from None
+    return capture(code, [reward_env] if isinstance(reward_env, str) else reward_env or ())
+
+
+def _import_name(code: Any) -> str | None:
     module: Any = sys.modules.get(getattr(code, "__module__", ""))
     name, file = getattr(code, "__name__", ""), getattr(module, "__file__", None)
-    if not name:
-        what = f"the islands cannot import an instance of {type(code).__name__}"
-        raise YetoError("E_TYPE", what, keyword, "pass a function of a module that calls it")
     if not file or module.__name__ == "__main__" or getattr(module, name, None) is not code:
-        raise YetoError(
-            "E_TYPE",
-            f"the islands cannot import {name}",
-            keyword,
-            "define it at the top level of a module of its own, and import it from there; "
-            "in a notebook, %%writefile rewards.py makes one",
-        )
+        return None
     return f"{module.__name__ if module.__package__ else file}:{name}"

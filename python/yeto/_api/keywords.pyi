@@ -49,16 +49,19 @@ class LaunchFlags(TypedDict, total=False):
     train_reasoning: Literal["yes", "no"] | None
     train_tool_calls: Literal["yes", "no"] | None
     chat_template: Text | None
+    special_token: Text | Sequence[Text] | Mapping[str, Any] | None
+    conventions: Literal["axolotl", "llama-factory", "trl"] | None
     template_arg: Text | Sequence[Text] | Mapping[str, Any] | None
     allow_special_tokens: bool | None
     assistant_mask_mode: Literal["auto", "native", "spans"] | None
     recipe_version: Literal["1", "2", "3", "4"] | None
     seq_len: int | None
     max_length: int | None
-    overlong: Literal["drop", "left", "right", "split", "error"] | None
+    overlong: Literal["drop", "left", "right", "turns", "split", "error"] | None
     packing: Literal["auto", "on", "off"] | bool | None
     pack_lookahead: int | None
     image_max_tokens: int | None
+    image_max_pixels: int | None
     image_folder: Text | Sequence[Text] | None
     media_dir: Text | Sequence[Text] | None
     image_root: Text | Sequence[Text] | None
@@ -103,6 +106,7 @@ class LaunchFlags(TypedDict, total=False):
     lr_scale: float | None
     weight_decay: float | Literal["auto"] | None
     betas: float | str | Sequence[float | str] | None
+    adam_epsilon: float | None
     clip: float | None
     max_grad_norm: float | None
     schedule: Literal["cosine", "linear", "constant", "wsd"] | None
@@ -415,6 +419,81 @@ class ExportFlags(TypedDict, total=False):
     nf4_base: bool | None
     resume: bool | None
     signing_key: Text | None
+
+class EvalFlags(TypedDict, total=False):
+    data_format: (
+        Literal["auto", "openai", "sharegpt", "alpaca", "prompt-completion", "text", "tokens"]
+        | None
+    )
+    data_columns: Text | Sequence[Text] | Mapping[str, Any] | None
+    data_revision: Text | None
+    max_rows: int | None
+    max_row_bytes: float | str | None
+    dedup: Literal["off", "row", "prompt"] | None
+    lossy: bool | None
+    keep_empty: bool | None
+    max_dropped: float | str | None
+    val_rows: int | None
+    val_fraction: float | None
+    val_seed: int | None
+    train_on: Literal["assistant", "last", "all"] | None
+    reasoning: Literal["template", "strip", "keep", "expand"] | None
+    train_reasoning: Literal["yes", "no"] | None
+    train_tool_calls: Literal["yes", "no"] | None
+    chat_template: Text | None
+    special_token: Text | Sequence[Text] | Mapping[str, Any] | None
+    conventions: Literal["axolotl", "llama-factory", "trl"] | None
+    template_arg: Text | Sequence[Text] | Mapping[str, Any] | None
+    allow_special_tokens: bool | None
+    image_max_tokens: int | None
+    image_max_pixels: int | None
+    image_folder: Text | Sequence[Text] | None
+    media_dir: Text | Sequence[Text] | None
+    image_root: Text | Sequence[Text] | None
+    allow_image_urls: bool | None
+    dtype: Literal["auto", "fp32", "bf16", "fp16"] | None
+    trust_remote_code: bool | None
+    reward_function: Text | Callable[..., Any] | Sequence[Text | Callable[..., Any]] | None
+    reward_weights: Text | Sequence[Text] | None
+    reward_timeout: float | str | None
+    reward_memory_limit: float | str | None
+    reward_env: Text | Sequence[Text] | None
+    requirements: Text | None
+    rollout_python: Text | None
+    rollout_engine_arg: Text | Sequence[Text] | None
+    rollout_num_gpus_per_engine: int | None
+    rollout_memory_fraction: float | Literal["auto"] | None
+    sglang_mem_fraction_static: float | Literal["auto"] | None
+    rollout_concurrency: int | Literal["auto"] | None
+    rollout_stop: Text | Sequence[Text] | None
+    rl_prompt_format: Literal["auto", "chat", "text"] | None
+    base: Text | None
+    compare: bool | None
+    against: Text | None
+    nf4_base: bool | None
+    device: Literal["auto", "cpu", "cuda"] | None
+    engine: Literal["hf", "vllm", "sglang"] | None
+    rollout_engine: Literal["hf", "vllm", "sglang"] | None
+    max_new_tokens: int | None
+    rollout_max_response_len: int | None
+    seq_len: int | None
+    rollout_max_prompt_len: int | None
+    temperature: float | None
+    top_p: float | None
+    top_k: int | None
+    seed: int | None
+    data: Text | Iterable[Any] | None
+    data_kind: Literal["auto", "sft", "preference", "prompts"] | None
+    loss_only: bool | None
+    samples: int | None
+    examples: int | None
+    out: Text | None
+    tasks: Text | Sequence[Text] | None
+    num_fewshot: int | None
+    apply_chat_template: bool | None
+    url: Text | None
+    served_model: Text | None
+    request_timeout: float | str | None
 
 class LogsFlags(TypedDict, total=False):
     island: int | None

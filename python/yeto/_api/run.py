@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import time
 from collections.abc import Generator
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from yeto._api.keywords import ExportFlags, LogsFlags
 
 _ACTIVE = ("PENDING", "RUNNING")
+_LINE_IDENTITY = ("island", "ts", "event", "when", "step")
 
 
 class Run:
@@ -30,13 +32,17 @@ class Run:
     The constructor and all methods raise YetoError."""
 
     def __init__(self, name: str | os.PathLike[str], control_store: str | None = None) -> None:
-        if not (given := os.fspath(name)) or given.startswith("-"):
+        if not (given := os.path.expanduser(name)) or given.startswith("-"):
             raise YetoError("E_USAGE", f"{given!r} is not the name of a run")
         self.name: str = call("status", {"control_store": control_store}, given)["name"]
         self.folder = Path(Native(program()).overview(Path(given))["folder"]).absolute()
 
     def __repr__(self) -> str:
         return f"yeto.Run({str(self.folder)!r})"
+
+    def __fspath__(self) -> str:
+        """Lets keywords such as `against` and `resume_run` take a run."""
+        return str(self.folder)
 
     def status(self) -> Json:
         """What `yeto status -o json` prints. `artifact` is where the result was delivered."""
@@ -63,15 +69,21 @@ class Run:
 
     def metrics(self) -> list[Json]:
         """What the islands have reported so far, oldest first, each with its `island`. A training
-        step has no `event`, and an evaluation has the event "eval"."""
+        step has no `event`, and an evaluation has the event "eval", or "rl_eval" in RL. Its `when`
+        is "before", "during" or "after" training."""
         native = Native(program())
         if (overview := native.overview(self.folder))["heard"] is not None and overview["active"]:
             native.refresh(self.folder)
-        return [
+        lines = [
             {"island": one["seat"], **one["data"]}
             for one in read_metrics(self.folder / "events" / "syncer.jsonl")
             if one.get("event") == "metric" and one["data"]
         ]
+        # The final evaluation comes after the syncer's end, so only an island's own file has it.
+        for path in self.folder.glob("islands/[0-9]*/metrics.jsonl"):
+            lines += [{"island": int(path.parent.name), **one} for one in read_metrics(path)]
+        unique = {tuple(map(one.get, _LINE_IDENTITY)): one for one in lines}
+        return sorted(unique.values(), key=lambda one: one.get("ts", 0))
 
     def stop(self, mode: Literal["finish", "now", "no-relaunch"] = "finish") -> None:
         """Asks the run to end and deliver its result, which `wait` then waits for."""
@@ -119,11 +131,26 @@ class Run:
         if status["artifact"] and (status["state"] in ("SUCCEEDED", "STOPPED") or is_kept):
             return status
         problems = status["problems"]
-        cause = status["error"] or "; ".join(one["message"] for one in problems)
+        failed = [one for one in problems if one["code"] == "island_failed"]
+        if failed:  # The run's own error says only that it has too few islands left.
+            cause = failed[0]["message"]
+            hints = [*self._island_hint(failed[0]["island"]), *failed[0]["next"]]
+            # To resume helps only a run that has trained.
+            problems = [one for one in problems if one["code"] in ("no_result", "not_delivered")]
+        else:
+            causes = [status["error"], *(one["message"] for one in problems)]
+            cause = "; ".join(dict.fromkeys(filter(None, causes)))
+            hints = []
+        hints += [step for one in problems for step in one["next"]]
         raise YetoError(
             "E_RUN_FAILED",
             show_controls(f"run {self.name} is {status['phase'] or status['state']}. {cause}"),
             str(self.folder),
-            "; ".join(step for one in problems for step in one["next"]) or "see logs()",
+            "; ".join(dict.fromkeys(hints)) or "see logs()",
             status["exit"],
         )
+
+    def _island_hint(self, island: int) -> list[str]:
+        """The hint of the island's last error, if that has one."""
+        _, found, last_error = self.logs(island=island, tail=10).rpartition("error[")
+        return re.findall(r" hint: (.*)", last_error) if found else []

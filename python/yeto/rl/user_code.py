@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 from yeto.errors import YetoError
 from yeto.learner.log import log
-from yeto.rl import user_files
+from yeto.rl import _captured, user_files
 from yeto.text.tokenizer import tree_digest
 
 if TYPE_CHECKING:
@@ -97,11 +97,17 @@ def describe_error(error: BaseException) -> str:
     return f"{type(error).__name__}: {' '.join(str(error).split())}{place}"
 
 
+def _is_json_text(spec: str) -> bool:
+    """Whether --rl-algorithm-spec holds the settings themselves, and not the name of a file."""
+    return spec.startswith("{") and spec.endswith("}")
+
+
 def pack(options: Options, folder: Path) -> str:
     """Copies the code and files that the options name, with the local modules that they import,
     into `folder`. Installed packages are not copied. Returns `digest(folder)`."""
     names = [*(options.reward_function or ()), options.custom_agent_function_path, options.rl_env]
-    files = [options.rl_algorithm_spec] if options.rl_algorithm_spec else []
+    spec = options.rl_algorithm_spec
+    files = [spec] if spec and not _is_json_text(spec) else []
     copy = _Copy(Path(folder))
     for name in filter(None, [*names, options.rl_loss_function]):
         if name.startswith("json-schema:"):
@@ -110,6 +116,15 @@ def pack(options: Options, folder: Path) -> str:
             copy.add_named(split_name(name)[0])
     for path in files:
         copy.add_named_file(path)
+    if copy.version_bound and options.code_host:
+        what = (
+            f"{copy.version_bound[0]} can be saved only for Python {_captured.PYTHON}, and other "
+            "machines may have another version"
+        )
+        hint = (
+            "define it in a module and import it; in a notebook, %%writefile rewards.py makes one"
+        )
+        raise YetoError("E_CONFIG", what, hint=hint)
     return digest(copy.folder)
 
 
@@ -153,10 +168,15 @@ class _Copy:
         self._packages: set[tuple[Path, _Root]] = set()
         self._modules: dict[str, Path] = {}
         self._bytes = 0
+        self.version_bound: list[str] = []  # See _captured.Origin.
 
     def add_named(self, place: str) -> None:
         roots = [(code_folder(), "")]
         if place.endswith(".py"):
+            if origin := _captured.origin_of(locate(place)):
+                roots[:0] = [(Path(folder), "") for folder in origin.folders]
+                self.version_bound += origin.version_bound
+                self.add_named_file(os.path.join(os.path.dirname(place), _captured.VALUES))
             self.add_named_file(place, [(locate(place).parent, _packed_folder(place)), *roots])
             return
         top = place.partition(".")[0]
@@ -225,14 +245,19 @@ class _Copy:
             raise YetoError("E_IO", f"{path} cannot be copied: {error.strerror}") from error
         except (SyntaxError, ValueError):  # Importing the file reports this.
             return
+        data_root = root
+        data_folder = path.parent
+        if path.name == _captured.MODULE:  # A notebook opens files in its working directory.
+            data_folder = code_folder()
+            data_root = (data_folder, "")
         for node in ast.walk(tree):
             for module in _imported(node, relative):
                 self._add_module(module, roots)
             # A string may name a data file beside the module.
             if isinstance(node, ast.Constant) and isinstance(text := node.value, str):
                 if re.fullmatch(r"(\w[\w.-]*/)*\w[\w.-]*", text):
-                    if os.path.isfile(path.parent / text):
-                        self._add(path.parent / text, root, roots)
+                    if os.path.isfile(data_folder / text):
+                        self._add(data_folder / text, data_root, roots)
 
 
 def _imported(node: ast.AST, file: Path) -> list[str]:
