@@ -13,6 +13,7 @@ import os
 import re
 import subprocess
 import sys
+import textwrap
 from pathlib import Path
 
 import keywords
@@ -24,7 +25,8 @@ CLI_HEAD = """\
 # Command line
 
 Generated from `yeto COMMAND --help all` by `make docs`. Exit codes are in
-[errors.md](errors.md).
+[errors.md](errors.md). A flag is described under the first command that has it. Later ones name it,
+or its whole group in brackets, after "as in".
 """
 ERRORS_HEAD = """\
 # Errors and exit codes
@@ -97,12 +99,48 @@ def commands() -> list[str]:
     return [line[2:18].strip() for line in listed.splitlines()]
 
 
+class PrintedFlags:
+    """Describes each flag once. Later commands refer to the first that has it."""
+
+    def __init__(self) -> None:
+        self._first: dict[str, str] = {}  # From a flag's description to that command.
+        self._groups: dict[tuple[str, ...], str] = {}
+
+    def shorten(self, command: str, text: str) -> str:
+        kept = []
+        references: dict[str, list[str]] = {}
+        for paragraph in text.split("\n\n"):
+            title, *entries = re.split(r"\n(?=  -)", paragraph)
+            if not entries or "\n" in title or not title.endswith(":"):
+                kept.append(paragraph)
+                continue
+            flags = [" ".join(entry.split()) for entry in entries]
+            owner = self._groups.setdefault((title, *flags), command)
+            if owner != command and len(flags) > 2:
+                references.setdefault(owner, []).append(f"[{title[:-1]}]")
+                continue
+            new = []
+            for entry, flag in zip(entries, flags, strict=True):
+                owner = self._first.setdefault(flag, command)
+                if owner == command:
+                    new.append(entry)
+                else:
+                    references.setdefault(owner, []).append(flag.split()[0].rstrip(","))
+            if new:
+                kept.append("\n".join([title, *new]))
+        for owner, names in references.items():
+            line = f"as in {owner}: {' '.join(names)}"
+            kept.append(textwrap.fill(line, 100, subsequent_indent="  ", break_on_hyphens=False))
+        return "\n\n".join(kept)
+
+
 def cli_page() -> str:
+    printed = PrintedFlags()
     parts = [CLI_HEAD, f"```\n{help_of('')}\n```\n"]
-    for command in commands():
+    for command in sorted(commands(), key=lambda name: name != "launch"):
         # The full help of these would repeat every flag of `yeto launch`.
         brief = command in ("shape", "stage1", "rl-ssh prepare")
-        text = help_of(command) if brief else help_of(command, "all")
+        text = help_of(command) if brief else printed.shorten(command, help_of(command, "all"))
         parts.append(f"## yeto {command}\n\n```\n{text}\n```\n")
     return "\n".join(parts)
 

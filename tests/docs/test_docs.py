@@ -306,3 +306,8 @@ def test_checkpoint_page_has_every_key() -> None:
     keys = re.findall(r'json\["(\w+)"\] =|out\["(\w+)"\] =|\{"(\w+)", ', source)
     for key in {next(filter(None, groups)) for groups in keys}:
         assert f"`{key}`" in page, key
+
+
+def test_the_reference_describes_a_shared_flag_once():
+    page = (ROOT / "docs/reference/cli.md").read_text()
+    assert page.count("\n  --train-reasoning ") == page.count("\n  --lora-dropout ") == 1
