@@ -16,6 +16,7 @@
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/trained.h"
 #include "yeto/artifact/usage.h"
+#include "yeto/base/non_finite_json.h"
 
 namespace nb = nanobind;
 
@@ -133,8 +134,8 @@ void bind_artifact(nb::module_& module) {
   module.def("seal_trained", &seal_trained);
   module.def("_write_text_files", &write_text_files);
   module.def("_edit_json", [](std::string_view original, std::string_view wanted) {
-    return adapter::unquote_non_finite(
-        adapter::edit_json(adapter::quote_non_finite(original), adapter::quote_non_finite(wanted)));
+    return unquote_non_finite(
+        adapter::edit_json(quote_non_finite(original), quote_non_finite(wanted)));
   });
   module.def("_untied_head_warning", &artifact::untied_head_warning);
 }

@@ -1,9 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-// weights as Python sees it: first values of adapters, and the NF4 codec.
+// weights as Python sees it: first values of adapters, the NF4 codec, and quantized checkpoints.
 #include <nanobind/nanobind.h>
 #include <nanobind/ndarray.h>
+#include <nanobind/stl/string.h>
 #include <nanobind/stl/string_view.h>
 #include <nanobind/stl/tuple.h>
+#include <nanobind/stl/vector.h>
 
 #include <tuple>
 #include <utility>
@@ -13,6 +15,8 @@
 #include "bindings.h"
 #include "yeto/weights/lora_init.h"
 #include "yeto/weights/nf4.h"
+#include "yeto/weights/quantized_checkpoint.h"
+#include "yeto/weights/quantized_weight.h"
 
 namespace nb = nanobind;
 
@@ -65,6 +69,58 @@ OwnedArray<float> nf4_scale_levels() {
   return array_of(std::vector<float>(levels.begin(), levels.end()));
 }
 
+// Raises yeto.errors.YetoError, with `path` if the error names no place.
+template <class T>
+T model_result(Result<T> result, const std::string& path) {
+  if (!result) {
+    const Error& error = result.error();
+    const nb::object type = nb::module_::import_("yeto.errors").attr("YetoError");
+    const nb::object raised =
+        type("E_MODEL", error.what, error.where.empty() ? path : error.where, error.hint);
+    PyErr_SetObject(type.ptr(), raised.ptr());
+    throw nb::python_error();
+  }
+  return *std::move(result);
+}
+
+std::string_view weight_format(std::string_view config_json, const std::string& path) {
+  return weight_format_name(model_result(read_quantization(config_json), path).format);
+}
+
+std::vector<std::string> dequantized_names(std::string_view config_json,
+                                           std::vector<std::string> names) {
+  const WeightFormat format = model_result(read_quantization(config_json), "").format;
+  for (std::string& name : names) {
+    name = weights::dequantized_name(format, name);
+  }
+  return names;
+}
+
+std::vector<weights::TensorRef> model_weights(const std::string& folder) {
+  return model_result(weights::ModelFolder::open(folder), folder).tensors();
+}
+
+std::vector<weights::TensorRef> expert_layers(const weights::TensorRef& tensor) {
+  const auto* const layout =
+      tensor.quantized ? std::get_if<weights::LinearExpertsLayout>(&tensor.quantized->layout)
+                       : nullptr;
+  return layout == nullptr ? std::vector<weights::TensorRef>() : layout->matrices;
+}
+
+OwnedArray<float> dequantized_values(const weights::TensorRef& tensor, std::uint64_t first,
+                                     std::uint64_t count) {
+  const std::uint64_t size = weights::value_count(*tensor.info);
+  if (!tensor.quantized || first > size || count > size - first) {
+    throw nb::value_error("these are not values of a quantized weight");
+  }
+  std::vector<float> values(count);
+  {
+    const nb::gil_scoped_release unlocked;
+    weights::read_values(tensor, first, values);
+  }
+  return array_of(std::move(values));
+}
+
 }  // namespace
 
 void bind_weights(nb::module_& module) {
@@ -74,6 +130,17 @@ void bind_weights(nb::module_& module) {
   module.def("nf4_dequantize", &nf4_dequantize, nb::arg("codes"), nb::arg("scales"),
              nb::arg("scale_codes"), nb::arg("mean"), nb::arg("values"));
   module.def("nf4_scale_levels", &nf4_scale_levels);
+  using Weight = weights::TensorRef;
+  nb::class_<Weight>(module, "_Weight")
+      .def_prop_ro("name", [](const Weight& self) { return self.info->name; })
+      .def_prop_ro("dtype", [](const Weight& self) { return dtype_name(self.info->dtype); })
+      .def_prop_ro("shape", [](const Weight& self) { return self.info->shape; })
+      .def_prop_ro("is_quantized", [](const Weight& self) { return self.quantized != nullptr; })
+      .def("expert_layers", &expert_layers)
+      .def("dequantize", &dequantized_values, nb::arg("first"), nb::arg("count"));
+  module.def("_model_weights", &model_weights, nb::arg("folder"));
+  module.def("_weight_format", &weight_format, nb::arg("config_json"), nb::arg("path"));
+  module.def("_dequantized_names", &dequantized_names, nb::arg("config_json"), nb::arg("names"));
 }
 
 }  // namespace yeto::python

@@ -191,7 +191,7 @@ def test_unfit_configurations(
         ({"model_type": "t5"}, "not a causal language model"),
         ({"model_type": "no-such-type"}, "configuration cannot be loaded"),
         ({"vocab_size": 100}, "the embedding has only 100 rows"),
-        ({"quantization_config": {}}, "pre-quantized"),
+        ({"quantization_config": {}}, "without a quant_method"),
     ):
         (folder / "config.json").write_text(json.dumps({**config, **change}))
         refused(capsys, folder, rows_file, what)

@@ -187,7 +187,7 @@ def test_quantization_in_the_text_config_is_refused(base, tmp_path):
     config = json.loads((folder / "config.json").read_text())
     config["text_config"]["quantization_config"] = {"quant_method": "compressed-tensors"}
     (folder / "config.json").write_text(json.dumps(config))
-    with pytest.raises(YetoError, match="pre-quantized"):
+    with pytest.raises(YetoError, match="unsupported format: compressed-tensors"):
         open_base(str(folder), fetch_weights=False)
 
 

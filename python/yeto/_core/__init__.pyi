@@ -337,6 +337,27 @@ def nf4_quantize(values: Any, doubled: bool) -> tuple[Any, Any, Any, float]:
 def nf4_dequantize(codes: Any, scales: Any, scale_codes: Any, mean: float, values: int) -> Any:
     """The flat float32 array of so many values. ValueError if the parts do not fit together."""
 
+class _Weight:
+    """A tensor of a model folder. A quantized one has the type and shape of its values."""
+
+    name: str
+    dtype: str
+    shape: list[int]
+    is_quantized: bool
+    def expert_layers(self) -> list[_Weight]:
+        """If experts [experts, in, out] are stored as linear layers, their weights in order."""
+    def dequantize(self, first: int, count: int) -> Any:
+        """These of the flattened values, as a float32 array."""
+
+def _model_weights(folder: str) -> list[_Weight]:
+    """Raises YetoError (E_MODEL), also if a weight's codes and scales do not fit each other."""
+
+def _weight_format(config_json: str, path: str) -> str:
+    """Empty for plain weights. Raises YetoError (E_MODEL) at `path` for an unsupported format."""
+
+def _dequantized_names(config_json: str, names: list[str]) -> list[str]:
+    """For each stored tensor, the weight that it is or belongs to."""
+
 def nf4_scale_levels() -> Any:
     """float32 [256]: what the scale codes stand for."""
 

@@ -12,6 +12,7 @@ from yeto._gguf.report import Agreement
 from yeto._gguf.request import Request
 from yeto._gguf.server import Answer
 from yeto.backends.pretrained import auto_class
+from yeto.backends.torch._quantized_checkpoint import from_pretrained
 from yeto.learner.base import open_base
 from yeto.tasks.causal_lm.compare import as_trained
 
@@ -43,8 +44,8 @@ def _trained_model(request: Request) -> Any:
     if request.base:
         rows = config.get_text_config().vocab_size
         return as_trained(Path(request.base), Path(request.source), rows)
-    loader = auto_class(config, open_base(request.source, fetch_weights=True).tensors)
-    return loader.from_pretrained(request.source, dtype=torch.float32)
+    model = open_base(request.source, fetch_weights=True)
+    return from_pretrained(auto_class(config, model.tensors), model, dtype=torch.float32)
 
 
 @torch.no_grad()

@@ -11,7 +11,8 @@ from yeto.learner.base import BaseFolder
 from yeto.text.tokenizer import cut_as_in_file, load_error, optional_json
 
 # Transformers has no causal class for these, but their image-text class trains on text alone.
-_IMAGE_TEXT_ONLY = ("idefics3", "kimi_k25", "mistral3", "qwen3_vl", "qwen3_vl_moe", "smolvlm")
+_IMAGE_TEXT_ONLY = """idefics3 kimi_k25 llava mistral3 qwen2_vl qwen2_5_vl qwen3_vl qwen3_vl_moe
+    smolvlm""".split()
 
 
 def token_count(tokenizer: Any) -> int:
@@ -72,6 +73,8 @@ def load_config(base: BaseFolder) -> Any:
             str(base.path / "config.json"),
             "use a text model with a language-model head",
         )
+    for part in (config, config.get_text_config()):  # Yeto builds the model with plain layers.
+        vars(part).pop("quantization_config", None)
     return config
 
 

@@ -35,7 +35,7 @@ from yeto.learner._parent import (
     pack,
     read_values,
 )
-from yeto.learner.base import BaseFolder, StoredTensor
+from yeto.learner.base import BaseFolder, StoredTensor, _quantizes_on_load
 from yeto.learner.options import Options
 from yeto.text.tokenizer import FILES, TEMPLATE_FOLDER, optional_json
 
@@ -277,13 +277,14 @@ def _check_trained(inherited: Inheritance) -> None:
 
 def _check_frozen(inherited: Inheritance, options: Options) -> None:
     where = str(inherited.parent.folder)
+    quantizes = _quantizes_on_load(options.base_quantization, inherited.base)
     for name in inherited.frozen:
         module = module_of(name)
         is_trained = module in inherited.modules.lora or module in inherited.modules.copies
         if is_trained and ".base_layer." not in name:
             what = f"this run would train {module} in another way than the adapter did"
             raise YetoError("E_CONFLICT", what, where, _MERGE_FIRST)
-        if options.base_quantization == "nf4" and ".lora_" in name and is_in_text_block(module):
+        if quantizes and ".lora_" in name and is_in_text_block(module):
             what = f"the adapter of {module} cannot stay frozen, because NF4 would round it away"
             raise YetoError("E_CONFLICT", what, where, "pass --base-quantization none")
 

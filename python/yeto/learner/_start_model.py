@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,9 +15,17 @@ from yeto import _core
 from yeto._file_lock import locked
 from yeto.errors import YetoError
 from yeto.learner._inheritance import Inheritance
-from yeto.learner.base import BaseFolder, open_base, read_header, stored_tensors
+from yeto.learner.base import (
+    BaseFolder,
+    _weight_format,
+    open_base,
+    read_header,
+    read_json,
+    stored_tensors,
+)
 from yeto.learner.log import log
 from yeto.learner.options import Options
+from yeto.learner.tensor_file import pack_header, parse_header
 
 _FOLDER = "start-model"
 _INDEX = "model.safetensors.index.json"
@@ -56,9 +64,17 @@ def _write(base: BaseFolder, inherited: Inheritance, dtype: str, scratch: Path) 
     adapter.mkdir()
     inherited.write_merged_part(adapter)
     stored = stored_tensors(base)
-    needed = _core._tensors_for_merge(str(adapter), str(base.path))
-    changed = {stored[name].path.name for name in needed if name in stored}
+    weights = set(_core._tensors_for_merge(str(adapter), str(base.path)))
+    owners = _core._dequantized_names(json.dumps(base.config), list(stored))
+    needed = {name for name, weight in zip(stored, owners, strict=True) if weight in weights}
+    changed = {stored[name].path.name for name in needed}
     part = _link(base, changed, scratch / "part")
+    model = _link(base, set(base.weight_files) - changed, scratch / "model")
+    if _weight_format(base):  # A merge would dequantize the other weights in these files too.
+        for name in changed:
+            (part / name).unlink()
+            _copy_tensors(base.path / name, needed, part / name)
+            _copy_tensors(base.path / name, stored.keys() - needed, model / name)
     _write_index(part)
 
     merged = scratch / "merged"
@@ -69,7 +85,11 @@ def _write(base: BaseFolder, inherited: Inheritance, dtype: str, scratch: Path) 
         what = "the parent's frozen tensors cannot be merged into the model"
         raise YetoError("E_MODEL", what, done.stderr.strip())
 
-    model = _link(base, set(base.weight_files) - changed, scratch / "model")
+    if _weight_format(base):
+        key = "quantization_config"
+        config = read_json(merged / "config.json")
+        config[key] = base.config.get(key) or base.config["text_config"][key]
+        (merged / "config.json").write_text(json.dumps(config), encoding="utf-8")
     (merged / "config.json").replace(model / "config.json")
     for path in merged.glob("*.safetensors"):
         path.rename(model / f"merged-{path.name}")
@@ -84,6 +104,24 @@ def _link(base: BaseFolder, weight_files: Iterable[str], folder: Path) -> Path:
     for name in {*names, *weight_files}:
         (folder / name).symlink_to((base.path / name).absolute())
     return folder
+
+
+def _copy_tensors(source: Path, names: Container[str], target: Path) -> None:
+    """Writes a weight file with those of the source's tensors that have one of these names."""
+    with source.open("rb") as file, target.open("wb") as out:
+        start, entries = parse_header(file)
+        ranges = sorted(
+            (one["data_offsets"], name) for name, one in entries.items() if name in names
+        )
+        header = {}
+        size = 0
+        for (begin, end), name in ranges:
+            header[name] = entries[name] | {"data_offsets": [size, size + end - begin]}
+            size += end - begin
+        out.write(pack_header(header))
+        for (begin, end), _ in ranges:
+            file.seek(start + begin)
+            out.write(file.read(end - begin))
 
 
 def _write_index(folder: Path) -> None:

@@ -2,14 +2,17 @@
 """The base model as files: found, checked and digested without loading a single weight."""
 
 import contextlib
+import json
 import math
 import os
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from yeto import _core
 from yeto.errors import YetoError, first_line
 from yeto.learner._parent import find_parent
+from yeto.learner.capabilities import require
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.outage import TRANSIENT, retrying_hub
@@ -21,6 +24,7 @@ from yeto.text.tokenizer import FILES as TOKENIZER_FILES
 
 _INDEX = "model.safetensors.index.json"
 _SMALL_PATTERNS = ["*.json", "*.jinja", "*.txt", "*.model"]
+_BITSANDBYTES = "bitsandbytes 4-bit"
 _FLOATS = ("F64", "F32", "BF16", "F16")
 
 
@@ -28,7 +32,8 @@ _FLOATS = ("F64", "F32", "BF16", "F16")
 class BaseFolder:
     """A local folder with config, tokenizer and safetensors weights. `tensors` maps each weight
     to its shape; it is empty if the weights lie on the hub and are not fetched yet. `code`
-    says that the Python files beside them may run.
+    says that the Python files beside them may run. Of a quantized checkpoint, `tensors` has the
+    dequantized weights.
 
     For a branch, `path` has the parent's tokenizer files, `parent_vocabulary` is the parent's
     number of embedding rows, and `origin` is the model that results refer to."""
@@ -94,19 +99,36 @@ class BaseFolder:
 
 def stored_tensor_names(base: BaseFolder) -> list[str]:
     """Also of weights that are not fetched yet, if they have an index; else empty."""
-    return list(base.tensors or optional_json(base.path / _INDEX).get("weight_map") or ())
+    if base.tensors:
+        return list(base.tensors)
+    stored = list(optional_json(base.path / _INDEX).get("weight_map") or ())
+    return list(dict.fromkeys(_core._dequantized_names(json.dumps(base.config), stored)))
+
+
+def _weight_format(base: BaseFolder) -> str:
+    """The format of a quantized checkpoint, or "". Raises YetoError if it is not supported."""
+    return _core._weight_format(json.dumps(base.config), str(base.path / "config.json"))
+
+
+def _quantizes_on_load(base_quantization: str | None, base: BaseFolder) -> bool:
+    """A checkpoint of bitsandbytes is never quantized a second time."""
+    return base_quantization == "nf4" and _weight_format(base) != _BITSANDBYTES
 
 
 def open_model(options: Options, *, fetch_weights: bool) -> BaseFolder:
     """The base model that the options name, with the tokenizer files of the run's parent."""
     code, revision = options.trust_remote_code, options.model_revision
     base = open_base(options.model, fetch_weights=fetch_weights, code=code, revision=revision)
-    if options.recipe_has("WeightTypeCheck"):
+    if weight_format := _weight_format(base):
+        require("quantized", options, {"model.weight_format": weight_format})
+    elif options.recipe_has("WeightTypeCheck"):
         # Without a quantization_config, Transformers would cast the codes and drop their scales.
         for name, tensor in stored_tensors(base).items():
             is_weight = name.endswith(("weight", "weight_packed", "_proj", "_blocks"))
             if is_weight and tensor.dtype not in _FLOATS:
-                raise _quantized(f"{name} is stored as {tensor.dtype}", tensor.path)
+                what = f"the weights are quantized in an unknown format: {name} is {tensor.dtype}"
+                hint = "restore the quantization_config in config.json, or use the 16-bit model"
+                raise YetoError("E_MODEL", what, str(tensor.path), hint)
     return _as_parent_saw_it(base, options)
 
 
@@ -116,9 +138,8 @@ def _as_parent_saw_it(base: BaseFolder, options: Options) -> BaseFolder:
         return base
     path = base.path
     if not options.base_tokenizer:
-        tokens = options.recipe.get("image_max_tokens")
         arguments = options.recipe.get("template_arg", ())
-        path = with_parent_files(path, parent.folder, tokens, arguments)
+        path = with_parent_files(path, parent.folder, options.recipe, arguments)
     rows = parent.vocabulary(base.vocabulary) if base.vocabulary else None
     return replace(base, path=path, origin=base, parent_vocabulary=rows)
 
@@ -127,11 +148,6 @@ def stored_tensors(base: BaseFolder) -> dict[str, StoredTensor]:
     """Empty if the weights are not fetched yet."""
     headers = (read_header(base.path / name) for name in base.weight_files)
     return {name: tensor for header in headers for name, tensor in header.items()}
-
-
-def _quantized(sign: str, path: Path) -> YetoError:
-    hint = "use the 16- or 32-bit model; --base-quantization nf4 quantizes it while loading"
-    return YetoError("E_MODEL", f"pre-quantized weights are not supported: {sign}", str(path), hint)
 
 
 def open_base(
@@ -159,17 +175,19 @@ def open_base(
         path = stored_commit(model, revision) or _fetch(model, revision, fetch_weights, code)
         source, revision = "hub", path.name
         weights_fetched = fetch_weights or _has_all_weights(path)
+    if source == "hub" and (path / "adapter_config.json").exists():
+        if not (path / "config.json").exists():
+            hint = "to train it further, download it, and pass it as --branch-from with its base"
+            raise YetoError("E_MODEL", f"{model} is a LoRA adapter, not a model", "--model", hint)
     config = read_json(path / "config.json")
-    files: tuple[str, ...] = ()
-    tensors: dict[str, tuple[int, ...]] = {}
-    if weights_fetched:
-        files, tensors = _weights(path)
-    for part in (config, config.get("text_config") or {}):
-        if "quantization_config" in part:
-            settings = part["quantization_config"]
-            method = isinstance(settings, dict) and settings.get("quant_method")
-            raise _quantized(str(method or "it has a quantization_config"), path / "config.json")
-    return BaseFolder(path, source, model, revision, config, files, tensors, code)
+    base = BaseFolder(path, source, model, revision, config, (), {}, code)
+    is_quantized = bool(_weight_format(base))
+    if not weights_fetched:
+        return base
+    files, tensors = _weights(path)
+    if is_quantized:
+        tensors = {one.name: tuple(one.shape) for one in _core._model_weights(str(path))}
+    return replace(base, weight_files=files, tensors=tensors)
 
 
 def stored_commit(model: str, revision: str | None) -> Path | None:
@@ -201,6 +219,8 @@ def _fetch(model: str, revision: str | None, weights: bool, code: bool) -> Path:
     try:
         return retrying_hub(lambda: hub.download_model(model, revision, patterns, weights))
     except YetoError as error:
+        if error.code == "E_MODEL":
+            raise
         if error.code in (*TRANSIENT, "E_IO") and not hub.is_offline():
             what = f"the model {model} cannot be downloaded: {error.what}"
             raise YetoError(error.code, what, error.where, error.hint) from error

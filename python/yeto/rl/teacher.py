@@ -13,7 +13,8 @@ from pathlib import Path
 import numpy as np
 
 from yeto.errors import YetoError
-from yeto.learner.base import BaseFolder, open_base
+from yeto.learner.base import BaseFolder, _weight_format, open_base
+from yeto.learner.capabilities import require
 from yeto.learner.options import Options
 from yeto.rl.engines import Pool, open_pool
 from yeto.rl.engines.server import Refusal
@@ -32,12 +33,15 @@ def find_teacher(options: Options, fetch_weights: bool = True) -> BaseFolder:
         what = "--teacher-revision cannot be used when --teacher is a local folder"
         raise YetoError("E_CONFLICT", what, hint="remove --teacher-revision")
     try:
-        return open_base(
+        teacher = open_base(
             options.teacher,
             fetch_weights=fetch_weights and not options.teacher_url,
             code=options.trust_remote_code,
             revision=options.teacher_revision,
         )
+        if not options.teacher_url:
+            require("quantized", options, {"model.weight_format": _weight_format(teacher)})
+        return teacher
     except YetoError as error:
         where = "" if error.where == "--model" else error.where
         raise YetoError(error.code, f"--teacher: {error.what}", where, error.hint) from error

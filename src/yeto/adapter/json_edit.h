@@ -18,9 +18,4 @@ std::string with_member(std::string object, std::string_view key, std::string_vi
 // the bytes that they have in `original`. It is `wanted` itself unless both are objects.
 std::string edit_json(std::string_view original, std::string_view wanted);
 
-// Python writes NaN and Infinity, which are not JSON. The first function turns them into marked
-// strings, and the second turns those back.
-std::string quote_non_finite(std::string_view text);
-std::string unquote_non_finite(std::string text);
-
 }  // namespace yeto::adapter

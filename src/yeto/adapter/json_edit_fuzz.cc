@@ -3,6 +3,7 @@
 #include "yeto/adapter/json_edit.h"
 #include "yeto/base/fuzz_testing.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/non_finite_json.h"
 
 namespace {
 
@@ -27,7 +28,7 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
     YETO_CHECK(adapter::edit_json(edited, wanted) == edited, "an unchanged value changed bytes");
   }
   YETO_CHECK(text.find("float") != std::string_view::npos ||
-                 adapter::unquote_non_finite(adapter::quote_non_finite(text)) == text,
+                 unquote_non_finite(quote_non_finite(text)) == text,
              "quoting NaN and Infinity cannot be undone");
   const std::string set = adapter::with_member(std::string(original), "a", "7");
   const std::string_view found = adapter::member_text(set, "a");

@@ -16,7 +16,6 @@ struct ModelConfig {
   std::string text;            // the whole file, after quote_non_finite
   std::string type;            // "llama"
   std::optional<bool> tied;    // embedding and head are one tensor; none: the model's own default
-  std::string quantised;       // what its weights are said to be packed by, such as "gptq"
   std::optional<DType> dtype;  // of the stored weights, as far as it is one of ours
 };
 // kModel.

@@ -7,6 +7,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
+#include "yeto/base/non_finite_json.h"
 
 namespace yeto::adapter {
 namespace {
@@ -98,11 +99,6 @@ Result<ModelConfig> read_model_config(const std::filesystem::path& folder) {
   out.dtype = dtype_of(config);
   if (const Json* part = part_with(config, kTied); part != nullptr && (*part)[kTied].is_boolean()) {
     out.tied = (*part)[kTied].get<bool>();
-  }
-  if (const Json* part = part_with(config, kQuantised)) {
-    const Json& entry = (*part)[kQuantised];
-    const Json method = entry.is_object() ? entry.value("quant_method", Json()) : Json();
-    out.quantised = method.is_string() ? method.get<std::string>() : "an unnamed method";
   }
   return out;
 }

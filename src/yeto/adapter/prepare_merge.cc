@@ -13,6 +13,7 @@
 #include "yeto/artifact/usage.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/quantization.h"
 #include "yeto/base/words.h"
 #include "yeto/tensor/values.h"
 
@@ -51,11 +52,24 @@ Result<weights::ModelFolder> open_base(const fs::path& folder, const ModelConfig
   // Types that nothing here reads are the other sign of packed weights.
   const bool packed = base ? std::any_of(base->tensors().begin(), base->tensors().end(), is_packed)
                            : base.error().code == ErrorCode::kData;
-  if (!config.quantised.empty() && packed) {
-    return fail(ErrorCode::kModel, strf("the base model is quantized ({})", config.quantised),
-                folder.string(), "pass the 16-bit or 32-bit version of the model with --base PATH");
+  if (const Result<Quantization> format = read_quantization(config.text); !format && packed) {
+    return fail(ErrorCode::kModel, format.error().what, folder.string(),
+                "pass the 16-bit or 32-bit version of the model with --base PATH");
+  }
+  YETO_TRY(base);
+  for (const weights::TensorRef& tensor : base->tensors()) {
+    if (tensor.info->dtype == DType::kF8E4m3) {
+      return fail(
+          ErrorCode::kModel,
+          strf("{} is quantized, but config.json has no quantization_config", tensor.info->name),
+          folder.string(), "use the config.json that belongs to these weights");
+    }
   }
   return base;
+}
+
+WeightFormat base_format(const MergeJob& job) {
+  return read_quantization(job.config.text).value_or(Quantization{}).format;
 }
 
 // The type of most values.
@@ -81,13 +95,18 @@ std::vector<weights::TensorInfo> tensors_of(const weights::ModelFolder& base) {
 // What the adapter was trained on, and which of it the change is added to.
 Result<std::optional<bool>> choose_values(const MergeOptions& options,
                                           const artifact::Manifest& trained, MergeJob& job) {
+  artifact::MergePart& merge = job.manifest.merge.emplace();
+  if (base_format(job) == WeightFormat::kBitsAndBytes4) {  // It is never quantized a second time.
+    merge.trained_on = weight_format_name(WeightFormat::kBitsAndBytes4);
+    merge.merged_into = merge.trained_on;
+    return std::nullopt;
+  }
   const bool nf4 = trained.adapter && trained.adapter->base_quant.kind == "nf4";
   if (options.nf4_base && !nf4) {
     return fail(ErrorCode::kConflict,
                 "--nf4-base: the adapter does not record that it was trained on an nf4 base",
                 options.adapter.string(), "remove --nf4-base");
   }
-  artifact::MergePart& merge = job.manifest.merge.emplace();
   const auto dtype = trained.recipe.find("dtype");
   if (nf4) {
     merge.trained_on = "nf4";
@@ -228,7 +247,7 @@ Status plan_model_copy(const MergeOptions& options, MergeJob& job) {
   YETO_ASSIGN(job.base, open_base(options.adapter, job.config));
   for (const weights::TensorRef& source : job.base.tensors()) {
     MergedTensor tensor{*source.info, source, {}, nullptr, {}, {}};
-    tensor.trained_whole = true;
+    tensor.trained_whole = !source.quantized;
     if (options.dtype && is_weight_dtype(tensor.info.dtype)) {
       tensor.info.dtype = *options.dtype;
     }
@@ -265,6 +284,10 @@ Result<MergeJob> prepare_merge(const MergeOptions& options) {
   job.whole_model =
       !fs::exists(options.adapter / kAdapterConfig) && fs::exists(options.adapter / "config.json");
   YETO_TRY(job.whole_model ? plan_model_copy(options, job) : plan_adapter_merge(options, job));
+  if (const WeightFormat format = base_format(job); format != WeightFormat::kPlain) {
+    job.notes.push_back(strf("the {} weights are dequantized, so the new model is larger",
+                             weight_format_name(format)));
+  }
   std::vector<weights::TensorInfo> infos;
   for (const MergedTensor& tensor : job.plan.tensors) {
     infos.push_back(tensor.info);

@@ -9,6 +9,7 @@
 #include "yeto/base/format.h"
 #include "yeto/tensor/kernels.h"
 #include "yeto/tensor/values.h"
+#include "yeto/weights/quantized_weight.h"
 
 namespace yeto::adapter {
 namespace {
@@ -106,13 +107,10 @@ std::string rounding_text(std::string_view method, std::optional<double> kept,
 
 void read_base_values(const weights::TensorRef& tensor, std::uint64_t first, std::uint64_t count,
                       std::vector<float>& out) {
-  const std::uint64_t width = dtype_bytes(tensor.info->dtype);
-  const std::uint64_t size = tensor.bytes().size() / width;
+  const std::uint64_t size = weights::value_count(*tensor.info);
   const std::uint64_t begin = std::min(first, size);
   out.resize(std::min(count, size - begin));
-  const ByteView bytes = tensor.bytes().subspan(begin * width, out.size() * width);
-  decode_values(tensor.info->dtype, bytes, out);
-  tensor.file.release(bytes);
+  weights::read_values(tensor, begin, out);
 }
 
 std::optional<RoundingSums> Rounder::encode(const TrainedValues& values, DType dtype,

@@ -8,6 +8,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
+#include "yeto/base/non_finite_json.h"
 
 namespace yeto::adapter {
 namespace {

@@ -11,6 +11,7 @@
 #include "yeto/tensor/kernels.h"
 #include "yeto/tensor/values.h"
 #include "yeto/weights/nf4.h"
+#include "yeto/weights/quantized_weight.h"
 
 namespace yeto::adapter {
 namespace {
@@ -59,6 +60,20 @@ void decode_from(const weights::TensorRef& tensor, std::uint64_t first, std::spa
   const std::uint64_t element = dtype_bytes(tensor.info->dtype);
   decode_values(tensor.info->dtype, tensor.bytes().subspan(first * element, out.size() * element),
                 out);
+}
+
+bool has_finite_values(const weights::TensorRef& tensor) {
+  if (!tensor.quantized) {
+    return all_finite(tensor.info->dtype, tensor.bytes());
+  }
+  std::vector<float> values;
+  for (std::uint64_t first = 0; first < weights::value_count(*tensor.info); first += kPieceValues) {
+    read_base_values(tensor, first, kPieceValues, values);
+    if (!std::ranges::all_of(values, [](float value) { return std::isfinite(value); })) {
+      return false;
+    }
+  }
+  return true;
 }
 
 // [r, columns.count]
@@ -122,7 +137,7 @@ TensorMaker::TensorMaker(const MergedTensor& tensor, Rounding rounding, std::ato
     : tensor_(tensor),
       rounding_(rounding),
       changed_(changed),
-      as_is_(tensor.changes.empty() && !tensor.nf4 && !tensor.before &&
+      as_is_(tensor.changes.empty() && !tensor.nf4 && !tensor.before && !tensor.source.quantized &&
              tensor.info.dtype == tensor.source.info->dtype) {
   const std::uint64_t element = dtype_bytes(tensor.info.dtype);
   const std::uint64_t bytes = weights::tensor_bytes(tensor.info.dtype, tensor.info.shape);
@@ -139,6 +154,10 @@ TensorMaker::TensorMaker(const MergedTensor& tensor, Rounding rounding, std::ato
     // Whole blocks of NF4, whatever the columns are.
     const std::uint64_t step = weights::kNf4Block / std::gcd(weights::kNf4Block, columns_);
     piece_rows_ = std::max<std::uint64_t>(1, kPieceValues / columns_ / step) * step;
+    if (tensor.source.quantized && tensor.info.shape.size() == 3) {
+      // Experts may be stored transposed, with their blocks along our columns.
+      piece_rows_ = std::max<std::uint64_t>(piece_rows_, weights::kNf4Block);
+    }
   }
   pieces_ = (rows_ + piece_rows_ - 1) / piece_rows_;
   pieces_left_ = pieces_;
@@ -156,14 +175,6 @@ RoundingSums TensorMaker::rounding_sums() const {
 TensorMaker::Rows TensorMaker::rows_of(std::size_t piece) const {
   const std::uint64_t first = piece * piece_rows_;
   return {first, std::min(piece_rows_, rows_ - first)};
-}
-
-ByteView TensorMaker::bytes_of(const weights::TensorRef& tensor, Rows rows) const {
-  const std::uint64_t row = as_is_ ? 1 : columns_ * dtype_bytes(tensor.info->dtype);
-  // Rows for new tokens may lie beyond the end of the source.
-  const ByteView all = tensor.bytes();
-  const ByteView rest = all.subspan(std::min<std::uint64_t>(rows.first * row, all.size()));
-  return rest.first(std::min<std::uint64_t>(rows.count * row, rest.size()));
 }
 
 Result<ByteView> TensorMaker::make(std::size_t piece, Workspace& work) {
@@ -190,7 +201,6 @@ Result<ByteView> TensorMaker::make(std::size_t piece, Workspace& work) {
   if (tensor_.before && !changed_ && !equals_base(rows, work)) {
     changed_ = true;
   }
-  tensor_.source.file.release(bytes_of(tensor_.source, rows));
   if (--pieces_left_ == 0) {
     whole_.reset();
   }
@@ -198,7 +208,7 @@ Result<ByteView> TensorMaker::make(std::size_t piece, Workspace& work) {
 }
 
 Result<ByteView> TensorMaker::give_source(Rows rows, Workspace& work) const {
-  const ByteView bytes = bytes_of(tensor_.source, rows);
+  const ByteView bytes = tensor_.source.bytes().subspan(rows.first, rows.count);
   if (!all_finite(tensor_.info.dtype, bytes) && !artifact::is_clipping_bound(tensor_.info.name)) {
     return fail(not_finite(work));
   }
@@ -241,7 +251,6 @@ void TensorMaker::prepare_nf4(Whole& whole) const {
               [&](auto part, auto /*first*/, auto at, auto count) {
                 roundings[part].add(std::span(work.values).subspan(at, count));
               });
-    tensor_.source.file.release(bytes_of(tensor_.source, rows));
   }
   std::ranges::for_each(roundings, &weights::Nf4Rounding::finish);
   whole.nf4 = std::move(roundings);
@@ -261,7 +270,6 @@ void TensorMaker::prepare_columns(Whole& whole) const {
         squares[j] += value * value;
       }
     }
-    tensor_.source.file.release(bytes_of(tensor_.source, rows));
   }
   whole.column_scale = whole.magnitude;
   for (std::size_t j = 0; j < columns_; ++j) {
@@ -270,10 +278,8 @@ void TensorMaker::prepare_columns(Whole& whole) const {
 }
 
 void TensorMaker::load(const Whole& whole, Rows rows, Workspace& work) const {
-  work.values.resize(rows.count * columns_);
-  const DType dtype = tensor_.source.info->dtype;
-  const ByteView source = bytes_of(tensor_.source, rows);
-  decode_values(dtype, source, std::span(work.values).first(source.size() / dtype_bytes(dtype)));
+  read_base_values(tensor_.source, rows.first * columns_, rows.count * columns_, work.values);
+  work.values.resize(rows.count * columns_);  // New tokens have rows after the source's end.
   if (const TokenRows* const tokens = tensor_.token_rows) {
     const std::uint64_t width = columns_ * dtype_bytes(tokens->values.info->dtype);
     for (std::size_t i = 0; i < tokens->indices.size(); ++i) {
@@ -357,8 +363,7 @@ bool TensorMaker::equals_base(Rows rows, Workspace& work) const {
   if (tensor_.before->info->shape != tensor_.info.shape) {
     return false;
   }
-  work.values.resize(rows.count * columns_);
-  decode_values(tensor_.before->info->dtype, bytes_of(*tensor_.before, rows), work.values);
+  read_base_values(*tensor_.before, rows.first * columns_, rows.count * columns_, work.values);
   work.before.resize(work.out.size());
   encode_values(tensor_.info.dtype, work.values, work.before);
   return work.before == work.out;
@@ -366,7 +371,7 @@ bool TensorMaker::equals_base(Rows rows, Workspace& work) const {
 
 Error TensorMaker::not_finite(const Workspace& work) const {
   const std::string where = strf("tensor {}", tensor_.info.name);
-  if (!all_finite(tensor_.source.info->dtype, tensor_.source.bytes())) {
+  if (!has_finite_values(tensor_.source)) {
     return {ErrorCode::kModel, "the base model has NaN or infinite values", where,
             "download it again, or use another copy"};
   }

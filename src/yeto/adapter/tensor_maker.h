@@ -54,7 +54,6 @@ class TensorMaker {
   std::uint64_t matrix_rows() const { return tensor_.info.shape.end()[-2]; }
   std::uint64_t nf4_part_values() const { return rows_ * columns_ / tensor_.nf4_parts; }
   Rows rows_of(std::size_t piece) const;
-  ByteView bytes_of(const weights::TensorRef& tensor, Rows rows) const;
   Result<ByteView> give_source(Rows rows, Workspace& work) const;
   void prepare();
   void prepare_nf4(Whole& whole) const;

@@ -7,6 +7,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/non_finite_json.h"
 
 namespace yeto::adapter {
 namespace {

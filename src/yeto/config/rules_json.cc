@@ -5,6 +5,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/quantization.h"
 #include "yeto/base/words.h"
 #include "yeto/config/rules.h"
 
@@ -49,6 +50,8 @@ Facts model_facts(std::string_view config_json) {
     out["model.experts_per_group"] =
         strf("{:.0f}", std::floor(number("num_experts_per_tok", 8) / chosen));
   }
+  out["model.weight_format"] =
+      weight_format_name(read_quantization(config_json).value_or(Quantization{}).format);
   out["model.own_code"] = json["auto_map"].contains("AutoModelForCausalLM") ? "true" : "false";
   return out;
 }

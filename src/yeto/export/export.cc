@@ -26,6 +26,7 @@
 #include "yeto/store/remote_store.h"
 #include "yeto/weights/model_folder.h"
 #include "yeto/weights/piece_file.h"
+#include "yeto/weights/quantized_weight.h"
 
 namespace yeto::exporting {
 namespace {
@@ -109,6 +110,13 @@ Status write_shard(const Values& tensors, const StoredLayout& layout, const weig
     const std::uint64_t offset =
         shard.head.bytes.size() + slice.tensor->begin + slice.first * width;
     if (const auto frozen = layout.frozen.find(name); frozen != layout.frozen.end()) {
+      if (frozen->second.quantized) {
+        values.resize(slice.count);
+        bytes.resize(slice.count * width);
+        weights::read_values(frozen->second, slice.first, values);
+        encode_values(slice.tensor->dtype, values, bytes);
+        return weights::Piece{offset, bytes};
+      }
       const ByteView part =
           frozen->second.bytes().subspan(slice.first * width, slice.count * width);
       bytes.assign(part.begin(), part.end());

@@ -18,6 +18,7 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/export/stored_layout.h"
 #include "yeto/tensor/values.h"
+#include "yeto/weights/quantized_weight.h"
 #include "yeto/weights/safetensors.h"
 
 namespace yeto::exporting {
@@ -29,8 +30,7 @@ constexpr std::string_view kSwitchModels[] = {"deepseek_v2", "deepseek_v3", "glm
 
 std::vector<float> row_of(const weights::TensorRef& matrix, std::uint64_t row) {
   std::vector<float> out(matrix.info->shape.back());
-  const std::uint64_t bytes = out.size() * dtype_bytes(matrix.info->dtype);
-  decode_values(matrix.info->dtype, matrix.bytes().subspan(row * bytes, bytes), out);
+  weights::read_values(matrix, row * out.size(), out);
   return out;
 }
 

@@ -13,7 +13,7 @@ struct Row {
   std::uint64_t bytes;
 };
 // Indexed by DType.
-constexpr std::array<Row, 10> kRows{{{"F32", 4},
+constexpr std::array<Row, 11> kRows{{{"F32", 4},
                                      {"BF16", 2},
                                      {"F16", 2},
                                      {"F64", 8},
@@ -22,7 +22,8 @@ constexpr std::array<Row, 10> kRows{{{"F32", 4},
                                      {"I16", 2},
                                      {"I8", 1},
                                      {"U8", 1},
-                                     {"BOOL", 1}}};
+                                     {"BOOL", 1},
+                                     {"F8_E4M3", 1}}};
 
 const Row& row(DType dtype) {
   const auto index = static_cast<std::size_t>(dtype);

@@ -18,7 +18,8 @@ enum class DType : std::uint8_t {
   kI16 = 6,
   kI8 = 7,
   kU8 = 8,
-  kBool = 9
+  kBool = 9,
+  kF8E4m3 = 10  // Only in the files of quantized models.
 };
 
 // How values travel: f32, bf16, or blocks of 4-bit or 2-bit codes (codec/codec.h).

@@ -6,6 +6,7 @@
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/weights/quantized_checkpoint.h"
 
 namespace yeto::weights {
 namespace {
@@ -126,6 +127,11 @@ Result<ModelFolder> ModelFolder::open(const fs::path& folder) {
       return unusable(strf("the tensor {} is missing: {} does not have it", tensor, file), folder,
                       "download the model again");
     }
+  }
+  YETO_ASSIGN(out.tensors_, dequantized_tensors(out));
+  out.by_name_.clear();
+  for (std::size_t i = 0; i < out.tensors_.size(); ++i) {
+    out.by_name_.emplace(out.tensors_[i].info->name, i);
   }
   return out;
 }

@@ -31,7 +31,7 @@ class ModelFolder {
   // Weight files of the model, by name, and those beside them that do not belong to it.
   const std::vector<std::string>& files() const { return files_; }
   const std::vector<std::string>& strays() const { return strays_; }
-  // By file, then by place in it.
+  // By file, then by place in it. A quantized checkpoint shows its dequantized weights, by name.
   const std::vector<TensorRef>& tensors() const { return tensors_; }
   // Null if there is none of that name.
   const TensorRef* find(std::string_view name) const;

@@ -84,10 +84,14 @@ class SafetensorsFile {
   std::shared_ptr<const SafetensorsView> view_;
 };
 
+struct QuantizedWeight;
+
 // A tensor of an open file, which stays open as long as this is there.
 struct TensorRef {
   SafetensorsFile file;
   const TensorInfo* info = nullptr;
+  // If set, `bytes` is empty, and read_values (quantized_weight.h) gives the values.
+  std::shared_ptr<const QuantizedWeight> quantized = {};
   ByteView bytes() const { return file.view().bytes(*info); }
 };
 

@@ -180,7 +180,11 @@ class Nf4Weight(torch.nn.Module):
         count = count or self.shape[0]
         own = slice(*(at * self._parts // self.shape[0] for at in (first, first + count)))
         sections = packed.view(torch.uint8).split(self._bytes)
-        codes, *rest = (section.view(self._parts, -1)[own] for section in sections)
+        return self._decode([section.view(self._parts, -1)[own] for section in sections], count)
+
+    def _decode(self, sections: list[torch.Tensor], count: int) -> torch.Tensor:
+        """`count` rows of the weight, from the bytes [parts, any] that each section has of them."""
+        codes, *rest = sections
         if self._doubled:
             largest, means = (one.view(torch.float32) for one in rest[1:])
             scales = _unpack_scales(rest[0], largest).add_(means)[:, : 2 * codes.shape[1] // BLOCK]

@@ -17,6 +17,8 @@ import torch
 
 from yeto.backends.pretrained import auto_class
 from yeto.backends.torch import nf4
+from yeto.backends.torch._quantized_checkpoint import from_pretrained
+from yeto.learner.base import _quantizes_on_load, open_base
 from yeto.learner.targets import quantizes_experts
 from yeto.tasks.causal_lm import experts
 from yeto.tasks.causal_lm._adapter_effect import judge_merge
@@ -50,7 +52,7 @@ def _open(folder: Path, adapter: Path) -> Any:
 
     with safe_open(adapter / "adapter_model.safetensors", framework="pt") as file:
         loader = auto_class(AutoConfig.from_pretrained(folder), file.keys())
-    return loader.from_pretrained(folder, dtype=torch.float32)
+    return from_pretrained(loader, open_base(str(folder), fetch_weights=True), dtype=torch.float32)
 
 
 def as_trained(base: Path, adapter: Path, rows: int) -> Any:
@@ -70,7 +72,7 @@ def _open_base(base: Path, adapter: Path, rows: int, trained: dict[str, Any]) ->
     if model.get_input_embeddings().num_embeddings != rows:
         model.resize_token_embeddings(rows, mean_resizing=False)
     packed = (trained.get("adapter") or {}).get("base_quant") or {}
-    if packed.get("kind") == "nf4":
+    if _quantizes_on_load(packed.get("kind"), open_base(str(base), fetch_weights=True)):
         doubled, host = packed.get("double") is not False, torch.device("cpu")
         nf4.quantize_model(model, plain_layers(model), doubled, host)
         if quantizes_experts(int((trained.get("recipe") or {}).get("recipe_version", 1))):

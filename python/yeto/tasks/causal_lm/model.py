@@ -9,6 +9,7 @@ import torch
 
 from yeto.backends.pretrained import auto_class, load_config, load_tokenizer, token_count
 from yeto.backends.torch import nf4
+from yeto.backends.torch._quantized_checkpoint import from_pretrained
 from yeto.backends.torch.devices import choose_device
 from yeto.backends.torch.expert_lora import wrappers_of
 from yeto.backends.torch.memory import Memory
@@ -20,7 +21,7 @@ from yeto.learner._inheritance import Inheritance, TrainedModules, split_parent
 from yeto.learner._lora_scale import plain_alpha
 from yeto.learner._parent import find_parent
 from yeto.learner._start_model import start_model
-from yeto.learner.base import BaseFolder
+from yeto.learner.base import _BITSANDBYTES, BaseFolder, _quantizes_on_load, _weight_format
 from yeto.learner.capabilities import expert_rank
 from yeto.learner.dataset import Dataset
 from yeto.learner.log import log
@@ -54,12 +55,14 @@ def load_adapted(
     shared_out = (ranks or Ranks()).share(
         _is_shared_out(options, base, device, dtype, images, dataset)
     )
+    quantizes = _quantizes_on_load(options.base_quantization, base)
     placement = Placement(
         device,
         sharded=shared_out,
-        quantized=options.base_quantization != "none",
+        quantized=quantizes,
         with_experts=targets.quantizes_experts(options.recipe_version),
         doubled=options.nf4_double,
+        keeps_codes=bool(_weight_format(base)) and not (full or quantizes),
     )
     with placement.loading(master_weights=full and shared_out):
         model = load_base(base, torch.float32 if full and not shared_out else dtype, images)
@@ -78,7 +81,7 @@ def load_adapted(
         choose = first_recipe.choose_targets if first else layers.choose_targets
         selected = _choose_targets(model, options, choose)
         chosen = sorted(map(run_name, selected.modules))
-        model = add_adapter(model, selected, options, device, token_ids)
+        model = add_adapter(model, selected, options, device, token_ids, quantize=quantizes)
         placement.insert_quantized(model)
     expert_forward.install(model)
     shards = None
@@ -235,6 +238,8 @@ def _is_shared_out(
     if options.shard != "auto" or fixed or options.eval_worker:
         return options.shard == "fsdp"
     memory = Memory(options, base.config, device, dtype, images)
+    if _weight_format(base) == _BITSANDBYTES:  # An unknown architecture's estimate has no format.
+        memory.train.nf4 = options.tuning != "full"
     if dataset is not None:
         memory.train._longest_row = dataset.cache.longest
         memory.train._evaluation_tokens = options.seq_len if dataset.heldout_rows else 0
@@ -244,8 +249,9 @@ def _is_shared_out(
 def load_base(base: BaseFolder, dtype: torch.dtype, images: bool = False) -> Any:
     loader = auto_class(load_config(base), base.tensors)
     try:
-        loaded: Any = loader.from_pretrained(
-            base.path,
+        loaded: Any = from_pretrained(
+            loader,
+            base,
             dtype=dtype,
             use_safetensors=True,
             use_kernels=False,  # else a model on a GPU downloads and runs code from the Hub
@@ -331,8 +337,11 @@ def add_adapter(
     options: Options,
     device: torch.device,
     token_ids: Sequence[int] = (),
+    *,
+    quantize: bool = True,
 ) -> Any:
-    """The frozen model with a LoRA adapter, and the head's rows of `token_ids` trainable."""
+    """The frozen model with a LoRA adapter, and the head's rows of `token_ids` trainable. Without
+    `quantize`, --base-quantization is not applied."""
     from peft import LoraConfig, get_peft_model
     from transformers.pytorch_utils import Conv1D
 
@@ -341,7 +350,7 @@ def add_adapter(
 
     model.requires_grad_(False)
     kinds = layers.linear_layers(model)
-    if options.base_quantization == "nf4":
+    if quantize and options.base_quantization == "nf4":
         text = [name for name in chosen.layers if not vision.is_trained(name, options.train_vision)]
         blocks = layers.plain_layers(model, text)
         if not blocks or Conv1D in {kinds[name] for name in blocks}:
@@ -352,7 +361,7 @@ def add_adapter(
                 "remove --base-quantization",
             )
         dtype = model.get_input_embeddings().weight.dtype
-        # With FSDP, `Placement` has quantized them already.
+        # `Placement` may have quantized them already.
         blocks = [name for name in blocks if not model.get_submodule(name).weight.is_meta]
         nf4.quantize_model(model, blocks, options.nf4_double, device, dtype)
     alpha: Any = plain_alpha(options)
@@ -425,6 +434,8 @@ def describe(adapted: TrainableModel, base: BaseFolder) -> str:
     precision = str(adapted.dtype).removeprefix("torch.")
     if adapted.compute is not None:
         precision += " with float32 master weights"
+    if weight_format := _weight_format(base):
+        precision += f" from {weight_format} weights"
     if adapted.shards is not None:
         precision += ", sharded with FSDP"
     return (

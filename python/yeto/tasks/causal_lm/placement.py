@@ -19,6 +19,8 @@ from unittest.mock import patch
 import torch
 from torch.nn.modules.module import register_module_parameter_registration_hook
 
+from yeto.backends.torch._quantized_checkpoint import DequantizedSlice
+from yeto.backends.torch._stored_codes import keep_codes
 from yeto.backends.torch.nf4 import Nf4Weight, ShardableNf4Linear
 from yeto.backends.torch.shard import blocks, rank_mesh
 from yeto.tasks.causal_lm import experts
@@ -39,7 +41,8 @@ class Placement:
     meta tensors in their place until `fill`.
 
     If `quantized`, some weights go to NF4 as they are loaded: fused experts if `with_experts`, and
-    linear layers if `sharded`. Meta tensors stand in for them until `insert_quantized`.
+    linear layers if `sharded` or stored in FP8. With `keeps_codes`, those that are stored in 4 bits
+    stay so. Meta tensors stand in for both kinds until `insert_quantized`.
     """
 
     def __init__(
@@ -50,10 +53,12 @@ class Placement:
         quantized: bool = False,
         with_experts: bool = False,
         doubled: bool = True,
+        keeps_codes: bool = False,
     ) -> None:
         self._device = device
         self._mesh: Any = rank_mesh(device) if sharded else None
         self._quantized, self._with_experts, self._doubled = quantized, with_experts, doubled
+        self._keeps_codes = keeps_codes
         self._packed: dict[_Slot, Nf4Weight] = {}
         self._rows: dict[_Slot, torch.Tensor] = {}
 
@@ -61,7 +66,8 @@ class Placement:
     def loading(self, *, master_weights: bool = False) -> Iterator[None]:
         """With `master_weights`, a sharded model's parameters are read as float32, so that none
         is rounded. Its buffers keep the type that the model is loaded in."""
-        if self._mesh is None and self._device.type == "cpu" and not self._quantized:
+        packs = self._quantized or self._keeps_codes
+        if self._mesh is None and self._device.type == "cpu" and not packs:
             yield
             return
         from transformers import modeling_utils
@@ -72,16 +78,20 @@ class Placement:
             if master_weights:  # the library casts to the type of the empty parameter
                 for empty in filter(torch.is_floating_point, model.parameters()):
                     empty.data = empty.data.float()
-            sources = _sources(model, state_dict, load_config.weight_mapping or [])
+            keys = _sources(model, state_dict, load_config.weight_mapping or [])
+            kept = self._take_codes(model, state_dict, keys) if self._keeps_codes else set()
+            sources = {path: state_dict[keys[path][0]] for path in keys.keys() - kept}
             prepare = self._prepare_moves if self._mesh is None else self._prepare_rows
-            packed = self._weights_to_quantize(model)
+            packed = self._weights_to_quantize(model, sources)
             # Those are read whole, since their scales depend on all rows.
             hook = prepare(
                 model, {path: one for path, one in sources.items() if path not in packed}
             )
             hook = self._quantizing(set(packed.values()), hook)
             with register_module_parameter_registration_hook(hook):
-                return original(model, state_dict, load_config, **more)
+                info, offloaded = original(model, state_dict, load_config, **more)
+            info.missing_keys -= kept
+            return info, offloaded
 
         with (
             patch.object(modeling_utils, original.__name__, load),
@@ -114,13 +124,39 @@ class Placement:
                 elif empty.is_meta and not hasattr(empty, "to_local"):
                     real = torch.empty_like(empty, device=self._device)
                     setattr(module, name, torch.nn.Parameter(real, empty.requires_grad))
-        if self._mesh is not None:
-            _set_dora_magnitudes(model)
+        _set_dora_magnitudes(model, self._mesh is not None)
 
-    def _weights_to_quantize(self, model: Any) -> dict[str, _Slot]:
-        found = experts.fused_weights(model) if self._quantized and self._with_experts else {}
-        for path in plain_layers(model) if self._quantized and self._mesh is not None else ():
-            found[f"{path}.weight"] = model.get_submodule(path), "weight"
+    def _take_codes(
+        self, model: Any, stored: dict[str, Any], keys: Mapping[str, list[str]]
+    ) -> set[str]:
+        """Takes the weights that stay in 4 bits out of `stored`, and returns their names."""
+        slots = experts.fused_weights(model) | _linear_weights(model)
+        kept = set()
+        for path in sorted(slots.keys() & keys.keys() - _tied_weights(model)):
+            module, name = slots[path]
+            empty = getattr(module, name)
+            weight = keep_codes([stored[key] for key in keys[path]], empty, self._device)
+            if weight is not None:
+                self._hold(slots[path], weight)
+                setattr(module, name, _stand_in(empty))
+                kept.add(path)
+                for key in keys[path]:
+                    del stored[key]
+        return kept
+
+    def _hold(self, slot: _Slot, weight: Nf4Weight) -> None:
+        """Keeps the weight, or this rank's part of it, for `insert_quantized`."""
+        if self._mesh is not None:
+            weight.packed = self._keep_rows((weight, "packed"), weight.packed)
+        self._packed[slot] = weight
+
+    def _weights_to_quantize(self, model: Any, sources: Mapping[str, Any]) -> dict[str, _Slot]:
+        if not self._quantized:
+            return {}
+        found = experts.fused_weights(model) if self._with_experts else {}
+        for path, slot in _linear_weights(model).items():
+            if self._mesh is not None or isinstance(sources.get(path), DequantizedSlice):
+                found[path] = slot
         tied = _tied_weights(model)
         return {path: slot for path, slot in found.items() if path not in tied}
 
@@ -132,9 +168,7 @@ class Placement:
                 weight = Nf4Weight(value, 1, self._doubled, self._device)
             else:
                 weight = experts.quantize(name, value, self._doubled, self._device)
-            if self._mesh is not None:
-                weight.packed = self._keep_rows((weight, "packed"), weight.packed)
-            self._packed[module, name] = weight
+            self._hold((module, name), weight)
             return _stand_in(value)
 
         return quantize
@@ -200,6 +234,10 @@ def _stand_in(value: torch.Tensor) -> torch.nn.Parameter:
     return _loaded(torch.empty(value.shape, dtype=value.dtype, device="meta"), value)
 
 
+def _linear_weights(model: Any) -> dict[str, _Slot]:
+    return {f"{path}.weight": (model.get_submodule(path), "weight") for path in plain_layers(model)}
+
+
 def _tied_weights(model: Any) -> set[str]:
     return {*model.all_tied_weights_keys, *model.all_tied_weights_keys.values()}
 
@@ -217,9 +255,9 @@ def _block_matrices(model: Any) -> dict[str, _Slot]:
     }
 
 
-def _sources(model: Any, stored: Mapping[str, Any], mapping: list[Any]) -> dict[str, Any]:
+def _sources(model: Any, stored: Mapping[str, Any], mapping: list[Any]) -> dict[str, list[str]]:
     """The parameters whose rows are rows of a stored tensor, or stored experts. Each name has the
-    safetensors slice of that tensor, or of the first expert."""
+    name of that tensor, or the names of all experts' matrices in the order of their values."""
     from transformers import core_model_loading as library
 
     def stacks_experts(first: Any, *others: Any) -> bool:
@@ -231,25 +269,31 @@ def _sources(model: Any, stored: Mapping[str, Any], mapping: list[Any]) -> dict[
     steps = {pattern: one.operations for one in converters for pattern in one.source_patterns}
     expected, prefix = model.state_dict(), model.base_model_prefix
     sources = defaultdict(list)
-    for key, tensor in stored.items():
+    for key in sorted(stored, key=library.dot_natural_key):
         name, pattern = library.rename_source_key(key, renamings, converters, prefix, expected)
         if name in expected and (pattern is None or stacks_experts(*steps[pattern])):
-            sources[name, pattern].append(tensor)
+            sources[name, pattern].append(key)
     # Any other number of rows is an error, which all ranks should find and not only some.
     wrong = {
         name
-        for (name, pattern), tensors in sources.items()
+        for (name, pattern), keys in sources.items()
         if list(expected[name].shape[:1])
-        != ([len(tensors)] if pattern else tensors[0].get_shape()[:1])
+        != ([len(keys)] if pattern else stored[keys[0]].get_shape()[:1])
     }
-    return {name: tensors[0] for (name, _), tensors in sources.items() if name not in wrong}
+    found = {}
+    for name in {name for name, _ in sources} - wrong:
+        matrices = [sources[name, one] for one in (None, *steps) if (name, one) in sources]
+        found[name] = [key for expert in zip(*matrices, strict=False) for key in expert]
+    return found
 
 
 @torch.no_grad()
-def _set_dora_magnitudes(model: Any) -> None:
+def _set_dora_magnitudes(model: Any, sharded: bool) -> None:
     """They begin as the norms of the base weight's rows, which PEFT could not yet read."""
     for layer in model.modules():
         for magnitude in getattr(layer, "lora_magnitude_vector", {}).values():
+            if not (sharded or isinstance(layer.get_base_layer(), ShardableNf4Linear)):
+                continue
             weight = layer.get_base_layer().weight
             weight = weight.full_tensor() if hasattr(weight, "full_tensor") else weight
             norms = magnitude.get_weight_norm(weight, weight.new_zeros(1, 1), 0.0)

@@ -2,7 +2,8 @@
 """Saves a fully trained model as its base is stored: the same class, tensor names and precision.
 
 What was not trained is copied from the base's files: towers, buffers, and tensors that
-Transformers does not load, such as those for multi-token prediction.
+Transformers does not load, such as those for multi-token prediction. The weights of a quantized
+base are saved dequantized.
 """
 
 import copy
@@ -20,6 +21,7 @@ import torch
 
 from yeto import _core
 from yeto.backends.pretrained import load_config
+from yeto.backends.torch._quantized_checkpoint import dequantize, dtype_of, quantized_weights
 from yeto.backends.torch._rounding import ResultRounding
 from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
@@ -62,6 +64,8 @@ class WholeModel:
         self._model = model = adapted.model
         files = [safe_open(base.path / name, framework="pt") for name in base.weight_files]
         self._files = {name: file for file in files for name in file.keys()}
+        self._quantized = quantized_weights(base)
+        self._names = dict.fromkeys(base.tensors if self._quantized else self._files)
         conversions = get_model_conversion_mapping(model)
         self._renamings = [c for c in conversions if isinstance(c, WeightRenaming)]
         converters = [c for c in conversions if isinstance(c, WeightConverter)]
@@ -80,7 +84,7 @@ class WholeModel:
         self._whole: dict[str, str] = {}  # stored tensors that are one trained tensor each
         self._parts: dict[str, str] = {}  # those that the model fuses or splits, by `_key`
         self._untrained: list[str] = []
-        for stored in self._files:
+        for stored in self._names:
             name, converted = rename_source_key(
                 stored, self._renamings, converters, model.base_model_prefix, state
             )
@@ -99,7 +103,7 @@ class WholeModel:
         names = sorted({*self._first_stored().values(), *self._parts.values()})
         if names == self._adapted.names:
             return self._adapted
-        tensors = [torch.nn.Parameter(torch.empty(self._read(name).shape)) for name in names]
+        tensors = [torch.nn.Parameter(torch.empty(self._empty(name).shape)) for name in names]
         kinds = list(map(tensor_kind, names))
         return replace(self._adapted, names=names, tensors=tensors, kinds=kinds, stored=True)
 
@@ -110,7 +114,7 @@ class WholeModel:
 
     def dtypes(self) -> set[torch.dtype]:
         """The types in which the trained tensors are stored."""
-        return {self._read(name).dtype for name in (*self._whole, *self._parts.values())}
+        return {self._empty(name).dtype for name in (*self._whole, *self._parts.values())}
 
     def rounded(self) -> set[str]:
         """Trained tensors of which `write_for_engine` keeps no part in a higher precision."""
@@ -122,7 +126,7 @@ class WholeModel:
     def _precise(self) -> set[str]:
         """The stored tensors that have a higher precision than the others."""
         usual = min(one.itemsize for one in self.dtypes())
-        return {name for name in self._files if self._read(name).itemsize > usual}
+        return {name for name in self._names if self._empty(name).itemsize > usual}
 
     def is_stored_as_trained(self) -> bool:
         """Whether the trained tensors alone, under their own names and in the config's precision,
@@ -149,7 +153,7 @@ class WholeModel:
             views = dict(self._stored_values(trained))
         entries = {}
         for name, view in views.items():
-            dtype = self._read(name).dtype if name in self._files else stored_dtype(self._base)
+            dtype = self._empty(name).dtype if name in self._names else stored_dtype(self._base)
             owner = owners.get(view.untyped_storage())
             if owner is None or not view.is_contiguous() or dtype not in _DTYPE_NAMES:
                 return False
@@ -162,7 +166,7 @@ class WholeModel:
         base = "@".join(filter(None, (self._base.reference, self._base.revision)))
         layout = {"base": base, "trained": entries, "frozen": self._untrained}
         (folder / "yeto_export_layout.json").write_text(json.dumps(layout), encoding="utf-8")
-        if sum(self._read(name).nbytes for name in self._untrained) <= FROZEN_BYTES_MAX:
+        if sum(self._empty(name).nbytes for name in self._untrained) <= FROZEN_BYTES_MAX:
             frozen = {name: self._read(name).clone() for name in self._untrained}
             save_file(frozen, folder / "yeto_export_frozen.bin")
         return True
@@ -189,6 +193,7 @@ class WholeModel:
             (config, before, model.config),
             (text_part, before.get_text_config(), model.config.get_text_config()),
         ):
+            part.pop("quantization_config", None)
             for key in _CHANGED_SETTINGS:
                 if getattr(loaded, key, None) != getattr(original, key, None):
                     part[key] = getattr(loaded, key)
@@ -211,7 +216,7 @@ class WholeModel:
         rounding = ResultRounding()
         changed = False
         for name, value in self._stored_values(values):
-            before = self._read(name) if name in self._files else None
+            before = self._read(name) if name in self._names else None
             dtype = stored_dtype(self._base) if before is None else before.dtype
             value = rounding.convert(name, value, dtype, before)
             check_tensor(folder, name, value, None)
@@ -284,8 +289,16 @@ class WholeModel:
         prefix = f"{self._model.base_model_prefix}."
         return apply_renamings(name, self._renamings).removeprefix(prefix)
 
+    def _empty(self, name: str) -> torch.Tensor:
+        """A meta tensor with the shape and type that `_read` gives."""
+        if weight := self._quantized.get(name):
+            return torch.empty(weight.shape, dtype=dtype_of(weight), device="meta")
+        return self._read(name).to("meta")
+
     def _read(self, name: str) -> torch.Tensor:
-        """A tensor of the base, mapped from its file."""
+        """A tensor of the base, mapped from its file or dequantized."""
+        if weight := self._quantized.get(name):
+            return dequantize(weight, dtype_of(weight))
         tensor: torch.Tensor = self._files[name].get_tensor(name)
         return tensor
 

@@ -7,6 +7,7 @@
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/base/quantization.h"
 #include "yeto/base/words.h"
 #include "yeto/fleet/catalogue/doubts.h"
 
@@ -276,7 +277,7 @@ Result<std::string> trainable_id(const Catalogue& catalogue, std::string_view na
     return fail(ErrorCode::kConflict, strf("{} is a {} model", known->alias, known->kind),
                 known->alias, strf("use --model-kind {}", known->kind));
   }
-  if (!known->stored.empty()) {
+  if (!known->stored.empty() && !weight_format_of(known->stored)) {
     return fail(ErrorCode::kModel,
                 strf("{} is stored as {}, which cannot be trained", known->alias, known->stored),
                 known->alias,

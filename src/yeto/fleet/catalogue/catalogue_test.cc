@@ -56,7 +56,7 @@ TEST(Catalogue, AShortNameIsAModelThatCanBeTrained) {
   const auto id = [](const char* name) { return trainable_id(catalogue(), name); };
   EXPECT_EQ(id("llama31-8b").value(), "meta-llama/Llama-3.1-8B");
   EXPECT_EQ(id("org/other").value(), "org/other");
-  EXPECT_EQ(id("gptoss-20b").error().hint, "use --model gptoss-20b-bf16");
+  EXPECT_EQ(id("kimi-k2-thinking").error().hint, "use --model kimi-k2-thinking-bf16");
   EXPECT_EQ(id("flux").error().code, ErrorCode::kConflict);
 }
 

@@ -2,7 +2,7 @@
 yeto_room(fleet/plan
   SOURCES calibration_json.cc history.cc market.cc megatron.cc model_shape_json.cc vision.cc
   WARM backup_traffic.cc best_buy.cc bounds.cc gradients.cc head.cc islands.cc memory.cc one_island.cc passes.cc
-    planner.cc rl_planner.cc rl_speed.cc rl_work.cc sft_layout.cc solver.cc speed.cc
+    planner.cc quantized_base.cc rl_planner.cc rl_speed.cc rl_work.cc sft_layout.cc solver.cc speed.cc
     step_time.cc traffic.cc
   DEPS fleet/catalogue fleet/spec sync/round
   PRIVATE_LIBS yeto::dep::json

@@ -6,6 +6,7 @@
 #include "yeto/base/words.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/plan/calibration.h"
+#include "yeto/fleet/plan/quantized_base.h"
 
 namespace yeto::fleet {
 namespace {
@@ -27,7 +28,7 @@ std::string card_name(std::string_view told) {
 std::string calibration_key(const ModelShape& model, const TrainShape& train,
                             const Device& device) {
   return strf("{}/{}/{}/{}/{}/{}", model.family, card_name(device.card), device.kernels,
-              train.full ? "full" : "lora", train.nf4 ? "nf4" : "none",
+              train.full ? "full" : "lora", base_format_key(model, train),
               train.checkpointing ? "checkpointing" : "plain");
 }
 

@@ -7,6 +7,7 @@
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/fleet/plan/quantized_base.h"
 
 namespace yeto::fleet {
 namespace {
@@ -61,7 +62,7 @@ std::string link_key(const char* what, const Route& route) {
 
 std::string work_kind(const ModelShape& model, const TrainShape& train, std::string_view kernels) {
   return strf("p{:.0f}/s{:.0f}/{}/{}/{}", std::log2(model.parameters), std::log2(train.seq_len),
-              train.full ? "full" : "lora", train.nf4 ? "nf4" : "none", kernels);
+              train.full ? "full" : "lora", base_format_key(model, train), kernels);
 }
 
 void History::add_life(const Slot& slot, double hours, bool lost) {

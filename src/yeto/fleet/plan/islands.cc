@@ -8,6 +8,7 @@
 
 #include "yeto/base/words.h"
 #include "yeto/fleet/plan/passes.h"
+#include "yeto/fleet/plan/quantized_base.h"
 #include "yeto/fleet/plan/rl_speed.h"
 #include "yeto/fleet/plan/sft_layout.h"
 
@@ -271,13 +272,13 @@ void add_history(const Job& job, const Card& card, const Slot& pinned, Island& o
       pinned, {spot ? p.reclaims_spot : p.reclaims_on_demand, p.reclaims_weight_h});
   out.provision_s = job.history.provision_s(pinned, p.provision_s);
   // A node downloads the weights while its packages install.
-  const double download_s =
-      2 * (job.model.parameters + job.model.text_parameters) / p.weights_bytes_s;
+  const double download_s = download_bytes(job.model) / p.weights_bytes_s;
   out.setup_s = job.history.setup_s(pinned, work, std::max(p.setup_s, download_s));
-  out.mfu = job.history.mfu(pinned, work,
-                            share_of_peak(p, pinned, card) * (job.train.nf4 ? p.nf4_factor : 1));
+  const bool is_4bit = quantized_in_memory(job.model, job.train).any();
+  out.mfu =
+      job.history.mfu(pinned, work, share_of_peak(p, pinned, card) * (is_4bit ? p.nf4_factor : 1));
   const bool is_given = share_of_peak(p, pinned, card) != share_of_peak({}, pinned, card) ||
-                        (job.train.nf4 && p.nf4_factor != Priors{}.nf4_factor);
+                        (is_4bit && p.nf4_factor != Priors{}.nf4_factor);
   if (out.times && out.mfu.records == 0 && !is_given && card.device == "cuda" && card.tflops) {
     out.times->sets_speed = true;
     out.mfu.value = flops_per_token(job.model, out.times->usual) / out.times->full_token_s /

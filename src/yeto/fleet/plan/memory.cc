@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <cmath>
 
+#include "yeto/fleet/plan/quantized_base.h"
 #include "yeto/fleet/plan/vision.h"
 
 namespace yeto::fleet {
@@ -11,7 +12,6 @@ namespace {
 
 constexpr double kContextBytes = 0.9 * kGb;
 constexpr double kNetworkBytes = 0.4 * kGb;
-constexpr double kNf4Bytes = 0.5159;       // a value's code, and its part of the scales
 constexpr double kValueAndGradient = 8;    // of a trained value, in f32
 constexpr double kLogitBytes = 12;         // logits, their exponentials and gradients
 constexpr double kBlockScores = 1 << 26;   // The most scores in a block of queries.
@@ -25,9 +25,10 @@ constexpr double kCoarseExpertTrained = 0.0007;  // share of the experts' parame
 constexpr double kUnpackedValues = 1 << 27;      // of the experts that leave NF4 together
 constexpr double kShardedShare = 0.95;           // Of the usable memory; see fits_with_reserve().
 
-// The parameters that are kept in NF4.
-double coded_parameters(const ModelShape& m, const TrainShape& t) {
-  return t.nf4 ? m.linear_parameters() + (t.nf4_experts ? m.expert_parameters() : 0) : 0;
+// The bytes that the weights in 4 bits save.
+double quantization_savings(const ModelShape& m, const TrainShape& t) {
+  const QuantizedShares shares = quantized_in_memory(m, t);
+  return (t.value_bytes - shares.value_bytes) * quantized_parameters(m, shares);
 }
 
 double expert_adapter_values(const ModelShape& m, const TrainShape& t) {
@@ -95,7 +96,9 @@ double weight_bytes(const ModelShape& m, const TrainShape& t) {
   }
   const double experts = std::min(kUnpackedValues, m.expert_parameters() / m.layers);
   const double unpacked = std::max(m.hidden * std::max(m.ff, m.expert_ff), experts);
-  return frozen_bytes(m, t) / parts + (t.nf4 ? t.value_bytes * unpacked : 0);
+  // MXFP4 has no kernel, and is unpacked through a 32-bit index for each two values.
+  const double each = t.value_bytes + (base_format_key(m, t) == "mxfp4" ? 2 : 0);
+  return frozen_bytes(m, t) / parts + (quantized_in_memory(m, t).any() ? each * unpacked : 0);
 }
 
 // What exists beside the weights while they are used: gathered blocks, or a copy to compute with.
@@ -109,8 +112,7 @@ double working_copy_bytes(const ModelShape& m, const TrainShape& t, double pass)
   // The ranks have different numbers of images, so the tower is gathered for the whole pass.
   const double ends = (m.tied ? 1 : 2) * head + (t.image_tokens > 0 ? m.tower : 0);
   // A quantized block counts as the values that take as much memory.
-  const double block =
-      m.block_parameters() - (1 - kNf4Bytes / t.value_bytes) * coded_parameters(m, t) / m.layers;
+  const double block = m.block_parameters() - quantization_savings(m, t) / t.value_bytes / m.layers;
   const double gradients = t.full ? t.value_bytes * head + 6 * block : 0;
   const double during = t.value_bytes * (ends + 3 * block) + gradients;
   const double around =
@@ -144,7 +146,14 @@ double adapter_bytes(const ModelShape& m, const TrainShape& t) {
 // The weights, 2 GB, and activations like those of Llama 3 from 8 to 70 billion parameters. Of a
 // GPU 92 % may be used: as much as 95 % of it for what is larger by as much.
 MemoryEstimate coarse_estimate(const ModelShape& m, const TrainShape& t) {
-  const double factor = t.full ? 8 : t.nf4 && (t.nf4_experts || !m.has_experts()) ? kCoarseNf4 : 1;
+  double factor = t.full ? 8 : 1;
+  if (const QuantizedShares shares = quantized_in_memory(m, t); shares.any() && !t.full) {
+    if (shares.linear > 0 && (shares.experts > 0 || !m.has_experts())) {
+      factor = kCoarseNf4;
+    } else if (shares.experts > 0) {
+      factor = std::lerp(kCoarseNf4, 1.0, m.active / m.parameters);
+    }
+  }
   const double size = std::pow(m.active / 8e9, 2.0 / 3);
   const double token = size * (t.checkpointing ? kCoarseCheckpointedBytes : kCoarseTokenBytes);
   MemoryEstimate out;
@@ -212,8 +221,8 @@ double trained_values(const ModelShape& model, const TrainShape& train) {
 }
 
 double frozen_bytes(const ModelShape& model, const TrainShape& train) {
-  const double coded = model.is_known() ? coded_parameters(model, train) : 0;
-  return kNf4Bytes * coded + train.value_bytes * (model.parameters - coded);
+  return train.value_bytes * model.parameters -
+         (model.is_known() ? quantization_savings(model, train) : 0);
 }
 
 MemoryEstimate estimate_memory(const ModelShape& m, const TrainShape& t) {

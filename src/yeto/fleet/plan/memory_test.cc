@@ -64,6 +64,25 @@ TEST(ModelShape, LinearAttentionAndAVisionTowerAreCounted) {
   EXPECT_NEAR(trained_values(qwen, {}) / 1e6, 43.3, 0.05);
 }
 
+TEST(ModelShape, Qwen2AndLlavaTowersAreCounted) {
+  const auto billions = [](const std::string& config) {
+    return read_model_shape(config).value().parameters / 1e9;
+  };
+  const std::string qwen = R"({"num_hidden_layers": 28, "hidden_size": 3584, "vocab_size": 152064,
+      "num_attention_heads": 28, "num_key_value_heads": 4, "intermediate_size": 18944, )";
+  EXPECT_NEAR(billions(qwen + R"("model_type": "qwen2_vl", "vision_config": {}})"), 8.29, 0.01);
+  EXPECT_NEAR(billions(qwen + R"("model_type": "qwen2_5_vl",
+      "vision_config": {"hidden_size": 1280}})"),
+              8.29, 0.01);
+  EXPECT_NEAR(billions(R"({"model_type": "llava", "vision_config": {"model_type": "pixtral"},
+      "text_config": {"model_type": "mistral", "hidden_size": 5120, "head_dim": 128,
+      "num_hidden_layers": 40, "num_key_value_heads": 8, "vocab_size": 131072}})"),
+              12.68, 0.01);
+  EXPECT_NEAR(billions(R"({"model_type": "llava", "vision_config": {"image_size": 336},
+      "text_config": {"model_type": "llama", "vocab_size": 32064}})"),
+              7.06, 0.01);
+}
+
 TEST(ModelShape, Gemma3MayLeaveOutItsDefaults) {
   const ModelShape gemma = read_model_shape(R"({"model_type": "gemma3", "text_config": {
       "model_type": "gemma3_text", "num_hidden_layers": 34, "hidden_size": 2560,
@@ -78,7 +97,8 @@ TEST(ModelShape, WhatCannotBeReadSaysWhy) {
   EXPECT_EQ(read_model_shape(R"({"model_type": "llama"})").error().code, ErrorCode::kModel);
   EXPECT_EQ(read_model_shape(R"({"model_type": "mamba"})").error().code, ErrorCode::kNotInBuild);
   EXPECT_EQ(read_model_shape(R"({"model_type": "llama", "quantization_config": {}})").error().what,
-            "the model's weights are already quantized");
+            "the model is quantized in an unsupported format: a quantization_config without a "
+            "quant_method");
 }
 
 // M-5

@@ -6,6 +6,7 @@
 #include <string_view>
 #include <vector>
 
+#include "yeto/base/quantization.h"
 #include "yeto/base/result.h"
 
 namespace yeto::fleet {
@@ -28,6 +29,22 @@ struct TowerShape {
   double image_tokens = 0;     // the most for one image, without --image-max-tokens
   double projector = 0;        // parameters
   double projector_width = 0;  // its trained values per unit of rank
+  double token_pixels = 0;     // 0 if an image's tokens do not follow its area
+  double uncapped_tokens = 0;  // as `image_tokens`, without Yeto's default limit
+  double mlp_matrices = 2;
+  bool dense_mask = false;  // Its attention gets a mask of patches × patches.
+
+  // The tokens of the largest image under these flags. A limit that is not given is 0.
+  double largest_image(double max_tokens, double max_pixels, bool has_conventions) const;
+};
+
+// How much of the blocks' linear layers, and of their routed experts, is quantized.
+struct QuantizedShares {
+  double linear = 0;
+  double experts = 0;
+  double value_bytes = 0;  // Of a quantized value, with its part of the scales.
+
+  bool any() const { return linear + experts > 0; }
 };
 
 struct ModelShape {
@@ -78,6 +95,9 @@ struct ModelShape {
   double loading_bytes = 0;    // host memory of a process for weights that it casts or converts
   double cache_bytes = 0;      // of the latents and the text embedding of one image or clip
   double encoding_s = 0;       // that one GPU takes to compute them
+  // Only of a quantized checkpoint.
+  WeightFormat format = WeightFormat::kPlain;
+  QuantizedShares quantized = {};
 
   bool is_diffusion() const { return sample_tokens > 0; }
   bool is_known() const { return layers > 0; }
@@ -100,7 +120,7 @@ struct ModelShape {
   double active_ff() const { return ff > 0 ? ff : experts_used * expert_ff + shared_ff; }
 };
 
-// kModel for text that is no config and for weights that are stored quantised; kNotInBuild for an
+// kModel for text that is no config and for an unsupported quantization; kNotInBuild for an
 // architecture whose sizes are not known here.
 Result<ModelShape> read_model_shape(std::string_view config_json);
 

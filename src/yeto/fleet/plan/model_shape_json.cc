@@ -7,6 +7,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/fleet/plan/model_shape.h"
+#include "yeto/fleet/plan/quantized_base.h"
 
 namespace yeto::fleet {
 namespace {
@@ -26,7 +27,12 @@ const Family* find_family(std::string_view type) {
   static const Family families[] = {
       {"llama"},
       {"mistral"},
+      {"ministral3", false, {.has_liger = false}},
       {"qwen2"},
+      {"qwen2_vl"},
+      {"qwen2_vl_text"},
+      {"qwen2_5_vl"},
+      {"qwen2_5_vl_text"},
       {"qwen3", false, head_norms},
       {"gemma2", true, {.norms = 4, .scores = true}},
       {"gemma3_text", true, {.norms = 4, .head_norms = true}},
@@ -91,39 +97,103 @@ void add_linear_attention_sizes(const Json& json, ModelShape& out) {
   out.shared_ff = out.experts > 0 ? number(json, {"shared_expert_intermediate_size"}, 512) : 0;
 }
 
-// `json` is the whole config. The defaults are those of SigLIP, the tower of Gemma 3 and SmolVLM.
-void add_tower(const Json& json, ModelShape& model) {
-  const Json vision = json.value("vision_config", Json());
-  TowerShape& out = model.vision;
-  out.hidden = number(vision, {"hidden_size"});
-  if (out.hidden <= 0) {
-    return;
+// As in python/yeto/text/processor.py.
+constexpr double kDefaultImageTokens = 1024;
+
+TowerShape qwen_tower(const Json& vision, const ModelShape& model) {
+  TowerShape out;
+  const bool is_qwen2 = model.family.starts_with("qwen2");
+  out.layers = number(vision, {"depth"}, is_qwen2 ? 32 : 27);
+  if (model.family.starts_with("qwen2_vl")) {  // Its `hidden_size` is that of the text model.
+    out.hidden = number(vision, {"embed_dim"}, 1280);
+    out.ff = number(vision, {"mlp_ratio"}, 4) * out.hidden;
+  } else {
+    out.hidden = number(vision, {"hidden_size"});
+    out.ff = number(vision, {"intermediate_size"}, is_qwen2 ? 3420 : 4304);
+    out.mlp_matrices = is_qwen2 ? 3 : 2;
   }
+  const bool is_deep = model.family.starts_with("qwen3_vl");  // Several layers have a merger.
+  const auto mergers = static_cast<double>(
+      1 + (is_deep ? vision.value("deepstack_visual_indexes", Json()).size() : 0));
+  out.patches_per_token = 4;
+  out.token_pixels = 4 * std::pow(number(vision, {"patch_size"}, is_qwen2 ? 14 : 16), 2);
+  out.image_tokens = kDefaultImageTokens;
+  out.uncapped_tokens = 16384;
+  out.projector = mergers * 4 * out.hidden * (4 * out.hidden + model.hidden);
+  out.projector_width = mergers * (12 * out.hidden + model.hidden);
+  return out;
+}
+
+// Pixtral or CLIP, with a projector of two layers. Mistral 3 first merges patches with a third.
+TowerShape llava_tower(const Json& json, const Json& vision, const ModelShape& model) {
+  TowerShape out;
+  out.layers = number(vision, {"num_hidden_layers"}, 24);
+  out.hidden = number(vision, {"hidden_size"}, 1024);
+  out.ff = number(vision, {"intermediate_size"}, 4096);
+  out.patches_per_token = 1;
+  out.projector = (out.hidden + model.hidden) * model.hidden;
+  out.projector_width = out.hidden + 3 * model.hidden;
+  if (text_in(json, "model_type") == "mistral3") {
+    out.patches_per_token = std::max(1.0, std::pow(number(json, {"spatial_merge_size"}, 2), 2));
+    out.projector += out.patches_per_token * out.hidden * out.hidden;
+    out.projector_width += (out.patches_per_token + 1) * out.hidden;
+  }
+  const double patch = std::max(1.0, number(vision, {"patch_size"}, 16));
+  const double patches = std::pow(std::floor(number(vision, {"image_size"}, 1024) / patch), 2);
+  if (text_in(vision, "model_type") != "pixtral") {
+    out.tile_patches = patches;
+    out.image_tokens = patches;
+    return out;
+  }
+  out.mlp_matrices = 3;
+  out.dense_mask = true;
+  out.token_pixels = out.patches_per_token * patch * patch;
+  out.uncapped_tokens = patches / out.patches_per_token;
+  out.image_tokens = std::min(kDefaultImageTokens, out.uncapped_tokens);
+  return out;
+}
+
+// The tower of Gemma 3 and SmolVLM.
+TowerShape siglip_tower(const Json& json, const Json& vision, const ModelShape& model) {
+  TowerShape out;
+  out.hidden = number(vision, {"hidden_size"});
   out.layers = number(vision, {"depth", "num_hidden_layers"}, 12);
   out.ff = number(vision, {"intermediate_size"}, 3072);
-  if (vision.contains("out_hidden_size")) {  // Qwen3-VL has a merger for several of its layers.
-    const bool is_deep = model.family.starts_with("qwen3_vl");
-    const auto mergers = static_cast<double>(
-        1 + (is_deep ? vision.value("deepstack_visual_indexes", Json()).size() : 0));
-    out.patches_per_token = 4;
-    out.image_tokens = 1024;
-    out.projector = mergers * 4 * out.hidden * (4 * out.hidden + model.hidden);
-    out.projector_width = mergers * (12 * out.hidden + model.hidden);
-  } else {
-    const double side =
-        number(vision, {"image_size"}, 224) / std::max(1.0, number(vision, {"patch_size"}, 16));
-    out.tile_patches = std::pow(std::floor(side), 2);
-    // Gemma 3 averages the patches of one tile. SmolVLM joins them, in up to 17 tiles.
-    const bool averages = model.family == "gemma3_text";
-    const double joined =
-        averages ? 1 : std::max(1.0, std::pow(number(json, {"scale_factor"}, 2), 2));
-    out.image_tokens = averages ? std::max(1.0, number(json, {"mm_tokens_per_image"}, 256))
-                                : 17 * out.tile_patches / joined;
-    out.patches_per_token = averages ? out.tile_patches / out.image_tokens : joined;
-    out.projector = joined * out.hidden * model.hidden;
-    out.projector_width = joined * out.hidden + model.hidden;
+  const double side =
+      number(vision, {"image_size"}, 224) / std::max(1.0, number(vision, {"patch_size"}, 16));
+  out.tile_patches = std::pow(std::floor(side), 2);
+  // Gemma 3 averages the patches of one tile. SmolVLM joins them, in up to 17 tiles.
+  const bool averages = model.family == "gemma3_text";
+  const double joined =
+      averages ? 1 : std::max(1.0, std::pow(number(json, {"scale_factor"}, 2), 2));
+  out.image_tokens = averages ? std::max(1.0, number(json, {"mm_tokens_per_image"}, 256))
+                              : 17 * out.tile_patches / joined;
+  out.patches_per_token = averages ? out.tile_patches / out.image_tokens : joined;
+  out.projector = joined * out.hidden * model.hidden;
+  out.projector_width = joined * out.hidden + model.hidden;
+  return out;
+}
+
+// `json` is the whole config.
+void add_tower(const Json& json, ModelShape& model) {
+  const Json vision = json.value("vision_config", Json());
+  if (!vision.is_object()) {
+    return;
   }
-  model.tower = out.layers * out.hidden * (4 * out.hidden + 2 * out.ff) + out.projector;
+  const std::string type = text_in(json, "model_type");
+  TowerShape tower;
+  if (type == "llava" || type == "mistral3") {
+    tower = llava_tower(json, vision, model);
+  } else if (type.starts_with("qwen") || vision.contains("out_hidden_size")) {
+    tower = qwen_tower(vision, model);
+  } else {
+    tower = siglip_tower(json, vision, model);
+  }
+  if (tower.hidden > 0) {
+    const double block = tower.hidden * (4 * tower.hidden + tower.mlp_matrices * tower.ff);
+    model.vision = tower;
+    model.tower = tower.layers * block + tower.projector;
+  }
 }
 
 ModelShape sizes_of(const Json& json, const Family& family) {
@@ -228,10 +298,7 @@ Result<ModelShape> read_model_shape(std::string_view config_json) {
   if (!json.is_object()) {
     return fail(ErrorCode::kModel, "config.json is not a JSON object");
   }
-  if (json.contains("quantization_config")) {
-    return fail(ErrorCode::kModel, "the model's weights are already quantized", "",
-                "use the 16-bit or 32-bit version of the model");
-  }
+  YETO_ASSIGN(const Quantization quantization, read_quantization(config_json));
   const Json whole = json;
   // A model that also sees or hears has the sizes of its language part here.
   if (const auto text = json.find("text_config"); text != json.end() && text->is_object()) {
@@ -251,6 +318,15 @@ Result<ModelShape> read_model_shape(std::string_view config_json) {
     json.emplace("num_key_value_heads", 4);
     json.emplace("head_dim", 256);
   }
+  if (text_in(whole, "model_type") == "llava") {  // So do those of LLaVA 1.5 and Pixtral.
+    json.emplace("num_hidden_layers", 32);
+    json.emplace("hidden_size", 4096);
+    json.emplace("num_attention_heads", 32);
+    json.emplace("intermediate_size", name == "mistral" ? 14336 : 11008);
+  }
+  if (name.starts_with("qwen2")) {
+    json.emplace("tie_word_embeddings", whole.value("tie_word_embeddings", Json()));
+  }
   ModelShape out = sizes_of(json, *family);
   for (const double size : {out.layers, out.hidden, out.heads, out.kv_heads, out.head_dim,
                             out.ff + out.expert_ff, out.vocabulary}) {
@@ -263,6 +339,8 @@ Result<ModelShape> read_model_shape(std::string_view config_json) {
   }
   add_tower(whole, out);
   count_parameters(out);
+  out.format = quantization.format;
+  out.quantized = quantized_in_files(out, quantization, text_in(whole, "transformers_version"));
   return out;
 }
 

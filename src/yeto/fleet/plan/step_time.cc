@@ -5,6 +5,7 @@
 #include <cmath>
 
 #include "yeto/base/words.h"
+#include "yeto/fleet/plan/quantized_base.h"
 #include "yeto/fleet/plan/vision.h"
 
 namespace yeto::fleet {
@@ -14,6 +15,8 @@ namespace {
 constexpr double kRecomputedProducts = 0.75;
 // Reading a value's NF4 code, and writing the value.
 constexpr double kUnpackedBytes = 2.5;
+// The same, and writing and reading an index, and scaling the value in place.
+constexpr double kUnpackedMxfp4Bytes = 10.5;
 // About half of the kernels are so small that they take the minimum of 2 µs.
 constexpr double kSmallKernelS = 1e-6;
 
@@ -43,10 +46,11 @@ double operator_calls(const ModelShape& m, const TrainShape& t) {
   const bool fused = t.liger && m.has_liger;
   const double recurrent = m.linear_layers / m.layers;
   const double norms = m.norms + (m.head_norms ? 2 * (1 - recurrent) : 0);
+  const QuantizedShares quantized = quantized_in_memory(m, t);
   LayerCost calls = {2, 2};  // The residual connections.
   for (const Linear& linear : m.linears()) {
     calls.add(linear.share, has_adapter(linear, t) ? LayerCost{2.6, 4.1} : LayerCost{1, 2});
-    calls.add(t.nf4 ? linear.share : 0, {3, 3});
+    calls.add(quantized.linear * linear.share, {3, 3});
   }
   calls.add(norms, fused || m.fused_norms || m.is_diffusion() ? LayerCost{1, 2} : LayerCost{8, 13});
   calls.add(1, fused ? LayerCost{1, 2} : LayerCost{2, 3});                // The activation.
@@ -55,7 +59,7 @@ double operator_calls(const ModelShape& m, const TrainShape& t) {
   if (m.experts > 0) {
     calls.add(1, {16, 22});  // With the router.
     calls.add(t.expert_kernels ? 0 : m.experts, {2, 2});
-    calls.add(t.nf4 && t.nf4_experts ? 1 : 0, {22, 22});
+    calls.add(quantized.experts, {22, 22});
   }
   calls.add(t.sharded ? 1 : 0, {5, t.full ? 20.0 : 5.0});
   // A UNet has more blocks than `layers`, most of them over few tokens.
@@ -92,10 +96,12 @@ double layer_products_seconds(const ModelShape& m, const TrainShape& t, const Gp
   const double multiplied = m.is_diffusion() ? m.multiplied_parameters() / m.layers : dense;
   const double experts = m.expert_parameters() / m.layers;
   const double used = experts * m.experts_used / std::max(1.0, m.experts);
-  const double coded = t.nf4 ? dense + (t.nf4_experts ? experts : 0) : 0;
+  const QuantizedShares quantized = quantized_in_memory(m, t);
+  const double coded = quantized.linear * dense + quantized.experts * experts;
+  const double unpacking = base_format_key(m, t) == "mxfp4" ? kUnpackedMxfp4Bytes : kUnpackedBytes;
   const double once = product_seconds(t.tokens() * multiplied, t.value_bytes * dense, rates) +
                       product_seconds(t.tokens() * used, t.value_bytes * experts, rates) +
-                      kUnpackedBytes * coded / rates.memory_bytes;
+                      unpacking * coded / rates.memory_bytes;
   return in_pass(m, t, {once, (t.full ? 2 : 1) * once}, kRecomputedProducts);
 }
 

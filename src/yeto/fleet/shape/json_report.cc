@@ -4,6 +4,7 @@
 #include "yeto/base/digest.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/config/config.h"
+#include "yeto/fleet/plan/quantized_base.h"
 #include "yeto/fleet/shape/idle_gpus.h"
 #include "yeto/fleet/shape/layouts.h"
 #include "yeto/fleet/shape/shape.h"
@@ -138,11 +139,16 @@ Json island_json(const Island& island, const Share* share) {
 
 Json model_json(const SizedModel& model) {
   const ModelShape& shape = model.shape;
-  return {{"name", model.name},
-          {"source", model.source},
-          {"family", or_null(shape.family)},
-          {"parameters", shape.parameters},
-          {"active_parameters", shape.active}};
+  Json out = {{"name", model.name},
+              {"source", model.source},
+              {"family", or_null(shape.family)},
+              {"parameters", shape.parameters},
+              {"active_parameters", shape.active}};
+  if (shape.format != WeightFormat::kPlain) {
+    out["weight_format"] = std::string(weight_format_name(shape.format));
+    out["download_gb"] = download_bytes(shape) / kGb;
+  }
+  return out;
 }
 
 Json priors_json(const Job& job) {

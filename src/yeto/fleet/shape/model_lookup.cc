@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
+#include <cmath>
 #include <filesystem>
 
 #include "yeto/base/capture.h"
@@ -11,10 +12,12 @@
 #include "yeto/bridge/bridge.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/fleet/plan/quantized_base.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/lineage/lineage.h"
 #include "yeto/weights/model_folder.h"
+#include "yeto/weights/quantized_weight.h"
 
 namespace yeto::fleet {
 namespace {
@@ -62,21 +65,51 @@ Result<SizedModel> count_weights(const fs::path& folder, const Error& why) {
   SizedModel out;
   out.source = "weights";
   for (const weights::TensorRef& tensor : files->tensors()) {
-    double size = 1;
-    for (const std::uint64_t side : tensor.info->shape) {
-      size *= static_cast<double>(side);
-    }
-    out.shape.parameters += size;
+    out.shape.parameters += static_cast<double>(weights::value_count(*tensor.info));
   }
   out.shape.active = out.shape.parameters;
   return out;
+}
+
+// For a model of which only the number of parameters is known.
+void set_weight_format(ModelShape& shape, WeightFormat format) {
+  shape.format = format;
+  shape.quantized = quantized_in_files(shape, {format});
+}
+
+// The parameters of Llama 4's text model. A quantized copy has its experts quantized too.
+SizedModel count_quantized_llama4(const Json& config, WeightFormat format) {
+  const auto size = [&](const char* key, double usual) {
+    return std::max(1.0, number_in(config, key).value_or(usual));
+  };
+  const double hidden = size("hidden_size", 5120);
+  const double layers = size("num_hidden_layers", 48);
+  const double sparse_layers = std::floor(layers / size("interleave_moe_layer_step", 1));
+  const double heads = size("num_attention_heads", 40) + size("num_key_value_heads", 8);
+  const double attention = layers * 2 * hidden * heads * size("head_dim", 128);
+  const double dense = (layers - sparse_layers) * 3 * hidden * size("intermediate_size_mlp", 16384);
+  const double expert = sparse_layers * 3 * hidden * size("intermediate_size", 8192);
+  const double shared = 2 * hidden * size("vocab_size", 202048) + attention + dense + expert;
+  ModelShape shape{.parameters = shared + expert * size("num_local_experts", 16),
+                   .active = shared + expert * size("num_experts_per_tok", 1)};
+  set_weight_format(shape, format);
+  shape.quantized.experts = 1;
+  return {"", shape, "config.json"};
 }
 
 Result<SizedModel> read_sizes(const fs::path& config) {
   YETO_ASSIGN(const std::string text, read_json_text(config, kConfigBytesMax));
   const Result<ModelShape> shape = read_model_shape(text);
   if (!shape && shape.error().code == ErrorCode::kNotInBuild) {
-    return count_weights(config.parent_path(), shape.error());
+    YETO_ASSIGN(const Quantization quantization, read_quantization(text));
+    const Json json = try_parse_json(text);
+    if (quantization.format != WeightFormat::kPlain &&
+        text_in(json, "model_type").starts_with("llama4")) {
+      return count_quantized_llama4(json.value("text_config", json), quantization.format);
+    }
+    YETO_ASSIGN(SizedModel out, count_weights(config.parent_path(), shape.error()));
+    set_weight_format(out.shape, quantization.format);
+    return out;
   }
   if (!shape) {
     return fail(shape.error().code, shape.error().what, config.string(), shape.error().hint);
@@ -139,6 +172,7 @@ Result<SizedModel> model_sizes(const FlagValues& flags) {
         id,
         {.parameters = *known->parameters, .active = known->active.value_or(*known->parameters)},
         "table"};
+    set_weight_format(out->shape, weight_format_of(known->stored).value_or(WeightFormat::kPlain));
   }
   if (out) {
     out->name = id;
@@ -177,6 +211,8 @@ config::Facts local_model_facts(const FlagValues& flags) {
   if (const KnownModel* const known = catalogue().model(model);
       known != nullptr && known->family != "unproven") {
     out.emplace("model.model_type", known->family);
+    out.emplace("model.weight_format",
+                weight_format_name(weight_format_of(known->stored).value_or(WeightFormat::kPlain)));
   }
   return out;
 }

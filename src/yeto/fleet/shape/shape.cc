@@ -11,6 +11,7 @@
 #include "yeto/base/words.h"
 #include "yeto/config/shared_rules.h"
 #include "yeto/fleet/plan/one_island.h"
+#include "yeto/fleet/plan/quantized_base.h"
 #include "yeto/fleet/plan/rl_planner.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/shape/exchange.h"
@@ -363,8 +364,8 @@ FlagError refuse_rl_memory(const ShapeAnswer& answer, const Island& island) {
 
 FlagError refuse_sft_memory(const Job& job, const Island& island) {
   const std::optional<Island> proposal = proposal_for(job, island);
-  const bool may_quantize =
-      !job.train.nf4 && !job.rules.check(island.slot, {{"base-quantization", "nf4"}}).refusal;
+  const bool may_quantize = quantized_in_memory(job.model, job.train).linear == 0 &&
+                            !job.rules.check(island.slot, {{"base-quantization", "nf4"}}).refusal;
   const std::string less = job.train.full ? ", or --tuning lora"
                            : may_quantize ? ", or --base-quantization nf4"
                                           : "";
