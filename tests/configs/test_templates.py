@@ -87,6 +87,7 @@ def test_tools_are_refused_by_a_template_without_them():
     ("options", "message"),
     [
         ({"chat_template": "llama3"}, "<|eot_id|> is not a special or added token"),
+        ({"chat_template": "gpt_oss"}, "no stop token between turns"),
         ({"chat_template": "phi_4"}, "this tokenizer has another"),
         ({"special_token": ["eos_token=<end>"]}, "<end> is not a special or added token"),
         ({"special_token": ["pad_token=<|im_end|>"]}, "not a special token with a value"),

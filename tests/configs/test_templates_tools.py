@@ -16,6 +16,7 @@ from shared.models.chat_fixtures import talk
 from tokenizers import Tokenizer, models, pre_tokenizers, processors, trainers
 
 from yeto.text._template_formats import AXOLOTL, LLAMA_FACTORY
+from yeto.text.conversation import IMAGE_MARK
 from yeto.text.sample import Encoder, TextOptions
 from yeto.text.selftest import TALKS, TOOLS
 from yeto.text.tokenizer import open_tokenizer
@@ -34,6 +35,7 @@ DIALOGUES = [
     {"messages": talk("How far? " * 12 + "Say!", THOUGHT + "Two.", "And back?", THOUGHT + "Four.")},
 ]
 WITH_SYSTEM = [{"messages": talk("How far?", "Two miles.", "Back?", "Four.", system="Be brief.")}]
+WITH_IMAGE = [{"messages": talk(f"See {IMAGE_MARK} How far?", "Two.", "Back?", "Four.")}]
 CHATS = ONE_TURN + DIALOGUES + WITH_SYSTEM
 CALLS = [
     {"messages": TALKS["null content"], "tools": TOOLS},
@@ -233,6 +235,9 @@ def test_axolotl(model, tmp_path):
         add(model("pieces"), rows, chat_template=name, eot_tokens=[stop])
         eos = {"eos_token": stop}
         add(model("bytes"), rows, chat_template=name, special_tokens=eos, train_on_inputs=True)
+        if format.image:  # The collator knows no roles in llava, and so trains everything.
+            images = dict(processor_type="AutoProcessor", train_on_inputs=name == "llava")
+            add(model("bytes"), WITH_IMAGE, chat_template=name, **images)
         if format.drops_reasoning:  # Axolotl loses an answer that the template changes.
             chats = WITH_SYSTEM
         add(model("pieces"), chats, "dpo", chat_template=name)

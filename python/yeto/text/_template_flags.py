@@ -71,6 +71,10 @@ def resolve(tokenizer: TextTokenizer, flags: Mapping[str, Any]) -> Overrides:
         return given
     llama_factory = conventions == "llama-factory" or name not in AXOLOTL
     format = _format(name, llama_factory)
+    if format.suffix and not format.stop and conventions != "llama-factory":
+        hint = "remove the flag to use the model's own template, or add --conventions llama-factory"
+        what = f"LLaMA-Factory's {name} has no stop token between turns"
+        raise YetoError("E_CONFLICT", what, f"--chat-template {name}", hint)
     if format.stop and conventions != "axolotl":  # Axolotl trains a missing marker as text.
         _require_token(tokenizer, format.stop, f"--chat-template {name}")
     if format.stop_is_eos and conventions == "llama-factory":

@@ -38,13 +38,16 @@ _SKELETON = r"""{#- The chat format «name», written by Yeto. -#}
     {%- for part in message.content if part.type in ["image", "image_url"] -%}
       {{- «quote(format.image)» -}}
     {%- endfor -%}
-@ endif
+    {%- for part in message.content if part.type == "text" -%}
+      {{- part.text ~ ("" if loop.last else " ") -}}
+    {%- endfor -%}
+@ else
     {%- for part in message.content -%}
       {%- if part.type == "text" -%}
         {{- (part.text | trim) if trims else part.text -}}
 @ if format.image
       {%- elif part.type in ["image", "image_url"] -%}
-        {{- «quote("" if format.images_first else format.image)» -}}
+        {{- «quote(format.image)» -}}
       {%- else -%}
         {{- raise_exception("«name» cannot render " ~ part.type) -}}
 @ else
@@ -53,6 +56,7 @@ _SKELETON = r"""{#- The chat format «name», written by Yeto. -#}
 @ endif
       {%- endif -%}
     {%- endfor -%}
+@ endif
   {%- endif -%}
 {%- endmacro -%}
 @ if format.tools

@@ -118,6 +118,25 @@ def axolotl_preferences(tokenizer, mode, rows, config):
     return run_trainer(AxolotlDPOTrainer, AxolotlDPOConfig, tokenizer, rows, {})
 
 
+def axolotl_images(tokenizer, rows, name):
+    """The image collator's text and mask, with placeholders that are not expanded."""
+    from axolotl.processing_strategies import get_processing_strategy
+    from axolotl.utils.chat_templates import get_chat_template
+
+    template = get_chat_template(name)
+    strategy = get_processing_strategy(SimpleNamespace(tokenizer=tokenizer), template, name)
+    for row in rows:
+        question = row["messages"][0]
+        before, _, after = (
+            {"type": "text", "text": one} for one in question["content"].split("\0")
+        )
+        question["content"] = [before, {"type": "image"}, after]
+        ids = tokenizer.apply_chat_template(
+            row["messages"], chat_template=template, return_tensors="pt", return_dict=False
+        )
+        yield ids[0].tolist(), strategy.process_labels(ids)[0].tolist()
+
+
 def axolotl(tokenizer, mode, rows, settings):
     from axolotl.prompt_strategies import chat_template, completion, user_defined
     from axolotl.utils.dict import DictDefault
@@ -126,6 +145,8 @@ def axolotl(tokenizer, mode, rows, settings):
     tokenizer.add_special_tokens(settings.get("special_tokens", {}))
     if mode != "sft":
         return axolotl_preferences(tokenizer, mode, rows, config)
+    if config.processor_type:
+        return axolotl_images(tokenizer, rows, config.chat_template)
     if "text" in rows[0]:
         texts = {"text": [row["text"] for row in rows]}
         out = completion.load(tokenizer, config).tokenize_prompt(texts)
