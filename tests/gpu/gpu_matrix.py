@@ -52,6 +52,7 @@ def _cases():
             yield Case(model, gb, f"{DIFFUSION} {NF4}" if gb == 24 else DIFFUSION)
     yield from (Case("qwen3-30b-a3b", 24, NF4, ranks=1), Case("llama-70b", 40, NF4, ranks=2))
     yield Case("llama-70b", 40, NF4, ranks=1)
+    yield Case("gpt-oss-20b", 24, ranks=1)
     for model, gb, flags in (
         ("qwen3.5-9b", 40, ""),
         ("qwen3-vl-8b", 80, "--train-vision=all"),

@@ -40,6 +40,10 @@ LANGUAGE_MODELS = {
         "qwen3_moe", 48, 2048, 6144, 32, 4,
         num_experts=128, num_experts_per_tok=8, moe_intermediate_size=768, norm_topk_prob=True,
     ),
+    "gpt-oss-20b": _decoder(
+        "gpt_oss", 24, 2880, 2880, 64, 8, 201088, head_dim=64, num_local_experts=32,
+        num_experts_per_tok=4, quantization_config={"quant_method": "mxfp4"},
+    ),
 }  # fmt: skip
 _QWEN3_5 = LANGUAGE_MODELS["qwen3.5-9b"]
 LANGUAGE_MODELS |= {  # For quick trials.
@@ -65,8 +69,9 @@ def _write_sparse(folder, stem, tensors):
         if end > _SHARD_BYTES:
             shards.append({})
             end = 0
-        begin, end = end, end + 2 * tensor.numel()
-        shards[-1][name] = {"dtype": "BF16", "shape": tensor.shape, "data_offsets": [begin, end]}
+        dtype, width = ("U8", 1) if tensor.itemsize == 1 else ("BF16", 2)
+        begin, end = end, end + width * tensor.numel()
+        shards[-1][name] = {"dtype": dtype, "shape": tensor.shape, "data_offsets": [begin, end]}
     files = {}
     for number, shard in enumerate(shards, 1):
         header = json.dumps({"__metadata__": {"format": "pt"}, **shard}).encode()
@@ -110,7 +115,13 @@ def _write_language_model(name, folder):
     config.save_pretrained(folder)
     if config.sub_configs:
         _write_qwen_processor(folder)
-    _write_sparse(folder, "model", revert_weight_conversion(model, model.state_dict()))
+    tensors = revert_weight_conversion(model, model.state_dict())
+    if config.model_type == "gpt_oss":
+        for key in [key for key in tensors if key.endswith("_proj")]:
+            experts, inputs, outputs = tensors.pop(key).shape
+            blocks = torch.empty(experts, outputs, inputs // 32, 16, device="meta").byte()
+            tensors |= {f"{key}_blocks": blocks, f"{key}_scales": blocks[..., 0]}
+    _write_sparse(folder, "model", tensors)
 
 
 def _sdxl_parts():

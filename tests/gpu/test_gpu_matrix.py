@@ -29,6 +29,7 @@ FULL_RL = f"{LONG_RL} {FULL}"
 MEGATRON = "--island-backend=megatron --tensor-parallel=2"
 # Each model, size of GPU, trainer and flag of the matrix. The benchmark `gpu_trace` runs all of it.
 TRACED = [
+    Case("gpt-oss-20b", 24, ranks=1),
     SFT_QUICK_START,
     Case("qwen3-8b", 40, FULL),
     Case("qwen3-8b", 40, "--exchange=gradients --global-batch-size=256"),
@@ -94,7 +95,9 @@ def test_a_job_runs_as_planned(case, folder):
             assert chosen["micro_batch"] == planned["micro_batch_size"]
             assert chosen["largest_pass"] == pytest.approx(planned["pass_tokens"], rel=0.05)
         assert result.traced < 0.95e9 * case.gb - 0.9e9
-        assert result.has_larger_passes == (case == Case("qwen3-30b-a3b", 24, NF4, ranks=1))
+        assert result.has_larger_passes == (
+            case in (Case("qwen3-30b-a3b", 24, NF4, ranks=1), Case("gpt-oss-20b", 24, ranks=1))
+        )
         assert "out of memory" not in result.trace["log"]
         if chosen["checkpointing"]:  # No more layers are recomputed than necessary.
             assert result.traced > 0.7e9 * case.gb
