@@ -100,6 +100,10 @@ void bind_mem(nb::module_& parent) {
   nb::class_<ModelShape>(module, "ModelShape")
       .def_ro("_layers", &ModelShape::layers)
       .def_ro("experts", &ModelShape::experts)
+      .def("_largest_image",
+           [](const ModelShape& self, double tokens, double pixels, bool has_conventions) {
+             return self.vision.largest_image(tokens, pixels, has_conventions);
+           })
       .def_prop_ro("image_tokens", [](const ModelShape& self) { return self.vision.image_tokens; });
   nb::class_<TrainShape>(module, "TrainShape")
       .def(nb::init<>())

@@ -92,6 +92,11 @@ def test_a_folder_that_kohya_would_train_differently_is_named(read, tmp_path, fo
     assert f"trained once (1): {folders[0]};" in caught.value.where
 
 
+def test_kohya_class_images_need_no_repeats_of_the_subject(read, tmp_path):
+    write(tmp_path, "a.png", "reg/1_dog/b.png")
+    assert len(read(tmp_path, "--instance-prompt=x", "--strict").training) == 2
+
+
 def test_a_path_that_is_matched_by_its_end_is_printed(read, tmp_path):
     def config(path):
         texts = {"d.toml": f"[[datasets]]\nimage_dir = '{path}'", "images/a.txt": "x"}

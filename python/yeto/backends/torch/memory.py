@@ -18,6 +18,7 @@ from yeto.learner.capabilities import expert_rank
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.targets import quantizes_experts
+from yeto.text._image_limits import ImageLimits
 
 # What the optimizer keeps of each trained value. Muon keeps only 4 bytes for hidden matrices.
 MOMENT_BYTES = {"adamw": 8, "adamw-8bit": 2, "sgd": 4, "muon": 8, "gradient sum": 4}
@@ -65,9 +66,8 @@ class Memory:
         train.trains_projector = options.train_vision is not None
         train.trains_tower = options.train_vision == "all"
         if images and self._model is not None:
-            train.image_tokens = float(
-                options.recipe.get("image_max_tokens", self._model.image_tokens)
-            )
+            tokens, pixels, tool = ImageLimits.of(options.recipe)
+            train.image_tokens = self._model._largest_image(tokens or 0, pixels or 0, bool(tool))
         train.cards = options.ranks
         train.value_bytes = dtype.itemsize
         train.moment_bytes = MOMENT_BYTES[island_optimizer(options)]

@@ -21,9 +21,11 @@ class RepeatFolders:
     def __init__(self, media: Iterable[str] = ()) -> None:
         folders = map(PurePosixPath, set(map(posixpath.dirname, media)))
         self._roots = {one.parent for one in folders if REPEATS_FOLDER.fullmatch(one.name)}
+        self._has_training_root = not all(is_regularization(str(one)) for one in self._roots)
 
-    def is_root(self, folder: str) -> bool:
-        return PurePosixPath(folder) in self._roots
+    def is_outermost_root(self, folder: str) -> bool:
+        path = PurePosixPath(folder)
+        return path in self._roots and self._roots.isdisjoint(path.parents)
 
     def match(self, name: str) -> re.Match[str] | None:
         """Groups 1 and 2 are the repeats and the caption that a picture's folder gives it."""
@@ -47,7 +49,7 @@ class RepeatFolders:
             return
         folder = PurePosixPath(name).parent
         hint = "a folder named like 5_dog is repeated 5 times; move unwanted pictures out of --data"
-        if self._roots and not is_regularization(str(folder)):
+        if self._has_training_root and not is_regularization(str(folder)):
             findings.warn("folders without repeats, trained once", [str(folder)], hint)
         elif (number := _REPEATS.fullmatch(folder.name)) and number[2] and int(number[1]) > 1:
             what = "folders that kohya would repeat, trained once"

@@ -229,7 +229,7 @@ class Source:
             folder = posixpath.dirname(name) or "."
             if self._is_named_like_mask(name, Subset()):
                 self.findings.warn(what, [folder], "loss masks belong in mask/ inside --data")
-            elif folders.is_root(folder):  # Loose pictures were hardly set aside on purpose.
+            elif folders.is_outermost_root(folder):  # Loose pictures are rarely set aside.
                 self.findings.warn(what, [folder], hint)
             else:
                 self.findings.note(what, [folder], hint)

@@ -63,6 +63,9 @@ Normalised Normaliser::run(JsonValue row, RowFormat format) {
   if (std::string reason = supervised ? preference_reason(fields) : ""; !reason.empty()) {
     refuse(Rule::kPreference, std::move(reason));
   } else if (supervised ? this->format(fields, format) : preference(fields, format)) {
+    if (!check_row_placeholders(row, out_.row)) {
+      return std::move(out_);
+    }
     if (out_.row.digest == Sha256{}) {
       out_.row.digest = sha256(as_bytes_view(out_.row.json));
     }

@@ -124,6 +124,11 @@ class Normaliser {
   bool media_part(Fields& from, std::string_view type, JsonValue object, Message& message);
   void open_image_places(std::span<Message> messages, std::size_t images);
   bool place_images(std::span<Message> messages, const std::vector<std::string>& marks);
+  void note_missing_question(const Message& question);
+  bool read_image_tags(Message& message);
+  bool check_message_placeholders(std::span<const Message> messages);
+  bool check_row_placeholders(JsonValue written, const NormalRow& row);
+  void note_once(Rule rule, std::string text);
   void attach_images(NormalRow& row) const;
 
   bool preference(Fields& row, RowFormat format);
@@ -131,7 +136,11 @@ class Normaliser {
   bool pair(Fields& row, RowFormat format);
   bool text_pair(Fields& row, const PairFields& answers);
   bool chat_pair(Fields& row, const PairFields& answers);
-  bool pair_side(Fields& row, const Field& answer, std::size_t& context);
+  bool pair_side(Fields& row, const Field& answer, std::size_t& context,
+                 bool replaces_tool_calls = false);
+  bool is_request(JsonValue value);
+  bool request(const Field& found);
+  bool has_transcript_prompt(const Fields& row) const;
   bool has_messages(JsonValue value);
   void add_transcript(std::string_view text);
   bool pair_prompt(Fields& row, bool lists_only);
@@ -201,6 +210,7 @@ class Normaliser {
   std::vector<std::string> listed_images_;     // The marks of the row's `images`.
   std::map<std::string, std::string> images_;  // Where each image is, as JSON, by its digest.
   std::uint64_t image_bytes_ = 0;
+  const Source* source_with_questions_ = nullptr;  // The last one that asked about an image.
   Normalised out_;
 };
 

@@ -70,7 +70,8 @@ bool expects_images(const FlagValues& flags) {
            data::add_digests(source, false) &&
            data::find_image_files(rows, {source}).value_or(data::ImageFiles{}).mentioned;
   };
-  return flags.has("image-max-tokens") || flags.has("train-vision") || flags.has("image-folder") ||
+  return flags.has("image-max-tokens") || flags.has("image-max-pixels") ||
+         flags.has("train-vision") || flags.has("image-folder") ||
          std::ranges::any_of(flags.list("data"), has_images);
 }
 
@@ -381,7 +382,9 @@ void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job) 
   job.train.seq_len = model.is_diffusion() ? model.sample_tokens : job.train.seq_len;
   job.train.attention_only = targets == "attention" || (targets == "auto" && model.experts > 0);
   if (model.tower > 0 && expects_images(flags)) {
-    job.train.image_tokens = flags.number("image-max-tokens", model.vision.image_tokens);
+    job.train.image_tokens =
+        model.vision.largest_image(flags.number("image-max-tokens", 0),
+                                   flags.number("image-max-pixels", 0), flags.has("conventions"));
   }
   const double values = trained_values(model, job.train);
   job.exchange.values = values;
