@@ -12,8 +12,6 @@ constexpr Gap kAxolotlRefusals[] = {
     {"qat use_onebitllms nvfp4_merge_aware", "quantization-aware training"},
     {"gptq", "GPTQ checkpoints; use the 16-bit model with load_in_4bit"},
     {"dsv4_fp4_grouped_mode", "NVFP4 checkpoints"},
-    {"llama4_linearized_experts",
-     "checkpoints with linearized experts, which only Axolotl loads; use the original model"},
     {"reward_model process_reward_model num_labels center_rewards_coefficient", "reward models"},
     {"pretraining_dataset",
      "streamed pretraining; list the data under datasets, with type: completion"},
@@ -55,7 +53,7 @@ constexpr Names kAxolotlNoEffect =
     "gpu_memory_limit "
     "experimental_skip_move_to_device model_quantization_config_kwargs qlora_sharded_model_loading "
     "lora_on_cpu lora_fan_in_fan_out peft_autocast_adapter_dtype embeddings_skip_upcast "
-    "bfloat16 float16 fp32_norm* strict "
+    "bfloat16 float16 fp32_norm* strict llama4_linearized_experts "
     // Kernels, memory and parallelism.
     "plugins flash_* flex_* sdp* xformers_attention eager_attention gemma4_hybrid_attn_impl "
     "large_head_attention fused_attn_kernel cut_cross_entropy chunked_cross_entropy* tiled_mlp* "

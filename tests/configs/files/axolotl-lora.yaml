@@ -9,6 +9,9 @@ adapter: lora
 lora_r: 4
 lora_alpha: 6
 lora_target_linear: true
+lora_mlp_kernel: false  # These need a GPU.
+lora_qkv_kernel: false
+lora_o_kernel: false
 micro_batch_size: 2
 gradient_accumulation_steps: 2
 num_epochs: 2
