@@ -9,7 +9,7 @@ from pathlib import Path
 
 import arrows
 
-README = "# {room} — x\nIn: –\nOut: –\nUses: {uses}        Used by: –\n"
+README = "# {room} — x\n"
 
 
 class Tree(unittest.TestCase):
@@ -25,13 +25,8 @@ class Tree(unittest.TestCase):
             "merge": "merge: tensor base | codec",
             "codec": "codec: tensor base | ",
         }
-        for room, uses in (
-            ("base", "–"),
-            ("tensor", "base."),
-            ("merge", "tensor"),
-            ("codec", "tensor"),
-        ):
-            self.write(f"{room}/README.md", README.format(room=room, uses=uses))
+        for room in ("base", "tensor", "merge", "codec"):
+            self.write(f"{room}/README.md", README.format(room=room))
             self.write(f"{room}/{room}.h", '#include "yeto/base/base.h"\n')
         self.write("merge/merge.cc", '#include <vector>\n#include "yeto/tensor/tensor.h"\n')
 
@@ -143,8 +138,8 @@ class Tree(unittest.TestCase):
     def test_room_inside_a_room_owns_its_files(self) -> None:
         self.lines["sync/round"] = "sync/round: base | "
         self.lines["sync/core"] = "sync/core: sync/round base | "
-        self.write("sync/round/README.md", README.format(room="sync/round", uses="base"))
-        self.write("sync/core/README.md", README.format(room="sync/core", uses="sync/round"))
+        self.write("sync/round/README.md", README.format(room="sync/round"))
+        self.write("sync/core/README.md", README.format(room="sync/core"))
         self.write("sync/core/core.cc", '#include "yeto/sync/round/round.h"\n')
         self.write_page()
         self.assertEqual(self.breaches(), [])
