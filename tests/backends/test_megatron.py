@@ -319,8 +319,9 @@ def test_rank_0_ends_when_it_waits_for_a_rank_that_has_died(capfd):
 
 
 @pytest.mark.slow(reason="imports Megatron-Core once more")
-def test_without_a_gpu_it_says_so(line, tmp_path):
-    flags = line("llama", "--ranks=1", f"--out-dir={tmp_path}")
+@pytest.mark.parametrize("when", [["--check"], []])
+def test_without_a_gpu_it_says_so(line, tmp_path, when):
+    flags = line("llama", "--ranks=1", f"--out-dir={tmp_path}", *when)
     done = subprocess.run(
         [sys.executable, "-m", "yeto.learner", *flags],
         env=os.environ | {"PYTHONPATH": str(install("megatron"))},

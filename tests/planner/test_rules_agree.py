@@ -99,6 +99,8 @@ def models(lab, monkeypatch):  # noqa: F811
     (lab.folder / "bad.toml").write_text("clip_hihg = 0.28")
     # The configurations have real sizes, so the tiny weights beside them do not fit.
     monkeypatch.setattr("yeto.tasks.causal_lm.tensor_check.check_tensors", lambda *_: [])
+    # This depends on the installed Megatron-Core, which the table of rules does not know.
+    monkeypatch.setattr("yeto.backends.megatron.check._refuse_cpu", lambda: None)
     for name, config in MODELS.items():
         folder = shutil.copytree(lab.model, lab.folder / name)
         (folder / "config.json").write_text(json.dumps(config))

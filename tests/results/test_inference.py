@@ -414,6 +414,12 @@ def test_lm_eval_runs_a_local_task(base, adapter, tmp_path, monkeypatch):
     for side in plain.sides():
         assert shown["answers"][side][0]["text"] == plain.answer(question)
 
+    opening = "{% if add_generation_prompt %}<think>{% endif %}"
+    (thinking := tmp_path / "thinking.jinja").write_text(plain.tokenizer.chat_template + opening)
+    line = "--tasks", paths[0], "--chat-template", thinking, *flags
+    (error,) = yeto("eval", adapter, *line, code=64)["errors"]
+    assert error["what"].startswith("pick scores given choices")
+
 
 def test_chat_uses_the_delivered_template_and_stop_tokens(base, adapter, tmp_path):
     own, plain = shutil.copytree(adapter, tmp_path / "own"), Plain(base, adapter)

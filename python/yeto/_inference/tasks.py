@@ -10,7 +10,7 @@ from contextlib import redirect_stdout
 from numbers import Real
 from pathlib import Path
 from statistics import fmean
-from typing import Any
+from typing import Any, NoReturn
 
 import torch
 from lm_eval import simple_evaluate
@@ -104,6 +104,16 @@ def _decode_only_answers(model: HFLM, chat: ChatTokenizer, prompt: list[int]) ->
     model.tok_decode = decode_answer
 
 
+def _refuse_choices(requests: list[Any]) -> NoReturn:
+    """The choices would be scored where the model expects its reasoning."""
+    what = f"{requests[0].task_name} scores given choices, so the model cannot think before them"
+    hint = (
+        "remove --apply-chat-template, use a task that generates its answers, or turn thinking off "
+        "if the template can, as with --template-arg enable_thinking=false"
+    )
+    raise YetoError("E_CONFLICT", what, hint=hint)
+
+
 def _run(models: Models, side: Side, names: list[str], manager: Any) -> _Output:
     request, settings, chat = models.request, models.settings(side), models.chat
     question = [{"role": "user", "content": "?"}]
@@ -120,6 +130,8 @@ def _run(models: Models, side: Side, names: list[str], manager: Any) -> _Output:
         chat_template_args=models.template_args,
         think_end_token=THINK_CLOSE if thinks else None,
     )
+    if thinks:
+        model.loglikelihood = _refuse_choices
     if prompt and chat.reasoning:
         _decode_only_answers(model, chat, prompt)
     if side.adapter:  # In place. HFLM's `peft` would cut a padded vocabulary on this side only.

@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """The check before launch. It needs neither Megatron-Core nor PyTorch."""
 
+from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
-from yeto.backends.megatron.layout import SUPPORTS, check_model, check_vocabulary
+from yeto.backends.megatron.layout import SUPPORTS, USE_TORCH, check_model, check_vocabulary
 from yeto.backends.pretrained import load_tokenizer, token_count
+from yeto.errors import YetoError
 from yeto.learner.backend import refuse_unsupported
 from yeto.learner.base import open_model
 from yeto.learner.options import Options
@@ -20,3 +22,16 @@ def check(options: Options) -> dict[str, Any]:
     if options.trains_vocabulary:  # Otherwise the task has refused a tokenizer that is too large.
         check_vocabulary(options, base, token_count(load_tokenizer(base, grows=True)))
     return report
+
+
+def _refuse_cpu() -> None:
+    """Megatron-Core computes on a CPU only where its use of CUDA has been replaced."""
+    with suppress(ImportError):
+        import torch
+
+        from yeto.backends.megatron.stage import computes_on
+
+        if computes_on(torch.device("cpu")):
+            return
+    what = "--island-backend megatron needs NVIDIA GPUs, but an island uses CPUs"
+    raise YetoError("E_CONFLICT", what, hint=USE_TORCH)
