@@ -130,7 +130,7 @@ class PrintedFlags:
                 kept.append("\n".join([title, *new]))
         for owner, names in references.items():
             line = f"as in {owner}: {' '.join(names)}"
-            kept.append(textwrap.fill(line, 100, subsequent_indent="  ", break_on_hyphens=False))
+            kept.append(textwrap.fill(line, 100, subsequent_indent="    ", break_on_hyphens=False))
         return "\n\n".join(kept)
 
 

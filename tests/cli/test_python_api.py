@@ -92,7 +92,7 @@ def test_paths_start_at_home_and_metrics_end_with_the_result(job, islands, monke
     (run.folder / "islands/0/metrics.jsonl").write_text("\n".join(map(json.dumps, steps)))
     assert run.status()["metrics"] == {"accuracy": 0.5}  # A mean, and not the last step's 1.
     yeto.merge(run, "~/merged")
-    yeto.Run("~/home/runs/yeto").export("~/again")
+    yeto.Run(f"~/{islands.home.name}/runs/yeto").export("~/again")
     assert {"adapter", "cache", "merged", "again"} <= set(os.listdir()) and not Path("~").exists()
     assert "--branch-from" in error_of(yeto.launch, **job | {"model": "~/adapter"}).hint
 

@@ -111,6 +111,7 @@ def test_a_fleet_trains_a_config_as_one_island_does(islands):
     prepare(islands, "llamafactory-lora")
     flags = ("--batch-examples=8", "--adam-epsilon=1e-3")
     alone, _ = train_here(islands, *flags, name="alone")
+    flags += ("--wire-dtype=f32", "--max-lag=0")  # No compression, and no stale gradients.
     fleet, _ = train_here(islands, *flags, gpu="2*local:1xcpu", name="fleet")
     assert fleet.step() == 18
-    assert_same_update(weights(fleet.output), weights(alone.output), {}, 0.1)
+    assert_same_update(weights(fleet.output), weights(alone.output), {}, 1e-3)
