@@ -38,12 +38,12 @@ def commands(page, pattern):
 
 def test_running_a_job(open_page, tmp_path):
     model = " ".join([str(make_model(tmp_path / "model", "smollm2")), *NUMPY])
-    data = "examples/data/yeto_faq.jsonl"
-    page = open_page("guide/first_run.md", MODEL=model, DATA=data, PYTHONPATH=NUMPY_ONLY)
-    assert f"DATA={data}\n" in page.text and len(page.commands()) >= 5
+    page = open_page("guide/tutorial.md", MODEL=model, PYTHONPATH=NUMPY_ONLY)
+    page.text = page.text[page.text.index("## 3. Fine-tune") : page.text.index("## 5. Evaluate")]
+    assert len(page.commands()) >= 5
     page.type_all()
     for name in ("adapter_model.safetensors", "yeto_manifest.json", "summary.json", "loss.html"):
-        assert (page.folder / "out" / name).exists()
+        assert (page.folder / "sft-adapter" / name).exists()
     assert (page.folder / "loss.html").exists()
 
 
@@ -51,12 +51,60 @@ def test_running_a_job(open_page, tmp_path):
 def test_the_tutorial(open_page, tmp_path):
     model = str(make_model(tmp_path / "model", "smollm2", initializer_range=0.2))
     page = open_page("guide/tutorial.md", MODEL=model)
-    assert len(page.commands()) == 8
+    assert len(page.commands()) == 13
     page.type_all()
     assert "try it: yeto chat sft" in page.run("yeto status sft")
     # The merged model finds its local base through the run.
     command = "yeto eval router --data examples/data/routing.jsonl --max-rows 2 --loss-only --json"
     assert json.loads(page.run(command))["models"]["base"] == model
+
+
+@pytest.mark.slow(reason="trains with PyTorch; test_running_a_job is the quick first run")
+def test_an_agent_log_becomes_a_model_that_transformers_loads(open_page, tmp_path):
+    from transformers import AutoModelForCausalLM, AutoTokenizer
+
+    page = open_page("data/traces.md", MODEL=str(make_model(tmp_path / "model", "smollm2")))
+    events = [{"type": "session_meta", "payload": {"id": "hello"}}]
+    for question in ("Who?", "What?", "Where?", "When?", "Reply to me@example.org.", "Greet me."):
+        for kind, message in (("user_message", question), ("agent_message", "Hello, world!")):
+            events.append({"type": "event_msg", "payload": {"type": kind, "message": message}})
+    (page.folder / "session.jsonl").write_text("".join(f"{json.dumps(one)}\n" for one in events))
+    convert = "yeto codex-traces session.jsonl --out rows.jsonl --max-tokens-hint 1"
+    page.expect(convert, "…session.jsonl\n…total\nredacted: 1 email")
+    assert "@example.org" not in (page.folder / "rows.jsonl").read_text()
+
+    inputs = "--model $MODEL --data rows.jsonl"
+    page.expect(
+        f"yeto data check {inputs}",
+        "rows.jsonl:1: unused field `metadata` in 6 rows (metadata)\n"
+        "6 of 6 rows can be trained; no rule matched any row\n"
+        "rows longer than 2048 tokens: 0; trained tokens kept: … of …",
+    )
+    page.expect(
+        f"yeto data preview {inputs} --row 6",
+        "── rows.jsonl:6\n<|im_start|>system\n…<|im_start|>user\nGreet me.<|im_end|>\n"
+        "<|im_start|>assistant\n⟦Hello, world!<|im_end|>⟧\n…",
+    )
+    page.expect(
+        f"yeto launch --gpu local:1xcpu,local:1xcpu {inputs} --output adapter --name hello "
+        "--epochs 15 --lr 1e-3",
+        "run hello (…) started: 2 islands on this machine\n…"
+        "  training  15 epochs, about 90 optimizer steps, about 1 example (…) per step; …",
+    )
+    page.expect("yeto status hello --watch", "…SUCCEEDED…")
+    assert page.run("yeto logs hello --island 0 --tail 3")
+    page.expect("yeto merge --adapter adapter --out merged", "…tensors changed by the adapter; …")
+    page.expect("yeto verify merged --adapter adapter --deep", "…merged-model…")
+
+    merged = page.folder / "merged"
+    prompt = AutoTokenizer.from_pretrained(merged).apply_chat_template(
+        [{"role": "user", "content": "Greet me."}],
+        add_generation_prompt=True,
+        return_dict=True,
+        return_tensors="pt",
+    )
+    answer = AutoModelForCausalLM.from_pretrained(merged).generate(**prompt, max_new_tokens=20)
+    assert answer.shape[1] > prompt["input_ids"].shape[1]
 
 
 @pytest.mark.slow(reason="each launch imports PyTorch; other tests train with the same flags")

@@ -57,7 +57,10 @@ class DocPage:
         assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
         return done.stdout.strip()
 
+    def expect(self, command: str, shown: str) -> None:
+        printed = self.run(command)
+        assert re.fullmatch(_pattern(shown), printed, re.DOTALL), f"{command}\n{printed}"
+
     def type_all(self) -> None:
         for command, shown in self.commands():
-            printed = self.run(command)
-            assert re.fullmatch(_pattern(shown), printed, re.DOTALL), f"{command}\n{printed}"
+            self.expect(command, shown)
