@@ -90,7 +90,8 @@ def test_paths_start_at_home_and_metrics_end_with_the_result(job, islands, monke
     assert scores[-1]["loss"] == status["heldout_loss_latest"]
     steps = [{"ts": 2e9 + n, "step": n, "metrics": {"accuracy": n % 2}} for n in range(30)]
     (run.folder / "islands/0/metrics.jsonl").write_text("\n".join(map(json.dumps, steps)))
-    assert run.status()["metrics"] == {"accuracy": 0.5}  # A mean, and not the last step's 1.
+    assert run.status()["recent_metrics"] == {"accuracy": 0.5}
+    assert run.status()["metrics"] == {"accuracy": 1}
     yeto.merge(run, "~/merged")
     yeto.Run(f"~/{islands.home.name}/runs/yeto").export("~/again")
     assert {"adapter", "cache", "merged", "again"} <= set(os.listdir()) and not Path("~").exists()

@@ -69,7 +69,8 @@ struct RunFacts {
   std::string no_final_sync = {};                         // Why a stop went without it.
   // The training losses of an island's first three step lines, and of its last ten after those.
   std::vector<double> first_losses = {}, last_losses = {};
-  NamedMetrics metrics = {}, heldout_before = {}, heldout_latest = {};  // `metrics`: recent means.
+  NamedMetrics metrics = {}, heldout_before = {}, heldout_latest = {};
+  NamedMetrics recent_metrics = {};  // Means over the last logged steps.
   std::vector<std::string> skipped_rows = {};  // "file:row" of rows that were not finite.
   // "gradients" or "weights", and why, if the controller chose by the measured links.
   std::string link_exchange = {}, link_reason = {};

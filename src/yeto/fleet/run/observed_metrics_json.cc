@@ -323,8 +323,9 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
   out.checkpoint_error = read_checkpoint_error(paths, syncer);
   take_response_warnings("last round", member(newest.step, "rl"), out);
   take_response_warnings("held-out evaluation", newest.evaluation, out);
-  if (!metrics_in(newest.step).empty()) {
-    out.metrics = read_recent_metrics(paths.metrics(newest_seat));
+  out.metrics = metrics_in(newest.step);
+  if (!out.metrics.empty()) {
+    out.recent_metrics = read_recent_metrics(paths.metrics(newest_seat));
   }
   out.stepped = rl_steps ? *rl_steps > 0 : stepped;
   out.training_reward = {reward_in(member(newest.state, "first_rounds")),

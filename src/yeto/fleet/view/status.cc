@@ -331,7 +331,7 @@ std::string metrics_text(const RunFacts& facts) {
   for (const auto& [name, _] : loss.latest ? facts.heldout_latest : facts.heldout_before) {
     out += line(name, metric(facts.heldout_before, name), metric(facts.heldout_latest, name));
   }
-  for (const auto& [name, mean] : facts.metrics) {
+  for (const auto& [name, mean] : facts.recent_metrics) {
     training += strf(", {} {:.4f}", name, mean);
   }
   return training.empty()
@@ -425,6 +425,7 @@ Json run_json(const RunStatus& run) {
               {"heldout_loss_latest", value_json(run.facts.heldout_loss.latest)}};
   if (const RunFacts& facts = run.facts; !facts.metrics.empty() || !facts.heldout_before.empty()) {
     out["metrics"] = facts.metrics;
+    out["recent_metrics"] = facts.recent_metrics;
     out["heldout_metrics_before"] = facts.heldout_before;
     out["heldout_metrics_latest"] = facts.heldout_latest;
     for (const auto& [name, value] : run.headline) {
@@ -490,7 +491,7 @@ RunStatus status_of(const RunLook& look) {
   for (auto& [name, value] : out.headline) {
     const NamedMetrics& shown = out.facts.heldout_loss.before || out.facts.heldout_loss.latest
                                     ? out.facts.heldout_latest
-                                    : out.facts.metrics;
+                                    : out.facts.recent_metrics;
     value = out.rl ? out.rl->reward : metric(shown, name);
   }
   if (out.rl) {
