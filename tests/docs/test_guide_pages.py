@@ -9,7 +9,7 @@ import re
 
 import pytest
 from shared import warm_start
-from shared.models.chat_fixtures import make_model, talk, write_rows
+from shared.models.chat_fixtures import make_model
 from shared.paths import ROOT
 from shared.runs.backend import NUMPY, NUMPY_ONLY
 from shared.runs.doc_page import DocPage
@@ -113,15 +113,14 @@ def test_an_agent_log_becomes_a_model_that_transformers_loads(open_page, tmp_pat
     [
         ("../README.md", "--training-mode rl"),
         ("rl/guide.md", "launch .*--gpu local"),
-        ("guide/from_trl.md", "--target-modules"),
+        ("guide/from_trl.md", "--gpu .*axolotl.yaml"),
     ],
 )
 def test_the_launch_passes_its_checks(open_page, name, pattern):
     page = open_page(name)
     make_model(page.folder / "model", "smollm2")
-    write_rows(page.folder / "chat.jsonl", [talk(f"Question {i}?", "Yes.") for i in range(40)])
     (command,) = commands(page, pattern)
-    command = re.sub(r"--model \S+", "--model ./model", command)
+    command = re.sub(r"--model \S+", "", command) + " --model ./model"
     assert json.loads(page.run(f"{command} --dry-run"))["islands"]
 
 
