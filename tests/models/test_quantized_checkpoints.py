@@ -115,7 +115,7 @@ def test_transformers_dequantizes_the_fixtures_to_the_same_model(checkpoint, tmp
     expect_same_logits(open_published(config.parent).float(), open_published(base.plain), 0)
 
 
-@pytest.mark.parametrize("layout", ALL)
+@pytest.mark.parametrize("layout", slow_except([*LAYOUTS, *BITSANDBYTES], "nf4-experts", "mxfp4"))
 def test_lora_equals_peft_on_the_dequantized_model_and_merges(checkpoint, tmp_path, layout):
     base = checkpoint(layout)
     ours, saved = delivered(base.quantized, tmp_path)
@@ -139,7 +139,8 @@ def test_other_settings_give_the_dequantized_models_gradients(checkpoint, layout
     torch.testing.assert_close(found, wanted, **tolerance)
 
 
-@pytest.mark.parametrize("layout", slow_except(FORMATS, "nf4-experts"))
+@pytest.mark.slow(reason="it loads and saves several models")
+@pytest.mark.parametrize("layout", FORMATS)
 def test_nf4_converts_all_formats_but_that_of_bitsandbytes(checkpoint, tmp_path, layout):
     base = checkpoint(layout)
     ours, saved = delivered(base.quantized, tmp_path, NF4)
@@ -150,7 +151,8 @@ def test_nf4_converts_all_formats_but_that_of_bitsandbytes(checkpoint, tmp_path,
     assert compare.compare(base.quantized, saved, tmp_path / "merged", 1)["largest"] < 1e-4
 
 
-@pytest.mark.parametrize("layout", slow_except(list(LAYOUTS), "mxfp4"))
+@pytest.mark.slow(reason="it loads and saves several models")
+@pytest.mark.parametrize("layout", LAYOUTS)
 def test_full_tuning_saves_a_plain_model(checkpoint, tmp_path, layout):
     base = checkpoint(layout)
     _, saved = delivered(base.quantized, tmp_path / "ours", "--tuning=full")
@@ -246,6 +248,20 @@ def test_the_learner_and_eval_report_the_loss_that_peft_computes(checkpoint, tmp
     assert after == pytest.approx(score["eval_loss"], abs=1e-4) and after < before - 0.1
     report = yeto("eval", run.result, "--data", base.quantized.parent / "val-data.jsonl")
     assert f"{before:.3f}" in report and f"{after:.3f}" in report
+
+
+@SLOW
+def test_a_resumed_run_equals_an_uninterrupted_one(checkpoint, tmp_path):
+    def train(name, steps, *more):
+        run = Run("", checkpoint("nf4-experts").quantized, "lora", "fp32", tmp_path / name)
+        flags = run.flags("--schedule=constant", *more)
+        flags[flags.index("--local-steps") + 1] = str(steps)
+        subprocess.run([sys.executable, "-m", "yeto.learner", *flags], check=True)
+        return load_file(run.result / "adapter_model.safetensors")
+
+    train("first", 2)
+    resumed = train("resumed", 4, f"--resume-from={tmp_path}/first/snapshots/step-000000002")
+    torch.testing.assert_close(resumed, train("whole", 4), rtol=0, atol=0)
 
 
 @pytest.mark.parametrize("layout", ALL)
