@@ -1,6 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """The real Miles and verl against the native backend and plain Transformers, on the same recorded
 samples. The checks are in rl_framework_cases.py, because they run in the framework's interpreter.
+
+To test Miles 0.1.0, set YETO_TEST_MILES_PATH to three folders, separated by colons: its source, the
+Megatron-LM commit in its release-lock.json, and SGLang 0.5.16 with msgspec, einops, xgrammar and
+apache-tvm-ffi.
 """
 
 from itertools import cycle
