@@ -4,7 +4,8 @@ datasets:
   - path: data/tasks.jsonl
     type: alpaca
     split: train[10%:90%]
-val_set_size: 0.04
+val_set_size: 0.15
+seed: 7
 adapter: lora
 lora_r: 4
 lora_alpha: 6

@@ -5,6 +5,7 @@ stage: dpo
 dataset: pairs
 template: chatml
 lora_target: q_proj,up_proj
+val_size: 0.1
 pref_beta: 0.2
 num_train_epochs: 2.0
 lr_scheduler_type: constant_with_warmup

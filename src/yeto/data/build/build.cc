@@ -245,7 +245,8 @@ class Builder {
       return fail(std::move(error));
     }
     if (splits_by_count()) {
-      counted_split_.add(tally_.source_rows, key);
+      example_ends_.resize(tally_.source_rows + 1);
+      example_ends_.back() = number + 1;
     } else if (recipe_.val_rows > 0) {
       held_out_.add(key, number);
     } else if (rows_->sources()[row.place.source].word.held_out) {
@@ -270,9 +271,7 @@ class Builder {
     }
     const double share = std::ceil(recipe_.val_fraction * static_cast<double>(tally_.source_rows));
     const std::uint64_t count = recipe_.val_rows + static_cast<std::uint64_t>(share);
-    // Axolotl shuffles before it splits only if there are several datasets.
-    const bool takes_last = recipe_.conventions == "axolotl" && rows_->sources().size() == 1;
-    return counted_split_.rows(count, takes_last);
+    return shuffled_split(example_ends_, recipe_.val_seed, count, recipe_.conventions == "axolotl");
   }
 
   void count_ends(const std::vector<std::uint32_t>& ids, const std::vector<Span>& spans) {
@@ -333,7 +332,7 @@ class Builder {
   std::optional<CacheStore> store_;
   std::unique_ptr<TokenCacheWriter> writer_;
   SmallestKeys held_out_;
-  CountedSplit counted_split_;
+  std::vector<std::uint64_t> example_ends_;
   std::vector<std::uint64_t> data_keys_;  // with --val-data, which is read last: of each row before
   std::unordered_set<std::uint64_t> val_keys_;
   RuleReport rules_;

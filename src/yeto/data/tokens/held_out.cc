@@ -6,6 +6,8 @@
 #include <cstring>
 #include <iterator>
 
+#include "yeto/data/tokens/numpy_permutation.h"
+
 namespace yeto::data {
 
 std::uint64_t held_out_key(const Sha256& row_digest, std::uint64_t seed) {
@@ -47,23 +49,18 @@ std::vector<std::uint64_t> SmallestKeys::rows() const {
   return out;
 }
 
-void CountedSplit::add(std::uint64_t example, std::uint64_t key) {
-  if (example == examples_.size()) {
-    const std::uint64_t row = examples_.empty() ? 0 : examples_.back().end;
-    examples_.push_back({key, row, row});
-  }
-  ++examples_.back().end;
-}
-
-std::vector<std::uint64_t> CountedSplit::rows(std::uint64_t count, bool takes_last) const {
-  std::vector<Example> chosen(examples_.rbegin(), examples_.rend());
-  if (!takes_last) {
-    std::ranges::stable_sort(chosen, {}, &Example::key);
+std::vector<std::uint64_t> shuffled_split(const std::vector<std::uint64_t>& ends,
+                                          std::uint64_t seed, std::uint64_t count,
+                                          bool takes_last) {
+  std::vector<std::uint32_t> chosen =
+      numpy_permutation(seed, static_cast<std::uint32_t>(ends.size()));
+  if (takes_last) {
+    std::ranges::reverse(chosen);
   }
   chosen.resize(std::min<std::uint64_t>(count, chosen.size()));
   std::vector<std::uint64_t> out;
-  for (const Example& example : chosen) {
-    for (std::uint64_t row = example.begin; row < example.end; ++row) {
+  for (const std::uint32_t example : chosen) {
+    for (std::uint64_t row = example == 0 ? 0 : ends[example - 1]; row < ends[example]; ++row) {
       out.push_back(row);
     }
   }

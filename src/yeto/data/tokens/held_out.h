@@ -32,21 +32,9 @@ class SmallestKeys {
   std::map<std::uint64_t, std::vector<std::uint64_t>> rows_of_;
 };
 
-// Holds out an exact number of examples, as other trainers do. Equal ones may fall on both sides.
-class CountedSplit {
- public:
-  // Adds the next row of the cache. An example, such as a pair, may have several.
-  void add(std::uint64_t example, std::uint64_t key);
-  // The rows, ascending, of the `count` last examples, or of those with the smallest keys.
-  std::vector<std::uint64_t> rows(std::uint64_t count, bool takes_last) const;
-
- private:
-  struct Example {
-    std::uint64_t key = 0;
-    std::uint64_t begin = 0;
-    std::uint64_t end = 0;
-  };
-  std::vector<Example> examples_;
-};
+// The rows, ascending, of the first or last `count` examples after the shuffle of the datasets
+// library. Example i, such as a pair, ends before row `ends[i]`. Equal ones may fall on both sides.
+std::vector<std::uint64_t> shuffled_split(const std::vector<std::uint64_t>& ends,
+                                          std::uint64_t seed, std::uint64_t count, bool takes_last);
 
 }  // namespace yeto::data

@@ -13,6 +13,7 @@
 #include "yeto/data/tokens/cache_header.h"
 #include "yeto/data/tokens/cache_testing.h"
 #include "yeto/data/tokens/held_out.h"
+#include "yeto/data/tokens/numpy_permutation.h"
 
 namespace yeto::data {
 namespace {
@@ -303,6 +304,12 @@ TEST(HeldOutTest, AddedRowsNeverBringOldOnesIn) {
   for (const std::uint64_t row : after.rows()) {
     EXPECT_TRUE(row >= 200 || std::find(old.begin(), old.end(), row) != old.end());
   }
+}
+
+TEST(HeldOut, TheShuffleIsThatOfNumpy) {
+  using Order = std::vector<std::uint32_t>;
+  EXPECT_EQ(numpy_permutation(42, 12), (Order{0, 7, 6, 9, 11, 3, 5, 2, 4, 10, 1, 8}));
+  EXPECT_EQ(numpy_permutation(5'000'000'000, 9), (Order{8, 1, 4, 0, 7, 3, 6, 5, 2}));
 }
 
 }  // namespace
