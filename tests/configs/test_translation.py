@@ -56,6 +56,9 @@ def test_the_printed_file_gives_the_same_flags(translate, path):
         (FACTORY + "trust_remote_code: true", "", {"trust-remote-code": None}),
         (TRL, "", {"tuning": "full", "seq-len": 1024, "train-on": "all", "overlong": "right"}),
         (TRL + "use_peft: true", "--training-mode=dpo", {"beta": 0.1, "lora-dropout": None}),
+        (TRL + "num_processes: 8", "--gpu=aws:1xl4", {"batch-examples": 64}),
+        (TRL, "--gpu=2*aws:4xl4", {"exchange": None}),
+        (FACTORY + "adapter_name_or_path: a", "", {"freeze-stop-tokens": True, "lora-r": None}),
         (TRL + "eval_strategy: steps", "--val-rows=3", {"val-data": None}),
         (TRL + "push_to_hub: true\nhub_model_id: a/b", "", {"output": None}),
         (AXOLOTL + "sample_packing: true\nmicro_batch_size: 3", "", {"global-batch-size": 3}),
@@ -86,6 +89,9 @@ def test_a_file_gets_the_defaults_of_its_trainer(translate, text, line, expected
         (FACTORY, "finetuning_type: oft", '"oft" is not supported'),
         (FACTORY, "dataset: other", 'has no dataset "other"'),
         (FACTORY, "template: unheard_of", 'no template "unheard_of"'),
+        (LORA, "lora_target_modules: [embed_tokens]", "no LoRA for embed_tokens"),
+        (TRL, "chat_template_path: org/model", "another model's template"),
+        (TRL + "use_vllm: true\n", "adam_epsilon: 0.1", "RL has no --adam-epsilon"),
         (TRL, "completion_only_loss: false", "a loss on the prompt"),
         (TRL, "reward_funcs: [mine.score]", "runs only if you ask"),
     ],
@@ -100,6 +106,14 @@ def test_other_keys_are_listed_without_their_values(translate):
     printed = translate(LORA + "tf32: true\nhub_token: s3cret\nload_in_8bit: true\nqat:").stdout
     assert "beyond rounding: hub_token, tf32\n" in printed and "s3cret" not in printed
     assert "warning: run.yaml:9: load_in_8bit" in printed
+
+
+def test_a_file_that_may_be_for_dpo_is_not_trained_with_sft(translate):
+    assert "pass --training-mode" in translate(TRL + "output_dir: Qwen-DPO").stderr
+
+
+def test_other_data_does_not_lose_the_format_silently(translate):
+    assert "append #format=alpaca-text" in translate(AXOLOTL, "--data=mine.jsonl").stdout
 
 
 def test_grpo_gets_the_loss_of_trl(translate):
@@ -125,7 +139,7 @@ def test_a_slice_has_the_rows_of_the_datasets_library(data, options, rows):
 
 def test_a_field_gets_the_first_format_whose_columns_are_filled(data):
     data.rows({"q": 'a"{b}', "hint": "h", "a": [1, 2]}, {"q": "c", "hint": "", "a": [3, 4]})
-    rows = preview(data, "rows.jsonl#prompt={q}%2C{hint}%0A,prompt={{{q}}},completion={a.1}!")
+    rows = preview(data, "rows.jsonl#prompt={q}%2Ch{?hint}%0A,prompt={{{q}}},completion={a.1}!")
     texts = ["".join(piece["text"] for piece in row["pieces"]) for row in rows]
     assert texts == ['a"{b},h\n2!<|im_end|>', "{c}4!<|im_end|>"]
 

@@ -40,8 +40,6 @@ class FixedTraining(Training):
     data_steps: int  # The steps that they take.
     packs_samples: bool = False  # A sample is a packed sequence.
     sequence_multiple: int = 1  # So many sequences keep all devices equally busy.
-    # With --conventions: that trainer's warmup steps. No batch then spans two epochs.
-    trainer_warmup: int | None = None
 
     def step_of(self, position: int) -> range:
         """The positions of the optimizer step that has this one."""

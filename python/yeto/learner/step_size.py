@@ -8,7 +8,7 @@ the limits, so it stays the same when a run is made longer.
 """
 
 import math
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from yeto.learner.dataset import FULL_GRAD_ACCUM, Dataset, plan, planned_steps, step_bins
@@ -52,6 +52,8 @@ class Training:
     size: StepSize
     survey: dict[str, Any]
     global_batch: int | None = None
+    # With --conventions: that trainer's warmup steps. No batch then spans two epochs.
+    trainer_warmup: int | None = field(default=None, kw_only=True)
 
     @property
     def batch(self) -> int:
@@ -113,6 +115,12 @@ class Training:
 
     def warnings(self) -> list[str]:
         steps, options, out = self.steps, self.options, []
+        warmup = options.warmup_steps if self.trainer_warmup is None else self.trainer_warmup
+        if options.recipe.get("conventions") and self.trainer_warmup is None:
+            out.append(
+                f"steps and rates are not those of {options.recipe['conventions']}: that needs one "
+                "island or --exchange gradients, and a length in epochs or steps"
+            )
         if steps is not None and steps < _STEPS_TO_LEARN:
             limits = [n for n in ("epochs", "tokens", "local_steps") if getattr(options, n)]
             advice = "raise " + " and ".join(f"--{name.replace('_', '-')}" for name in limits)
@@ -124,7 +132,7 @@ class Training:
                 f"the run may be too short to learn: {who} makes about "
                 f"{_counted(steps, 'optimizer step')}; {advice}"
             )
-        if steps is not None and (options.warmup_steps or 0) > steps:
+        if steps is not None and (warmup or 0) > steps:
             out.append(
                 f"--warmup-steps {options.warmup_steps} is longer than the run, so the learning "
                 "rate never reaches its peak"

@@ -42,14 +42,15 @@ constexpr Gap kAxolotlRefusals[] = {
 
 constexpr Gap kAxolotlDifferences[] = {
     {"tokenizer_use_mistral_common", "Yeto uses the model's tokenizer.json and Jinja template"},
-    {"resize_token_embeddings_to_32x shrink_embeddings", "the embeddings keep their size"},
+    {"shuffle_merged_datasets", "a validation split is random, not the last rows", "true"},
     {"loss_watchdog_threshold", "a high loss is reported, but does not stop the run"},
 };
 
 constexpr Names kAxolotlNoEffect =
     // How the model is loaded.
     "model_type type_of_model cls_model_config tokenizer_type tokenizer_use_fast tokenizer_legacy "
-    "tokenizer_save_jinja_files is_* hf_use_auth_token device device_map max_memory "
+    "tokenizer_save_jinja_files model_config_type dataset_shard_idx is_* hf_use_auth_token device "
+    "device_map max_memory "
     "gpu_memory_limit "
     "experimental_skip_move_to_device model_quantization_config_kwargs qlora_sharded_model_loading "
     "lora_on_cpu lora_fan_in_fan_out peft_autocast_adapter_dtype embeddings_skip_upcast "
@@ -112,6 +113,10 @@ void translate_axolotl_model(Translation& job) {
 void translate_axolotl_adapter(Translation& job, bool has_images) {
   if (job.take("load_in_4bit").is_on()) {
     constexpr Gap kOtherTypes[] = {{"bnb_4bit_quant_type", "this type", "nf4"}};
+    if (job.take("adapter").text != "qlora") {
+      job.differ(job.take("load_in_4bit"),
+                 "Yeto quantizes the base; Axolotl does so only with adapter: qlora");
+    }
     const Node& options = job.take("bnb_config_kwargs");
     job.set("base-quantization", "nf4");
     job.set("nf4-double", options.take("bnb_4bit_use_double_quant").is_false() ? "off" : "on");
@@ -205,6 +210,8 @@ void translate_axolotl(Translation& job) {
     job.differ(job.take("gradient_accumulation_steps"),
                "all tokens of a step count equally in the loss; in Axolotl, all micro-batches do");
   }
+  job.classify(job.root(),
+               {job.number(job.root().find("batch_size"), 0) == batch ? "batch_size" : ""});
   if (job.value("inner-lr").empty()) {
     job.refuse(job.root(), "learning_rate is missing; set it");
   }

@@ -95,19 +95,13 @@ void add_own_instruction_format(Translation& job, const Node& type, DataSource& 
   const std::string preset =
       with_replacements(job.text(type.take("system_prompt")), {{"{", "{{"}, {"}", "}}"}});
   const std::string with_input = job.text(type.take("format"), "{instruction} {input} ");
+  const std::string needs_input = "{?" + job.text(type.take("field_input"), "input") + "}";
   const std::string without = job.text(type.take("no_input_format"), "{instruction} ");
   for (const std::string& start :
        {with_replacements(system, columns),
         preset.empty() ? preset : with_replacements(system, {{"{system}", preset}})}) {
-    if (with_input.find("{input}") != std::string::npos) {
-      source.add("prompt", start + with_replacements(with_input, columns));
-    }
+    source.add("prompt", start + with_replacements(with_input, columns) + needs_input);
     source.add("prompt", start + with_replacements(without, columns));
-  }
-  if (with_input.find("{input}") == std::string::npos && with_input != without) {
-    job.differ(type.take("format"),
-               "it has no {input}, so all rows get no_input_format; in Axolotl, those without an "
-               "input do");
   }
   source.add("completion", with_replacements("{output}", columns));
 }

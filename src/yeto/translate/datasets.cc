@@ -36,6 +36,10 @@ void DataSource::emit(Translation& job, FlagName flag, const Node& split,
     if (const Result<data::SourceWord> parsed = data::parse_source(word); !parsed) {
       job.refuse(split, strf("dataset {}: {}; correct its entry", place, parsed.error().what));
     }
+    if (job.given().given(flag) && !source.options.empty()) {
+      job.differ({}, strf("--{} replaces {} and its format; to keep that, append #{}", flag, place,
+                          joined_by(source.options, ",")));
+    }
     job.set(flag, word, split);
   }
 }

@@ -84,6 +84,10 @@ bool Node::is_on() const {
   return !text.empty() && !is_among("false no off none", plain_name(text)) && number_of(text) != 0;
 }
 
+bool Node::has_null(std::string_view name) const {
+  return !find(name) && std::ranges::count(children, name, &Node::key) > 0;
+}
+
 const Node& Node::find(Names keys) const {
   static const Node kMissing;
   for (const std::string& name : split(keys, ' ')) {
@@ -98,6 +102,9 @@ const Node& Node::find(Names keys) const {
 const Node& Node::take(Names keys) const {
   const Node& found = find(keys);
   found.was_read = true;
+  for (const Node& other : children) {  // Another name of the key may say the same.
+    other.was_read |= !found.text.empty() && other.text == found.text && is_among(keys, other.key);
+  }
   return found;
 }
 

@@ -31,6 +31,7 @@ struct Node {
   // Not null, false, 0, "none" or empty.
   bool is_on() const;
   bool is_false() const { return *this && !is_on(); }
+  bool has_null(std::string_view name) const;  // The key is there, without a value.
   // The first of these keys that has a value, or a null node.
   const Node& find(Names keys) const;
   // The same, and the key counts as translated.

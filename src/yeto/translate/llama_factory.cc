@@ -16,7 +16,7 @@ constexpr Gap kFactoryRefusals[] = {
     {"use_llama_pro freeze_language_model", "tuning only some layers"},
     {"mixture_of_depths shift_attn", "this change of the architecture"},
     {"train_from_scratch", "training from random weights"},
-    {"add_tokens add_special_tokens new_special_tokens* resize_vocab",
+    {"add_tokens add_special_tokens new_special_tokens*",
      "adding tokens in a config; save the model with the new tokenizer, and train that folder"},
     {"split_special_tokens", "splitting special tokens"},
     {"create_new_adapter adapter_folder", "stacked adapters; merge the first with yeto merge"},
@@ -211,6 +211,9 @@ void translate_factory_tuning(Translation& job) {
 
 void translate_factory_template(Translation& job) {
   translate_template_name(job, job.take("template"));
+  if (job.root().has_null("enable_thinking")) {
+    job.set("template-arg", "enable_thinking=null");
+  }
   if (const Node& system = job.take("default_system")) {
     job.set("template-arg", strf("default_system=\"{}\"", data::canonical_text(job.text(system))));
   }
@@ -223,6 +226,9 @@ void translate_factory_loss(Translation& job, const std::string& mode) {
     const std::string answers = job.take("mask_history").is_on() ? "last" : "assistant";
     job.set("train-on", job.take("train_on_prompt").is_on() ? "all" : answers);
     return;
+  }
+  if (job.root().find("ref_model").text == job.take("model_name_or_path").text) {
+    job.classify(job.root(), {"ref_model"});
   }
   job.rename({{"pref_beta", "beta", "0.1"}});
   if (mode == "kto") {
@@ -271,13 +277,11 @@ void translate_llama_factory(Translation& job) {
   if (job.given().given("data")) {
     job.rename({{"max_samples", "max-rows"}});
     translate_factory_images(job, "");
+    job.differ(job.take("dataset"),
+               "--data replaces it, so the columns of dataset_info.json do not apply");
   }
   job.classify(job.root(), {"max_samples"});
-  const Node& held_out = job.take("val_size");
-  translate_validation_size(job, held_out);
-  if (held_out.is_on()) {
-    job.differ(held_out, "as many rows are held out, but another random choice");
-  }
+  translate_validation_size(job, job.take("val_size"));
   close_training(job, {kFactoryNoEffect, kFactoryRefusals, kFactoryDifferences});
 }
 

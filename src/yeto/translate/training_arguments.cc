@@ -41,6 +41,10 @@ constexpr Gap kSharedRefusals[] = {
 constexpr Gap kSharedDifferences[] = {
     {"load_in_8bit", "the base model is not quantized to 8 bits, and needs twice the memory"},
     {"streaming dataset_streaming", "the whole dataset is downloaded and shuffled first"},
+    {"accelerate_config", "it is not read, so the batch counts the devices of --gpu"},
+    {"max_prompt_length", "only the length of a whole row is limited"},
+    {"resize_vocab resize_token_embeddings_to_32x shrink_embeddings",
+     "the embeddings keep their size"},
     {"fp8", "Yeto computes in 16 bits"},
     {"group_by_length", "batches are random, not grouped by length"},
     {"train_sampling_strategy", "batches are random", "random"},
@@ -143,7 +147,8 @@ void translate_schedule(Translation& job, const TrainerDefaults& defaults) {
       name, "linear cosine cosine_with_min_lr=cosine constant constant_with_warmup=constant",
       defaults.schedule);
   job.set("schedule", schedule);
-  const Node& arguments = job.take("lr_scheduler_kwargs");
+  const Node& written = job.take("lr_scheduler_kwargs");  // A map, or JSON text.
+  const Node arguments = parse_document(written.text, written.place.file).value_or(written);
   if (schedule == "linear") {
     job.set("min-lr-ratio", "0");
   } else if (schedule == "cosine") {
@@ -163,11 +168,19 @@ void translate_schedule(Translation& job, const TrainerDefaults& defaults) {
 }
 
 double step_batch(Translation& job, const TrainerDefaults& defaults, const Devices& devices) {
-  double replicas = devices.count;
+  double model_parts = 1;
   for (const Names key :
        {"context_parallel_size sequence_parallel_degree",
         "tensor_parallel_size tensor_model_parallel_size", "pipeline_model_parallel_size"}) {
-    replicas /= std::max(1.0, job.number(job.take(key), 1));
+    model_parts *= std::max(1.0, job.number(job.take(key), 1));
+  }
+  double replicas = devices.count / model_parts;  // Unless the file says how many it has.
+  if (const Node& named = job.take("num_processes world_size ray_num_workers")) {
+    replicas = job.number(named, 1) / model_parts;
+  } else if (job.root().find("dp_shard_size dp_replicate_size")) {
+    replicas = job.number(job.take("dp_shard_size"), 1) *
+               job.number(job.take("dp_replicate_size"), 1) *
+               job.number(job.take("expert_parallel_size"), 1);
   }
   replicas = std::max(1.0, std::floor(replicas));
   const double each =
@@ -253,13 +266,20 @@ double translate_training(Translation& job, const TrainerDefaults& defaults, boo
                "Yeto packs with its own algorithm, and attention stays within each example; the "
                "number of steps may differ a little");
   }
-  if (devices.islands > 1) {  // Islands that exchange weights would be another training.
-    job.set("exchange", "gradients");
-  }
   return batch;
 }
 
 void close_training(Translation& job, const KeyTable& table) {
+  if (job.value("tuning") == "lora" && job.value("training-mode") != "rl") {
+    job.set("freeze-stop-tokens", "true");
+    // The syncer's optimizer may be too slow for a whole model, so full tuning keeps the choice.
+    if (devices_of(job.given()).islands > 1 && !job.given().given("exchange")) {
+      job.set("exchange", "gradients");
+      job.note(
+          "the islands exchange gradients, to train as one machine; on slow links, --exchange "
+          "weights is faster");
+    }
+  }
   job.classify(job.root(), {"", table.refused, table.different});
   job.classify(job.root(), {kSharedNoEffect, kSharedRefusals, kSharedDifferences});
   job.close(job.root(), table);
@@ -273,8 +293,9 @@ void translate_adapter(Translation& job, const std::string& targets, std::string
   if (mode == "sft" || job.take("disable_dropout").is_false()) {
     job.rename({{"lora_dropout", "lora-dropout", dropout}});
   }
-  if (mode != "rl") {
-    job.set("freeze-stop-tokens", "true");
+  if (std::ranges::count(split(job.value("lora-targets"), ','), "embed_tokens") > 0) {
+    job.refuse(job.root().find("lora_target_modules lora_target"),
+               "Yeto has no LoRA for embed_tokens; train it in full, as a module to save");
   }
   const Node& saved = job.take("lora_modules_to_save additional_target");
   const std::vector<std::string> modules = job.items(saved);
@@ -337,6 +358,7 @@ void translate_template_args(Translation& job, const Node& map) {
 
 void translate_validation_size(Translation& job, const Node& size) {
   if (const double value = job.number(size, 0); value != 0) {
+    job.set("val-seed", job.given().given("val-data") ? "" : job.value("seed"));
     job.set(value < 1 ? FlagName("val-fraction") : FlagName("val-rows"), strf("{:.15g}", value),
             size);
   }

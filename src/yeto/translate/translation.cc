@@ -120,6 +120,10 @@ void Translation::set(FlagName flag, const std::string& text, const Node& from) 
   if (text.empty() || given_.given(flag) || has_given_alternative(given_, spec.name)) {
     return;
   }
+  if (value("training-mode") == "rl" && (spec.kinds & config::kRl) == 0) {
+    refuse(from, strf("Yeto's RL has no --{}", spec.name));
+    return;
+  }
   const Result<std::string> checked = config::read_value(config::kLaunch, spec, spec.name, text);
   if (!checked) {
     refuse(from, strf("as --{}, \"{}\" {}", spec.name, text, checked.error().what));

@@ -1,5 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // The YAML files of `trl sft`, `trl dpo`, `trl kto` and `trl grpo`, as of TRL 1.20.
+#include <algorithm>
+#include <cmath>
+
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/translate/trainers.h"
@@ -12,8 +15,9 @@ constexpr Gap kTrlRefusals[] = {
     {"f_divergence_type", "this variant of DPO", "reverse_kl"},
     {"completion_only_loss",
      "a loss on the prompt column; join prompt and completion in a column text", "true"},
-    {"max_prompt_length max_completion_length",
-     "separate limits for prompt and answer; set max_length"},
+    {"max_completion_length", "a separate limit for answers"},
+    {"system_prompt", "this key of a custom script; put the system message into the rows"},
+    {"callbacks", "callbacks", "push_to_hub_revision"},
     {"lora_task_type", "other tasks", "CAUSAL_LM"},
     {"bnb_4bit_quant_type", "this type", "nf4"},
     {"dataset_kwargs", "a script's own preprocessing"},
@@ -25,7 +29,8 @@ constexpr Names kTrlNoEffect =
     "env pad_token shuffle_dataset disable_dropout packing_strategy use_bnb_nested_quant "
     "bnb_4bit_quant_storage dataset_name dataset_config dataset_train_split dataset_test_split "
     "ignore_bias_buffers discopop_tau f_alpha_divergence_coef num_processes num_machines "
-    "accelerate_config mixed_precision preprocessing_num_workers";
+    "overwrite_hub_revision push_to_hub_revision benchmarks mixed_precision "
+    "preprocessing_num_workers";
 
 // Yeto would read others too, such as an instruction beside the text.
 constexpr std::string_view kTrlColumns =
@@ -43,6 +48,7 @@ constexpr Rename kGrpoRenames[] = {
 };
 
 constexpr Gap kGrpoRefusals[] = {
+    {"shuffle_dataset", "prompts in the order of the file", "true"},
     {"reward_model_name_or_path", "reward models; wrap it in a --reward-function"},
     {"num_iterations", "this key; remove it, and pass --rl-update-epochs", "1"},
     {"generation_batch_size steps_per_generation",
@@ -57,7 +63,7 @@ constexpr Gap kGrpoRefusals[] = {
 };
 
 // A file does not say which command it is for.
-std::string trl_mode(const Translation& job) {
+std::string trl_mode(Translation& job) {
   const Node& root = job.root();
   if (job.given().given("training-mode")) {
     return job.given().text("training-mode");
@@ -69,14 +75,28 @@ std::string trl_mode(const Translation& job) {
   if (root.find("desirable_weight undesirable_weight") || loss.text == "kto") {
     return "kto";
   }
-  return root.find("beta") || (loss && !is_among("nll chunked_nll dft", loss.text)) ? "dpo" : "sft";
+  if (root.find("beta") || (loss && !is_among("nll chunked_nll dft", loss.text))) {
+    return "dpo";
+  }
+  // Some datasets of pairs can be trained with SFT too, so no later check would notice.
+  const std::string names =
+      plain_name(root.place.file.substr(root.place.file.rfind('/') + 1) +
+                 root.find("output_dir").text + root.find("dataset_name").text);
+  const auto is_named = [&](const std::string& word) {
+    return names.find(word) != std::string::npos;
+  };
+  if (std::ranges::any_of(split("dpo kto grpo preference binarized", ' '), is_named)) {
+    job.refuse(
+        {}, "no key says which trainer the file is for; pass --training-mode sft, dpo, kto or rl");
+  }
+  return "sft";
 }
 
 void translate_trl_datasets(Translation& job) {
   DataSource source;
   if (const Node& column = job.take("dataset_text_field"); column && column.text != "text") {
     source.add_column("text", job.text(column));
-  } else if (job.value("training-mode") != "rl") {
+  } else if (job.value("training-mode") != "rl" && !job.given().given("data-columns")) {
     source.add("only", kTrlColumns);
   }
   const Node& datasets = job.take("datasets");
@@ -115,8 +135,17 @@ void translate_trl_model(Translation& job) {
     const Node& modules = job.take("lora_target_modules");
     translate_adapter(job, peft_targets(job, modules), "0.05");
   }
-  job.note("a vision tower stays frozen unless you pass --train-vision");
+  job.note(
+      "a vision tower stays frozen unless you pass --train-vision, and experts get no "
+      "load-balancing loss");
   job.rename({{"chat_template_path chat_template", "chat-template"}});
+  if (const Node& path = job.take("chat_template_path");
+      path && !job.given().given("chat-template") && !path.text.ends_with(".jinja") &&
+      !path.text.ends_with(".j2")) {
+    job.refuse(path,
+               "Yeto does not copy another model's template and tokens; pass --chat-template with "
+               "a file or name");
+  }
   if (const Node& token = job.take("eos_token")) {
     job.set("special-token", "eos_token=" + job.text(token), token);
   }
@@ -130,14 +159,12 @@ void translate_trl_length(Translation& job, bool packs) {
     job.set("overlong", job.choose(job.take("packing_strategy"),
                                    "bfd=right bfd_split=split wrapped=split", "bfd"));
   }
-  for (const Node& node : job.root().children) {
-    if (node.key == "max_length" && !node) {
-      job.set("seq-len", "2048");
-      job.set("overlong", "error");
-      job.note(
-          "max_length is null, so no row is truncated; for rows above 2048 tokens, raise "
-          "--seq-len");
-    }
+  if (job.root().has_null("max_length")) {
+    job.set("seq-len", "2048");
+    job.set("overlong", "error");
+    job.note(
+        "max_length is null, so no row is truncated; for rows above 2048 tokens, raise "
+        "--seq-len");
   }
 }
 
@@ -146,8 +173,14 @@ void translate_trl_length(Translation& job, bool packs) {
 void translate_grpo(Translation& job, const Node& map, double step_responses) {
   job.rename(map, kGrpoRenames);
   const double responses = number_of(job.value("n-samples-per-prompt")).value_or(1);
-  job.set("rollout-batch-size", strf("{:.15g}", step_responses / responses),
-          map.find("num_generations"));
+  if (std::fmod(step_responses, responses) == 0) {
+    job.set("rollout-batch-size", strf("{:.15g}", step_responses / responses));
+  } else if (!job.given().given("rollout-batch-size")) {
+    job.refuse(map.find("num_generations"),
+               strf("the batch of {} is not a multiple of {} responses; pass --gpu with as many "
+                    "devices as the file is for, or --rollout-batch-size",
+                    step_responses, responses));
+  }
   job.set("rl-max-policy-age", "0");
   job.set("rl-prompt-sampling", "uniform");
   const double clip = job.number(map.take("epsilon"), 0.2);
@@ -209,6 +242,7 @@ void translate_trl(Translation& job) {
     job.set("loss-type", joined_by(job.items(types), ","), types);
     job.set("loss-weights", joined_by(job.items(job.take("loss_weights")), ","));
   } else if (mode == "kto") {
+    job.differ({}, "batches are random; TRL's KTO takes the rows in order");
     job.rename({{"beta", "beta", "0.1"},
                 {"desirable_weight", "desirable-weight"},
                 {"undesirable_weight", "undesirable-weight"}});

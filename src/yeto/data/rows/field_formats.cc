@@ -11,7 +11,8 @@ namespace yeto::data {
 namespace {
 
 // A column, or a part of one: "chosen.1.content".
-JsonValue value_at_path(JsonValue row, const std::string& path) {
+JsonValue value_at_path(JsonValue row, std::string_view path) {
+  path.remove_prefix(path.starts_with('?') ? 1 : 0);
   if (const JsonValue column = row.find(path)) {
     return column;
   }
@@ -43,7 +44,7 @@ std::string formatted_value(JsonValue row, const FieldFormat& format) {
     if (!value.is(JsonKind::kString) && !value.is(JsonKind::kNumber)) {
       return {};
     }
-    text += value.text();
+    text += format.columns[i].starts_with('?') ? "" : value.text();
     text += format.texts[i + 1];
   }
   return strf("\"{}\"", text);

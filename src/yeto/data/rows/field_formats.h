@@ -16,7 +16,8 @@ namespace yeto::data {
 Result<FieldFormat> parse_field_format(std::string_view field, std::string_view text);
 
 // The new row as JSON. A field gets the first of its formats whose columns are all filled in, or
-// else its last one. It is left out if that lacks a column.
+// else its last one. It is left out if that lacks a column. {?name} counts for this, but adds no
+// text.
 std::string formatted_row(JsonValue row, const std::vector<FieldFormat>& formats);
 
 }  // namespace yeto::data
