@@ -9,6 +9,7 @@ from pathlib import Path
 LAYERS = {
     "": 0,
     "_core": 0,
+    "_captured": 1,
     "_file_lock": 1,
     "_shared_answers": 1,
     "errors": 1,
@@ -16,6 +17,7 @@ LAYERS = {
     "host": 1,
     "json_text": 1,
     "terminal": 1,
+    "_secrets": 2,
     "bridge": 2,
     "media": 2,
     "report": 2,

@@ -105,7 +105,9 @@ def run(*line, path=ROOT / "python", **more):
 
 def pack(names, host):
     unset = ("custom_agent_function_path", "rl_env", "rl_algorithm_spec", "rl_loss_function")
-    options = SimpleNamespace(reward_function=names, code_host=host, **dict.fromkeys(unset))
+    options = SimpleNamespace(
+        reward_function=names, code_host=host, reward_env=None, **dict.fromkeys(unset)
+    )
     user_code.pack(options, Path("packed"))
 
 
@@ -144,10 +146,17 @@ def test_code_whose_source_is_missing_or_edited_stays_on_this_python(source, mon
     assert run(sys.executable, "-c", LOAD, name) == [13]
     with pytest.raises(YetoError, match="score can be saved only for Python"):
         pack([name], "rented")
-    monkeypatch.setattr("yeto.rl._captured.PYTHON", "3.99")
+    monkeypatch.setattr("yeto._captured.PYTHON", "3.99")
     monkeypatch.setattr(sys, "path", [*sys.path])
     with pytest.raises(YetoError, match="saved as bytecode of Python"):
         user_code.load(name)
+
+
+def assigning():
+    def reward(sample):
+        sample["API_KEY"] = "swordfish-3"
+
+    return reward
 
 
 def holding(value):
@@ -166,6 +175,12 @@ def holding(value):
         partial(print, password="swordfish-3"),
         lambda sample, key="swordfish-1": key,
         lambda sample: "swordfish-1",
+        lambda sample: SimpleNamespace(api_key="swordfish-3"),
+        lambda sample: {"Authorization": "swordfish-3"},
+        lambda sample, password="swordfish-3": password,
+        assigning(),
+        *(holding({name: "swordfish3" * 2}) for name in ("TOKEN", "OPENAI_KEY", "SECRET")),
+        *(holding(start + "swordfish" * 4) for start in ("gsk_", "AIza", "xai-", "github_pat_")),
     ],
 )
 def test_a_secret_is_neither_saved_nor_shown(reward, monkeypatch):
@@ -179,6 +194,7 @@ def test_a_secret_is_neither_saved_nor_shown(reward, monkeypatch):
 
 def test_tokens_of_a_tokenizer_are_not_secrets():
     tokens = {"eos_token": "<|endoftext|>", "ANSWER_KEY": "ground_truth", "api_key": "EMPTY"}
+    tokens |= {"EOS_TOKEN": "reserved_special_token_12", "answer_key": "1A2B3C4D5A6B7C8D"}
     assert run(sys.executable, "-c", LOAD, capture(holding(tokens))) == [tokens]
 
 
@@ -187,3 +203,22 @@ def test_an_error_names_the_variable_that_cannot_be_saved():
         with pytest.raises(YetoError, match=text) as caught:
             capture(holding(value))
         assert "`value`" in caught.value.where
+
+
+@pytest.mark.parametrize("text", ["gsk_" + "a" * 40, '{"api_key": "swordfish3swordfish"}'])
+def test_a_data_file_with_a_secret_is_refused(text):
+    Path("judge.json").write_text(text)
+    with pytest.raises(YetoError, match=r"judge\.json cannot be sent"):
+        pack([capture(holding("judge.json"))], "rented")
+    assert not Path("packed/judge.json").exists()
+
+
+def test_a_data_file_is_copied_or_named(monkeypatch):
+    for name in ("a.txt", "b.txt", "c.txt"):
+        Path(name).write_text("password: made-up-word")
+    warnings = []
+    monkeypatch.setattr(user_code.log, "warning", warnings.append)
+    paths = ["./a.txt", os.path.abspath("c.txt")]
+    pack([capture(lambda sample: [*paths, "./b.txt"])], "rented")
+    assert sorted(one.name for one in Path("packed").glob("*.txt")) == ["a.txt", "b.txt"]
+    assert len(warnings) == 1 and f"{paths[1]} is not copied" in warnings[0]

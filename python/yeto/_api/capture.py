@@ -2,7 +2,7 @@
 """Saves a function or object of a notebook or script as a module that islands can import.
 
 cloudpickle finds and saves the values that the code uses. The code itself is written as source, so
-the launch checks and copies its imports like those of any module. yeto/rl/_captured.py loads it.
+the launch checks and copies its imports like those of any module. yeto/_captured.py loads it.
 """
 
 import abc
@@ -25,11 +25,11 @@ from typing import Any
 
 import cloudpickle
 
+from yeto import _captured
 from yeto._api.saved import saved_folder
-from yeto._api.secrets import Secrets
 from yeto._api.source import nested_code, scope_source
+from yeto._secrets import Secrets
 from yeto.errors import YetoError, first_line
-from yeto.rl import _captured
 
 _BYTES_MAX = 24 << 20  # All code of a run may have 32 MiB.
 _CACHED_FUNCTION = type(functools.cache(len))
@@ -111,8 +111,8 @@ class _Pickler(cloudpickle.Pickler):
         if type(value) in (set, frozenset) and all(type(one) is str for one in value):
             number, _ = self._sets.setdefault(id(value), (len(self._sets), value))
             return ("set", number, type(value), sorted(value))
-        if isinstance(value, str | Path) and re.fullmatch(r"\w[\w./-]{0,200}\.\w+", str(value)):
-            if os.path.isfile(value):
+        if isinstance(value, str | Path) and re.fullmatch(r"[\w./~ -]{1,300}\.\w+", str(value)):
+            if str(value).startswith(("/", "~/")) or os.path.isfile(value):
                 self.files.add(str(value))
         return None
 
@@ -142,6 +142,9 @@ class _Pickler(cloudpickle.Pickler):
 
     def _note_variables(self, function: FunctionType) -> None:
         code = function.__code__
+        parameters = reversed(code.co_varnames[: code.co_argcount])
+        defaults = reversed(function.__defaults__ or ())
+        self._secrets.refuse(dict(zip(parameters, defaults, strict=False)))
         names = [name for one in nested_code(code) for name in one.co_names]
         variables = {name: function.__globals__.get(name) for name in names}
         for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
@@ -160,7 +163,7 @@ class _Pickler(cloudpickle.Pickler):
             self.version_bound.add(code.co_qualname)
             return None
         self.variable = code.co_name
-        self._secrets.refuse(source)
+        self._secrets.refuse_source(source)
         self.sources.append(source)
         return ("code", scope)
 
@@ -216,7 +219,7 @@ def _module_text(name: str, pickler: _Pickler) -> str:
     python = _captured.PYTHON if pickler.version_bound else None
     parts = [
         '"""Saved from a notebook or script. The pickle beside this file has its values."""',
-        "from yeto.rl._captured import load as _load",
+        "from yeto._captured import load as _load",
         *pickler.sources,
         f"def _imports():\n{imports}",
         "# What the launch checks and copies.",

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator
 from types import CodeType
 
-from yeto.rl._captured import inner_code
+from yeto._captured import inner_code
 
 _Function = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
 _OPERATORS = ("BINARY_OP", "COMPARE_OP", "CONTAINS_OP", "IS_OP")

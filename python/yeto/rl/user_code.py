@@ -18,9 +18,11 @@ from functools import reduce
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from yeto import _captured
+from yeto._secrets import Secrets
 from yeto.errors import YetoError
 from yeto.learner.log import log
-from yeto.rl import _captured, user_files
+from yeto.rl import user_files
 from yeto.text.tokenizer import tree_digest
 
 if TYPE_CHECKING:
@@ -40,6 +42,7 @@ _SECRET_DATA = re.compile(
     r"|\.(pem|key|p12|pfx|env)$",
     re.IGNORECASE,
 )
+_DATA_PATH = re.compile(r"(\w[\w.-]*/)*\w[\w.-]*")
 _PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY-----(\s|\\n)+[A-Za-z0-9+/]{20}")
 
 
@@ -108,7 +111,7 @@ def pack(options: Options, folder: Path) -> str:
     names = [*(options.reward_function or ()), options.custom_agent_function_path, options.rl_env]
     spec = options.rl_algorithm_spec
     files = [spec] if spec and not _is_json_text(spec) else []
-    copy = _Copy(Path(folder))
+    copy = _Copy(Path(folder), options)
     for name in filter(None, [*names, options.rl_loss_function]):
         if name.startswith("json-schema:"):
             files.append(name.partition(":")[2])
@@ -161,7 +164,8 @@ _Root = tuple[Path, str]  # A directory that holds modules, and its folder in th
 
 
 class _Copy:
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, options: Options) -> None:
+        self._options = options
         folder.mkdir(parents=True, exist_ok=True)
         self.folder = folder.resolve()
         self._seen: set[Path] = set()
@@ -245,19 +249,36 @@ class _Copy:
             raise YetoError("E_IO", f"{path} cannot be copied: {error.strerror}") from error
         except (SyntaxError, ValueError):  # Importing the file reports this.
             return
-        data_root = root
-        data_folder = path.parent
-        if path.name == _captured.MODULE:  # A notebook opens files in its working directory.
-            data_folder = code_folder()
-            data_root = (data_folder, "")
         for node in ast.walk(tree):
             for module in _imported(node, relative):
                 self._add_module(module, roots)
             # A string may name a data file beside the module.
             if isinstance(node, ast.Constant) and isinstance(text := node.value, str):
-                if re.fullmatch(r"(\w[\w.-]*/)*\w[\w.-]*", text):
-                    if os.path.isfile(data_folder / text):
-                        self._add(data_folder / text, data_root, roots)
+                if path.name == _captured.MODULE:
+                    self._add_captured_data(text, roots)
+                elif _DATA_PATH.fullmatch(text) and os.path.isfile(path.parent / text):
+                    self._add(path.parent / text, root, roots)
+
+    def _add_captured_data(self, text: str, roots: Sequence[_Root]) -> None:
+        """A notebook opens files in its working directory."""
+        path = code_folder() / (os.path.expanduser(text) if text.startswith("~/") else text)
+        if not os.path.isfile(path) or not os.access(path, os.R_OK):
+            return
+        if not _DATA_PATH.fullmatch(text.removeprefix("./")):
+            is_lost = self._options.code_host or not text.startswith(("/", "~/"))
+            if is_lost and path.suffix != ".py":  # Each function has its script's __file__.
+                log.warning(
+                    f"{text} is not copied to the islands; if they lack it, put it below the "
+                    "working directory, and name it like data/answers.json"
+                )
+            return
+        if not _why_left_out(path):
+            try:
+                Secrets(self._options.reward_env or ()).refuse_file(path.read_bytes())
+            except YetoError as error:
+                what = f"{text} cannot be sent to the islands: {error.what}"
+                raise YetoError(error.code, what, str(path), error.hint) from None
+        self._add(path, (code_folder(), ""), roots)
 
 
 def _imported(node: ast.AST, file: Path) -> list[str]:
