@@ -8,11 +8,14 @@
 job.yaml is a config of `yeto launch` with model, data, and val-data or val-rows. This script rents
 without asking. A trial starts only if its whole --max-cost fits beside what the finished trials
 have cost and what the active ones may cost. Each run enforces its own limit, also if this script
-is killed.
+is killed. After two trials in a row without a result, the active ones finish and no other starts.
 """
 
 import argparse
 import math
+import re
+import subprocess
+import sys
 import time
 import uuid
 from dataclasses import dataclass
@@ -21,12 +24,26 @@ import optuna
 
 import yeto
 
+FAILURES_MAX = 2  # Trials in a row without a result.
+STATUS_ERRORS_MAX = 150  # In a row, before a run is given up.
+
 
 @dataclass
 class ActiveTrial:
     trial: optuna.Trial
     run: yeto.Run
     gpu: str
+    status_errors: int = 0
+    cost: float | None = None  # Known once the run has ended.
+
+
+def require_validation_data(config: str) -> None:
+    command = [sys.executable, "-m", "yeto", "launch", "--config", config, "--print-config"]
+    done = subprocess.run(command, stdout=subprocess.PIPE, text=True)
+    if done.returncode != 0:
+        raise SystemExit(done.returncode)
+    if not re.search(r"^val-(data:|(rows|fraction): .*[1-9])", done.stdout, re.MULTILINE):
+        raise SystemExit(f"{config} has no validation data; add val-data or val-rows")
 
 
 def launch(trial: optuna.Trial, gpu: str, arguments: argparse.Namespace) -> ActiveTrial:
@@ -43,26 +60,39 @@ def launch(trial: optuna.Trial, gpu: str, arguments: argparse.Namespace) -> Acti
     return ActiveTrial(trial, run, gpu)
 
 
-def final_loss(run: yeto.Run) -> float | None:
-    """None if the run failed or was stopped by its limit, since it then has trained less."""
+def terminate(run: yeto.Run) -> bool:
+    """False if machines may be left."""
     try:
-        if run.wait(progress=False)["state"] != "SUCCEEDED":
-            print(f"run {run.name} was stopped early")
-            return None
+        run.down()
     except yeto.YetoError as error:
-        print(error.what)
-        run.down()  # If machines are left, this raises and ends the search.
+        print(f"{error.what}; machines may be left, so run: yeto down {run.name}")
+        return False
+    return True
+
+
+def final_loss(run: yeto.Run) -> float | None:
+    """None if the run was stopped by its limit, since it then has trained less."""
+    if run.wait(progress=False)["state"] != "SUCCEEDED":
+        print(f"run {run.name} was stopped early")
         return None
     for line in run.metrics():
         if line.get("event") == "eval" and line["when"] == "after":
             return line.get("loss")
-    raise SystemExit(f"run {run.name} has no evaluation; add val-data or val-rows to the config")
+    return None
 
 
-def has_ended(run: yeto.Run) -> bool:
-    status = run.status()
-    is_dead = any(problem["code"] == "run_dead" for problem in status["problems"])
-    return is_dead or status["state"] not in ("PENDING", "RUNNING")
+def has_ended(one: ActiveTrial) -> bool:
+    try:
+        status = one.run.status()
+    except yeto.YetoError as error:
+        print(f"run {one.run.name} has no status: {error.what}")
+        one.status_errors += 1
+        return one.status_errors >= STATUS_ERRORS_MAX
+    one.status_errors = 0
+    if status["state"] in ("PENDING", "RUNNING"):
+        return any(problem["code"] == "run_dead" for problem in status["problems"])
+    one.cost = status["spent_usd"]
+    return True
 
 
 def search(study: optuna.Study, arguments: argparse.Namespace) -> float:
@@ -70,28 +100,49 @@ def search(study: optuna.Study, arguments: argparse.Namespace) -> float:
     free_gpus = list(arguments.gpu)
     active: list[ActiveTrial] = []
     spent = 0.0
+    failures = 0
+    is_closing = False
 
     def can_start() -> bool:
         worst_case = spent + (len(active) + 1) * arguments.trial_cost
-        is_wanted = len(study.trials) < arguments.trials
+        is_wanted = len(study.trials) < arguments.trials and not is_closing
         return bool(free_gpus) and is_wanted and worst_case <= arguments.total_cost
+
+    def record(trial: optuna.Trial, loss: float | None) -> None:
+        nonlocal failures, is_closing
+        study.tell(trial, math.nan if loss is None else loss)  # NaN fails the trial.
+        failures = failures + 1 if loss is None else 0
+        if failures == FAILURES_MAX:
+            print(f"{failures} trials in a row have no result, so no other will start")
+            is_closing = True
 
     try:
         while active or can_start():
             while can_start():
-                active.append(launch(study.ask(), free_gpus.pop(), arguments))
+                trial = study.ask()
+                gpu = free_gpus.pop()
+                try:
+                    active.append(launch(trial, gpu, arguments))
+                except yeto.YetoError as error:
+                    print(f"{gpu} is left out from now on: {error.text()}")
+                    record(trial, None)
             time.sleep(2)  # Between two looks at the runs.
-            for ended in [one for one in active if has_ended(one.run)]:
-                loss = final_loss(ended.run)
-                study.tell(ended.trial, math.nan if loss is None else loss)  # NaN fails the trial.
-                cost = ended.run.status()["spent_usd"]
-                spent += arguments.trial_cost if cost is None else cost
+            for ended in [one for one in active if has_ended(one)]:
+                try:
+                    loss = final_loss(ended.run)
+                except yeto.YetoError as error:
+                    print(error.what)
+                    loss = None
+                    if not terminate(ended.run):
+                        is_closing = True  # The total cost is no longer known.
                 print(f"{ended.run.name} ends with the held-out loss {loss}")
+                record(ended.trial, loss)
+                spent += arguments.trial_cost if ended.cost is None else ended.cost
                 active.remove(ended)
                 free_gpus.append(ended.gpu)
-    finally:
+    finally:  # Such as after Ctrl-C.
         for one in active:
-            one.run.down()
+            terminate(one.run)
     return spent
 
 
@@ -103,6 +154,7 @@ def main() -> None:
     parser.add_argument("--trial-cost", type=float, required=True, help="dollars for one trial")
     parser.add_argument("--trials", type=int, default=12)
     arguments = parser.parse_args()
+    require_validation_data(arguments.config)
 
     sampler = optuna.samplers.TPESampler(n_startup_trials=4, seed=0)
     study = optuna.create_study(study_name=f"lr-{uuid.uuid4().hex[:6]}", sampler=sampler)
