@@ -117,3 +117,14 @@ def test_strict_names_and_refuses_doubtful_pairs(data):
     assert done.returncode == 65
     for number, text in enumerate(cases, 1):
         assert f"rows.jsonl:{number}: {text}" in done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("flag", ["reasoning", "tool-calls"])
+def test_only_answers_with_unscored_content_may_have_different_prompts(data, flag):
+    thought = talk("q") + call("Lima", reasoning_content="hm")
+    rows = [
+        {"prompt": thought, "chosen": reply("a") + talk("r", "c"), "rejected": reply("b")},
+        {"prompt": talk("q"), "chosen": reply("a", reasoning_content="hm"), "rejected": reply("b")},
+        {"prompt": talk("q"), "chosen": reply("a"), "rejected": call("Lima") + reply("b")},
+    ]
+    assert list(preview(data, rows, f"--train-{flag}=no")) == [1, 2]

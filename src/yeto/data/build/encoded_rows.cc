@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/process.h"
 #include "yeto/data/build/digest_set.h"
 
@@ -151,10 +152,10 @@ Result<std::unique_ptr<EncodedRows>> EncodedRows::open(const BuildRecipe& recipe
 
 EncodedRows::EncodedRows(const BuildRecipe& recipe, EncodeOptions options, PoolOptions pool)
     : options_(std::move(options)),
-      // Unscored reasoning and tool calls are context that the user wants each side to have.
       needs_one_prompt_(recipe.rows.preference == Preference::kPairs &&
-                        recipe.rows.has(Behavior::kWholePairs) && recipe.train_reasoning &&
-                        recipe.train_tool_calls),
+                        recipe.rows.has(Behavior::kWholePairs)),
+      train_reasoning_(recipe.train_reasoning),
+      train_tool_calls_(recipe.train_tool_calls),
       pool_(std::move(pool)),
       repeats_(std::make_unique<Repeats>(recipe.rows.dedup)),
       queue_(kBatchesRead) {}
@@ -233,6 +234,10 @@ void EncodedRows::fill_pool() {
     }
     std::vector<std::string> texts;
     for (NormalRow& row : batch->rows) {
+      if (!row.partner.empty()) {
+        batch->needs_one_prompt.push_back(needs_one_prompt_ && !has_unscored_content(row) &&
+                                          !has_unscored_content(row.partner.front()));
+      }
       if (row.kind != RowKind::kTokens) {
         texts.push_back(std::exchange(row.json, {}));
       }
@@ -245,6 +250,22 @@ void EncodedRows::fill_pool() {
   }
 }
 
+// An answer's unscored reasoning and tool calls are context that the user wants only it to have.
+bool EncodedRows::has_unscored_content(const NormalRow& side) const {
+  if (train_reasoning_ && train_tool_calls_) {
+    return false;
+  }
+  const Json row = try_parse_json(side.json);
+  return std::ranges::any_of(member(row, "messages"), [&](const Json& message) {
+    if (text_in(message, "role") != "assistant" || !message.value("train", true)) {
+      return false;
+    }
+    const bool reasons = message.contains("reasoning_content") ||
+                         text_in(message, "content").find("</think>") != std::string::npos;
+    return (reasons && !train_reasoning_) || (message.contains("tool_calls") && !train_tool_calls_);
+  });
+}
+
 Status EncodedRows::take_batch() {
   YETO_ASSIGN(std::optional<std::vector<EncodedRow>> done, pool_.next(kSlice));
   if (!done) {
@@ -254,12 +275,13 @@ Status EncodedRows::take_batch() {
   at_work_.pop_front();
   bytes_read_ = batch.bytes_read;
   std::size_t next = 0;
+  std::size_t pair = 0;
   for (NormalRow& row : batch.rows) {
     EncodedRow tokens = row.kind == RowKind::kTokens ? encoded(row, greeting_.begin_id)
                                                      : std::move((*done)[next++]);
     if (!row.partner.empty()) {
       add_rejected(tokens, std::move((*done)[next++]), row.kind);
-      if (needs_one_prompt_) {
+      if (batch.needs_one_prompt[pair++]) {
         require_one_prompt(tokens);
       }
     }

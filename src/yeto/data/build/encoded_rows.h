@@ -70,18 +70,22 @@ class EncodedRows {
  private:
   struct Batch {
     std::vector<NormalRow> rows;
+    std::vector<bool> needs_one_prompt;  // For each pair among the rows.
     std::uint64_t bytes_read = 0;
   };
   EncodedRows(const BuildRecipe& recipe, EncodeOptions options, PoolOptions pool);
   void read();  // the reading thread
   Status read_batches();
   void fill_pool();
+  bool has_unscored_content(const NormalRow& side) const;
   Status take_batch();
   Status judge(const TokenRow& row);
   void finish();
 
   const EncodeOptions options_;
   const bool needs_one_prompt_;  // Whether a pair's tokens must be equal until they are scored.
+  const bool train_reasoning_;
+  const bool train_tool_calls_;
   WorkerPool pool_;
   Greeting greeting_;
   std::vector<Source> sources_;
