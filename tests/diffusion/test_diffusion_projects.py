@@ -488,3 +488,10 @@ def test_a_bucket_gives_what_its_folder_gives(read, s3, tmp_path, monkeypatch):
     assert read("s3://runs/set/a.toml").digest() == here.digest()
     with pytest.raises(YetoError, match="no images, clips or tables at this URL"):
         read("s3://runs/nothing")
+
+
+def test_strict_refuses_to_skip_most_pictures(read, tmp_path):
+    write(tmp_path, "5_dog/a.png", "photos/a.png", "photos/b.png")
+    with pytest.raises(YetoError, match="--strict") as caught:
+        read(tmp_path, "--instance-prompt=x", "--strict")
+    assert "as in kohya (1): photos;" in caught.value.where

@@ -218,6 +218,7 @@ class Source:
         self, media: list[str], sides: SideFiles | PlainSideFiles
     ) -> list[str]:
         self._repeat_folders = folders = RepeatFolders(media)
+        skips_most = 2 * sum(map(folders.is_skipped, media)) > len(media)
         kept = []
         for name in media:
             if not folders.is_skipped(name):
@@ -229,7 +230,7 @@ class Source:
             folder = posixpath.dirname(name) or "."
             if self._is_named_like_mask(name, Subset()):
                 self.findings.warn(what, [folder], "loss masks belong in mask/ inside --data")
-            elif folders.is_outermost_root(folder):  # Loose pictures are rarely set aside.
+            elif skips_most or folders.is_outermost_root(folder):  # These are rarely set aside.
                 self.findings.warn(what, [folder], hint)
             else:
                 self.findings.note(what, [folder], hint)
