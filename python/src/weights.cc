@@ -90,10 +90,7 @@ std::string_view weight_format(std::string_view config_json, const std::string& 
 std::vector<std::string> dequantized_names(std::string_view config_json,
                                            std::vector<std::string> names) {
   const WeightFormat format = model_result(read_quantization(config_json), "").format;
-  for (std::string& name : names) {
-    name = weights::dequantized_name(format, name);
-  }
-  return names;
+  return weights::dequantized_names(format, std::move(names));
 }
 
 std::vector<weights::TensorRef> model_weights(const std::string& folder) {

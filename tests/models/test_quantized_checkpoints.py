@@ -21,6 +21,7 @@ from shared.models.family_runs import HELDOUT, YETO, Run, heldout_loss
 from shared.models.model_fixtures import load, make_options, stir
 from shared.models.quantized_fixtures import BITSANDBYTES, LAYOUTS, Checkpoint, make_checkpoint
 from shared.models.saved_models import delivered, edit, expect_same_logits
+from shared.runs.shape_fixtures import answer
 from shared.training.forked_ranks import on_ranks
 
 from yeto.backends.torch._quantized_checkpoint import quantized_weights
@@ -28,6 +29,7 @@ from yeto.backends.torch.nf4 import Nf4Weight
 from yeto.errors import YetoError
 from yeto.learner.base import open_base, open_model, stored_tensor_names
 from yeto.tasks.causal_lm import compare
+from yeto.tasks.causal_lm.check import check_model
 from yeto.tasks.causal_lm.model import load_adapted
 from yeto.tasks.causal_lm.tensor_check import check_tensors
 
@@ -216,8 +218,8 @@ def test_kernels_and_layers_of_bitsandbytes_compute_the_same(checkpoint, tmp_pat
 
 
 @SLOW
-@pytest.mark.parametrize(("layout", "kept"), [("nf4-experts", 7), ("mxfp4", 4), ("fp8-blocks", 0)])
-def test_a_branch_dequantizes_only_layers_with_a_frozen_adapter(checkpoint, tmp_path, layout, kept):
+@pytest.mark.parametrize(("layout", "kept"), [("mxfp4", 4), ("fp8-blocks", 0)])
+def test_a_branch_keeps_frozen_adapters_outside_4_bit_layers(checkpoint, tmp_path, layout, kept):
     base = checkpoint(layout)
     config = LoraConfig(
         r=4, lora_alpha=8, target_modules=["q_proj", "v_proj"], init_lora_weights=False
@@ -328,3 +330,44 @@ def test_an_unsupported_format_is_refused_before_its_weights_are_downloaded(tmp_
     with pytest.raises(YetoError, match="unsupported format: awq"):
         open_base("owner/model", fetch_weights=True)
     assert ignored == [True]
+
+
+def test_a_frozen_adapter_of_a_4_bit_layer_is_refused_before_launch(checkpoint, tmp_path):
+    base = checkpoint("nf4-experts")
+    config = LoraConfig(r=4, target_modules=["q_proj", "v_proj"], init_lora_weights=False)
+    get_peft_model(open_published(base.plain), config).save_pretrained(tmp_path)
+    flags = [f"--resume-from={tmp_path}", "--lora-alpha=8"]
+    check_model(make_options(base.quantized, *flags, "--lora-targets=q_proj,v_proj"))
+    with pytest.raises(YetoError, match="v_proj cannot stay frozen"):
+        check_model(make_options(base.quantized, *flags, "--lora-targets=q_proj"))
+
+
+@pytest.mark.parametrize("name", ["weight_scale_inv", "scale", "qscale_weight"])
+def test_fp8_scales_may_be_exponents_and_have_other_names(checkpoint, tmp_path, name):
+    shutil.copy(checkpoint("fp8-blocks").quantized / "config.json", tmp_path)
+    tensors = {
+        "layer.weight": torch.full((2, 1), 3.0).to(torch.float8_e4m3fn),
+        f"layer.{name}": torch.tensor([[126], [129]], dtype=torch.uint8),
+        "router.scale": torch.ones(2),
+    }
+    save_file(tensors, tmp_path / "model.safetensors")
+    base = open_base(str(tmp_path), fetch_weights=True)
+    assert sorted(base.tensors) == ["layer.weight", "router.scale"]
+    assert list(quantized_weights(base)["layer.weight"].dequantize(0, 2)) == [1.5, 12]
+
+
+def test_unsloths_gpt_oss_is_refused_by_name(checkpoint, tmp_path):
+    shutil.copy(checkpoint("nf4-experts").quantized / "config.json", tmp_path)
+    tensors = {"model.layers.0.mlp.experts.gate_up_projs.0.bias": torch.ones(2)}
+    save_file(tensors, tmp_path / "model.safetensors")
+    with pytest.raises(YetoError, match="Unsloth") as caught:
+        open_model(make_options(tmp_path), fetch_weights=False)
+    assert "openai/gpt-oss-20b" in caught.value.hint
+
+
+def test_an_unknown_family_is_planned_with_its_16_bit_experts(checkpoint, tmp_path):
+    shutil.copy(checkpoint("nf4-experts").quantized / "config.json", tmp_path)
+    edit(tmp_path / "config.json", model_type="granitemoe")
+    save_file({"experts": torch.ones(10, 100, 1000).bfloat16()}, tmp_path / "model.safetensors")
+    sizes = answer("--model", str(tmp_path), "--gpu=ssh:8xh100")["model"]
+    assert sizes["download_gb"] == pytest.approx(0.002)

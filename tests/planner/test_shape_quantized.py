@@ -2,6 +2,7 @@
 """What `yeto shape` plans and refuses for quantized checkpoints, from config.json alone."""
 
 import json
+import shutil
 from pathlib import Path
 
 import pytest
@@ -66,10 +67,13 @@ def test_mxfp4_experts_stay_in_4_bits(model):
 @pytest.mark.parametrize(("experts", "step", "billions"), [(16, 1, 109), (128, 2, 400)])
 def test_quantized_llama4_has_the_catalogs_size(model, experts, step, billions):
     text = dict(num_local_experts=experts, interleave_moe_layer_step=step)
-    sizes = answer(*flags_for(model, BNB, model_type="llama4", text_config=text))["model"]
+    flags = flags_for(model, BNB, model_type="llama4", text_config=text)
+    sizes = json.loads(shape(*flags, "-o", "json").stdout)["model"]  # The larger one does not fit.
     assert sizes["parameters"] == pytest.approx(billions * 1e9, rel=0.02)
     assert sizes["active_parameters"] == pytest.approx(17e9, rel=0.02)
-    assert sizes["download_gb"] < 0.6 * billions
+    assert sizes["download_gb"] > 1.8 * billions  # The fused experts have 16 bits.
+    linearized = shutil.copytree(model, f"{model}-Linearized-bnb")
+    assert answer("--model", linearized, GPU)["model"]["download_gb"] < 0.6 * billions
 
 
 @pytest.mark.parametrize(

@@ -35,7 +35,7 @@ from yeto.learner._parent import (
     pack,
     read_values,
 )
-from yeto.learner.base import BaseFolder, StoredTensor, _quantizes_on_load
+from yeto.learner.base import BaseFolder, StoredTensor, _quantizes_on_load, _stays_in_4_bits
 from yeto.learner.options import Options
 from yeto.text.tokenizer import FILES, TEMPLATE_FOLDER, optional_json
 
@@ -284,7 +284,12 @@ def _check_frozen(inherited: Inheritance, options: Options) -> None:
         if is_trained and ".base_layer." not in name:
             what = f"this run would train {module} in another way than the adapter did"
             raise YetoError("E_CONFLICT", what, where, _MERGE_FIRST)
-        if quantizes and ".lora_" in name and is_in_text_block(module):
+        if ".lora_" not in name or not is_in_text_block(module):
+            continue
+        if _stays_in_4_bits(module, inherited.base):
+            what = f"the adapter of {module} cannot stay frozen, because that layer is in 4 bits"
+            raise YetoError("E_CONFLICT", what, where, f"train that layer too, or {_MERGE_FIRST}")
+        if quantizes:
             what = f"the adapter of {module} cannot stay frozen, because NF4 would round it away"
             raise YetoError("E_CONFLICT", what, where, "pass --base-quantization none")
 

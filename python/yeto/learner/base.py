@@ -115,12 +115,22 @@ def _quantizes_on_load(base_quantization: str | None, base: BaseFolder) -> bool:
     return base_quantization == "nf4" and _weight_format(base) != _BITSANDBYTES
 
 
+def _stays_in_4_bits(module: str, base: BaseFolder) -> bool:
+    """Whether LoRA training keeps the checkpoint's own codes for this module of a text block."""
+    stored = _weight_format(base)
+    return stored == _BITSANDBYTES or (stored == "MXFP4" and module.endswith(".experts"))
+
+
 def open_model(options: Options, *, fetch_weights: bool) -> BaseFolder:
     """The base model that the options name, with the tokenizer files of the run's parent."""
     code, revision = options.trust_remote_code, options.model_revision
     base = open_base(options.model, fetch_weights=fetch_weights, code=code, revision=revision)
     if weight_format := _weight_format(base):
         require("quantized", options, {"model.weight_format": weight_format})
+        if any(".mlp.experts.gate_up_projs." in name for name in stored_tensor_names(base)):
+            what = "Unsloth's bitsandbytes layout of gpt-oss is not supported"
+            hint = "use openai/gpt-oss-20b or openai/gpt-oss-120b, whose experts stay in 4 bits"
+            raise YetoError("E_MODEL", what, options.model, hint)
     elif options.recipe_has("WeightTypeCheck"):
         # Without a quantization_config, Transformers would cast the codes and drop their scales.
         for name, tensor in stored_tensors(base).items():

@@ -3,7 +3,6 @@
 #pragma once
 
 #include <string>
-#include <string_view>
 #include <vector>
 
 #include "yeto/base/quantization.h"
@@ -11,8 +10,8 @@
 
 namespace yeto::weights {
 
-// The name of the weight that a stored tensor is, or belongs to.
-std::string dequantized_name(WeightFormat format, std::string_view stored);
+// The name of the weight that each stored tensor is, or belongs to.
+std::vector<std::string> dequantized_names(WeightFormat format, std::vector<std::string> stored);
 
 // The tensors of the same model without quantization. If its config.json names no supported
 // format, they are the stored ones. kModel, with the weight, if codes and scales do not fit.

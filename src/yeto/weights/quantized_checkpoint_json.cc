@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
 #include <map>
+#include <set>
 
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
@@ -30,6 +31,8 @@ constexpr PartName kPartNames[] = {
     {WeightFormat::kMxfp4, "_proj_scales", "_proj"},
     {WeightFormat::kFp8, "_scale_inv"},
     {WeightFormat::kFp8, ".weight_scale", ".weight"},
+    {WeightFormat::kFp8, ".qscale_weight", ".weight"},
+    {WeightFormat::kFp8, ".scale", ".weight"},
     // Only FP8 kernels use the scales of activations.
     {WeightFormat::kFp8, ".activation_scale", ".weight"},
     {WeightFormat::kFp8, ".input_scale", ".weight"},
@@ -150,13 +153,23 @@ class WeightParts {
     return QuantizedWeight{info, Mxfp4Layout{codes, exponents}};
   }
 
+  Result<TensorRef> fp8_scales() const {
+    const WeightParts layer(stored_, name_.substr(0, name_.rfind('.')));
+    for (const char* suffix : {".scale", ".qscale_weight"}) {
+      if (name_.ends_with(".weight") && layer.has(suffix)) {
+        return layer.part(suffix);
+      }
+    }
+    return part(has("_scale") ? "_scale" : "_scale_inv");
+  }
+
   Result<QuantizedWeight> fp8(const Quantization& quantization, DType dtype) const {
     YETO_ASSIGN(const TensorRef codes, part(""));
-    YETO_ASSIGN(const TensorRef scales, part(has("_scale") ? "_scale" : "_scale_inv"));
+    YETO_ASSIGN(const TensorRef scales, fp8_scales());
     const std::vector<std::uint64_t>& shape = codes.info->shape;
     if (codes.info->dtype != DType::kF8E4m3 || shape.size() < 2 ||
-        !is_weight_dtype(scales.info->dtype)) {
-      return damaged("it is not an F8_E4M3 matrix with 16-bit or 32-bit scales");
+        (!is_weight_dtype(scales.info->dtype) && scales.info->dtype != DType::kU8)) {
+      return damaged("it is not an F8_E4M3 matrix with U8, 16-bit or 32-bit scales");
     }
     std::vector<std::uint64_t> grid = scales.info->shape;
     grid.resize(shape.size(), 1);  // The scale of a whole matrix has no rows and columns.
@@ -175,7 +188,12 @@ class WeightParts {
   const std::string name_;
 };
 
-std::string name_without_part(WeightFormat format, std::string_view stored) {
+std::string name_without_part(WeightFormat format, std::string_view stored,
+                              const std::set<std::string>& all) {
+  if (stored.ends_with(".scale") &&
+      !all.contains(strf("{}.weight", stored.substr(0, stored.rfind('.'))))) {
+    return std::string(stored);  // A parameter of a norm or a router.
+  }
   for (const PartName& part : kPartNames) {
     if (part.format == format && stored.ends_with(part.stored)) {
       stored.remove_suffix(part.stored.size());
@@ -245,9 +263,14 @@ Result<std::vector<TensorRef>> with_fused_experts(const std::vector<TensorRef>& 
 
 }  // namespace
 
-std::string dequantized_name(WeightFormat format, std::string_view stored) {
-  return format == WeightFormat::kPlain ? std::string(stored)
-                                        : fused_name(name_without_part(format, stored));
+std::vector<std::string> dequantized_names(WeightFormat format, std::vector<std::string> stored) {
+  if (format != WeightFormat::kPlain) {
+    const std::set<std::string> all(stored.begin(), stored.end());
+    for (std::string& name : stored) {
+      name = fused_name(name_without_part(format, name, all));
+    }
+  }
+  return stored;
 }
 
 Result<std::vector<TensorRef>> dequantized_tensors(const ModelFolder& stored) {
@@ -260,9 +283,13 @@ Result<std::vector<TensorRef>> dequantized_tensors(const ModelFolder& stored) {
   const Json config = try_parse_json(text);
   const DType dtype =
       dtype_from_torch(text_in(config, config.contains("dtype") ? "dtype" : "torch_dtype"));
+  std::set<std::string> all;
+  for (const TensorRef& tensor : stored.tensors()) {
+    all.insert(tensor.info->name);
+  }
   std::map<std::string, std::vector<TensorRef>> by_weight;
   for (const TensorRef& tensor : stored.tensors()) {
-    by_weight[name_without_part(quantization.format, tensor.info->name)].push_back(tensor);
+    by_weight[name_without_part(quantization.format, tensor.info->name, all)].push_back(tensor);
   }
   std::vector<TensorRef> out;
   for (const auto& [name, parts] : by_weight) {

@@ -36,6 +36,9 @@ std::array<float, 256> byte_table(float (*value)(int)) {
 }
 
 float stored_scale(const TensorRef& scales, std::uint64_t index) {
+  if (scales.info->dtype == DType::kU8) {
+    return e8m0_value(scales.bytes()[index]);
+  }
   const std::uint64_t width = dtype_bytes(scales.info->dtype);
   float scale = 0;
   decode_values(scales.info->dtype, scales.bytes().subspan(index * width, width), {&scale, 1});

@@ -56,29 +56,49 @@ config::Facts read_facts(const Result<fs::path>& file) {
   return config::model_facts(file ? read_json_text(*file, kConfigBytesMax).value_or("") : "");
 }
 
-// Only a number of parameters, where the architecture's sizes are not known.
-Result<SizedModel> count_weights(const fs::path& folder, const Error& why) {
-  const Result<weights::ModelFolder> files = weights::ModelFolder::open(folder);
-  if (!files) {
-    return fail(why.code, why.what, folder.string(), "pass the model's size with --weights-gb");
-  }
-  SizedModel out;
-  out.source = "weights";
-  for (const weights::TensorRef& tensor : files->tensors()) {
-    out.shape.parameters += static_cast<double>(weights::value_count(*tensor.info));
-  }
-  out.shape.active = out.shape.parameters;
-  return out;
-}
-
 // For a model of which only the number of parameters is known.
 void set_weight_format(ModelShape& shape, WeightFormat format) {
   shape.format = format;
   shape.quantized = quantized_in_files(shape, {format});
 }
 
-// The parameters of Llama 4's text model. A quantized copy has its experts quantized too.
-SizedModel count_quantized_llama4(const Json& config, WeightFormat format) {
+// Only a number of parameters, where the architecture's sizes are not known.
+Result<SizedModel> count_weights(const fs::path& folder, WeightFormat format, const Error& why) {
+  const Result<weights::ModelFolder> files = weights::ModelFolder::open(folder);
+  if (!files) {
+    return fail(why.code, why.what, folder.string(), "pass the model's size with --weights-gb");
+  }
+  SizedModel out;
+  out.source = "weights";
+  double quantized = 0;
+  for (const weights::TensorRef& tensor : files->tensors()) {
+    const auto values = static_cast<double>(weights::value_count(*tensor.info));
+    out.shape.parameters += values;
+    quantized += tensor.quantized ? values : 0;
+  }
+  out.shape.active = out.shape.parameters;
+  set_weight_format(out.shape, format);
+  if (const double usual = quantized_parameters(out.shape, out.shape.quantized);
+      usual > quantized) {
+    out.shape.quantized.linear *= quantized / usual;
+  }
+  return out;
+}
+
+// Whether a copy of Llama 4 has linear layers as experts. bitsandbytes leaves fused ones in 16
+// bits. Its config does not tell, so before a download only the name that Axolotl gives it does.
+bool is_linearized_llama4(const fs::path& folder) {
+  const Result<weights::ModelFolder> files = weights::ModelFolder::open(folder);
+  if (!files) {
+    return folder.string().find("-Linearized-") != std::string::npos;
+  }
+  return std::ranges::any_of(files->tensors(), [](const weights::TensorRef& tensor) {
+    return tensor.quantized && tensor.info->name.ends_with(".experts.down_proj");
+  });
+}
+
+// The parameters of Llama 4's text model.
+SizedModel count_quantized_llama4(const Json& config, WeightFormat format, const fs::path& folder) {
   const auto size = [&](const char* key, double usual) {
     return std::max(1.0, number_in(config, key).value_or(usual));
   };
@@ -93,7 +113,11 @@ SizedModel count_quantized_llama4(const Json& config, WeightFormat format) {
   ModelShape shape{.parameters = shared + expert * size("num_local_experts", 16),
                    .active = shared + expert * size("num_experts_per_tok", 1)};
   set_weight_format(shape, format);
-  shape.quantized.experts = 1;
+  if (format != WeightFormat::kBitsAndBytes4 || is_linearized_llama4(folder)) {
+    shape.quantized.experts = 1;
+  } else {
+    shape.quantized.linear *= shared / shape.active;  // The active experts have 16 bits too.
+  }
   return {"", shape, "config.json"};
 }
 
@@ -105,11 +129,10 @@ Result<SizedModel> read_sizes(const fs::path& config) {
     const Json json = try_parse_json(text);
     if (quantization.format != WeightFormat::kPlain &&
         text_in(json, "model_type").starts_with("llama4")) {
-      return count_quantized_llama4(json.value("text_config", json), quantization.format);
+      return count_quantized_llama4(json.value("text_config", json), quantization.format,
+                                    config.parent_path());
     }
-    YETO_ASSIGN(SizedModel out, count_weights(config.parent_path(), shape.error()));
-    set_weight_format(out.shape, quantization.format);
-    return out;
+    return count_weights(config.parent_path(), quantization.format, shape.error());
   }
   if (!shape) {
     return fail(shape.error().code, shape.error().what, config.string(), shape.error().hint);
