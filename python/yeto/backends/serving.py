@@ -170,7 +170,7 @@ class ServingFiles:
         kind = type(self.tokenizer)
         if kind is PreTrainedTokenizerFast or not (self.base.path / "tokenizer.json").is_file():
             return False
-        rebuilt = kind.from_pretrained(self.base.path).backend_tokenizer
+        rebuilt = kind.from_pretrained(self.base.path, trust_remote_code=False).backend_tokenizer
         return bool(_rules(rebuilt) != _rules(trained.backend))
 
     def _warn_if_class_is_ignored(self, folder: Path) -> None:

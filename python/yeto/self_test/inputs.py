@@ -53,7 +53,8 @@ def _write_models(folder: Path, kinds: Mapping[str, dict[str, Any]]) -> None:
     torch.manual_seed(0)
     for model_type, changes in kinds.items():
         config = AutoConfig.for_model(model_type, **(_SIZES | changes))
-        AutoModelForCausalLM.from_config(config).bfloat16().save_pretrained(folder / model_type)
+        model = AutoModelForCausalLM.from_config(config, trust_remote_code=False)
+        model.bfloat16().save_pretrained(folder / model_type)
         tokenizer.save_pretrained(folder / model_type)
 
 

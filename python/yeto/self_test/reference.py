@@ -24,6 +24,7 @@ class Reference:
 
         model: Any = AutoModelForCausalLM.from_pretrained(
             options.model,
+            trust_remote_code=False,
             dtype=torch.float32,
             attn_implementation="eager",
             experts_implementation="eager",

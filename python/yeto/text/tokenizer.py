@@ -201,7 +201,7 @@ def _converted(folder: Path) -> TextTokenizer:
     try:
         from transformers import AutoTokenizer
 
-        tokenizer = AutoTokenizer.from_pretrained(folder)
+        tokenizer = AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
         tokenizer.backend_tokenizer.to_str()
     except Exception as error:  # the library raises many kinds
         raise load_error(folder, error) from error

@@ -71,6 +71,7 @@ def quantized_weights(base: BaseFolder) -> dict[str, "_core._Weight"]:
 
 def from_pretrained(loader: Any, base: BaseFolder, **settings: Any) -> Any:
     """`loader.from_pretrained` for a plain or quantized checkpoint. The model has plain layers."""
+    settings["trust_remote_code"] = base.code
     if not _weight_format(base):
         return loader.from_pretrained(base.path, **settings)
     from transformers import modeling_utils

@@ -50,8 +50,9 @@ def _open(folder: Path, adapter: Path) -> Any:
     from safetensors import safe_open
     from transformers import AutoConfig
 
+    config = AutoConfig.from_pretrained(folder, trust_remote_code=False)
     with safe_open(adapter / "adapter_model.safetensors", framework="pt") as file:
-        loader = auto_class(AutoConfig.from_pretrained(folder), file.keys())
+        loader = auto_class(config, file.keys())
     return from_pretrained(loader, open_base(str(folder), fetch_weights=True), dtype=torch.float32)
 
 
@@ -92,7 +93,7 @@ def compare(base: Path, adapter: Path, merged: Path, prompts: int) -> dict[str, 
     from peft import PeftModel
     from transformers import AutoConfig, AutoTokenizer
 
-    tokenizer = AutoTokenizer.from_pretrained(merged)
+    tokenizer = AutoTokenizer.from_pretrained(merged, trust_remote_code=False)
     texts = [tokenizer(text, return_tensors="pt")["input_ids"] for text in PROMPTS[:prompts]]
     model = _open(merged, adapter)
     found, rows = logits_of(model, texts), model.get_input_embeddings().num_embeddings
@@ -104,7 +105,8 @@ def compare(base: Path, adapter: Path, merged: Path, prompts: int) -> dict[str, 
     before = logits_of(model, texts)
     wanted = logits_of(PeftModel.from_pretrained(model, adapter), texts)
     del model
-    base_tokens = AutoConfig.from_pretrained(base).get_text_config().vocab_size
+    config = AutoConfig.from_pretrained(base, trust_remote_code=False)
+    base_tokens = config.get_text_config().vocab_size
     verdict = judge_merge(torch.cat(before)[:, :base_tokens], torch.cat(wanted), torch.cat(found))
     if other_base:
         wanted = logits_of(as_trained(base, adapter, rows), texts)

@@ -256,7 +256,6 @@ def load_base(base: BaseFolder, dtype: torch.dtype, images: bool = False) -> Any
             use_safetensors=True,
             use_kernels=False,  # else a model on a GPU downloads and runs code from the Hub
             output_loading_info=True,
-            trust_remote_code=base.code,
         )
     except torch.OutOfMemoryError as error:
         raise YetoError(

@@ -27,7 +27,8 @@ def check_tensors(options: Options, base: BaseFolder) -> list[str]:
     config = load_config(base)
     try:
         with torch.device("meta"):
-            model = auto_class(config, stored_tensor_names(base)).from_config(config)
+            loader = auto_class(config, stored_tensor_names(base))
+            model = loader.from_config(config, trust_remote_code=False)
     except ImportError as error:  # The islands may have that package.
         return [f"the stored tensors were not compared with the model: {first_line(error)}"]
     except Exception as error:  # The library raises many kinds.
