@@ -38,21 +38,12 @@ void on_interrupt(int) { interrupt_seen = true; }
 bool answers_in_lines = false;    // of the process, as stdout is
 config::FlagValues parsed_flags;  // so that errors can name the aliases that were typed
 
-bool takes_local_path(const config::FlagSpec& spec) {
-  constexpr std::string_view kValueNames[] = {"DIR",   "DIR|URL", "FILE",   "FILE.html", "KEY",
-                                              "MODEL", "PATH",    "RESULT", "RUN",       "SOURCE",
-                                              "SRC",   "URL",     "URL|DIR"};
-  // Each island finds an interpreter in its own home.
-  return std::ranges::count(kValueNames, spec.value_name) > 0 &&
-         !std::string_view(spec.name).ends_with("-python");
-}
-
 // No shell has expanded the ~ of --flag=~/x, of a config file or of the Python API.
 void expand_home(config::Verb verb, config::FlagValues& flags) {
   const config::FlagValues parsed = flags;
   for (auto [name, setting] : parsed.all()) {
     const config::FlagSpec* const spec = config::find_flag(verb, name);
-    if (spec == nullptr || !takes_local_path(*spec) ||
+    if (spec == nullptr || !config::takes_local_path(*spec) ||
         setting.text.find('~') == std::string::npos) {
       continue;
     }
@@ -107,24 +98,6 @@ void hide_notify_target(config::ParsedLine& line, std::span<char*> words) {
       std::fill_n(word + std::strlen(word) - target.size(), target.size(), '*');
     }
   }
-}
-
-std::string prefixed_lines(std::string_view prefix, const std::vector<std::string>& texts) {
-  std::string out;
-  for (std::string text : texts) {
-    std::ranges::replace_if(text, [](char c) { return c == '\n' || c == '\r'; }, ' ');
-    out += strf("{}{}\n", prefix, text);
-  }
-  return out;
-}
-
-// A translated file begins with what became of the original's keys.
-std::string config_with_notes(config::Verb verb, const config::ParsedLine& line) {
-  std::string out = prefixed_lines("# ", line.notes);
-  if (!out.empty()) {
-    out += prefixed_lines("# warning: ", line.warnings) + "\n";
-  }
-  return out + config::print_config(verb, line.values);
 }
 
 }  // namespace
@@ -185,7 +158,7 @@ config::ParsedLine parse_arguments(config::Verb verb, int argc, char** argv) {
   }
   expand_home(verb, line.values);
   if (!line.values.on("print-config") && !line.help) {
-    print_err(prefixed_lines("note: ", line.notes));
+    print_err(translate::notes_text(line));
   }
   apply_outer_preset(line.values);
   if (verb == config::kLaunch || verb == config::kShape) {
@@ -208,7 +181,7 @@ std::optional<int> answer_question(config::Verb verb, const config::ParsedLine& 
   const std::string text = line.help                  ? config::help_text(verb, line.help_topic)
                            : line.values.on("schema") ? config::config_schema(verb)
                            : explains                 ? config::explain_flags(verb, line.values)
-                                                      : config_with_notes(verb, line);
+                                                      : translate::print_config(verb, line);
   print_answer(text);
   return 0;
 }

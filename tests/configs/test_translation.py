@@ -10,6 +10,7 @@ from shared.data.data_command import data, marked
 from shared.data.trainer_project import CONFIGS, write_datasets
 from shared.models.chat_fixtures import talk
 
+from yeto._inference.rows import _other_prompts
 from yeto.rl.algorithms import spec
 
 __all__ = ["data"]  # a fixture
@@ -110,6 +111,20 @@ def test_other_keys_are_listed_without_their_values(translate):
 
 def test_a_file_that_may_be_for_dpo_is_not_trained_with_sft(translate):
     assert "pass --training-mode" in translate(TRL + "output_dir: Qwen-DPO").stderr
+
+
+def test_the_mixtures_of_the_alignment_handbook_are_sources(translate):
+    entry = "{id: a/b, split: s, weight: 0.5, columns: [messages]}"
+    flags = flags_of(translate(f"model_name_or_path: m\ndataset_mixture:\n  datasets: [{entry}]"))
+    assert flags["data"] == ["a/b#only=messages,slice=:50%,split=s"]
+    flags = flags_of(translate("model_name_or_path: m\ndataset_mixer: {a/b: 1.0}"))
+    assert flags["data"][0].endswith("split=train") and flags["val-data"][0].endswith("split=test")
+
+
+def test_evaluation_in_another_prompt_format_is_noted():
+    plain, chat = [{"format": "prompt-completion"}], [{"format": "alpaca"}]
+    assert "chat template" in _other_prompts(plain, chat)[0]
+    assert _other_prompts(plain, plain) == _other_prompts(chat, chat) == []
 
 
 def test_other_data_does_not_lose_the_format_silently(translate):

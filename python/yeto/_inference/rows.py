@@ -100,6 +100,17 @@ def read_rows(models: Models) -> Rows:
     return rows
 
 
+def _other_prompts(trained: list[dict[str, Any]], scored: list[dict[str, Any]]) -> list[str]:
+    """A note if rows get the chat template although the result may never have seen it."""
+    was_plain = {one.get("format") for one in trained} == {"prompt-completion"}
+    if not was_plain or all(one["format"] != "alpaca" for one in scored):
+        return []
+    return [
+        "these rows get the chat template, but the result was trained on prompts and completions; "
+        "for its prompt format, give --data the # options that yeto launch --print-config shows"
+    ]
+
+
 class Reader(ABC):
     """Finds out which kind the rows are. Subclasses read them with or without a tokenizer."""
 
@@ -283,6 +294,7 @@ class _ModelReader(Reader):
         if not scored:
             raise YetoError("E_DATA", f"all rows are {limit}")
         notes = data.lines() + [f"rows left out as {limit}: {too_long:,}"] * bool(too_long)
+        notes += _other_prompts(self._models.result.manifest.get("data") or [], data.sources())
         rows = Rows(kind, notes + self._overlap(data.sources()), data.processor, scored)
         if not self._request.loss_only:
             self._add_questions(rows, mode)

@@ -81,6 +81,15 @@ const FlagSpec& syntax_of(const FlagSpec& spec, std::string_view typed) {
 
 bool takes_word_list(const FlagSpec& spec) { return spec.name == "lora-targets"; }
 
+bool takes_local_path(const FlagSpec& spec) {
+  constexpr std::string_view kValueNames[] = {"DIR",   "DIR|URL", "FILE",   "FILE.html", "KEY",
+                                              "MODEL", "PATH",    "RESULT", "RUN",       "SOURCE",
+                                              "SRC",   "URL",     "URL|DIR"};
+  // Each island finds an interpreter in its own home.
+  return std::ranges::count(kValueNames, spec.value_name) > 0 &&
+         !std::string_view(spec.name).ends_with("-python");
+}
+
 bool takes_comma_list(const FlagSpec& spec) {
   const bool by_name = spec.value_name == "LIST" || spec.value_name == "NAMES" ||
                        spec.value_name == "FLEET" || spec.value_name.ends_with(",...") ||

@@ -23,6 +23,8 @@ const FlagSpec& syntax_of(FlagSpec&&, std::string_view) = delete;  // The result
 bool takes_word_list(const FlagSpec& spec);
 // Whether the value is items joined by commas, which a config file may also give as a list.
 bool takes_comma_list(const FlagSpec& spec);
+// Whether the value may be a path on this machine, so that a leading ~ is expanded.
+bool takes_local_path(const FlagSpec& spec);
 
 // Checks a value given under the name `typed` and returns the flag's canonical text.
 Result<std::string> read_value(Verb verb, const FlagSpec& spec, std::string_view typed,

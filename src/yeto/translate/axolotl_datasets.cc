@@ -213,6 +213,9 @@ void add_axolotl_dataset(Translation& job, FlagName flag, const Node& entry) {
     job.close(type);
   } else if (add_named_style(job, type.text, source)) {
     source.add("format", "prompt-completion");
+  } else if (job.given().given(flag)) {
+    job.differ(type, strf("--{} replaces this dataset and its format", flag));
+    return;
   } else {
     job.refuse(type, strf("Yeto has no dataset type \"{}\", and runs no code that a config names; "
                           "convert the rows, and use chat_template, alpaca or completion",
@@ -241,7 +244,9 @@ void translate_axolotl_template(Translation& job, const Node& datasets) {
       templates.insert(owner->take("chat_template").text + owner->take("chat_template_jinja").text);
     }
   }
-  if (templates.size() > 1) {
+  if (templates.empty() && job.value("training-mode") == "sft") {
+    job.note("these datasets use no chat template, so prompt the result in their own format");
+  } else if (templates.size() > 1) {
     job.refuse(datasets, "they have different chat templates; choose one for all");
   }
   const Node& name = owner->take("chat_template");

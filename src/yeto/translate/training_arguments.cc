@@ -14,7 +14,7 @@ namespace yeto::translate {
 namespace {
 
 constexpr Rename kSharedRenames[] = {
-    {"base_model model_name_or_path", "model"},
+    {"base_model model_name_or_path tokenizer_name_or_path", "model"},
     {"output_dir", "output"},
     {"seed", "seed", "42"},
     {"weight_decay", "weight-decay", "0"},
@@ -143,9 +143,11 @@ void translate_warmup(Translation& job, bool is_axolotl) {
 
 void translate_schedule(Translation& job, const TrainerDefaults& defaults) {
   const Node& name = job.take("lr_scheduler lr_scheduler_type");
-  const std::string schedule = job.choose(
-      name, "linear cosine cosine_with_min_lr=cosine constant constant_with_warmup=constant",
-      defaults.schedule);
+  const std::string schedule =
+      job.choose(name,
+                 "linear cosine cosine_with_min_lr=cosine cosine_with_restarts=cosine constant "
+                 "constant_with_warmup=constant",
+                 defaults.schedule);
   job.set("schedule", schedule);
   const Node& written = job.take("lr_scheduler_kwargs");  // A map, or JSON text.
   const Node arguments = parse_document(written.text, written.place.file).value_or(written);

@@ -1,8 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/translate/translate.h"
 
+#include <algorithm>
 #include <map>
 
+#include "yeto/base/format.h"
 #include "yeto/translate/trainers.h"
 
 namespace yeto::translate {
@@ -46,7 +48,28 @@ config::Config for_command(config::Verb verb, config::Config translated) {
   return translated;
 }
 
+std::string prefixed_lines(std::string_view prefix, const std::vector<std::string>& texts) {
+  std::string out;
+  for (std::string text : texts) {
+    std::ranges::replace_if(text, [](char c) { return c == '\n' || c == '\r'; }, ' ');
+    out += strf("{}{}\n", prefix, text);
+  }
+  return out;
+}
+
 }  // namespace
+
+std::string notes_text(const config::ParsedLine& line) {
+  return prefixed_lines("note: ", line.notes);
+}
+
+std::string print_config(config::Verb verb, const config::ParsedLine& line) {
+  std::string out = prefixed_lines("# ", line.notes);
+  if (!out.empty()) {
+    out += prefixed_lines("# warning: ", line.warnings) + "\n";
+  }
+  return out + config::print_config(verb, line.values);
+}
 
 config::ParsedLine parse_line(config::Verb verb, std::span<const std::string> args,
                               config::ReadConfig read, config::ReadVariable environment) {

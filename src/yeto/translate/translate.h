@@ -14,4 +14,9 @@ namespace yeto::translate {
 config::ParsedLine parse_line(config::Verb verb, std::span<const std::string> args,
                               config::ReadConfig read, config::ReadVariable environment);
 
+// How such files were read, for a terminal.
+std::string notes_text(const config::ParsedLine& line);
+// As config::print_config, after comments that say what became of the original's keys.
+std::string print_config(config::Verb verb, const config::ParsedLine& line);
+
 }  // namespace yeto::translate

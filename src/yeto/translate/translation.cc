@@ -11,6 +11,9 @@
 namespace yeto::translate {
 namespace {
 
+constexpr std::size_t kErrorsMax = 100;
+constexpr std::size_t kValuesMax = 1000;
+
 // Flags that say the same thing in different ways. A given one replaces all translated ones.
 constexpr Names kAlternativeFlags[] = {
     "epochs local-steps total-steps tokens", "warmup warmup-steps",
@@ -124,6 +127,11 @@ void Translation::set(FlagName flag, const std::string& text, const Node& from) 
     refuse(from, strf("Yeto's RL has no --{}", spec.name));
     return;
   }
+  if (++values_set_ > kValuesMax) {
+    refuse({}, strf("the file gives more than {} values; name datasets by a folder or pattern",
+                    kValuesMax));
+    return;
+  }
   const Result<std::string> checked = config::read_value(config::kLaunch, spec, spec.name, text);
   if (!checked) {
     refuse(from, strf("as --{}, \"{}\" {}", spec.name, text, checked.error().what));
@@ -151,13 +159,19 @@ void Translation::rename(const Node& map, std::span<const Rename> table) {
 
 void Translation::refuse(const Node& node, std::string_view why) {
   const std::size_t end = why.rfind("; ");
-  config::FlagError& error = out_.errors.emplace_back();
+  config::FlagError error;
   error.code = ErrorCode::kConfig;
   error.what = (node.key.empty() ? "" : node.key + ": ") + std::string(why.substr(0, end));
   error.place = node ? node.place : root_.place;
   error.hints.emplace_back(end == std::string_view::npos
                                ? "change or remove it, if you accept another result"
                                : why.substr(end + 2));
+  const auto is_repeat = [&](const config::FlagError& earlier) {
+    return earlier.what == error.what;
+  };
+  if (out_.errors.size() < kErrorsMax && std::ranges::none_of(out_.errors, is_repeat)) {
+    out_.errors.push_back(std::move(error));
+  }
 }
 
 void Translation::differ(const Node& node, std::string_view how) {

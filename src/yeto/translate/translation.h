@@ -76,6 +76,7 @@ class Translation {
   config::ReadConfig read_;
   config::Config out_;
   std::vector<std::string> no_effect_;
+  std::size_t values_set_ = 0;
 };
 
 std::string joined_by(const std::vector<std::string>& items, std::string_view separator);

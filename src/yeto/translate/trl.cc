@@ -21,8 +21,6 @@ constexpr Gap kTrlRefusals[] = {
     {"lora_task_type", "other tasks", "CAUSAL_LM"},
     {"bnb_4bit_quant_type", "this type", "nf4"},
     {"dataset_kwargs", "a script's own preprocessing"},
-    {"dataset_mixer dataset_mixture",
-     "the alignment handbook's mixtures; list them under datasets"},
 };
 
 constexpr Names kTrlNoEffect =
@@ -75,21 +73,65 @@ std::string trl_mode(Translation& job) {
   if (root.find("desirable_weight undesirable_weight") || loss.text == "kto") {
     return "kto";
   }
-  if (root.find("beta") || (loss && !is_among("nll chunked_nll dft", loss.text))) {
-    return "dpo";
-  }
-  // Some datasets of pairs can be trained with SFT too, so no later check would notice.
-  const std::string names =
-      plain_name(root.place.file.substr(root.place.file.rfind('/') + 1) +
-                 root.find("output_dir").text + root.find("dataset_name").text);
+  // Pairs suit several trainers, so no later check would notice a wrong guess.
+  const bool is_dpo = root.find("beta") || (loss && !is_among("nll chunked_nll dft", loss.text));
+  const std::string names = plain_name(root.place.file.substr(root.place.file.rfind('/') + 1) +
+                                       " " + root.find("output_dir").text + " " +
+                                       (is_dpo ? "" : root.find("dataset_name").text));
   const auto is_named = [&](const std::string& word) {
     return names.find(word) != std::string::npos;
   };
-  if (std::ranges::any_of(split("dpo kto grpo preference binarized", ' '), is_named)) {
+  const Names others =
+      is_dpo ? "kto grpo orpo simpo cpo" : "dpo kto grpo orpo preference binarized";
+  if (std::ranges::any_of(split(others, ' '), is_named)) {
     job.refuse(
         {}, "no key says which trainer the file is for; pass --training-mode sft, dpo, kto or rl");
   }
-  return "sft";
+  return is_dpo ? "dpo" : "sft";
+}
+
+DataSource with_columns(Translation& job, const Node& entry, DataSource source) {
+  if (const Node& columns = entry.take("columns");
+      columns && !job.root().find("dataset_text_field")) {
+    source = {};
+    source.add("only", joined_by(job.items(columns), "|"));
+  }
+  return source;
+}
+
+void add_share(Translation& job, const Node& share, DataSource& source) {
+  if (const double value = job.number(share, 1); value != 1) {
+    source.options.push_back(strf("slice=:{:g}%", 100 * value));
+    job.differ(share, "this share is taken from the start of the dataset, and rounded");
+  }
+}
+
+// The two forms of the alignment handbook's scripts.
+void translate_mixtures(Translation& job, const DataSource& usual) {
+  const Node& mixture = job.take("dataset_mixture");
+  for (const Node& entry : mixture.take("datasets").children) {
+    DataSource source = with_columns(job, entry, usual);
+    source.place = job.text(entry.take("id"));
+    const std::string name = job.text(entry.take("config"));
+    source.add("config", name == "default" ? "" : name);
+    add_share(job, entry.take("weight"), source);
+    source.emit(job, "data", entry.take("split"));
+    job.close(entry);
+  }
+  if (const Node& size = mixture.take("test_split_size")) {
+    translate_validation_size(job, size);
+    job.differ(size, "as many rows are held out, but another random choice");
+  }
+  job.close(mixture, {"seed"});
+  for (const Node& share : job.take("dataset_mixer").children) {
+    const Node& splits = job.take("dataset_splits");
+    for (const std::string& name : splits ? job.items(splits) : split("train test", ' ')) {
+      DataSource source{share.key, usual.options};
+      const bool is_trained = name.find("train") != std::string::npos;
+      add_share(job, is_trained ? share : Node{}, source);
+      source.emit(job, is_trained ? FlagName("data") : FlagName("val-data"), {}, name);
+    }
+  }
 }
 
 void translate_trl_datasets(Translation& job) {
@@ -99,22 +141,20 @@ void translate_trl_datasets(Translation& job) {
   } else if (job.value("training-mode") != "rl" && !job.given().given("data-columns")) {
     source.add("only", kTrlColumns);
   }
+  if (const Node& key = job.root().find("dataset_mixture dataset_mixer dataset_id_or_path")) {
+    job.differ(key, "this is a key of a custom script, whose own preprocessing is not repeated");
+    translate_mixtures(job, source);
+  }
   const Node& datasets = job.take("datasets");
   for (const Node& entry : datasets.children) {
-    DataSource own = source;
-    if (const Node& columns = entry.take("columns");
-        columns && !job.root().find("dataset_text_field")) {
-      own = {};
-      own.add("only", joined_by(job.items(columns), "|"));
-    }
-    emit_dataset(job, "data", entry, own);
+    emit_dataset(job, "data", entry, with_columns(job, entry, source));
     job.close(entry);
   }
   translate_validation_size(job, job.take("test_split_size"));
-  if (datasets.is_on() || !job.root().find("dataset_name")) {
+  if (datasets.is_on() || !job.root().find("dataset_name dataset_id_or_path")) {
     return;
   }
-  source.place = job.text(job.take("dataset_name"));
+  source.place = job.text(job.take("dataset_name dataset_id_or_path"));
   source.add("config", job.text(job.take("dataset_config")));
   source.emit(job, "data", job.take("dataset_train_split"));
   if (job.take("eval_strategy evaluation_strategy").is_on()) {
@@ -136,7 +176,7 @@ void translate_trl_model(Translation& job) {
     translate_adapter(job, peft_targets(job, modules), "0.05");
   }
   job.note(
-      "a vision tower stays frozen unless you pass --train-vision, and experts get no "
+      "any vision tower stays frozen unless you pass --train-vision, and experts get no "
       "load-balancing loss");
   job.rename({{"chat_template_path chat_template", "chat-template"}});
   if (const Node& path = job.take("chat_template_path");
@@ -201,7 +241,7 @@ void translate_grpo(Translation& job, const Node& map, double step_responses) {
     if (name == "accuracy_reward") {
       job.set("reward-function", "math:solution");
     } else if (!job.given().given("reward-function")) {
-      job.refuse(rewards, strf("{} is code, which runs only if you ask; pass each reward as "
+      job.refuse(rewards, strf("the reward {} runs only if you ask; pass each reward as "
                                "--reward-function MODULE:NAME",
                                name));
     }

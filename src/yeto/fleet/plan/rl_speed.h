@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Memory, speed and traffic of RL islands, alone and together. docs/rl/planning.md has the
+// Memory, speed and traffic of RL islands, alone and together. rl_speed.cc has the
 // formulas. Pure functions; every `job` here has `rl`.
 #pragma once
 
