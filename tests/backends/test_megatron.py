@@ -348,7 +348,7 @@ EXPERT = "model.layers.1.mlp.experts.9.up_proj.weight"
     ("change", "message"),
     [
         (lambda found: {k: v for k, v in found.items() if k != EXPERT}, "is missing"),
-        (lambda found: found | {EXPERT: found[EXPERT].to(torch.float8_e4m3fn)}, "stored as F8"),
+        (lambda found: found | {EXPERT: found[EXPERT].to(torch.float8_e4m3fn)}, "is F8_E4M3"),
         (lambda found: found | {EXPERT: found[EXPERT].repeat(2, 1)}, "has the shape"),
     ],
 )

@@ -70,7 +70,7 @@ struct RunFacts {
   // The training losses of an island's first three step lines, and of its last ten after those.
   std::vector<double> first_losses = {}, last_losses = {};
   NamedMetrics metrics = {}, heldout_before = {}, heldout_latest = {};
-  NamedMetrics recent_metrics = {};  // Means over the last logged steps.
+  NamedMetrics recent_metrics = {};            // Means over the last logged steps.
   std::vector<std::string> skipped_rows = {};  // "file:row" of rows that were not finite.
   // "gradients" or "weights", and why, if the controller chose by the measured links.
   std::string link_exchange = {}, link_reason = {};
