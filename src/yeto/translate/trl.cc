@@ -197,7 +197,7 @@ void translate_trl_length(Translation& job, bool packs) {
           job.choose(job.take("truncation_mode"), "keep_start=right keep_end=left", "keep_start"));
   if (packs) {
     job.set("overlong", job.choose(job.take("packing_strategy"),
-                                   "bfd=right bfd_split=split wrapped=split", "bfd"));
+                                   "bfd=right ffd=right bfd_split=split wrapped=split", "bfd"));
   }
   if (job.root().has_null("max_length")) {
     job.set("seq-len", "2048");
