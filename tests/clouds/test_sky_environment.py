@@ -9,14 +9,15 @@ import socket
 import subprocess
 import sys
 import zipfile
+from importlib.metadata import distribution
 from pathlib import Path
 
-import pip
 import pytest
+from shared.runs.cli_fakes import LIMIT_S
 
-import yeto
+from yeto import _core
 
-SOURCES = Path(yeto.__file__).resolve().parent
+PACKAGE = Path(_core.__file__).resolve().parent  # The installed one: file locks need `_core`.
 SKY = {
     "sky/__init__.py": """
 import importlib.util, sys, yeto.errors
@@ -49,8 +50,9 @@ class Machine:
         self.own = home / ".yeto/envs/skypilot-0.14"
         subprocess.check_call([sys.executable, "-m", "venv", "--without-pip", self.prefix])
         (site,) = self.prefix.glob("lib/python*/site-packages")
-        (site / "yeto").symlink_to(SOURCES)
-        (site / "pip").symlink_to(Path(pip.__file__).parent)
+        (site / "yeto").symlink_to(PACKAGE)
+        # Importing pip would break setuptools, and so torch.compile, for the other tests.
+        (site / "pip").symlink_to(distribution("pip").locate_file("pip"))
         (wheels := home / "wheels").mkdir()
         needs = "Provides-Extra: {0}\nRequires-Dist: {1}; extra == '{0}'\n"
         write_wheel(wheels, "skypilot", SKY, "".join(needs.format(*one) for one in EXTRAS.items()))
@@ -102,7 +104,7 @@ def test_a_bridge_installs_the_clouds_that_have_credentials_one_by_one(machine):
     assert gcp["error"] == "E_CREDENTIALS" and "gcloud init" in gcp["hint"]
     assert [line[0] for line in lines] == list("{   {"), "spaces keep the caller waiting for pip"
     assert (aws["where"], aws["what"], nebius["what"]) == (str(machine.own), "", "nebius")
-    assert Path(aws["hint"]).resolve() == SOURCES / "__init__.py"
+    assert Path(aws["hint"]).resolve() == PACKAGE / "__init__.py"
     assert runpod["error"] == "E_SETUP" and "No matching distribution" in runpod["what"]
     assert "PIP_FIND_LINKS" in runpod["hint"]
     assert again == nebius, "the failure has left the environment usable"
@@ -112,6 +114,7 @@ def test_a_bridge_installs_the_clouds_that_have_credentials_one_by_one(machine):
 @pytest.mark.slow(reason="it runs pip")
 def test_an_interrupted_installation_is_done_again_once_for_two_processes(machine):
     with socket.create_server(("127.0.0.1", 0)) as index:
+        index.settimeout(LIMIT_S)
         url = f"http://127.0.0.1:{index.getsockname()[1]}"
         killed = machine.install("aws", PIP_NO_INDEX="0", PIP_INDEX_URL=url)
         with index.accept()[0]:
