@@ -62,7 +62,9 @@ def test_every_name_that_yeto_uses_exists(wheel):
         PYTHON_SOURCES / "yeto/ascend.py",
     ]
     source = "".join(file.read_text() for file in files if file.name != "cuda.py")
-    used = set(re.findall(r"(?:self\.module|self\._runtime|torch\.npu)\.(\w+)\(", source))
+    used = set(
+        re.findall(r"(?:(?:self|device)\.module|self\._runtime|torch\.npu)\.(\w+)\(", source)
+    )
     assert {"get_rng_state", "Stream", "set_compile_mode", "max_memory_allocated"} <= used
     real = definitions(wheel)
     assert used <= real.keys()

@@ -88,6 +88,10 @@ def set_rng_state(new_state, device="npu"):
     generator.set_state(new_state)
 
 
+def memory_allocated(device=None):
+    return memory.used
+
+
 @_counted
 def max_memory_allocated(device=None):
     return memory.peak
