@@ -121,7 +121,7 @@ Status download_snapshot(const ObjectStore& store, const Snapshot& snapshot, con
 Status upload_snapshot(ObjectStore& store, const fs::path& folder, std::size_t keep,
                        const fs::path& pins) {
   YETO_ASSIGN(const Snapshot snapshot, read_snapshot(folder));
-  FolderSource source(snapshot, folder);
+  FolderSource source(static_cast<const FolderManifest&>(snapshot), folder);
   YETO_TRY(pins.empty() ? Unit{} : source.pin(pins));
   const std::string manifest = snapshot_key(snapshot.step, kSnapshotManifest);
   YETO_TRY(store.remove(manifest));  // An earlier trainer may have reached the same step.

@@ -31,8 +31,9 @@ struct Cuts : ::testing::Test {
     return cut;
   }
   Status send(const fs::path& cut) const {
-    return send_version(call, on("node"),
-                        store::FolderSource(store::read_snapshot(cut).value(), cut));
+    const store::Snapshot snapshot = store::read_snapshot(cut).value();
+    const store::FolderManifest& manifest = snapshot;
+    return send_version(call, on("node"), store::FolderSource(manifest, cut));
   }
   SavedFolder on(const char* machine) const {
     return {SavedFolder::Kind::kCut, {folder.path() / machine}};
