@@ -289,7 +289,7 @@ def test_named_metrics_reach_the_status_and_the_page_with_their_headline(tmp_pat
     columns = [line.split()[-2:] for line in text.splitlines()[:2]]
     assert columns == [["ACCURACY", "MARGIN"], ["0.750", "1.500"]]
     assert "held-out margin 0.0000 before training, 1.5000 at the last evaluation" in text
-    assert "training accuracy 0.5000, my_own -2.0000\n" in text
+    assert "training accuracy 0.3750, my_own -1.5000 (means of the last steps)\n" in text
     with new_page(browser) as page:
         page.goto(export(run).as_uri())
         assert "DPO" in page.inner_text(".title")

@@ -161,7 +161,9 @@ def test_a_run_keeps_its_schedule_and_data_on_1_4_2_and_1_islands(
     for key in ("step", "lr", "tokens_global"):
         assert [row[key] for row in found] == [row[key] for row in wanted]
     assert [row["loss"] for row in found] == pytest.approx([r["loss"] for r in wanted], rel=0.01)
-    assert run.status()["problems"] == []
+    # This training has a gradient spike, with or without the moves.
+    codes = [[item["code"] for item in one.status()["problems"]] for one in (undisturbed, run)]
+    assert codes[0] == codes[1]
     assert "island 3 starts training" in succeed(islands, "logs", "trip", "--island=3")
     succeed(islands, "verify", run.output, "--deep")
 
