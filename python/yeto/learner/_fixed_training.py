@@ -130,6 +130,8 @@ def choose_text_training(
     counts_sequences = is_batch_given(options) and not options.batch_examples
     # A model that cannot pack gets the steps of one that can, unless a flag counts its examples.
     may_pack = packing or (options.packing != "off" and options.micro_batch_size is None)
+    if saved and saved._packs_samples is not None:  # Another device may have decided otherwise.
+        may_pack = saved._packs_samples
     packs_samples = counts_sequences and may_pack
     survey = plan(options, data, packs_samples).survey()
     if saved and saved.sequence_tokens:  # That describes a device's sequences, and not a batch.

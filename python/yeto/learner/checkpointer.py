@@ -28,6 +28,7 @@ from yeto.learner.ranks import Ranks
 from yeto.learner.snapshot import Found, State, Writer
 from yeto.learner.snapshot_nodes import on_every_node
 from yeto.learner.snapshot_store import Copies
+from yeto.learner.step_size import StepSize
 from yeto.learner.trainer import TrainerState
 
 FOLDER = "snapshots"
@@ -300,13 +301,14 @@ def _resumable_folders(options: Options) -> list[Path]:
     return own
 
 
-def _saved_batch(options: Options) -> int | None:
+def _saved_batch(options: Options) -> StepSize | None:
     """The samples per step in the snapshot that the island will resume from."""
     for path in _resumable_folders(options):
         # `Checkpointer.find` reports what is wrong with a snapshot.
         with suppress(OSError, ValueError, TypeError, KeyError):
             facts = json.loads((path / "state.json").read_text(encoding="utf-8"))
-            return max(1, int(facts["bins_per_step"]))
+            samples = max(1, int(facts["bins_per_step"]))
+            return StepSize(samples, _packs_samples=facts.get("packs_samples"))
     return None
 
 

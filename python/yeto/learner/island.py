@@ -147,7 +147,7 @@ class Island:
         is_fixed = isinstance(trainer.data.training, FixedTraining)
         # The automatic rate follows the batch, so that is settled first.
         if is_fixed and (batch := process.ranks.share(_saved_batch(options))):
-            trainer.data.keep_step_size(StepSize(batch))
+            trainer.data.keep_step_size(batch)
         planned = trainer.data.training.options
         if is_fixed:
             options = replace(options, inner_lr=planned.inner_lr)

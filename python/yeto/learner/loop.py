@@ -89,6 +89,7 @@ class Loop:
 
     def state(self) -> dict[str, Any]:
         """What a snapshot keeps of the loop; plain values."""
+        training = self._tools.trainer.data.training
         return {
             **asdict(self.counts),
             **self._tools.trainer.step_settings(),
@@ -99,7 +100,8 @@ class Loop:
             "judge": self._tools.evaluator.state() if self._tools.evaluator else None,
             "cursor": self._feed.cursor() if self._feed else None,
             "bins_per_step": self._feed.size if self._feed else None,
-            "sequence_tokens": self._tools.trainer.data.training.size.sequence_tokens,
+            "sequence_tokens": training.size.sequence_tokens,
+            "packs_samples": getattr(training, "packs_samples", None),
         }
 
     def restore(self, state: dict[str, Any]) -> None:

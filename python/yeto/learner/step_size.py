@@ -40,6 +40,7 @@ class StepSize:
     sequences: int
     # Sequences are filled only up to so many tokens; see `bin_tokens` of `Plan`. 0: no such limit.
     sequence_tokens: int = 0
+    _packs_samples: bool | None = None  # As in `FixedTraining`, if this comes from a snapshot.
 
 
 @dataclass(frozen=True)
