@@ -151,6 +151,10 @@ async def check_activation(engine, version):
     for generation, case in zip(generations, cases, strict=True):
         assert (len(generation.ids), generation.finish) == (6, "length")
         assert_matches(generation, *case, version)
+    prompts = [list(PROMPT[start:]) for start in range(8)]  # Enough that some share a batch.
+    for ids, scores in zip(prompts, await asyncio.gather(*map(engine.score, prompts)), strict=True):
+        expected = reference_logprobs(version.reference, ids)
+        torch.testing.assert_close(scores, expected.tolist(), atol=TOLERANCE, rtol=0)
 
 
 async def check_evaluation(engine, version):

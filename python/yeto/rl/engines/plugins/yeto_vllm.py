@@ -9,6 +9,7 @@ import copy
 from typing import Any
 
 import torch
+from vllm.lora.punica_wrapper.punica_cpu import PunicaWrapperCPU
 from vllm.model_executor.layers import utils
 from vllm.model_executor.layers.fused_moe.config import FusedMoEConfig
 from vllm.model_executor.model_loader import get_model_loader
@@ -24,6 +25,8 @@ def _keep_plain_weight(layer: Any, remove_weight: bool) -> None:
 utils.dispatch_cpu_unquantized_gemm = _keep_plain_weight
 # Experts have no adapter, but --enable-lora would select LoRA kernels for them, which CPUs lack.
 FusedMoEConfig.is_lora_enabled = property(lambda _self: False, lambda _self, _value: None)
+# Nor has the output head, whose LoRA kernel for CPUs crashes if a batch scores several prompts.
+PunicaWrapperCPU.add_lora_logits = lambda _self, logits, *_adapter: logits
 
 
 def _repack_experts_on_cpu(model: Any) -> None:
