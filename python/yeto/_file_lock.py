@@ -7,7 +7,7 @@ import functools
 import os
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -37,12 +37,17 @@ def acquire(
 
 
 @contextmanager
-def locked(path: str | Path, on_wait: Callable[[int], None] | None = None) -> Iterator["_FileLock"]:
-    lock = acquire(path, on_wait=on_wait)
-    try:
-        yield lock
-    finally:
-        lock.release()
+def locked(path: str | Path, on_wait: Callable[[int], None] | None = None) -> Iterator[int]:
+    """Yields the descriptor that holds the lock."""
+    with ExitStack() as held:
+        try:
+            lock = acquire(path, on_wait=on_wait)
+            held.callback(lock.release)
+            descriptor = lock.fileno()
+        except ImportError:  # docker/Dockerfile runs a source tree without the native module.
+            descriptor = held.enter_context(open(path, "a")).fileno()
+            _system_flock(descriptor, fcntl.LOCK_EX)
+        yield descriptor
 
 
 def has_flock(folder: Path) -> bool:

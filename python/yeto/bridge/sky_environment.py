@@ -100,7 +100,7 @@ def ensure(clouds: Sequence[str], say: Say) -> Path:
             if python := find(clouds):
                 return python
             # One server works for all clouds, so this environment gets those of the others too.
-            _install(set(clouds).union(*map(clouds_in, [own, *_complete()])), lock.fileno(), say)
+            _install(set(clouds).union(*map(clouds_in, [own, *_complete()])), lock, say)
     except OSError as error:
         what = f"cannot install SkyPilot: {error.strerror}"
         hint = "set YETO_HOME to a writable folder with 1 GB free"
