@@ -278,7 +278,8 @@ def test_a_process_that_has_loaded_a_replaced_package_starts_again(check_flags, 
 def test_a_resume_and_a_replay_use_the_runs_copy(numpy_rl, wheels):  # noqa: F811
     yeto = numpy_rl.lab
     Path("rewards.py").write_text(REWARD.replace("VALUE", "VALUE + sample.response_ids[0] % 2"))
-    run = numpy_rl.tiny("run", 10000, "--requirements", "needs.txt", *DECOUPLED, reward="score")
+    flags = "--requirements=needs.txt", "--rl-keep-samples", *DECOUPLED
+    run = numpy_rl.tiny("run", 10000, *flags, reward="score")
     run.await_round(2)
     assert yeto("down", "run").returncode == 0
     shutil.rmtree(yeto.home / "environments")
