@@ -13,7 +13,7 @@ from shared.models.chat_fixtures import talk, write_rows
 from shared.models.family_fixtures import PUBLISHED, make_published, open_published
 from shared.models.family_runs import YETO
 from shared.models.model_fixtures import make_family, make_options, stir
-from shared.models.stop_tokens import FLAGS, UNUSED, make_untrained, stop_probability
+from shared.models.stop_tokens import UNUSED, make_untrained, stop_probability
 from shared.training.scripted_island import handlers
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
@@ -33,7 +33,7 @@ __all__ = ["handlers"]  # a fixture
 @pytest.mark.parametrize("tied", [True, False])
 def test_an_adapter_learns_to_stop_also_after_a_plain_one(tmp_path, tied, capsys):
     base, rows, stop = make_untrained(tmp_path / "base", tied)
-    line = [f"--model={base}", f"--data={rows}", *FLAGS, "--local-steps=20"]
+    line = [f"--model={base}", f"--data={rows}", "--device=cpu", "--local-steps=250"]
     plain, adapter = tmp_path / "plain/adapter", tmp_path / "out/adapter"
     assert main([*line, f"--out-dir={plain.parent}", "--freeze-stop-tokens"]) == 0
     assert "the result may not stop" in capsys.readouterr().out
