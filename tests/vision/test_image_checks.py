@@ -102,7 +102,8 @@ def row(question, answer="Noise.", image="a.png", **columns):
 
 
 def findings(dataset):
-    rules = (one for one in dataset.summary["rules"] if one["rule"] in ("image", "empty-prompt"))
+    names = "image", "empty-prompt", "preference"
+    rules = (one for one in dataset.summary["rules"] if one["rule"] in names)
     rows = (one for rule in rules for one in rule["first"])
     return {int(Path(one["row"]).name.split(":")[1]): one["text"] for one in rows}
 
@@ -159,6 +160,7 @@ def test_both_sides_of_a_pair_are_checked(read):
     rows = [pair, tagged, pair | {"rejected": "<bbox>"}, unasked, pair | {"image": "logo.png"}]
     dataset = read(rows, "--training-mode=dpo")
     assert findings(dataset).keys() == {3, 4, 5}
+    assert "the pair has no prompt" in findings(dataset)[4]
     assert dataset.row_images(2) == dataset.row_images(3) != []
 
 
