@@ -52,6 +52,7 @@ class Machine:
             "UV_OFFLINE": "1",
             "UV_FIND_LINKS": "/run/wheels",
             "YETO_SKY_PORT": 20000 + number,
+            "SKYPILOT_SKYLET_PORT": 21000 + number,
             "SKYPILOT_RAY_NODE_IP": self.address,
             **{f"SKYPILOT_RAY_{port}": 5000 + 10 * number + i for i, port in enumerate(RAY_PORTS)},
             "LAB_RAY_WORKER_PORT": 11000 + 200 * number,

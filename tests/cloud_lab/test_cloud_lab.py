@@ -232,12 +232,15 @@ def test_an_rl_run_ends_without_the_laptop_and_autodown_ends_its_head(lab):
         "--rl-store s3://my-bucket/samples --output s3://my-bucket/rl --yes"
     )
     lab.cloud.power(lab.laptop, on=False)
-    head = lab.machines("rl")["head-a0"]
-    lab.until(lambda: len(lab.machines("rl")) >= 3 and lab.running() == [head.name], "the islands")
-    lab.until(lambda: lab.cloud.run(head.address, AGE) and not lab.running(), "autodown")
-    assert lab.machines("rl")["head-a0"].ended_by == "role"
-
-    lab.cloud.power(lab.laptop, on=True)
+    try:
+        head = lab.machines("rl")["head-a0"]
+        lab.until(
+            lambda: len(lab.machines("rl")) >= 3 and lab.running() == [head.name], "the islands"
+        )
+        lab.until(lambda: lab.cloud.run(head.address, AGE) and not lab.running(), "autodown")
+        assert lab.machines("rl")["head-a0"].ended_by == "role"
+    finally:
+        lab.cloud.power(lab.laptop, on=True)
     lab.ends("rl", "SUCCEEDED")
     lab.expect_adapter("rl")
     assert sorted(lab.machines("rl")) == ["head-a0", "l0-a0", "l1-a0"]
