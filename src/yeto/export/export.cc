@@ -24,6 +24,7 @@
 #include "yeto/export/stored_layout.h"
 #include "yeto/export/weight_rounding.h"
 #include "yeto/store/remote_store.h"
+#include "yeto/tensor/values.h"
 #include "yeto/weights/model_folder.h"
 #include "yeto/weights/piece_file.h"
 #include "yeto/weights/quantized_weight.h"

@@ -8,6 +8,7 @@
 #include <filesystem>
 #include <functional>
 
+#include "yeto/base/clock.h"
 #include "yeto/base/thread.h"
 #include "yeto/fleet/relay/messages.h"
 

@@ -65,7 +65,7 @@ void Copies::serve_head(std::size_t machine) {
   Node& node = nodes_[machine];
   Learner& learner = world_.learners[machine];
   if (!node.backup && keepers_ < kBackupIslandsMax) {
-    node.backup.emplace();
+    node.backup = Backup{};
     keepers_ += 1;
   }
   if (node.backup) {
