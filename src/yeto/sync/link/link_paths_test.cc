@@ -111,15 +111,19 @@ TEST_F(LinkPathsTest, LostDataStreamsComeBackAndNothingIsSentTwiceInVain) {
   for (std::size_t lost = 0; lost < 6; ++lost) {
     EXPECT_TRUE(wait([&] { return arrived() > (lost + 1) * 2 * kMiB; }));
     proxy.cut(1 + lost);  // 0 is control; later numbers are those that came again
-    EXPECT_TRUE(wait_attaching([&] { return proxy.counters().accepted == 6 + lost; }));
+    EXPECT_TRUE(wait_attaching([&] { return proxy.counters().accepted >= 6 + lost; }));
   }
   EXPECT_TRUE(wait_attaching([&] { return syncer.sent.size() == 1 && learner.sent.size() == 1; }));
   EXPECT_TRUE(syncer.sent[1]);
   EXPECT_TRUE(learner.sent[2]);
   EXPECT_EQ(xxh3_128(*learner.bodies[1]), xxh3_128(*down));
   EXPECT_EQ(xxh3_128(*syncer.bodies[1]), xxh3_128(*up));
-  EXPECT_EQ(syncer_link->counters().data_streams, 4u);
-  EXPECT_EQ(syncer_link->counters().data_streams_lost, 6u);
+  EXPECT_TRUE(wait_attaching([&] { return syncer_link->counters().data_streams == 4; }));
+  // A cut stream's socket may still hold the start of a chunk that another stream is resending.
+  // The receiver cannot tell which of the two is alive, and may drop that one too.
+  const std::size_t duplicates = syncer.lost_to_duplicates + learner.lost_to_duplicates;
+  EXPECT_GE(syncer_link->counters().data_streams_lost, 6u);
+  EXPECT_LE(syncer_link->counters().data_streams_lost, 6u + duplicates);
   // What was on its way on a lost stream, not all it ever carried.
   EXPECT_LT(syncer_link->counters().bytes_out, down->size() + 12 * kMiB);
   expect_open();

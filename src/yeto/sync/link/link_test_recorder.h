@@ -67,6 +67,9 @@ class Recorder : public LinkHandler {
   void on_data_stream_lost(std::uint16_t index, const std::string& reason) override {
     EXPECT_FALSE(closed);
     lost.emplace_back(index, reason);
+    if (reason.ends_with("came over another stream")) {
+      ++lost_to_duplicates;
+    }
   }
   void on_closed(const std::string& reason) override {
     EXPECT_FALSE(closed) << "told twice";
@@ -86,6 +89,7 @@ class Recorder : public LinkHandler {
   std::map<std::uint64_t, bool> sent;
   std::vector<std::pair<std::uint16_t, std::string>> lost;  // data streams
   std::shared_ptr<Bytes> early;                             // Of the last early transfer.
+  std::size_t lost_to_duplicates = 0;
   int heard = 0;
   std::optional<std::string> closed;
 };
