@@ -18,6 +18,9 @@ AXOLOTL = "base_model: m\nlearning_rate: 1e-4\ndatasets: [{path: org/rows, type:
 LORA = AXOLOTL + "adapter: lora\nlora_r: 4\nlora_alpha: 4\n"
 FACTORY = "model_name_or_path: m\ndataset: tasks\n"
 TRL = "model_name_or_path: m\ndataset_name: org/rows\n"
+CHAT = "{path: a/b, type: chat_template}"
+GRPO = "--reward-function=math --rollout-batch-size=1"
+OWN_TEMPLATE = "{path: a/c, type: chat_template, chat_template: %s}"
 
 
 @pytest.fixture
@@ -68,6 +71,34 @@ def test_the_printed_file_gives_the_same_flags(translate, path):
         (AXOLOTL + "optimizer: adamw_bnb_8bit", "--gpu=aws:1xl4", {"optimizer": "adamw-8bit"}),
         (AXOLOTL + "optimizer: adamw_bnb_8bit", "--gpu=local:1xcpu", {"optimizer": "adamw"}),
         (LORA + "lora_target_modules: .*q_proj", "", {"lora-targets": "re:.*q_proj"}),
+        (AXOLOTL + f"datasets: [{CHAT}]\nrl: grpo\nrl_beta: 0.04", GRPO, {"rl-kl-coef": 0.04}),
+        (
+            AXOLOTL + f"datasets: [{CHAT}]\nrl: grpo\nrl_beta: 0.04\ntrl: {{beta: 0}}",
+            GRPO,
+            {"rl-kl-coef": 0},
+        ),
+        (
+            AXOLOTL + f"chat_template: llama3\ndatasets: [{OWN_TEMPLATE % 'chatml'}]",
+            "",
+            {"chat-template": "chatml"},
+        ),
+        (
+            AXOLOTL
+            + f"chat_template: llama3\ndatasets: [{CHAT}, {OWN_TEMPLATE % 'tokenizer_default'}]",
+            "",
+            {"chat-template": "llama3"},
+        ),
+        (
+            AXOLOTL + "datasets: [{path: a/b, name: [en, de]}]\ntest_datasets: [{path: a/b}]",
+            "",
+            {
+                "data": ["a/b#format=tokens,config=en", "a/b#format=tokens,config=de"],
+                "val-data": ["a/b#format=tokens,split=test"],
+            },
+        ),
+        (FACTORY + "create_new_adapter: true", "", {"lora-r": 8}),
+        (TRL + "use_peft: true\nlora_target_modules: [.*up]", "", {"lora-targets": "re:.*up"}),
+        (TRL + "callbacks: []", "", {"tuning": "full"}),
         ("base_model: {model: m}", "", {"model": "m", "conventions": None}),
     ],
 )
@@ -83,6 +114,10 @@ def test_a_file_gets_the_defaults_of_its_trainer(translate, text, line, expected
         (AXOLOTL, "plugins: [mine.Plugin]", "runs no plugins"),
         (AXOLOTL, "datasets: [{path: a, type: mine.load}]", "runs no code"),
         (AXOLOTL, "datasets: [{path: a, type: chat_template, train_on_eos: last}]", "end tokens"),
+        (AXOLOTL, "datasets: [{path: a, type: chat_template, roles_to_train: []}]", "other roles"),
+        (AXOLOTL, "datasets: [{path: a.txt, type: completion, ds_type: json}]", "rename the file"),
+        (FACTORY, "do_eval: true", "only evaluates"),
+        (TRL, "tokenizer_name_or_path: other", "another tokenizer"),
         (AXOLOTL, "lerning_rate: 1", "lerning_rate: this key has no translation"),
         (AXOLOTL, "micro_batch_size: [1]", "a number is expected"),
         (AXOLOTL, "deepspeed: {scheduler: {type: WarmupLR}}", "own optimizer or scheduler"),
@@ -109,8 +144,22 @@ def test_other_keys_are_listed_without_their_values(translate):
     assert "warning: run.yaml:9: load_in_8bit" in printed
 
 
-def test_a_file_that_may_be_for_dpo_is_not_trained_with_sft(translate):
-    assert "pass --training-mode" in translate(TRL + "output_dir: Qwen-DPO").stderr
+@pytest.mark.parametrize(
+    "keys",
+    ["output_dir: Qwen-DPO", "output_dir: Qwen-Reward", "output_dir: Qwen-RLOO\nuse_vllm: true"],
+)
+def test_a_file_that_may_be_for_another_trainer_is_not_guessed(translate, keys):
+    assert "pass --training-mode" in translate(TRL + keys).stderr
+
+
+def test_a_dataset_that_llama_factory_names_twice_is_read_once(translate):
+    assert flags_of(translate(FACTORY + "dataset: tasks,tasks")) == flags_of(translate(FACTORY))
+
+
+@pytest.mark.parametrize("key", ["field_system", "field_tools", "chat_template_jinja"])
+def test_a_key_that_axolotl_ignores_gets_a_warning(translate, key):
+    entry = {"path": "a/b", "type": "chat_template", key: "other"}
+    assert f"{key}: Yeto" in translate(AXOLOTL + f"datasets: [{entry}]").stdout
 
 
 def test_the_mixtures_of_the_alignment_handbook_are_sources(translate):
@@ -190,6 +239,12 @@ PAIRS = "base_model: qwen\nlearning_rate: 1\nrl: dpo\ndatasets: [{path: rows.jso
             "model_name_or_path: qwen\ndataset_name: rows.jsonl",
             {"text": ">good", "instruction": "a", "output": "b"},
             ">",
+        ),
+        (
+            "model_name_or_path: qwen\ndataset_name: rows.jsonl\ndataset_text_field: messages\n"
+            "assistant_only_loss: true",
+            {"messages": talk("Q", "good")},
+            "user\nQ",
         ),
         (
             PAIRS % "chat_template.default",

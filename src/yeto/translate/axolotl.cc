@@ -179,11 +179,15 @@ void translate_axolotl_tuning(Translation& job) {
   }
 }
 
-void translate_axolotl_loss(Translation& job, const std::string& mode) {
+const Node& take_axolotl_beta(const Translation& job) {
   const Node& trl = job.take("trl");
-  const Node& beta = trl.find("beta") ? trl.take("beta") : job.take("rl_beta dpo_beta");
+  return trl.find("beta") ? trl.take("beta") : job.take("rl_beta dpo_beta");
+}
+
+void translate_axolotl_loss(Translation& job, const std::string& mode) {
+  const Node& beta = take_axolotl_beta(job);
   job.set("beta", job.text(beta, "0.1"), beta);
-  job.close(trl);
+  job.close(job.take("trl"));
   if (mode == "kto") {
     job.rename({{"kto_desirable_weight", "desirable-weight"},
                 {"kto_undesirable_weight", "undesirable-weight"}});
@@ -222,6 +226,8 @@ void translate_axolotl(Translation& job) {
   if (mode == "rl") {
     job.rename({{"sequence_len", "rollout-max-prompt-len", "512"}});
     translate_grpo(job, job.take("trl"), batch);
+    const Node& beta = take_axolotl_beta(job);
+    job.set("rl-kl-coef", job.text(beta), beta);
     job.close(job.take("trl"));
   } else {
     job.rename({{"sequence_len", "seq-len", "512"}});

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Axolotl's `datasets`, with their prompt formats and chat templates.
 #include <algorithm>
+#include <filesystem>
 #include <set>
 
 #include "yeto/base/format.h"
@@ -12,7 +13,10 @@ namespace yeto::translate {
 namespace {
 
 constexpr Gap kDatasetRefusals[] = {
-    {"roles_to_train", "training other roles; use train_on_inputs for all", "assistant gpt"},
+    {"roles_to_train",
+     "other roles than the assistant; remove it, and use train_on_inputs, or give every turn the "
+     "field that message_field_training names",
+     "assistant gpt"},
     {"train_on_eos train_on_eot", "other end tokens than those of the trained turns", "turn"},
     {"message_field_training_detail", "training parts of a message"},
     {"drop_system_message split_thinking input_transform",
@@ -171,7 +175,11 @@ void add_conversation(Translation& job, const Node& entry, DataSource& source) {
     source.add("drop", entry.take("drop_system_message").is_on() ? "system" : "");
     source.add_column("messages", messages);
     for (const std::string field : {"system", "tools"}) {
-      source.add_column(field, job.text(entry.take("field_" + field), field));
+      const Node& column = entry.take("field_" + field);
+      source.add_column(field, job.text(column, field));
+      if (column && column.text != field) {
+        job.differ(column, strf("Yeto reads this column; Axolotl always reads {}", field));
+      }
     }
     if (job.take("processor_type").is_on()) {
       source.add_column("images", "images");
@@ -193,6 +201,18 @@ void add_conversation(Translation& job, const Node& entry, DataSource& source) {
 bool uses_chat_template(const Node& entry) {
   return is_among("chat_template chat_template.default chat_template.argilla_chat",
                   entry.find("type").text);
+}
+
+// A text file would be read without an error in either type.
+void check_file_type(Translation& job, const Node& entry) {
+  const Node& type = entry.find("ds_type");
+  for (const std::string& file : job.items(entry.find("data_files path"))) {
+    const std::string extension = std::filesystem::path(file).extension().string();
+    if (type && is_among(".txt .json .jsonl .csv", extension) &&
+        (extension == ".txt") != (type.text == "text")) {
+      job.refuse(type, strf("Yeto takes the type of {} from its extension; rename the file", file));
+    }
+  }
 }
 
 void add_axolotl_dataset(Translation& job, FlagName flag, const Node& entry) {
@@ -228,20 +248,32 @@ void add_axolotl_dataset(Translation& job, FlagName flag, const Node& entry) {
       job.differ(least, "it applies to whole texts, so the short last window of a long text stays");
     }
   }
+  check_file_type(job, entry);
   emit_dataset(job, flag, entry, source);
   job.close(entry, {"ds_type trust_remote_code preprocess_shards chat_template* train_on_split "
                     "conversation field*",
                     kDatasetRefusals});
 }
 
-// A dataset's own template comes before that of the file.
+// A dataset's own template comes before that of the file, which replaces the tokenizer's.
+bool has_own_template(const Translation& job, const Node& entry) {
+  const std::string& name = entry.find("chat_template").text;
+  if (name.starts_with("tokenizer_default")) {
+    return name != "tokenizer_default" && !job.root().find("chat_template chat_template_jinja");
+  }
+  return static_cast<bool>(entry.find("chat_template chat_template_jinja"));
+}
+
 void translate_axolotl_template(Translation& job, const Node& datasets) {
   const Node* owner = &job.root();
   std::set<std::string> templates;
   for (const Node& entry : datasets.children) {
     if (uses_chat_template(entry)) {
-      owner = entry.find("chat_template chat_template_jinja") ? &entry : &job.root();
-      templates.insert(owner->take("chat_template").text + owner->take("chat_template_jinja").text);
+      owner = has_own_template(job, entry) ? &entry : &job.root();
+      const std::string& name = owner->take("chat_template").text;
+      const std::string& jinja = owner->take("chat_template_jinja").text;
+      templates.insert(name == "tokenizer_default" ? "" : name + jinja);
+      entry.take("chat_template");
     }
   }
   if (templates.empty() && job.value("training-mode") == "sft") {
@@ -253,6 +285,9 @@ void translate_axolotl_template(Translation& job, const Node& datasets) {
   if (const Node& jinja = owner->take("chat_template_jinja");
       jinja && (!name || name.text == "jinja")) {
     job.set("chat-template", job.text(jinja), jinja);
+    if (!name && owner != &job.root() && job.value("training-mode") == "sft") {
+      job.differ(jinja, "Yeto uses this template; Axolotl does so only with chat_template: jinja");
+    }
   } else if (name.text != "tokenizer_default") {
     translate_template_name(job, name);
   }

@@ -49,16 +49,23 @@ void emit_dataset(Translation& job, FlagName flag, const Node& entry, DataSource
   const Node& split = entry.take("split");
   const std::vector<std::string> files = job.items(entry.take("data_files"));
   const std::string revision = job.text(entry.take("revision"));
-  const std::string name = job.text(entry.take("name"));
+  std::vector<std::string> names = job.items(entry.take("name"));
+  names.resize(std::max<std::size_t>(names.size(), 1));
   std::error_code ignored;
   const bool is_local = std::filesystem::exists(source.place, ignored) ||
                         is_among("json csv parquet arrow text /* ./* ../* ~*", source.place);
   if (!is_local) {
     source.place += revision.empty() ? "" : "@" + revision;
-    source.add("config", name);
-    source.add("files", joined_by(files, "|"));
+    const bool is_test = std::string_view(flag) == "val-data" && files.empty();
+    for (const std::string& name : names) {
+      DataSource subset = source;
+      subset.add("config", name);
+      subset.add("files", joined_by(files, "|"));
+      subset.emit(job, flag, split, is_test ? "test" : "");
+    }
+    return;
   }
-  if (!is_local || files.empty() || std::filesystem::is_regular_file(source.place, ignored)) {
+  if (files.empty() || std::filesystem::is_regular_file(source.place, ignored)) {
     source.emit(job, flag, split);
     return;
   }

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // LLaMA-Factory 0.9, with its dataset_info.json.
 #include <filesystem>
+#include <set>
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
@@ -171,8 +172,11 @@ void translate_factory_datasets(Translation& job, FlagName flag, const Node& nam
         strf("{}: {}; set dataset_dir to a local folder with that file", file, info.error().what));
     return;
   }
+  std::set<std::string> added;
   for (const std::string& name : job.items(names)) {
-    if (const Node& entry = info->find(name)) {
+    if (!added.insert(name).second) {
+      job.note(strf("the dataset {} is named twice, and read once", name));
+    } else if (const Node& entry = info->find(name)) {
       add_factory_dataset(job, flag, entry);
     } else {
       job.refuse(names, strf("{} has no dataset \"{}\"; add it there", info->place.file, name));
@@ -201,6 +205,7 @@ void translate_factory_tuning(Translation& job) {
           "the reference model has this adapter; in LLaMA-Factory it is the base model alone");
     }
   } else if (job.value("tuning") == "lora") {
+    job.classify(job.root(), {"create_new_adapter"});
     job.rename({{"lora_rank", "lora-r", "8"}});
     const std::string alpha = strf("{}", 2 * number_of(job.value("lora-r")).value_or(1));
     job.rename({{"lora_alpha", "lora-alpha", alpha}});
@@ -254,6 +259,9 @@ void translate_llama_factory(Translation& job) {
     return;
   }
   job.set("training-mode", mode);
+  if (const Node& eval = job.root().find("do_eval"); eval.is_on() && !job.root().find("do_train")) {
+    job.refuse(eval, "without do_train, this job only evaluates; use yeto eval, or set do_train");
+  }
   const bool is_text = stage.text == "pt";
   const Node& packing = job.take("packing");
   bool packs = packing ? packing.is_on() : is_text;

@@ -30,6 +30,9 @@ constexpr Gap kSharedRefusals[] = {
     {"resume_from_checkpoint",
      "another trainer's optimizer state; remove it, and pass the checkpoint as --branch-from or "
      "--model"},
+    {"tokenizer_name_or_path",
+     "another tokenizer than the model's; save both in one folder, or remove it and pass its "
+     "template as --chat-template"},
     {"do_predict", "prediction jobs; use yeto eval"},
     {"do_train", "jobs without training; use yeto eval", "true"},
     {"use_eaft use_eaft_loss use_dft_loss use_asft_loss", "this variant of the loss"},

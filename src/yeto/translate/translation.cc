@@ -40,8 +40,11 @@ bool is_harmless(const Gap& gap, const Node& node) {
   }
   const std::string listed = plain_name(gap.harmless);
   const auto is_listed = [&](const Node& one) { return is_among(listed, plain_name(one.text)); };
-  return node.kind == Node::Kind::kScalar ? is_listed(node)
-                                          : std::ranges::all_of(node.children, is_listed);
+  if (node.kind == Node::Kind::kScalar) {
+    return is_listed(node);
+  }
+  return node.children.empty() ? is_among(listed, "[]")
+                               : std::ranges::all_of(node.children, is_listed);
 }
 
 }  // namespace

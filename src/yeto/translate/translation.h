@@ -22,7 +22,7 @@ struct Rename {
 };
 
 // Keys of a feature that Yeto lacks. They have no effect if they are off, or, where `harmless`
-// lists values, if they have one of those.
+// lists values, if they have one of those. `[]` stands for the empty list.
 struct Gap {
   Names keys;
   std::string_view text;

@@ -17,7 +17,7 @@ constexpr Gap kTrlRefusals[] = {
      "a loss on the prompt column; join prompt and completion in a column text", "true"},
     {"max_completion_length", "a separate limit for answers"},
     {"system_prompt", "this key of a custom script; put the system message into the rows"},
-    {"callbacks", "callbacks", "push_to_hub_revision"},
+    {"callbacks", "callbacks", "[] push_to_hub_revision"},
     {"lora_task_type", "other tasks", "CAUSAL_LM"},
     {"bnb_4bit_quant_type", "this type", "nf4"},
     {"dataset_kwargs", "a script's own preprocessing"},
@@ -60,12 +60,7 @@ constexpr Gap kGrpoRefusals[] = {
      "this variant of GRPO"},
 };
 
-// A file does not say which command it is for.
-std::string trl_mode(Translation& job) {
-  const Node& root = job.root();
-  if (job.given().given("training-mode")) {
-    return job.given().text("training-mode");
-  }
+std::string mode_of_keys(const Node& root) {
   if (root.find("reward_funcs reward_model_name_or_path num_generations use_vllm")) {
     return "rl";
   }
@@ -73,21 +68,38 @@ std::string trl_mode(Translation& job) {
   if (root.find("desirable_weight undesirable_weight") || loss.text == "kto") {
     return "kto";
   }
-  // Pairs suit several trainers, so no later check would notice a wrong guess.
   const bool is_dpo = root.find("beta") || (loss && !is_among("nll chunked_nll dft", loss.text));
+  return is_dpo ? "dpo" : "sft";
+}
+
+// For each mode, words that suggest another trainer with the same keys.
+constexpr std::pair<std::string_view, Names> kSimilarTrainers[] = {
+    {"sft", "dpo kto grpo rloo orpo reward preference binarized"},
+    {"dpo", "kto grpo rloo orpo simpo cpo online-dpo"},
+    {"rl", "rloo online-dpo"},
+};
+
+// A file does not say which command it is for, and no later check would notice a wrong guess.
+std::string trl_mode(Translation& job) {
+  const Node& root = job.root();
+  if (job.given().given("training-mode")) {
+    return job.given().text("training-mode");
+  }
+  std::string mode = mode_of_keys(root);
   const std::string names = plain_name(root.place.file.substr(root.place.file.rfind('/') + 1) +
                                        " " + root.find("output_dir").text + " " +
-                                       (is_dpo ? "" : root.find("dataset_name").text));
+                                       (mode == "sft" ? root.find("dataset_name").text : ""));
   const auto is_named = [&](const std::string& word) {
     return names.find(word) != std::string::npos;
   };
-  const Names others =
-      is_dpo ? "kto grpo orpo simpo cpo" : "dpo kto grpo orpo preference binarized";
-  if (std::ranges::any_of(split(others, ' '), is_named)) {
-    job.refuse(
-        {}, "no key says which trainer the file is for; pass --training-mode sft, dpo, kto or rl");
+  for (const auto& [guess, others] : kSimilarTrainers) {
+    if (guess == mode && std::ranges::any_of(split(others, ' '), is_named)) {
+      job.refuse({},
+                 "no key says which trainer the file is for; pass --training-mode sft, dpo, kto or "
+                 "rl (GRPO). Files of TRL's other trainers have no translation");
+    }
   }
-  return is_dpo ? "dpo" : "sft";
+  return mode;
 }
 
 DataSource with_columns(Translation& job, const Node& entry, DataSource source) {
@@ -136,8 +148,11 @@ void translate_mixtures(Translation& job, const DataSource& usual) {
 
 void translate_trl_datasets(Translation& job) {
   DataSource source;
-  if (const Node& column = job.take("dataset_text_field"); column && column.text != "text") {
+  if (const Node& column = job.take("dataset_text_field");
+      column && job.value("training-mode") == "sft" &&
+      !is_among("text messages conversations", column.text)) {
     source.add_column("text", job.text(column));
+    job.differ(column, "TRL ignores this column if the rows also have messages or a prompt");
   } else if (job.value("training-mode") != "rl" && !job.given().given("data-columns")) {
     source.add("only", kTrlColumns);
   }
@@ -173,7 +188,10 @@ void translate_trl_model(Translation& job) {
   if (job.value("tuning") == "lora") {
     job.rename({{"lora_r", "lora-r", "16"}, {"lora_alpha", "lora-alpha", "32"}});
     const Node& modules = job.take("lora_target_modules");
-    translate_adapter(job, peft_targets(job, modules), "0.05");
+    // TRL takes a list of one item as a pattern.
+    const bool is_pattern =
+        modules.children.size() == 1 && modules.children[0].text.find('*') != std::string::npos;
+    translate_adapter(job, peft_targets(job, is_pattern ? modules.children[0] : modules), "0.05");
   }
   job.note(
       "any vision tower stays frozen unless you pass --train-vision, and experts get no "
