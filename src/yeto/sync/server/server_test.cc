@@ -609,6 +609,7 @@ TEST_F(ServerTest, FullDiskKeepsTrainingAndShowsInStatus) {
   options_.core.total_steps = 0;
   options_.core.durability = Durability::kInterval;
   options_.core.checkpoint_every = 20 * kMillisecond;
+  options_.core.lease = 30 * kSecond;  // A busy disk can stall this process for seconds.
   start();
   add_learner(0);
   add_learner(1);
