@@ -97,7 +97,7 @@ class SecurityTest : public ::testing::Test {
     options_.core.learners = 2;
     options_.core.sync_interval_steps = 1;
     options_.core.total_steps = 4;
-    options_.core.lease = 2 * kSecond;
+    options_.core.lease = kWait;
     options_.core.heartbeat = 50 * kMillisecond;
     options_.outer = merge::OuterRule::of(merge::OuterKind::kNesterov);
     options_.run_token = test_token();

@@ -87,7 +87,7 @@ class ServerTest : public ::testing::Test {
     options_.core.learners = 2;
     options_.core.sync_interval_steps = 2;
     options_.core.total_steps = 6;
-    options_.core.lease = 2 * kSecond;
+    options_.core.lease = kWait;  // A busy disk can stall this process for seconds.
     options_.core.heartbeat = 50 * kMillisecond;
     options_.core.final_timeout = 10 * kSecond;
     options_.outer = merge::OuterRule::of(merge::OuterKind::kNesterov);
@@ -540,6 +540,7 @@ TEST_F(ServerTest, LearnerKeyDoesNotOpenTheControllersRole) {
 
 TEST_F(ServerTest, LearnerThatDiesIsLostAndItsSeatComesBack) {
   options_.core.total_steps = 0;
+  options_.core.lease = 5 * kSecond;
   start();
   add_learner(0);
   ScriptedLearner& second = add_learner(1);
@@ -609,7 +610,6 @@ TEST_F(ServerTest, FullDiskKeepsTrainingAndShowsInStatus) {
   options_.core.total_steps = 0;
   options_.core.durability = Durability::kInterval;
   options_.core.checkpoint_every = 20 * kMillisecond;
-  options_.core.lease = 30 * kSecond;  // A busy disk can stall this process for seconds.
   start();
   add_learner(0);
   add_learner(1);
