@@ -110,6 +110,7 @@ class LaunchFlags(TypedDict, total=False):
     adam_epsilon: float | None
     clip: float | None
     max_grad_norm: float | None
+    neftune_noise_alpha: float | None
     schedule: Literal["cosine", "linear", "constant", "wsd"] | None
     lr_scheduler_type: (
         Literal["cosine", "linear", "constant", "wsd", "constant_with_warmup", "cosine_with_min_lr"]
@@ -171,6 +172,7 @@ class LaunchFlags(TypedDict, total=False):
         | None
     )
     loss_weights: Text | Sequence[Text] | None
+    simpo_gamma: float | None
     desirable_weight: float | None
     undesirable_weight: float | None
     rl_backend: Literal["auto", "miles", "verl", "native"] | None
@@ -208,6 +210,8 @@ class LaunchFlags(TypedDict, total=False):
     reward_timeout: float | str | None
     reward_memory_limit: float | str | None
     reward_env: Text | Sequence[Text] | None
+    sandbox_url: Text | None
+    sandbox_fusion_url: Text | None
     requirements: Text | None
     reward_max_failures: float | str | None
     teacher: Text | None
@@ -232,7 +236,11 @@ class LaunchFlags(TypedDict, total=False):
     rollout_top_p: float | None
     rollout_top_k: int | None
     rl_prompt_format: Literal["auto", "chat", "text"] | None
+    system_prompt: Text | None
     custom_agent_function_path: Text | Callable[..., Any] | None
+    custom_generate_function_path: Text | Callable[..., Any] | None
+    tool_config_path: Text | None
+    rl_agent_address: Text | None
     rl_env: Text | Callable[..., Any] | None
     rl_env_arg: Text | Sequence[Text] | Mapping[str, Any] | None
     rl_keep_reasoning: bool | None
@@ -397,6 +405,7 @@ class LaunchFlags(TypedDict, total=False):
     downlink: float | None
     rtt: float | None
     config: Text | Sequence[Text] | None
+    ignore_key: Text | Sequence[Text] | None
 
 class ShapeFlags(LaunchFlags, total=False):
     actor_gpus: int | None
@@ -473,6 +482,8 @@ class EvalFlags(TypedDict, total=False):
     reward_timeout: float | str | None
     reward_memory_limit: float | str | None
     reward_env: Text | Sequence[Text] | None
+    sandbox_url: Text | None
+    sandbox_fusion_url: Text | None
     requirements: Text | None
     rollout_python: Text | None
     rollout_engine_arg: Text | Sequence[Text] | None
@@ -482,6 +493,7 @@ class EvalFlags(TypedDict, total=False):
     rollout_concurrency: int | Literal["auto"] | None
     rollout_stop: Text | Sequence[Text] | None
     rl_prompt_format: Literal["auto", "chat", "text"] | None
+    system_prompt: Text | None
     version: int | Literal["last", "best"] | None
     base: Text | None
     compare: bool | None
@@ -525,3 +537,4 @@ class LogsFlags(TypedDict, total=False):
     node: int | None
     control_store: Text | None
     config: Text | Sequence[Text] | None
+    ignore_key: Text | Sequence[Text] | None

@@ -48,6 +48,7 @@ class OptionValues:
     betas: tuple[float, float]
     adam_epsilon: float | None
     clip: float
+    neftune_noise_alpha: float | None
     schedule: Literal["cosine", "linear", "constant", "wsd"]
     warmup: float
     warmup_steps: int | None
@@ -93,6 +94,7 @@ class OptionValues:
     beta: float
     loss_type: str
     loss_weights: str | None
+    simpo_gamma: float | None
     desirable_weight: float
     undesirable_weight: float
     rl_backend: str
@@ -126,6 +128,7 @@ class OptionValues:
     reward_timeout: float
     reward_memory_limit: int
     reward_env: list[str] | None
+    sandbox_url: str | None
     requirements: str | None
     reward_max_failures: float
     teacher: str | None
@@ -147,7 +150,11 @@ class OptionValues:
     rollout_top_p: float
     rollout_top_k: int
     rl_prompt_format: Literal["auto", "chat", "text"]
+    system_prompt: str | None
     custom_agent_function_path: str | None
+    custom_generate_function_path: str | None
+    tool_config_path: str | None
+    rl_agent_address: str | None
     rl_env: str | None
     rl_env_arg: list[str] | None
     rl_keep_reasoning: bool
