@@ -1,14 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The reward `code` and its sandbox. Every program here would be harmless without the sandbox."""
+"""The reward `code`. Every program here would be harmless without the sandbox."""
 
 import json
-import os
-import signal
-import socket
-import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -18,10 +12,9 @@ from shared.rl.rl_prompt_fixtures import open_prompts, rl_options, write_jsonl
 
 from yeto.errors import YetoError
 from yeto.rl._user.user_packages import Target
-from yeto.rl.rewards import _bubblewrap, built_in, check_rewards, sandbox
+from yeto.rl.rewards import built_in, check_rewards
 from yeto.rl.rewards._code_tests import imported_modules
 from yeto.rl.rewards.conventions import Sample
-from yeto.rl.rewards.sandbox import run_python
 from yeto.rl.samples import Prompt
 
 ADD = "def add(a, b):\n    return a + b\n"
@@ -134,75 +127,6 @@ def test_a_bad_time_limit_is_refused(name):
         built_in.load(name)
 
 
-RECURSES = """import functools, sys
-sys.setrecursionlimit(10**6)
-depth = functools.cache(lambda n: n and 1 + depth(n - 1))
-depth(10**5 if sys.version_info < (3, 12) else 100)"""  # Later ones have their own limit.
-THREADS = """import threading, time
-for _ in range({}):
-    threading.Thread(target=time.sleep, args=[{}]).start()"""
-
-
-@pytest.mark.parametrize(
-    ("program", "status", "error"),
-    [
-        ("bytes(2**30)", "failed", "MemoryError"),
-        ("import os; os.fork()", "failed", "PermissionError"),
-        ("import subprocess, sys; subprocess.run([sys.executable, '-V'])", "failed", "Permission"),
-        (RECURSES, "passed", ""),
-        (THREADS.format(4, 0), "passed", ""),
-        (THREADS.format(70, 30), "threads", ""),
-        ("print('x' * (17 << 20))", "output", ""),
-        ("open('a', 'w').write('x'); assert open('a').read() == 'x'", "passed", ""),
-        ("for n in range(70): open(str(n), 'wb').write(bytes(2**20))", "files", ""),
-        ("for n in range(5000): open(str(n), 'wb')", "files", ""),
-    ],
-)
-def test_limits(program, status, error):
-    result = run_python(program)
-    assert result.status == status and error in result.stderr
-
-
-def test_computing_and_sleeping_both_use_up_the_time():
-    for program in (LOOPS, "import select; select.select([], [], [], 60)"):
-        assert run_python(program, seconds=0.2).status == "time"
-
-
-@pytest.mark.slow(reason="keeps a core busy")
-def test_waiting_for_a_core_does_not_use_up_the_time():
-    program = f"""import os, time
-os.sched_setaffinity(0, [{min(os.sched_getaffinity(0))}])
-end = time.process_time() + 0.4
-while time.process_time() < end: pass"""
-    with ThreadPoolExecutor(8) as pool:
-        assert all(pool.map(lambda _: run_python(program, seconds=0.8).passed, range(8)))
-
-
-def test_a_program_sees_no_files_variables_or_network_of_the_run(tmp_path, monkeypatch):
-    canary = tmp_path / "canary"
-    canary.write_text("secret")
-    monkeypatch.setenv("CANARY", "secret")
-    monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.syspath_prepend(tmp_path)
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        program = f"""import os, socket
-print(os.path.exists({str(canary)!r}), os.path.exists({__file__!r}), "CANARY" in os.environ)
-socket.create_connection({listener.getsockname()})"""
-        outside = subprocess.check_output([sys.executable, "-c", program], text=True)
-        inside = run_python(program)
-    assert outside == "True True True\n"
-    assert inside.stdout == "False False False\n" and "PermissionError" in inside.stderr
-
-
-def test_packages_can_be_imported_but_not_changed(tmp_path, monkeypatch):
-    (tmp_path / "required.py").write_text("VALUE = 7")
-    monkeypatch.setattr(_bubblewrap, "active_overlay", lambda: tmp_path)
-    result = run_python(
-        "import numpy, required; print(required.VALUE); open(required.__file__, 'w')"
-    )
-    assert result.stdout == "7\n" and "Read-only file system" in result.stderr
-
-
 @pytest.mark.slow(reason="waits for three time limits")
 def test_the_reward_timeout_drops_a_hanging_function_but_no_slow_program():
     code = """
@@ -216,31 +140,6 @@ def test_the_reward_timeout_drops_a_hanging_function_but_no_slow_program():
     right, slow, hanging = run.score(ADD, ADD + LOOPS, "hang")
     assert (right.reward, slow.reward, slow.components["code/timed_out"]) == (2, 0, 1)
     assert hanging.reward is None and "f did not finish within 2 s" in hanging.error
-
-
-def test_without_isolation_nothing_runs_but_a_remote_run_can_be_launched(tmp_path, monkeypatch):
-    run = Run(names=["code"], row=ROW)
-    monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(YetoError, match="not installed") as raised:
-        run.check()
-    assert raised.value.code == "E_SETUP"
-
-    Path("bwrap").write_text("#!/bin/sh\necho 'bwrap: no namespaces here' >&2; exit 1")
-    Path("bwrap").chmod(0o755)
-    run.options = replace(run.options, rollout_remote=True)
-    assert run.check() == ["reward: code (built in), weight 1"]
-    (episode,) = run.score(f"open({str(tmp_path / 'ran')!r}, 'w')")
-    assert episode.reward is None and "no namespaces here" in episode.error
-    assert not Path("ran").exists()
-
-
-def test_a_killed_sandbox_is_an_error_and_no_failed_program(monkeypatch):
-    def kill(monitor):
-        monitor._bwrap.send_signal(signal.SIGKILL)
-
-    monkeypatch.setattr(sandbox._Monitor, "_exceeded_process_limit", kill)
-    with pytest.raises(YetoError, match="killed by signal 9"):
-        run_python(LOOPS)
 
 
 def test_a_package_that_only_the_tests_import_is_missed_at_launch():

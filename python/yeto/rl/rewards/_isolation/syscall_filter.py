@@ -6,9 +6,11 @@ Unlike RLIMIT_NPROC, this also holds for root.
 """
 
 import errno
+import os
 import struct
+import sys
 
-MACHINES = ("x86_64", "aarch64")  # Each pair below has a value for each.
+_MACHINES = ("x86_64", "aarch64")  # Each pair below has a value for each.
 _AUDIT_ARCH = (0xC000003E, 0xC00000B7)
 _CLONE = (56, 220)
 _DENIED = {
@@ -54,9 +56,11 @@ _NUMBER, _ARCH, _FIRST_ARGUMENT = 0, 4, 16  # Offsets in struct seccomp_data.
 _ALLOW, _ERRNO = 0x7FFF0000, 0x50000
 
 
-def compiled(machine: str) -> bytes:
-    """The program for bubblewrap's --seccomp."""
-    column = MACHINES.index(machine)
+def compiled() -> bytes:
+    """The program for this machine. Raises OSError if there is none."""
+    if sys.platform != "linux" or os.uname().machine not in _MACHINES:
+        raise OSError("it needs Linux on x86-64 or ARM64")
+    column = _MACHINES.index(os.uname().machine)
     allow = _instruction(_RETURN, _ALLOW)
     deny = _instruction(_RETURN, _ERRNO | errno.EPERM)
     absent = _instruction(_RETURN, _ERRNO | errno.ENOSYS)
