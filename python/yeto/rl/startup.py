@@ -17,8 +17,7 @@ from yeto.rl._user import user_packages
 from yeto.rl.engines.settings import engine_environment
 from yeto.rl.environments import Environment
 from yeto.rl.environments.interpreter import base_python, has_moved, move_to
-from yeto.rl.rewards.built_in import is_code
-from yeto.rl.rewards.sandbox import check_sandbox
+from yeto.rl.rewards import prepare_sandbox
 from yeto.rl.trainers import choose_backend
 
 
@@ -42,8 +41,8 @@ def prepare_rollout(options: Options, runs_user_code: bool = True) -> None:
 
 def _prepare_user_code(options: Options, trains: bool) -> list[user_packages.Target]:
     """Installs --requirements. It may start this process again."""
-    if _generates(options, trains) and any(map(is_code, options.reward_function or ())):
-        check_sandbox()
+    if _generates(options, trains):
+        prepare_sandbox(options)
     trainer = choose_backend(options).environment(options) if trains else None
     return user_packages.prepare_island(options, trainer)
 

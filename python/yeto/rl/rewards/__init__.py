@@ -20,6 +20,8 @@ from yeto.learner.log import log
 from yeto.rl._rollouts.outage import OutageGuard
 from yeto.rl._user import user_code
 from yeto.rl.rewards._code_tests import check_rows
+from yeto.rl.rewards._isolation import service
+from yeto.rl.rewards._urls import expanded_url
 from yeto.rl.rewards.built_in import is_code, reads_answer, shown_name
 from yeto.rl.rewards.built_in import load as load_built_in
 from yeto.rl.rewards.conventions import ANSWER, Sample, Score, answer_of
@@ -184,9 +186,10 @@ async def open_rewards(
 ) -> AsyncIterator[Rewards]:
     """Starts a worker and imports the functions there. Raises YetoError if one cannot be used.
     The number of `prompts` tells functions how many rounds a run of --epochs has."""
+    service.configure(options.sandbox_url)
     # `yeto launch` also loads the functions on a machine that will not score.
-    if any(map(is_code, options.reward_function or ())) and not options.rollout_remote:
-        await asyncio.to_thread(check_sandbox)
+    if not options.rollout_remote:
+        await asyncio.to_thread(prepare_sandbox, options)
     rounds = options.rl_round_count(prompts) if prompts else options.rl_rounds
     weights, pool = _weights(options), Pool(options, rounds)
     try:
@@ -197,6 +200,30 @@ async def open_rewards(
         pool.close()
 
 
+def prepare_sandbox(options: Options) -> None:
+    """Decides where this process runs generated code. Raises YetoError if the run is known to
+    need that, and it does not work."""
+    service.configure(options.sandbox_url)
+    if options.sandbox_url or any(map(is_code, options.reward_function or ())):
+        check_sandbox()
+
+
+def _check_service_at_launch(options: Options) -> None:
+    """Other machines may reach a service that this one does not."""
+    service.configure(options.sandbox_url)
+    if not (options.sandbox_url and options.rollout_remote):
+        return
+    if options.code_host == "rented" and service.is_on_loopback():
+        what = "rented machines cannot reach a --sandbox-url on this machine's loopback"
+        raise YetoError("E_CONFIG", what, hint="give the service's public address, or no flag")
+    try:
+        check_sandbox()
+    except YetoError as error:
+        if error.code != "E_UNREACHABLE":
+            raise
+        log.warning(f"{error.what}; an island that cannot reach it either will not start")
+
+
 def check_reward_flags(options: Options) -> None:
     """Refuses malformed names and weights, without importing the user's code."""
     for name in options.reward_function or ():
@@ -205,6 +232,8 @@ def check_reward_flags(options: Options) -> None:
         # math has nothing to parse and is slow to import. A URL's variables may be set later.
         elif name.partition(":")[0] != "math" and "${" not in name:
             load_built_in(name)
+    if options.sandbox_url and "${" not in options.sandbox_url:
+        expanded_url(options.sandbox_url)
     if options.reward_function:
         _weights(options)
 
@@ -219,6 +248,9 @@ def check_rewards(options: Options, prompts: Prompts) -> list[str]:
         if variable not in os.environ:
             what = f"--reward-env {variable.partition('=')[0]}: this variable is not set"
             raise YetoError("E_CONFIG", what, hint="export it, and give only its name to the flag")
+    if options.sandbox_url:  # As the workers will, which get only the variables of --reward-env.
+        expanded_url(options.sandbox_url, options.reward_env or ())
+    _check_service_at_launch(options)
     if warning := check_reasoning(options, prompts.chat):
         log.warning(warning)
     if any(map(is_code, names)):

@@ -5,32 +5,24 @@ a URL, and those of cybergym.py."""
 import asyncio
 import json
 import logging
-import os
 import re
 import signal
 from collections.abc import Callable
 from typing import Any
-from urllib.parse import parse_qsl, urlsplit
 
 from yeto.errors import YetoError, first_line, install_hint
 from yeto.json_text import parse_json
 from yeto.rl._user import user_code
 from yeto.rl.rewards import _code
+from yeto.rl.rewards._urls import expanded_url
+from yeto.rl.rewards._urls import shown_name as shown_name
 from yeto.rl.rewards.conventions import ANSWER, Call, Function, Sample, answer_of, short_name
 
-_VARIABLE = re.compile(r"\$\{(\w+)\}")
-_SECRET_PARAMETER = re.compile("key|token|secret|pass|sig|auth|credential", re.IGNORECASE)
 _RETRY_SECONDS = (0.5, 2)
 _REPLY_BYTES_MAX = 1 << 20
 _ANSWER_CPU_SECONDS = 5.0
 
 _Reward = Callable[[Sample], Any]
-
-
-def shown_name(name: str) -> str:
-    """A reward's name for logs. Of a URL this is only the server, since the rest may be secret."""
-    url = re.match(r"((?:cybergym[\w-]*:)?\w+://)(?:.*@)?([^/?#]*)", name)
-    return url[1] + url[2] if url else name
 
 
 def is_code(name: str) -> bool:
@@ -160,28 +152,8 @@ def _json_schema(path: str) -> _Reward:
     return reward
 
 
-def _expanded_url(name: str) -> str:
-    shown = shown_name(name)
-    hint = "write ${NAME} in its place, in single quotes, and add --reward-env NAME"
-    if missing := [one for one in _VARIABLE.findall(name) if one not in os.environ]:
-        what = f"the URL {shown} uses the variable {missing[0]}"
-        raise YetoError("E_CONFIG", what, hint=f"set it, and add --reward-env {missing[0]}")
-    try:
-        parts = urlsplit(_VARIABLE.sub("", name))
-        values = [value for key, value in parse_qsl(parts.query) if _SECRET_PARAMETER.search(key)]
-        if values or (parts.username if parts.password is None else parts.password):
-            raise YetoError("E_CONFIG", f"the URL {shown} holds a password or key", hint=hint)
-        url = _VARIABLE.sub(lambda match: os.environ[match[1]], name)
-        parts = urlsplit(url)
-        if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
-            return url
-    except ValueError:
-        pass
-    raise YetoError("E_CONFIG", f"{shown} is not a valid http or https URL")
-
-
 def _http(name: str) -> _Reward:
-    url, shown = _expanded_url(name), shown_name(name)
+    url, shown = expanded_url(name), shown_name(name)
     import aiohttp
 
     async def post(request: dict[str, Any]) -> tuple[int, bytes]:

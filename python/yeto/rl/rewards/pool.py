@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 _INHERITED = """PATH HOME USER LANG LC_ALL LC_CTYPE TZ TMPDIR VIRTUAL_ENV CONDA_PREFIX PYTHONHOME
     LD_LIBRARY_PATH SSL_CERT_FILE SSL_CERT_DIR REQUESTS_CA_BUNDLE XDG_CACHE_HOME HF_HOME
-    HF_HUB_CACHE HF_HUB_OFFLINE NLTK_DATA""".split()
+    HF_HUB_CACHE HF_HUB_OFFLINE NLTK_DATA YETO_HOME YETO_SANDBOX_URL""".split()
 # What a Miles function finds in `args`.
 _ARGUMENTS = """seed n_samples_per_prompt rollout_batch_size rollout_max_prompt_len
     rollout_max_response_len rollout_temperature rollout_top_p rollout_top_k""".split()

@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs a generated Python program in a sandbox, for the reward `code` and for users' rewards."""
 
-import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from yeto.rl.rewards._isolation import process, run_program
+from yeto.rl.rewards._isolation import process, run_program, service
 from yeto.rl.rewards._isolation.process import observed as observed
 from yeto.rl.rewards._isolation.process import observers as observers
 
@@ -37,32 +36,25 @@ def run_python(
     tests ran to their end and the exit code is 0. Thread-safe.
 
     `seconds` counts the time in which it computes or sleeps, but not that in which it waits for a
-    core. Raises YetoError (E_SETUP) if the sandbox fails, and never for what the program does.
+    core. Raises YetoError if the sandbox or the service of --sandbox-url fails, and never for what
+    the program does.
     """
     if not 0 < seconds <= SECONDS_MAX:
         raise ValueError(f"seconds must be above 0 and at most {SECONDS_MAX}, not {seconds}")
     if memory_bytes < _MEMORY_BYTES_MIN:
         raise ValueError(f"memory_bytes must be at least {_MEMORY_BYTES_MIN}, not {memory_bytes}")
-    receipt = os.urandom(16).hex().encode()  # It comes back only after the last test.
     sources = tuple(one.encode(errors="replace").decode() for one in (program, tests))
-    runner = Path(run_program.__file__).read_text()
-    script = f"{runner}\nrun(*eval(receive()))\nsend({receipt!r})\n"
-    with process.start(script, seconds=seconds, memory_bytes=memory_bytes) as child:
-        child.reset_streams(stdin)
-        try:
-            has_finished = child.ask(repr(sources).encode(), seconds) == receipt
-            status = child.wait()
-        except process.Ended as ended:
-            has_finished, status = False, ended.status
-        stdout, stderr = child.output()
+    script = f"{Path(run_program.__file__).read_text()}\nrun{sources!a}\n"
+    run = service.run if service.is_configured() else process.run
+    status, has_finished, stdout, stderr = run(script, stdin, seconds, int(memory_bytes))
     ended_early = status == "passed" and tests and not has_finished
     return Result("failed" if ended_early else status, stdout, stderr)
 
 
 def check_sandbox() -> None:
-    """Raises YetoError (E_SETUP) if this machine cannot run programs in the sandbox."""
+    """Raises YetoError if this machine cannot run programs, itself or in the service."""
     result = run_python("import math", tests="assert math.isqrt(4) == 2")
     if not result.passed:
-        raise process.unavailable(
+        raise (service if service.is_configured() else process).unavailable(
             f"a correct program did not pass: {result.stderr[-300:] or result.status}"
         )

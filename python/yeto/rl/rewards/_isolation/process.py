@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from select import POLLIN, POLLOUT, poll
-from typing import BinaryIO
+from typing import BinaryIO, NamedTuple
 
 from yeto.errors import YetoError
 from yeto.rl.rewards._isolation import bubblewrap, mechanism
@@ -40,6 +40,13 @@ class Ended(Exception):
         super().__init__(status)
         # "passed" (exit code 0), "failed", or a limit: "time", "output", "files", "threads".
         self.status = status
+
+
+class Outcome(NamedTuple):
+    status: str  # As that of Ended.
+    has_finished: bool  # Whether the script reached its last line.
+    stdout: str
+    stderr: str
 
 
 @contextmanager
@@ -92,6 +99,20 @@ def start(
             yield child
     except OSError as error:
         raise unavailable(str(error)) from error
+
+
+def run(script: str, stdin: str, seconds: float, memory_bytes: int) -> Outcome:
+    """Runs a script that gets no requests."""
+    receipt = os.urandom(16)  # It comes back only after the script's last line.
+    whole = f"exec(receive())\nsend({receipt!r})"
+    with start(whole, seconds=seconds, memory_bytes=memory_bytes) as child:
+        child.reset_streams(stdin)
+        try:
+            has_finished = child.ask(script.encode(), seconds) == receipt
+            status = child.wait()
+        except Ended as ended:
+            has_finished, status = False, ended.status
+        return Outcome(status, has_finished, *child.output())
 
 
 @contextmanager
