@@ -100,6 +100,9 @@ def run(tmp_path_factory):
     row("miles", "moe", 2, *MEGATRON, *FULL, *TP),
     row("miles", "unnormed", 2, *MEGATRON, *FULL, *EP),
     row("miles", "moe", 4, *LORA, *TP, *PP, *EP),
+    row("miles", "qwen2", 2, *LORA, *RECOMPUTE, "--micro-batch-size", 1),
+    row("miles", "llama", 2, *LORA, *PP, "--lora-targets", "v_proj,up_proj", "--packing", "off"),
+    row("miles", "moe", 2, *LORA, *EP),
 )
 def test_update_equals_native_and_plain_and_resumes_exactly(
     run, tmp_path, name, model, ranks, flags

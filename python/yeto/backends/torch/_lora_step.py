@@ -34,8 +34,7 @@ class LoraStep:
         self._groups = find_groups(model)
         self._buckets: list[_Bucket] = []
         if self._groups and _needs_buckets(device, dtype):
-            if problem := _problem(device, dtype):
-                log.warning(f"shared LoRA products are not used: {problem}")
+            if not check_products(device, dtype):
                 self._groups = []
             projections = [group.projections() for group in self._groups]
             self._buckets = [_Bucket(part, dtype) for part in _in_buckets(projections)]
@@ -44,8 +43,8 @@ class LoraStep:
 
     @contextmanager
     def passes(self) -> Iterator[None]:
-        """Inside, the factors must not change. `add_gradients` must follow each backward pass,
-        and needs their `.grad`."""
+        """Inside, the factors must not change. `add_gradients` must follow the last backward pass,
+        and their `.grad` must exist before the first."""
         for group in self._groups:
             if group.has_wasted_outputs:
                 group.detach()
@@ -102,6 +101,13 @@ class _Bucket:
             self._flat_gradients.zero_()
         self._written.add(group)
         return self._gradients[group]
+
+
+def check_products(device: torch.device, dtype: torch.dtype) -> bool:
+    """Whether `project` with prepared factors computes right on this device. It warns if not."""
+    if problem := _problem(device, dtype):
+        log.warning(f"shared LoRA products are not used: {problem}")
+    return not problem
 
 
 def _needs_buckets(device: torch.device, dtype: torch.dtype) -> bool:

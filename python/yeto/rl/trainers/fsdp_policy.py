@@ -3,7 +3,8 @@
 attention, kernels, LoRA layers and chunked head, and so trains the same families."""
 
 import copy
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import torch
@@ -11,6 +12,7 @@ from torch import distributed
 
 from yeto.backends.pretrained import load_tokenizer
 from yeto.backends.torch import fsdp_compat
+from yeto.backends.torch._lora_step import LoraStep
 from yeto.backends.torch.devices import kind_of
 from yeto.backends.torch.model import base_of, disable_dropout
 from yeto.backends.torch.shard import blocks, run_sharded
@@ -84,20 +86,34 @@ class FsdpPolicy(torch.nn.Module):
         text = liger.text_probe(self._tokenizer, device)
         liger.enable(base, self._loss, self._dtype, options.kernel_backend, _World(), text)
         disable_dropout(self)
+        self._lora = LoraStep(self.model, device, self._dtype)
 
     def logprobs(self, batch: Batch, temperature: float) -> torch.Tensor:
         """float32 [targets], with gradients if they are enabled."""
         batch, sampler = batch.to(self._device), Sampler(temperature)
         return self._run(lambda: self._loss.targets(batch, sampler).logprobs)
 
+    @contextmanager
+    def passes(self, train: bool) -> Iterator[None]:
+        """Around all passes of a step, during which the weights must not change. With `train`, an
+        adapter gets new gradients."""
+        if train and self._targets is not None:
+            trained = [p for p in self.parameters() if p.requires_grad]
+            flat = trained[0].new_zeros(sum(p.numel() for p in trained))
+            gradients = torch._utils._unflatten_dense_tensors(flat, trained)
+            for parameter, gradient in zip(trained, gradients, strict=True):
+                parameter.grad = gradient
+        with self._lora.passes():
+            yield
+        if train:
+            self._lora.add_gradients()
+            self.average_adapter_gradients()
+
     def average_adapter_gradients(self) -> None:
         """Once after a step's passes. FSDP averages only what it shards."""
         if self._targets is None or distributed.get_world_size() == 1:
             return
-        trained = [p for p in self.parameters() if p.requires_grad]
-        for unused in (p for p in trained if p.grad is None):
-            unused.grad = torch.zeros_like(unused)
-        gradients = [p.grad for p in trained]
+        gradients = [p.grad for p in self.parameters() if p.requires_grad]
         flat = torch._utils._flatten_dense_tensors(gradients).div_(distributed.get_world_size())
         distributed.all_reduce(flat)
         torch._foreach_copy_(gradients, torch._utils._unflatten_dense_tensors(flat, gradients))

@@ -45,9 +45,14 @@ def start(job: Job, args: Namespace, place: tuple[Any, ...]) -> "MegatronActor":
         if job.spec.kl_coef:
             actor.weights_backuper.backup("ref")
     config = get_model_config(actor.model[0])
-    config.finalize_model_grads_func = miles_model.finalize_model_grads_with_empty_cache
+    config.finalize_model_grads_func = _finalize_gradients
     config.timers = None
     return actor
+
+
+def _finalize_gradients(chunks: list[Any], *arguments: Any, **keywords: Any) -> None:
+    unwrap_model(chunks[0]).lora_step.add_gradients()
+    miles_model.finalize_model_grads_with_empty_cache(chunks, *arguments, **keywords)
 
 
 class MegatronActor(YetoActor, _MilesActor):
@@ -67,6 +72,7 @@ class MegatronActor(YetoActor, _MilesActor):
         training = torch.is_grad_enabled()
         (model,) = self.model
         model.train(training)
+        unwrap_model(model).lora_step.join_factors()
         if training:
             model.zero_grad_buffer()
             self.optimizer.zero_grad()

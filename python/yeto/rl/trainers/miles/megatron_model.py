@@ -18,7 +18,10 @@ from yeto.backends.megatron.checkpoint import Checkpoint
 from yeto.backends.megatron.lora import Factors, adapt_layer, layers_of
 from yeto.backends.megatron.model import build_model, meta_model
 from yeto.backends.megatron.pieces import Shapes, load_pieces, pieces_of
+from yeto.backends.torch._lora_step import check_products
+from yeto.learner._fast_paths import FastPath, is_on
 from yeto.learner.base import BaseFolder
+from yeto.rl.trainers.miles._lora_step import AdaptedLayer, JoinedLoraStep
 from yeto.rl.trainers.miles.job import Job
 from yeto.tasks.causal_lm.megatron_attention import attention_class
 
@@ -32,10 +35,12 @@ def provide(pre_process: bool, post_process: bool) -> Any:
     for name, parameter in model.named_parameters():
         if ".experts." in name:  # Else, without expert parallelism, tensor-parallel copies diverge.
             parameter.allreduce = False
+    layers = []
     if job.options.tuning == "lora":
         checkpoint = Checkpoint(job.base, empty.config.tie_word_embeddings)
         load_pieces(list(pieces_of(model, checkpoint.shapes)), checkpoint)
-        _add_adapters(model.requires_grad_(False), checkpoint.shapes, job)
+        layers = _add_adapters(model.requires_grad_(False), checkpoint.shapes, job)
+    model.lora_step = JoinedLoraStep(layers)
     return model
 
 
@@ -71,8 +76,14 @@ class Adapter(torch.nn.Module):
         return self.linear_out(self.linear_in(hidden) * self.scale)
 
 
-def _add_adapters(model: Any, shapes: Shapes, job: Job) -> None:
-    """They have the names of Megatron-Bridge's canonical LoRA, such as `adapter.adapter_q`."""
+def _add_adapters(model: Any, shapes: Shapes, job: Job) -> list[AdaptedLayer]:
+    """They have the names of Megatron-Bridge's canonical LoRA, such as `adapter.adapter_q`.
+    Returns the layers that `JoinedLoraStep` must compute. The others get a hook."""
+    device = next(model.parameters()).device
+    # With overlap, Megatron waits for the gradient of each parameter during the backward pass.
+    can_join = job.options.tensor_parallel == 1 and not get_args().overlap_grad_reduce
+    can_join = can_join and is_on(FastPath.LORA) and check_products(device, job.dtype)
+    layers = []
     for layer, places in layers_of(model, shapes):
         adapters = {
             name: Adapter(layer, shapes[name][0], job)
@@ -84,4 +95,9 @@ def _add_adapters(model: Any, shapes: Shapes, job: Job) -> None:
         keys = (f"adapter_{name.split('.')[-2].removesuffix('_proj')}" for name in adapters)
         joined = torch.nn.ModuleDict(dict(zip(keys, adapters.values(), strict=True)))
         layer.adapter = joined if places[1:] else adapters[places[0].name]
-        adapt_layer(layer, places, {name: one.factors for name, one in adapters.items()}, 0.0)
+        if can_join:
+            adapted = [place for place in places if place.name in adapters]
+            layers.append(AdaptedLayer(layer, adapted, adapters))
+        else:
+            adapt_layer(layer, places, {name: one.factors for name, one in adapters.items()}, 0.0)
+    return layers

@@ -48,10 +48,8 @@ class FsdpEngine(FSDPEngineWithLMHead):
     def forward_backward_batch(
         self, data: Any, loss_function: Callable[..., Any], forward_only: bool = False
     ) -> Any:
-        result = super().forward_backward_batch(data, loss_function, forward_only)
-        if not forward_only:
-            self.module.average_adapter_gradients()
-        return result
+        with self.module.passes(train=not forward_only):
+            return super().forward_backward_batch(data, loss_function, forward_only)
 
     def forward_step(self, data: Any, loss_function: Callable[..., Any], forward_only: bool) -> Any:
         rows: Any = SimpleNamespace(
