@@ -27,6 +27,9 @@ class Sampling:
     group: str | None = None  # The same in all calls for the episodes of one group.
     trains: bool = True  # False in evaluations, which need no exact log-probs.
     journal: Journal | None = None  # Of the episode. A call continues the tokens that it has.
+    # Tokens per event of SGLang and vLLM. An event costs the worker as much as dozens of tokens,
+    # but a server that fails loses the tokens that it has not sent yet.
+    stream_interval: int = 64
 
 
 @dataclass(frozen=True)

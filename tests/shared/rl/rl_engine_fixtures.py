@@ -188,7 +188,7 @@ async def check_seeds_and_stop_tokens(engine, seeded):
 async def start_long_request(engine, sampling):
     """Returns once the server has sent some of its tokens."""
     (slot,) = engine._slots
-    wanted = slot.events + 3
+    wanted, sampling = slot.events + 3, replace(sampling, stream_interval=4)
     request = asyncio.create_task(engine.generate(PROMPT, sampling))
     while slot.events < wanted and not request.done():
         await asyncio.sleep(0.001)  # Polls; the pool has no event for a received token.
@@ -202,6 +202,22 @@ async def check_update_during_a_request(engine, old, new):
     await engine.activate(new.policy)
     generation = await request
     assert len(generation.ids) == 200
+    assert_matches(generation, PROMPT, sampling, old, new)
+
+
+async def check_held_tokens_survive_an_update(engine, old, new):
+    """SGLang and vLLM send only the first token of this response by themselves."""
+    sampling, (slot,) = Sampling(200, (), seed=7, stream_interval=1000), engine._slots
+    await engine.activate(old.policy)
+    request = asyncio.create_task(engine.generate(PROMPT, sampling))
+    while not (slot.answered or request.done()):
+        await asyncio.sleep(0.001)  # Polls; the pool has no event for a received token.
+    events = slot.events
+    assert_matches(await engine.generate(PROMPT, Sampling(20, ())), PROMPT, Sampling(20, ()), old)
+    assert slot.events - events <= 2 or engine._settings.options.rollout_engine == "hf"
+    await engine.activate(new.policy)
+    generation = await request
+    assert generation.versions[0].end >= 20
     assert_matches(generation, PROMPT, sampling, old, new)
 
 
@@ -243,13 +259,14 @@ async def check_everything(folder, *flags, before_kill, seeded=True):
         await check_evaluation(engine, adapters[0])
         await check_seeds_and_stop_tokens(engine, seeded)
         await check_update_during_a_request(engine, *adapters)
+        await check_held_tokens_survive_an_update(engine, *adapters)
         await check_update_during_a_request(engine, *models)
         await engine.sleep()
         await engine._slots[0].server.sleep()  # The pool makes these two calls only on GPUs.
         await engine._slots[0].server.wake()
         await check_activation(engine, adapters[1])
         check_key_is_hidden(folder / "scratch")
-        assert engine.note == "" and engine._slots[0].activations == 10  # It was never restarted.
+        assert engine.note == "" and engine._slots[0].activations == 12  # It was never restarted.
         before_kill()
         await check_activation(engine, adapters[0])
         await check_killed_server(engine, adapters[0])

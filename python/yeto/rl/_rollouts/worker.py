@@ -106,7 +106,12 @@ class RolloutWorker:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._poll_buffer(tasks))
                 tasks.create_task(self._keep_unfinished())
-                tasks.create_task(self._serve())
+                serving = tasks.create_task(self._serve())
+                try:
+                    await asyncio.wait([serving])
+                finally:  # The other tasks still run, unless one of them has failed.
+                    if self._ports and not (serving.done() or serving.cancelling()):
+                        await self._ports.engine.end_generation()
         except ExceptionGroup as errors:
             raise first_error(errors) from None
 
@@ -231,7 +236,7 @@ class RolloutWorker:
                     await self._changed.wait()
 
     async def _keep_unfinished(self) -> None:
-        """Saves unfinished groups. When the worker ends, it does not wait for the engines."""
+        """Saves unfinished groups. The last save does not wait for responses to end."""
         try:
             while True:
                 await asyncio.sleep(_SAVE_SECONDS)

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The `Engine` of an island: a pool of servers that are started, watched and restarted.
 
-Every response is streamed, so the pool always has its tokens. An activation, a sleep and the death
-of a server all do the same thing: they close the streams, and each request continues on its
-group's server, or on another if that is lost, with its tokens so far as part of the prompt. A
+Every response is streamed, so the pool has all but its last few tokens. An activation, a sleep and
+the death of a server all do the same thing: they close the streams, and each request continues on
+its group's server, or on another if that is lost, with its tokens so far as part of the prompt. A
 stream thus belongs to one policy version, and no server keeps attention state for the next.
 """
 
@@ -35,6 +35,7 @@ from yeto.rl.samples import VersionSpan
 
 _SLOW_CPU_FLOPS, _SLOW_GPU_FLOPS = 5e9, 1e13
 _COMPILE_SECONDS = 300  # Engines compile a kernel whenever a batch first needs it.
+_FLUSH_SECONDS = 3  # A server that takes longer to end its streams must generate their rest again.
 
 
 @dataclass(frozen=True)
@@ -79,6 +80,7 @@ class _Slot:
     asleep: bool = False
     activations: int = 0  # Since its start.
     streams: set[asyncio.Task[None]] = field(default_factory=set)
+    answered: set[asyncio.Task[Any] | None] = field(default_factory=set)  # Those with tokens.
     events: int = 0  # Received in streams since its start.
     failure: ServerError | None = None  # Found by a request.
 
@@ -91,8 +93,19 @@ class _Slot:
         finally:
             task.cancel()
             self.streams.discard(task)
+            self.answered.discard(task)
         if not task.cancelled():
             task.result()
+
+    async def flush_streams(self) -> None:
+        """Receives the tokens that the server holds back. Dropping them would shorten responses,
+        because a server sends a stop token at once and only the others would be drawn again."""
+        for stream in self.streams - self.answered:  # A first token is never held back.
+            stream.cancel()
+        with contextlib.suppress(TimeoutError, ServerError):
+            async with asyncio.timeout(_FLUSH_SECONDS):
+                if self.server and self.answered and await self.server.flush_streams():
+                    await asyncio.gather(*(asyncio.wait([one]) for one in self.streams))
 
     def close_streams(self) -> None:
         self.serving = None
@@ -118,17 +131,25 @@ class _Response:
         return "length" if len(self.ids) >= self.sampling.max_tokens else None
 
     def add(self, tokens: Tokens, version: int) -> None:
-        for token, logprob in tokens:
-            if self.finish:
-                return
-            if not (isinstance(logprob, int | float) and math.isfinite(logprob)):
-                raise ServerError(f"returned the log-prob {logprob}")
-            continued = self.versions and self.versions[-1].version == version
-            begin = self.versions.pop().begin if continued else len(self.ids)
-            self.ids.append(token)
-            self.logprobs.append(logprob)
-            self.versions.append(VersionSpan(begin, len(self.ids), version))
-            if self.on_token:
+        """Takes them up to a stop token or the token limit."""
+        if self.finish or not tokens:
+            return
+        count = self.sampling.max_tokens - len(self.ids)
+        ids, logprobs = zip(*tokens[:count], strict=True)
+        for stop in self.sampling.stop_ids:
+            if stop in ids:
+                ids = ids[: ids.index(stop) + 1]
+        logprobs = logprobs[: len(ids)]
+        if None in logprobs or not math.isfinite(sum(logprobs)):
+            wrong = next(one for one in logprobs if one is None or not math.isfinite(one))
+            raise ServerError(f"returned the log-prob {wrong}")
+        continued = self.versions and self.versions[-1].version == version
+        begin = self.versions.pop().begin if continued else len(self.ids)
+        self.ids += ids
+        self.logprobs += logprobs
+        self.versions.append(VersionSpan(begin, len(self.ids), version))
+        if self.on_token:
+            for token in ids:
                 self.on_token(token)
 
 
@@ -182,6 +203,7 @@ class Pool:
         self._model = self._settings.base  # What servers are started with.
         self._weights: Weights | None = None
         self._asleep = self._settings.sleeps  # At first, a shared GPU belongs to the trainer.
+        self._flushes = 0  # Under way. No stream may begin meanwhile.
         self._error: YetoError | None = None
         self._changed = asyncio.Event()
         self._control = asyncio.Lock()
@@ -214,6 +236,8 @@ class Pool:
         stop_ids = [int(token) for token in sampling.stop_ids]
         most = min(sampling.max_tokens, context - len(ids))
         sampling = replace(sampling, max_tokens=most, stop_ids=stop_ids)
+        if on_token:  # A person reads along.
+            sampling = replace(sampling, stream_interval=1)
         prompt = [int(token) for token in ids]
         call = (sampling.journal or Journal()).begin_call(prompt, most)
         response = _Response(prompt, sampling, on_token, call.ids, call.logprobs, call.versions)
@@ -270,9 +294,9 @@ class Pool:
         """Returns when a server has passed the probe, and no other has older weights. A server
         that is being restarted loads the policy when it is up. None is the base model."""
         async with self._control:
-            self._weights, self._asleep = await self._prepare(policy), False
-            for slot in self._slots:
-                slot.close_streams()
+            weights = await self._prepare(policy)
+            await self._end_streams()
+            self._weights, self._asleep = weights, False
             self._notify()
             await self._until(
                 lambda: (
@@ -284,9 +308,8 @@ class Pool:
 
     async def sleep(self) -> None:
         async with self._control:
+            await self._end_streams()
             self._asleep = True
-            for slot in self._slots:
-                slot.close_streams()
             self._notify()
             if self._settings.sleeps:
                 idle = ("down", "failed")
@@ -295,16 +318,23 @@ class Pool:
     async def resize(self, count: int) -> None:
         """Returns when all but the first `count` servers have exited. Their responses continue on
         the others. Servers that are missing start in the background."""
+        if streams := sum(len(slot.streams) for slot in self._slots[count:]):
+            log.info(f"{streams} unfinished responses continue on the engines that stay")
+        await self._flush(self._slots[count:])
         for index, slot in enumerate(self._slots):
             slot.added |= not slot.wanted
             slot.wanted = index < count
             if slot.wanted and slot.state == "off":
                 slot.state = "starting"
-        if streams := sum(len(slot.streams) for slot in self._slots[count:]):
-            log.info(f"{streams} unfinished responses continue on the engines that stay")
         self.concurrency = self._settings.concurrency_of(count)
         self._notify()
         await self._until(lambda: all(slot.state == "off" for slot in self._slots[count:]))
+
+    async def end_generation(self) -> None:
+        """Before the worker exits: puts the tokens that servers hold back into the journals of
+        their requests, which then wait until they are cancelled."""
+        self._flushes += 1
+        await self._flush(self._slots)
 
     async def until_started(self) -> None:
         """Waits until every server takes requests or has failed for good."""
@@ -359,10 +389,27 @@ class Pool:
         """Includes servers that sleep or load, or the first to wake would get all requests."""
         return [slot for slot in self._slots if slot.wanted and slot.activations]
 
+    async def _end_streams(self) -> None:
+        """Afterwards no server takes requests. The caller must then say what they do instead."""
+        await self._flush(self._slots)
+        for slot in self._slots:
+            slot.close_streams()
+
+    async def _flush(self, slots: Sequence[_Slot]) -> None:
+        if any(slot.answered for slot in slots):
+            self._flushes += 1
+            try:
+                await asyncio.gather(*(slot.flush_streams() for slot in slots))
+            finally:
+                self._flushes -= 1
+                self._notify()
+
     async def _attempt(self, slot: _Slot, response: _Response) -> None:
         """Streams tokens into the response until it is complete or the pool closes the stream."""
-        await self._until(lambda: slot.serving or slot not in self._usable())
-        if not (slot.server and slot.serving):
+        await self._until(
+            lambda: (slot.serving and not self._flushes) or slot not in self._usable()
+        )
+        if not (slot.server and slot.serving) or self._flushes:
             return
         server, version, before = slot.server, slot.serving.policy.version, len(response.ids)
         sampling = replace(response.sampling, max_tokens=response.sampling.max_tokens - before)
@@ -373,6 +420,8 @@ class Pool:
                 with _expecting_format():
                     async for tokens in stream:
                         slot.events += 1
+                        if len(response.ids) == before and tokens:
+                            slot.answered.add(asyncio.current_task())
                         response.add(tokens, version)
             if len(response.ids) == before:
                 raise ServerError("ended a response without a token")

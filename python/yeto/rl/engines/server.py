@@ -3,6 +3,7 @@
 
 import contextlib
 import json
+import re
 import secrets
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
@@ -105,6 +106,11 @@ class Server(ABC):
     def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:
         """Yields new tokens as they are generated. An empty list is a sign of progress."""
 
+    async def flush_streams(self) -> bool:
+        """Makes all streams send the tokens that they hold back, and end. Returns False if this
+        kind of server holds none back, and has done nothing."""
+        return False
+
     @abstractmethod
     async def score(self, ids: Sequence[int]) -> list[float]:
         """The log-probs of ids[1:] at temperature 1."""
@@ -143,12 +149,14 @@ class Server(ABC):
             raise ServerError(f"reported a failure of {path}: {text[:500]}")
         return answer
 
-    async def _events(self, path: str, body: object) -> AsyncGenerator[Any, None]:
-        """The JSON values of a stream of server-sent events."""
+    async def _events(
+        self, path: str, body: object, unused: re.Pattern[bytes] | None = None
+    ) -> AsyncGenerator[Any, None]:
+        """The JSON values of a stream of server-sent events, without the `unused` fields."""
         async with self._request("POST", path, body) as response:
             async for line in response.content:
                 if line.startswith(b"data: {"):
-                    event = json.loads(line[6:])
+                    event = json.loads(unused.sub(b"", line[6:]) if unused else line[6:])
                     if error := event.get("error"):
                         kind = Refusal if error.get("code") == 400 else ServerError
                         raise kind(f"answered {path} with: {str(error.get('message'))[:500]}")

@@ -145,6 +145,7 @@ class Sglang(Server):
             "top_p": sampling.top_p,
             "top_k": sampling.top_k or (settings.model.vocabulary if truncated else -1),
             "sampling_seed": None if seed is None else seed % 2**63,
+            "stream_interval": sampling.stream_interval,
         }
         body = await _prompt(ids, sampling.images)
         body |= {"sampling_params": parameters, "lora_path": self.adapter}
@@ -153,9 +154,12 @@ class Sglang(Server):
         async for event in self._events("/generate", body | flags):
             meta = event["meta_info"]
             if (finish := meta["finish_reason"]) and finish["type"] == "abort":
-                kind = Refusal if finish.get("status_code") == 400 else ServerError
-                raise kind(f"aborted a request: {finish.get('message')}")
-            if sampling.images:
+                if finish.get("status_code") or not seen:  # Otherwise it is `flush_streams`.
+                    kind = Refusal if finish.get("status_code") == 400 else ServerError
+                    raise kind(f"aborted a request: {finish.get('message')}")
+                if meta.get("completion_tokens", 0) <= seen:  # It had lost its place in the batch.
+                    return
+            if sampling.images and not seen:
                 check_expansion(meta["prompt_tokens"], ids)
             if new := meta["completion_tokens"] - seen:
                 seen += new
@@ -163,6 +167,10 @@ class Sglang(Server):
                 if truncated:
                     logprobs = meta["output_token_sampling_logprobs"][-new:]
                 yield list(zip(tokens, logprobs, strict=True))
+
+    async def flush_streams(self) -> bool:
+        await self._post("/abort_request", {"abort_all": True})
+        return True
 
     async def score(self, ids: Sequence[int]) -> list[float]:
         return await self.score_response(ids, None)

@@ -4,7 +4,9 @@
 import asyncio
 import json
 import random
+import re
 from collections.abc import AsyncGenerator, Sequence
+from operator import itemgetter
 from pathlib import Path
 
 from yeto._core._model import Trait, families_with
@@ -15,9 +17,12 @@ from yeto.rl.engines.settings import Settings
 from yeto.rl.ports import Sampling
 
 _GENERATE = "/inference/v1/generate"
+_ID_AND_LOGPROB = itemgetter("token_id", "logprob")
 _DEFAULT_GRAPH_MAX = 512  # vLLM decodes a larger batch without CUDA graphs.
 _GRAPH_STEP = 16  # Between its large graphs.
 _LORA_RANKS = (8, 16, 32, 64, 128, 256, 320, 512)
+# vLLM always repeats the sampled token here. Removing it is faster than parsing it.
+_TOP_LOGPROBS = re.compile(rb',"top_logprobs":\[[^\]]*\]')
 
 
 def _sequences(settings: Settings) -> int:
@@ -139,14 +144,20 @@ class Vllm(Server):
             "seed": seed,
             "logprobs": 0,
             "detokenize": False,
+            "stream_interval": sampling.stream_interval,
         }
         body = {"sampling_params": parameters, "model": self.adapter, "stream": True}
-        async for event in self._events(_GENERATE, body | await _prompt(ids, sampling.images)):
+        body |= await _prompt(ids, sampling.images)
+        async for event in self._events(_GENERATE, body, _TOP_LOGPROBS):
             if expanded := event.get("prompt_token_ids"):
                 check_expansion(len(expanded), ids)
             for choice in event["choices"]:
                 tokens = choice["logprobs"]["content"] if choice["token_ids"] else []
-                yield [(token["token_id"], token["logprob"]) for token in tokens]
+                yield list(map(_ID_AND_LOGPROB, tokens))
+
+    async def flush_streams(self) -> bool:
+        await self._post("/abort_requests")
+        return True
 
     async def score(self, ids: Sequence[int]) -> list[float]:
         return await self.score_response(ids, None)
