@@ -12,8 +12,9 @@ from yeto.learner._checks.capabilities import limits_of
 from yeto.learner.options import FLAGS
 
 FACTS = """device ranks ranks-min engine evaluates compares-responses value-head lora-targets
-teacher-only capability"""
+teacher-only capability engine-by-rule"""
 TRAINERS = {"torch", "mlx", "megatron", "native", "miles", "verl", "unsplit"}
+REFUSE_NOTHING = {"plain-lora", "lora-presets", "lora-lists"}
 
 
 def names_in(rule):
@@ -28,7 +29,7 @@ def test_rules_name_only_known_flags_and_facts():
     for rule in table.rules():
         assert all(name.startswith("model.") for name in names_in(rule) - known), rule
         of_trainer = {group.partition("-")[0] for group in rule[0].split()} <= TRAINERS
-        assert of_trainer or (rule[3] and rule[4]), rule
+        assert of_trainer or set(rule[0].split()) <= REFUSE_NOTHING or (rule[3] and rule[4]), rule
 
 
 def test_mlx_has_a_module_for_each_of_its_families():

@@ -52,6 +52,8 @@ Facts derived_facts(const FlagValues& flags, const Facts& known) {
   if (const auto device = known.find("@device"); device != known.end()) {
     out["@engine"] = rollout_engine(flag("rollout-engine"), device->second);
   }
+  const Setting* const engine = flags.find("rollout-engine");
+  out["@engine-by-rule"] = truth(engine != nullptr && engine->origin == "rule");
   // Only the learner reads --rl-algorithm-spec, which can change both. `auto` expects no change.
   const bool is_ppo = flag("rl-algorithm") == "ppo";
   if (!flags.has("rl-algorithm-spec")) {

@@ -29,6 +29,11 @@ def require(groups: str, options: Options, facts: dict[str, str] | None = None) 
         raise YetoError(error[0], error[1], hint=error[2])
 
 
+def holds(groups: str, options: Options, facts: dict[str, str] | None = None) -> bool:
+    """Whether no rule of these groups is broken."""
+    return not table.broken_rule(groups, _texts(options), facts or {})
+
+
 def overflows_fp16(model_type: str, options: Options | None) -> bool:
     """Whether --dtype auto gives this model or pipeline float32 on a GPU without bf16."""
     flags = {"recipe_version": str(options.recipe_version)} if options else {}

@@ -14,6 +14,7 @@ import aiohttp
 
 from yeto._core._model import Trait, families_with
 from yeto.errors import first_line
+from yeto.learner._checks.capabilities import holds
 from yeto.learner._model.parent import find_parent
 from yeto.learner._model.stop_rows import parent_rows
 from yeto.rl._prompts.images import PromptImages
@@ -23,7 +24,6 @@ from yeto.rl.ports import Sampling
 KEY_VARIABLE = "YETO_ENGINE_KEY"
 # For the engines' own time-outs, which a large model exceeds. The pool watches the servers.
 NO_TIMEOUT_SECONDS = 86400
-_PROJECTIONS = {f"{name}_proj" for name in ("q", "k", "v", "o", "gate", "up", "down")}
 Tokens = list[tuple[int, float]]  # Ids with their log-probs.
 
 
@@ -76,22 +76,19 @@ class Server(ABC):
     @classmethod
     def supports_lora(cls, settings: Settings) -> bool:
         """Whether it serves this run's adapter, if that is plain LoRA."""
-        options = settings.options
-        usual = options.lora_targets in ("auto", "all-linear", "attention")
-        if cls.lora_lists and not settings.model.has_experts:
-            usual |= set(options.lora_targets.split(",")) <= _PROJECTIONS
-        return usual and settings.model.kind in cls.lora_models and options.lora_r <= 512
+        rules = "lora-lists" if cls.lora_lists else "lora-presets"
+        facts = {"model.experts": str(int(settings.model.has_experts))}
+        return settings.model.kind in cls.lora_models and holds(rules, settings.options, facts)
 
     @classmethod
     def serves_adapters(cls, settings: Settings) -> bool:
         """If not, the run's adapters are merged into the base model first."""
         options = settings.options
         # Engines have skipped the adapters of experts silently, and a probe misses a small update.
-        plain = not (options.dora or options.train_modules or options.lora_expert_r)
-        plain = plain and not (options.train_vision or parent_rows(options))
+        plain = holds("plain-lora", options) and not parent_rows(options)
         if plain and (parent := find_parent(options)):
             plain = parent.is_plain
-        return settings.gets_adapters and plain and cls.supports_lora(settings)
+        return plain and cls.supports_lora(settings)
 
     @classmethod
     def takes_images(cls, settings: Settings) -> bool:

@@ -3,10 +3,12 @@
 
 #include <algorithm>
 #include <cmath>
+#include <cstdint>
 
 #include "yeto/fleet/plan/host_memory.h"
 #include "yeto/fleet/plan/island_split.h"
 #include "yeto/fleet/plan/megatron.h"
+#include "yeto/fleet/plan/rl_merge.h"
 #include "yeto/fleet/spec/backends.h"
 
 namespace yeto::fleet {
@@ -321,6 +323,21 @@ struct RoundTimes {
   double round_s = 0;  // 0: unknown.
 };
 
+// Who merges each version of the adapter into the model.
+enum class Merger : std::uint8_t { kNobody, kTrainer, kEngines };
+
+Merger merger_of(const Job& job, const RoundBytes& bytes) {
+  const FlagValues& flags = job.rules.flags();
+  if (job.train.full || !config::recipe_has(flags, Behavior::kRlEngineForAdapter)) {
+    return Merger::kNobody;
+  }
+  if (bytes.release != "adapter") {
+    return Merger::kTrainer;
+  }
+  return serves_adapter(gpu_engine(job), flags, job.rules.model()) ? Merger::kNobody
+                                                                   : Merger::kEngines;
+}
+
 // `servers` are the islands that generate for this trainer.
 RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trainer,
                        std::span<const Island* const> servers, const Island* teacher) {
@@ -348,15 +365,23 @@ RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trai
   const double files_s = takes_turns ? bytes.weights / p.rl_handover_bytes_s : written_s;
   const double responses = std::ceil(at_once * job.rl->samples() / engines);
   RoundTimes out{.train_s = trainer.rl.train_s + p.rl_round_s};
+  const Merger merger = merger_of(job, bytes);
   double load_s = 0;
+  double merge_s = 0;  // Engines on their own GPUs generate meanwhile, but with the old version.
   for (const Island* server : servers) {
     const Engines& own = server->rl.engines;
     const double swapped = trainer.rl.offloaded_bytes + own.memory.terms.front().bytes +
                            teacher_weight_bytes(*job.rl, *server);
     const double swap_s = takes_turns ? 2 * swapped / p.rl_swap_bytes_s : 0;
     out.generate_s = std::max(out.generate_s, generate_seconds(job, own, responses, at_once, age));
+    double merged_files_s = 0;  // Writing the merged model, and again loading it.
+    if (merger == Merger::kEngines) {
+      merged_files_s = server->fitted.train.value_bytes * job.model.parameters /
+                       (takes_turns ? p.rl_handover_bytes_s : p.rl_release_bytes_s);
+      merge_s = std::max(merge_s, merge_seconds(job, *server) + merged_files_s);
+    }
     load_s = std::max(
-        load_s, files_s + swap_s +
+        load_s, files_s + merged_files_s + swap_s +
                     transfer(takes_turns ? 0 : bytes.release_down, server->store.link.down_bit_s) +
                     transfer(bytes.samples, server->store.link.up_bit_s));
   }
@@ -365,12 +390,15 @@ RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trai
     out.generate_s = age == 0 ? out.generate_s + score_s : std::max(out.generate_s, score_s);
   }
   const double upload_s = transfer(bytes.release_up, trainer.store.link.up_bit_s);
-  const double publish_s = files_s + (takes_turns ? 0 : upload_s) +
+  const double export_s = files_s + (merger == Merger::kTrainer ? merge_seconds(job, trainer) : 0);
+  const double publish_s = export_s + (takes_turns ? 0 : upload_s) +
                            transfer(bytes.samples, trainer.store.link.down_bit_s);
-  out.release_s = std::max(publish_s + load_s, written_s + upload_s - out.generate_s - out.train_s);
-  out.round_s = takes_turns || age == 0
-                    ? out.generate_s + out.train_s + out.release_s
-                    : std::max({out.train_s + publish_s, out.generate_s + load_s / age, load_s});
+  out.release_s =
+      std::max(publish_s + merge_s + load_s, written_s + upload_s - out.generate_s - out.train_s);
+  out.round_s =
+      takes_turns || age == 0
+          ? out.generate_s + out.train_s + out.release_s
+          : std::max({out.train_s + publish_s, out.generate_s + load_s / age, merge_s + load_s});
   return out;
 }
 

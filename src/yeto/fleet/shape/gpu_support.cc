@@ -1,11 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/shape/gpu_support.h"
 
+#include <algorithm>
 #include <set>
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
+#include "yeto/fleet/plan/rl_merge.h"
+#include "yeto/fleet/spec/backends.h"
 
 namespace yeto::fleet {
 namespace {
@@ -27,6 +30,44 @@ std::string float32_note(const Card& gpu) {
       "--dtype auto -> fp32: {} does not support bf16, and this model can overflow fp16; a newer "
       "GPU is several times as fast",
       gpu.name);
+}
+
+// True also for a fleet that the planner has yet to choose.
+bool has_only_cuda(const std::string& fleet) {
+  return std::ranges::all_of(parse_fleet(fleet).fleet.slots, [](const Slot& slot) {
+    return std::ranges::all_of(choices_of(slot),
+                               [](const Slot& one) { return slot_device(one).name == "cuda"; });
+  });
+}
+
+// The run stores the choice, so the plan, the installation and all islands have the same engine.
+void choose_engine_for_adapter(FlagValues& flags, std::vector<std::string>& notes) {
+  const auto is_set = [&](FlagName flag) { return flags.has(flag); };
+  // These flags are written for SGLang, unless the engine is named.
+  const FlagNames for_one_engine = {"rollout-url", "rollout-python", "rollout-engine-arg",
+                                    "teacher-url"};
+  if (!config::recipe_has(flags, Behavior::kRlEngineForAdapter) ||
+      flags.text("rollout-engine") != "auto" || flags.text("device") == "cpu" ||
+      std::ranges::any_of(for_one_engine, is_set) || !serves_adapter("hf", flags, {}) ||
+      !has_only_cuda(flags.text("rl-rollout-fleet", flags.text("gpu"))) ||
+      !has_only_cuda(flags.text("teacher-island"))) {
+    return;
+  }
+  const Result<SizedModel> model = size_model(flags);
+  if (!model || serves_adapter("sglang", flags, model->facts) ||
+      !serves_adapter("vllm", flags, model->facts)) {
+    return;
+  }
+  config::Facts on_gpu = model->facts;
+  on_gpu["@device"] = "cuda";
+  FlagValues with_vllm = flags;
+  with_vllm.set("rollout-engine", {"vllm", "", "rule"});
+  if (config::broken_rules("engine", with_vllm, on_gpu).empty()) {
+    flags = std::move(with_vllm);
+    notes.emplace_back(
+        "--rollout-engine auto -> vllm: SGLang would need every version of this adapter merged "
+        "into the model");
+  }
 }
 
 }  // namespace
@@ -57,6 +98,7 @@ void adapt_rl_to_gpus(FlagValues& flags, std::vector<std::string>& notes) {
         "for {}",
         engine->name));
   }
+  choose_engine_for_adapter(flags, notes);
 }
 
 FlagError with_fp16_hint(FlagError error, const Job& job, const Island& island) {
