@@ -1,8 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """The reward `code`. Every program here would be harmless without the sandbox."""
 
+import base64
 import json
+import pickle
 import sys
+import zlib
 from pathlib import Path
 
 import pytest
@@ -29,6 +32,24 @@ HUMAN_EVAL = {
     "entry_point": "add",
 }
 CALLS_AS_TEXT = json.dumps({"fn_name": "add", "inputs": ["1\n2"], "outputs": ["3"]})
+NO_PAIRS = {"input": [], "output": []}
+CALL = {"input": "1\n2", "output": "3", "testtype": "functional"}
+
+
+def compressed(value):
+    return base64.b64encode(zlib.compress(pickle.dumps(value))).decode()
+
+
+CONTEST = {
+    "public_tests": {"input": ["1 0"], "output": ["1"]},
+    "private_tests": NO_PAIRS,
+    "generated_tests": {"input": ["1 2"], "output": ["3"]},
+}
+LIVE_CODE_BENCH = {
+    "public_test_cases": json.dumps([CALL | {"input": "3\n0"}]),
+    "private_test_cases": compressed(json.dumps([CALL])),
+    "metadata": json.dumps({"func_name": "add"}),
+}
 
 
 @pytest.fixture(autouse=True)
@@ -49,8 +70,12 @@ def reward(response, columns=ROW, prompt="Add."):
         ({"input_output": {"fn_name": "add", "inputs": [[1, 2]], "outputs": [[3]]}}, METHOD),
         ({"verification_info": {"language": "python", "test_cases": PAIRS}}, READS),
         ({"reward_model": {"ground_truth": CALLS_AS_TEXT}}, ADD),
+        (CONTEST, READS),
+        (LIVE_CODE_BENCH, METHOD),
+        (HUMAN_EVAL | {"entry_point": "Solution().add"}, METHOD),
+        ({"test_code": f"from solution import add\ndef test_add():\n    {ASSERTION}"}, ADD),
     ],
-    ids=["mbpp", "human-eval", "apps", "apps-call", "open-r1", "verl"],
+    ids="mbpp human-eval apps apps-call open-r1 verl contests live leetcode kodcode".split(),
 )
 def test_each_layout_tells_a_right_program_from_a_wrong_one(columns, program):
     assert reward(f"```python\n{program}```", columns) == 1
@@ -106,7 +131,11 @@ def test_only_fractions_are_compared_with_a_tolerance():
     [
         ([], "has no tests"),
         ("assert (", "not Python"),
-        ("def test_add():\n    assert add(1, 2) == 3", "no assertion would run"),
+        ("def verify():\n    assert add(1, 2) == 3", "no assertion would run"),
+        ("def test_add():\n    add(1, 2)", "no assertion would run"),
+        ([{"input": "1", "output": "1", "testtype": "functional"}], "metadata.func_name"),
+        (compressed(print), "only plain values are read"),
+        (compressed("[]")[:-8], "cannot be decompressed"),
         ({"inputs": [], "outputs": []}, "neither assertions nor pairs"),
         ({"inputs": ["1"], "outputs": []}, "1 inputs and 0 outputs"),
         ([{"input": "1"}], "None is neither text"),

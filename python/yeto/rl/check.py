@@ -137,7 +137,7 @@ def _findings(options: Options) -> dict[str, Any]:
         *_describe_sync(options),
         f"algorithm: {spec.describe()}",
         *prompts.describe(),
-        *check_rewards(options, prompts),
+        *check_rewards(options, prompts, score_references=not options.run_dir),
         *check_agent(options, prompts.chat),
         *user_packages.describe(targets),
         *trainer,

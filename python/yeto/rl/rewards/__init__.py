@@ -21,10 +21,11 @@ from yeto.rl._rollouts.outage import OutageGuard
 from yeto.rl._user import user_code
 from yeto.rl.rewards._code_tests import check_rows
 from yeto.rl.rewards._isolation import service
+from yeto.rl.rewards._references import check_references
 from yeto.rl.rewards._urls import expanded_url
 from yeto.rl.rewards.built_in import is_code, reads_answer, shown_name
 from yeto.rl.rewards.built_in import load as load_built_in
-from yeto.rl.rewards.conventions import ANSWER, Sample, Score, answer_of
+from yeto.rl.rewards.conventions import ANSWER, Function, Sample, Score, answer_of
 from yeto.rl.rewards.pool import CallFailed, Pool
 from yeto.rl.rewards.reasoning import with_tags
 from yeto.rl.rewards.sandbox import check_sandbox
@@ -111,6 +112,10 @@ class Rewards:
             else self._total(prompt, episode, [next(scores) for scores in by_function])
             for episode in episodes
         ]
+
+    async def score_once(self, index: int, sample: Sample) -> Score:
+        """With one function, and without waiting for a service that is away."""
+        return (await self._call(index, [sample]))[0]
 
     async def _scores(self, index: int, samples: list[Sample]) -> list[Score]:
         """If a call fails as a whole, only the samples that also fail alone get no score."""
@@ -238,8 +243,8 @@ def check_reward_flags(options: Options) -> None:
         _weights(options)
 
 
-def check_rewards(options: Options, prompts: Prompts) -> list[str]:
-    """Refuses what cannot work, without calling a function. Returns lines for the plan."""
+def check_rewards(options: Options, prompts: Prompts, score_references: bool = False) -> list[str]:
+    """Refuses what cannot work, without calling a user's function. Returns lines for the plan."""
     names = options.reward_function or ()
     if not (names or options.teacher or options.is_multi_turn):
         hint = "add --reward-function MODULE:NAME, or a built-in one such as math, or a --teacher"
@@ -255,12 +260,7 @@ def check_rewards(options: Options, prompts: Prompts) -> list[str]:
         log.warning(warning)
     if any(map(is_code, names)):
         check_rows(prompts.each_row())
-
-    async def load() -> Rewards:
-        async with open_rewards(options, prompts.chat) as rewards:
-            return rewards
-
-    lines, rows = [], [prompts.at(position) for position in range(min(len(prompts), 100))]
+    rows = [prompts.at(position) for position in range(min(len(prompts), 100))]
     has_answer = any(answer_of(row.columns) is not None for row in rows)
     for row in rows if prompts.maps_answer else ():
         if answer_of(row.columns) != row.columns["answer"]:
@@ -271,9 +271,23 @@ def check_rewards(options: Options, prompts: Prompts) -> list[str]:
                 row.place,
                 "add ignore=COLUMN for that column to --data-columns",
             )
-    loaded = asyncio.run(load())
-    _check_filter_metric(options, loaded.names)
-    functions = loaded.functions
+
+    async def load() -> list[str]:
+        async with open_rewards(options, prompts.chat) as rewards:
+            _check_filter_metric(options, rewards.names)
+            lines = _check_columns(options, prompts, rewards.functions, has_answer)
+            if score_references:
+                lines += await check_references(options, rows, rewards.score_once)
+            return lines
+
+    return asyncio.run(load())
+
+
+def _check_columns(
+    options: Options, prompts: Prompts, functions: Sequence[Function], has_answer: bool
+) -> list[str]:
+    """Refuses a function that needs a column which the data lacks. Returns lines for the plan."""
+    names, lines = options.reward_function or (), []
     for name, weight, function in zip(names, _weights(options), functions, strict=True):
         for column in function.columns:
             is_environment = function.convention == "TRL" and column == "environments"

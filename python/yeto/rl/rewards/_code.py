@@ -9,14 +9,9 @@ from typing import Any
 
 from yeto.errors import YetoError
 from yeto.rl.rewards import sandbox
-from yeto.rl.rewards._code_tests import (
-    Assertions,
-    CallTest,
-    StdioTest,
-    Test,
-    parse_python,
-    tests_of,
-)
+from yeto.rl.rewards._assertions import Assertions, parse_python
+from yeto.rl.rewards._code_tests import CallTest, Pair, StdioTest, tests_of
+from yeto.rl.rewards._grading.runs import run_assertions, run_pairs
 from yeto.rl.rewards.conventions import Sample
 
 _TOLERANCE = 1e-6
@@ -27,14 +22,6 @@ _BLOCK = re.compile(
 )
 _DEFINITION = re.compile(r"^[ \t]*(?:def|class) +(\w+)", re.MULTILINE)
 _FUTURE_IMPORT = re.compile(r"^from __future__ import .*\n", re.MULTILINE)
-# The result is compared outside of the sandbox, so the program cannot see the expected one.
-_CALL = """
-import json as _json, os as _os, sys as _sys
-_function = globals().get({name!r}) or getattr(Solution(), {name!r})
-_result = _json.dumps(_function(*_json.loads({arguments!r})), default=lambda one: one.tolist())
-_sys.stdout.flush()
-_os.write(1, ("\\n" + _result).encode())
-"""
 
 
 def time_limit(text: str) -> float:
@@ -50,16 +37,19 @@ def score(sample: Sample, seconds: float) -> dict[str, float]:
     """Stops at the first test that fails. Each has `seconds`."""
     with sandbox.observed():
         tests = tests_of(sample.columns)
-        code = _extract(sample.final_answer, tests[0])
-        status = "failed"
-        if code.strip():
-            program = _with_preamble(code, sample, tests[0])
-            statuses = (_run(program, test, seconds) for test in tests)
-            status = next((one for one in statuses if one != "passed"), "passed")
+        first = tests if isinstance(tests, Assertions) else tests[0]
+        code = _extract(sample.final_answer, first)
+        prompt = "" if isinstance(first, StdioTest) else _code_in_prompt(sample)
+        if not code.strip():
+            status = "failed"
+        elif isinstance(tests, Assertions):
+            status = run_assertions(_joined(prompt, code), tests, prompt, seconds)
+        else:
+            status = run_pairs(_joined(prompt, code), tests, _is_expected, seconds)
     return {"score": float(status == "passed"), "timed_out": float(status == "time")}
 
 
-def _extract(answer: str, test: Test) -> str:
+def _extract(answer: str, test: Assertions | Pair) -> str:
     """The last code block that looks like a solution; an example of its use may follow it."""
     blocks = list(_BLOCK.finditer(answer))
     python = [one for one in blocks if one["language"].lower() in ("python", "python3", "py")]
@@ -72,40 +62,39 @@ def _extract(answer: str, test: Test) -> str:
     return next((one for one in reversed(programs) if _is_solution(one, test)), programs[-1])
 
 
-def _is_solution(code: str, test: Test) -> bool:
+def _is_solution(code: str, test: Assertions | Pair) -> bool:
     if isinstance(test, StdioTest):
         return re.search(r"input\(|stdin|open\(0|read\(0", code) is not None
     tested = [test.function] if isinstance(test, CallTest) else re.findall(r"\w+", test.source)
     return not set(tested).isdisjoint(_DEFINITION.findall(code))
 
 
-def _with_preamble(code: str, sample: Sample, test: Test) -> str:
-    """Tasks give signatures with names of `typing`. A prompt like HumanEval's is itself the start
-    of the program: the answer continues its last function, or defines that again."""
-    if isinstance(test, StdioTest):
-        return code
-    preamble = "from typing import *\n"
+def _code_in_prompt(sample: Sample) -> str:
+    """A prompt like HumanEval's is itself the start of the program: the answer continues its last
+    function, or defines that again."""
     prompt = sample.prompt if isinstance(sample.prompt, str) else sample.prompt[-1].get("content")
     if isinstance(prompt, str) and f"def {sample.columns.get('entry_point')}(" in prompt:
         with suppress(ValueError):
             parse_python(prompt)
-            preamble += prompt + "\n"
-    program = preamble + code
+            return prompt + "\n"
+    return ""
+
+
+def _joined(prompt: str, code: str) -> str:
+    program = prompt + code
     return "".join(_FUTURE_IMPORT.findall(program)) + _FUTURE_IMPORT.sub("", program)
 
 
-def _run(program: str, test: Test, seconds: float) -> str:
-    """A status of `sandbox.Result`."""
-    if isinstance(test, Assertions):
-        return sandbox.run_python(program, tests=test.source, seconds=seconds).status
-    if isinstance(test, StdioTest):
-        result = sandbox.run_python(program, stdin=test.stdin, seconds=seconds)
-        is_right = result.passed and _is_same_output(result.stdout, test.stdout)
-    else:
-        call = _CALL.format(name=test.function, arguments=json.dumps(test.arguments))
-        result = sandbox.run_python(program, tests=call, seconds=seconds)
-        is_right = result.passed and _is_same_result(result.stdout.rpartition("\n")[2], test.result)
-    return "failed" if result.passed and not is_right else result.status
+def _is_expected(pair: Pair, given: str) -> bool:
+    if isinstance(pair, StdioTest):
+        return _is_same_output(given, pair.stdout)
+    try:
+        result = json.loads(given)
+        if pair.may_be_wrapped and _is_same_value([result], pair.result):
+            return True
+        return _is_same_value(result, pair.result)
+    except (ValueError, RecursionError, OverflowError):
+        return False
 
 
 def _is_same_output(given: str, expected: str) -> bool:
@@ -119,15 +108,6 @@ def _is_same_word(given: str, expected: str) -> bool:
         with suppress(ValueError):
             return _is_same_value(float(given), float(expected))
     return given == expected
-
-
-def _is_same_result(given_json: str, expected: Any) -> bool:
-    """APPS and TACO wrap some expected results in a list."""
-    try:
-        given = json.loads(given_json)
-        return _is_same_value(given, expected) or _is_same_value([given], expected)
-    except (ValueError, RecursionError, OverflowError):
-        return False
 
 
 def _is_same_value(given: Any, expected: Any) -> bool:

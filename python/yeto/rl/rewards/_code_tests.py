@@ -1,31 +1,38 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds a row's tests for the reward `code`, in the layouts of the common data sets."""
+"""Finds a row's tests and solutions for the reward `code`, in the layouts of common data sets."""
 
 from __future__ import annotations
 
-import ast
+import base64
+import io
 import json
-import sys
-import warnings
+import pickle
+import re
+import zlib
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 
 from yeto.errors import YetoError
+from yeto.learner.log import log
+from yeto.rl.rewards._assertions import Assertions, can_be_cheated, read_assertions
 from yeto.rl.rewards.conventions import answer_of
 
 if TYPE_CHECKING:
     from yeto.rl.samples import Prompt
 
 _COLUMNS = "tests test_list test test_cases input_output verification_info official_tests".split()
-_NESTED = [*_COLUMNS, "assert_case", "functional"]
+_NESTED = [*_COLUMNS, "assert_case", "functional", "test_code"]
+# All of these count together: those of CodeContests, LiveCodeBench and KodCode.
+_PARTS = """public_tests private_tests generated_tests public_test_cases private_test_cases
+    test_code""".split()
+_SOLUTIONS = """canonical_solution reference_solution gold_standard_solution solutions solution
+    completion code answer""".split()
+_PYTHON_3 = (3, "PYTHON3")  # Among the languages of CodeContests.
+_COMPRESSED = re.compile(r"eJ[\w+/]+=*")  # Base64 of zlib's header and data.
+_DECOMPRESSED_BYTES_MAX = 1 << 30
 _LISTED_ROWS = 5
-
-
-@dataclass(frozen=True)
-class Assertions:
-    source: str
 
 
 @dataclass(frozen=True)
@@ -39,31 +46,58 @@ class CallTest:
     function: str
     arguments: list[Any]
     result: Any
+    may_be_wrapped: bool  # APPS and TACO put some expected results in a list.
+    stdin: ClassVar[str] = ""
 
 
-Test = Assertions | StdioTest | CallTest
+Pair = StdioTest | CallTest
+Tests = Assertions | list[Pair]
 
 
-def tests_of(columns: Mapping[str, Any]) -> list[Test]:
+def tests_of(columns: Mapping[str, Any]) -> Tests:
     """At least one. Raises YetoError (E_DATA) if the row has none that could fail a program."""
-    name = next((name for name in _COLUMNS if columns.get(name)), None)
-    value = columns[name] if name else answer_of(columns)
-    if not value:
+    pairs: list[Pair] = []
+    for where, value in _sources(columns).items():
+        try:
+            found = _read(value, columns)
+        except (ValueError, RecursionError) as error:
+            raise YetoError("E_DATA", f"{where} has no usable tests: {error}") from None
+        if isinstance(found, Assertions):
+            return found
+        pairs += found
+    if not pairs:
         raise YetoError("E_DATA", "the row has no tests")
-    try:
-        return _read(value, columns)
-    except (ValueError, RecursionError) as error:
-        where = f"the column `{name}`" if name else "the reference answer"
-        raise YetoError("E_DATA", f"{where} has no usable tests: {error}") from None
+    return pairs
+
+
+def solutions_of(columns: Mapping[str, Any]) -> list[str]:
+    """The row's own Python programs."""
+    sources = _sources(columns).values()
+    for name in _SOLUTIONS:
+        if not (value := columns.get(name)) or any(value is one for one in sources):
+            continue
+        match _from_json(value) if name == "solutions" else value:
+            case {"language": list(languages), "solution": list(programs)}:
+                pairs = zip(languages, programs, strict=False)
+                return [program for language, program in pairs if language in _PYTHON_3]
+            case list(programs):
+                return [one for one in programs if isinstance(one, str)]
+            case str(program):
+                return [program]
+    return []
 
 
 def check_rows(prompts: Iterable[Prompt]) -> None:
-    faults = []
+    """Refuses rows without usable tests, and warns of tests that a program can cheat."""
+    faults, exposed = [], []
     for prompt in prompts:
         try:
-            tests_of(prompt.columns)
+            tests = tests_of(prompt.columns)
         except YetoError as error:
             faults.append(f"{prompt.place}: {error.what}")
+            continue
+        if isinstance(tests, Assertions) and can_be_cheated(tests):
+            exposed.append(prompt.place)
     if faults:
         raise YetoError(
             "E_DATA",
@@ -72,66 +106,106 @@ def check_rows(prompts: Iterable[Prompt]) -> None:
             "remove these rows, or give them a column `tests` with assert statements or with "
             'pairs such as [{"input": "1 2", "output": "3"}]',
         )
+    if exposed:
+        log.warning(
+            f"a program can cheat the tests of {len(exposed):,} of the prompts, because they need "
+            "its process (for mocks, files or objects of packages) or compare only its own "
+            f"objects: {listed(exposed)}; remove these rows, or compare plain values"
+        )
+
+
+def listed(places: list[str]) -> str:
+    more = len(places) - _LISTED_ROWS
+    return ", ".join(places[:_LISTED_ROWS]) + (f" and {more:,} more" if more > 0 else "")
 
 
 def imported_modules(prompts: Iterable[Prompt]) -> dict[str, str]:
     """What assertions always import beyond the standard library, each with its first row."""
     places: dict[str, str] = {}
     for prompt in prompts:
-        test = tests_of(prompt.columns)[0]
-        if not isinstance(test, Assertions) or "import" not in test.source:
-            continue
-        for statement in parse_python(test.source).body:
-            match statement:
-                case ast.Import(aliases):
-                    names = [alias.name for alias in aliases]
-                case ast.ImportFrom(module=str(module)):
-                    names = [module]
-                case _:
-                    continue
-            for name in names:
-                places.setdefault(name.partition(".")[0], prompt.place)
-    return {name: place for name, place in places.items() if name not in sys.stdlib_module_names}
+        source = str(list(_sources(prompt.columns).values())) + str(_setup(prompt.columns))
+        if re.search("import|def test", source):  # Reading the tests takes longer.
+            tests = tests_of(prompt.columns)
+            for name in tests.packages if isinstance(tests, Assertions) else ():
+                places.setdefault(name, prompt.place)
+    return places
 
 
-def parse_python(source: str) -> ast.Module:
-    """Raises ValueError."""
-    try:
-        with warnings.catch_warnings(action="ignore"):  # Of escapes such as "\d".
-            return ast.parse(source)
-    except (SyntaxError, RecursionError, MemoryError) as error:
-        raise ValueError(f"this is not Python: {error}") from None
+def _sources(columns: Mapping[str, Any]) -> dict[str, Any]:
+    """The values that hold the row's tests, by a description of their place."""
+    names = [name for name in _COLUMNS if columns.get(name)][:1]
+    if not (names or any(map(columns.get, ("reward_model", "ground_truth", "label")))):
+        names = [name for name in _PARTS if columns.get(name)]
+    if names:
+        return {f"the column `{name}`": columns[name] for name in names}
+    return {"the reference answer": answer} if (answer := answer_of(columns)) else {}
 
 
-def _read(value: Any, columns: Mapping[str, Any]) -> list[Test]:
-    if isinstance(value, str):
-        with suppress(json.JSONDecodeError):
-            value = json.loads(value)
-    match value:
+def _read(value: Any, columns: Mapping[str, Any]) -> Tests:
+    if isinstance(value, str) and _COMPRESSED.fullmatch(value):
+        value = _decompressed(value)
+    match value := _from_json(value):
         case {"language": str(language)} if not language.lower().startswith("py"):
             raise ValueError(f"they are for {language}, and only Python is run")
         case dict() if name := next((name for name in _NESTED if value.get(name)), None):
-            return _read(value[name], columns)
-        case {"inputs": [_, *_] as inputs, "outputs": list(outputs)}:
+            given = {key: one for key, one in value.items() if one is not None}
+            return _read(value[name], {**columns, **given})
+        case {"inputs": [_, *_] as inputs, "outputs": list(outputs)} | {
+            "input": list(inputs),
+            "output": list(outputs),
+        }:
             if len(inputs) != len(outputs):
                 raise ValueError(f"there are {len(inputs)} inputs and {len(outputs)} outputs")
-            pairs = zip(inputs, outputs, strict=True)
-            return [_pair(given, expected, value.get("fn_name")) for given, expected in pairs]
-        case [_, *_] if all(isinstance(one, dict) for one in value):
-            return [_pair(one.get("input"), one.get("output"), _function(one)) for one in value]
+            function = value.get("fn_name")
+            return [_pair(*one, function, True) for one in zip(inputs, outputs, strict=True)]
+        case list() if all(isinstance(one, dict) for one in value):
+            return [_listed_pair(one, columns) for one in value]
         case str() | [str(), *_]:
-            return [_assertions(_text(value), columns)]
+            source = "\n".join([*_setup(columns), _text(value)])
+            return read_assertions(source, str(columns.get("entry_point") or ""))
     raise ValueError(f"{value!r:.80} is neither assertions nor pairs of input and output")
 
 
-def _function(pair: Mapping[str, Any]) -> Any:
-    kind = str(pair.get("type") or pair.get("testtype"))
-    if kind.startswith("function") and not pair.get("fn_name"):
-        raise ValueError("a test of a function has no `fn_name`")
-    return pair.get("fn_name")
+def _setup(columns: Mapping[str, Any]) -> list[str]:
+    return [_text(columns[one]) for one in ("test_imports", "test_setup_code") if columns.get(one)]
 
 
-def _pair(given: Any, expected: Any, function: Any) -> Test:
+def _from_json(value: Any) -> Any:
+    if isinstance(value, str):
+        with suppress(ValueError):
+            return json.loads(value)
+    return value
+
+
+class _PlainUnpickler(pickle.Unpickler):
+    def find_class(self, module: str, name: str) -> NoReturn:
+        raise ValueError(f"the pickle refers to {module}.{name}, and only plain values are read")
+
+
+def _decompressed(text: str) -> Any:
+    """LiveCodeBench's private tests are JSON text, pickled, compressed and then in Base64."""
+    try:
+        stream = zlib.decompressobj()
+        data = stream.decompress(base64.b64decode(text), _DECOMPRESSED_BYTES_MAX)
+        if not stream.eof:
+            raise ValueError("they are cut off, or larger than 1 GiB")
+        return _PlainUnpickler(io.BytesIO(data)).load() if data[:1] == b"\x80" else data.decode()
+    except Exception as error:  # A damaged pickle can raise nearly anything.
+        raise ValueError(f"they cannot be decompressed: {error}") from None
+
+
+def _listed_pair(pair: Mapping[str, Any], columns: Mapping[str, Any]) -> Pair:
+    function = pair.get("fn_name")
+    if not function and str(pair.get("type") or pair.get("testtype")).startswith("function"):
+        match _from_json(pair.get("metadata") or columns.get("metadata")):
+            case {"func_name": str(function)} if function:
+                pass
+            case _:
+                raise ValueError("a test of a function has no `fn_name` or `metadata.func_name`")
+    return _pair(pair.get("input"), pair.get("output"), function, bool(pair.get("fn_name")))
+
+
+def _pair(given: Any, expected: Any, function: Any, may_be_wrapped: bool) -> Pair:
     if not function:
         return StdioTest(_text(given).removesuffix("\n") + "\n", _text(expected))
     if isinstance(given, str):  # One JSON value on each line, as verl has it.
@@ -139,7 +213,7 @@ def _pair(given: Any, expected: Any, function: Any) -> Test:
         expected = json.loads(expected) if isinstance(expected, str) else expected
     if not (isinstance(given, list) and str(function).isidentifier()):
         raise ValueError("`fn_name` must be a name, and each input a list of arguments")
-    return CallTest(function, given, expected)
+    return CallTest(function, given, expected, may_be_wrapped)
 
 
 def _text(value: Any) -> str:
@@ -147,30 +221,3 @@ def _text(value: Any) -> str:
     if not all(isinstance(line, str | int | float) for line in lines):
         raise ValueError(f"{value!r:.80} is neither text nor a list of lines")
     return "\n".join(map(str, lines))
-
-
-def _assertions(source: str, columns: Mapping[str, Any]) -> Assertions:
-    setup = [_text(columns.get(name) or "") for name in ("test_imports", "test_setup_code")]
-    source = "\n".join([*filter(None, setup), source])
-    if columns.get("entry_point") and "def check(" in source and "\ncheck(" not in source:
-        source += f"\ncheck({columns['entry_point']})"
-    if not _runs_assertion(parse_python(source)):
-        raise ValueError("no assertion would run; test functions and classes are not collected")
-    return Assertions(source)
-
-
-def _runs_assertion(module: ast.Module) -> bool:
-    """Whether the top level has one, or a function that it uses. If not, any program would pass."""
-    definitions = ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef
-    unused = {one.name: one for one in module.body if isinstance(one, definitions)}
-    pending = [one for one in module.body if not isinstance(one, definitions)]
-    while pending:
-        for node in ast.walk(pending.pop()):
-            match node:
-                case ast.Assert() | ast.Raise():
-                    return True
-                case ast.Call(function) if "assert" in ast.unparse(function):
-                    return True
-                case ast.Name(name) if name in unused:
-                    pending.append(unused.pop(name))
-    return False

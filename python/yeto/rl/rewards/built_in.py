@@ -2,12 +2,15 @@
 """The rewards that need no code: math[:COLUMN], code[:SECONDS], regex:PATTERN, json-schema:FILE,
 a URL, and those of cybergym.py."""
 
+import ast
 import asyncio
 import json
 import logging
 import re
 import signal
-from collections.abc import Callable
+import warnings
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 from yeto.errors import YetoError, first_line, install_hint
@@ -101,18 +104,46 @@ def _math(column: str) -> _Reward:
     logging.getLogger("math_verify").setLevel(logging.ERROR)
 
     def reward(sample: Sample) -> float:
-        answer = sample.columns[column] if column else answer_of(sample.columns)
-        if isinstance(answer, float):  # In LaTeX, 1e-05 would be e minus 5.
-            answer = f"{answer:.15f}".rstrip("0").rstrip(".")
-        text = str(answer).rpartition("####")[2].strip()  # GSM8K ends its solutions so.
-        bare = not re.search(r"\\boxed|\\\[|\\\(|\$.+\$", text)
-        gold = parse(f"${text}$" if bare else text, parsing_timeout=None)
-        if not isinstance(answer, str | int) or not gold:
+        answer = math_reference(sample.columns, column)
+        golds = [
+            parse(f"${text}$" if is_bare_math(text) else text, parsing_timeout=None)
+            for text in math_answers(answer)
+        ]
+        if not any(golds):
             raise YetoError("E_DATA", f"the reference answer {answer!r:.80} cannot be read")
         given = parse(sample.final_answer, parsing_timeout=None)
-        return float(verify(gold, given, timeout_seconds=None))
+        return float(any(verify(gold, given, timeout_seconds=None) for gold in golds))
 
     return reward
+
+
+def math_reference(columns: Mapping[str, Any], column: str) -> Any:
+    answer = columns[column] if column else answer_of(columns)
+    if not column and isinstance(answer, list) and answer is columns.get("solution"):
+        return columns.get("final_answer") or answer  # OlympiadBench has both.
+    return answer
+
+
+def math_answers(reference: Any) -> list[str]:
+    """Each one is right. A list of several numbers has none, because it may be one vector."""
+    if isinstance(reference, str) and re.match(r"""\[["']""", reference):  # A list in a CSV file.
+        with suppress(ValueError, SyntaxError), warnings.catch_warnings(action="ignore"):
+            reference = ast.literal_eval(reference)
+    answers = reference if isinstance(reference, list) else [reference]
+    if not all(isinstance(one, str if answers[1:] else str | int | float) for one in answers):
+        return []
+    # In LaTeX, 1e-05 would be e minus 5. GSM8K ends its solutions with "#### ANSWER".
+    return [
+        f"{one:.15f}".rstrip("0").rstrip(".")
+        if isinstance(one, float)
+        else str(one).rpartition("####")[2].strip()
+        for one in answers
+    ]
+
+
+def is_bare_math(text: str) -> bool:
+    """Whether it is a formula without delimiters, and no text that contains one."""
+    return not re.search(r"\\boxed|\\\[|\\\(|\$.+\$", text)
 
 
 def _regex(pattern: str) -> _Reward:

@@ -1,0 +1,101 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What launch says about the data's own references and tests."""
+
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from shared.rl.rl_prompt_fixtures import open_prompts, rl_options, write_jsonl
+
+from yeto.errors import YetoError
+from yeto.learner.log import log
+from yeto.rl.rewards import _references, built_in, check_rewards
+from yeto.rl.rewards.conventions import Sample
+
+ADD = "def add(a, b): return a + b"
+WRONG = ADD.replace("+", "-")
+TESTS = {"tests": "assert add(1, 2) == 3"}
+
+
+@pytest.fixture
+def warnings(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for limit in ("_SECONDS", "_ROW_SECONDS_MAX"):  # The machine may be busy.
+        monkeypatch.setattr(_references, limit, 600)
+    monkeypatch.setattr(log, "warning", (found := []).append)
+    return found
+
+
+def launch(reward, rows, *flags, **changes):
+    rows = [{"prompt": f"Task {number}", **row} for number, row in enumerate(rows)]
+    options = rl_options(write_jsonl(Path("p.jsonl"), rows), f"--reward-function={reward}", *flags)
+    options = replace(options, **changes)
+    return check_rewards(options, open_prompts(options), score_references=True)[-1]
+
+
+@pytest.mark.parametrize(
+    ("columns", "right"),
+    [
+        ({"answer": ["11"]}, [11]),
+        ({"answer": '["$11$", "12"]'}, [11, 12]),
+        ({"solution": ["So $x = 12$ is too much."], "final_answer": ["11"]}, [11]),
+    ],
+)
+def test_math_accepts_each_answer_of_a_list(columns, right):
+    reward = built_in.load("math")[1]
+    assert [n for n in (11, 12) if reward([Sample("", f"\\boxed{{{n}}}", columns)], {})] == right
+
+
+def test_launch_names_math_references_that_cannot_be_read(warnings):
+    rows = [{"answer": one} for one in ("Half.\n#### 1/2", ["$x^2$"], [1, 2])]
+    assert launch("math", rows) == "references: 2 of 3 sampled score 1 with math"
+    (warning,) = warnings
+    assert "p.jsonl:3 (the reference answer [1, 2] cannot be read)" in warning
+
+
+def test_launch_names_rows_none_of_whose_solutions_pass(warnings):
+    rows = [
+        {"solutions": json.dumps([WRONG, ADD])},
+        {"solutions": {"language": [2, 3], "solution": ["int main() {}", ADD]}},
+        {"canonical_solution": WRONG},
+        {},
+    ]
+    line = launch("code", [TESTS | row for row in rows])
+    assert line == "references: 2 of 3 sampled score 1 with code"
+    (warning,) = warnings
+    assert "1 of 3" in warning and "p.jsonl:3;" in warning
+
+
+def test_strict_refuses_failing_references(warnings):
+    rows = [{"answer": "yes"}, {"answer": "perhaps"}]
+    with pytest.raises(YetoError, match="--strict: 1 of 2 sampled") as raised:
+        launch("regex:yes|no", rows, "--strict")
+    assert raised.value.where.endswith("p.jsonl:2")
+
+
+def test_a_bare_answer_need_not_have_the_format_that_a_second_reward_asks_for(warnings):
+    launch("math", [{"answer": "9"}], "--reward-function=regex:<answer>", "--strict")
+    assert not warnings
+
+
+def test_a_machine_without_a_sandbox_says_that_references_were_not_scored(warnings):
+    without_sandbox = "from yeto.rl.rewards._isolation import process\n"
+    without_sandbox += "def start(*_, **__): raise process.unavailable('it needs Linux')\n"
+    Path("laptop.py").write_text(f"{without_sandbox}process.start = start\nf = lambda sample: 0")
+    flags = "--strict", "--reward-function=laptop:f"
+    launch("code", [TESTS | {"code": WRONG}], *flags, rollout_remote=True)
+    (warning,) = warnings
+    assert "references were not scored" in warning and "it needs Linux" in warning
+
+
+def test_launch_names_rows_whose_tests_a_program_can_cheat(warnings):
+    tests = [
+        "assert f('open the mock') == os_name",
+        "from unittest import mock\nwith mock.patch('time.time'): assert f() == 1",
+        "assert add(Point(1), Point(2)) == Point(3)",
+        "assert set(f()) == set([1])",
+    ]
+    launch("code", [{"tests": one} for one in tests])
+    (warning,) = warnings
+    assert "tests of 2 of" in warning and "p.jsonl:2" in warning and "p.jsonl:3" in warning
