@@ -1,35 +1,51 @@
 # SPDX-License-Identifier: Apache-2.0
 """The sandbox for generated programs. Every program here would be harmless without it."""
 
+import ast
 import os
-import signal
+import site
 import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
-from pathlib import Path
 
 import pytest
-from shared.rl.reward_workers import Run
 
-from yeto.errors import YetoError
 from yeto.rl.rewards._isolation import mechanism, process
-from yeto.rl.rewards.sandbox import run_python
+from yeto.rl.rewards.sandbox import Result, run_python
 
 LOOPS = "for _ in range(10**9):\n    pass\n"
 ROW = {"prompt": "Add.", "tests": "assert add(1, 2) == 3"}
 
 
-@pytest.fixture(autouse=True)
-def _launch_directory(tmp_path, monkeypatch):
+@pytest.fixture(scope="module")
+def home(tmp_path_factory):
+    return tmp_path_factory.mktemp("home")
+
+
+@pytest.fixture(autouse=True, params=["bubblewrap", "chroot"])
+def confinement(request, home, tmp_path, monkeypatch):
+    name = request.param
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("YETO_HOME", str(home))
+    monkeypatch.setattr(process, "_MECHANISMS", {name: process._MECHANISMS[name]})
+    if name == "chroot":
+        if os.geteuid() != 0:
+            pytest.skip("chroot needs root")
+        # Under gVisor, all packages of a developer would be copied into memory.
+        monkeypatch.setattr(site, "getsitepackages", list)
+        monkeypatch.setattr(sys, "path", [f"{one}/." for one in sys.path])
+    return name
 
 
 RECURSES = """import functools, sys
 sys.setrecursionlimit(10**6)
 depth = functools.cache(lambda n: n and 1 + depth(n - 1))
 depth(10**5 if sys.version_info < (3, 12) else 100)"""  # Later ones have their own limit.
+DELETED_FILES = """import tempfile, time
+files = [tempfile.TemporaryFile() for _ in range(3)]
+for file in files: file.write(bytes(25 << 20))
+time.sleep(5)"""
 THREADS = """import threading, time
 for _ in range({}):
     threading.Thread(target=time.sleep, args=[{}]).start()"""
@@ -48,6 +64,7 @@ for _ in range({}):
         ("open('a', 'w').write('x'); assert open('a').read() == 'x'", "passed", ""),
         ("for n in range(70): open(str(n), 'wb').write(bytes(2**20))", "files", ""),
         ("for n in range(5000): open(str(n), 'wb')", "files", ""),
+        (DELETED_FILES, "files", ""),
     ],
 )
 def test_limits(program, status, error):
@@ -86,38 +103,108 @@ socket.create_connection({listener.getsockname()})"""
     assert inside.stdout == "False False False\n" and "PermissionError" in inside.stderr
 
 
-def test_packages_can_be_imported_but_not_changed(tmp_path, monkeypatch):
-    (tmp_path / "required.py").write_text("VALUE = 7")
+def attempts(*statements, before=""):
+    """The statements that succeed in the sandbox."""
+    program = f"""import ctypes, fcntl, os, resource, signal, socket
+{before}
+for statement in {statements!r}:
+    try:
+        exec(statement)
+        print(statement)
+    except (OSError, AssertionError):
+        pass"""
+    result = run_python(program)
+    assert result.passed, result.stderr
+    return result.stdout.splitlines()
+
+
+def changes(path):
+    return [
+        f"open({path!r}, 'a')",
+        f"os.truncate({path!r}, 0)",
+        f"os.chmod({path!r}, 0o777)",
+        f"os.chown({path!r}, os.getuid(), -1)",
+        f"os.utime({path!r}, (0, 0))",
+        f"os.setxattr({path!r}, 'user.note', b'1')",
+        f"os.link({path!r}, 'link')",
+        f"os.rename({path!r}, 'moved')",
+        f"os.unlink({path!r})",
+    ]
+
+
+def test_a_file_that_anyone_may_change_is_out_of_reach(tmp_path):
+    canary = tmp_path / "canary"
+    canary.write_text("secret")
+    canary.chmod(0o666)
+    before = canary.stat()
+    above = f"os.stat({'../' * 20 + str(canary)!r})"
+    assert attempts(*changes(str(canary)), above, "os.chroot('.')", "os.setuid(0)", "1") == ["1"]
+    assert canary.stat() == before
+
+
+@pytest.mark.parametrize("mode", [0o644, 0o666, 0o600], ids=oct)
+def test_packages_can_be_imported_but_not_changed(tmp_path, monkeypatch, mode):
+    package = tmp_path / "required.py"
+    package.write_text("VALUE = 7")
+    package.chmod(mode)
     monkeypatch.setattr(mechanism, "active_overlay", lambda: tmp_path)
-    result = run_python(
-        "import numpy, required; print(required.VALUE); open(required.__file__, 'w')"
-    )
-    assert result.stdout == "7\n" and "Read-only file system" in result.stderr
+    imports = "import required, sqlite3, ssl; assert required.VALUE == 7"
+    beside = f"open({str(tmp_path / 'new.py')!r}, 'w')"
+    assert attempts(imports, beside, *changes(str(package))) == [imports]
+    assert package.read_text() == "VALUE = 7" and package.stat().st_mode & 0o777 == mode
 
 
-def test_without_isolation_nothing_runs_but_a_remote_run_can_be_launched(tmp_path, monkeypatch):
-    run = Run(names=["code"], row=ROW)
-    monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(YetoError, match="not installed") as raised:
-        run.check()
-    assert raised.value.code == "E_SETUP"
-
-    Path("bwrap").write_text("#!/bin/sh\necho 'bwrap: no namespaces here' >&2; exit 1")
-    Path("bwrap").chmod(0o755)
-    run.options = replace(run.options, rollout_remote=True)
-    assert run.check() == ["reward: code (built in), weight 1"]
-    (episode,) = run.score(f"open({str(tmp_path / 'ran')!r}, 'w')")
-    assert episode.reward is None and "no namespaces here" in episode.error
-    assert not Path("ran").exists()
+def test_other_processes_are_out_of_reach():
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, env={"CANARY": "secret"}) as other:
+        assert not attempts(
+            f"open('/proc/{other.pid}/environ')",
+            "os.listdir('/proc')",
+            f"os.kill({other.pid}, signal.SIGTERM)",
+            f"resource.prlimit({other.pid}, resource.RLIMIT_CORE, (0, 0))",
+            f"assert ctypes.CDLL(None).ptrace(16, {other.pid}, 0, 0) == 0",
+        )
+        assert other.poll() is None
 
 
-def test_a_killed_sandbox_is_an_error_and_no_failed_program(monkeypatch):
-    def kill(monitor, now):
-        monitor._confined.launcher.send_signal(signal.SIGKILL)
+@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM], ids=["stream", "dgram"])
+@pytest.mark.parametrize(
+    "address", ["socket", f"\0yeto-test-{os.getpid()}"], ids=["file", "abstract"]
+)
+def test_unix_sockets_are_out_of_reach(tmp_path, kind, address):
+    with socket.socket(socket.AF_UNIX, kind) as listener:
+        listener.bind(address)
+        if kind == socket.SOCK_STREAM:
+            listener.listen()
+        name = address if address != "socket" else str(tmp_path / address)
+        own = "import asyncio; asyncio.run(asyncio.sleep(0))"
+        assert attempts(
+            f"socket.socket(socket.AF_UNIX, {kind:d}).connect({name!r})",
+            f"socket.socketpair(type={kind:d})[0].connect({name!r})",
+            f"socket.socketpair(type={kind:d})[0].sendto(b'1', {name!r})",
+            own,
+        ) == [own]
 
-    monkeypatch.setattr(process._Monitor, "_check_process", kill)
-    with pytest.raises(YetoError, match="killed by signal 9"):
-        run_python(LOOPS)
+
+def test_two_sandboxes_share_nothing_and_leave_nothing():
+    script = """import os
+receive()
+open("note", "w").close()
+send(repr((os.getpid(), os.path.abspath("note"))).encode())
+send(receive())"""
+    with process.start(script, seconds=10) as first:
+        pid, note = ast.literal_eval(first.ask(b"").decode())
+        signals = f"assert os.getpid() != {pid}; os.kill({pid}, signal.SIGKILL)"
+        assert not attempts(f"open({note!r})", signals)
+        assert first.ask(b"alive") == b"alive"
+    assert not attempts(f"open({note!r})")
+
+
+def test_the_usual_devices_and_temporary_files_work():
+    program = """import os, tempfile
+print("lost", file=open(os.devnull, "w"))
+with tempfile.TemporaryDirectory():
+    print(open("/dev/stdin").read(), file=open("/dev/stdout", "w"), flush=True)"""
+    assert run_python(program, stdin="1 2") == Result("passed", "1 2\n", "")
 
 
 def test_a_script_answers_many_requests_with_new_streams_for_each():

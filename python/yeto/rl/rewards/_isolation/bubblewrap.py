@@ -26,7 +26,7 @@ _ISOLATION = """--unshare-user --unshare-pid --unshare-net --unshare-ipc --unsha
 def start_python(source: str, arguments: Sequence[str]) -> Iterator[Confined]:
     """Its root folder is a new tmpfs. It is killed on leaving. Raises OSError."""
     if not (executable := shutil.which("bwrap")):
-        raise OSError("bubblewrap (bwrap) is not installed")
+        raise OSError("bwrap is not installed")
     command = [executable]
     if _limits_tmpfs(executable):
         command += ["--size", str(_TMPFS_BYTES), "--tmpfs", "/"]
@@ -35,7 +35,7 @@ def start_python(source: str, arguments: Sequence[str]) -> Iterator[Confined]:
         command += ["--setenv", name, value]
 
     with _pipe() as (info, their_info), _pipe() as (their_rules, rules):
-        rules.write(syscall_filter.compiled())
+        rules.write(syscall_filter.compiled(has_namespaces=True))
         rules.close()
         command += ["--info-fd", str(their_info.fileno()), "--seccomp", str(their_rules.fileno())]
         with subprocess.Popen(

@@ -16,7 +16,7 @@ from select import POLLIN, POLLOUT, poll
 from typing import BinaryIO, NamedTuple
 
 from yeto.errors import YetoError
-from yeto.rl.rewards._isolation import bubblewrap, mechanism
+from yeto.rl.rewards._isolation import bubblewrap, chroot, mechanism
 from yeto.rl.rewards._isolation.mechanism import Confined
 
 DEFAULT_MEMORY_BYTES = 1 << 30
@@ -28,6 +28,8 @@ _POLL_SECONDS = 0.02
 _STALL_SECONDS = 300
 _LENGTH_BYTES = 8
 _INSIDE = Path(__file__).with_name("inside.py")
+_MECHANISMS = {"bubblewrap": bubblewrap.start_python, "chroot": chroot.start_python}
+_failed: set[str] = set()  # Mechanisms that are tried last.
 
 # Each is called with 1 when a sandbox starts, and with -1 when it ends.
 observers: list[Callable[[int], None]] = []
@@ -65,8 +67,8 @@ def unavailable(problem: str) -> YetoError:
     return YetoError(
         "E_SETUP",
         f"the sandbox for generated programs does not work: {problem}",
-        hint="install bubblewrap on this machine, and allow it to create user namespaces; "
-        "Docker and Ubuntu 24.04 forbid that by default",
+        hint="install bubblewrap and allow it to create user namespaces, run as root in a "
+        "container, or add --sandbox-url; see docs/rl/sandbox.md",
     )
 
 
@@ -91,6 +93,8 @@ def start(
                 stack.enter_context(open(confined.devices / name, "x+b", buffering=0))
                 for name in ("stdin", "stdout", "stderr", "null")
             ]
+            for file in files:
+                os.fchmod(file.fileno(), 0o666)  # It may run as another user.
             assert confined.launcher.stdin
             with open(confined.launcher.stdin.fileno(), "wb", closefd=False) as requests:
                 requests.write(_framed(script.encode()))
@@ -119,8 +123,19 @@ def run(script: str, stdin: str, seconds: float, memory_bytes: int) -> Outcome:
 def _start_python(arguments: list[str]) -> Iterator[Confined]:
     if not os.path.exists("/proc/self") or os.readlink("/proc/self") != str(os.getpid()):
         raise OSError("it needs Linux, with the /proc of this PID namespace")
-    with bubblewrap.start_python(_INSIDE.read_text(), arguments) as confined:
-        yield confined
+    problems = []
+    for name in sorted(_MECHANISMS, key=_failed.__contains__):
+        with ExitStack() as stack:
+            try:
+                confined = stack.enter_context(_MECHANISMS[name](_INSIDE.read_text(), arguments))
+            except OSError as error:
+                _failed.add(name)
+                problems.append(f"{name}: {error}")
+                continue
+            _failed.discard(name)
+            yield confined
+            return
+    raise OSError("; ".join(problems))
 
 
 def _framed(message: bytes) -> bytes:

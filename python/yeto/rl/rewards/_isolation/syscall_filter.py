@@ -46,17 +46,44 @@ _DENIED = {
     "sched_setscheduler": (144, 119),
     "sched_setattr": (314, 274),
 }
+_DENIED_WITHOUT_NAMESPACES = {
+    # Sockets, IPC objects and memory of other processes.
+    "connect": (42, 203),
+    "bind": (49, 200),
+    "shmat": (30, 196),
+    "shmctl": (31, 195),
+    "semop": (65, 193),
+    "semctl": (66, 191),
+    "semtimedop": (220, 192),
+    "msgsnd": (69, 189),
+    "msgrcv": (70, 188),
+    "msgctl": (71, 187),
+    "mq_unlink": (241, 181),
+    "process_vm_readv": (310, 270),
+    "process_vm_writev": (311, 271),
+    # Ways to change a shared file's count of links, or to mislead the count of its own files.
+    "link": (86, None),
+    "linkat": (265, 37),
+    "symlink": (88, None),
+    "symlinkat": (266, 36),
+    "execve": (59, 221),
+    "execveat": (322, 281),
+}
+_SOCKETPAIR, _IOCTL = (53, 199), (16, 29)
+_SOCKET_TYPE, _SOCK_STREAM = 0xF, 1  # Other types can send to any address.
+_IOCTL_TYPE, _NETWORK_IOCTL = 0xFF00, 0x8900
 # Calls since Linux 5.1, such as clone3 and io_uring, seem absent, so libc uses older ones.
 # The numbers of the x32 ABI are higher too.
 _FIRST_ABSENT = 424
 _CLONE_VFORK, _CLONE_THREAD = 0x4000, 0x10000
 
 _LOAD, _IF_EQUAL, _IF_AT_LEAST, _IF_BIT, _RETURN = 0x20, 0x15, 0x35, 0x45, 0x06  # Classic BPF.
-_NUMBER, _ARCH, _FIRST_ARGUMENT = 0, 4, 16  # Offsets in struct seccomp_data.
+_AND = 0x54
+_NUMBER, _ARCH, _FIRST_ARGUMENT, _SECOND_ARGUMENT = 0, 4, 16, 24  # Offsets in struct seccomp_data.
 _ALLOW, _ERRNO = 0x7FFF0000, 0x50000
 
 
-def compiled() -> bytes:
+def compiled(has_namespaces: bool) -> bytes:
     """The program for this machine. Raises OSError if there is none."""
     if sys.platform != "linux" or os.uname().machine not in _MACHINES:
         raise OSError("it needs Linux on x86-64 or ARM64")
@@ -69,9 +96,16 @@ def compiled() -> bytes:
     program += _instruction(_IF_EQUAL, _AUDIT_ARCH[column], skip_if_true=1) + deny
     program += _instruction(_LOAD, _NUMBER)
     program += _instruction(_IF_AT_LEAST, _FIRST_ABSENT, skip_if_false=1) + absent
-    for numbers in _DENIED.values():
+    for numbers in (_DENIED if has_namespaces else _DENIED | _DENIED_WITHOUT_NAMESPACES).values():
         if (number := numbers[column]) is not None:
             program += _instruction(_IF_EQUAL, number, skip_if_false=1) + deny
+    for numbers, mask, value, if_equal, otherwise in (
+        (_SOCKETPAIR, _SOCKET_TYPE, _SOCK_STREAM, allow, deny),
+        (_IOCTL, _IOCTL_TYPE, _NETWORK_IOCTL, deny, allow),
+    ):
+        program += _instruction(_IF_EQUAL, numbers[column], skip_if_false=5)
+        program += _instruction(_LOAD, _SECOND_ARGUMENT) + _instruction(_AND, mask)
+        program += _instruction(_IF_EQUAL, value, skip_if_false=1) + if_equal + otherwise
     program += _instruction(_IF_EQUAL, _CLONE[column], skip_if_true=1) + allow
     program += _instruction(_LOAD, _FIRST_ARGUMENT)
     program += _instruction(_IF_BIT, _CLONE_VFORK, skip_if_false=1) + deny
