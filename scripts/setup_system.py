@@ -49,6 +49,7 @@ APT_CHECK: list[Package] = [
     ("libclang-rt-19-dev|libclang-rt-20-dev|libclang-rt-dev", "its sanitizers", None),
     ("lld-19|lld-20|lld", "its linker", None),
     ("clang-tidy-22|clang-tidy-21|clang-tidy-19|clang-tidy", "static analysis", None),
+    ("runsc", "gVisor, under which the code reward is tested", "runsc"),
 ]
 
 

@@ -3,7 +3,7 @@
 pip installs its packages. It starts in the node's folder and needs no package.
 
 The island's program does not depend on it: that waits for the cache's locks, downloads what is
-still missing, and reports any error.
+still missing, and reports any error. A machine that cannot run the run's sandbox downloads nothing.
 """
 
 import argparse
@@ -11,7 +11,7 @@ import os
 import subprocess
 import sys
 import time
-from importlib import metadata
+from importlib import import_module, metadata
 from importlib.util import find_spec
 
 from yeto.errors import YetoError
@@ -57,6 +57,8 @@ def main(arguments: list[str]) -> None:
     parser.add_argument("role", choices=["model", "teacher"])
     for name in "model model-revision model-kind model-file teacher teacher-revision".split():
         parser.add_argument(f"--{name}")
+    parser.add_argument("--reward-function", action="append")
+    parser.add_argument("--sandbox-url")
     flags = parser.parse_known_args(arguments)[0]
     model = getattr(flags, flags.role)
     # Only the loader can tell which components a --model-file replaces.
@@ -66,6 +68,8 @@ def main(arguments: list[str]) -> None:
     try:
         if not all(map(find_spec, _PACKAGES)):
             _install_own_packages()
+        if flags.role == "model" and (flags.reward_function or flags.sandbox_url):
+            import_module("yeto.rl.rewards").prepare_sandbox(flags)
         _download(model, getattr(flags, f"{flags.role}_revision"), flags.model_kind == "diffusion")
     except YetoError as error:
         print(f"the weights will be downloaded after the installation: {error.what}")

@@ -104,6 +104,11 @@ def environment_trouble(arguments: list[str], trains: bool) -> str | None:
     )
 
 
+def _sandbox_trouble(arguments: list[str], trains: bool) -> str | None:
+    error = import_module("yeto.rl.startup").sandbox_problem(arguments, trains)
+    return f"{error.what}; {error.hint}" if error else None
+
+
 def _free_bytes(folder: Path) -> int:
     return shutil.disk_usage(next(path for path in (folder, *folder.parents) if path.exists())).free
 
@@ -177,6 +182,8 @@ def trouble(flags: argparse.Namespace) -> str | None:
     if trains and backend == "torch" and (found := _linear_attention_trouble(flags)):
         return found
     if is_rl and (found := environment_trouble(flags.learner, trains)):
+        return found
+    if is_rl and (found := _sandbox_trouble(flags.learner, trains)):
         return found
     sent = flags.weights_bytes > 0
     weights = Weights(flags.weights_bytes) if sent else hub_weights(flags.model, flags.revision)

@@ -82,7 +82,7 @@ while "yeto.bridge.sky_environment" in sys.orig_argv:
         launch.wait()
 
 
-@pytest.mark.slow(reason="starts the Hub's client five times")
+@pytest.mark.slow(reason="starts the Hub's client seven times")
 def test_only_the_weights_that_the_island_will_load_are_downloaded(hub, site, tmp_path):
     def prefetch(cache, *arguments, **variables):
         (tmp_path / cache).mkdir()
@@ -96,6 +96,9 @@ def test_only_the_weights_that_the_island_will_load_are_downloaded(hub, site, tm
     pinned = hub.add("org/teacher@old", files | {"consolidated.safetensors": b"1"})
     flags = ("--model=./inputs/model", "--teacher=org/teacher", f"--teacher-revision={pinned}")
     assert prefetch("teacher", "teacher", *flags) == ["model.safetensors"]
+    code = ("--model=org/teacher", f"--model-revision={pinned}", "--reward-function=code")
+    assert prefetch("sandbox", "model", *code) == ["model.safetensors"]
+    assert not prefetch("no-sandbox", "model", *code, PATH="", YETO_HOME=os.devnull)
     assert not prefetch("student", "model", *flags)
     assert not prefetch("full-disk", "teacher", *flags, FREE="1000000000")
     assert not prefetch("stored", "teacher", *flags, YETO_MODEL_STORE=f"{tmp_path}/teacher/hub")

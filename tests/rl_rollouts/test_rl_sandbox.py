@@ -10,6 +10,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from shared.runs.cli_fakes import is_alive, until
 
 from yeto.rl.rewards._isolation import mechanism, process
 from yeto.rl.rewards.sandbox import Result, run_python
@@ -68,7 +69,7 @@ for _ in range({}):
     ],
 )
 def test_limits(program, status, error):
-    result = run_python(program)
+    result = run_python(program, seconds=60)
     assert result.status == status and error in result.stderr
 
 
@@ -197,6 +198,23 @@ send(receive())"""
         assert not attempts(f"open({note!r})", signals)
         assert first.ask(b"alive") == b"alive"
     assert not attempts(f"open({note!r})")
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_sandbox_ends_with_the_process_that_started_it():
+    reader, writer = os.pipe()
+    if (parent := os.fork()) == 0:
+        try:
+            with process.start("import signal; signal.pause()", seconds=10) as child:
+                os.write(writer, b"%d" % child._confined.pid)
+                os._exit(0)
+        finally:
+            os._exit(1)
+    os.close(writer)
+    with open(reader) as pipe:
+        pid = int(pipe.read())
+    os.waitpid(parent, 0)
+    until(lambda: not is_alive(pid), "the sandbox ends", 30)
 
 
 def test_the_usual_devices_and_temporary_files_work():

@@ -2,6 +2,7 @@
 """The sandbox on the kinds of machines that clouds rent out, and on those where it cannot work."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -11,7 +12,9 @@ from pathlib import Path
 import pytest
 from shared.paths import ROOT
 from shared.rl.reward_workers import Run
+from shared.runs.cli_fakes import Yeto, write_program
 
+from yeto import preflight
 from yeto.errors import YetoError
 from yeto.rl.rewards._isolation import process
 from yeto.rl.rewards.sandbox import run_python
@@ -74,7 +77,7 @@ def test_all_guarantees_hold_in_a_container_without_user_namespaces():
 
 
 @NEEDS_ROOT
-@pytest.mark.slow(reason="repeats the sandbox's tests")
+@pytest.mark.release(reason="repeats the sandbox's tests with very slow system calls")
 def test_all_guarantees_hold_under_gvisor(tmp_path):
     runsc = ["runsc", f"--root={tmp_path}", "--network=none", "--ignore-cgroups", "do"]
     done = subprocess.run([*runsc, *CHROOT_TESTS], cwd=ROOT, capture_output=True, text=True)
@@ -106,3 +109,103 @@ def test_a_killed_sandbox_is_an_error_and_no_failed_program(monkeypatch):
     monkeypatch.setattr(process._Monitor, "_check_process", kill)
     with pytest.raises(YetoError, match="killed by signal 9"):
         run_python(LOOPS)
+
+
+def test_a_node_without_a_sandbox_is_unfit_before_it_asks_for_weights(tmp_path, monkeypatch):
+    monkeypatch.setattr(process, "_MECHANISMS", {"bubblewrap": process._MECHANISMS["bubblewrap"]})
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(preflight, "hub_weights", lambda *_: None)
+    line = """--training-mode=rl --model=org/name --data=p.jsonl --out-dir=out --device=cpu
+        --rl-rounds=1 --rollout-engine=hf --role=rollout --verdict=verdict""".split()
+    assert preflight.main([*line, "--reward-function=math"]) == 0
+    monkeypatch.delattr(preflight, "hub_weights")
+    assert preflight.main([*line, "--reward-function=code"]) == preflight.UNFIT
+    assert "bwrap is not installed" in Path("verdict").read_text()
+
+
+def programs(folder, **scripts):
+    """A PATH on which these replace the machine's own programs."""
+    (folder / "bin").mkdir(exist_ok=True)
+    for name, script in scripts.items():
+        write_program(folder / "bin" / name, f"#!/bin/sh\n{script}\n")
+    return f"{folder / 'bin'}:{os.environ['PATH']}"
+
+
+@pytest.mark.parametrize("is_restricted", [True, False])
+def test_boot_allows_user_namespaces_for_bubblewrap_alone(tmp_path, is_restricted):
+    boot = (ROOT / "src/yeto/fleet/control/boot.cc").read_text()
+    script = re.search(r'kBubblewrap = R"sh\((.*?)\)sh";', boot, re.S)[1]
+    path = programs(
+        tmp_path,
+        id="echo 1000",
+        sudo='shift; exec "$@"',
+        bwrap=f"exit {is_restricted:d}",
+        apparmor_parser="cat >profile; exit 1",
+    )
+    subprocess.run(["sh", "-ec", script], env={"PATH": path}, check=True)
+    profile = (
+        f"abi <abi/4.0>, profile yeto-bwrap {tmp_path}/bin/bwrap flags=(unconfined) {{ userns, }}\n"
+    )
+    assert [one.read_text() for one in tmp_path.glob("profile")] == [profile] * is_restricted
+
+
+RENTED = "--model=qwen3-0.6b --controller=local --syncer-public-addr=syncer.invalid:29400"
+
+
+@pytest.fixture
+def launch(tmp_path):
+    """A dry run where bubblewrap fails, and this machine plays every SSH host."""
+    yeto = Yeto(os.environ["YETO_BIN"], tmp_path)
+    (tmp_path / "model").mkdir()
+    (tmp_path / "p.jsonl").write_text("{}\n")
+
+    def launch(flags, user=1000):
+        path = programs(
+            tmp_path,
+            id=f"echo {user}",
+            bwrap="echo 'bwrap: no namespaces here' >&2; exit 1",
+            ssh='for word; do HOST=$last; last=$word; done; HOST=$HOST exec sh -c "$last"',
+        )
+        line = "launch --training-mode=rl --data=p.jsonl --dry-run --reward-function=code"
+        model = "" if "--model" in flags else "--model=./model"
+        return yeto(*f"{line} {model} {flags}".split(), env={"PATH": path})
+
+    return launch
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ("--gpu=ssh:1xcpu@box1", "box1 cannot run the code reward's sandbox: bwrap: no namespaces"),
+        (
+            f"--gpu=runpod:1xh100|ssh:1xh100@box1,local:1xcpu {RENTED} --offline",
+            "local:1x1xcpu cannot run",
+        ),
+        ("--gpu=local:1xcpu --sandbox-url=http://me:hunter2@box1/run_code", "E_UNSAFE"),
+    ],
+    ids=["host", "beside-rented", "password"],
+)
+def test_launch_refuses_a_machine_that_cannot_confine(launch, flags, message):
+    done = launch(flags)
+    assert done.returncode != 0 and message in done.stderr, done.stderr
+    assert "hunter2" not in done.stderr + done.stdout
+
+
+def test_launch_asks_fallback_hosts_too(launch, tmp_path):
+    programs(tmp_path, uname='[ "$HOST" = box2 ] && echo Darwin || echo Linux')
+    done = launch("--gpu=ssh:1xcpu@box1|ssh:1xcpu@box2", user=0)
+    assert "box2 cannot run the code reward's sandbox: it does not run Linux" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("flags", "user"),
+    [
+        ("--gpu=ssh:1xcpu@box1", 0),
+        ("--gpu=ssh:1xcpu@box1 --sandbox-url=http://127.0.0.1:1", 1000),
+        (f"--gpu=runpod:1xh100|nebius:1xh100 {RENTED} --offline", 1000),
+    ],
+    ids=["root", "service", "rented"],
+)
+def test_launch_accepts_machines_that_have_a_way(launch, flags, user):
+    done = launch(flags, user)
+    assert done.returncode == 0, done.stderr

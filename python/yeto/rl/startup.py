@@ -70,6 +70,20 @@ def bytes_to_download(arguments: Sequence[str], trains: bool) -> int:
         return 0  # The flags may name files that have not arrived yet.
 
 
+def sandbox_problem(arguments: Sequence[str], trains: bool) -> YetoError | None:
+    """Why this island could not run the generated code that it will have to run."""
+    try:
+        options = parse(arguments)
+    except YetoError:
+        return None  # The flags may name files that have not arrived yet.
+    try:
+        if _generates(options, trains):
+            prepare_sandbox(options)
+    except YetoError as error:
+        return error
+    return None
+
+
 def main() -> int:
     if sys.argv[1:2] not in (["trainer"], ["rollout"]):
         raise YetoError("E_USAGE", "the first argument must be trainer or rollout")

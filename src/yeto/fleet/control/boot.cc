@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/control/boot.h"
 
+#include <algorithm>
 #include <cstdlib>
 #include <set>
 
@@ -121,9 +122,16 @@ for cann in "$HOME"/Ascend/cann "$HOME"/Ascend/ascend-toolkit /usr/local/Ascend/
     exec bash -c 'load() { . "$0"; }; load; exec "$@"' "$cann/set_env.sh" "$(command -v yeto)" _node $install
 done
 )sh";
-// A reward that needs the sandbox reports it if this fails.
+// Ubuntu 24.04 gives user namespaces only to programs whose AppArmor profile allows them. The node
+// checks the sandbox afterwards, which in a container works without bubblewrap.
 constexpr const char* kBubblewrap = R"sh(
 command -v bwrap >/dev/null || apt_install bubblewrap >>apt.out 2>&1 || true
+if bwrap=$(command -v bwrap) && ! bwrap --unshare-user --unshare-net --ro-bind / / true 2>/dev/null; then
+  parser="apparmor_parser --replace"
+  [ "$(id -u)" = 0 ] || parser="sudo -n $parser"
+  echo "abi <abi/4.0>, profile yeto-bwrap $(readlink -f "$bwrap") flags=(unconfined) { userns, }" |
+    $parser >>apt.out 2>&1 || true
+fi
 )sh";
 constexpr const char* kRlInstall = R"sh(
 . ./secrets
@@ -211,8 +219,13 @@ Status add_early_spec(const RunRecord& record, int seat, const Slot& slot, const
 
 // The `code` reward uses the sandbox, and any code of the user's may call it.
 bool may_need_sandbox(const FlagValues& flags) {
-  return flags.has("rl-env") || flags.has("custom-agent-function-path") ||
-         (flags.has("reward-function") && flags.text("reward-function") != "math");
+  const auto is_given = [&](FlagName flag) { return flags.has(flag); };
+  return !flags.has("sandbox-url") &&
+         (std::ranges::any_of(FlagNames{"rl-env", "custom-agent-function-path",
+                                        "custom-generate-function-path", "tool-config-path"},
+                              is_given) ||
+          std::ranges::any_of(flags.list("reward-function"),
+                              [](const std::string& name) { return name != "math"; }));
 }
 
 // Runs `python -m yeto.wheel` and returns its output.
@@ -292,8 +305,9 @@ Status fill_for_install(const RunPaths& paths, const RunRecord& record, int seat
   const Slot& slot = record.islands.at(static_cast<std::size_t>(seat));
   const NodeSpec spec = node_spec(record, seat, slot);
   YETO_TRY(link_files(paths.root, paths.code(), folder));
-  // A package index may need a variable of --reward-env.
-  const std::string secrets = record.flags.has("requirements") ? export_script(spec.secrets) : "";
+  // A package index or a sandbox service may need a variable of --reward-env.
+  const bool needs_secrets = record.flags.has("requirements") || record.flags.has("sandbox-url");
+  const std::string secrets = needs_secrets ? export_script(spec.secrets) : "";
   YETO_TRY(put_file(folder / "secrets", secrets, 0600));
   std::string script = strf("extras={}\n{}", shell_word(spec.extras), export_script(spec.env));
   script += spec.island.trains() ? "set -- trainer" : "set -- rollout";

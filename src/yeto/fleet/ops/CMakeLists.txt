@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(fleet/ops
   SOURCES context.cc checks/data_sources.cc checks/doctor.cc checks/early_checks.cc checks/input_checks.cc
-    checks/island_backends.cc checks/learner_check.cc controller/controller.cc controller/controller_job.cc
+    checks/island_backends.cc checks/learner_check.cc checks/sandbox_check.cc controller/controller.cc
+    controller/controller_job.cc
     controller/finished_head.cc controller/notify.cc follow/follow.cc follow/head_takeover.cc follow/mirror.cc
     follow/wait.cc launch/exchange_choice.cc launch/job_size.cc launch/join.cc launch/launch.cc
     launch/launch_report.cc launch/length_limit.cc

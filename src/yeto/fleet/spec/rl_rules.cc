@@ -79,8 +79,8 @@ class RlRules {
   }
 
   void check_flags() {
-    for (const FlagName flag :
-         FlagNames{"reward-function", "rl-env", "rollout-url", "teacher-url", "rl-store"}) {
+    for (const FlagName flag : FlagNames{"reward-function", "rl-env", "rollout-url", "teacher-url",
+                                         "rl-store", "sandbox-url"}) {
       for (const std::string& value : values_.list(flag)) {
         const bool is_url = value.starts_with("http") || value.starts_with("ws") ||
                             value.starts_with("s3:") || value.starts_with("oss:");

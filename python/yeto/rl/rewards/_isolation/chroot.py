@@ -17,10 +17,13 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from yeto.rl.rewards._isolation import chroot_tree, mechanism, syscall_filter
+from yeto.rl.rewards._isolation.inside import STACK_BYTES
 from yeto.rl.rewards._isolation.mechanism import Confined, FileUsage
 
 _USERS = range(61184, 65520)  # By systemd's convention, no account has these.
 _ENTER = Path(__file__).with_name("enter_chroot.py")
+# Under gVisor, a stack cannot grow beyond the limit with which its program was started.
+_WITH_STACK = ("/bin/sh", "-c", f'ulimit -s {STACK_BYTES >> 10}; unset PWD; exec "$@"', "sh")
 _FILES_COUNTED_MAX = 10_000
 _UNCOUNTABLE = FileUsage(sys.maxsize, sys.maxsize)
 
@@ -36,7 +39,7 @@ def start_python(source: str, arguments: Sequence[str]) -> Iterator[Confined]:
         enter = f"{_ENTER.read_text()}\nenter({str(root)!a}, {inside!a}, {user}, {rules!a})"
         whole = f"exec({enter!a}, {{'__name__': 'chroot'}})\n{source}"
         with subprocess.Popen(
-            [sys.executable, "-B", "-c", whole, f"{inside}/dev", *arguments],
+            [*_WITH_STACK, sys.executable, "-B", "-c", whole, f"{inside}/dev", *arguments],
             bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
 _PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS = 1, 4, 22, 38
 _SIGKILL, _SECCOMP_MODE_FILTER, _INSTRUCTION_BYTES = 9, 2, 8
+_THREAD_ATTRIBUTES_BYTES, _THREAD_STACK_BYTES = 128, 8 << 20
 
 
 class _Filter(ctypes.Structure):
@@ -27,6 +28,12 @@ def enter(root: str, folder: str, user: int, rules: bytes) -> None:
     def prctl(option: int, value: int, address: int = 0) -> None:
         if libc.prctl(option, *map(ctypes.c_ulong, (value, address, 0, 0))):
             raise OSError(ctypes.get_errno(), f"prctl({option}) failed")
+
+    # Otherwise each thread's stack would be as large as that of the main thread.
+    attributes = ctypes.create_string_buffer(_THREAD_ATTRIBUTES_BYTES)
+    libc.pthread_attr_init(attributes)
+    libc.pthread_attr_setstacksize(attributes, ctypes.c_size_t(_THREAD_STACK_BYTES))
+    libc.pthread_setattr_default_np(attributes)
 
     os.chroot(root)
     os.chdir(f"{folder}/tmp")
@@ -44,7 +51,7 @@ def enter(root: str, folder: str, user: int, rules: bytes) -> None:
     prctl(_PR_SET_NO_NEW_PRIVS, 1)
     program = _Filter(len(rules) // _INSTRUCTION_BYTES, rules)
     prctl(_PR_SET_SECCOMP, _SECCOMP_MODE_FILTER, ctypes.addressof(program))
-    builtins.open = io.open = _OwnDevices(open, folder)  # type: ignore[assignment]
+    builtins.open = io.open = _OwnDevices(open, folder)
     os.open = _OwnDevices(os.open, folder)
 
 

@@ -6,7 +6,7 @@ import resource
 import sys
 
 _OPEN_FILES_MAX = 64
-_STACK_BYTES = 128 << 20  # Solutions of contest problems recurse deeply.
+STACK_BYTES = 128 << 20  # Solutions of contest problems recurse deeply.
 _LENGTH_BYTES = 8
 
 
@@ -40,7 +40,7 @@ def _main(devices: str, cpu_seconds: int, memory_bytes: int, file_bytes: int) ->
     script = compile(receive(), "sandbox", "exec")
     _set_limit(resource.RLIMIT_CPU, cpu_seconds)
     _set_limit(resource.RLIMIT_AS, memory_bytes)
-    _set_limit(resource.RLIMIT_STACK, _STACK_BYTES)
+    _set_limit(resource.RLIMIT_STACK, STACK_BYTES)
     _set_limit(resource.RLIMIT_FSIZE, file_bytes)
     _set_limit(resource.RLIMIT_NOFILE, _OPEN_FILES_MAX)
     _set_limit(resource.RLIMIT_CORE, 0)

@@ -9,7 +9,7 @@ import math
 import os
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from select import POLLIN, POLLOUT, poll
@@ -149,7 +149,7 @@ class Child:
     time in which it computes, or sleeps during a call, but not that in which it waits for a core.
     """
 
-    def __init__(self, confined: Confined, streams: list[BinaryIO], seconds: float) -> None:
+    def __init__(self, confined: Confined, streams: Sequence[BinaryIO], seconds: float) -> None:
         assert confined.launcher.stdin and confined.launcher.stdout
         self._confined = confined
         self._requests, self._replies = confined.launcher.stdin, confined.launcher.stdout
@@ -234,7 +234,7 @@ class Child:
 class _Monitor:
     """Counts what a script uses from now on. Its checks raise Ended."""
 
-    def __init__(self, confined: Confined, streams: list[BinaryIO], seconds: float) -> None:
+    def __init__(self, confined: Confined, streams: Sequence[BinaryIO], seconds: float) -> None:
         self._confined = confined
         self._process = Path(f"/proc/{confined.pid}")
         self._streams = streams

@@ -10,6 +10,7 @@
 #include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/sources.h"
 #include "yeto/fleet/ops/checks/learner_check.h"
+#include "yeto/fleet/ops/checks/sandbox_check.h"
 #include "yeto/fleet/ops/launch/launch_steps.h"
 #include "yeto/fleet/ops/launch/length_limit.h"
 #include "yeto/fleet/ops/offline.h"
@@ -308,6 +309,7 @@ DataSize measure_data(FlagValues flags, const Context& context) {
 }
 
 Checked check_inputs_at_length(Launch& launch, const Context& context) {
+  YETO_TRY(check_sandboxes(launch));
   const FlagValues before = launch.record.flags;
   YETO_TRY(check_reachable_inputs(launch, context));
   const std::optional<LowerLength> lower = lower_length(before, data_size_of(launch, {}));

@@ -7,6 +7,7 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
 #include "yeto/data/rows/recipe.h"
+#include "yeto/fleet/ops/checks/sandbox_check.h"
 #include "yeto/fleet/ops/launch/launch_steps.h"
 #include "yeto/fleet/providers/hosts.h"
 #include "yeto/fleet/relay/files.h"
@@ -259,7 +260,7 @@ bool is_place_flag(std::string_view flag) {
   static const Notes others = split(
       "output hf-public model-revision data-revision cache-dir cache-store snapshot-store rl-store "
       "rollout-python rollout-url rl-trainer-python control-store checkpoint-copy http "
-      "teacher-url teacher-revision wandb wandb-project wandb-entity wandb-mode",
+      "sandbox-url teacher-url teacher-revision wandb wandb-project wandb-entity wandb-mode",
       ' ');
   return std::ranges::count(kInputFlags, flag) + std::ranges::count(others, flag) > 0;
 }
@@ -288,6 +289,7 @@ std::vector<FlagError> find_inputs(const FlagValues& given, FlagValues& flags,
 Checked check_same_inputs(const FlagValues& given, const RunRecord& recorded,
                           const sync::CoreState* checkpoint, Launch& launch,
                           const Context& context) {
+  YETO_TRY(check_sandboxes(launch));
   YETO_TRY(compare_code(given, launch, context));
   YETO_TRY(run_learner_check(launch, context));
   FlagValues& flags = launch.record.flags;
