@@ -2,6 +2,7 @@
 """What a plan knows of a model does not depend on the name of its family."""
 
 import json
+import re
 import math
 import sys
 from pathlib import Path
@@ -73,6 +74,36 @@ def gets_long_responses(*flags, env=None):
 def test_the_catalogue_knows_which_templates_think(alias):
     assert gets_long_responses(f"--model={alias}")
     assert not gets_long_responses(f"--model={alias}", "--recipe-version=4")
+
+
+def default_length(*flags, env=None):
+    done = shape(*RL, "-o", "json", *flags, env=env)
+    assert done.stdout, done.stderr
+    raised = re.search(r"--rollout-max-response-len (\d+): ", done.stdout)
+    return int(raised[1]) if raised else None
+
+
+@pytest.mark.parametrize(
+    "agent",
+    ["rl-env", "custom-agent-function-path", "custom-generate-function-path", "tool-config-path"],
+)
+def test_an_agent_gets_tokens_for_several_turns(agent):
+    assert default_length(f"--{agent}=a:b", "--model=gemma4") == 4096
+
+
+def test_an_agents_tokens_follow_thinking_the_recipe_and_the_user():
+    thinking = "--rl-env=a:b", "--model=glm45-air"
+    assert default_length(*thinking) == 16384
+    assert default_length("--rl-env=a:b", "--model=qwen3-8b", "--recipe-version=4") == 8192
+    assert default_length("--rl-env=a:b", "--model=gemma4", "--recipe-version=4") is None
+    assert default_length(*thinking, "--rollout-max-response-len=100") is None
+
+
+def test_an_agents_tokens_fit_the_context_of_a_model_on_the_hub(hub, tmp_path):
+    config = json.dumps(CONFIG | {"max_position_embeddings": 2048}).encode()
+    hub.add("org/short", {"config.json": config, "model.safetensors": b"x"})
+    env = hub.environment(tmp_path) | {"YETO_PYTHON": sys.executable}
+    assert default_length("--rl-env=a:b", "--model=org/short", "--no-offline", env=env) == 1024
 
 
 def test_a_template_argument_turns_thinking_on():

@@ -8,6 +8,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
+#include "yeto/config/agents.h"
 #include "yeto/config/chat_templates.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/shape/shape.h"
@@ -18,6 +19,9 @@ namespace yeto::fleet {
 namespace {
 
 constexpr int kThinkingTokens = 8192;
+// verl's 8B recipes give one turn 1,024 to 2,048 tokens, and ReTool gives an episode 16,384.
+constexpr int kAgentTokens = 4096;
+constexpr int kThinkingAgentTokens = 16384;
 
 // Empty if the folder has none.
 std::string template_in(const std::filesystem::path& folder) {
@@ -82,6 +86,22 @@ bool is_thinking_model(const FlagValues& flags) {
   return model::contains_any(*source, {"<think>", ":think>", "[THINK]", "<|channel|>analysis"});
 }
 
+// As many of `tokens` as the model's context holds after the prompt; all if that is unknown.
+std::int64_t fitting(std::int64_t tokens, const FlagValues& flags, config::Facts facts) {
+  const std::optional<double> context = number_of(facts["model.max_position_embeddings"]);
+  const double prompt = flags.number("rollout-max-prompt-len");
+  return context && *context < prompt + static_cast<double>(tokens)
+             ? static_cast<std::int64_t>(std::max(0.0, *context - prompt))
+             : tokens;
+}
+
+// This fetches config.json, because many models have a shorter context than an agent would get.
+std::int64_t agent_tokens(const FlagValues& flags, bool thinks) {
+  const Result<SizedModel> model = size_model(flags);
+  return fitting(thinks ? kThinkingAgentTokens : kAgentTokens, flags,
+                 model ? model->facts : local_model_facts(flags));
+}
+
 }  // namespace
 
 bool set_default_response_length(const std::string& tokens, FlagValues& flags) {
@@ -95,15 +115,22 @@ bool set_default_response_length(const std::string& tokens, FlagValues& flags) {
   return true;
 }
 
-void allow_for_thinking(FlagValues& flags, std::vector<std::string>& notes) {
-  if (!config::is_rl(flags) || !config::recipe_has(flags, Behavior::kRlThinkingLength) ||
-      !is_thinking_model(flags)) {
+void choose_response_length(FlagValues& flags, std::vector<std::string>& notes) {
+  if (!config::is_rl(flags)) {
     return;
   }
-  const double needed = flags.number("rollout-max-prompt-len") + kThinkingTokens;
-  const double context =
-      number_of(local_model_facts(flags)["model.max_position_embeddings"]).value_or(needed);
-  if (context >= needed && set_default_response_length(std::to_string(kThinkingTokens), flags)) {
+  const bool thinks =
+      config::recipe_has(flags, Behavior::kRlThinkingLength) && is_thinking_model(flags);
+  if (config::is_multi_turn(flags) && config::recipe_has(flags, Behavior::kRlAgentLength)) {
+    const std::int64_t tokens = agent_tokens(flags, thinks);
+    if (tokens >= flags.integer("rollout-max-response-len") &&
+        set_default_response_length(std::to_string(tokens), flags)) {
+      notes.push_back(strf("--rollout-max-response-len {}: an episode has several turns{}", tokens,
+                           thinks ? ", and the model reasons in each" : ""));
+    }
+  } else if (thinks &&
+             fitting(kThinkingTokens, flags, local_model_facts(flags)) == kThinkingTokens &&
+             set_default_response_length(std::to_string(kThinkingTokens), flags)) {
     notes.push_back(strf("--rollout-max-response-len {}: the model reasons before it answers",
                          kThinkingTokens));
   }

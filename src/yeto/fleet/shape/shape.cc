@@ -893,7 +893,7 @@ Result<std::vector<KnownHost>> known_hosts() {
 
 Result<ShapeAnswer> make_plan(FlagValues& flags, const DataSize& data) {
   std::vector<std::string> notes;
-  allow_for_thinking(flags, notes);
+  choose_response_length(flags, notes);
   if (const std::string place = default_control_store(flags);
       gets_default_stores(flags) && !flags.has("control-store") && !place.empty()) {
     flags.set("control-store", {place, "", "rule"});  // A launch tests the place first.

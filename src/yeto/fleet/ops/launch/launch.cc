@@ -73,7 +73,7 @@ Checked check_line(config::ParsedLine line, Launch& launch, const Registry& regi
   }
   if (config::is_rl(flags)) {
     set_rl_sync(flags);
-    allow_for_thinking(flags, launch.notes);
+    choose_response_length(flags, launch.notes);
   }
   return Unit{};
 }

@@ -9,6 +9,7 @@
 #include "yeto/artifact/pipeline.h"
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/config/agents.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/trainer_choice.h"
 #include "yeto/data/build/build_recipe.h"
@@ -196,7 +197,7 @@ std::optional<ExchangeMode> recorded_exchange(const lineage::Parent& parent) {
 }
 
 // A resumed run keeps the defaults that its parent started with.
-void take_recipe_version(const lineage::Parent& parent, FlagValues& flags) {
+void take_recipe_version(const lineage::Parent& parent, FlagValues& flags, Notes& notes) {
   const auto version = RecipeVersion::recorded(told_by(parent, "recipe_version").value_or(""));
   set_by_rule(flags, "recipe-version", version.text());
   if (!config::is_rl(flags)) {
@@ -205,10 +206,15 @@ void take_recipe_version(const lineage::Parent& parent, FlagValues& flags) {
   if (!version.has(Behavior::kRlWarmup) && !flags.given("warmup-steps")) {
     flags.forget("warmup-steps");
   }
-  if (!version.has(Behavior::kRlThinkingLength)) {
+  if (!version.has(Behavior::kRlThinkingLength) ||
+      (!version.has(Behavior::kRlAgentLength) && config::is_multi_turn(flags))) {
     const config::FlagSpec* const length =
         config::find_flag(config::kLaunch, "rollout-max-response-len");
     set_default_response_length(std::string(length->preset), flags);
+    std::erase_if(notes, [](const std::string& note) {
+      return note.starts_with("--rollout-max-response-len ");
+    });
+    choose_response_length(flags, notes);
   }
 }
 
@@ -279,7 +285,7 @@ Status find_parent(Launch& launch, const Context& context) {
     }
   }
   if (!branch && !out.parent.recipe.fields.empty() && !flags.given("recipe-version")) {
-    take_recipe_version(out.parent, flags);
+    take_recipe_version(out.parent, flags, launch.notes);
     if (launch.is_translated && !config::recipe_has(flags, Behavior::kSaveKeys)) {
       forget_save_keys(flags);
     }
