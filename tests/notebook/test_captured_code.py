@@ -105,6 +105,7 @@ def run(*line, path=ROOT / "python", **more):
 
 def pack(names, host):
     unset = ("custom_agent_function_path", "rl_env", "rl_algorithm_spec", "rl_loss_function")
+    unset += ("custom_generate_function_path", "tool_config_path")
     options = SimpleNamespace(
         reward_function=names, code_host=host, reward_env=None, **dict.fromkeys(unset)
     )

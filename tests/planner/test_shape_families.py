@@ -2,8 +2,8 @@
 """What a plan knows of a model does not depend on the name of its family."""
 
 import json
-import re
 import math
+import re
 import sys
 from pathlib import Path
 

@@ -310,3 +310,16 @@ def test_the_real_libraries(monkeypatch, tmp_path):
     tests = SHARED / "rl/rl_real_environments.py"
     command = [sys.executable, "-m", "pytest", "-q", f"--basetemp={tmp_path}", tests]
     subprocess.run([*engine_envs.LOOPBACK_ONLY, *command], check=True)
+
+
+def test_a_sandbox_that_fails_in_a_tool_loses_the_episode(play):
+    class Python:
+        def reset(self):
+            pass
+
+        def python(self, code: str) -> str:
+            """Runs a program."""
+            raise YetoError("E_SETUP", "the sandbox does not work")
+
+    episode = play(Python, [call("python", '{"code": "1"}')])
+    assert episode.finish == "error" and "the sandbox does not work" in episode.error

@@ -165,7 +165,17 @@ class Options(OptionValues):
 
     @property
     def is_multi_turn(self) -> bool:
-        return bool(self.rl_env or self.custom_agent_function_path)
+        return bool(self.tool_config_path) or self._has_rewarding_agent
+
+    @property
+    def has_reward(self) -> bool:
+        return bool(self.reward_function) or self._has_rewarding_agent
+
+    @property
+    def _has_rewarding_agent(self) -> bool:
+        """verl's tools are the only such code that cannot return a reward."""
+        functions = self.custom_agent_function_path or self.custom_generate_function_path
+        return bool(self.rl_env or functions)
 
     @property
     def is_diffusion(self) -> bool:
@@ -221,8 +231,7 @@ class Options(OptionValues):
     @property
     def is_teacher_only(self) -> bool:
         """Whether the run distils without any source of rewards."""
-        rewarded = self.reward_function or self.is_multi_turn
-        return bool(self.teacher and not rewarded)
+        return bool(self.teacher and not self.has_reward)
 
     def rl_round_count(self, prompts: int) -> int:
         """The rounds of each trainer island, which share the prompts; the lower limit counts."""

@@ -70,7 +70,8 @@ def check_without_data(options: Options, base: BaseFolder | None) -> None:
         for own in _trainer_options(options).values():
             choose_backend(own, base).describe(own, base)
     check_reward_flags(options)
-    for name in filter(None, [options.custom_agent_function_path, options.rl_loss_function]):
+    functions = options.custom_agent_function_path, options.custom_generate_function_path
+    for name in filter(None, [*functions, options.rl_loss_function]):
         user_code.split_name(name)
     if options.rl_env:
         from yeto.rl.agents.players import is_url

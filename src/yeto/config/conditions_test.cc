@@ -77,10 +77,16 @@ constexpr ConditionCase kConditionCases[] = {
      "--rl-eval-every=1 --rl-eval-samples=1 --rl-eval-temperature=1 --rl-eval-top-p=1 "
      "--rl-eval-top-k=1",
      "--training-mode=rl", kNoValidation, "--training-mode=rl --val-rows=2"},
-    {kLaunch, "--rl-env-arg=a=1", "--training-mode=rl", "without --rl-env",
+    {kLaunch, "--rl-env-arg=a=1", "--training-mode=rl",
+     "without --rl-env, --custom-generate-function-path or --tool-config-path",
      "--training-mode=rl --rl-env=a:b"},
+    {kLaunch, "--rl-agent-address=10.0.0.1", "--training-mode=rl",
+     "without --custom-agent-function-path, --custom-generate-function-path or --rl-env",
+     "--training-mode=rl --custom-agent-function-path=a:b"},
     {kLaunch, "--rl-max-turns=1 --rl-episode-timeout=1 --rl-keep-reasoning", "--training-mode=rl",
-     "without --custom-agent-function-path or --rl-env", "--training-mode=rl --rl-env=a:b"},
+     "without --custom-agent-function-path, --custom-generate-function-path, --tool-config-path or "
+     "--rl-env",
+     "--training-mode=rl --rl-env=a:b"},
     {kLaunch, "--rl-elastic", "--training-mode=rl", "without --rl-rollout-gpus",
      "--training-mode=rl --rl-rollout-gpus=1"},
     {kLaunch, "--resolution=64", "--model-kind=diffusion --height=64 --width=64",

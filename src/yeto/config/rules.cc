@@ -7,6 +7,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
+#include "yeto/config/agents.h"
 #include "yeto/config/shared_rules.h"
 
 namespace yeto::config {
@@ -46,8 +47,7 @@ Facts derived_facts(const FlagValues& flags, const Facts& known) {
   out["@evaluates"] =
       truth(is_true(flag("eval-every")) &&
             (flags.has("val-data") || flags.has("val-rows") || flags.has("val-fraction")));
-  out["@teacher-only"] = truth(flags.has("teacher") && !flags.has("reward-function") &&
-                               !flags.has("rl-env") && !flags.has("custom-agent-function-path"));
+  out["@teacher-only"] = truth(flags.has("teacher") && !has_reward(flags));
   out["@ranks-min"] = flag("shard") == "fsdp" ? "2" : "1";
   if (const auto device = known.find("@device"); device != known.end()) {
     out["@engine"] = rollout_engine(flag("rollout-engine"), device->second);

@@ -75,9 +75,12 @@ def agent_options(**changes):
         "custom_agent_function_path": None, "rl_env": None, "rl_max_turns": 16,
         "rollout_stop": None,
         "rl_episode_timeout": 60, "rollout_max_prompt_len": 1024, "rollout_max_response_len": 512,
-        "rl_env_arg": None, "rl_keep_reasoning": False,
+        "rl_env_arg": None, "rl_keep_reasoning": False, "rl_agent_address": None,
+        "custom_generate_function_path": None, "tool_config_path": None,
     }  # fmt: skip
-    return SimpleNamespace(**values | changes)
+    options = SimpleNamespace(**values | changes)
+    options.is_multi_turn = bool(options.rl_env or options.custom_agent_function_path)
+    return options
 
 
 def run_episodes(chat, engine, options, columns=None, count=1, prompt=QUESTION):

@@ -81,7 +81,7 @@ class Prompts:
 
     def __init__(self, options: Options, base: BaseFolder, read: PromptRows | None = None) -> None:
         self._options = options
-        self._multi_turn = bool(options.rl_env or options.custom_agent_function_path)
+        self._multi_turn = options.is_multi_turn
         self._set_limit(base)
         read = read or PromptRows(options)
         self._table = table = read.table

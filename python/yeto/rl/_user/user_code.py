@@ -23,6 +23,8 @@ from yeto._secrets import Secrets
 from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.rl import user_files
+from yeto.rl._user import stand_ins
+from yeto.rl._user.tool_config import read_tools
 from yeto.text.tokenizer import tree_digest
 
 if TYPE_CHECKING:
@@ -65,7 +67,15 @@ def load(name: str) -> Any:
         module = importlib.import_module(module_name(place))
     except (Exception, SystemExit) as error:  # The user's module may raise anything.
         hint = "fix the module; `python` must be able to import it"
-        if isinstance(error, ModuleNotFoundError) and not f"{place}.".startswith(f"{error.name}."):
+        if isinstance(error, ImportError) and stand_ins.is_provided(error.name or ""):
+            package = str(error.name).partition(".")[0]
+            hint = (
+                f"Yeto stands in for only a few modules of {package}; install the version that "
+                "your code needs with --requirements FILE"
+            )
+        elif isinstance(error, ModuleNotFoundError) and not f"{place}.".startswith(
+            f"{error.name}."
+        ):
             hint = f"install {error.name} with --requirements FILE"
         elif isinstance(error, ModuleNotFoundError | FileNotFoundError):
             hint = "launch from the directory that holds the module, or write PATH/FILE.py:NAME"
@@ -81,6 +91,26 @@ def load(name: str) -> Any:
         ]
         hint = f"it defines: {', '.join(own[:20]) or 'no function'}"
         raise YetoError("E_CONFIG", f"{place} has no `{attribute}`", name, hint) from None
+
+
+def load_for(name: str, *frameworks: str) -> Any:
+    """As `load`, for code that imports these frameworks, which need not be installed."""
+    user_files.prefer(code_folder())
+    stand_ins.provide(*frameworks)
+    return load(name)
+
+
+def agent_names(options: Options) -> list[str]:
+    """The code that plays the episodes, each as MODULE:NAME."""
+    names = [options.custom_agent_function_path, options.rl_env]
+    if options.custom_generate_function_path:
+        names.append(options.custom_generate_function_path)
+        for setting in options.rl_env_arg or ():  # Miles' functions load others by name.
+            key, _, value = setting.partition("=")
+            names += [value] * key.endswith(("function_path", "specs_path"))
+    if options.tool_config_path:
+        names += [tool.class_name for tool in read_tools(locate(options.tool_config_path))]
+    return [name for name in names if name and "://" not in name]
 
 
 def module_name(place: str) -> str:
@@ -108,9 +138,12 @@ def is_json_text(spec: str) -> bool:
 def pack(options: Options, folder: Path) -> str:
     """Copies the code and files that the options name, with the local modules that they import,
     into `folder`. Installed packages are not copied. Returns `digest(folder)`."""
-    names = [*(options.reward_function or ()), options.custom_agent_function_path, options.rl_env]
+    names = [*(options.reward_function or ()), *agent_names(options)]
     spec = options.rl_algorithm_spec
     files = [spec] if spec and not is_json_text(spec) else []
+    if options.tool_config_path:
+        _refuse_keys_in_tool_config(options.tool_config_path, options)
+        files.append(options.tool_config_path)
     copy = _Copy(Path(folder), options)
     for name in filter(None, [*names, options.rl_loss_function]):
         if name.startswith("json-schema:"):
@@ -129,6 +162,15 @@ def pack(options: Options, folder: Path) -> str:
         )
         raise YetoError("E_CONFIG", what, hint=hint)
     return digest(copy.folder)
+
+
+def _refuse_keys_in_tool_config(path: str, options: Options) -> None:
+    try:
+        Secrets(options.reward_env or ()).refuse_file(locate(path).read_bytes())
+    except YetoError as error:
+        what = f"the tool config cannot be stored with the run: {error.what}"
+        hint = "write ${oc.env:NAME} in its place, and add --reward-env NAME"
+        raise YetoError("E_CONFIG", what, path, hint) from None
 
 
 def digest(folder: Path) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from yeto.rl._user import user_code
+from yeto.rl._user import stand_ins, user_code
 
 _IMPORT_ERROR = re.compile(r"\b(ImportError|ModuleNotFoundError)\b")
 _ANY_ERROR = re.compile(r"\b(Base)?Exception\b")
@@ -20,6 +20,7 @@ class Import:
     module: str  # The top-level name.
     place: str
     is_certain: bool  # False under a condition, or under a handler of all exceptions.
+    has_stand_in: bool = False
 
 
 def imports_of(name: str) -> list[Import]:
@@ -48,7 +49,7 @@ class _Search:
         top = name.partition(".")[0]
         is_local = any(self._add_local(root, name, certain) for root in self.roots)
         if top and not is_local and top not in (*sys.stdlib_module_names, "yeto", "__main__"):
-            self.found.append(Import(top, place, certain))
+            self.found.append(Import(top, place, certain, stand_ins.covers(name)))
 
     def add_file(self, file: Path, certain: bool) -> None:
         if (file, certain) in self._seen:

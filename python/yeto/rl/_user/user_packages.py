@@ -47,8 +47,8 @@ class Target:
     def missing_imports(self) -> list[Import]:
         imports = [one for name in self.code for one in imports_of(name)]
         imports += [Import(module, row, True) for module, row in self.test_imports.items()]
-        # Reward workers have stand-ins for these.
-        wanted = {one.module for one in imports} - {"miles", "slime"}
+        imports = [one for one in imports if not one.has_stand_in]
+        wanted = {one.module for one in imports}
         if self.overlay:
             wanted -= _overlay.modules_in(self.overlay)
         if wanted and self.python:
@@ -149,9 +149,8 @@ def _code_of(options: Options, trains: bool, generates: bool) -> tuple[list[str]
     if generates:
         rewards = options.reward_function or ()
         in_children += [name for name in rewards if not user_code.BUILT_IN.match(name)]
-        for name in (options.custom_agent_function_path, options.rl_env):
-            if name and "://" not in name:
-                (in_children if verifiers_name.is_known(name) else in_process).append(name)
+        for name in user_code.agent_names(options):
+            (in_children if verifiers_name.is_known(name) else in_process).append(name)
     return in_children, in_process
 
 

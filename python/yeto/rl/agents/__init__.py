@@ -3,9 +3,9 @@
 
 `single_turn` is the default. For several turns, `players` loads the user's code, `multi_turn` runs
 it in `user_threads`, and it talks to `server` in one of the `apis`, or is played by `environments`,
-`openenv` or `verifiers_player`. All of them generate through a `recorder`, which keeps the tokens
-and reads the text with `replies`. These modules import aiohttp, so they are loaded only if a run
-needs them.
+`openenv`, `verifiers_player`, `_verl_tools` or `_miles_generate`. All of them generate through a
+`recorder`, which keeps the tokens and reads the text with `replies`. These modules import aiohttp,
+so they are loaded only if a run needs them.
 """
 
 from collections.abc import AsyncIterator
@@ -20,7 +20,7 @@ from yeto.rl.ports import Agent, Engine
 @asynccontextmanager
 async def open_agent(options: Options, engine: Engine, chat: ChatTokenizer) -> AsyncIterator[Agent]:
     """The agent that the options ask for."""
-    if not (options.custom_agent_function_path or options.rl_env):
+    if not options.is_multi_turn:
         yield SingleTurn(engine, chat, stop_strings(options))
         return
     from yeto.rl.agents.players import open_multi_turn
@@ -32,7 +32,7 @@ async def open_agent(options: Options, engine: Engine, chat: ChatTokenizer) -> A
 def check_agent(options: Options, chat: ChatTokenizer | None = None) -> list[str]:
     """Refuses an agent or environment that cannot work, and returns lines for the plan. With
     `chat`, it also checks that the chat template suits them."""
-    if not (options.custom_agent_function_path or options.rl_env):
+    if not options.is_multi_turn:
         return [f"stop string: {one!r}" for one in stop_strings(options)]
     from yeto.rl.agents.players import describe
 

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from copy import deepcopy
 from typing import Any, NamedTuple, Protocol
 
+from yeto.errors import YetoError
 from yeto.rl._scoring.limit_reward import FINAL_PENALTY
 from yeto.rl.agents.env_arguments import env_config
 from yeto.rl.agents.multi_turn import Outcome, Player, checked_reward
@@ -224,6 +225,8 @@ class ToolEnvironment:
                 try:
                     result = await self._call(getattr(self._instance, name), **deepcopy(arguments))
                 except UserError as error:
+                    if isinstance(error.__cause__, YetoError):  # Such as a sandbox that fails.
+                        raise
                     result = {"error": str(error.__cause__)}
             results.append(tool_result(call, str(result)))
         return Step(results, None, False) if results else step_without_calls(turn)

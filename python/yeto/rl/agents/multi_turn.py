@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from yeto.errors import YetoError
 from yeto.learner._process.outage import is_network_error
 from yeto.rl._rollouts.episode_guard import GAVE_UP_IN_PAUSE
+from yeto.rl.agents._access import without_tokens
 from yeto.rl.agents.recorder import Model, Recorder
 from yeto.rl.agents.server import ChatServer
 from yeto.rl.agents.user_threads import UserError, UserLoop, UserThread
@@ -36,6 +37,7 @@ class Outcome(NamedTuple):
     # request was refused or abandoned.
     is_final: bool | None = None
     components: Mapping[str, float] = {}  # Of a final reward.
+    edit: Callable[[Episode], Episode] | None = None  # For an episode without an error.
 
 
 Player = Callable[[Prompt, Recorder, UserThread], Awaitable[Outcome]]
@@ -57,7 +59,7 @@ class MultiTurn:
             episode = await self._play_within_limit(prompt, recorder)
         except (UserError, YetoError) as error:
             text = "; ".join(filter(None, [str(error), getattr(error, "hint", "")]))
-            episode = recorder.failed(text[:_ERROR_CHARACTERS_MAX])
+            episode = recorder.failed(without_tokens(text)[:_ERROR_CHARACTERS_MAX])
         if recorder.engine_error:
             raise recorder.engine_error
         serving_share = (clock.now() - started_serving) / (time.monotonic() - started)
@@ -104,6 +106,8 @@ class MultiTurn:
 
 def _ended_episode(recorder: Recorder, outcome: Outcome) -> Episode:
     episode = recorder.episode(outcome.reward, _plain(outcome.metadata))
+    if outcome.edit and not episode.error:
+        episode = outcome.edit(episode)
     if episode.error or outcome.is_final:
         return replace(episode, components=outcome.components)
     is_unfinished = outcome.is_final is False
@@ -121,7 +125,8 @@ def _ended_episode(recorder: Recorder, outcome: Outcome) -> Episode:
 def _plain(metadata: Mapping[str, Any]) -> Mapping[str, Any]:
     """Reward functions run in other processes, so they get JSON values."""
     try:
-        return json.loads(json.dumps(dict(metadata), default=plain_value, skipkeys=True))
+        text = json.dumps(dict(metadata), default=plain_value, skipkeys=True)
+        return json.loads(without_tokens(text))
     except (ValueError, RecursionError) as error:
         raise UserError(f"the episode's metadata cannot be written as JSON: {error}") from None
 
@@ -188,6 +193,11 @@ def _is_due_to_waiting(error: UserError, recorder: Recorder) -> bool:
     return not turn.streamed or isinstance(error.__cause__, CalledProcessError | SystemExit)
 
 
+def is_policy_failure(error: UserError, recorder: Recorder) -> bool:
+    """Whether an episode whose agent has raised this is scored, and not dropped."""
+    return _is_due_to_limit(error, recorder) or _is_due_to_waiting(error, recorder)
+
+
 def _checked_is_final(value: Any) -> bool | None:
     if value is None or (not isinstance(value, Sized) and value in (True, False)):
         return None if value is None else bool(value)
@@ -203,7 +213,7 @@ def function_player(function: Callable[..., Any], server: ChatServer) -> Player:
                 bound = agent_arguments(function, url, deepcopy(prompt.content), deepcopy(metadata))
                 result = await thread.call(function, *bound.args, **bound.kwargs)
         except UserError as error:  # Most agents do not catch the error that ends their episode.
-            if _is_due_to_limit(error, recorder) or _is_due_to_waiting(error, recorder):
+            if is_policy_failure(error, recorder):
                 return Outcome(None, {}, is_final=False)
             raise
         if isinstance(result, Mapping):

@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Loads and checks what --custom-agent-function-path or --rl-env names, and starts its agent."""
+"""Loads and checks the agent, environment or tools that the flags name, and starts them."""
 
 import inspect
 import os
+import tempfile
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
+from functools import partial
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -12,12 +15,15 @@ import aiohttp
 
 from yeto.errors import YetoError
 from yeto.learner._checks.capabilities import require
+from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.rl._prompts.chat import ChatTokenizer
 from yeto.rl._rollouts.serving_clock import ServingClock
-from yeto.rl._user import user_code
+from yeto.rl._user import stand_ins, user_code
 from yeto.rl._user.verifiers_name import is_verifiers
-from yeto.rl.agents import environments, verifiers_player
+from yeto.rl.agents import _miles_generate, _verl_tools, environments, verifiers_player
+from yeto.rl.agents._access import Address
+from yeto.rl.agents.apis._generate import Generate
 from yeto.rl.agents.env_arguments import env_arguments
 from yeto.rl.agents.multi_turn import MultiTurn, Player, agent_arguments, function_player
 from yeto.rl.agents.openenv import OpenEnv
@@ -33,14 +39,46 @@ _BODY_BYTES_MIN, _BODY_BYTES_PER_TOKEN = 1 << 20, 32
 
 def describe(options: Options, chat: ChatTokenizer | None) -> str:
     """Says what plays the episodes. Raises YetoError if it cannot work."""
-    line = _describe(options, chat)
-    return line + verifiers_player.check(options) if is_verifiers(options.rl_env) else line
+    try:
+        line = _describe(options, chat)
+    except YetoError as error:
+        if not _is_only_on_islands(error.__cause__, options):
+            raise
+        log.warning(f"{error.what}; only the islands have {options.rl_backend}, and can check it")
+        line = f"agent: {', '.join(user_code.agent_names(options))}"
+    if is_verifiers(options.rl_env):
+        line += verifiers_player.check(options)
+    return line + _describe_address(options)
+
+
+def _is_only_on_islands(cause: BaseException | None, options: Options) -> bool:
+    """Agents run in the trainer's interpreter, unless they have their own islands."""
+    missing = (cause.name or "") if isinstance(cause, ImportError) else ""
+    is_trainers = missing.partition(".")[0] == options.rl_backend if missing else False
+    return is_trainers and stand_ins.is_provided(missing) and options.rl_placement != "decoupled"
+
+
+def _describe_address(options: Options) -> str:
+    if options.rl_agent_address is None:
+        return ""
+    address = Address.parse(options.rl_agent_address)
+    functions = options.custom_agent_function_path or options.custom_generate_function_path
+    if not (functions or is_verifiers(options.rl_env)):
+        what = "--rl-agent-address has no use, because Yeto itself calls this environment or tool"
+        raise YetoError("E_CONFLICT", what, hint="remove it")
+    if not options.rollout_remote:
+        address.bind().close()
+        address.host_in_urls()
+    return f"; the policy listens on {options.rl_agent_address}, with a token for each episode"
 
 
 def _describe(options: Options, chat: ChatTokenizer | None) -> str:
     function, environment = options.custom_agent_function_path, options.rl_env or ""
     settings = env_arguments(options)
     require("agent", options)
+    if name := options.custom_generate_function_path:  # It may send plain text.
+        _miles_generate.load_function(options)
+        return f"generate function of Miles: {name}"
     if chat is not None and not chat.has_template:
         raise YetoError(
             "E_MODEL",
@@ -50,6 +88,10 @@ def _describe(options: Options, chat: ChatTokenizer | None) -> str:
     if function:
         _load_function(function)
         return f"agent: {function}"
+    if options.tool_config_path:
+        if chat is not None:
+            ReplyParser(chat).require_calls()
+        return _verl_tools.describe(options)
     if is_url(environment):
         return f"environment: OpenEnv server at {environment}"
     if is_verifiers(environment):
@@ -76,10 +118,19 @@ async def open_multi_turn(
     model = Model(engine, chat, parser, *limits, keeps_reasoning, clock, keeps_dropped)
     async with AsyncExitStack() as stack:
         loop = stack.enter_context(closing(UserLoop()))
-        yield MultiTurn(model, await _player(options, stack), loop, options.rl_episode_timeout)
+        player = await _player(options, chat, loop, stack)
+        yield MultiTurn(model, player, loop, options.rl_episode_timeout)
 
 
-async def _player(options: Options, stack: AsyncExitStack) -> Player:
+async def _player(
+    options: Options, chat: ChatTokenizer, loop: UserLoop, stack: AsyncExitStack
+) -> Player:
+    if options.tool_config_path:
+        return await _verl_tools.open_player(options, chat, loop)
+    if options.custom_generate_function_path:
+        server = await _server(options, stack, partial(Generate, chat, chat.tokenizer.vocabulary))
+        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        return _miles_generate.GeneratePlayer(options, chat, server, scratch)
     if name := options.custom_agent_function_path:
         # The vendors' clients insist on a key.
         os.environ.setdefault("OPENAI_API_KEY", "unused")
@@ -100,9 +151,12 @@ async def _player(options: Options, stack: AsyncExitStack) -> Player:
     return environments.environment_player(lambda thread: adapter(kind, thread, settings))
 
 
-async def _server(options: Options, stack: AsyncExitStack) -> ChatServer:
+async def _server(
+    options: Options, stack: AsyncExitStack, generate: Callable[..., Generate] | None = None
+) -> ChatServer:
     tokens = options.rollout_max_prompt_len + options.rollout_max_response_len
-    server, body_bytes = ChatServer(), max(_BODY_BYTES_MIN, _BODY_BYTES_PER_TOKEN * tokens)
+    server = ChatServer(Address.parse(options.rl_agent_address), generate)
+    body_bytes = max(_BODY_BYTES_MIN, _BODY_BYTES_PER_TOKEN * tokens)
     await stack.enter_async_context(server.listen(body_bytes))
     return server
 

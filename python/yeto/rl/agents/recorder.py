@@ -62,6 +62,7 @@ class Request:
     template_arguments: Mapping[str, Any] = field(default_factory=dict)
     text: str | None = None  # A prompt that is continued as it is, in place of `messages`.
     hides_reasoning: bool = False  # The client is not given the reasoning, so cannot send it back.
+    ids: Sequence[int] | None = None  # Those of `text`, if the client has tokenized it.
 
     @property
     def callable_tools(self) -> Tools | None:
@@ -194,6 +195,8 @@ class Recorder:
             raise LimitReached(f"the episode has had its {model.max_turns} turns (--rl-max-turns)")
         if request.text is None:
             turn = self._chat_turn(request)
+        elif request.ids:
+            turn = self._ids_turn(request, list(request.ids))
         else:
             turn = self._text_turn(request, request.text)
         if turn.parent is None:
@@ -265,6 +268,10 @@ class Recorder:
             if turn._piece and (call := turn._piece.call):
                 self._add_piece(turn, Generation(call.ids, call.logprobs, call.versions, "length"))
                 self._record(turn)
+
+    @property
+    def sampling(self) -> Sampling:
+        return self._sampling
 
     @property
     def interrupted_turns(self) -> list[Turn]:
@@ -406,6 +413,14 @@ class Recorder:
                 if prompt != turn.prompt:
                     return Turn(request, prompt, [*turn.context, *turn.new.ids, *ids], turn)
         return Turn(request, prompt, chat.encode_plain(prompt), None)
+
+    def _ids_turn(self, request: Request, ids: list[int]) -> Turn:
+        """Continues the latest turn whose ids it begins with."""
+        for turn in self._latest_first():
+            earlier = [*turn.context, *turn.new.ids]
+            if ids[: len(earlier)] == earlier:
+                return Turn(request, request.text or "", ids, turn)
+        return Turn(request, request.text or "", ids, None)
 
     def _count_prompt(self, turn: Turn) -> None:
         """The first request of a conversation is a prompt, and so not part of the token budget."""

@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Serves the model APIs on loopback. Each episode has a URL with a token of its own."""
+"""Serves the model APIs. Each episode has a URL with a token of its own, which ends with it."""
 
 import asyncio
 import json
-import secrets
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -15,6 +14,7 @@ from aiohttp import web
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
 from yeto.learner.log import log
+from yeto.rl.agents._access import Address, keep_tokens_out_of_logs, new_token
 from yeto.rl.agents.apis.base import MODEL_NAME, Exchange, Json
 from yeto.rl.agents.apis.completions import ChatCompletion, Completion
 from yeto.rl.agents.apis.messages import Messages
@@ -22,7 +22,8 @@ from yeto.rl.agents.apis.responses import Responses
 from yeto.rl.agents.recorder import LimitReached, Recorder, Request, Turn
 from yeto.rl.agents.replies import Reply
 
-_APIS: dict[str, type[Exchange]] = {
+_Api = Callable[[Json, Json], Exchange]
+_APIS: dict[str, _Api] = {
     "chat/completions": ChatCompletion,
     "completions": Completion,
     "responses": Responses,
@@ -56,10 +57,12 @@ class _Session:
 
 
 class ChatServer:
-    def __init__(self) -> None:
+    def __init__(self, address: Address | None = None, generate: _Api | None = None) -> None:
+        """`generate` serves the route of that name, which is not below /v1."""
+        self._address, self._generate = address or Address(), generate
         self._sessions: dict[str, _Session] = {}
         self._warned: set[str] = set()
-        self._port = 0
+        self._root = ""
 
     @asynccontextmanager
     async def listen(self, body_bytes_max: int) -> AsyncIterator[None]:
@@ -70,11 +73,14 @@ class ChatServer:
                 app.router.add_post(f"{base}/{route}", partial(self._complete, api))
             app.router.add_post(f"{base}/messages/count_tokens", self._count_tokens)
             app.router.add_get(f"{base}/models", self._models)
+        if self._generate:
+            app.router.add_post("/{token}/generate", partial(self._complete, self._generate))
+        keep_tokens_out_of_logs()
         runner = web.AppRunner(app, access_log=None, handler_cancellation=True, shutdown_timeout=1)
         await runner.setup()
         try:
-            await web.TCPSite(runner, "127.0.0.1", 0, backlog=4096).start()
-            self._port = runner.addresses[0][1]
+            await web.SockSite(runner, self._address.bind(), backlog=4096).start()
+            self._root = f"http://{self._address.host_in_urls()}:{runner.addresses[0][1]}"
             yield
         finally:
             await runner.cleanup()
@@ -82,10 +88,10 @@ class ChatServer:
     @asynccontextmanager
     async def session(self, recorder: Recorder) -> AsyncIterator[str]:
         """Gives the base URL of an episode. Requests that outlast the episode are cancelled."""
-        token = secrets.token_urlsafe(24)
+        token = new_token()
         session = self._sessions[token] = _Session(recorder)
         try:
-            yield f"http://127.0.0.1:{self._port}/{token}/v1"
+            yield f"{self._root}/{token}/v1"
         finally:
             del self._sessions[token]
             for handler in session.handlers:
@@ -102,12 +108,14 @@ class ChatServer:
         model = {"id": MODEL_NAME, "object": "model", "created": 0, "owned_by": "yeto"}
         return web.json_response({"object": "list", "data": [model]})
 
-    async def _read(self, api: type[Exchange], http: web.Request) -> tuple[_Session, Exchange]:
+    async def _read(self, api: _Api, http: web.Request) -> tuple[_Session, Exchange]:
         self._session_of(http)
         body = _read_body(await http.read())
         session = self._session_of(http)  # The episode may have ended meanwhile.
         exchange = api(body, session.stored)
-        sampling = [name for name in _SAMPLING if body.get(name) is not None]
+        own = session.recorder.sampling
+        used = {"temperature": own.temperature, "top_p": own.top_p, "top_k": own.top_k or -1}
+        sampling = [one for one in _SAMPLING if exchange.body.get(one) not in (None, used.get(one))]
         for names, why in (
             (sampling, "the --rollout flags set the sampling"),
             (exchange.vendor_tools, "only its vendor's models have that tool"),
@@ -121,7 +129,7 @@ class ChatServer:
         session, exchange = await self._read(Messages, http)
         return web.json_response({"input_tokens": session.recorder.count_tokens(exchange.request)})
 
-    async def _complete(self, api: type[Exchange], http: web.Request) -> web.StreamResponse:
+    async def _complete(self, api: _Api, http: web.Request) -> web.StreamResponse:
         session, exchange = await self._read(api, http)
         is_retry = http.headers.get(_RETRY_HEADER, "0") != "0"
         await session.end_earlier_attempt(exchange.request, is_retry)
@@ -146,7 +154,13 @@ def _read_body(content: bytes) -> dict[str, Any]:
 async def _answer(
     http: web.Request, exchange: Exchange, recorder: Recorder, is_retry: bool
 ) -> web.StreamResponse:
-    turn = recorder.begin(exchange.request, is_retry)
+    was_refused = recorder.refused
+    try:
+        turn = recorder.begin(exchange.request, is_retry)
+    except LimitReached:
+        if was_refused or (empty := exchange.response_at_limit()) is None:
+            raise
+        return web.json_response(empty)
     kind = "text/event-stream" if exchange.streams else "application/json"
     response = web.StreamResponse(headers={"Content-Type": kind})
     filler = b": keep-alive\n\n" if exchange.streams else b" "

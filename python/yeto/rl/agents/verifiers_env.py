@@ -21,6 +21,7 @@ from typing import Any
 from yeto.errors import YetoError
 from yeto.learner._process.signals import unblock_term
 from yeto.rl._user.user_code import describe_error
+from yeto.rl.agents._access import keep_tokens_out_of_logs
 from yeto.rl.agents.env_arguments import parse_settings
 from yeto.rl.agents.verifiers_adapters import Adapter, Json, load_adapter
 from yeto.rl.samples import plain_value
@@ -43,6 +44,7 @@ def _failure(error: BaseException) -> Json:
 
 
 async def _serve(adapter: Adapter, parent: socket.socket) -> None:
+    keep_tokens_out_of_logs()
     reader, writer = await asyncio.open_connection(sock=parent, limit=LINE_BYTES_MAX)
     running: dict[str, asyncio.Task[Json]] = {}
 

@@ -246,7 +246,7 @@ def check_reward_flags(options: Options) -> None:
 def check_rewards(options: Options, prompts: Prompts, score_references: bool = False) -> list[str]:
     """Refuses what cannot work, without calling a user's function. Returns lines for the plan."""
     names = options.reward_function or ()
-    if not (names or options.teacher or options.is_multi_turn):
+    if not (options.has_reward or options.teacher):
         hint = "add --reward-function MODULE:NAME, or a built-in one such as math, or a --teacher"
         raise YetoError("E_USAGE", "RL needs a reward", hint=hint)
     for variable in options.reward_env or ():

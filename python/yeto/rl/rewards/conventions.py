@@ -3,22 +3,23 @@
 which one that is."""
 
 import ast
-import enum
 import inspect
-import sys
 import textwrap
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from importlib.machinery import ModuleSpec
-from importlib.util import find_spec, module_from_spec
 from types import SimpleNamespace
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.rl._user import stand_ins
 from yeto.rl._user.user_code import BUILT_IN
 from yeto.rl.rewards.reasoning import final_answer
 
 ANSWER = "<answer>"  # In `Function.columns`: any column that `answer_of` finds.
+# In an episode's metadata: all turns and tool results, which verl and Miles give to their rewards.
+WHOLE_RESPONSE = "whole_response"
+MILES_LABEL = "miles_label"  # There too: the label of the sample that a generate function returned.
+MilesSample = stand_ins.MilesSample
 _SIGNATURES = (
     "use fn(sample) for Yeto, fn(completions, **kwargs) for TRL, fn(data_source, solution_str, "
     "ground_truth, extra_info) for verl, fn(args, sample) or fn(args, samples) for Miles, or "
@@ -79,36 +80,27 @@ def answer_of(columns: Mapping[str, Any]) -> Any:
     return next((answer for answer in found if answer is not None), None)
 
 
-class MilesSample(SimpleNamespace):
-    class Status(enum.Enum):
-        PENDING = "pending"
-        COMPLETED = "completed"
-        TRUNCATED = "truncated"
-        ABORTED = "aborted"
-        FAILED = "failed"
-
-
 def provide_miles_types() -> None:
-    """Nearly every Miles or slime function imports `Sample`, and needs nothing else of them."""
-    for package in ("miles", "slime"):
-        if find_spec(package) is None:
-            for name in (package, f"{package}.utils", f"{package}.utils.types"):
-                sys.modules[name] = module_from_spec(ModuleSpec(name, None, is_package=True))
-            vars(sys.modules[name])["Sample"] = MilesSample
+    """Nearly every Miles or slime function imports `Sample`. The file of a reward may also hold a
+    generate function or a tool."""
+    stand_ins.provide("miles", "slime", "verl")
+
+
+def miles_metadata(columns: Mapping[str, Any]) -> dict[str, Any]:
+    own = columns.get("metadata")
+    others = {name: value for name, value in columns.items() if name != "metadata"}
+    return own if isinstance(own, dict) else others
 
 
 def _miles_sample(sample: Sample, index: int) -> Any:
-    types = sys.modules.get("miles.utils.types"), sys.modules.get("slime.utils.types")
-    real = [one.Sample for one in types if one and one.Sample is not MilesSample]
-    kind, own = [*real, MilesSample][0], sample.columns.get("metadata")
-    others = {name: value for name, value in sample.columns.items() if name != "metadata"}
+    kind = stand_ins.miles_sample_type()
     return kind(
         index=index,
         group_index=0,
         prompt=sample.prompt_text,
-        response=sample.response,
-        label=answer_of(sample.columns),
-        metadata={**(own if isinstance(own, dict) else others), **sample.metadata},
+        response=sample.metadata.get(WHOLE_RESPONSE, sample.response),
+        label=sample.metadata.get(MILES_LABEL, answer_of(sample.columns)),
+        metadata={**miles_metadata(sample.columns), **sample.metadata},
         tokens=[*sample.prompt_ids, *sample.response_ids],
         response_length=len(sample.response_ids),
         loss_mask=sample.loss_mask,
@@ -136,12 +128,12 @@ def _miles_group(samples: list[Sample], args: Any, metrics: Any) -> _Arguments:
 
 def _verl(samples: list[Sample], args: Any, metrics: Any) -> _Arguments:
     (sample,) = samples
-    extra = {**(sample.columns.get("extra_info") or {}), **sample.metadata}
+    usual = {"num_turns": 1 + len(sample.messages), "rollout_reward_scores": {}}
     return [], {
         "data_source": sample.columns.get("data_source"),
-        "solution_str": sample.response,
+        "solution_str": sample.metadata.get(WHOLE_RESPONSE, sample.response),
         "ground_truth": answer_of(sample.columns),
-        "extra_info": extra | {"num_turns": 1 + len(sample.messages), "rollout_reward_scores": {}},
+        "extra_info": {**(sample.columns.get("extra_info") or {}), **usual, **sample.metadata},
     }
 
 

@@ -92,6 +92,8 @@ def check_images(options: Options, has_images: bool, base: BaseFolder | None = N
         ("--teacher", options.teacher),
         ("--rl-env", options.rl_env),
         ("--custom-agent-function-path", options.custom_agent_function_path),
+        ("--custom-generate-function-path", options.custom_generate_function_path),
+        ("--tool-config-path", options.tool_config_path),
     ):
         if is_used:
             hint = "images need --rl-backend native, a reward function and responses of one turn"

@@ -8,6 +8,7 @@
 #include "yeto/artifact/best.h"
 #include "yeto/base/digest.h"
 #include "yeto/base/process.h"
+#include "yeto/config/agents.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/control/handover.h"
 #include "yeto/fleet/control/inputs.h"
@@ -219,11 +220,8 @@ Status add_early_spec(const RunRecord& record, int seat, const Slot& slot, const
 
 // The `code` reward uses the sandbox, and any code of the user's may call it.
 bool may_need_sandbox(const FlagValues& flags) {
-  const auto is_given = [&](FlagName flag) { return flags.has(flag); };
   return !flags.has("sandbox-url") &&
-         (std::ranges::any_of(FlagNames{"rl-env", "custom-agent-function-path",
-                                        "custom-generate-function-path", "tool-config-path"},
-                              is_given) ||
+         (config::is_multi_turn(flags) ||
           std::ranges::any_of(flags.list("reward-function"),
                               [](const std::string& name) { return name != "math"; }));
 }

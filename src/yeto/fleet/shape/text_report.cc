@@ -5,6 +5,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/shell.h"
+#include "yeto/config/agents.h"
 #include "yeto/config/config.h"
 #include "yeto/fleet/plan/quantized_base.h"
 #include "yeto/fleet/shape/shape.h"
@@ -297,8 +298,7 @@ std::string launch_line(const ShapeAnswer& answer) {
   for (const std::string& word : config::launch_arguments(flags)) {
     out += " " + shell_quote(word);
   }
-  const bool rewarded = !rl || flags.has("reward-function") || flags.has("rl-env") ||
-                        flags.has("teacher") || flags.has("custom-agent-function-path");
+  const bool rewarded = !rl || config::has_reward(flags) || flags.has("teacher");
   return out +
          (flags.has("data") ? ""
           : rl              ? " --data PROMPTS"

@@ -43,6 +43,10 @@ class Exchange(ABC):
     @abstractmethod
     def response(self, turn: Turn) -> Json: ...
 
+    def response_at_limit(self) -> Json | None:
+        """For the first request beyond the episode's limits. None: it is refused."""
+        return None
+
     def first_events(self, turn: Turn) -> Iterator[Json]:
         yield from ()
 

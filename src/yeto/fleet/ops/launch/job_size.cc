@@ -6,6 +6,7 @@
 
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
+#include "yeto/config/agents.h"
 #include "yeto/config/conditions.h"
 #include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/sources.h"
@@ -168,8 +169,7 @@ Checked prepare_check(RunRecord& record) {
     set_by_rule(flags, "epochs", "auto");
   }
   YETO_ASSIGN(record.programs, own_programs());
-  if (config::is_rl(flags) && !flags.has("reward-function") && !flags.has("rl-env") &&
-      !flags.has("teacher") && !flags.has("custom-agent-function-path")) {
+  if (config::is_rl(flags) && !config::has_reward(flags) && !flags.has("teacher")) {
     return fail(
         Error{ErrorCode::kUsage, "the check of the prompts needs --reward-function", "", ""});
   }

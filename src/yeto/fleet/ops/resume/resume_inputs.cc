@@ -23,9 +23,14 @@ constexpr FlagName kInputFlags[] = {"model",       "teacher",          "data",
                                     "val-data",    "chat-template",    "diffusion-adapter",
                                     "model-file",  "training-adapter", "signing-key",
                                     "image-folder"};
-constexpr FlagName kCodeFlags[] = {
-    "reward-function",  "custom-agent-function-path", "rl-env",
-    "rl-loss-function", "rl-algorithm-spec",          "requirements"};
+constexpr FlagName kCodeFlags[] = {"reward-function",
+                                   "custom-agent-function-path",
+                                   "rl-env",
+                                   "rl-loss-function",
+                                   "rl-algorithm-spec",
+                                   "requirements",
+                                   "custom-generate-function-path",
+                                   "tool-config-path"};
 
 FlagError input_differs(FlagName flag, const std::string& what, std::string why) {
   return flag_error(ErrorCode::kConflict, config::dashed(flag),
