@@ -118,6 +118,7 @@ def test_a_node_without_a_sandbox_is_unfit_before_it_asks_for_weights(tmp_path, 
     line = """--training-mode=rl --model=org/name --data=p.jsonl --out-dir=out --device=cpu
         --rl-rounds=1 --rollout-engine=hf --role=rollout --verdict=verdict""".split()
     assert preflight.main([*line, "--reward-function=math"]) == 0
+    assert preflight.main([*line, "--reward-function=code", "--sandbox-url=${AWAY}"]) == 0
     monkeypatch.delattr(preflight, "hub_weights")
     assert preflight.main([*line, "--reward-function=code"]) == preflight.UNFIT
     assert "bwrap is not installed" in Path("verdict").read_text()

@@ -71,13 +71,15 @@ def bytes_to_download(arguments: Sequence[str], trains: bool) -> int:
 
 
 def sandbox_problem(arguments: Sequence[str], trains: bool) -> YetoError | None:
-    """Why this island could not run the generated code that it will have to run."""
+    """Why this island could not run the generated code that it will have to run.
+
+    An outage of the service is not the machine's fault. The island finds it, and restarts."""
     try:
         options = parse(arguments)
     except YetoError:
         return None  # The flags may name files that have not arrived yet.
     try:
-        if _generates(options, trains):
+        if _generates(options, trains) and not options.sandbox_url:
             prepare_sandbox(options)
     except YetoError as error:
         return error
