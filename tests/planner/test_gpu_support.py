@@ -2,6 +2,7 @@
 """A GPU, driver or number format that cannot run a job gets another choice or a refusal."""
 
 import json
+import sys
 from pathlib import Path
 
 import pytest
@@ -98,6 +99,11 @@ def test_launch_chooses_and_refuses_as_shape_does(lab, cloud):  # noqa: F811
     assert done.returncode == 0 and "engine: hf" in done.stdout + done.stderr, done
     done = lab(*launch, "--rollout-engine=sglang")
     assert done.returncode != 0 and "SGLang has no kernels" in done.stderr
+    launch[launch.index("--gpu=azure:1xt4")] = "--gpu=aws:1xl4"
+    lab.env["YETO_PYTHON"] = sys.executable  # That of `cloud` would check the job for a CPU.
+    done = lab(*launch, "--lora-targets=q_proj,v_proj")
+    text = done.stdout + done.stderr
+    assert done.returncode == 0 and "engine: vllm" in text and "is merged" not in text, done
 
 
 @pytest.mark.parametrize(("kind", "has_hint"), [("gemma2", True), ("gemma3_text", False)])

@@ -1,20 +1,30 @@
 # SPDX-License-Identifier: Apache-2.0
+# ruff: noqa: F811
 """Events of several tokens, from a server in SGLang's format whose token at position n is n."""
 
 import asyncio
 import json
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 from shared.rl.fake_pool import PROMPT, fake, in_event_loop, until  # noqa: F401
+from shared.rl.rl_prompt_fixtures import write_jsonl
 
+from yeto.learner.base import open_model
+from yeto.learner.options import parse
+from yeto.rl._prompts.prompts import Prompts
 from yeto.rl._rollouts.journal import Journal
+from yeto.rl._rollouts.progress import GroupProgress
+from yeto.rl._rollouts.worker import RolloutWorker
+from yeto.rl._transport.buffer import BufferReader, BufferSettings
 from yeto.rl.engines import pool
 from yeto.rl.ports import Sampling
 from yeto.rl.samples import VersionSpan
+from yeto.rl.stores import open_store
 
 FORTY = Sampling(40, (), stream_interval=16)
 
@@ -61,22 +71,29 @@ class HoldingServer:
 
 
 @asynccontextmanager
-async def serving(fake, server):  # noqa: F811
+async def listening(server):
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", server.handle)
     async with TestServer(app) as http:
-        url = str(http.make_url(""))
-        async with fake.open("--rollout-engine", "sglang", "--rollout-url", url) as engine:
-            await engine.activate(policy(fake, 1))
-            yield engine
+        yield str(http.make_url(""))
 
 
-def policy(fake, version):  # noqa: F811
+@asynccontextmanager
+async def serving(fake, server):
+    async with (
+        listening(server) as url,
+        fake.open("--rollout-engine", "sglang", "--rollout-url", url) as engine,
+    ):
+        await engine.activate(policy(fake, 1))
+        yield engine
+
+
+def policy(fake, version):
     return replace(fake.policy(version, is_adapter=False), probe=None)
 
 
 @in_event_loop
-async def test_an_event_has_several_tokens_unless_a_person_reads_along(fake):  # noqa: F811
+async def test_an_event_has_several_tokens_unless_a_person_reads_along(fake):
     async with serving(fake, server := HoldingServer()) as engine:
         new = await engine.generate(PROMPT, FORTY)
         assert (new.ids, new.finish, server.events) == (list(range(3, 43)), "length", 4)
@@ -85,7 +102,7 @@ async def test_an_event_has_several_tokens_unless_a_person_reads_along(fake):  #
 
 
 @in_event_loop
-async def test_tokens_after_the_first_stop_token_of_an_event_are_dropped(fake):  # noqa: F811
+async def test_tokens_after_the_first_stop_token_of_an_event_are_dropped(fake):
     async with serving(fake, HoldingServer()) as engine:
         new = await engine.generate(PROMPT, Sampling(40, (12, 9, 15)))
     assert (new.ids, new.logprobs, new.finish) == (list(range(3, 10)), [-1] * 7, "stop")
@@ -95,10 +112,7 @@ async def test_tokens_after_the_first_stop_token_of_an_event_are_dropped(fake): 
 @pytest.mark.parametrize(("ignores_aborts", "old"), [(False, 27), (True, 17)])
 @in_event_loop
 async def test_an_update_keeps_the_held_tokens_under_the_old_version(
-    fake,  # noqa: F811
-    monkeypatch,
-    ignores_aborts,
-    old,
+    fake, monkeypatch, ignores_aborts, old
 ):
     monkeypatch.setattr(pool, "_FLUSH_SECONDS", 0.1 if ignores_aborts else 60)
     async with serving(fake, server := HoldingServer(30, ignores_aborts)) as engine:
@@ -113,14 +127,32 @@ async def test_an_update_keeps_the_held_tokens_under_the_old_version(
 
 
 @in_event_loop
-async def test_a_worker_that_exits_gets_the_held_tokens(fake):  # noqa: F811
-    async with serving(fake, server := HoldingServer(30)) as engine:
-        sampling = Sampling(40, (), journal=(journal := Journal()))
-        request = asyncio.create_task(engine.generate(PROMPT, sampling))
-        await until(journal.calls)
-        await engine.end_generation()
-        await engine.activate(policy(fake, 2))  # Not even this starts another stream.
-        request.cancel()
-    (call,) = journal.calls()
-    assert (call.ids, call.logprobs) == (list(range(3, 30)), [-1] * 27)
-    assert call.versions == [VersionSpan(0, 27, 1)] and server.generated == 27
+async def test_a_preempted_worker_saves_the_held_tokens(fake, llama_folder):
+    data = write_jsonl(fake.folder / "p.jsonl", [{"prompt": "1 + 1 ="}])
+    store = open_store(fake.folder / "store")
+    settings = BufferSettings(1, 0, True, False, 1, 1)
+    reader = BufferReader(store.child("buffer"), settings, None, clock=lambda: 0)
+    reader.announce("v0", 0)
+    async with listening(server := HoldingServer()) as url:
+        options = parse([
+            "--training-mode=rl", f"--model={llama_folder}", f"--data={data}", "--device=cpu",
+            "--n-samples-per-prompt=2", "--reward-function=regex:1", f"--out-dir={fake.folder}",
+            "--rollout-max-response-len=40", "--rollout-engine=sglang", f"--rollout-url={url}",
+        ])  # fmt: skip
+        base = open_model(options, fetch_weights=False)
+        prompts = Prompts(options, base)
+        server.pause_at = len(prompts.at(0).ids) + 27
+        worker = RolloutWorker(options, base, prompts, store)
+        worker._fetcher = SimpleNamespace(fetch=lambda _: policy(fake, 0), retire=lambda _: None)
+        task = asyncio.create_task(worker.run())
+
+        def received():
+            reader.poll()
+            return sum(one.progress.tokens for one in worker._unfinished._running.values())
+
+        await until(lambda: received() == 40 + 1)
+        task.cancel()
+        await asyncio.wait([task])
+    saved = store.child("unfinished")
+    (key,) = saved.keys()
+    assert GroupProgress.decode(saved.get(key, 1 << 20)).tokens == server.generated == 40 + 27
