@@ -146,8 +146,8 @@ class Vllm(Server):
             "detokenize": False,
             "stream_interval": sampling.stream_interval,
         }
-        body = {"sampling_params": parameters, "model": self.adapter, "stream": True}
-        body |= await _prompt(ids, sampling.images)
+        body = await _prompt(ids, sampling.images)
+        body |= {"sampling_params": parameters, "model": self.adapter, "stream": True}
         async for event in self._events(_GENERATE, body, _TOP_LOGPROBS):
             if expanded := event.get("prompt_token_ids"):
                 check_expansion(len(expanded), ids)
