@@ -304,6 +304,9 @@ void bind_auto_training(nb::module_& flags) {
       .def_rw("min_batch", &TrainingRequest::min_batch)
       .def_rw("epochs", &TrainingRequest::epochs)
       .def_rw("conventions", &TrainingRequest::conventions)
+      .def_rw("follows_published_recipes", &TrainingRequest::follows_published_recipes)
+      .def_rw("parameters", &TrainingRequest::parameters)
+      .def_rw("beta", &TrainingRequest::beta)
       .def_rw("lr", &TrainingRequest::lr);
   nb::class_<TrainingChoice>(flags, "TrainingChoice")
       .def_ro("batch", &TrainingChoice::batch)

@@ -53,6 +53,9 @@ class TrainingRequest:
     conventions: str
     epochs: float | None
     lr: float | None
+    follows_published_recipes: bool
+    parameters: float
+    beta: float
 
 class TrainingChoice:
     batch: int

@@ -13,7 +13,12 @@ from yeto._core import mem
 from yeto._core.data import DataError
 from yeto.learner._data.context import fit_context
 from yeto.learner._data.fixed_feed import FixedFeed
-from yeto.learner._data.fixed_training import FixedTraining, choose_text_training, has_fixed_batches
+from yeto.learner._data.fixed_training import (
+    FixedTraining,
+    choose_text_training,
+    has_fixed_batches,
+    with_published_rate,
+)
 from yeto.learner._data.step_size import ONE_EXAMPLE, StepSize, Training, plan_training
 from yeto.learner._data.text_samples import TextSamples, regroup
 from yeto.learner.batches import Feed, Leases, Step
@@ -29,8 +34,10 @@ def choose_step_plan(
     options: Options, dataset: Dataset, packing: bool, saved: StepSize | None = None
 ) -> Training:
     if has_fixed_batches(options):
-        return choose_text_training(options, dataset, packing, saved)
-    return plan_training(options, dataset, plan(options, dataset, packing), packing, saved)
+        training: Training = choose_text_training(options, dataset, packing, saved)
+    else:
+        training = plan_training(options, dataset, plan(options, dataset, packing), packing, saved)
+    return with_published_rate(training, dataset)
 
 
 @dataclass(frozen=True)

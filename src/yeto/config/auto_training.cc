@@ -14,14 +14,20 @@ constexpr double kSweepExamples = 100'000;
 // The batch of a small data set, for which JobKind has its rates.
 double small_batch(const JobKind& kind) { return kind.bit == kDiffusion ? 1 : 4; }
 
-std::uint64_t automatic_batch(const JobKind& kind, double examples) {
+std::uint64_t automatic_batch(const JobKind& kind, const TrainingRequest& request) {
   constexpr double kEpochStepsMin = 32;
   constexpr double kEpochSteps = 500;
-  const double small = std::clamp(examples / kEpochStepsMin, 1.0, small_batch(kind));
+  // KTO estimates its reference point from the batch. TRL advises these bounds.
+  constexpr double kKtoBatchMin = 16;
+  constexpr double kKtoBatchMax = 128;
+  const auto examples = static_cast<double>(request.examples);
+  const bool is_kto = kind.bit == kKto && request.follows_published_recipes;
+  const double small =
+      std::clamp(examples / kEpochStepsMin, 1.0, is_kto ? kKtoBatchMin : small_batch(kind));
   // The critical batch size grows with the square root of the data (Zhang and others, 2024). LoRA
   // loses more by large batches than full fine-tuning does (Schulman and others, 2025).
   const double critical = kSweepBatch * std::sqrt(examples / kSweepExamples);
-  const double largest = 128 * small_batch(kind);
+  const double largest = is_kto ? kKtoBatchMax : 128 * small_batch(kind);
   const double large = std::min({examples / kEpochSteps, critical, largest});
   return static_cast<std::uint64_t>(std::max(small, large));
 }
@@ -48,6 +54,30 @@ double fitted_rate(const TrainingRequest& request) {
   return 10 * full * (request.is_muon ? 2 : 1);
 }
 
+double billions_of_parameters(const TrainingRequest& request) {
+  if (request.parameters > 0) {
+    return request.parameters / 1e9;
+  }
+  // Dense models get deeper as they get wider, and Llama 8B is 4,096 wide.
+  return request.hidden_size > 0 ? 8 * std::pow(request.hidden_size / 4096, 3) : 8;
+}
+
+// What published recipes use at kSweepBatch, where that can be less than the other rules give.
+// docs/reference/published_recipes.md lists them.
+std::optional<double> published_rate(const JobKind& kind, const TrainingRequest& request) {
+  const double size = billions_of_parameters(request) / 8;
+  if (kind.bit == kSft && request.is_full_tuning) {
+    return 1.2e-5 * std::pow(size, -0.75);
+  }
+  if (kind.bit != kDpo && kind.bit != kKto) {
+    return std::nullopt;
+  }
+  // A small beta holds the model less, so it tolerates less. A large one usually belongs to a loss
+  // of per-token means, whose recipes have no higher rates.
+  const double hold = std::pow(std::min(1.0, request.beta / 0.1), 0.25);
+  return (request.is_full_tuning ? 5e-7 : 1e-5) * std::pow(size, -0.4) * hold;
+}
+
 // Two digits can be typed, and do not depend on how a machine rounds std::pow.
 double with_two_digits(double rate) {
   double scale = 1;
@@ -65,7 +95,12 @@ double automatic_rate(const JobKind& kind, const TrainingRequest& request, doubl
     rate = fitted_rate(request);
     batch = kSweepBatch;
   }
-  return with_two_digits(rate * std::pow(batch_examples / batch, kBatchExponent));
+  rate *= std::pow(batch_examples / batch, kBatchExponent);
+  if (const std::optional<double> published = published_rate(kind, request);
+      published && request.follows_published_recipes) {
+    rate = std::min(rate, *published * std::pow(batch_examples / kSweepBatch, kBatchExponent));
+  }
+  return with_two_digits(rate);
 }
 
 // In other trainers, each epoch ends with a smaller batch. Axolotl does not count it as a whole
@@ -89,7 +124,7 @@ TrainingChoice choose_training(const JobKind& kind, const TrainingRequest& reque
   const auto examples = static_cast<double>(request.examples);
   const std::uint64_t epoch = request.sequences != 0 ? request.sequences : request.examples;
   TrainingChoice out;
-  const std::uint64_t automatic = std::max(automatic_batch(kind, examples), request.min_batch);
+  const std::uint64_t automatic = std::max(automatic_batch(kind, request), request.min_batch);
   out.batch = std::clamp<std::uint64_t>(request.batch.value_or(automatic), 1, epoch);
   out.epochs = request.epochs.value_or(automatic_epochs(kind, request));
   const double share = static_cast<double>(out.batch) / static_cast<double>(epoch);

@@ -24,6 +24,10 @@ struct TrainingRequest {
   std::optional<double> epochs;  // 0: another limit ends the run.
   std::optional<double> lr;
   std::string conventions;  // The trainer whose way of counting steps applies, if any.
+  // Behavior::kPublishedRates. Only that needs the two below.
+  bool follows_published_recipes = false;
+  double parameters = 0;  // Of the model. 0 if unknown.
+  double beta = 0.1;      // Of DPO and KTO.
 };
 
 struct TrainingChoice {

@@ -26,7 +26,7 @@ R"(  # LoRA on this machine, on two islands with one CPU core each
   yeto launch --training-mode rl --gpu aws:8xh100 --model ./m --data q.jsonl --reward-function math
 )",
 "gpu model data val-rows output cluster-prefix tuning load-in-4bit lora-r inner-lr epochs "
-"local-steps seq-len grad-accum max-cost config dry-run"},
+"local-steps seq-len batch-examples max-cost config dry-run"},
 
 {kStatus, "status", "show the status of one run, or list all runs",
 "yeto status [NAME] [flags]",
@@ -378,7 +378,7 @@ R"(Without --syncer it trains alone. If a flag is repeated, the last value count
 python -m yeto.learner is the same program.
 )",
 R"(  yeto learner --model ./model --data chat.jsonl --val-data validation.jsonl \
-      --seq-len 256 --micro-batch-size 4 --grad-accum 1 --epochs 1 --out-dir out
+      --seq-len 256 --batch-examples 4 --epochs 1 --out-dir out
 )"},
 
 {kController, "_controller"},

@@ -10,6 +10,7 @@ import math
 from dataclasses import dataclass, replace
 from typing import Any
 
+from yeto._core._model import ModelShape
 from yeto._core.flags import TrainingRequest, automatic_training
 from yeto._model_config import describe
 from yeto.learner._data.step_size import (
@@ -64,16 +65,46 @@ def has_fixed_batches(options: Options) -> bool:
     return options.recipe_has("FixedBatches") and bool(has_one_optimizer or options.batch_examples)
 
 
-def choose_training(
-    options: Options, survey: dict[str, Any], hidden_size: int = 0, saved: StepSize | None = None
-) -> FixedTraining:
-    """Each sample is computed as a sequence of its own. `saved` is the step of a snapshot: flags
-    that count per device must not change it on another machine."""
+def _request_for(
+    options: Options, survey: dict[str, Any], model: ModelShape | None
+) -> TrainingRequest:
     request = TrainingRequest()
     request.is_full_tuning = options.tuning == "full"
     request.is_muon = options.optimizer == "muon"
-    request.hidden_size = hidden_size
     request.examples = survey["samples"]
+    request.follows_published_recipes = options.recipe_has("PublishedRates")
+    request.beta = options.beta
+    if model is not None:
+        has_default_width = options.recipe_has("DefaultWidth")
+        request.hidden_size = model.hidden if has_default_width else model.stated_hidden
+        request.parameters = model.parameters
+    return request
+
+
+def with_published_rate(training: Training, data: Dataset) -> Training:
+    """Islands that exchange weights have constant rates, which are too high for large models."""
+    options = training.options
+    is_tuned = options.kind.name == "sft" and options.tuning != "full"
+    if options.exchanges_gradients or options.seats == 1 or is_tuned:
+        return training
+    if not options.recipe_has("PublishedRates") or not isinstance(options.inner_lr, AutomaticRate):
+        return training
+    request = _request_for(options, training.survey, describe(data.model_config))
+    request.batch = max(1, round(training.batch_examples))
+    highest = automatic_training(options.kind, request).lr * (options.lr_scale or 1)
+    rate = AutomaticRate(min(options.inner_lr, highest))
+    return replace(training, options=replace(options, inner_lr=rate))
+
+
+def choose_training(
+    options: Options,
+    survey: dict[str, Any],
+    model: ModelShape | None = None,
+    saved: StepSize | None = None,
+) -> FixedTraining:
+    """Each sample is computed as a sequence of its own. `saved` is the step of a snapshot: flags
+    that count per device must not change it on another machine."""
+    request = _request_for(options, survey, model)
     request.min_batch = _min_batch(options)
     if options.batch_examples:
         request.batch = options.batch_examples
@@ -138,9 +169,7 @@ def choose_text_training(
     survey = plan(options, data, packs_samples).survey()
     if saved and saved.sequence_tokens:  # That describes a device's sequences, and not a batch.
         saved = None
-    shape = describe(data.model_config)
-    width = shape.hidden if options.recipe_has("DefaultWidth") else shape.stated_hidden
-    training = choose_training(options, survey, width, saved)
+    training = choose_training(options, survey, describe(data.model_config), saved)
     samples = training.samples_at_once
     if packs_samples:
         size = StepSize(samples, 0 if packing else options.seq_len)

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The size of an optimizer step and the number of epochs, for islands that exchange weights and for
-recipe versions 1 to 3. _fixed_training.py has the other runs.
+recipe versions 1 to 3. fixed_training.py has the other runs.
 
 A step of four full sequences holds hundreds of short examples, so a small data set would be over
 after a few steps. It gets steps of a few examples instead. The size depends on the data and not on
@@ -67,6 +67,17 @@ class Training:
         return self.global_batch or self.size.sequences
 
     @property
+    def batch_examples(self) -> float:
+        """The examples of an average step, on all islands together."""
+        islands = 1 if self.global_batch else self.options.seats
+        return float(islands * self.batch * self.survey["samples"] / self.survey["bins"])
+
+    @property
+    def warmup_steps(self) -> int | None:
+        """None where the warmup is a share of the run."""
+        return self.options.warmup_steps if self.trainer_warmup is None else self.trainer_warmup
+
+    @property
     def data_tokens(self) -> int | None:
         """In all epochs."""
         epochs = self.options.epochs
@@ -91,14 +102,13 @@ class Training:
     def check_facts(self) -> dict[str, Any]:
         """The keys of yeto.check/1 that describe this training."""
         survey = self.survey
-        islands = 1 if self.global_batch else self.options.seats
         return {
             "steps": self.steps,
             "epochs": self.options.epochs,
             "training": self.describe(),
             "epoch_examples": survey["samples"],
             "epoch_tokens": survey["tokens"],
-            "batch_examples": islands * self.batch * survey["samples"] / survey["bins"],
+            "batch_examples": self.batch_examples,
             "learning_rate": self.options.inner_lr,
         }
 
@@ -113,7 +123,7 @@ class Training:
         examples = _counted(round(share * survey["samples"]), "example")
         parts.append(f"about {examples} ({round(share * survey['tokens']):,} tokens) per step")
         if options.warmup_steps:
-            warmup = f"{_counted(options.warmup_steps, 'step')} of"
+            warmup = f"{_counted(self.warmup_steps or 0, 'step')} of"
         else:
             warmup = f"{100 * options.warmup:g} %" if options.warmup else "no"
         rate = f"peak learning rate {options.inner_lr:g}, {warmup} warmup, {options.schedule}"
@@ -121,7 +131,6 @@ class Training:
 
     def warnings(self) -> list[str]:
         steps, options, out = self.steps, self.options, []
-        warmup = options.warmup_steps if self.trainer_warmup is None else self.trainer_warmup
         if options.recipe.get("conventions") and self.trainer_warmup is None:
             out.append(
                 f"steps and rates are not those of {options.recipe['conventions']}: that needs one "
@@ -138,12 +147,30 @@ class Training:
                 f"the run may be too short to learn: {who} makes about "
                 f"{_counted(steps, 'optimizer step')}; {advice}"
             )
-        if steps is not None and (warmup or 0) > steps:
+        if steps is not None and (self.warmup_steps or 0) > steps:
             out.append(
                 f"--warmup-steps {options.warmup_steps} is longer than the run, so the learning "
                 "rate never reaches its peak"
             )
-        return out
+        return out + self._packed_batch_warnings()
+
+    def _packed_batch_warnings(self) -> list[str]:
+        """In TRL, the same two flags count examples."""
+        options = self.options
+        examples_per_sequence = self.survey["samples"] / self.survey["bins"]
+        is_typed = options.grad_accum and options.recipe_has("StepSizeFromData")
+        is_overridden = options.batch_examples or options.global_batch_size
+        if not is_typed or is_overridden or examples_per_sequence <= 2:
+            return []
+        expected = (
+            (options.micro_batch_size or 1) * options.grad_accum * options.ranks * options.seats
+        )
+        return [
+            "--gradient-accumulation-steps and --micro-batch-size count packed sequences, so a "
+            f"step has about {round(self.batch_examples):,} examples. In TRL they count examples; "
+            f"for steps of {_counted(expected, 'example')}, replace them with "
+            f"--batch-examples {expected}"
+        ]
 
 
 def plan_training(

@@ -24,6 +24,9 @@ config::TrainingRequest training_request(const FlagValues& flags, const ModelSha
   out.is_muon = flags.text("optimizer") == "muon";
   out.hidden_size =
       config::recipe_has(flags, Behavior::kDefaultWidth) ? model.hidden : model.stated_hidden;
+  out.follows_published_recipes = config::recipe_has(flags, Behavior::kPublishedRates);
+  out.parameters = model.parameters;
+  out.beta = flags.number("beta", out.beta);
   out.examples = at_least_one(examples);
   out.min_batch = static_cast<std::uint64_t>(flags.integer("min-global-batch-size"));
   out.epochs = number_of(flags.text("epochs"));
