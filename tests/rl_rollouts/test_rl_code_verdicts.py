@@ -203,7 +203,7 @@ def test_assertions_share_one_time_limit_and_each_pair_has_its_own():
     program = "import time\ndef f(n): time.sleep(0.2); return n"
     pairs = {"fn_name": "f", "inputs": [[1]] * 5, "outputs": [1] * 5}
     assert reward(program, pairs, name="code:0.6") == 1
-    assert reward(program, "while f(1): assert True", name="code:0.6") == 0
+    assert reward(program, "for n in range(100): assert f(n) == n", name="code:0.6") == 0
 
 
 @pytest.mark.usefixtures("_each_sandbox")

@@ -95,7 +95,8 @@ def test_launch_names_rows_whose_tests_a_program_can_cheat(warnings):
         "from unittest import mock\nwith mock.patch('time.time'): assert f() == 1",
         "assert add(Point(1), Point(2)) == Point(3)",
         "assert set(f()) == set([1])",
+        "from solution import f\ndef f(): return len([])\nassert f() == 0",
     ]
     launch("code", [{"tests": one} for one in tests])
     (warning,) = warnings
-    assert "tests of 2 of" in warning and "p.jsonl:2" in warning and "p.jsonl:3" in warning
+    assert "tests of 3 of" in warning and all(f"p.jsonl:{n}" in warning for n in (2, 3, 5))

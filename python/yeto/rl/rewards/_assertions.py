@@ -3,10 +3,12 @@
 
 import ast
 import re
+import symtable
 import sys
 import warnings
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from typing import TypeGuard
 
 from yeto.rl.rewards._grading.names import names_of_tests
 
@@ -38,6 +40,7 @@ def parse_python(source: str) -> ast.Module:
     """Raises ValueError."""
     try:
         with warnings.catch_warnings(action="ignore"):  # Of escapes such as "\d".
+            symtable.symtable(source, "tests.py", "exec")  # It finds further syntax errors.
             return ast.parse(source)
     except (SyntaxError, RecursionError, MemoryError) as error:
         raise ValueError(f"this is not Python: {error}") from None
@@ -72,18 +75,21 @@ def read_assertions(source: str, entry_point: str) -> Assertions:
 
 
 def can_be_cheated(tests: Assertions) -> bool:
-    """Whether the program's process makes the comparisons. It also does if each one is between two
-    of its own objects, as in `assert add(Point(1), Point(2)) == Point(3)`."""
-    if tests.needs_one_process or _OTHER_OPERAND.search(tests.source):
+    """Whether they run in the program's process, need nothing of the program, or compare only its
+    own objects, as in `assert add(Point(1), Point(2)) == Point(3)`."""
+    has_own_values = _OTHER_OPERAND.search(tests.source)
+    if tests.needs_one_process or (tests.entry_point and has_own_values):
         return tests.needs_one_process
-    names = set(names_of_tests(tests.source, "", tests.entry_point).tested)
-    module = parse_python(tests.source)
-    names.update(
-        alias.asname or alias.name
-        for one in module.body
-        if isinstance(one, ast.ImportFrom) and one.module == "solution"
-        for alias in one.names
-    )
+    found = names_of_tests(tests.source, "", tests.entry_point)
+    names, module = set(found.tested) - found.defaults.keys(), parse_python(tests.source)
+    for statement in module.body:
+        match statement:
+            case ast.ImportFrom(module="solution", names=aliases):
+                names.update(one.asname or one.name for one in aliases if one.name != "*")
+            case ast.FunctionDef(name) | ast.ClassDef(name):  # The tests bring their own solution.
+                names.discard(name)
+    if not names and not re.search(r"\bimport solution\b|[ \t]from solution ", tests.source):
+        return True
     conditions = [one.test for one in ast.walk(module) if isinstance(one, ast.Assert)]
     return bool(conditions) and all(
         isinstance(one, ast.Compare)
@@ -93,7 +99,7 @@ def can_be_cheated(tests: Assertions) -> bool:
     )
 
 
-def _is_test(node: ast.stmt) -> bool:
+def _is_test(node: ast.stmt) -> TypeGuard[ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef]:
     if isinstance(node, ast.ClassDef):
         is_named = node.name.startswith("Test") or _is_test_case(node)
         return is_named and any(map(_is_test, node.body))

@@ -109,8 +109,8 @@ def check_rows(prompts: Iterable[Prompt]) -> None:
     if exposed:
         log.warning(
             f"a program can cheat the tests of {len(exposed):,} of the prompts, because they need "
-            "its process (for mocks, files or objects of packages) or compare only its own "
-            f"objects: {listed(exposed)}; remove these rows, or compare plain values"
+            "its process (for mocks, files or objects of packages), compare only its own objects, "
+            f"or need nothing of it: {listed(exposed)}; remove these rows, or compare plain values"
         )
 
 

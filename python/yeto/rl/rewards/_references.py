@@ -9,6 +9,7 @@ import json
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from yeto.errors import YetoError
@@ -46,7 +47,7 @@ async def check_references(options: Options, rows: Sequence[Prompt], scorer: Sco
     for index, (name, kind) in enumerate(zip(names, kinds, strict=True)):
         if kind not in checked:
             continue
-        tally = await _tally(name, rows, lambda sample, index=index: scorer(index, sample))
+        tally = await _tally(name, rows, partial(scorer, index))
         count = tally.passed + len(tally.failed)
         if count:
             lines.append(f"references: {tally.passed} of {count} sampled score 1 with {kind}")

@@ -49,7 +49,7 @@ class _OfTests:
 
 class _Answer(Codec):
     def __init__(self, receive: Callable[[], bytes], send: Callable[[bytes], None]) -> None:
-        super().__init__({})
+        super().__init__()
         self._receive, self._send = receive, send
         self._objects: dict[int, Any] = {}
         self._of_tests: dict[int, _OfTests] = {}
@@ -68,6 +68,9 @@ class _Answer(Codec):
         for name in setup["classes"]:
             self.copied_class(name)
 
+    def is_copied(self, kind: type) -> bool:
+        return kind.__name__ in self.classes
+
     def copied_class(self, name: str) -> type:
         if name not in self.classes:
             known = getattr(self._objects[0], name, None) or getattr(builtins, name, None)
@@ -84,8 +87,8 @@ class _Answer(Codec):
             return "error class", number, value.__module__, value.__name__, bases
         if isinstance(value, GeneratorType):
             return "answer", number, "generator"
-        bases = tuple(name for name, kind in PLAIN_TYPES.items() if isinstance(value, kind))
-        return "answer", number, bases[0] if bases else ""
+        plain = (name for name, kind in PLAIN_TYPES.items() if isinstance(value, kind))
+        return "answer", number, next(plain, "")
 
     def from_reference(self, reference: Any) -> Any:
         kind, *parts = reference
@@ -112,9 +115,8 @@ class _Answer(Codec):
         while (message := self._receive()).startswith(b"?"):
             nodes: list[Any] = []
             name, *arguments = self.unpack(message[1:], nodes)
-            operation = _OPERATIONS.get(name) or getattr(builtins, name, None)
-            if name.startswith("__"):
-                operation = getattr(operator, name)
+            module = operator if name.startswith("__") else builtins
+            operation = _OPERATIONS.get(name) or getattr(module, name)
             value = error = None
             try:
                 with redirect_stdout(self._printed[0]), redirect_stderr(self._printed[1]):

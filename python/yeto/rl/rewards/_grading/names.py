@@ -23,7 +23,7 @@ _COMPARING = {"isclose", "fabs", "eq", "Counter", "deepcopy"}  # Tests judge res
 
 @cache
 def _implicit() -> dict[str, str]:
-    origins = {}
+    origins: dict[str, str] = {}
     for name in ["typing", *_MODULES]:
         module = import_module(name)
         public = getattr(module, "__all__", [one for one in vars(module) if one[0] != "_"])
@@ -62,15 +62,16 @@ def names_of_tests(source: str, prompt: str, entry_point: str) -> NamesOfTests:
     reserved = {name for name in free if hasattr(builtins, name) or name in _COMPARING}
     tested = free - reserved - own.keys() | set(re.findall(r"^\w+", entry_point))
     imports_answer = re.search(r"\bimport solution\b|\bfrom solution import (?!\*)", source)
-    has_other = bool(imports_answer or tested - implicit.keys() - set(NODE_CLASSES))
-    if not tested and not imports_answer:
-        tested = _innermost_calls(source, reserved)
-    own |= {name: implicit[name] for name in reserved - tested if name in implicit}
+    has_other = imports_answer or tested - implicit.keys()
     defaults = {
         name: origin
         for name, origin in implicit.items()
         if name != entry_point and (has_other or name not in called or name in NODE_CLASSES)
     }
+    if not tested and not imports_answer:
+        tested = _innermost_calls(source, reserved)
+        defaults = {name: implicit.get(name, f"builtins:{name}") for name in tested}
+    own |= {name: implicit[name] for name in reserved - tested if name in implicit}
     return NamesOfTests(sorted(tested), defaults, own)
 
 

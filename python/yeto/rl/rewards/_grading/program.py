@@ -62,8 +62,9 @@ class Program:
 
     def run(self) -> None:
         """Runs it as a script, and then does what Python does at its exit. Raises if it fails."""
-        sys.stdin = sys.__stdin__ = open(0, encoding="utf-8", closefd=False)
-        sys.stdout = sys.__stdout__ = stdout = open(1, "w", encoding="utf-8", closefd=False)
+        stdin = open(0, encoding="utf-8", closefd=False)
+        stdout = open(1, "w", encoding="utf-8", closefd=False)
+        vars(sys).update(stdin=stdin, __stdin__=stdin, stdout=stdout, __stdout__=stdout)
         module = self._new_module("__main__")
         gc.freeze()  # The collection below then visits only the program's objects.
         try:
@@ -76,7 +77,7 @@ class Program:
         for stream in (sys.stdout, stdout):
             with suppress(ValueError, AttributeError, OSError):  # It may be closed.
                 stream.flush()
-        sys.stdin, sys.stdout = sys.__stdin__, stdout
+        sys.stdin, sys.stdout = stdin, stdout
         vars(module).clear()  # This flushes the files that the program has opened itself.
         gc.collect()
 

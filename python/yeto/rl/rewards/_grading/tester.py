@@ -44,7 +44,7 @@ class _Remote:
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:  # For isinstance.
-        return self._yeto_base  # type: ignore[no-any-return]
+        return self._yeto_base
 
     def __getattr__(self, name: str) -> Any:
         # Libraries look for protocols under such names, and the answer must not take part in them.
@@ -63,7 +63,7 @@ class _Remote:
 
     def __contains__(self, value: Any) -> bool:
         plain = self._yeto_peer.ask("plain", self)
-        return value in (iter(self) if type(plain) is _Remote else plain)  # type: ignore[call-overload]
+        return value in (iter(self) if type(plain) is _Remote else plain)
 
     def __exit__(self, kind: Any, error: Any, traceback: Any) -> bool:
         is_handled = self._yeto_peer.ask("exit", self, error)
@@ -110,7 +110,7 @@ class _Tester(Codec):
     """A broken message ends the process, because the tests might catch an exception."""
 
     def __init__(self, receive: Callable[[], bytes], send: Callable[[bytes], None]) -> None:
-        super().__init__({})
+        super().__init__()
         self._receive, self._send = receive, send
         self.solution = _Remote(self, 0, _Remote)
         self.namespace: dict[str, Any] = {}
@@ -131,8 +131,10 @@ class _Tester(Codec):
         return kind
 
     def to_reference(self, value: Any) -> Any:
-        if type(value) is _Remote or (isinstance(value, type) and "_yeto_number" in vars(value)):
+        if type(value) is _Remote:
             return "answer", value._yeto_number
+        if isinstance(value, type) and "_yeto_number" in vars(value):  # From `_error_class`.
+            return "answer", vars(value)["_yeto_number"]
         name = str(getattr(value, "__name__", ""))
         if getattr(builtins, name, None) is value:
             return "built in", name
@@ -225,7 +227,7 @@ def _error(kind: Any, arguments: tuple[Any, ...], text: str, members: dict[str, 
     return error
 
 
-class _Names(dict):  # type: ignore[type-arg]
+class _Names(dict):
     """The built-in names of the tests. Those of the answer are looked up when they are used."""
 
     def __init__(self, solution: _Remote, setup: dict[str, Any]) -> None:
@@ -300,18 +302,18 @@ def _passes_pytest(module: ModuleType) -> bool:
     """pytest finds the module among the imported ones, so its file can be empty."""
     import pytest
 
-    class Reports(list):  # type: ignore[type-arg]
-        __hash__ = object.__hash__
+    class Reports:
+        has_passed = False  # If all tests are skipped, the exit code is also 0.
 
         def pytest_runtest_logreport(self, report: Any) -> None:
-            self.append(report.when == "call" and report.passed)
+            self.has_passed |= report.when == "call" and report.passed
 
     module.__file__ = os.path.abspath(f"{_TESTS}.py")
     for path in (module.__file__, "pytest.ini"):
         open(path, "w").close()
     os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     reports = Reports()
-    return pytest.main([*_PYTEST_FLAGS, module.__file__], [reports]) == 0 and any(reports)
+    return pytest.main([*_PYTEST_FLAGS, module.__file__], [reports]) == 0 and reports.has_passed
 
 
 def _readiness(setup: dict[str, Any]) -> bytes:

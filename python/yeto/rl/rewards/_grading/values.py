@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 import sys
+from abc import ABC, abstractmethod
 from collections import Counter, OrderedDict, defaultdict, deque
 from importlib import import_module
 
@@ -21,9 +22,13 @@ if TYPE_CHECKING:
 
 _SCALARS = {type(None), bool, int, float, str}
 _MAPPINGS = (Counter, OrderedDict, defaultdict, dict)
-_MUTABLE = {kind.__name__: kind for kind in (*_MAPPINGS, list, set, deque, bytearray)}
-_SEQUENCES = {kind.__name__: kind for kind in (tuple, frozenset, bytes)}
-PLAIN_TYPES = {kind.__name__: kind for kind in (bool, int, float, complex, str, range)}
+_MUTABLE: dict[str, Any] = {
+    kind.__name__: kind for kind in (*_MAPPINGS, list, set, deque, bytearray)
+}
+_SEQUENCES: dict[str, Any] = {kind.__name__: kind for kind in (tuple, frozenset, bytes)}
+PLAIN_TYPES: dict[str, Any] = {
+    kind.__name__: kind for kind in (bool, int, float, complex, str, range)
+}
 PLAIN_TYPES.update({**_MUTABLE, **_SEQUENCES})
 _CLOCK = "hour minute second microsecond tzinfo"
 # Immutable types, and the attributes that are the arguments of their constructors.
@@ -52,22 +57,22 @@ def plain_copy(value: Any) -> Any:
     return value if kind in (None, type(value)) else kind(value)
 
 
-class Codec:
-    def __init__(self, classes: dict[str, type]) -> None:
-        self.classes = classes  # Their instances are copied, attribute by attribute.
+class Codec(ABC):
+    def __init__(self) -> None:
+        self.classes: dict[str, type] = {}  # Their instances are copied, attribute by attribute.
 
-    def is_copied(self, kind: type) -> bool:
-        return kind.__name__ in self.classes
+    @abstractmethod
+    def is_copied(self, kind: type) -> bool: ...
 
-    def copied_class(self, name: str) -> type:
-        return self.classes[name]
+    @abstractmethod
+    def copied_class(self, name: str) -> type: ...
 
+    @abstractmethod
     def to_reference(self, value: Any) -> Any:
         """What stands for a value that cannot be copied. It must itself be a plain value."""
-        raise NotImplementedError
 
-    def from_reference(self, reference: Any) -> Any:
-        raise NotImplementedError
+    @abstractmethod
+    def from_reference(self, reference: Any) -> Any: ...
 
     def pack(self, value: Any, nodes: list[Any]) -> bytes:
         """Appends the value's mutable parts to `nodes`."""
@@ -108,13 +113,14 @@ class Codec:
             _fill(kind, nodes[number], [decode(part) for part in parts])
         return decode(root)
 
-    def _kind_of_node(self, value: Any) -> str | None:
+    def _kind_of_node(self, value: Any) -> str:
+        """Empty if it is no node. That of a data class is a dot and its name."""
         kind = type(value)
         if _MUTABLE.get(kind.__name__) is kind:
             return kind.__name__
         if kind is getattr(sys.modules.get("numpy"), "ndarray", None):
-            return "array" if value.dtype.kind in "biufcUSO" else None
-        return f".{kind.__name__}" if self.is_copied(kind) else None
+            return "array" if value.dtype.kind in "biufcUSO" else ""
+        return f".{kind.__name__}" if self.is_copied(kind) else ""
 
     def _empty_node(self, kind: str, parts: list[Any]) -> Any:
         if kind == "array":
@@ -130,7 +136,7 @@ class Codec:
             return name, [getattr(value, field) for field in _FIELDS[name].split()]
         if name in _OTHER_IMMUTABLE:
             return name, [str(value) if name == "decimal.Decimal" else value.utcoffset(None)]
-        if isinstance(value, getattr(sys.modules.get("numpy"), "generic", ())):
+        if (numpy := sys.modules.get("numpy")) and issubclass(kind, numpy.generic):
             return "same", [value.item()]
         if kind is type and value in PLAIN_TYPES.values():
             return "type", [value.__name__]
@@ -154,7 +160,7 @@ def _node_parts(kind: str, node: Any) -> Any:
     if kind[0] == ".":
         slots = getattr(type(node), "__slots__", ())
         node = {name: getattr(node, name) for name in slots} if slots else vars(node)
-    if not isinstance(node, dict):
+    if not hasattr(node, "items"):
         return node
     parts = [part for item in node.items() for part in item]
     return [*parts, node.default_factory] if kind == "defaultdict" else parts
