@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Right programs pass tests that run in another process, and cheating ones do not."""
 
+import os
+
 import pytest
 from shared.rl.sandbox_service import sandbox_service
 
 from yeto.errors import YetoError
 from yeto.rl.rewards import built_in
-from yeto.rl.rewards._isolation import service
+from yeto.rl.rewards._isolation import process, service
 from yeto.rl.rewards.conventions import Sample
 
 EQUAL = """class Equal:
@@ -146,10 +148,25 @@ def server(monkeypatch):
     service.configure(None)
 
 
-@pytest.fixture(params=["local", pytest.param("service", marks=pytest.mark.slow(reason="repeats"))])
-def _each_sandbox(request):
+@pytest.fixture(scope="module")
+def home(tmp_path_factory):
+    return tmp_path_factory.mktemp("home")
+
+
+REPEATS = pytest.mark.slow(reason="repeats the test in another sandbox")
+
+
+@pytest.fixture(
+    params=["default", *(pytest.param(n, marks=REPEATS) for n in ("chroot", "service"))]
+)
+def _each_sandbox(request, home, monkeypatch):
     if request.param == "service":
         request.getfixturevalue("server")
+    elif request.param == "chroot":
+        if os.geteuid() != 0:
+            pytest.skip("chroot needs root")
+        monkeypatch.setenv("YETO_HOME", str(home))
+        monkeypatch.setattr(process, "_MECHANISMS", {"chroot": process._MECHANISMS["chroot"]})
 
 
 @pytest.mark.usefixtures("_each_sandbox")
@@ -183,6 +200,7 @@ print(depth(min(inf, *deque([int(stdin.readline())]))), pow(2, 3, 5), math.isqrt
     assert reward(program, [{"input": n, "output": f"{n} 3 2"} for n in (100_000, 1)]) == 1
 
 
+@pytest.mark.usefixtures("_each_sandbox")
 @pytest.mark.parametrize(
     "program",
     [

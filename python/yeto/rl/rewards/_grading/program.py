@@ -118,6 +118,11 @@ def run_once(request_json: str) -> None:
     """For a sandbox service. The result of a call is the last line of the output."""
     request = json.loads(request_json)
     program = Program(*request["program"])
+    if "fstat" in request["program"][0]:  # It asks for the size of its input, which is a pipe here.
+        with open(".stdin", "w+b", buffering=0) as file:
+            file.write(sys.stdin.buffer.read())
+            file.seek(0)
+            os.dup2(file.fileno(), 0)
     if not request["call"]:
         return program.run()
     result = program.call(*request["call"])
