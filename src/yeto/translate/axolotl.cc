@@ -132,25 +132,7 @@ void translate_axolotl_adapter(Translation& job, bool has_images) {
     job.refuse(job.take("adapter"), "lora_r or lora_alpha is missing; set both");
   }
   job.rename({{"lora_r", "lora-r"}, {"lora_alpha", "lora-alpha"}});
-  const Node& modules = job.take("lora_target_modules");
-  std::string targets = peft_targets(job, modules);
-  if (job.boolean(job.take("lora_target_linear"))) {
-    if (targets.find("lm_head") != std::string::npos ||
-        targets.find("embed") != std::string::npos) {
-      job.refuse(modules, "Yeto cannot add these to lora_target_linear; list all modules");
-    }
-    targets = "all-linear";
-  }
-  translate_adapter(job, targets, "0");
-  if (!has_images || job.boolean(job.take("freeze_mm_modules"))) {
-    return;
-  }
-  if (targets == "all-linear") {
-    job.set("train-vision", "all");
-  } else if (targets.find("_model") == std::string::npos ||
-             targets.find("vis") != std::string::npos) {
-    job.differ(modules, "these names select only layers of the language model; see --train-vision");
-  }
+  translate_axolotl_targets(job, has_images);
 }
 
 void translate_axolotl_tuning(Translation& job) {
@@ -180,11 +162,6 @@ void translate_axolotl_tuning(Translation& job) {
   }
 }
 
-const Node& take_axolotl_beta(const Translation& job) {
-  const Node& trl = job.take("trl");
-  return trl.find("beta") ? trl.take("beta") : job.take("rl_beta dpo_beta");
-}
-
 void translate_axolotl_loss(Translation& job, const std::string& mode) {
   const Node& beta = take_axolotl_beta(job);
   job.set("beta", job.text(beta, "0.1"), beta);
@@ -201,6 +178,11 @@ void translate_axolotl_loss(Translation& job, const std::string& mode) {
 }
 
 }  // namespace
+
+const Node& take_axolotl_beta(const Translation& job) {
+  const Node& trl = job.take("trl");
+  return trl.find("beta") ? trl.take("beta") : job.take("rl_beta dpo_beta");
+}
 
 void translate_axolotl(Translation& job) {
   const Node& rl = job.take("rl");
@@ -225,11 +207,7 @@ void translate_axolotl(Translation& job) {
   translate_axolotl_model(job);
   translate_axolotl_tuning(job);
   if (mode == "rl") {
-    job.rename({{"sequence_len", "rollout-max-prompt-len", "512"}});
-    translate_grpo(job, job.take("trl"), batch);
-    const Node& beta = take_axolotl_beta(job);
-    job.set("rl-kl-coef", job.text(beta), beta);
-    job.close(job.take("trl"));
+    translate_axolotl_grpo(job, batch);
   } else {
     job.rename({{"sequence_len", "seq-len", "512"}});
     job.set("overlong", job.choose(job.take("excess_length_strategy"),

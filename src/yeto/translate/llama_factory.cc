@@ -210,8 +210,7 @@ void translate_factory_tuning(Translation& job) {
     job.rename({{"lora_rank", "lora-r", "8"}});
     const std::string alpha = strf("{}", 2 * number_of(job.value("lora-r")).value_or(1));
     job.rename({{"lora_alpha", "lora-alpha", alpha}});
-    const std::string targets = joined_by(job.items(job.take("lora_target")), ",");
-    translate_adapter(job, targets.empty() || targets == "all" ? "all-linear" : targets, "0");
+    translate_factory_targets(job);
   }
 }
 

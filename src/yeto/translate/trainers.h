@@ -15,6 +15,8 @@ void translate_llama_factory(Translation& job);
 void translate_trl(Translation& job);
 // The keys of TRL's GRPOConfig, which Axolotl has in a map of their own.
 void translate_grpo(Translation& job, const Node& map, double step_responses);
+void translate_axolotl_grpo(Translation& job, double batch);
+const Node& take_axolotl_beta(const Translation& job);
 
 struct TrainerDefaults {
   std::string_view conventions;
@@ -30,10 +32,11 @@ double translate_training(Translation& job, const TrainerDefaults& defaults, boo
 // Closes the root with this table, and with that of the keys that all trainers share.
 void close_training(Translation& job, const KeyTable& table);
 
-// Sets the flags of a new adapter that have no key of their own in a table.
-void translate_adapter(Translation& job, const std::string& targets, std::string_view dropout);
-// --lora-targets for the `target_modules` of PEFT.
-std::string peft_targets(Translation& job, const Node& modules);
+// The targets, dropout and variant of a new adapter, after its rank is set.
+void translate_trl_targets(Translation& job);
+void translate_axolotl_targets(Translation& job, bool has_images);
+void translate_factory_targets(Translation& job);
+
 void translate_template_name(Translation& job, const Node& name);
 void translate_template_args(Translation& job, const Node& map);
 void translate_versions(Translation& job);

@@ -323,54 +323,6 @@ void close_training(Translation& job, const KeyTable& table) {
   job.close(job.root(), table);
 }
 
-void translate_adapter(Translation& job, const std::string& targets, std::string_view dropout) {
-  const std::string mode = job.value("training-mode");
-  job.set("lora-targets", targets);
-  job.rename({{"use_rslora peft_use_rslora", "rslora"}, {"use_dora peft_use_dora", "dora"}});
-  // The trainers switch dropout off for DPO and KTO.
-  if (mode == "sft" || !job.boolean(job.take("disable_dropout"), true)) {
-    job.rename({{"lora_dropout", "lora-dropout", dropout}});
-  }
-  if (std::ranges::count(split(job.value("lora-targets"), ','), "embed_tokens") > 0) {
-    job.refuse(job.root().find("lora_target_modules lora_target"),
-               "Yeto has no LoRA for embed_tokens; train it in full, as a module to save");
-  }
-  const Node& saved = job.take("lora_modules_to_save additional_target");
-  const std::vector<std::string> modules = job.items(saved);
-  for (const std::string& name : modules) {
-    if (!is_among("embed_tokens lm_head", name)) {
-      job.refuse(
-          saved,
-          strf("{} cannot be trained in full beside an adapter; Yeto has embed_tokens and lm_head",
-               name));
-    }
-  }
-  job.set("train-modules", joined_by(modules, ","), saved);
-  job.set("untie", modules.empty() ? "" : "true");  // PEFT trains a copy of each.
-  const Node& parameters = job.take("lora_target_parameters");
-  std::vector<std::string> names = job.items(parameters);
-  std::ranges::sort(names);
-  if (!names.empty() &&
-      !is_among(
-          "experts.down_proj,experts.gate_up_proj mlp.experts.down_proj,mlp.experts.gate_up_proj",
-          joined_by(names, ","))) {
-    job.refuse(parameters,
-               "Yeto adapts all experts or none; name experts.gate_up_proj and experts.down_proj");
-  }
-  job.set("lora-expert-r", names.empty() ? "0" : job.value("lora-r"));
-}
-
-std::string peft_targets(Translation& job, const Node& modules) {
-  if (modules.kind == Node::Kind::kScalar && modules.is_on()) {
-    return modules.text == "all-linear" ? modules.text : "re:" + modules.text;
-  }
-  if (modules.is_on() || job.root().find("lora_target_linear").is_on()) {
-    return joined_by(job.items(modules), ",");
-  }
-  job.note("LoRA adapts q_proj and v_proj, PEFT's default for Llama, Qwen, Gemma and Mistral");
-  return "q_proj,v_proj";
-}
-
 void translate_template_name(Translation& job, const Node& name) {
   if (!name || job.given().given("chat-template")) {
     return;
