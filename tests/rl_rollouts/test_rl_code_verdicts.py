@@ -208,6 +208,7 @@ print(depth(min(inf, *deque([int(stdin.readline())]))), pow(2, 3, 5), math.isqrt
         "import os\nos.write(1, os.read(0, os.fstat(0).st_size))\nos._exit(0)",
         "import threading\nthreading.Timer(0.02, lambda: print(input())).start()",
         "import atexit\natexit.register(print, input())\nsys.exit()",
+        "from os import *\nn = 0\ndef f():\n    nonlocal n\n    n = input()\nf()\nprint(n)\nreturn",
         "sys.seen = getattr(sys, 'seen', '') + input()\nprint(sys.seen)",
     ],
 )

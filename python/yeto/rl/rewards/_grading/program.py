@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
-from types import ModuleType
+from types import CodeType, ModuleType
 
 TYPE_CHECKING = False  # Importing `typing` would slow down every start.
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ class Program:
     """Its implicit names become built-in ones, so its module holds only what it defines."""
 
     def __init__(self, source: str, implicit: dict[str, str]) -> None:
-        self._code = compile(source, "solution.py", "exec", dont_inherit=True)
+        self._code = _compiled(source)
         self._implicit = implicit
         self._module: ModuleType | None = None
 
@@ -89,6 +89,21 @@ class Program:
         sys.modules[name] = sys.modules["__main__"] = module
         sys.argv = [module.__file__]
         return module
+
+
+def _compiled(source: str) -> CodeType:
+    """APPS and verl run a script as the body of a function, so it may use `return` and
+    `nonlocal` at its top level."""
+    try:
+        return compile(source, "solution.py", "exec", dont_inherit=True)
+    except SyntaxError:
+        import ast
+
+        body, module = ast.parse(source).body, ast.parse("def _script(): pass\n_script()")
+        imports = [one for one in body if isinstance(one, ast.ImportFrom)]  # They may have a star.
+        vars(module.body[0])["body"] = [one for one in body if one not in imports]
+        module.body[:0] = imports
+        return compile(module, "solution.py", "exec", dont_inherit=True)
 
 
 def _join_threads() -> None:
