@@ -100,7 +100,8 @@ def _run_pair_in_service(program: Any, pair: Pair, judge: Judge, seconds: float)
 def run_assertions(program: str, tests: Assertions, prompt: str, seconds: float) -> str:
     """The program and the tests each have `seconds`. `prompt` is code with helpers of the tests."""
     loaded = program, implicit_names(program)
-    setup = dict(_setup(tests, prompt), receipt=os.urandom(16).hex(), program=None)
+    setup: dict[str, Any] = {"receipt": os.urandom(16).hex(), "program": None}
+    setup |= _setup(tests, prompt)
     for_answer = {"program": loaded, "classes": setup["classes"]}
     for_answer["class_sources"] = list(tests.classes.values())
     if tests.needs_one_process:
