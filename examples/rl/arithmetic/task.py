@@ -65,13 +65,13 @@ def with_tool(total: int, step: int, count: int, mistakes: random.Random | None)
     return [*messages, {"role": "assistant", "content": str(total)}]
 
 
-def make_model(folder: Path) -> None:
+def make_model(folder: Path, call_tokens: list[str]) -> None:
     """A Llama with random weights, and a token for each ASCII character."""
     letters = [*map(chr, range(33, 127)), "Ġ", "Ċ"]  # The last two are space and line break.
     inner = Tokenizer(models.BPE({letter: i for i, letter in enumerate(letters)}, []))
     inner.pre_tokenizer = pre_tokenizers.ByteLevel(add_prefix_space=False, use_regex=False)
     inner.decoder = decoders.ByteLevel()
-    inner.add_tokens(CALL_TOKENS)
+    inner.add_tokens(call_tokens)
     tokenizer = PreTrainedTokenizerFast(
         tokenizer_object=inner, eos_token="<end>", pad_token="<pad>", chat_template=TEMPLATE
     )
@@ -86,7 +86,7 @@ def make_model(folder: Path) -> None:
 
 
 def make(folder: Path, tools: bool = False) -> None:
-    make_model(folder / "untrained")
+    make_model(folder / "untrained", CALL_TOKENS)
     solve, counts = (with_tool, (6, 7, 8)) if tools else (written_out, (12, 13, 14))
     problems = list(itertools.product(TOTALS, STEPS, counts))
     chance = random.Random(0)
