@@ -28,6 +28,8 @@ from yeto.rl.rewards import conventions
 from yeto.rl.samples import Prompt
 
 REAL = os.environ.get("YETO_TEST_REAL_PEER")
+if REAL == "miles":
+    import httpx  # noqa: F401  # If Miles imported it first, the shims for CPUs would replace it.
 TOOLS = "--tool-config-path=config/tools.yaml"
 FILES = {
     "config/tools.yaml": """
@@ -161,6 +163,8 @@ async def episode_of(engine, chat, options, columns, **sampling):
 
 
 def play(chat, replies, *flags, columns=ROW):
+    if REAL == "miles" and (http := sys.modules.get("miles.utils.http_utils")):
+        http._http_client = None  # It belongs to the event loop of an earlier call.
     engine = ScriptedEngine(chat, [reply + END for reply in replies])
     return asyncio.run(episode_of(engine, chat, options_of(*flags), columns)), engine
 
@@ -290,6 +294,17 @@ def test_a_bad_tool_config_is_refused(chat, old, new, flag, words):
     assert words in f"{refusal.value.what} {refusal.value.hint}"
 
 
+@pytest.mark.parametrize(
+    ("error", "code"), [("KeyError('url')", "E_CONFIG"), ("OSError('timed out')", "E_UNREACHABLE")]
+)
+def test_only_a_tool_whose_service_is_away_is_worth_a_restart(chat, error, code):
+    constructor = f"(BaseTool):\n    def __init__(self, **_): raise {error}"
+    Path("peer_shop.py").write_text(FILES["peer_shop.py"].replace("(BaseTool):", constructor))
+    with pytest.raises(YetoError, match="cannot be made") as failure:
+        play(chat, [], TOOLS)
+    assert failure.value.code == code
+
+
 def test_the_files_travel_and_run_from_their_copy(chat, tmp_path, monkeypatch):
     Path("peer_specs.py").write_text("specs = []")
     flags = *generate_flags("ids"), "--rl-env-arg=tool_specs_path=peer_specs.specs"
@@ -398,18 +413,15 @@ def test_both_have_the_log_probs_of_transformers(tmp_path):
 @pytest.mark.parametrize("name", ["verl", "miles"])
 def test_a_launch_with_the_default_length_trains(rl, name):  # noqa: F811
     write_files(rl.lab.folder)
-    config = json.loads((path := rl.lab.model / "config.json").read_text())
-    path.write_text(json.dumps(config | {"max_position_embeddings": 1024 + 600}))
-    row = {"prompt": QUESTION, "data_source": "shop", "label": "1", **ROW}
+    model = make_model(rl.lab.folder / "chat-model", "qwen", max_position_embeddings=1024 + 600)
+    row = {"prompt": QUESTION, "data_source": "shop", "label": "1", "log": str(rl.scored), **ROW}
     rows = [json.dumps(row | {"number": n}) + "\n" for n in range(8)]
     (rl.lab.folder / "rows.jsonl").write_text("".join(rows))
     flags = [*generate_flags("text"), "--rl-env-arg=turn_tokens=6"]
     flags += ["--reward-function=peer_loop.reward"]
     if name == "verl":
         flags = [TOOLS, "--reward-function=peer_shop.score", "--reward-function=rewards:low_ids"]
-        rows = [json.dumps(json.loads(one) | {"log": str(rl.scored)}) + "\n" for one in rows]
-        (rl.lab.folder / "rows.jsonl").write_text("".join(rows))
-    common = "--model", rl.lab.model, "--data=rows.jsonl", "--total-steps=2", "--rl-max-turns=3"
+    common = "--model", model, "--data=rows.jsonl", "--total-steps=2", "--rl-max-turns=3"
     run = rl.start(name, *common, *flags, group=(2, 4))
     run.expect_end("SUCCEEDED")
     assert run.rounds()[0]["rl"]["mismatch"] < 1e-4 and run.rounds()[0]["rl"]["dropped"] == 0

@@ -165,7 +165,7 @@ class BaseTool:
         return instance_id or str(uuid.uuid4()), ToolResponse()
 
     async def execute(self, instance_id: str, parameters: Any, **_: Any) -> Any:
-        raise NotImplementedError(f"{type(self).__name__} has no execute method")
+        raise TypeError(f"{type(self).__name__} has no execute method")
 
     async def calc_reward(self, instance_id: str, **_: Any) -> float:
         return 0.0

@@ -108,7 +108,11 @@ async def open_player(options: Options, chat: ChatTokenizer, loop: UserLoop) -> 
                 tool = await thread.call(_make_tool, kind, entry)
             except UserError as error:
                 what = f"the tool {entry.class_name} cannot be made: {error}"
-                raise YetoError("E_CONFIG", what, hint="fix its class or its config") from error
+                # An island that ends with E_CONFIG is not restarted. Ray can be slow to start.
+                may_pass = is_network_error(what) or "timed out" in what
+                hint = "check its class, its config and the services that it uses"
+                code = "E_UNREACHABLE" if may_pass else "E_CONFIG"
+                raise YetoError(code, what, hint=hint) from error
             if tools.setdefault(tool.name, tool) is not tool:
                 what = f"two tools are called {tool.name}"
                 raise YetoError("E_CONFIG", what, options.tool_config_path or "", "rename one")

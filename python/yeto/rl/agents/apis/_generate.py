@@ -38,12 +38,16 @@ class Generate(Exchange):
 
     def _ids(self, name: str) -> list[int]:
         ids: list[int] = member(self.body, name, list, [])
-        are_known = all(type(one) is int and 0 <= one < self._vocabulary for one in ids)
-        check(name, are_known, f"a list of token ids below {self._vocabulary}")
+        limit = self.stored.get("vocabulary", self._vocabulary)
+        are_known = all(type(one) is int and 0 <= one < limit for one in ids)
+        check(name, are_known, f"a list of token ids below {limit}")
         return ids
 
     def response(self, turn: Turn) -> Json:
         ids = turn.new.ids
+        # A model with padded embeddings can sample an id that its tokenizer lacks.
+        limit = self.stored.get("vocabulary", self._vocabulary)
+        self.stored["vocabulary"] = max(limit, max(ids, default=0) + 1)
         is_shown = self.body.get("no_stop_trim") or not turn.stopped or turn.stop_string
         before, special = turn.context[-1:], self.body.get("skip_special_tokens") is False
         # SentencePiece drops the space at the start of a text.
