@@ -427,3 +427,17 @@ def test_a_launch_with_the_default_length_trains(rl, name):  # noqa: F811
     assert run.rounds()[0]["rl"]["mismatch"] < 1e-4 and run.rounds()[0]["rl"]["dropped"] == 0
     assert '"600"' in (run.folder / "run.json").read_text()
     assert (run.output / "adapter_model.safetensors").exists()
+
+
+@pytest.mark.slow(reason="two whole runs")
+def test_a_run_that_continues_an_older_one_keeps_its_default_length(rl):  # noqa: F811
+    write_files(rl.lab.folder)
+    model = make_model(rl.lab.folder / "chat-model", "qwen", max_position_embeddings=8192)
+    flags = "--model", model, "--data=prompts.jsonl", "--reward-function=peer_loop.reward"
+    flags += *generate_flags("ids"), "--rl-env-arg=turn_tokens=6"
+    old = rl.start("old", *flags, "--total-steps=1", "--recipe-version=4", group=(2, 4))
+    old.expect_end("SUCCEEDED")
+    resume = f"--resume-from={old.output}", "--allow-weights-only"
+    new = rl.start("new", *flags, "--total-steps=1", *resume, group=(2, 4))
+    new.expect_end("SUCCEEDED")
+    assert new.json("run.json")["flags"]["rollout-max-response-len"]["value"] == 512
