@@ -62,7 +62,7 @@ def read(tmp_path):
             return None, done.stdout + done.stderr
         if is_hosts:
             return [one["price"]["usd_h"] for one in json.loads(done.stdout)["islands"]], ""
-        return [line for line in done.stdout.split("\n") if not line.startswith("#")], ""
+        return [line for line in done.stdout.split("\n") if not line.startswith("#")], done.stdout
 
     return run
 
@@ -97,6 +97,8 @@ def test_damaged_files_are_read_as_pyyaml_reads_them(read, whole, count):
         except yaml.YAMLError:  # Damage that changes nothing may pass, such as a last `---`.
             assert ours == intended or re.search(r"\.yaml:\d+", said), (text, said)
         else:
+            if "only where an alias uses it" in said:  # JSON has no anchors.
+                continue
             assert ours == read(json.dumps(plain(yaml.compose(text))), is_hosts)[0], (text, said)
 
 

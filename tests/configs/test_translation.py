@@ -1,44 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
 """What `--print-config` makes of other trainers' files."""
 
-import os
-import subprocess
-
 import pytest
-import yaml
 from shared.data.data_command import data, marked
-from shared.data.trainer_project import CONFIGS, write_datasets
+from shared.data.trainer_project import CONFIGS
+from shared.data.translation import AXOLOTL, FACTORY, LORA, TRL, flags_of, translate
 from shared.models.chat_fixtures import talk
 
 from yeto._core.flags import LATEST_RECIPE_VERSION
 from yeto._inference.rows import _other_prompts
 from yeto.rl.algorithms import spec
 
-__all__ = ["data"]  # a fixture
-AXOLOTL = "base_model: m\nlearning_rate: 1e-4\ndatasets: [{path: org/rows, type: alpaca}]\n"
-LORA = AXOLOTL + "adapter: lora\nlora_r: 4\nlora_alpha: 4\n"
-FACTORY = "model_name_or_path: m\ndataset: tasks\n"
-TRL = "model_name_or_path: m\ndataset_name: org/rows\n"
+__all__ = ["data", "translate"]  # fixtures
 CHAT = "{path: a/b, type: chat_template}"
 GRPO = "--reward-function=math --rollout-batch-size=1"
 OWN_TEMPLATE = "{path: a/c, type: chat_template, chat_template: %s}"
-
-
-@pytest.fixture
-def translate(tmp_path):
-    write_datasets(tmp_path)
-
-    def run(text, *flags):
-        (tmp_path / "run.yaml").write_text(text)
-        command = [os.environ["YETO_BIN"], "launch", "--config=run.yaml", "--print-config", *flags]
-        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
-
-    return run
-
-
-def flags_of(done):
-    assert done.returncode == 0, done.stderr
-    return yaml.safe_load(done.stdout)
 
 
 @pytest.mark.parametrize("path", sorted(CONFIGS.glob("*.yaml")), ids=lambda path: path.stem)
@@ -144,14 +120,18 @@ def test_a_file_gets_the_defaults_of_its_trainer(translate, text, line, expected
         (AXOLOTL, "neftune_noise_alpha: 5", "NEFTune"),
         (AXOLOTL, "plugins: [mine.Plugin]", "runs no plugins"),
         (AXOLOTL, "datasets: [{path: a, type: mine.load}]", "runs no code"),
-        (AXOLOTL, "datasets: [{path: a, type: chat_template, train_on_eos: last}]", "end tokens"),
+        (AXOLOTL, "datasets: [{path: a, type: chat_template, train_on_eos: none}]", "end tokens"),
         (AXOLOTL, "datasets: [{path: a, type: chat_template, roles_to_train: []}]", "other roles"),
         (AXOLOTL, "datasets: [{path: a.txt, type: completion, ds_type: json}]", "rename the file"),
         (FACTORY, "do_eval: true", "only evaluates"),
         (TRL, "tokenizer_name_or_path: other", "another tokenizer"),
-        (AXOLOTL, "lerning_rate: 1", "lerning_rate: this key has no translation"),
+        (TRL, "lerning_rate: 1", "skip it with --ignore-key lerning_rate"),
+        (AXOLOTL, "max_cost: 20", "pass Yeto's flags on the command line"),
+        (AXOLOTL, "model_config: {rope_theta: 5}", "--ignore-key model_config.rope_theta"),
+        (AXOLOTL, "optimizer: lion_8bit", '"lion_8bit" is not supported'),
+        (TRL, "unused: &unused 5", "this key has no translation"),
         (AXOLOTL, "micro_batch_size: [1]", "a number is expected"),
-        (AXOLOTL, "deepspeed: {scheduler: {type: WarmupLR}}", "own optimizer or scheduler"),
+        (AXOLOTL, "deepspeed: {scheduler: {type: OneCycle}}", "own optimizer or scheduler"),
         (LORA, "peft_layers_to_transform: [0]", "layers by number"),
         (FACTORY, "finetuning_type: oft", '"oft" is not supported'),
         (FACTORY, "dataset: other", 'has no dataset "other"'),
@@ -159,7 +139,6 @@ def test_a_file_gets_the_defaults_of_its_trainer(translate, text, line, expected
         (LORA, "lora_target_modules: [embed_tokens]", "no LoRA for embed_tokens"),
         (TRL, "chat_template_path: org/model", "another model's template"),
         (TRL + "use_vllm: true\n", "adam_epsilon: 0.1", "RL has no --adam-epsilon"),
-        (TRL, "completion_only_loss: false", "a loss on the prompt"),
         (TRL, "reward_funcs: [mine.score]", "runs only if you ask"),
     ],
 )

@@ -79,6 +79,16 @@ class Conventions(ABC):
         ]
         return _joined(parts, separately=True)
 
+    def excluded_note(self, chat: Conversation) -> str:
+        """Says if Yeto leaves out an answer that the trainer would train. Otherwise empty."""
+        excluded = [i for i in chat.answers if chat.messages[i].get("train") is False]
+        if self.is_preference or not excluded:
+            return ""
+        return (
+            f"message {excluded[0] + 1} is not trained, as its `weight` or `train` asks; the other "
+            "trainer would train it, unless Axolotl's message_field_training names that field"
+        )
+
     @property
     def _bos(self) -> str:
         return "" if self.tokenizer.begin_id is None else self.tokenizer.named["bos_token"]
@@ -92,6 +102,9 @@ class Conventions(ABC):
 
 
 class Trl(Conventions):
+    def excluded_note(self, chat: Conversation) -> str:
+        return ""  # The answers within a row's `prompt` are excluded in the same way.
+
     def plain(self, prompt: str, completion: str) -> Rendered:
         text = prompt + completion.removesuffix(self._eos) + self._eos
         return self._after_prompt(prompt, text, self._bos)

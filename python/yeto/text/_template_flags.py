@@ -144,10 +144,12 @@ def _special_tokens(tokenizer: TextTokenizer, flags: Mapping[str, Any]) -> Overr
     for word in flags.get("special_token", ()):
         name, _, token = word.partition("=")
         where = f"--special-token {word}"
-        if name not in ("bos_token", "eos_token", "eot_token") or not token:
-            hint = "write eos_token=TOKEN, bos_token=TOKEN or eot_token=TOKEN"
+        if name not in ("bos_token", "eos_token", "eot_token", "added_token") or not token:
+            hint = "write eos_token=TOKEN, bos_token=TOKEN, eot_token=TOKEN or added_token=TOKEN"
             raise YetoError("E_USAGE", "this is not a special token with a value", where, hint)
         _require_token(tokenizer, token, where)
+        if name == "added_token":
+            continue
         if name == "eot_token":
             turn_ends.append(token)
         elif tokens.setdefault(name, token) != token:

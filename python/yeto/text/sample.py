@@ -66,6 +66,8 @@ class TextOptions:
     standard_tool_calls: bool = False
     parts_cutoff: int | None = None  # --seq-len, with --overlong parts.
     count_dropped_targets: bool = False
+    # With `conventions`: notes the rows in which that trainer would train other answers.
+    tool_defaults: bool = False
 
     def __post_init__(self) -> None:
         """Raises YetoError (E_USAGE) for a value that no flag can have."""
@@ -348,7 +350,10 @@ class Encoder:
 
     def _conversation(self, chat: Conversation, result: Result) -> Rendered:
         if self._conventions:
-            return self._conventions.chat(chat)
+            rendered = self._conventions.chat(chat)
+            if self.options.tool_defaults and (note := self._conventions.excluded_note(chat)):
+                return rendered._replace(notes=[*rendered.notes, ("mask", note)])
+            return rendered
         template = chat.template
         ends = []
         if self.options.train_on == "all":

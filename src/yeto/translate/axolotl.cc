@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "yeto/base/format.h"
+#include "yeto/base/words.h"
 #include "yeto/translate/trainers.h"
 
 namespace yeto::translate {
@@ -25,24 +26,27 @@ constexpr Gap kAxolotlRefusals[] = {
     {"peft_layer_replication peft_trainable_token_indices peft_ensure_weight_tying",
      "this option of PEFT"},
     {"embedding_lr embedding_lr_scale lr_groups", "several learning rates"},
-    {"lr_quadratic_warmup cosine_constant_lr_ratio", "this shape of the schedule"},
-    {"tokens additional_special_tokens added_tokens_overrides fix_untrained_tokens",
-     "adding tokens in a config; save the model with the new tokenizer, and train that folder"},
+    {"added_tokens_overrides",
+     "renaming tokens in a config; save the model with the new tokenizer, and train that folder"},
     {"trainer_cls", "another trainer class"},
     {"diffusion", "diffusion language models"},
     {"llmcompressor", "training sparse models"},
     {"ebft", "energy-based fine-tuning"},
     {"use_pose s2_attention scaling_softmax", "this change of attention"},
     {"dataset_shard_num", "shards; use a slice in split"},
-    {"image_size processor_kwargs",
-     "these settings of the image processor; use --image-max-pixels"},
-    {"batch_size", "this deprecated key; set gradient_accumulation_steps"},
+    {"processor_kwargs", "these settings of the image processor; use --image-max-pixels"},
+    {"role_boundaries", "a loss mask between markers of your own"},
+    {"batch_size", "this key beside gradient_accumulation_steps; remove one"},
     {"model_quantization_config", "this kind of checkpoint", "Mxfp4Config FineGrainedFP8Config"},
 };
 
 constexpr Gap kAxolotlDifferences[] = {
     {"tokenizer_use_mistral_common", "Yeto uses the model's tokenizer.json and Jinja template"},
     {"shuffle_merged_datasets", "a validation split is random, not the last rows", "true"},
+    {"lr_quadratic_warmup", "the warmup is linear"},
+    {"cosine_constant_lr_ratio", "the rate falls until the last step"},
+    {"fix_untrained_tokens", "the embeddings of untrained tokens start as they are"},
+    {"max_packed_sequence_len", "Axolotl no longer has this key, and only sample_packing packs"},
     {"loss_watchdog_threshold", "a high loss is reported, but does not stop the run"},
 };
 
@@ -63,6 +67,7 @@ constexpr Names kAxolotlNoEffect =
     "quantize_moe_experts dpo_use_liger_kernel dpo_padding_free selective_checkpointing "
     "layer_offloading gc_* deepcompile dp_* expert_parallel_* heads_k_stride ring_attn_func "
     "world_size use_ray resources_per_worker vllm pad_to_sequence_len batch_flattening "
+    "sage_attention dpo_use_logits_to_keep torchdistx_path "
     // Preprocessing, logs and checkpoints.
     "dataset_prepared_path dataset_processes dataset_keep_in_memory skip_prepare_dataset "
     "push_dataset_to_hub shuffle_* sample_packing* multipack_real_batches evals_per_epoch "
@@ -70,14 +75,16 @@ constexpr Names kAxolotlNoEffect =
     "do_bench_eval bench_* generate_samples generation_* num_generation_samples use_tensorboard "
     "use_wandb use_mlflow mlflow_* hf_mlflow_log_artifacts use_comet comet_* use_trackio "
     "use_otel_metrics otel_* gradio_* lm_eval_* quantization merge_* "
+    "num_dataset_shards_to_save preprocess_iterable total_num_tokens total_supervised_tokens "
+    "axolotl_config_path dpo_generate_during_eval "
     // Settings of features that are off.
     "lora_target_linear peft_use_* bnb_config_kwargs gptq_* relora_* jagged_* lisa_* orpo_alpha "
     "simpo_gamma cpo_alpha rl_beta kto_* max_prompt_len pretrain_* streaming_* "
     "loss_watchdog_patience "
     "image_resize_algorithm cosine_min_lr_ratio freeze_mm_modules mean_resizing_embeddings "
-    "train_on_inputs eot_tokens trl default_system_message "
-    // Axolotl's examples have these, but it does not read them.
-    "eta_min adam_eps full_finetune test_value context_parapllel_size";
+    "train_on_inputs eot_tokens trl default_system_message pose_* scaling_softmax_* dion_* "
+    "qgalore_* adam_beta3 adam_epsilon2 lr_div_factor peft_layers_pattern dpo_beta dpo_loss_* "
+    "pretraining_sample_concatenation excess_length_strategy";
 
 void check_plugins(Translation& job) {
   constexpr std::string_view kBuiltIn = "axolotl.integrations.";
@@ -107,7 +114,24 @@ void translate_axolotl_model(Translation& job) {
       job.set("special-token", strf("{}={}", name, job.text(token)), token);
     }
   }
-  job.close(tokens, {"pad_token unk_token", kAxolotlRefusals});
+  for (const Node* added : {&job.take("tokens"), &tokens.take("additional_special_tokens")}) {
+    std::vector<std::string> names;
+    for (const Node& token : added->children) {
+      names.push_back(job.text(token));
+    }
+    translate_added_tokens(job, *added, names);
+  }
+  job.close(tokens, {.no_effect = "pad_token unk_token", .ignored_by = "Axolotl"});
+  job.close(job.take("model_kwargs overrides_of_model_kwargs"),
+            {"dtype torch_dtype attn_implementation use_cache device_map low_cpu_mem_usage"});
+  if (const Node& size = job.take("image_size");
+      size.is_on() && job.root().find("processor_type")) {
+    const bool is_pair = size.children.size() == 2;
+    const double pixels = job.number(is_pair ? size.children[0] : size, 1) *
+                          job.number(is_pair ? size.children[1] : size, 1);
+    job.set("image-max-pixels", strf("{:.0f}", pixels), size);
+    job.differ(size, "images keep their proportions, and are only scaled down to as many pixels");
+  }
 }
 
 void translate_axolotl_adapter(Translation& job, bool has_images) {
@@ -165,16 +189,15 @@ void translate_axolotl_tuning(Translation& job) {
 void translate_axolotl_loss(Translation& job, const std::string& mode) {
   const Node& beta = take_axolotl_beta(job);
   job.set("beta", job.text(beta, "0.1"), beta);
-  job.close(job.take("trl"));
+  job.close(job.take("trl"), {"*"});  // Its other keys are for GRPO.
   if (mode == "kto") {
     job.rename({{"kto_desirable_weight", "desirable-weight"},
                 {"kto_undesirable_weight", "undesirable-weight"}});
     return;
   }
   const Node& types = job.take("dpo_loss_type");
-  job.set("loss-type", job.take("rl").text == "ipo" ? "ipo" : joined_by(job.items(types), ","),
-          types);
-  job.set("loss-weights", joined_by(job.items(job.take("dpo_loss_weights")), ","));
+  translate_dpo_losses(job, job.take("rl").text == "ipo" ? split("ipo", ' ') : job.items(types),
+                       types, job.take("dpo_loss_weights"));
 }
 
 }  // namespace
@@ -219,7 +242,7 @@ void translate_axolotl(Translation& job) {
   job.set("dedup", job.boolean(job.take("dataset_exact_deduplication")) ? "row" : "");
   translate_validation_size(job, job.take("val_set_size"));
   translate_axolotl_datasets(job);
-  close_training(job, {kAxolotlNoEffect, kAxolotlRefusals, kAxolotlDifferences});
+  close_training(job, {kAxolotlNoEffect, kAxolotlRefusals, kAxolotlDifferences, "Axolotl"});
 }
 
 }  // namespace yeto::translate

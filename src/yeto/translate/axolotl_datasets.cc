@@ -16,14 +16,16 @@ constexpr Gap kDatasetRefusals[] = {
     {"roles_to_train",
      "other roles than the assistant; remove it, and use train_on_inputs, or give every turn the "
      "field that message_field_training names",
-     "assistant gpt"},
-    {"train_on_eos train_on_eot", "other end tokens than those of the trained turns", "turn"},
+     "assistant gpt model bot ai"},
+    {"train_on_eos train_on_eot", "training without end tokens", "turn all last"},
     {"message_field_training_detail", "training parts of a message"},
-    {"drop_system_message split_thinking input_transform",
-     "this change of the rows; make it in the data"},
-    {"shards", "shards; use a slice in split"},
+    {"input_transform", "this change of the rows; make it in the data"},
     {"field_thinking template_thinking_key", "this name for reasoning",
      "reasoning_content thinking"},
+};
+
+constexpr Gap kDatasetDifferences[] = {
+    {"split_thinking", "Yeto finds reasoning in <think> tags by itself, but not in other tags"},
 };
 
 struct PromptStyle {
@@ -219,22 +221,31 @@ void add_axolotl_dataset(Translation& job, FlagName flag, const Node& entry) {
   const Node& type = entry.take("type");
   const bool is_sft = job.value("training-mode") == "sft";
   DataSource source;
-  if (!type.is_on()) {
+  if (!type.is_on() || (!is_sft && type.text == "passthrough.default")) {
     source.add("format", is_sft ? "tokens" : "");
   } else if (uses_chat_template(entry)) {
     add_conversation(job, entry, source);
-  } else if (is_sft && is_among("alpaca alpaca:instruct", type.text)) {
+  } else if (is_sft && is_among("alpaca alpaca:instruct alpaca_instruct", type.text)) {
     source.add("format", "alpaca-text");
   } else if (is_sft && type.text == "completion") {
     source.add_column("text", job.text(entry.take("field"), "text"));
   } else if (type.is_map()) {
     source.add("format", "prompt-completion");
     (is_sft ? add_own_instruction_format : add_own_preference_format)(job, type, source);
-    job.close(type);
-  } else if (add_named_style(job, type.text, source)) {
+    job.close(type, {.no_effect = "field", .ignored_by = "Axolotl"});
+  } else if (add_named_style(job,
+                             type.text == "alpaca_chat"
+                                 ? "alpaca:" + job.text(entry.take("conversation"), "chat")
+                                 : type.text,
+                             source)) {
     source.add("format", "prompt-completion");
   } else if (job.given().given(flag)) {
     job.differ(type, strf("--{} replaces this dataset and its format", flag));
+    return;
+  } else if (type.text.starts_with("sharegpt")) {
+    job.refuse(type,
+               "Axolotl has removed this type; write type: chat_template and field_messages: "
+               "conversations");
     return;
   } else {
     job.refuse(type, strf("Yeto has no dataset type \"{}\", and runs no code that a config names; "
@@ -248,11 +259,27 @@ void add_axolotl_dataset(Translation& job, FlagName flag, const Node& entry) {
       job.differ(least, "it applies to whole texts, so the short last window of a long text stays");
     }
   }
+  if (const Node& shards = entry.take("shards"); job.number(shards, 1) > 1) {
+    const double share = 100 / job.number(shards, 1);
+    const double index = job.number(entry.take("shards_idx"), 0);
+    source.options.push_back(strf("slice={:g}%:{:g}%", index * share, (index + 1) * share));
+    job.differ(shards, "the shard is a part of the rows in their order, not of shuffled rows");
+  }
+  for (const Names key : {"train_on_eos", "train_on_eot"}) {
+    if (uses_chat_template(entry) && is_among("all last", entry.find(key).text)) {
+      job.differ(entry.take(key), "the end token of each trained turn is trained, and no other");
+    }
+  }
+  if (!uses_chat_template(entry)) {
+    job.classify(entry, {"roles* train_on_eo* message_* drop_system_message split_thinking"});
+  }
   check_file_type(job, entry);
   emit_dataset(job, flag, entry, source);
-  job.close(entry, {"ds_type trust_remote_code preprocess_shards chat_template* train_on_split "
-                    "conversation field*",
-                    kDatasetRefusals});
+  job.close(
+      entry,
+      {"ds_type trust_remote_code preprocess_shards chat_template* train_on_split "
+       "conversation field* shards_idx input_format logprobs_field temperature drop_system_message",
+       kDatasetRefusals, kDatasetDifferences, "Axolotl"});
 }
 
 // A dataset's own template comes before that of the file, which replaces the tokenizer's.

@@ -47,7 +47,13 @@ void DataSource::emit(Translation& job, FlagName flag, const Node& split,
 void emit_dataset(Translation& job, FlagName flag, const Node& entry, DataSource source) {
   source.place = job.text(entry.take("path"));
   const Node& split = entry.take("split");
-  const std::vector<std::string> files = job.items(entry.take("data_files"));
+  std::vector<std::string> files = job.items(entry.take("data_files"));
+  if (job.value("conventions") != "axolotl" && entry.take("data_dir").is_on()) {
+    files.resize(std::max<std::size_t>(files.size(), 1), "**");
+    for (std::string& file : files) {
+      file = (std::filesystem::path(entry.take("data_dir").text) / file).string();
+    }
+  }
   const std::string revision = job.text(entry.take("revision"));
   std::vector<std::string> names = job.items(entry.take("name"));
   names.resize(std::max<std::size_t>(names.size(), 1));

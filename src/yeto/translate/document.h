@@ -24,6 +24,8 @@ struct Node {
   std::string text;
   std::vector<Node> children;
   config::FilePlace place;
+  std::string path = {};      // The keys from the root to here, joined by dots.
+  bool holds_anchor = false;  // Another key of the file uses this value by an alias.
   mutable bool was_read = false;
 
   explicit operator bool() const { return kind != Kind::kNull; }
@@ -35,6 +37,8 @@ struct Node {
   const Node& find(Names keys) const;
   // The same, and the key counts as translated.
   const Node& take(Names keys) const;
+  // Removes the keys with this path, or else those whose path ends so. Returns them.
+  std::vector<Node> erase(std::string_view name);
 };
 
 // Aliases and merge keys are resolved. Of a repeated key the last counts, as in PyYAML.

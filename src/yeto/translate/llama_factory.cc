@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // LLaMA-Factory 0.9, with its dataset_info.json.
+#include <algorithm>
 #include <filesystem>
 #include <set>
 
@@ -14,21 +15,18 @@ namespace {
 constexpr Gap kFactoryRefusals[] = {
     {"use_galore use_apollo use_badam use_adam_mini", "this optimizer"},
     {"pissa_init", "PiSSA"},
-    {"use_llama_pro freeze_language_model", "tuning only some layers"},
+    {"use_llama_pro freeze_language_model train_mm_proj_only", "tuning only some layers"},
     {"mixture_of_depths shift_attn", "this change of the architecture"},
     {"train_from_scratch", "training from random weights"},
-    {"add_tokens add_special_tokens new_special_tokens*",
+    {"new_special_tokens_config",
      "adding tokens in a config; save the model with the new tokenizer, and train that folder"},
     {"split_special_tokens", "splitting special tokens"},
     {"create_new_adapter adapter_folder", "stacked adapters; merge the first with yeto merge"},
     {"ref_model ref_model_adapters ref_model_quantization_bit",
      "another reference than the starting model"},
     {"pref_bco_weight pref_ftx", "this additional loss"},
-    {"mix_strategy", "interleaved datasets; remove it, or pass --data with weight=", "concat"},
     {"tool_format", "another tool format than the template's"},
-    {"quantization_type", "this type", "nf4"},
     {"image_do_pan_and_scan crop_to_patches", "cropping images into patches"},
-    {"image_min_pixels", "another minimum size of images", "1024"},
     {"ignore_pad_token_for_loss", "a loss on padding", "true"},
     {"kt_weight_path kt_non_expert_weight_path kt_use_lora_experts", "KTransformers' own weights"},
     {"export_dir", "export jobs in a config; use yeto merge"},
@@ -36,6 +34,11 @@ constexpr Gap kFactoryRefusals[] = {
 
 constexpr Gap kFactoryDifferences[] = {
     {"tokenized_path", "the datasets are tokenized again, and this folder is not read"},
+    {"quantization_type", "the base model is quantized to NF4", "nf4"},
+    {"image_min_pixels", "small images are enlarged only as the model's processor does it", "1024"},
+    {"image_resolution", "this older key is not followed; pass --image-max-pixels"},
+    {"rope_scaling",
+     "the model keeps its RoPE, as in LLaMA-Factory while cutoff_len is within its context"},
     {"pure_bf16", "trained weights and optimizer state stay in 32 bits"},
 };
 
@@ -46,18 +49,33 @@ constexpr Names kFactoryNoEffect =
     "use_mca use_megatron_bridge sequence_parallel expert_model_parallel_size overlap_* "
     "use_distributed_optimizer bias_activation_fusion apply_rope_fusion moe_grouped_gemm "
     "moe_token_dispatcher_type recompute_* mixed_precision master_addr master_port "
-    "resources_per_worker placement_strategy "
+    "resources_per_worker placement_strategy use_hyper_parallel hyper_parallel_* "
+    "megatron_bridge_args "
+    "device_map visual_inputs "
     // Preprocessing, logs and inference.
     "cache_dir overwrite_cache preprocessing_* use_fast_tokenizer data_shared_file_system "
     "hf_hub_token ms_hub_token om_hub_token plot_loss print_param_status compute_accuracy "
     "enable_torch_profiler predict_with_generate max_new_tokens temperature top_p top_k do_sample "
-    "infer_* vllm_* export_* "
+    "infer_* vllm_* export_* sglang_* max_length num_beams length_penalty repetition_penalty "
+    "skip_special_tokens generation_* sortish_sampler profile_modules "
     // Settings of features that are off.
     "lora_rank lora_target additional_target oft_* freeze_* galore_* apollo_* badam_* pissa_* "
     "asft_alpha pref_beta pref_loss simpo_gamma kto_* ppo_* quantization_method "
     "double_quantization "
     "image_max_pixels video_* audio_* media_dir buffer_size interleave_probs train_on_prompt "
-    "mask_history enable_thinking preserve_thinking default_system template";
+    "mask_history enable_thinking preserve_thinking default_system template mix_strategy "
+    "module_dropout reward_model* init_special_tokens use_audio_in_video image_dir "
+    "reserved_label_len";
+
+// LLaMA-Factory defines each as it does the second, which Yeto has.
+constexpr Names kFactoryTemplateTwins =
+    "gemma3n=gemma3 ministral=ministral3 qwen3_6=qwen3_5 smollm=yi";
+// Each is LLaMA-Factory's copy of the template that comes with a family of models.
+constexpr Names kFactoryModelTemplates =
+    "bailing bailing_v2 cohere cpm4 dbrx deepseekcoder ernie exaone gemma4 gemma4n glm4_7 glm4_moe "
+    "glmz1 granite3 granite4 hunyuan hunyuan_small hy3 hy_dense_1_8b hy_dense_7b intern2 lfm2 mimo "
+    "mimo_v2 minimax1 minimax2 moonlight olmo opencoder phi_small seed_coder seed_oss smollm2 "
+    "solar youtu";
 
 struct FactoryColumn {
   Names formats;
@@ -98,7 +116,8 @@ void add_factory_columns(Translation& job, const Node& entry, DataSource& source
     source.add_column("label", job.text(columns.take("kto_tag")));
   }
   constexpr Gap kOtherMedia[] = {{"videos audios", "video and audio as input"}};
-  job.close(columns, {"prompt query response history messages kto_tag", kOtherMedia});
+  job.close(columns,
+            {"prompt query response history messages kto_tag", kOtherMedia, {}, "LLaMA-Factory"});
   const Node& tags = entry.take("tags");
   translate_message_key(job, "role", tags.take("role_tag"));
   translate_message_key(job, "content", tags.take("content_tag"));
@@ -107,12 +126,12 @@ void add_factory_columns(Translation& job, const Node& entry, DataSource& source
   }
   check_role_names(job, "tool", tags.take("observation_tag"));
   check_role_names(job, "function_call", tags.take("function_tag"));
-  job.close(tags);
+  job.close(tags, {.ignored_by = "LLaMA-Factory"});
 }
 
 void translate_factory_images(Translation& job, const std::string& folder) {
   job.rename({{"image_max_pixels", "image-max-pixels", "589824"}});
-  const std::string media = job.text(job.take("media_dir"), folder);
+  const std::string media = job.text(job.take("media_dir image_dir"), folder);
   job.set("image-folder", job.value("image-folder").empty() ? media : "");
   const Node& tower = job.take("freeze_vision_tower");
   const bool is_full = job.value("tuning") == "full";
@@ -125,7 +144,8 @@ void translate_factory_images(Translation& job, const std::string& folder) {
   }
 }
 
-void add_factory_dataset(Translation& job, FlagName flag, const Node& entry) {
+void add_factory_dataset(Translation& job, FlagName flag, const Node& entry,
+                         const std::string& weight) {
   const std::filesystem::path folder = std::filesystem::path(entry.place.file).parent_path();
   const Node& place = entry.take("hf_hub_url cloud_file_name file_name");
   if (!place) {
@@ -144,16 +164,44 @@ void add_factory_dataset(Translation& job, FlagName flag, const Node& entry) {
   if (const Node& part = entry.take("folder")) {
     source.add("files", job.text(part) + "/**");
   }
-  if (const Node& rows = job.take("max_samples")) {
-    source.add("rows", strf("{:.0f}", job.number(rows, 1)));
+  const Node& limit = job.take("max_samples");
+  const Node& sample = entry.take("num_samples");
+  if (limit || sample) {
+    const double most = job.number(limit ? limit : sample, 1);
+    source.add("rows", strf("{:.0f}", std::min(most, job.number(sample, most))));
   }
+  if (sample) {
+    job.differ(sample, "these are the first rows, not a random sample, and none is repeated");
+  }
+  source.add("weight", weight);
   add_factory_columns(job, entry, source);
   source.emit(job, flag, entry.take("split"));
   if (entry.find("columns").find("images")) {
     translate_factory_images(job, folder.string());
   }
-  constexpr Gap kSampling[] = {{"num_samples", "a random sample of a dataset; use max_samples"}};
-  job.close(entry, {"ms_hub_url om_hub_url file_name file_sha1", kSampling});
+  job.close(entry,
+            {.no_effect = "ms_hub_url om_hub_url script_url cloud_file_name file_name file_sha1",
+             .ignored_by = "LLaMA-Factory"});
+}
+
+// The sampling share of each dataset, or empty texts if they are concatenated.
+std::vector<std::string> factory_weights(Translation& job, std::size_t count) {
+  const Node& strategy = job.root().find("mix_strategy");
+  if (count < 2 || !strategy ||
+      job.choose(job.take("mix_strategy"),
+                 "concat interleave_under interleave_over interleave_once=concat",
+                 "") == "concat") {
+    return std::vector<std::string>(count);
+  }
+  const Node& probabilities = job.take("interleave_probs");
+  std::vector<std::string> weights = job.items(probabilities);
+  if (probabilities && weights.size() != count) {
+    job.refuse(probabilities, "their number is not that of the datasets; give one for each");
+  }
+  weights.resize(count, "1");
+  job.differ(strategy,
+             "an epoch has as many rows as all datasets together; set it with --epoch-rows");
+  return weights;
 }
 
 void translate_factory_datasets(Translation& job, FlagName flag, const Node& names) {
@@ -174,11 +222,16 @@ void translate_factory_datasets(Translation& job, FlagName flag, const Node& nam
     return;
   }
   std::set<std::string> added;
-  for (const std::string& name : job.items(names)) {
+  const std::vector<std::string> all = job.items(names);
+  const std::vector<std::string> weights = std::string_view(flag) == "data"
+                                               ? factory_weights(job, all.size())
+                                               : std::vector<std::string>(all.size());
+  for (std::size_t i = 0; i < all.size(); ++i) {
+    const std::string& name = all[i];
     if (!added.insert(name).second) {
       job.note(strf("the dataset {} is named twice, and read once", name));
     } else if (const Node& entry = info->find(name)) {
-      add_factory_dataset(job, flag, entry);
+      add_factory_dataset(job, flag, entry, weights[i]);
     } else {
       job.refuse(names, strf("{} has no dataset \"{}\"; add it there", info->place.file, name));
     }
@@ -215,7 +268,21 @@ void translate_factory_tuning(Translation& job) {
 }
 
 void translate_factory_template(Translation& job) {
-  translate_template_name(job, job.take("template"));
+  Node name = job.take("template");
+  for (const std::string& twins : split(kFactoryTemplateTwins, ' ')) {
+    const std::vector<std::string> names = split(twins, '=');
+    name.text = name.text == names.front() ? names.back() : name.text;
+  }
+  if (!is_among(kFactoryModelTemplates, name.text)) {
+    translate_template_name(job, name);
+  } else if (!job.given().given("chat-template")) {
+    job.differ(name,
+               "Yeto uses the tokenizer's own template in its place, and a base model may have "
+               "none; check the rows with yeto data preview");
+  }
+  for (const Names key : {"add_tokens", "add_special_tokens", "new_special_tokens"}) {
+    translate_added_tokens(job, job.take(key), job.items(job.take(key)));
+  }
   if (job.root().has_null("enable_thinking")) {
     job.set("template-arg", "enable_thinking=null");
   }

@@ -24,6 +24,7 @@ struct TrainerDefaults {
   std::string_view epochs = "3";
   std::string_view schedule = "linear";
   std::string_view learning_rate;
+  std::string_view optimizer = "adamw_torch";
 };
 
 // The keys of Transformers' TrainingArguments, after --training-mode is set. Returns the examples
@@ -37,6 +38,15 @@ void translate_trl_targets(Translation& job);
 void translate_axolotl_targets(Translation& job, bool has_images);
 void translate_factory_targets(Translation& job);
 
+// The keys for the optimizer, the schedule, and DeepSpeed's file, which may replace both.
+void translate_optimization(Translation& job, const TrainerDefaults& defaults,
+                            bool allow_8bit_state);
+// The losses of DPO, with their weights and the older rpo_alpha.
+void translate_dpo_losses(Translation& job, std::vector<std::string> types, const Node& from,
+                          const Node& weights);
+// Tokens that a file adds. The data check fails unless the tokenizer has them already.
+void translate_added_tokens(Translation& job, const Node& tokens,
+                            const std::vector<std::string>& names);
 void translate_template_name(Translation& job, const Node& name);
 void translate_template_args(Translation& job, const Node& map);
 void translate_versions(Translation& job);

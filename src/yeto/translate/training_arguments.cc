@@ -26,7 +26,7 @@ constexpr Gap kSharedRefusals[] = {
     {"neftune_noise_alpha noisy_embedding_alpha", "NEFTune"},
     {"label_smoothing_factor label_smoothing dpo_label_smoothing", "label smoothing"},
     {"loraplus_lr_ratio", "LoRA+"},
-    {"optim_args optim_target_modules", "further arguments of the optimizer"},
+    {"optim_args", "further arguments of the optimizer"},
     {"rope_scaling", "changing the model's RoPE; edit config.json in a copy of the model"},
     {"resume_from_checkpoint",
      "another trainer's optimizer state; remove it, and pass the checkpoint as --branch-from or "
@@ -35,6 +35,7 @@ constexpr Gap kSharedRefusals[] = {
      "another tokenizer than the model's; save both in one folder, or remove it and pass its "
      "template as --chat-template"},
     {"do_predict", "prediction jobs; use yeto eval"},
+    {"reference_free", "DPO without a reference model"},
     {"do_train", "jobs without training; use yeto eval", "true"},
     {"use_eaft use_eaft_loss use_dft_loss use_asft_loss", "this variant of the loss"},
     {"ld_alpha use_weighting dpo_use_weighting dpo_norm_loss", "this variant of DPO"},
@@ -45,7 +46,9 @@ constexpr Gap kSharedRefusals[] = {
 constexpr Gap kSharedDifferences[] = {
     {"load_in_8bit", "the base model is not quantized to 8 bits, and needs twice the memory"},
     {"streaming dataset_streaming", "the whole dataset is downloaded and shuffled first"},
-    {"accelerate_config", "it is not read, so the batch counts the devices of --gpu"},
+    {"adafactor", "Yeto trains with AdamW in its place"},
+    {"accelerate_config config_file parallelism_config",
+     "it is not read, so the batch counts the devices of --gpu"},
     {"max_prompt_length", "only the length of a whole row is limited"},
     {"resize_vocab resize_token_embeddings_to_32x shrink_embeddings",
      "the embeddings keep their size"},
@@ -70,16 +73,21 @@ constexpr Names kSharedNoEffect =
     "use_liger* liger_* use_cache low_cpu_mem_usage pad_to_multiple_of padding_free "
     "precompute_ref_* dataloader_* dataset_num_proc remove_unused_columns length_column_name "
     "ddp* fsdp* accelerator_config local_rank use_cpu no_cuda ray_* average_tokens_across_devices "
+    "use_flash_attention_2 use_mps_device use_ipex xpu_backend half_precision_backend tpu_* "
+    "torchdynamo jit_mode_eval sharded_ddp mp_parameters dispatch_batches split_batches "
     // Logs, evaluations and checkpoints.
     "logging_* log_* disable_tqdm report_to run_name project debug skip_memory_metrics "
     "include_* wandb_* swanlab_* use_swanlab trackio_* profiler_* eval_* evaluation_strategy "
     "do_eval "
     "per_device_eval_batch_size prediction_loss_only batch_eval_metrics metric_for_best_model "
     "greater_is_better save_* overwrite_output_dir hub_* ignore_data_skip data_seed "
+    "push_to_hub_* per_gpu_eval_batch_size use_legacy_prediction_loop past_index label_names "
+    "enable_jit_checkpoint restore_callback_states_from_checkpoint "
     // Settings of features that are off, or that another key has replaced.
     "lora_r lora_alpha lora_dropout lora_target_modules lora_target_parameters "
     "lora_modules_to_save use_rslora use_dora loraplus_lr_embedding eaft_* num_epochs "
-    "num_train_epochs warmup_ratio warmup_steps ref_model_mixup_alpha ref_model_sync_steps";
+    "num_train_epochs warmup_ratio warmup_steps ref_model_mixup_alpha ref_model_sync_steps "
+    "optim_target_modules rpo_alpha";
 
 struct Devices {
   double count = 0;
@@ -106,76 +114,45 @@ Devices devices_of(const config::FlagValues& given) {
   return devices;
 }
 
-void translate_optimizer(Translation& job, const Devices& devices) {
-  const Node& name = job.take("optimizer optim");
-  const std::string kind = job.choose(
-      name,
-      "adamw_torch=32 adamw_torch_fused=32 adamw_hf=32 adamw_apex_fused=32 "
-      "adamw_torch_npu_fused=32 "
-      "paged_adamw_32bit=32 adamw_bnb_8bit=8 adamw_8bit=8 paged_adamw_8bit=8 adamw_torch_8bit=8 "
-      "adamw_torch_4bit=4",
-      "adamw_torch");
-  const std::string bits = kind != "32" && devices.allow_8bit_state ? "8" : "32";
-  job.set("optimizer", bits == "8" ? "adamw-8bit" : "adamw");
-  if (bits != kind) {
-    job.differ(name, strf("AdamW keeps its state in {} bits here, not in {}", bits, kind));
+// With it, Accelerate divides one device's batch among all devices.
+bool splits_batches(Translation& job) {
+  const Node& written = job.root().find("accelerator_config");  // A map, JSON text or a path.
+  Result<Node> options = written;
+  if (!written.text.empty()) {
+    options = written.text.starts_with('{') ? parse_document(written.text, written.place.file)
+                                            : job.read_document(written.text);
   }
-  const Node& beta1 = job.take("adam_beta1");
-  const Node& beta2 = job.take("adam_beta2");
-  job.set("betas", strf("{},{}", job.number(beta1, 0.9), job.number(beta2, 0.999)),
-          beta2 ? beta2 : beta1);
-  if (const Node& epsilon = job.take("adam_epsilon"); job.number(epsilon, 1e-8) != 1e-8) {
-    job.set("adam-epsilon", epsilon.text, epsilon);
+  if (!options) {
+    job.differ(job.take("accelerator_config"),
+               "the file cannot be read, so split_batches in it is not used");
+    return false;
   }
-  const Node& norm = job.take("max_grad_norm");
-  job.set("clip", job.number(norm, 1) > 0 ? job.text(norm, "1") : "1e9", norm);
+  const bool is_nested = job.boolean(options->find("split_batches"));
+  if (!is_nested && !job.boolean(job.root().find("split_batches"))) {
+    return false;
+  }
+  const Node& key = job.take(is_nested ? "accelerator_config" : "split_batches");
+  if (!job.has(Behavior::kToolDefaults)) {
+    job.differ(key, "split_batches is not followed, so the batch grows with the devices");
+  }
+  return job.has(Behavior::kToolDefaults);
 }
 
-void translate_warmup(Translation& job, bool is_axolotl) {
-  const bool has_steps = is_axolotl || job.root().find("warmup_steps").is_on();
-  const Node& node = job.take(has_steps ? "warmup_steps warmup_ratio" : "warmup_ratio");
-  const double value = job.number(node, 0);
-  if (!node && is_axolotl) {
-    job.set("warmup", "3");
-    job.set("warmup-steps", job.value("training-mode") == "rl" ? "" : "100");
-  } else if (value == 0 || (node.key == "warmup_steps" && value >= 1)) {
-    job.set("warmup-steps", strf("{:.0f}", value), node);
-  } else {
-    job.set("warmup", strf("{:.15g}%", 100 * value), node);
-    if (is_axolotl && node.key == "warmup_steps") {
-      job.differ(node, "the warmup may be one step shorter");
-    } else if (is_axolotl && !job.value("local-steps").empty() &&
-               job.number(job.root().find("num_epochs"), 1) != 1) {
-      job.differ(node, "it refers to max_steps, or to one epoch if that is shorter");
+// Without --gpu, the batch is needed before the fleet is known.
+void check_device_count(Translation& job, const Devices& devices) {
+  const bool has_batch =
+      std::ranges::any_of(std::initializer_list<FlagName>{"batch-examples", "global-batch-size",
+                                                          "batch-tokens", "rollout-batch-size"},
+                          [&](FlagName flag) { return job.given().given(flag); });
+  for (const Names key : {"fsdp", "fsdp_config", "deepspeed"}) {
+    if (const Node& node = job.root().find(key); node.is_on() && devices.count == 0 && !has_batch) {
+      job.differ(
+          node,
+          "the file seems to be for several devices, but the batch is that of one; pass --gpu "
+          "with their number, or the whole batch as --batch-examples (--global-batch-size if "
+          "the file packs)");
+      return;
     }
-  }
-}
-
-void translate_schedule(Translation& job, const TrainerDefaults& defaults) {
-  const Node& name = job.take("lr_scheduler lr_scheduler_type");
-  const std::string schedule =
-      job.choose(name,
-                 "linear cosine cosine_with_min_lr=cosine cosine_with_restarts=cosine constant "
-                 "constant_with_warmup=constant",
-                 defaults.schedule);
-  job.set("schedule", schedule);
-  const Node& written = job.take("lr_scheduler_kwargs");  // A map, or JSON text.
-  const Node arguments = parse_document(written.text, written.place.file).value_or(written);
-  if (schedule == "linear") {
-    job.set("min-lr-ratio", "0");
-  } else if (schedule == "cosine") {
-    double ratio = job.number(job.take("cosine_min_lr_ratio"), 0);
-    ratio = job.number(arguments.take("min_lr_rate"), ratio);
-    if (const Node& lowest = arguments.take("min_lr")) {
-      ratio = job.number(lowest, 0) / number_of(job.value("inner-lr")).value_or(0);
-    }
-    job.set("min-lr-ratio", strf("{}", ratio), arguments);
-  }
-  job.close(arguments);
-  if (name.text == "constant") {
-    job.set("warmup-steps", "0");
-  } else {
-    translate_warmup(job, defaults.conventions == "axolotl");
   }
 }
 
@@ -187,17 +164,24 @@ double step_batch(Translation& job, const TrainerDefaults& defaults, const Devic
     model_parts *= std::max(1.0, job.number(job.take(key), 1));
   }
   double replicas = devices.count / model_parts;  // Unless the file says how many it has.
-  if (const Node& named = job.take("num_processes world_size ray_num_workers")) {
+  if (splits_batches(job)) {
+    replicas = 1;
+  } else if (const Node& named = job.take("num_processes world_size ray_num_workers")) {
     replicas = job.number(named, 1) / model_parts;
   } else if (job.root().find("dp_shard_size dp_replicate_size")) {
     replicas = job.number(job.take("dp_shard_size"), 1) *
                job.number(job.take("dp_replicate_size"), 1) *
                job.number(job.take("expert_parallel_size"), 1);
+  } else {
+    check_device_count(job, devices);
   }
   replicas = std::max(1.0, std::floor(replicas));
   const double each =
       job.number(job.take("micro_batch_size per_device_train_batch_size"), defaults.device_batch);
-  const double passes = job.number(job.take("gradient_accumulation_steps"), 1);
+  double passes = job.number(job.take("gradient_accumulation_steps"), 1);
+  if (defaults.conventions == "axolotl" && !job.root().find("gradient_accumulation_steps")) {
+    passes = std::max(1.0, std::floor(job.number(job.take("batch_size"), 0) / std::max(1.0, each)));
+  }
   job.note(strf("its batch is {} = {} per device × {} accumulation steps × {} {}",
                 each * passes * replicas, each, passes, replicas,
                 replicas == 1 ? "device" : "devices"));
@@ -224,29 +208,6 @@ void translate_long_rows(Translation& job) {
   }
 }
 
-// DeepSpeed's own optimizer and schedule would replace those of the config.
-void check_deepspeed(Translation& job) {
-  const Node& node = job.root().find("deepspeed");
-  const Result<Node> file = node.is_on() && !node.is_map() ? job.read_document(node.text) : node;
-  if (!file) {
-    job.differ(job.take("deepspeed"),
-               "the file cannot be read, so an optimizer or schedule in it is not used");
-    return;
-  }
-  const auto is_fixed = [](const Node& one) { return one && one.text != "auto"; };
-  const Node& optimizer = file->find("optimizer");
-  if (file->find("scheduler") || (optimizer && optimizer.find("type").text != "AdamW") ||
-      std::ranges::any_of(optimizer.find("params").children, is_fixed)) {
-    job.refuse(node,
-               "the file has its own optimizer or scheduler; set them in this config, and remove "
-               "this key");
-  }
-  if (const Node& norm = file->find("gradient_clipping"); is_fixed(norm)) {
-    job.set("clip", norm.text, norm);
-  }
-  job.classify(job.root(), {"deepspeed"});
-}
-
 void translate_extras(Translation& job) {
   if (const Node& revision = job.take("revision_of_model model_revision");
       revision.text != "main" && !job.given().given("model")) {
@@ -254,6 +215,14 @@ void translate_extras(Translation& job) {
   }
   if (job.boolean(job.take("trust_remote_code")) && !job.given().on("trust-remote-code")) {
     job.note("trust_remote_code: code that comes with a model runs only with --trust-remote-code");
+  }
+  if (plain_name(job.root().find("resume_from_checkpoint").text) == "true") {
+    job.differ(job.take("resume_from_checkpoint"),
+               "the run starts at its first step; to continue from a checkpoint, pass it as "
+               "--branch-from");
+  }
+  if (job.root().find("do_predict").is_on() && job.root().find("do_train").is_on()) {
+    job.differ(job.take("do_predict"), "no predictions are written; use yeto eval on the result");
   }
   const std::vector<std::string> reports = job.items(job.root().find("report_to"));
   if (job.given().on("wandb")) {
@@ -282,9 +251,7 @@ double translate_training(Translation& job, const TrainerDefaults& defaults, boo
   } else {
     job.rename({{"num_epochs num_train_epochs", "epochs", defaults.epochs}});
   }
-  translate_optimizer(job, devices);
-  translate_schedule(job, defaults);
-  check_deepspeed(job);
+  translate_optimization(job, defaults, devices.allow_8bit_state);
   translate_extras(job);
   if (devices.use_torch) {
     translate_long_rows(job);
@@ -321,6 +288,30 @@ void close_training(Translation& job, const KeyTable& table) {
   job.classify(job.root(), {"", table.refused, table.different});
   job.classify(job.root(), {kSharedNoEffect, kSharedRefusals, kSharedDifferences});
   job.close(job.root(), table);
+}
+
+void translate_dpo_losses(Translation& job, std::vector<std::string> types, const Node& from,
+                          const Node& weights) {
+  std::vector<std::string> shares = job.items(weights);
+  if (const Node& alpha = job.take("rpo_alpha"); alpha.is_on()) {
+    types.resize(std::max<std::size_t>(types.size(), 1), "sigmoid");
+    shares.resize(types.size(), "1");
+    types.emplace_back("sft");
+    shares.push_back(job.text(alpha));
+  }
+  job.set("loss-type", joined_by(types, ","), from);
+  job.set("loss-weights", joined_by(shares, ","), weights);
+}
+
+void translate_added_tokens(Translation& job, const Node& tokens,
+                            const std::vector<std::string>& names) {
+  for (const std::string& name : names) {
+    job.set("special-token", "added_token=" + name, tokens);
+  }
+  if (!names.empty()) {
+    job.note(
+        strf("{}: Yeto adds no tokens, so it checks that the tokenizer has these", tokens.key));
+  }
 }
 
 void translate_template_name(Translation& job, const Node& name) {

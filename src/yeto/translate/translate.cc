@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <map>
+#include <set>
 
 #include "yeto/base/format.h"
 #include "yeto/translate/trainers.h"
@@ -48,6 +49,18 @@ config::Config for_command(config::Verb verb, config::Config translated) {
   return translated;
 }
 
+void check_ignored_keys(const std::set<std::string>& skipped, config::ParsedLine& line) {
+  for (const std::string& name : line.values.list("ignore-key")) {
+    if (!skipped.contains(name)) {
+      config::FlagError& error = line.errors.emplace_back();
+      error.code = ErrorCode::kConfig;
+      error.what = strf("--ignore-key {}: no config of another trainer has this key", name);
+      error.hints = {
+          "check its spelling; a nested key is written as in trl.beta or datasets.shards"};
+    }
+  }
+}
+
 std::string prefixed_lines(std::string_view prefix, const std::vector<std::string>& texts) {
   std::string out;
   for (std::string text : texts) {
@@ -82,6 +95,7 @@ config::ParsedLine parse_line(config::Verb verb, std::span<const std::string> ar
   std::map<std::string, std::string> texts;  // A pipe can be read only once.
   const config::FlagValues* given = nullptr;
   bool has_other_file = false;
+  std::set<std::string> skipped;
   const auto load = [&](const std::string& file) -> Result<config::Config> {
     if (!texts.contains(file)) {
       YETO_ASSIGN(std::string text, read(file));
@@ -98,15 +112,18 @@ config::ParsedLine parse_line(config::Verb verb, std::span<const std::string> ar
     }
     Translation job(root, *given, read);
     trainer->translate(job);
+    skipped.insert(job.skipped().begin(), job.skipped().end());
     return for_command(verb, job.finish(trainer->name));
   };
   // A translation depends on the other flags, such as --gpu, so those are read first.
   config::ParsedLine own = config::read_line(verb, args, load, environment);
-  if (!has_other_file || (verb & config::kCare) != 0) {
+  if ((verb & config::kCare) != 0) {
     return own;
   }
   given = &own.values;
-  return config::read_line(verb, args, load, environment);
+  config::ParsedLine line = has_other_file ? config::read_line(verb, args, load, environment) : own;
+  check_ignored_keys(skipped, line);
+  return line;
 }
 
 }  // namespace yeto::translate

@@ -57,11 +57,33 @@ std::string joined_by(const std::vector<std::string>& items, std::string_view se
   return out;
 }
 
+Translation::Translation(Node root, const config::FlagValues& given, config::ReadConfig read)
+    : root_(std::move(root)), given_(given), read_(read) {
+  skip_ignored_keys(root_);
+}
+
+void Translation::skip_ignored_keys(Node& document) {
+  for (const std::string& name : given_.list("ignore-key")) {
+    for (const Node& node : document.erase(name)) {
+      skipped_.insert(name);
+      std::string text = strf("{}:{}: {} is skipped, as --ignore-key asks", node.place.file,
+                              node.place.line, node.path);
+      if (std::ranges::count(out_.notes, text) == 0) {
+        note(std::move(text));
+      }
+    }
+  }
+}
+
+bool Translation::has(Behavior behavior) const {
+  return !given_.given("recipe-version") || config::recipe_has(given_, behavior);
+}
+
 std::string Translation::value(FlagName flag) const {
   return (given_.given(flag) ? given_ : out_.values).text(flag);
 }
 
-Result<Node> Translation::read_document(const std::string& path) const {
+Result<Node> Translation::read_document(const std::string& path) {
   std::string file = path;
   std::filesystem::path folder = root_.place.file;
   Result<std::string> content = read_(file);
@@ -71,7 +93,9 @@ Result<Node> Translation::read_document(const std::string& path) const {
     content = read_(file);
   }
   YETO_TRY(content);
-  return parse_document(*content, file);
+  YETO_ASSIGN(Node document, parse_document(*content, file));
+  skip_ignored_keys(document);
+  return document;
 }
 
 std::string Translation::text(const Node& node, std::string_view preset) {
@@ -178,9 +202,14 @@ void Translation::refuse(const Node& node, std::string_view why) {
   error.code = ErrorCode::kConfig;
   error.what = (node.key.empty() ? "" : node.key + ": ") + std::string(why.substr(0, end));
   error.place = node ? node.place : root_.place;
-  error.hints.emplace_back(end == std::string_view::npos
-                               ? "change or remove it, if you accept another result"
-                               : why.substr(end + 2));
+  if (end != std::string_view::npos) {
+    error.hints.emplace_back(why.substr(end + 2));
+  } else if (node.path.empty()) {
+    error.hints.emplace_back("change or remove it, if you accept another result");
+  } else {
+    error.hints.push_back(
+        strf("change it, or pass --ignore-key {} if you accept another result", node.path));
+  }
   const auto is_repeat = [&](const config::FlagError& earlier) {
     return earlier.what == error.what;
   };
@@ -220,14 +249,26 @@ void Translation::close(const Node& map, const KeyTable& table) {
   }
   classify(map, table);
   for (const Node& node : map.children) {
-    if (!node || node.was_read) {
-      continue;
+    if (node && !node.was_read) {
+      close_key(node, table);
     }
-    const bool is_flag = config::find_flag(config::kLaunch, plain_name(node.key)) != nullptr;
-    refuse(node, is_flag && &map == &root_ ? "this key has no translation; pass Yeto's flags on "
-                                             "the command line, or in a second --config"
-                                           : "this key has no translation, and might change the "
-                                             "result; check its spelling, or remove it");
+  }
+}
+
+void Translation::close_key(const Node& node, const KeyTable& table) {
+  const config::FlagSpec* const flag = config::find_flag(config::kLaunch, plain_name(node.path));
+  if (flag != nullptr && (table.ignored_by.empty() || flag->name == plain_name(node.path))) {
+    refuse(node, strf("this key has no translation; pass Yeto's flags on the command line or in a "
+                      "second --config, or skip the key with --ignore-key {}",
+                      node.path));
+  } else if (node.holds_anchor) {
+    differ(node, "this is no setting, so its value counts only where an alias uses it");
+  } else if (!table.ignored_by.empty()) {
+    differ(node, strf("{} does not read this key, and neither does Yeto", table.ignored_by));
+  } else {
+    refuse(node, strf("this key has no translation, and might change the result; check its "
+                      "spelling, or skip it with --ignore-key {}",
+                      node.path));
   }
 }
 

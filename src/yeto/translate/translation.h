@@ -3,6 +3,7 @@
 // reported as a difference, or is refused. Not thread-safe.
 #pragma once
 
+#include <set>
 #include <span>
 #include <string>
 #include <vector>
@@ -34,21 +35,26 @@ struct KeyTable {
   Names no_effect = {};
   std::span<const Gap> refused = {};
   std::span<const Gap> different = {};  // The run is started, with a warning.
+  // The trainer, if it passes over the keys that it does not know. Any other key is then a warning.
+  std::string_view ignored_by = {};
 };
 
 class Translation {
  public:
   // `given` has the flags of the command line and of Yeto's own files.
-  Translation(const Node& root, const config::FlagValues& given, config::ReadConfig read)
-      : root_(root), given_(given), read_(read) {}
+  Translation(Node root, const config::FlagValues& given, config::ReadConfig read);
 
   const Node& root() const { return root_; }
   const Node& take(Names keys) const { return root_.take(keys); }
   const config::FlagValues& given() const { return given_; }
+  // False if --recipe-version names an older version.
+  bool has(Behavior behavior) const;
+  // The words of --ignore-key that named a key of the config, or of a file that it names.
+  const std::set<std::string>& skipped() const { return skipped_; }
   // The flag's value in the run: the given one, or else the translated one.
   std::string value(FlagName flag) const;
   // A file that the config names, from the current folder or else from one above the config.
-  Result<Node> read_document(const std::string& path) const;
+  Result<Node> read_document(const std::string& path);
 
   // These refuse a node of another type.
   std::string text(const Node& node, std::string_view preset = {});
@@ -72,11 +78,15 @@ class Translation {
   config::Config finish(std::string_view trainer);
 
  private:
-  const Node& root_;
+  void skip_ignored_keys(Node& document);
+  void close_key(const Node& node, const KeyTable& table);
+
+  Node root_;
   const config::FlagValues& given_;
   config::ReadConfig read_;
   config::Config out_;
   std::vector<std::string> no_effect_;
+  std::set<std::string> skipped_;
   std::size_t values_set_ = 0;
 };
 

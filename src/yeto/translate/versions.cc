@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// The keys for saved and best versions, which all three trainers take from Transformers.
+// The keys for evaluations and for saved and best versions, which all three trainers take from
+// Transformers.
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/translate/trainers.h"
@@ -36,6 +37,34 @@ void translate_save_interval(Translation& job) {
   }
 }
 
+bool has_validation_rows(const Translation& job) {
+  return !(job.value("val-data") + job.value("val-rows") + job.value("val-fraction")).empty();
+}
+
+// --eval-every is a share of the run, so a number of steps needs max_steps.
+void translate_eval_interval(Translation& job) {
+  const Node& root = job.root();
+  const double epochs = number_of(job.value("epochs")).value_or(0);
+  const double total = number_of(job.value("local-steps")).value_or(0);
+  const double each_epoch = job.number(root.find("evals_per_epoch"), 0);
+  const double steps = job.number(root.find("eval_steps"), 0);
+  const auto set_share = [&](double share, Names keys) {
+    job.set("eval-every", strf("{:.15g}%", 100 * std::min(share, 1.0)), job.take(keys));
+  };
+  if (each_epoch > 0 && epochs > 0) {
+    set_share(1 / (each_epoch * epochs), "evals_per_epoch");
+  } else if (each_epoch > 0) {
+    job.differ(job.take("evals_per_epoch"),
+               "the run counts steps, not epochs; pass --eval-every PERCENT");
+  } else if (root.find("eval_strategy evaluation_strategy").text == "epoch") {
+    if (epochs > 0) {
+      set_share(1 / epochs, "eval_strategy evaluation_strategy");
+    }
+  } else if (steps > 0 && (steps < 1 || total > 0)) {
+    set_share(steps < 1 ? steps : steps / total, "eval_steps");
+  }
+}
+
 void translate_best_model(Translation& job) {
   const Node& wanted = job.take("load_best_model_at_end");
   if (!job.boolean(wanted)) {
@@ -44,9 +73,7 @@ void translate_best_model(Translation& job) {
     }
     return;
   }
-  const bool has_rows =
-      !(job.value("val-data") + job.value("val-rows") + job.value("val-fraction")).empty();
-  const bool evaluates = has_rows && number_of(job.value("eval-every")) != 0;
+  const bool evaluates = has_validation_rows(job) && number_of(job.value("eval-every")) != 0;
   if ((!evaluates && job.value("training-mode") != "rl") || job.value("keep-best") == "0") {
     job.differ(wanted, "the run keeps no best version, so the last one is delivered");
     return;
@@ -62,8 +89,11 @@ void translate_best_model(Translation& job) {
 }  // namespace
 
 void translate_versions(Translation& job) {
-  if (job.given().given("recipe-version") &&
-      !config::recipe_has(job.given(), Behavior::kSaveKeys)) {
+  if (job.has(Behavior::kToolDefaults) && job.value("training-mode") != "rl" &&
+      has_validation_rows(job)) {
+    translate_eval_interval(job);
+  }
+  if (!job.has(Behavior::kSaveKeys)) {
     return;
   }
   translate_save_interval(job);

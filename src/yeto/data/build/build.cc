@@ -280,13 +280,19 @@ class Builder {
       held_out_.add(key, number);
     } else if (rows_->sources()[row.place.source].word.held_out) {
       val_keys_.insert(key);
-    } else if (rows_->sources().back().word.held_out) {
+    } else if (rows_->sources().back().word.held_out && !trains_twins()) {
       data_keys_.push_back(key);
     }
     count_ends(sample.ids, spans);
     progress_.rows = writer_->counts().rows;
     progress_.tokens = writer_->counts().tokens;
     return Unit{};
+  }
+
+  // Other trainers train a row that is also in their validation set. It is noted as a duplicate.
+  bool trains_twins() const {
+    return !recipe_.conventions.empty() && recipe_.rows.has(Behavior::kToolDefaults) &&
+           recipe_.rows.dedup == DedupBy::kOff;
   }
 
   bool splits_by_count() const {

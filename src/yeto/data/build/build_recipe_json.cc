@@ -64,6 +64,9 @@ Json masks_json(const BuildRecipe& recipe) {
   if (!recipe.conventions.empty()) {
     out["conventions"] = recipe.conventions;
   }
+  if (!recipe.conventions.empty() && recipe.rows.has(Behavior::kToolDefaults)) {
+    out["tool_defaults"] = true;
+  }
   if (!recipe.special_tokens.empty()) {
     out["special_token"] = recipe.special_tokens;
   }

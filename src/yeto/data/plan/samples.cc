@@ -138,6 +138,13 @@ Result<std::shared_ptr<const Samples>> SampleMaker::make() {
     return fail(ErrorCode::kRange, strf("the sequence length {} is out of range", limit_),
                 "--seq-len", strf("use a value from 2 to {}", kSeqLenMost));
   }
+  const auto is_held_out = [](const RowEntry& row) { return (row.flags & kValidationRow) != 0; };
+  if (!options.validation && !cache.rows().empty() &&
+      std::ranges::all_of(cache.rows(), is_held_out)) {
+    return fail(ErrorCode::kData, "no row is left for training, because all are validation rows",
+                "",
+                "choose a smaller validation set; a row that is also in --val-data is not trained");
+  }
   if (cache.rows().size() > std::numeric_limits<std::uint32_t>::max()) {
     return fail(ErrorCode::kRange,
                 strf("the token cache has too many rows ({})", cache.rows().size()), "",

@@ -77,6 +77,25 @@ bool has_context_beside_prompt(const Fields& row) {
           !is_empty_value(row.find(field::kHistory).value));
 }
 
+// Of several formats that fit, `only=` chooses the one whose column it names last.
+void keep_last_named(const std::vector<FieldFormat>& fields, std::vector<RowFormat>& formats) {
+  constexpr std::pair<std::string_view, RowFormat> kColumnFormats[] = {
+      {"messages", RowFormat::kOpenai},
+      {"conversations", RowFormat::kSharegpt},
+      {"completion", RowFormat::kPromptCompletion},
+      {"output", RowFormat::kAlpaca},
+      {"text", RowFormat::kText},
+      {"input_ids", RowFormat::kTokens}};
+  for (std::size_t i = fields.size(); i > 0; --i) {
+    for (const auto& [column, format] : kColumnFormats) {
+      if (fields[i - 1].field == column && std::ranges::count(formats, format) > 0) {
+        formats = {format};
+        return;
+      }
+    }
+  }
+}
+
 // What the first rows of a source say about its format.
 class FormatVotes {
  public:
@@ -136,7 +155,10 @@ class FormatVotes {
 
   Result<RowFormat> decide(const Source& source, const RuleReport& unreadable) const {
     for (const NameMatch least : {NameMatch::kMapped, NameMatch::kExact, NameMatch::kAlias}) {
-      const std::vector<RowFormat> best = most_common(least);
+      std::vector<RowFormat> best = most_common(least);
+      if (least == NameMatch::kExact) {
+        keep_last_named(source.word.fields, best);
+      }
       if (best.size() > 1 && least == NameMatch::kExact) {
         return fail(ErrorCode::kData,
                     strf("the format is ambiguous: {} and {} match the first {} rows",
