@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Types the commands of a page of the docs, one after the other, in an empty folder.
 
-What the page shows below a command must come: … stands for any text, a number for any number.
+What the page shows below a command must come: … stands for any text, a number for any number, a
+run's id or a digest for any other, and spaces for any number of them.
 """
 
 from __future__ import annotations
@@ -14,9 +15,24 @@ from pathlib import Path
 
 from shared.paths import ROOT
 
+_NUMBER = r"[-+]?\d+(?:[.,]\d+)*(?:e[-+]?\d+)?"
+_ID = r"\b(?:[\dA-Z]{26}|[\da-f]{12,})\b"
+_VARYING = ("…", ".*"), (_ID, r"\w+"), (_NUMBER, f"(?>{_NUMBER})"), (" +", " +")
 
-def _pattern(shown: str) -> str:
-    return re.sub(r"\d+", r"\\d+", re.escape(shown.strip()).replace("…", ".*"))
+
+def matches(shown: str, printed: str) -> bool:
+    """Whether a command printed what a page shows."""
+    pieces = re.split(f"({'|'.join(form for form, _ in _VARYING)})", shown.strip())
+    pattern = "".join(
+        next((wild for form, wild in _VARYING if re.fullmatch(form, piece)), re.escape(piece))
+        for piece in pieces
+    )
+    return re.fullmatch(pattern, printed.strip(), re.DOTALL) is not None
+
+
+def commands_of(block: str) -> list[tuple[str, str]]:
+    """Each command of a console block with what is shown below it."""
+    return re.findall(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", block, re.MULTILINE)
 
 
 class DocPage:
@@ -26,6 +42,7 @@ class DocPage:
         self.text = (ROOT / "docs" / name).read_text(encoding="utf-8")
         self.folder = folder
         self.timeout = 900  # Of a command, in seconds.
+        self.wrapper: list[str] = []  # A program that starts each command's shell.
         folder.mkdir(exist_ok=True)
         programs = [Path(os.environ["YETO_BIN"]).parent, Path(sys.executable).parent]
         path = os.pathsep.join([*map(str, programs), os.environ["PATH"]])
@@ -35,19 +52,18 @@ class DocPage:
     def write_files(self) -> None:
         """Blocks with a file's name behind their language are files."""
         for name, text in re.findall(
-            r"```(?:jsonl|python|sh) (\S+)\n(.*?)```", self.text, re.DOTALL
+            r"```(?:csv|jsonl|python|sh|text|toml|yaml) (\S+)\n(.*?)```", self.text, re.DOTALL
         ):
             (self.folder / name).write_text(text, encoding="utf-8")
 
     def commands(self) -> list[tuple[str, str]]:
         """Each command with what the page shows below it."""
         blocks = re.findall(r"```console\n(.*?)```", self.text, re.DOTALL)
-        return re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", "".join(blocks), re.MULTILINE)
+        return commands_of("".join(blocks))
 
     def run(self, command: str) -> str:
         done = subprocess.run(
-            command,
-            shell=True,
+            [*self.wrapper, "sh", "-c", command],
             cwd=self.folder,
             env=self.env,
             capture_output=True,
@@ -60,7 +76,7 @@ class DocPage:
 
     def expect(self, command: str, shown: str) -> str:
         printed = self.run(command)
-        assert re.fullmatch(_pattern(shown), printed, re.DOTALL), f"{command}\n{printed}"
+        assert matches(shown, printed), f"{command}\n{printed}"
         return printed
 
     def type_all(self) -> None:
