@@ -297,6 +297,7 @@ void bind_auto_training(nb::module_& flags) {
       .def(nb::init<>())
       .def_rw("is_full_tuning", &TrainingRequest::is_full_tuning)
       .def_rw("is_muon", &TrainingRequest::is_muon)
+      .def_rw("is_orpo", &TrainingRequest::is_orpo)
       .def_rw("hidden_size", &TrainingRequest::hidden_size)
       .def_rw("examples", &TrainingRequest::examples)
       .def_rw("sequences", &TrainingRequest::sequences)

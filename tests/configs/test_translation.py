@@ -117,7 +117,6 @@ def test_a_file_gets_the_defaults_of_its_trainer(translate, text, line, expected
 @pytest.mark.parametrize(
     "start, key, obstacle",
     [
-        (AXOLOTL, "neftune_noise_alpha: 5", "NEFTune"),
         (AXOLOTL, "plugins: [mine.Plugin]", "runs no plugins"),
         (AXOLOTL, "datasets: [{path: a, type: mine.load}]", "runs no code"),
         (AXOLOTL, "datasets: [{path: a, type: chat_template, train_on_eos: none}]", "end tokens"),

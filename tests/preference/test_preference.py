@@ -94,7 +94,8 @@ def start(words, parent=None):
     trainer.prepare(lambda event: None)
     stored = parent and load_file(parent / "adapter_model.safetensors")
     adapter = parent and [stored[name].numpy() for name in trainer.parameters().names]
-    trainer.set_reference(adapter)
+    if trainer.has_reference:
+        trainer.set_reference(adapter)
     if adapter:
         trainer.parameters().assign(adapter)
     return trainer, trainer.data.feed((0, 1), None).take(100)
@@ -112,7 +113,7 @@ def move_policy(trainer, step):
     total = trainer._task.loss.sums(batch.inputs, batch.lengths).sum()
     for tensor, slope in zip(model.tensors, torch.autograd.grad(total, model.tensors), strict=True):
         tensor.data += 0.001 * slope.sign()
-    return {name: one.detach() for name, one in zip(model.names, model.tensors, strict=True)}
+    return tensors_of(trainer)
 
 
 def in_order_of_neighbours(trainer):
@@ -169,8 +170,6 @@ def test_loss_and_gradients_are_those_of_two_plain_models(line, llama_folder, ro
 
 @pytest.mark.slow(reason="installs TRL")
 def test_losses_and_gradients_are_those_of_trl(line, llama_folder, parent, tmp_path):
-    rivals = runpy.run_path(str(ROOT / "bench" / "rivals.py"))
-    python = rivals["python_with"]("trl", [rivals["TRL"]])
     implicit = [{key: row["prompt"] + row[key] for key in ("chosen", "rejected")} for row in PAIRS]
     plain = [{key: " " + value[-1]["content"] for key, value in row.items()} for row in PAIRS]
     cases, ours = [], []
@@ -194,11 +193,97 @@ def test_losses_and_gradients_are_those_of_trl(line, llama_folder, parent, tmp_p
         assert means["kl" if rows is LABELLED else "chosen_reward"] > 0.01, means
         ordered = in_order_of_neighbours(trainer) if rows is LABELLED else rows
         cases.append((str(llama_folder), adapter and str(adapter), ordered, policy, settings))
-    torch.save(cases, tmp_path / "cases")
-    command = python, SHARED / "training/trl_preferences.py", "cases", "results"
-    subprocess.run(command, cwd=tmp_path, check=True)
-    for found, expected in zip(ours, torch.load(tmp_path / "results"), strict=True):
+    for found, expected in zip(ours, results_of_trl(cases, tmp_path), strict=True):
         expect_same(found, *expected)
+
+
+def results_of_trl(cases, folder):
+    rivals = runpy.run_path(str(ROOT / "bench" / "rivals.py"))
+    python = rivals["python_with"]("trl", [rivals["TRL"]])
+    torch.save(cases, folder / "cases")
+    command = python, SHARED / "training/trl_preferences.py", "cases", "results"
+    subprocess.run(command, cwd=folder, check=True)
+    return torch.load(folder / "results")
+
+
+def tensors_of(trainer):
+    model = trainer.parameters()
+    return {name: one.detach() for name, one in zip(model.names, model.tensors, strict=True)}
+
+
+@pytest.mark.slow(reason="installs TRL")
+def test_simpo_orpo_and_neftune_have_the_gradients_of_trl(line, llama_folder, tmp_path):
+    rows = [{key: " " + value[-1]["content"] for key, value in row.items()} for row in PAIRS]
+    simpo, orpo = {"loss_type": "simpo", "beta": 2.0}, {"loss_type": "orpo", "beta": 0.3}
+    cases, ours = [], []
+    for more, settings in [
+        ("--loss-type simpo", simpo | {"cpo_alpha": 0}),
+        (
+            "--loss-type simpo,sft --loss-weights 1,0.3 --simpo-gamma 1.4",
+            simpo | {"cpo_alpha": 0.3, "simpo_gamma": 1.4},
+        ),
+        ("--loss-type orpo --beta 0.3 --conventions trl", orpo),
+        ("--loss-type orpo --beta 0.3 --conventions trl --packing off", orpo),
+    ]:
+        trainer, step = start(line(rows, f"--tuning full {more}"))
+        ours.append(gradient(trainer, step))
+        cases.append((str(llama_folder), None, rows, tensors_of(trainer), settings))
+    words = line([{"text": "say 1 very well"}], "--tuning full --neftune-noise-alpha 5")
+    trainer, step = start([*words, "--training-mode=sft"])
+    embedding = trainer.parameters().base.get_input_embeddings()
+    embedding.register_forward_pre_hook(lambda *_: torch.manual_seed(0) and None)
+    ours.append(gradient(trainer, step))
+    ids, noise = step.bins[0].ids.tolist(), {"neftune_noise_alpha": 5}
+    cases.append((str(llama_folder), None, ids, tensors_of(trainer), noise))
+    for found, expected in zip(ours, results_of_trl(cases, tmp_path), strict=True):
+        expect_same(found, *expected)
+
+
+@pytest.mark.parametrize("more", ["simpo", "orpo", "orpo --conventions trl"])
+def test_simpo_and_orpo_are_those_of_one_plain_model(line, llama_folder, more):
+    trainer, step = start(line(PAIRS, f"--tuning full --loss-type {more}"))
+    assert not trainer.has_reference
+    model = AutoModelForCausalLM.from_pretrained(llama_folder).float()
+    tokenizer = AutoTokenizer.from_pretrained(llama_folder)
+
+    def logprobs(row, side):
+        """Of all tokens but the first, and of the answer."""
+        prompt = tokenizer.apply_chat_template(row["prompt"], add_generation_prompt=True)
+        whole = tokenizer.apply_chat_template(row["prompt"] + row[side], return_tensors="pt")
+        ids = whole["input_ids"]
+        each = model(ids).logits.log_softmax(-1)[0, :-1].gather(1, ids[0, 1:, None])[:, 0]
+        return each, each[len(prompt["input_ids"]) - 1 :]
+
+    chosen, rejected = ([logprobs(row, side) for row in PAIRS] for side in ("chosen", "rejected"))
+    good, bad = (torch.stack([answer.mean() for _, answer in side]) for side in (chosen, rejected))
+    if more == "simpo":
+        loss = -logsigmoid(2 * (good - bad) - 0.5).mean()
+    else:
+        likelihood = torch.cat([row for row, _ in chosen]) if "trl" in more else good
+        odds_ratio = good.exp().logit() - bad.exp().logit()
+        loss = -likelihood.mean() - 0.1 * logsigmoid(odds_ratio).mean()
+    slopes = torch.autograd.grad(loss, [model.get_parameter(name) for name in tensors_of(trainer)])
+    found = gradient(trainer, step)
+    expect_same(found, loss.item(), torch.cat([one.flatten() for one in slopes]))
+    assert found[0].tally.means()["accuracy"] == pytest.approx((good > bad).float().mean().item())
+
+
+@pytest.mark.parametrize("mode", ["sft", "dpo"])
+def test_neftune_scales_its_noise_by_each_row_and_leaves_evaluations_alone(line, mode):
+    rows = (
+        PAIRS if mode == "dpo" else [{"messages": row["prompt"] + row["chosen"]} for row in PAIRS]
+    )
+    words = [*line(rows, "--val-rows 2"), f"--training-mode={mode}"]
+    trainer, step = start([*words, "--neftune-noise-alpha=5"])
+    assert trainer.score().loss == pytest.approx(start(words)[0].score().loss, rel=1e-5)
+    base, seen = trainer.parameters().base, []
+    base.model.layers[0].register_forward_pre_hook(lambda _, states: seen.append(states[0][0]))
+    trainer.accumulate(replace(step, bins=step.bins[:1]))
+    (sequence,) = step.bins[:1]
+    noise = seen[-1].detach() - base.get_input_embeddings()(torch.tensor(sequence.ids).long())
+    for begin, end in pairwise(sequence.cu_seqlens):
+        bound = 5 / math.sqrt((end - begin) * noise.shape[1])
+        assert 0.97 * bound < noise[begin:end].abs().max() < 1.0001 * bound
 
 
 @VARIANT
@@ -234,6 +319,26 @@ def test_held_out_pairs_gain_and_with_swapped_labels_lose(line, tmp_path, swappe
     assert main(line([row | swap for row in rows[:8]], more)) == 0
     scores = (one["metrics"] for one in metrics_of(tmp_path / "out") if one.get("event") == "eval")
     assert [score["accuracy"] for score in scores] == [0.5, 0 if swapped else 1]
+
+
+@pytest.mark.parametrize("loss", ["simpo", "orpo --conventions trl"])
+def test_an_adapter_without_a_reference_prefers_the_chosen_answer(
+    line, llama_folder, tmp_path, loss
+):
+    rows = [{"prompt": f"say {i}", "chosen": " yes", "rejected": " never"} for i in range(12)]
+    assert main(line(rows, f"--loss-type {loss} --epochs 4 --val-rows 2")) == 0
+    assert not (tmp_path / "out/reference").exists()
+    tokenizer = AutoTokenizer.from_pretrained(llama_folder)
+
+    def lead(folder):
+        model = AutoModelForCausalLM.from_pretrained(folder).float()
+        sides = (
+            tokenizer(f"say 13 {one}", return_tensors="pt").input_ids for one in ("yes", "never")
+        )
+        chosen, rejected = (model(ids, labels=ids).loss.item() for ids in sides)
+        return rejected - chosen
+
+    assert lead(tmp_path / "out/adapter") > lead(llama_folder)
 
 
 def test_kto_scores_held_out_rows_while_it_exchanges_gradients(line):

@@ -167,8 +167,8 @@ class LaunchFlags(TypedDict, total=False):
     training_mode: Literal["sft", "dpo", "kto", "rl"] | None
     beta: float | None
     loss_type: (
-        Literal["sigmoid", "sigmoid_norm", "ipo", "sft"]
-        | Sequence[Literal["sigmoid", "sigmoid_norm", "ipo", "sft"]]
+        Literal["sigmoid", "sigmoid_norm", "ipo", "sft", "simpo", "orpo"]
+        | Sequence[Literal["sigmoid", "sigmoid_norm", "ipo", "sft", "simpo", "orpo"]]
         | None
     )
     loss_weights: Text | Sequence[Text] | None

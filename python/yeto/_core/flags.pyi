@@ -45,6 +45,7 @@ class TrainingRequest:
 
     is_full_tuning: bool
     is_muon: bool
+    is_orpo: bool
     hidden_size: float
     examples: int
     sequences: int

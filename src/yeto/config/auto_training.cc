@@ -100,7 +100,8 @@ double automatic_rate(const JobKind& kind, const TrainingRequest& request, doubl
       published && request.follows_published_recipes) {
     rate = std::min(rate, *published * std::pow(batch_examples / kSweepBatch, kBatchExponent));
   }
-  return with_two_digits(rate);
+  // ORPO does the work of SFT too.
+  return with_two_digits(request.is_orpo ? 10 * rate : rate);
 }
 
 // In other trainers, each epoch ends with a smaller batch. Axolotl does not count it as a whole

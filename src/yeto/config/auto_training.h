@@ -16,6 +16,7 @@ namespace yeto::config {
 struct TrainingRequest {
   bool is_full_tuning = false;
   bool is_muon = false;
+  bool is_orpo = false;
   double hidden_size = 0;       // 0 if unknown.
   std::uint64_t examples = 1;   // In one epoch, with repeats. At least 1.
   std::uint64_t sequences = 0;  // In one epoch, if `batch` counts packed sequences. Otherwise 0.

@@ -89,6 +89,13 @@ void set_rl_defaults(FlagValues& values) {
   }
 }
 
+// SimPO's rewards are means over tokens, which DPO's beta would leave far below the margin.
+void set_simpo_default(FlagValues& values) {
+  if (values.text("loss-type").find("simpo") != std::string::npos && !values.given("beta")) {
+    values.set("beta", {"2", "", "default"});
+  }
+}
+
 const FlagSpec* find_on_any(Verbs verbs, std::string_view name) {
   for (const FlagSpec& spec : flag_table()) {
     if ((spec.verbs & verbs) != 0 && spec.has_name(name)) {
@@ -381,6 +388,7 @@ class LineReader {
     if (is_rl(out_.values)) {
       set_rl_defaults(out_.values);
     }
+    set_simpo_default(out_.values);
     check_explain();
     if (!out_.values.has("explain") || !out_.positionals.empty()) {
       check_words();

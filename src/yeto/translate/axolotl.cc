@@ -187,17 +187,23 @@ void translate_axolotl_tuning(Translation& job) {
 }
 
 void translate_axolotl_loss(Translation& job, const std::string& mode) {
-  const Node& beta = take_axolotl_beta(job);
+  const std::string method = job.take("rl").text;
+  const Node& usual = take_axolotl_beta(job);
+  const Node& beta = usual || method != "orpo" ? usual : job.take("orpo_alpha");
   job.set("beta", job.text(beta, "0.1"), beta);
   job.close(job.take("trl"), {"*"});  // Its other keys are for GRPO.
+  if (method == "simpo") {
+    translate_simpo(job);
+    return;
+  }
   if (mode == "kto") {
     job.rename({{"kto_desirable_weight", "desirable-weight"},
                 {"kto_undesirable_weight", "undesirable-weight"}});
     return;
   }
   const Node& types = job.take("dpo_loss_type");
-  translate_dpo_losses(job, job.take("rl").text == "ipo" ? split("ipo", ' ') : job.items(types),
-                       types, job.take("dpo_loss_weights"));
+  translate_dpo_losses(job, method == "dpo" ? job.items(types) : split(method, ' '), types,
+                       job.take("dpo_loss_weights"));
 }
 
 }  // namespace
@@ -209,7 +215,8 @@ const Node& take_axolotl_beta(const Translation& job) {
 
 void translate_axolotl(Translation& job) {
   const Node& rl = job.take("rl");
-  const std::string mode = rl.is_on() ? job.choose(rl, "dpo ipo=dpo kto grpo=rl", "") : "sft";
+  const std::string mode =
+      rl.is_on() ? job.choose(rl, "dpo ipo=dpo simpo=dpo orpo=dpo kto grpo=rl", "") : "sft";
   if (mode.empty()) {
     return;
   }

@@ -168,7 +168,8 @@ void add_conversation(Translation& job, const Node& entry, DataSource& source) {
   const std::string messages = job.text(entry.take("field_messages"), "messages");
   if (job.value("training-mode") == "dpo") {
     source.add("format", "alpaca");  // It applies the template to a string too.
-    source.add_column("prompt", entry.find("type").text.ends_with("argilla_chat") ? "" : messages);
+    source.add_column("prompt",
+                      entry.find("type").text.starts_with("chat_template.argilla") ? "" : messages);
     for (const std::string& field : answer_fields(job)) {
       source.add_column(field, job.text(entry.take("field_" + field), field));
     }
@@ -201,8 +202,9 @@ void add_conversation(Translation& job, const Node& entry, DataSource& source) {
 }
 
 bool uses_chat_template(const Node& entry) {
-  return is_among("chat_template chat_template.default chat_template.argilla_chat",
-                  entry.find("type").text);
+  return is_among(
+      "chat_template chat_template.default chat_template.argilla chat_template.argilla_chat",
+      entry.find("type").text);
 }
 
 // A text file would be read without an error in either type.

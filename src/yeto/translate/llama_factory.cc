@@ -310,7 +310,10 @@ void translate_factory_loss(Translation& job, const std::string& mode) {
         {{"kto_chosen_weight", "desirable-weight"}, {"kto_rejected_weight", "undesirable-weight"}});
     return;
   }
-  const std::string loss = job.choose(job.take("pref_loss"), "sigmoid ipo", "sigmoid");
+  const std::string loss = job.choose(job.take("pref_loss"), "sigmoid ipo simpo orpo", "sigmoid");
+  if (loss == "simpo") {
+    job.rename({{"simpo_gamma", "simpo-gamma"}});
+  }
   job.set("loss-type", loss);
   if (const Node& weight = job.take("pref_ftx"); weight.is_on() && !loss.empty()) {
     job.set("loss-type", loss + ",sft");

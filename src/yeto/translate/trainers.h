@@ -69,4 +69,11 @@ void emit_dataset(Translation& job, FlagName flag, const Node& entry, DataSource
 void translate_message_key(Translation& job, std::string_view field, const Node& key);
 void check_role_names(Translation& job, std::string_view role, const Node& names);
 
+// SimPO with the keys of TRL's CPO trainer, apart from beta.
+void translate_simpo(Translation& job);
+// "simpo" or "orpo" if a TRL file is for that, and otherwise empty.
+std::string trl_pair_trainer(const Node& root);
+// False if the file is for neither.
+bool translate_trl_pair_loss(Translation& job);
+
 }  // namespace yeto::translate

@@ -23,7 +23,6 @@ constexpr Rename kSharedRenames[] = {
 };
 
 constexpr Gap kSharedRefusals[] = {
-    {"neftune_noise_alpha noisy_embedding_alpha", "NEFTune"},
     {"label_smoothing_factor label_smoothing dpo_label_smoothing", "label smoothing"},
     {"loraplus_lr_ratio", "LoRA+"},
     {"optim_args", "further arguments of the optimizer"},
@@ -263,6 +262,9 @@ double translate_training(Translation& job, const TrainerDefaults& defaults, boo
     return batch;
   }
   job.set("conventions", std::string(defaults.conventions));
+  if (const Node& noise = job.take("neftune_noise_alpha noisy_embedding_alpha"); noise.is_on()) {
+    job.set("neftune-noise-alpha", job.text(noise), noise);
+  }
   job.set(packs ? FlagName("global-batch-size") : FlagName("batch-examples"),
           strf("{:.15g}", batch), job.root().find("micro_batch_size per_device_train_batch_size"));
   if (packs) {

@@ -101,6 +101,9 @@ std::string trl_mode(Translation& job) {
   if (job.given().given("training-mode")) {
     return job.given().text("training-mode");
   }
+  if (!trl_pair_trainer(root).empty()) {
+    return "dpo";
+  }
   std::string mode = mode_of_keys(root);
   if (mode == "sft" &&
       root.find(
@@ -380,7 +383,7 @@ void translate_trl(Translation& job) {
   }
   if (mode == "sft") {
     job.set("train-on", job.boolean(job.take("assistant_only_loss")) ? "assistant" : "all");
-  } else if (mode == "dpo") {
+  } else if (mode == "dpo" && !translate_trl_pair_loss(job)) {
     const Node& types = job.take("loss_type");
     job.rename({{"beta", "beta", "0.1"}});
     translate_dpo_losses(job, job.items(types), types, job.take("loss_weights"));

@@ -71,6 +71,7 @@ def _request_for(
     request = TrainingRequest()
     request.is_full_tuning = options.tuning == "full"
     request.is_muon = options.optimizer == "muon"
+    request.is_orpo = options.training_mode == "dpo" and "orpo" in options.loss_type
     request.examples = survey["samples"]
     request.follows_published_recipes = options.recipe_has("PublishedRates")
     request.beta = options.beta

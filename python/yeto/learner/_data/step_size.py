@@ -158,13 +158,11 @@ class Training:
         """In TRL, the same two flags count examples."""
         options = self.options
         examples_per_sequence = self.survey["samples"] / self.survey["bins"]
-        is_typed = options.grad_accum and options.recipe_has("StepSizeFromData")
+        passes = options.grad_accum if options.recipe_has("StepSizeFromData") else None
         is_overridden = options.batch_examples or options.global_batch_size
-        if not is_typed or is_overridden or examples_per_sequence <= 2:
+        if not passes or is_overridden or examples_per_sequence <= 2:
             return []
-        expected = (
-            (options.micro_batch_size or 1) * options.grad_accum * options.ranks * options.seats
-        )
+        expected = (options.micro_batch_size or 1) * passes * options.ranks * options.seats
         return [
             "--gradient-accumulation-steps and --micro-batch-size count packed sequences, so a "
             f"step has about {round(self.batch_examples):,} examples. In TRL they count examples; "

@@ -22,6 +22,7 @@ from yeto.backends.torch.devices import DEVICES
 from yeto.errors import first_line
 from yeto.tasks.causal_lm import _split_rows, attention, kernel_check, prefixes
 from yeto.tasks.causal_lm._fused_loss import cross_entropy_
+from yeto.tasks.causal_lm._neftune import embedding_noise
 from yeto.tasks.causal_lm._passed_checks import PassedChecks
 from yeto.tasks.causal_lm._split_rows import OwnPart
 from yeto.tasks.causal_lm.batch import Batch
@@ -185,6 +186,8 @@ class TargetLoss:
         )
         self.selective = self._decoder is not base and hasattr(self._head, "weight")
         self._shares_prefixes = False
+        self._embedding = base.get_input_embeddings()
+        self.noise_alpha = 0.0  # Of NEFTune. Set it after the checks that compare two passes.
         self.vision = VisionInputs(base)
 
     def __call__(self, batch: Batch) -> torch.Tensor:
@@ -338,7 +341,8 @@ class TargetLoss:
         return torch.autocast(batch.ids.device.type, dtype=self._compute)
 
     def _forward(self, module: Any, batch: Batch) -> Any:
-        return module(input_ids=batch.ids, position_ids=batch.position_ids, use_cache=False)
+        with embedding_noise(self._embedding, self.noise_alpha, batch):
+            return module(input_ids=batch.ids, position_ids=batch.position_ids, use_cache=False)
 
     def _selected(self, states: torch.Tensor, batch: Batch) -> torch.Tensor:
         hidden = states.flatten(0, 1).index_select(0, batch.positions)

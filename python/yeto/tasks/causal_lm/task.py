@@ -117,6 +117,7 @@ class CausalModel(TaskBase):
         if fused:  # The layers are others now.
             checks = PassedChecks.of(model.model, self._options, self._base, model.sharded)
         may_share = self.packing and is_on(FastPath.SHARED_PREFIXES)
+        may_share = may_share and not self._options.neftune_noise_alpha  # Each row has its own.
         shares = may_share and loss.share_prefixes(model.dtype, checks)
         # The ranks must agree, because each of them plans the passes of all.
         self.fused_kernels, self.shares_prefixes = map(
@@ -197,6 +198,8 @@ class CausalLM(CausalModel, Task):
         data = TokenData(options, dataset, self._plans_packed())
         self.data, self.longest = data, data.longest
         self._set_loss()
+        loss: Any = getattr(self.loss, "logprobs", self.loss)
+        loss.noise_alpha = options.neftune_noise_alpha or 0.0
 
     def collate(self, sequences: Sequence[Any]) -> Any:
         return self._inputs(sequences)

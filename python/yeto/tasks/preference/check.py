@@ -11,6 +11,8 @@ from yeto.learner.options import Options
 from yeto.tasks.causal_lm import check as causal
 from yeto.tasks.preference.examples import LabelledExamples
 
+_WITHOUT_REFERENCE = {"simpo", "orpo", "sft"}
+
 
 def check(options: Options) -> dict[str, Any]:
     """The yeto.check/1 report. Raises YetoError if the run would be refused."""
@@ -39,9 +41,23 @@ def loss_weights(options: Options) -> list[tuple[str, float]]:
     return list(zip(names, weights, strict=True))
 
 
+def needs_reference(options: Options) -> bool:
+    """SimPO and ORPO do not, also with `sft`. That alone has the reference for its metrics."""
+    names = set(options.loss_type.split(","))
+    return options.training_mode == "kto" or names == {"sft"} or bool(names - _WITHOUT_REFERENCE)
+
+
+def trains_prompts(options: Options) -> bool:
+    """TRL's ORPO, which Axolotl uses too, has a cross-entropy on the chosen answer's prompt."""
+    is_trls = options.recipe.get("conventions") in ("trl", "axolotl")
+    return is_trls and options.training_mode == "dpo" and "orpo" in options.loss_type.split(",")
+
+
 def warnings(options: Options, examples: LabelledExamples | None) -> list[str]:
     dropout = "--lora-dropout is not used: it would distort the comparison with the reference"
     found = [dropout] * bool(options.lora_dropout)
+    if options.simpo_gamma is not None and "simpo" not in options.loss_type.split(","):
+        found.append("--simpo-gamma has no effect without --loss-type simpo")
     if examples is None:
         return found
     counts = f"an epoch has {examples.good:,} good and {examples.bad:,} bad answers"

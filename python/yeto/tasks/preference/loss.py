@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The losses, summed over a micro-batch's pairs or examples, with TRL's names and conventions.
 
-DPO is from Rafailov and others (2023), IPO from Azar and others (2023), and KTO from Ethayarajh
-and others (2024). A log-ratio is log π − log π_ref, summed in float32 over an answer's tokens.
+DPO is from Rafailov and others (2023), IPO from Azar and others (2023), KTO from Ethayarajh and
+others (2024), SimPO from Meng and others (2024), and ORPO from Hong and others (2024).
+A log-ratio is log π − log π_ref, summed in float32 over an answer's tokens.
 """
 
 from abc import ABC, abstractmethod
@@ -16,7 +17,10 @@ from yeto.learner.options import Options
 from yeto.learner.tally import Tally
 from yeto.tasks.causal_lm.batch import Batch
 from yeto.tasks.causal_lm.logprobs import Sampler, TargetLogprobs
-from yeto.tasks.preference.check import loss_weights
+from yeto.tasks.preference.check import loss_weights, needs_reference
+
+_SIMPO_GAMMA = 0.5
+_MEAN_LOGP_MAX = -1e-7  # The odds of a certain answer would be infinite.
 
 
 @dataclass(frozen=True)
@@ -28,6 +32,8 @@ class AnswerBatch:
     reference: list[float]  # Summed log-probs.
     rejected: list[bool]
     weight_sum: float  # Pairs or examples.
+    # bool [targets], if the prompts of chosen answers are targets too.
+    is_prompt: torch.Tensor | None = None
 
     @property
     def targets(self) -> int:
@@ -38,13 +44,17 @@ class AnswerBatch:
         return self.inputs.padded_tokens
 
     def to(self, device: torch.device) -> "AnswerBatch":
-        return replace(self, inputs=self.inputs.to(device))
+        is_prompt = None if self.is_prompt is None else self.is_prompt.to(device)
+        return replace(self, inputs=self.inputs.to(device), is_prompt=is_prompt)
 
     def without_targets(self) -> "AnswerBatch":
         return AnswerBatch(self.inputs.without_targets(), [], [], [], 0.0)
 
 
 class PreferenceLoss(ABC):
+    # If ORPO trains prompts: the mean number of targets in the step's chosen rows.
+    chosen_row_length: float | None = None
+
     def __init__(self, model: TrainableModel, options: Options) -> None:
         self.logprobs = TargetLogprobs(model.model, options.loss_chunk, model.compute, model.run)
         self.tally = Tally(differences={"margin": ("chosen_reward", "rejected_reward")})
@@ -54,10 +64,19 @@ class PreferenceLoss(ABC):
         self._scale = factor
 
     def __call__(self, batch: AnswerBatch) -> torch.Tensor:
-        logps = self.sums(batch.inputs, batch.lengths)
-        ratios = logps - logps.new_tensor(batch.reference)
+        each, prompt_loss = self._of_targets(batch.inputs), 0.0
+        if batch.is_prompt is not None:
+            assert self.chosen_row_length
+            weight = dict(loss_weights(self._options))["orpo"] / self.chosen_row_length
+            prompt_loss = -weight * each[batch.is_prompt].sum()
+            each = each[~batch.is_prompt]
+        logps = _sums(each, batch.lengths)
+        if needs_reference(self._options):
+            ratios = logps - logps.new_tensor(batch.reference)
+        else:  # The mean log-prob takes their place in the metrics.
+            ratios = logps / logps.new_tensor(batch.lengths)
         losses, leads = self._losses(batch, logps, ratios)
-        loss = losses.sum()
+        loss = losses.sum() + prompt_loss
         if not batch.inputs.is_counted:
             return self._scale * (loss - loss.detach())
         with torch.no_grad():
@@ -71,14 +90,20 @@ class PreferenceLoss(ABC):
 
     def sums(self, inputs: Batch, lengths: list[int]) -> torch.Tensor:
         """The log-prob of each answer, float32, under the weights that are in the model."""
-        each = self._model.run(lambda: self.logprobs.targets(inputs, Sampler()).logprobs)
-        return torch.stack([one.sum() for one in each.split(lengths)]) if lengths else each
+        return _sums(self._of_targets(inputs), lengths)
+
+    def _of_targets(self, inputs: Batch) -> torch.Tensor:
+        return self._model.run(lambda: self.logprobs.targets(inputs, Sampler()).logprobs)
 
     @abstractmethod
     def _losses(
         self, batch: AnswerBatch, logps: torch.Tensor, ratios: torch.Tensor
     ) -> tuple[torch.Tensor, torch.Tensor]:
         """For each pair or example its loss, and a value that is positive if it is ranked right."""
+
+
+def _sums(logprobs: torch.Tensor, lengths: list[int]) -> torch.Tensor:
+    return torch.stack([one.sum() for one in logprobs.split(lengths)]) if lengths else logprobs
 
 
 class DpoLoss(PreferenceLoss):
@@ -89,14 +114,23 @@ class DpoLoss(PreferenceLoss):
     ) -> tuple[torch.Tensor, torch.Tensor]:
         beta, means = self._options.beta, ratios / ratios.new_tensor(batch.lengths)
         lead, mean_lead = ratios[::2] - ratios[1::2], means[::2] - means[1::2]
+        own_means = logps / logps.new_tensor(batch.lengths)
+        own_lead, gamma = own_means[::2] - own_means[1::2], self._options.simpo_gamma
         terms = {
             "sigmoid": -logsigmoid(beta * lead),
             "sigmoid_norm": -logsigmoid(beta * mean_lead),
             "ipo": (mean_lead - 1 / (2 * beta)).square(),
             "sft": -logps[::2] / self.chosen_length,
+            "simpo": -logsigmoid(beta * own_lead - (_SIMPO_GAMMA if gamma is None else gamma)),
+            "orpo": self._orpo(logps, own_means),
         }
         weighted = [weight * terms[name] for name, weight in loss_weights(self._options)]
         return torch.stack(weighted).sum(0), lead
+
+    def _orpo(self, logps: torch.Tensor, means: torch.Tensor) -> torch.Tensor:
+        log_odds = means - (-means.clamp(max=_MEAN_LOGP_MAX).expm1()).log()
+        chosen = logps[::2] / self.chosen_row_length if self.chosen_row_length else means[::2]
+        return -chosen - self._options.beta * logsigmoid(log_odds[::2] - log_odds[1::2])
 
 
 class KtoLoss(PreferenceLoss):

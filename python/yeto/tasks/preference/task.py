@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The `Task` of DPO and KTO. Model, data, packing and result are those of supervised training."""
+"""The `Task` of preference tuning. Model, data, packing and result are those of SFT."""
 
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
 from statistics import fmean
@@ -21,7 +22,13 @@ from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm.task import CausalLM
-from yeto.tasks.preference.check import check, loss_weights, warnings
+from yeto.tasks.preference.check import (
+    check,
+    loss_weights,
+    needs_reference,
+    trains_prompts,
+    warnings,
+)
 from yeto.tasks.preference.examples import LabelledExamples
 from yeto.tasks.preference.loss import AnswerBatch, DpoLoss, KtoLoss
 from yeto.tasks.preference.reference import ReferenceSums, ReferenceWeights
@@ -44,6 +51,7 @@ class PreferenceTask(CausalLM):
     def _set_loss(self) -> None:
         options = self.data.training.options
         loss_weights(options)
+        self.has_reference = needs_reference(options)
         if options.training_mode == "kto":
             self._examples = LabelledExamples(options, self.dataset)
         for warning in warnings(options, self._examples):
@@ -52,6 +60,8 @@ class PreferenceTask(CausalLM):
         self._reference: dict[int, float] = {}  # The sums of the current step, by row.
         self._choose_kernels(self.model, self.loss.logprobs, self._inputs(self.longest[-1:]))
         disable_dropout(self.model.model)
+        if trains_prompts(options):
+            self.loss.chosen_row_length = 1.0  # For probes of memory, until the first step.
 
     def set_reference(
         self, adapter: Sequence[np.ndarray] | None, base: str, spare: Sequence[torch.Tensor]
@@ -71,7 +81,10 @@ class PreferenceTask(CausalLM):
         size = self._most(size)  # The ranks' held-out batches may differ.
         own = step.bins[ranks.rank :: ranks.size]
         if isinstance(self.loss, DpoLoss):
-            self._find_reference([own], size)
+            if self.has_reference:
+                self._find_reference([own], size)
+            if trains_prompts(self._options):
+                self.loss.chosen_row_length = fmean(_row_lengths(_global_batch(step))[::2]) - 1
             if "sft" in dict(loss_weights(self._options)):
                 self.loss.chosen_length = fmean(_lengths(_global_batch(step))[::2])
             return
@@ -105,13 +118,16 @@ class PreferenceTask(CausalLM):
 
     def collate(self, sequences: Sequence[Any]) -> AnswerBatch:
         rows = _rows(sequences)
-        return AnswerBatch(
+        batch = AnswerBatch(
             self._inputs(sequences),
             _lengths(sequences),
             [self._reference.get(row, 0.0) for row in rows],  # A probe of memory has none.
             [self.dataset.cache.is_rejected(row) for row in rows],
             sum(one.weight_sum for one in whole(sequences)),
         )
+        if trains_prompts(self._options):
+            return _with_chosen_prompts(batch, _row_lengths(sequences))
+        return batch
 
     def use_constant_weights(self, context: Callable[[], AbstractContextManager[None]]) -> None:
         self._constant_weights = context
@@ -168,6 +184,26 @@ def _lengths(sequences: Sequence[Any]) -> list[int]:
     by_sequence = (np.split(one.weights, one.cu_seqlens[1:-1]) for one in whole(sequences))
     rows = (row for some in by_sequence for row in some)
     return [int(np.count_nonzero(weights)) for weights in rows]
+
+
+def _row_lengths(sequences: Sequence[Any]) -> list[int]:
+    return [int(length) for one in whole(sequences) for length in np.diff(one.cu_seqlens)]
+
+
+def _with_chosen_prompts(batch: AnswerBatch, row_lengths: list[int]) -> AnswerBatch:
+    """Makes all tokens of the chosen rows targets, except for their first and their images."""
+    inputs = batch.inputs
+    ids = inputs.ids.flatten()
+    starts = inputs.cu_seqlens or range(0, len(ids), inputs.ids.shape[1])
+    is_prompt = torch.zeros(len(ids), dtype=torch.bool)  # By the position that predicts a token.
+    for start, length in zip(starts[::2], row_lengths[::2], strict=False):
+        is_prompt[start : start + length - 1] = True
+    for image in inputs.images:
+        is_prompt[image.tokens - 1] = False
+    is_prompt[inputs.positions] = False
+    positions = torch.cat([inputs.positions, is_prompt.nonzero()[:, 0]]).sort().values
+    inputs = replace(inputs, positions=positions, labels=ids[positions + 1], weights=None)
+    return replace(batch, inputs=inputs, is_prompt=is_prompt[positions])
 
 
 TASK = PreferenceTask

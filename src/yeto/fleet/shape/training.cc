@@ -22,6 +22,8 @@ config::TrainingRequest training_request(const FlagValues& flags, const ModelSha
   config::TrainingRequest out;
   out.is_full_tuning = flags.text("tuning") == "full";
   out.is_muon = flags.text("optimizer") == "muon";
+  out.is_orpo = flags.text("training-mode") == "dpo" &&
+                flags.text("loss-type").find("orpo") != std::string::npos;
   out.hidden_size =
       config::recipe_has(flags, Behavior::kDefaultWidth) ? model.hidden : model.stated_hidden;
   out.follows_published_recipes = config::recipe_has(flags, Behavior::kPublishedRates);
