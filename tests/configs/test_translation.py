@@ -125,6 +125,8 @@ def test_a_file_gets_the_defaults_of_its_trainer(translate, text, line, expected
         (FACTORY, "do_eval: true", "only evaluates"),
         (TRL, "tokenizer_name_or_path: other", "another tokenizer"),
         (TRL, "lerning_rate: 1", "skip it with --ignore-key lerning_rate"),
+        (FACTORY, "do_train: false", "jobs without training"),
+        (AXOLOTL + "datasets:\n", "pretraining_dataset: a/huge", "downloads a dataset as a whole"),
         (AXOLOTL, "max_cost: 20", "pass Yeto's flags on the command line"),
         (AXOLOTL, "model_config: {rope_theta: 5}", "--ignore-key model_config.rope_theta"),
         (AXOLOTL, "optimizer: lion_8bit", '"lion_8bit" is not supported'),
@@ -203,7 +205,12 @@ def preview(data, source):
 
 @pytest.mark.parametrize(
     "options, rows",
-    [("slice=25%:35%", [2, 3]), ("slice=-3:,rows=2", [7, 8]), ("slice=8:50", [8, 9])],
+    [
+        ("slice=25%:35%", [2, 3]),
+        ("slice=:17.5%", [0, 1]),
+        ("slice=-3:,rows=2", [7, 8]),
+        ("slice=8:50", [8, 9]),
+    ],
 )
 def test_a_slice_has_the_rows_of_the_datasets_library(data, options, rows):
     data.rows(*({"prompt": "Say ", "completion": str(n)} for n in range(10)))

@@ -2,15 +2,19 @@
 """What users' files have beyond the trainers' examples: older, unknown and skipped keys."""
 
 import json
+import shutil
 import subprocess
 
 import pytest
+import torch
 from shared.data.data_command import data, marked
 from shared.data.translation import AXOLOTL, FACTORY, TRL, flags_of, translate
 from shared.engine_envs import LOOPBACK_ONLY, engine_python
-from shared.models.chat_fixtures import talk
+from shared.models.chat_fixtures import make_model, talk
+from shared.runs.islands import RunOf, islands
+from transformers import get_wsd_schedule
 
-__all__ = ["data", "translate"]  # fixtures
+__all__ = ["data", "islands", "translate"]  # fixtures
 HANDBOOK = "model_name_or_path: m\ndataset_mixer: {a/b: 1.0}\n"
 OLD_PACKING = TRL + "max_seq_length: 256\npacking: true"
 SPLIT_BATCHES = TRL + "accelerator_config: {split_batches: true}"
@@ -42,6 +46,13 @@ MIXED = FACTORY + "dataset: a,b\ndataset_dir: mixed\n"
         (EVALUATED + "max_steps: 200\neval_steps: 20", "", {"eval-every": 10}),
         (AXOLOTL + "evals_per_epoch: 4", "", {"eval-every": None}),
         (AXOLOTL + "optimizer: muon", "", {"optimizer": "muon", "betas": "0.95,0.95"}),
+        (TRL + "do_train: false", "", {"tuning": "full"}),
+        (AXOLOTL + "epochs: 5", "", {"epochs": 1}),
+        (
+            AXOLOTL + "datasets:\npretraining_dataset: [{path: json, data_files: a.jsonl}]",
+            "",
+            {"data": ["a.jsonl#text={text}"], "overlong": "split", "global-batch-size": 1},
+        ),
         (TRL + "optim: sgd", "", {"optimizer": "sgd", "betas": "0,0.999"}),
         (
             TRL + WSD + "max_steps: 50\nlr_scheduler_kwargs: {num_decay_steps: 5}",
@@ -69,7 +80,7 @@ def test_a_key_acts_as_in_its_trainer(translate, text, line, expected):
         (OLD_PACKING, "", "max_seq_length dates the file to TRL 0.18 or older"),
         (TRL + "packing: true", "", "pass --overlong split"),
         (TRL + "mine: 1", "--ignore-key=mine", "run.yaml:3: mine is skipped"),
-        (AXOLOTL + "lerning_rate: 1", "", "warning: run.yaml:4: lerning_rate: Axolotl does not"),
+        (AXOLOTL + "lerning_rate: 1", "", "warning: run.yaml:4: lerning_rate: Axolotl 0.18"),
         (TRL + "system_prompt: Be brief.", "", "open-r1 does not train SFT with it"),
         (TRL + "dataset_configs: [all]", "", "the dataset's default config is trained"),
         (HANDBOOK + "beta: 0.1", "", "Yeto has no rmsprop"),
@@ -176,3 +187,27 @@ def test_no_key_of_axolotl_is_taken_for_one_that_it_ignores(translate):
     lines = [f"{key}: 1" for key in keys] + [entry % key for key in dataset_keys]
     assert len(lines) > 300
     assert [line for line in lines if "does not read" in translate(AXOLOTL + line).stdout] == []
+
+
+@pytest.mark.slow(reason="trains with PyTorch")
+def test_a_run_follows_the_stable_schedule_of_its_file(islands):
+    shutil.rmtree(islands.model)
+    make_model(islands.model, "qwen3")
+    islands.use_torch()
+    rows = [json.dumps({"messages": talk(f"Q{n}", "A")}) for n in range(20)]
+    (islands.folder / "rows.jsonl").write_text("\n".join(rows))
+    (islands.folder / "run.yaml").write_text(
+        f"base_model: {islands.model}\nlearning_rate: 0.001\ndatasets: {SOURCE}\nmax_steps: 10\n"
+        f"test_datasets: {SOURCE}\nwarmup_steps: 2\nlr_scheduler: warmup_stable_decay\n"
+        "lr_scheduler_kwargs: {num_decay_steps: 4, decay_type: linear}\noptimizer: muon\n"
+        "eval_steps: 5\nqat: {group_size: 32}"
+    )
+    flags = ("--gpu=local:1xcpu", "--output=out", "--name=run", "--log-every=1", "--wait")
+    done = islands("launch", "--config=run.yaml", "--ignore-key=qat", *flags)
+    assert done.returncode == 0 and "qat is skipped" in done.stderr, done.stdout + done.stderr
+    run = RunOf(islands, "run", islands.folder / "out")
+    lines = map(json.loads, (run.folder / "islands/0/metrics.jsonl").read_text().splitlines())
+    optimizer = torch.optim.SGD([torch.zeros(1)], 0.001)
+    factor = get_wsd_schedule(optimizer, 2, 4, 10, decay_type="linear").lr_lambdas[0]
+    rates = [line["lr"] for line in lines if "event" not in line]
+    assert rates == pytest.approx([0.001 * factor(step) for step in range(10)])

@@ -14,8 +14,6 @@ constexpr Gap kAxolotlRefusals[] = {
     {"gptq", "GPTQ checkpoints; use the 16-bit model with load_in_4bit"},
     {"dsv4_fp4_grouped_mode", "NVFP4 checkpoints"},
     {"reward_model process_reward_model num_labels center_rewards_coefficient", "reward models"},
-    {"pretraining_dataset",
-     "streamed pretraining; list the data under datasets, with type: completion"},
     {"reinit_weights", "training from random weights"},
     {"relora relora_steps jagged_restart_steps", "ReLoRA"},
     {"lisa_n_layers", "LISA"},
@@ -121,7 +119,7 @@ void translate_axolotl_model(Translation& job) {
     }
     translate_added_tokens(job, *added, names);
   }
-  job.close(tokens, {.no_effect = "pad_token unk_token", .ignored_by = "Axolotl"});
+  job.close(tokens, {.no_effect = "pad_token unk_token", .ignored_by = kAxolotlRelease});
   job.close(job.take("model_kwargs overrides_of_model_kwargs"),
             {"dtype torch_dtype attn_implementation use_cache device_map low_cpu_mem_usage"});
   if (const Node& size = job.take("image_size");
@@ -221,7 +219,8 @@ void translate_axolotl(Translation& job) {
     return;
   }
   job.set("training-mode", mode);
-  const bool packs = mode == "sft" && job.boolean(job.take("sample_packing"));
+  const bool packs = mode == "sft" && (job.boolean(job.take("sample_packing")) ||
+                                       job.root().find("pretraining_dataset").is_on());
   const double batch = translate_training(job, {"axolotl", 1, "1", "cosine", ""}, packs);
   if (mode == "sft" && batch > job.number(job.take("micro_batch_size"), 1)) {
     job.differ(job.take("gradient_accumulation_steps"),
@@ -249,7 +248,7 @@ void translate_axolotl(Translation& job) {
   job.set("dedup", job.boolean(job.take("dataset_exact_deduplication")) ? "row" : "");
   translate_validation_size(job, job.take("val_set_size"));
   translate_axolotl_datasets(job);
-  close_training(job, {kAxolotlNoEffect, kAxolotlRefusals, kAxolotlDifferences, "Axolotl"});
+  close_training(job, {kAxolotlNoEffect, kAxolotlRefusals, kAxolotlDifferences, kAxolotlRelease});
 }
 
 }  // namespace yeto::translate

@@ -194,6 +194,9 @@ void add_conversation(Translation& job, const Node& entry, DataSource& source) {
     translate_message_key(job, field, mappings.take(field));
     translate_message_key(job, field, entry.take("message_field_" + field));
   }
+  for (const Node& mapping : mappings.children) {
+    job.classify(mappings, {mapping.text == mapping.key ? mapping.key : ""});
+  }
   job.close(mappings);
   translate_message_key(job, "train", entry.take("message_field_training"));
   for (const Node& role : entry.take("roles").children) {
@@ -234,7 +237,7 @@ void add_axolotl_dataset(Translation& job, FlagName flag, const Node& entry) {
   } else if (type.is_map()) {
     source.add("format", "prompt-completion");
     (is_sft ? add_own_instruction_format : add_own_preference_format)(job, type, source);
-    job.close(type, {.no_effect = "field", .ignored_by = "Axolotl"});
+    job.close(type, {.no_effect = "field", .ignored_by = kAxolotlRelease});
   } else if (add_named_style(job,
                              type.text == "alpaca_chat"
                                  ? "alpaca:" + job.text(entry.take("conversation"), "chat")
@@ -281,7 +284,7 @@ void add_axolotl_dataset(Translation& job, FlagName flag, const Node& entry) {
       entry,
       {"ds_type trust_remote_code preprocess_shards chat_template* train_on_split "
        "conversation field* shards_idx input_format logprobs_field temperature drop_system_message",
-       kDatasetRefusals, kDatasetDifferences, "Axolotl"});
+       kDatasetRefusals, kDatasetDifferences, kAxolotlRelease});
 }
 
 // A dataset's own template comes before that of the file, which replaces the tokenizer's.
@@ -336,10 +339,41 @@ void translate_axolotl_template(Translation& job, const Node& datasets) {
           job.boolean(job.take("train_on_inputs")) || masks_nothing ? "all" : "assistant");
 }
 
+// Axolotl streams its first entry, which may be far too large to download.
+void translate_pretraining_dataset(Translation& job, const Node& entries) {
+  const Node& entry = entries.children.empty() ? entries : entries.children.front();
+  std::error_code ignored;
+  if (!entry.find("data_files") && !std::filesystem::exists(entry.find("path").text, ignored) &&
+      !job.given().given("data")) {
+    job.refuse(entries,
+               "Yeto downloads a dataset as a whole; name the files to train on in data_files");
+    return;
+  }
+  job.choose(entry.take("type"), "pretrain completion", "pretrain");
+  DataSource source;
+  source.add_column("text", job.text(entry.take("text_column"), "text"));
+  if (const Node& skip = entry.take("skip"); skip.is_on()) {
+    source.options.push_back(strf("slice={:.0f}:", job.number(skip, 0)));
+  }
+  emit_dataset(job, "data", entry, source);
+  job.close(entry.is_map() ? entry : Node{},
+            {.no_effect = "trust_remote_code", .ignored_by = kAxolotlRelease});
+  job.set("overlong", "split");
+  job.differ(
+      entries,
+      "the rows of its first entry are shuffled as a whole, and long texts are split into windows");
+}
+
 }  // namespace
 
 void translate_axolotl_datasets(Translation& job) {
   const Node& datasets = job.take("datasets");
+  const Node& streamed = job.take("pretraining_dataset");
+  if (streamed.is_on() && (datasets.is_on() || job.value("training-mode") != "sft")) {
+    job.refuse(streamed, "it cannot be combined with datasets or rl; remove one of them");
+  } else if (streamed.is_on()) {
+    translate_pretraining_dataset(job, streamed);
+  }
   translate_axolotl_template(job, datasets);
   for (const Node& entry : datasets.children) {
     add_axolotl_dataset(job, "data", entry);

@@ -29,6 +29,7 @@ constexpr Gap kFactoryRefusals[] = {
     {"image_do_pan_and_scan crop_to_patches", "cropping images into patches"},
     {"ignore_pad_token_for_loss", "a loss on padding", "true"},
     {"kt_weight_path kt_non_expert_weight_path kt_use_lora_experts", "KTransformers' own weights"},
+    {"do_train", "jobs without training; use yeto eval", "true"},
     {"export_dir", "export jobs in a config; use yeto merge"},
 };
 

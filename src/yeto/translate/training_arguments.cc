@@ -35,7 +35,6 @@ constexpr Gap kSharedRefusals[] = {
      "template as --chat-template"},
     {"do_predict", "prediction jobs; use yeto eval"},
     {"reference_free", "DPO without a reference model"},
-    {"do_train", "jobs without training; use yeto eval", "true"},
     {"use_eaft use_eaft_loss use_dft_loss use_asft_loss", "this variant of the loss"},
     {"ld_alpha use_weighting dpo_use_weighting dpo_norm_loss", "this variant of DPO"},
     {"sync_ref_model", "a reference model that follows the policy"},
@@ -86,7 +85,7 @@ constexpr Names kSharedNoEffect =
     "lora_r lora_alpha lora_dropout lora_target_modules lora_target_parameters "
     "lora_modules_to_save use_rslora use_dora loraplus_lr_embedding eaft_* num_epochs "
     "num_train_epochs warmup_ratio warmup_steps ref_model_mixup_alpha ref_model_sync_steps "
-    "optim_target_modules rpo_alpha";
+    "optim_target_modules rpo_alpha do_train";
 
 struct Devices {
   double count = 0;

@@ -256,8 +256,10 @@ void Translation::close(const Node& map, const KeyTable& table) {
 }
 
 void Translation::close_key(const Node& node, const KeyTable& table) {
-  const config::FlagSpec* const flag = config::find_flag(config::kLaunch, plain_name(node.path));
-  if (flag != nullptr && (table.ignored_by.empty() || flag->name == plain_name(node.path))) {
+  // A limit on the cost, or a key in Yeto's own spelling, was not written for the other trainer.
+  const bool is_for_yeto = table.ignored_by.empty() || node.path.find('-') != std::string::npos ||
+                           is_among("max_cost max_hours budget", node.path);
+  if (is_for_yeto && config::find_flag(config::kLaunch, plain_name(node.path)) != nullptr) {
     refuse(node, strf("this key has no translation; pass Yeto's flags on the command line or in a "
                       "second --config, or skip the key with --ignore-key {}",
                       node.path));

@@ -101,7 +101,8 @@ std::optional<SliceEnd> slice_end(std::string_view text, SliceEnd if_empty) {
   const bool is_percent = text.ends_with('%');
   text.remove_suffix(is_percent ? 1 : 0);
   const std::optional<double> value = number_of(text);
-  if (!value || *value != std::trunc(*value) || std::abs(*value) > (is_percent ? 100 : 1e15)) {
+  if (!value || !(std::abs(*value) <= (is_percent ? 100 : 1e15)) ||
+      (!is_percent && *value != std::trunc(*value))) {
     return std::nullopt;
   }
   return SliceEnd{*value, is_percent};
@@ -113,7 +114,7 @@ Status set_slice(std::string_view text, SourceWord& word) {
   const std::optional<SliceEnd> to = slice_end(ends.back(), {100, true});
   if (ends.size() != 2 || !from || !to) {
     return fail(ErrorCode::kType, strf("slice={} is not FROM:TO", text), word.text,
-                "use whole numbers of rows or percent, such as :20%, 100:500 or -50:");
+                "use whole numbers of rows, or percentages, such as :20%, 100:500 or -50:");
   }
   word.slice = {*from, *to};
   return Unit{};
