@@ -36,6 +36,7 @@ class OptionValues:
 '''
 # Attributes whose type does not follow from their flag, because the learner derives or sets them.
 DERIVED = {
+    "lora_expert_r": "int | str | None",
     "betas": "tuple[float, float]",
     "device": "str",
     "early_stop": "EarlyStop | None",

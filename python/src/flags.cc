@@ -17,6 +17,7 @@
 #include "yeto/config/auto_training.h"
 #include "yeto/config/commands.h"
 #include "yeto/config/conditions.h"
+#include "yeto/config/peft_experts.h"
 #include "yeto/config/shared_rules.h"
 #include "yeto/config/trainer_choice.h"
 #include "yeto/config/versions.h"
@@ -359,6 +360,12 @@ void bind_flags(nb::module_& module) {
       "expert_rank",
       [](const config::Facts& texts) { return config::expert_rank(launch_values(texts)); },
       nb::arg("flags"));
+  flags.def(
+      "peft_adapts_experts",
+      [](const config::Facts& texts, const config::Facts& model) {
+        return config::peft_experts(launch_values(texts), model).experts;
+      },
+      nb::arg("flags"), nb::arg("facts"));
   flags.def("max_policy_age", &policy_age_of, nb::arg("flags"), nb::arg("has_importance_sampling"));
   flags.def("rules", &rule_rows);
   flags.attr("LATEST_RECIPE_VERSION") = RecipeVersion::kLatest;

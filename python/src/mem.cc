@@ -164,6 +164,7 @@ void bind_mem(nb::module_& parent) {
       .def_rw("scoring_passes", &TrainShape::scoring_passes)
       .def_rw("lora_r", &TrainShape::lora_r)
       .def_rw("expert_r", &TrainShape::expert_r)
+      .def_rw("doubles_gate_up", &TrainShape::doubles_gate_up)
       .def_rw("nf4_experts", &TrainShape::nf4_experts)
       .def_rw("attention_only", &TrainShape::attention_only)
       .def_rw("f32_adapter", &TrainShape::f32_adapter)

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs another trainer on run.yaml, and writes what it trained to recorded.json.
+If there is a start.safetensors, the trained tensors begin with its values.
 
 usage: record_trainer.py axolotl | llamafactory | trl COMMAND
 """
@@ -10,12 +11,18 @@ import sys
 from pathlib import Path
 
 import transformers
+from safetensors.torch import load_file
 
 RECORD = {"rates": {}, "examples": [], "tensors": {}}
 training_step = transformers.Trainer.training_step
 
 
 def recorded_step(trainer, model, inputs, *arguments, **keywords):
+    if not RECORD["rates"] and Path("start.safetensors").exists():
+        start = load_file("start.safetensors")
+        for name, value in model.named_parameters():
+            if value.requires_grad:
+                value.data.copy_(start[name.replace(".default", "")])
     RECORD["rates"][trainer.state.global_step] = trainer.optimizer.param_groups[0]["lr"]
     trainable = (one for one in model.named_parameters() if one[1].requires_grad)
     RECORD["tensors"] = {name.replace(".default", ""): value.shape for name, value in trainable}

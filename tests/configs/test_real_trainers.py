@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 import torch
-from safetensors.torch import load_file
+from safetensors.torch import load_file, save_file
 from shared.data.trainer_project import CONFIGS, write_datasets
 from shared.engine_envs import LOOPBACK_ONLY, engine_python
 from shared.models.chat_fixtures import make_model
+from shared.models.family_fixtures import make_published
 from shared.runs.islands import RunOf, islands
 from transformers import get_cosine_schedule_with_warmup
 
@@ -94,6 +95,43 @@ def test_tokens_steps_rates_and_tensors_are_those_of_the_real_tool(islands, name
             for side in ("ours", "theirs")
         )
         assert (a["r"], a["lora_alpha"]) == (b["r"], b["lora_alpha"])
+
+
+EXPERTS = """
+model_name_or_path: model
+dataset_name: rows
+use_peft: true
+lora_target_modules: all-linear
+lora_dropout: 0.0
+per_device_train_batch_size: 64
+max_steps: 1
+adam_epsilon: 1.0e-3
+router_aux_loss_coef: 0.0
+bf16: false
+use_cpu: true
+output_dir: theirs
+"""
+
+
+@slow
+def test_experts_and_routers_get_the_tensors_and_the_first_update_of_trl(islands):
+    prepare(islands, "trl-lora")
+    shutil.rmtree(islands.model)
+    make_published(islands.model, "qwen3_moe", moe_intermediate_size=24)
+    dataset = "datasets: [{path: json, data_files: data/completions.jsonl}]"
+    (islands.folder / "run.yaml").write_text(EXPERTS.replace("dataset_name: rows", dataset))
+    run, _ = train_here(islands)
+    ours = weights(run.output)
+    # B begins as zero, so the first step leaves A as it was drawn. TRL starts from the same A.
+    start = {name: value * (".lora_A." in name) for name, value in ours.items()}
+    save_file(start, islands.folder / "start.safetensors")
+    recorded = train_there(islands.folder, "trl-lora")
+
+    assert {name: list(value.shape) for name, value in ours.items()} == recorded["tensors"]
+    assert any(".experts." in name for name in ours) and any(".gate." in name for name in ours)
+    theirs = weights(islands.folder / "theirs")
+    assert_same_update({n: v for n, v in ours.items() if ".lora_B." in n}, theirs, {}, 1e-2)
+    assert all(theirs[name].equal(ours[name]) for name in ours if ".lora_A." in name)
 
 
 def test_each_epoch_ends_with_a_smaller_step_and_the_rates_are_those_of_transformers(islands):

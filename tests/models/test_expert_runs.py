@@ -19,11 +19,12 @@ def ok(done):
 
 
 @pytest.mark.slow(reason="two launches with PyTorch")
-def test_experts_are_trained_exported_merged_and_continued_by_rl(rl):
+@pytest.mark.parametrize("rank", ["auto", "peft"])
+def test_experts_are_trained_exported_merged_and_continued_by_rl(rl, rank):
     yeto = rl.lab
     yeto.model = make_published(yeto.folder / "moe", "qwen3_moe")
     flags = "--load-in-4bit --shard=fsdp --optimizer=muon --local-steps=3 --lr=0.02 --warmup=0"
-    run = launch(yeto, "local:2xcpu[ranks=2]", flags)
+    run = launch(yeto, "local:2xcpu[ranks=2]", f"{flags} --lora-expert-r={rank}")
     run.expect_end("SUCCEEDED")
     trained = load_file(run.output / WEIGHTS)
     experts = [name for name in trained if ".experts." in name]

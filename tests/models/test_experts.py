@@ -155,6 +155,9 @@ def test_the_cpu_kernel_of_bitsandbytes_unpacks_the_same_values():
     ("family", "flags", "ranks"),
     [
         pytest.param("qwen3_moe", "--gradient-checkpointing=on", 2, marks=SLOW),
+        pytest.param(
+            "qwen3_moe", "--lora-expert-r=peft --gradient-checkpointing=on", 2, marks=SLOW
+        ),
         pytest.param("gpt_oss", "--dtype=bf16 --nf4-double=off", 3, marks=SLOW),
         pytest.param("qwen2", "--dora --lora-targets=q_proj,up_proj", 2, marks=SLOW),
         pytest.param("qwen3_5_moe", "--dtype=fp16", 2, marks=SLOW),
@@ -216,14 +219,16 @@ def test_a_merge_that_would_guess_is_refused(base, tmp_path):
         assert words in merge(adapter, out).stderr
 
 
-def test_muon_updates_each_expert_alone_on_the_island_and_at_the_syncer(base, monkeypatch):
+@pytest.mark.parametrize("rank", [[RANK], ["--lora-r=3", "--lora-expert-r=peft"]])
+def test_muon_updates_each_expert_alone_on_the_island_and_at_the_syncer(base, monkeypatch, rank):
     monkeypatch.setattr(torch.Tensor, "bfloat16", torch.Tensor.clone)  # PyTorch's Muon in float32.
-    flags = f"{RANK} --optimizer=muon --lr=0.1 --clip=1e9 --local-steps=1 --warmup=0".split()
+    flags = rank + "--optimizer=muon --lr=0.1 --clip=1e9 --local-steps=1 --warmup=0".split()
     model, wanted = load(base("qwen3_moe"), *flags), []
     for name, tensor in zip(model.names, model.tensors, strict=True):
         tensor.grad, parts = torch.randn_like(tensor.data.zero_()), [...]
         if ".experts." in name:
-            parts = [np.s_[:, e::4] if "_B" in name else np.s_[3 * e : 3 * e + 3] for e in range(4)]
+            n = tensor.shape["_B" in name] // 3  # A doubled rank counts as two experts.
+            parts = [np.s_[:, e::n] if "_B" in name else np.s_[3 * e : 3 * e + 3] for e in range(n)]
         wanted.append(torch.zeros_like(tensor))
         for part in parts:
             matrix = wanted[-1][part]
@@ -253,15 +258,16 @@ def test_the_default_rank_is_zero_where_experts_cannot_or_did_not_have_an_adapte
         return expert_rank(make_options("m", *flags))
 
     assert (rank(), rank("--lora-r=64", "--lora-targets=all-linear"), rank(RL, RANK)) == (1, 8, 3)
-    for flag in """training-mode=rl dora lora-dropout=0.1 recipe-version=1 recipe-version=2
+    for flag in ("--lora-dropout=0.1", "--lora-targets=q_proj,gate_proj,up_proj,down_proj"):
+        assert (rank(flag), rank(flag, "--recipe-version=4")) == (1, 0)
+    for flag in """training-mode=rl dora recipe-version=1 recipe-version=2
         lora-targets=attention island-backend=mlx tuning=full lora-expert-r=0""".split():
         assert rank(f"--{flag}") == 0, flag
 
 
 def test_a_rank_that_cannot_be_trained_is_refused(base):
-    for flag in ("--dora", "--lora-dropout=0.1"):
-        with pytest.raises(YetoError, match="exclude each other"):
-            make_options("m", RANK, flag)
+    with pytest.raises(YetoError, match="exclude each other"):
+        make_options("m", RANK, "--dora")
     with pytest.raises(YetoError, match="this model has none"):
         check_targets(make_options("m", RANK), open_base(str(base("qwen2")), fetch_weights=False))
     for flags in ([RL, "--rl-backend=verl"], [RL, "--rl-backend=miles"], ["--island-backend=mlx"]):
@@ -280,7 +286,8 @@ def test_no_engine_is_given_the_adapter_of_experts(base):
         settings = Settings(make_options(folder, RL, *flags), folder, ModelFacts.read(folder))
         return [name for name, engine in ENGINES.items() if engine.serves_adapters(settings)]
 
-    assert "vllm" in serving() and not serving(RANK)
+    assert "vllm" in serving() and not serving(RANK) and not serving("--lora-expert-r=peft")
+    assert "vllm" in serving("--lora-expert-r=axolotl")  # It selects no experts in this family.
 
 
 def test_a_parent_without_adapted_experts_is_continued_unchanged(base):
@@ -292,7 +299,7 @@ def test_a_parent_without_adapted_experts_is_continued_unchanged(base):
     expect_same_logits(child.model, parent.model)
 
 
-@pytest.mark.parametrize("flags", [[], [RANK], ["--recipe-version=2"]])
+@pytest.mark.parametrize("flags", [[], [RANK], ["--recipe-version=2"], ["--lora-expert-r=peft"]])
 def test_the_planner_counts_the_values_that_are_trained(base, flags):
     line = [YETO, "shape", "--gpu=local:1xcpu", "--offline", "-o", "json", "--lora-r=4", *flags]
     plan = subprocess.check_output([*line, "--model", base("deepseek_v3")])

@@ -86,7 +86,7 @@ class LaunchFlags(TypedDict, total=False):
     lora_targets: Text | Sequence[Text] | None
     target_modules: Text | Sequence[Text] | None
     lora_target_modules: Text | Sequence[Text] | None
-    lora_expert_r: int | Literal["auto"] | None
+    lora_expert_r: int | Literal["auto", "peft", "axolotl", "axolotl-mlp"] | None
     rslora: bool | None
     dora: bool | None
     train_modules: Text | Sequence[Text] | None

@@ -23,6 +23,7 @@ class TrainShape:
     scoring_passes: int
     lora_r: float
     expert_r: float
+    doubles_gate_up: bool
     nf4_experts: bool
     attention_only: bool
     f32_adapter: bool

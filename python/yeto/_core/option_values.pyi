@@ -28,7 +28,7 @@ class OptionValues:
     lora_alpha: float
     lora_dropout: float
     lora_targets: str
-    lora_expert_r: int | None
+    lora_expert_r: int | str | None
     rslora: bool
     dora: bool
     train_modules: tuple[str, ...]

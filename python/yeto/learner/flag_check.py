@@ -10,7 +10,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from yeto.errors import YetoError
-from yeto.learner._model.targets import PRESETS
+from yeto.learner._model.targets import PRESETS, follows_tool
 from yeto.learner.base import BaseFolder, read_json
 from yeto.learner.cli import exit_code_of
 from yeto.learner.options import Options, parse
@@ -29,7 +29,9 @@ def check(options: Options) -> list[str]:
         unchecked.append("whether MLX can train the model, which needs its config.json")
     elif backend == "mlx":
         mlx = import_module("yeto.backends.mlx.config")
-        mlx.choose_targets(mlx.read_config(options, base), options.lora_targets)
+        mlx.choose_targets(
+            mlx.read_config(options, base), options.lora_targets, follows_tool(options)
+        )
     elif "." in backend or not find_spec(f"yeto.backends.{backend}"):
         unchecked.append(f"the backend {backend}, which is not built in")
     if backend != "mlx" and options.tuning == "lora" and options.lora_targets not in PRESETS:

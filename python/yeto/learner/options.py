@@ -137,6 +137,8 @@ class Options(OptionValues):
             return replace(self, grad_accum=4).with_recipe_version(version)
         if not recipe_has(version, "RlLowestLimitReward") and self.rl_limit_reward is None:
             return replace(self, rl_limit_reward=0.0).with_recipe_version(version)
+        if not recipe_has(version, "ToolLoraTargets") and isinstance(self.lora_expert_r, str):
+            return replace(self, lora_expert_r=0).with_recipe_version(version)
         if version == self.recipe_version:
             return self
         return replace(self, recipe=self.recipe | {"recipe_version": str(version)})

@@ -8,6 +8,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/config/agents.h"
+#include "yeto/config/peft_experts.h"
 #include "yeto/config/shared_rules.h"
 
 namespace yeto::config {
@@ -40,6 +41,17 @@ bool is_among(const std::string& value, const std::vector<std::string>& choices)
   });
 }
 
+// Whether a list of targets has the up and the down projection of an MLP, under any usual name.
+bool names_mlp(const std::string& targets) {
+  const auto has = [&](const std::vector<std::string>& names) {
+    return std::ranges::any_of(split(targets, ','), [&](const std::string& path) {
+      return is_among(path.substr(path.rfind('.') + 1), names) && path.find("shared") == path.npos;
+    });
+  };
+  return !targets.starts_with("re:") && has({"up_proj", "gate_up_proj", "w3"}) &&
+         has({"down_proj", "w2"});
+}
+
 Facts derived_facts(const FlagValues& flags, const Facts& known) {
   const auto flag = [&](FlagName name) { return value_or_default(flags, name); };
   const auto truth = [](bool holds) { return holds ? "true" : "false"; };
@@ -62,6 +74,9 @@ Facts derived_facts(const FlagValues& flags, const Facts& known) {
   if (!flags.has("rl-algorithm-spec") || flag("rl-backend") == "auto") {
     out["@value-head"] = truth(is_ppo);
   }
+  const PeftExperts by_peft = peft_experts(flags, known);
+  out["@peft-experts"] = truth(by_peft.experts || by_peft.routers);
+  out["@expert-rank-given"] = truth(number_of(flag("lora-expert-r")).value_or(0) > 0);
   if (const std::string targets = flag("lora-targets"); !targets.starts_with("re:")) {
     std::string& names = out["@lora-targets"];
     for (const std::string& path : split(targets, ',')) {
@@ -239,17 +254,25 @@ int expert_rank(const FlagValues& flags) {
   if (const std::optional<double> given = number("lora-expert-r")) {
     return static_cast<int>(*given);
   }
+  const auto rank = static_cast<int>(number("lora-r").value_or(0));
+  const auto meets = [&](std::string_view needs) {
+    std::vector<FlagError> obstacles;
+    RuleReader(flags, {}, "").check({.of = "", .needs = needs}, obstacles);
+    return obstacles.empty();
+  };
+  if (leaves_experts_to_peft(flags)) {
+    return meets("recipe-version:ToolLoraTargets !dora") ? rank : 0;
+  }
   // In RL every version of such an adapter would be merged, which is slow and adds noise.
-  constexpr Rule kByDefault{.of = "",
-                            .needs =
-                                "recipe-version:ExpertLora training-mode!=rl island-backend!=mlx "
-                                "lora-targets=auto,all-linear !dora !lora-dropout"};
+  const bool is_possible =
+      meets("recipe-version:ExpertLora training-mode!=rl island-backend!=mlx !dora");
+  const bool is_wanted = meets("recipe-version:ExpertsWithDropout")
+                             ? meets("lora-targets=auto,all-linear") ||
+                                   names_mlp(value_or_default(flags, "lora-targets"))
+                             : meets("lora-targets=auto,all-linear !lora-dropout");
   // A token passes up to so many experts, whose ranks then add up to that of a dense layer.
   constexpr int kActiveExperts = 8;
-  std::vector<FlagError> obstacles;
-  RuleReader(flags, {}, "").check(kByDefault, obstacles);
-  const auto rank = static_cast<int>(number("lora-r").value_or(0));
-  return obstacles.empty() ? std::max(1, rank / kActiveExperts) : 0;
+  return is_possible && is_wanted ? std::max(1, rank / kActiveExperts) : 0;
 }
 
 std::string rollout_engine(std::string_view flag, std::string_view device) {

@@ -13,6 +13,7 @@
 #include "yeto/base/words.h"
 #include "yeto/config/chat_templates.h"
 #include "yeto/config/conditions.h"
+#include "yeto/config/peft_experts.h"
 #include "yeto/model/tensor_names.h"
 
 namespace yeto::lineage {
@@ -218,11 +219,19 @@ class FlagInheritance {
 
   Status take_experts() {
     const std::string rank = stored("lora-expert-r");
+    if (config::leaves_experts_to_peft(flags_)) {  // That is a choice for a new adapter.
+      set("lora-expert-r", rank.empty() ? "0" : "auto");
+    }
     if (rank.empty() || flags_.text("lora-expert-r") == "0") {
       return Unit{};
     }
     YETO_TRY(check_given("lora-expert-r", rank));
-    if (!set_if_supported({{"lora-expert-r", rank}}) && !flags_.given("lora-expert-r")) {
+    const auto with_peft = [&] {  // It adapts only the experts and routers that the targets name.
+      const std::string targets = stored("lora-targets") + "," + parent_.form.at("expert-targets");
+      return set_if_supported({{"lora-expert-r", rank}, {"lora-targets", targets}});
+    };
+    const bool is_set = rank == "peft" ? with_peft() : set_if_supported({{"lora-expert-r", rank}});
+    if (!is_set && !flags_.given("lora-expert-r")) {
       set("lora-expert-r", "0");
     }
     return Unit{};

@@ -41,14 +41,15 @@ Result<double> expert_value(const Json& config, const char* field, const Targets
   return *values.begin();
 }
 
-Status check_expert_targets(const Json& config, const Targets& targets) {
+Targets leaves_of(const Targets& targets) {
   Targets leaves;
   for (const std::string& target : targets) {
     leaves.insert(target.substr(target.rfind('.') + 1));
   }
-  if (leaves != Targets{"gate_up_proj", "down_proj"} && leaves != Targets{"up_proj", "down_proj"}) {
-    return cannot_train("whose target_parameters are not the two weights of the experts");
-  }
+  return leaves;
+}
+
+Status check_form(const Json& config) {
   if (config.value("target_modules", Json()).empty()) {
     return cannot_train("without target_modules");
   }
@@ -72,7 +73,11 @@ Result<std::uint64_t> checked_rank(const Json& config) {
   if (targets.empty()) {
     return 0U;
   }
-  YETO_TRY(check_expert_targets(config, targets));
+  const Targets leaves = leaves_of(targets);
+  if (leaves != Targets{"gate_up_proj", "down_proj"} && leaves != Targets{"up_proj", "down_proj"}) {
+    return cannot_train("whose target_parameters are not the two weights of the experts");
+  }
+  YETO_TRY(check_form(config));
   if (rank < 1 || rank > UINT16_MAX) {
     return cannot_train(strf("whose experts have rank {}", rank));
   }
@@ -83,7 +88,51 @@ Result<std::uint64_t> checked_rank(const Json& config) {
   return static_cast<std::uint64_t>(rank);
 }
 
+// Whether the field of patterns doubles the value of gate_up_proj if `doubles`, and changes no
+// other.
+bool has_peft_pattern(const Json& config, const char* field, double usual, bool doubles) {
+  const Json patterns = config.value(field, Json());
+  bool is_doubled = false;
+  for (const auto& entry : patterns.items()) {
+    const bool is_fused = entry.key().ends_with("gate_up_proj");
+    if (std::abs(entry.value().get<double>() - usual * (is_fused ? 2 : 1)) > 1e-6 * usual) {
+      return false;
+    }
+    is_doubled |= is_fused;
+  }
+  return is_doubled == doubles;
+}
+
+std::string checked_peft_targets(const Json& config) {
+  const Json listed = config.value("target_parameters", Json());
+  std::string out;
+  bool doubles = false;
+  for (const std::string& target : listed.empty() ? Targets() : listed.get<Targets>()) {
+    const std::string leaf = target.substr(target.rfind('.') + 1);
+    const bool is_router = ("." + target).ends_with(".gate.weight");
+    if ((!is_router && leaf != "gate_up_proj" && leaf != "down_proj") ||
+        target.find_first_of("0123456789") != target.npos) {
+      return "";
+    }
+    doubles |= leaf == "gate_up_proj";
+    out += is_router ? ",gate" : ",experts." + leaf;
+  }
+  const bool fits =
+      !out.empty() && check_form(config) && !(doubles && config.value("use_rslora", false)) &&
+      has_peft_pattern(config, "rank_pattern", config.at("r").get<double>(), doubles) &&
+      has_peft_pattern(config, "alpha_pattern", config.value("lora_alpha", 8.0), doubles);
+  return fits ? out.substr(1) : "";
+}
+
 }  // namespace
+
+std::string peft_expert_targets(std::string_view config_json) {
+  try {
+    return checked_peft_targets(parse_json(config_json));
+  } catch (const Json::exception&) {
+    return "";  // expert_rank_of reports it.
+  }
+}
 
 Result<std::uint64_t> expert_rank_of(std::string_view config_json) {
   try {

@@ -134,7 +134,8 @@ Result<std::map<std::string, std::string>> form_of(const fs::path& folder) {
                   "merge it with PEFT's merge_and_unload, and train the merged model");
     }
     const Result<std::uint64_t> expert_rank = expert_rank_of(config.dump());
-    if (!expert_rank) {
+    const std::string by_peft = peft_expert_targets(config.dump());
+    if (!expert_rank && by_peft.empty()) {
       return refuse(expert_rank.error().what);
     }
     std::map<std::string, std::string> out = {
@@ -143,7 +144,10 @@ Result<std::map<std::string, std::string>> form_of(const fs::path& folder) {
         {"lora-targets", list("target_modules")},
         {"rslora", config.value("use_rslora", false) ? "true" : "false"},
         {"dora", config.value("use_dora", false) ? "true" : "false"}};
-    if (*expert_rank > 0) {
+    if (!by_peft.empty()) {
+      out["lora-expert-r"] = "peft";
+      out["expert-targets"] = by_peft;
+    } else if (*expert_rank > 0) {
       out["lora-expert-r"] = std::to_string(*expert_rank);
     }
     if (const std::string copies = list("modules_to_save"); !copies.empty()) {

@@ -9,9 +9,15 @@
 namespace yeto::translate {
 namespace {
 
-void translate_adapter(Translation& job, const std::string& targets, std::string_view dropout) {
+// `experts` is the value of --lora-expert-r that selects the experts as the trainer does.
+struct Selection {
+  std::string targets;
+  std::string experts;
+};
+
+void translate_adapter(Translation& job, const Selection& selected, std::string_view dropout) {
   const std::string mode = job.value("training-mode");
-  job.set("lora-targets", targets);
+  job.set("lora-targets", selected.targets);
   job.rename({{"use_rslora peft_use_rslora", "rslora"}, {"use_dora peft_use_dora", "dora"}});
   // The trainers switch dropout off for DPO and KTO.
   if (mode == "sft" || !job.boolean(job.take("disable_dropout"), true)) {
@@ -43,7 +49,10 @@ void translate_adapter(Translation& job, const std::string& targets, std::string
     job.refuse(parameters,
                "Yeto adapts all experts or none; name experts.gate_up_proj and experts.down_proj");
   }
-  job.set("lora-expert-r", names.empty() ? "0" : job.value("lora-r"));
+  job.set("lora-expert-r", !names.empty() ? job.value("lora-r")
+                           : config::recipe_has(job.given(), Behavior::kToolLoraTargets)
+                               ? selected.experts
+                               : "0");
 }
 
 std::string peft_targets(Translation& job, const Node& modules) {
@@ -64,20 +73,24 @@ void translate_trl_targets(Translation& job) {
   // TRL takes a list of one item as a pattern.
   const bool is_pattern =
       modules.children.size() == 1 && modules.children[0].text.find('*') != std::string::npos;
-  translate_adapter(job, peft_targets(job, is_pattern ? modules.children[0] : modules), "0.05");
+  translate_adapter(job, {peft_targets(job, is_pattern ? modules.children[0] : modules), "peft"},
+                    "0.05");
 }
 
 void translate_axolotl_targets(Translation& job, bool has_images) {
   const Node& modules = job.take("lora_target_modules");
   std::string targets = peft_targets(job, modules);
+  std::string experts = targets == "all-linear" ? "axolotl" : "peft";
   if (job.boolean(job.take("lora_target_linear"))) {
+    // Axolotl adds the names of the model's linear layers to those of the file.
+    experts = targets.find("down_proj") == std::string::npos ? "axolotl" : "axolotl-mlp";
     if (targets.find("lm_head") != std::string::npos ||
         targets.find("embed") != std::string::npos) {
       job.refuse(modules, "Yeto cannot add these to lora_target_linear; list all modules");
     }
     targets = "all-linear";
   }
-  translate_adapter(job, targets, "0");
+  translate_adapter(job, {targets, experts}, "0");
   if (!has_images || job.boolean(job.take("freeze_mm_modules"))) {
     return;
   }
@@ -91,7 +104,8 @@ void translate_axolotl_targets(Translation& job, bool has_images) {
 
 void translate_factory_targets(Translation& job) {
   const std::string targets = joined_by(job.items(job.take("lora_target")), ",");
-  translate_adapter(job, targets.empty() || targets == "all" ? "all-linear" : targets, "0");
+  // Its version of PEFT does not take the names of MLP layers for fused experts.
+  translate_adapter(job, {targets.empty() || targets == "all" ? "all-linear" : targets, "0"}, "0");
 }
 
 }  // namespace yeto::translate

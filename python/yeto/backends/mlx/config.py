@@ -109,7 +109,9 @@ def rope_arguments(config: Any) -> dict[str, Any]:
     }
 
 
-def choose_targets(config: Any, flag: str) -> tuple[list[str], list[str]]:
+def choose_targets(
+    config: Any, flag: str, follows_tool: bool = False
+) -> tuple[list[str], list[str]]:
     """PEFT's `target_modules` for --lora-targets, and the full names of the layers that they
     select. Raises YetoError (E_MODEL) if the flag names a layer that cannot have an adapter."""
     fused, experts = config.model_type == "phi3", config.model_type == "qwen3_moe"
@@ -119,5 +121,6 @@ def choose_targets(config: Any, flag: str) -> tuple[list[str], list[str]]:
         parts += [f"mlp.{name}_proj" for name in names]
     blocks = range(config.num_hidden_layers)
     layers = [f"model.layers.{index}.{part}" for index in blocks for part in parts] + ["lm_head"]
+    flag, _ = targets.without_unmatched(flag, layers, follows_tool, experts)
     modules = targets.resolve(flag, layers, experts)
     return modules, [name for name in layers if targets.matches(modules, name)]

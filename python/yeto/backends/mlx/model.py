@@ -22,6 +22,7 @@ from yeto.backends.mlx.config import (
 from yeto.backends.mlx.nf4 import Nf4Linear, round_experts
 from yeto.errors import YetoError, first_line
 from yeto.learner._model import targets
+from yeto.learner._model.targets import follows_tool
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
 
@@ -56,7 +57,7 @@ def stored_weights(base: BaseFolder) -> dict[str, Any]:
 
 def load_model(options: Options, base: BaseFolder, config: Any, dtype: Any) -> Model:
     """Raises YetoError (E_MODEL) if the weights do not match the configuration."""
-    modules, adapted = choose_targets(config, options.lora_targets)
+    modules, adapted = choose_targets(config, options.lora_targets, follows_tool(options))
     network = _frozen_network(base, config, dtype)
     bases = {}
     for name in [name for name, layer in network.named_modules() if isinstance(layer, nn.Linear)]:

@@ -28,6 +28,7 @@ from yeto.learner._model.parent import find_parent
 from yeto.learner._model.start_model import start_model
 from yeto.learner._model.stop_rows import choose_stop_rows
 from yeto.learner._model.stop_tokens import trained_stop_ids, uses_call_format, uses_chat_template
+from yeto.learner._model.targets import follows_tool
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.batches import Step
 from yeto.learner.dataset import open_dataset
@@ -54,7 +55,7 @@ def _inherit(options: Options, base: BaseFolder, config: Any) -> Inheritance | N
     parent = find_parent(options)
     if parent is None:
         return None
-    _, layers = choose_targets(config, options.lora_targets)
+    _, layers = choose_targets(config, options.lora_targets, follows_tool(options))
     modules = TrainedModules(dict.fromkeys(layers, int(options.lora_r)))
     return split_parent(parent, options, base, modules, weights={})
 
@@ -78,7 +79,7 @@ class MlxTrainer(Trainer):
         quiet_libraries()
         base = open_model(options, fetch_weights=False)
         config = read_config(options, base)
-        modules, _ = choose_targets(config, options.lora_targets)
+        modules, _ = choose_targets(config, options.lora_targets, follows_tool(options))
         tokenizer = load_tokenizer(base, config=config)
         check_text_files(base)
         findings = check_inputs(options, base)

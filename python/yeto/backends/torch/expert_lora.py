@@ -30,11 +30,19 @@ def wrappers_of(module: Any) -> dict[str, Any]:
     return found
 
 
+def expert_wrappers(model: Any) -> list[Any]:
+    """All wrappers of a model's experts. That of a router has a single matrix."""
+    return [one for one in filter(wrappers_of, model.modules()) if one.num_experts > 1]
+
+
 def factor_layouts(model: Any) -> dict[torch.Tensor, FactorLayout]:
-    """Those of all LoRA factors of a model's experts."""
+    """Those of all LoRA factors of a model's experts, for the optimizer. The syncer knows only one
+    rank, so an expert's weight with twice the rank of the others counts as two experts."""
+    ranks = {one: max(one.r.values()) for one in expert_wrappers(model)}
+    lowest = min(ranks.values(), default=1)
     return {
-        factor: FactorLayout(wrapper.num_experts, axis)
-        for wrapper in filter(wrappers_of, model.modules())
+        factor: FactorLayout(wrapper.num_experts * rank // lowest, axis)
+        for wrapper, rank in ranks.items()
         for axis, side in enumerate((wrapper.lora_A, wrapper.lora_B))
         for factor in side.parameters()
     }

@@ -64,10 +64,12 @@ class Memory:
         train.nf4 = options.base_quantization == "nf4"
         train.scoring_passes = options.kind.scoring_passes
         train.lora_r = options.lora_r
-        train.expert_r = expert_rank(options)
+        train.expert_r = expert_rank(options, config)
+        train.doubles_gate_up = isinstance(options.lora_expert_r, str) and train.expert_r > 0
         train.nf4_experts = quantizes_experts(options.recipe_version)
         train.attention_only = targets == "attention" or (targets == "auto" and experts)
-        train.f32_adapter = options.lora_dropout > 0 or not is_on(FastPath.LORA)
+        has_dropout = options.lora_dropout > 0 and options.training_mode == "sft"
+        train.f32_adapter = has_dropout or not is_on(FastPath.LORA)
         train.checkpointing = options.gradient_checkpointing == "on"
         train.liger = device.type == "cuda" and options.kernel_backend != "native"
         train.liger &= is_on(FastPath.LIGER)

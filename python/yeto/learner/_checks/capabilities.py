@@ -49,9 +49,14 @@ def trainer_of(options: Options, facts: dict[str, str]) -> tuple[str, str, str]:
     return framework, backend, reason
 
 
-def expert_rank(options: Options) -> int:
-    """The LoRA rank of each expert, if the model has any, that --lora-expert-r stands for."""
-    return table.expert_rank(_texts(options) | {"recipe_version": str(options.recipe_version)})
+def expert_rank(options: Options, config: Mapping[str, Any] | None = None) -> int:
+    """The LoRA rank of each expert, if the model has any, that --lora-expert-r stands for. Where
+    the flag leaves the choice to PEFT, only `config`, the model's config.json, can tell it is 0."""
+    texts = _texts(options) | {"recipe_version": str(options.recipe_version)}
+    if config is not None and isinstance(options.lora_expert_r, str):
+        if not table.peft_adapts_experts(texts, facts_of(options, "auto", config)):
+            return 0
+    return table.expert_rank(texts)
 
 
 def limits_of(trainer: str, prefix: str = "") -> dict[str, list[Any]]:

@@ -145,21 +145,28 @@ class Inheritance:
         modules = [module_of(name) for name in tensors if _ROWS in name]
         return {module: self.parent.rows_of(module) for module in modules}
 
+    def _layers(self, modules: set[str]) -> list[str]:
+        return sorted(module for module in modules if not self.parent.is_parameter(module))
+
     def _complete_config(self, folder: Path) -> None:
         config = optional_json(folder / CONFIG)
         theirs = self.parent.config
         frozen_lora = {module_of(name) for name in self.frozen if ".lora_" in name}
-        if _layers(frozen_lora):
-            layers = _layers({*frozen_lora, *self.modules.lora})
-            before = _layers({module_of(name) for name in self.parent.tensors if ".lora_" in name})
+        if self._layers(frozen_lora):
+            layers = self._layers({*frozen_lora, *self.modules.lora})
+            before = self._layers(
+                {module_of(name) for name in self.parent.tensors if ".lora_" in name}
+            )
             selection = theirs if layers == before else {"target_modules": layers}
             config |= {key: selection.get(key) for key in _SELECTION}
-        if any(module.endswith(".experts") for module in frozen_lora):
-            parameters = theirs["target_parameters"]
-            rank = next(iter((theirs.get("rank_pattern") or {}).values()), theirs["r"])
-            config["target_parameters"] = parameters
-            config["rank_pattern"] = dict.fromkeys(parameters, rank)
-            config["alpha_pattern"] = dict.fromkeys(parameters, _scale(theirs) * rank)
+        if any(map(self.parent.is_parameter, frozen_lora)):
+            ranks = {name: _rank_of(name, theirs) for name in theirs["target_parameters"]}
+            own = config.get("target_parameters") or ()
+            config["target_parameters"] = sorted({*ranks, *own})
+            config["rank_pattern"] = (config.get("rank_pattern") or {}) | ranks
+            alphas = {name: _scale(theirs) * rank for name, rank in ranks.items()}
+            config["alpha_pattern"] = (config.get("alpha_pattern") or {}) | alphas
+            config["lora_dropout"] = 0.0  # PEFT refuses dropout beside experts.
             config.setdefault("peft_version", theirs.get("peft_version"))  # It decides their axes.
         if rows := self._token_rows(self.frozen):
             config["trainable_token_indices"] = (config.get("trainable_token_indices") or {}) | rows
@@ -271,7 +278,8 @@ def _check_trained(inherited: Inheritance) -> None:
         if not all(f"{layer}.lora_{one}.weight" in inherited.trained for one in "AB"):
             raise _mismatch(inherited.parent, f"{module} has only one of its two LoRA matrices")
         rank = tensor.shape[0 if factor == "A.weight" else -1]
-        if rank != (wanted := inherited.modules.lora[module]):
+        ranks = inherited.modules.lora
+        if rank != (wanted := ranks.get(layer.removeprefix(PREFIX), ranks[module])):
             raise _mismatch(inherited.parent, f"{module} has rank {rank}, and not {wanted}")
 
 
@@ -304,8 +312,11 @@ def _scale(config: Mapping[str, Any]) -> float:
     return float(config.get("lora_alpha", 8) / (rank**0.5 if config.get("use_rslora") else rank))
 
 
-def _layers(modules: set[str]) -> list[str]:
-    return sorted(module for module in modules if not module.endswith(".experts"))
+def _rank_of(parameter: str, config: Mapping[str, Any]) -> int:
+    patterns = config.get("rank_pattern") or {}
+    leaf = parameter.rpartition(".")[2]
+    found = (rank for key, rank in patterns.items() if key.rpartition(".")[2] == leaf)
+    return int(next(found, config["r"]))
 
 
 def _values(tensors: Mapping[str, StoredTensor]) -> dict[str, np.ndarray]:

@@ -87,15 +87,23 @@ class Parent:
     @property
     def is_plain(self) -> bool:
         """Whether it is only LoRA on the text model's blocks."""
-        return all(
-            (".lora_" in name and is_in_text_block(name) and ".experts." not in name)
-            or self.is_idle(name)
+        return not self.config.get("target_parameters") and all(
+            (".lora_" in name and is_in_text_block(name)) or self.is_idle(name)
             for name in self.tensors
         )
 
+    def is_parameter(self, module: str) -> bool:
+        """Whether PEFT adapts a module by `target_parameters`, as it does experts and routers."""
+        parameters = self.config.get("target_parameters") or ()
+        return ".experts" in module or targets.matches(parameters, f"{module}.weight")
+
     def is_idle(self, name: str) -> bool:
         """Whether the tensor is a LoRA factor whose B is zero."""
-        if ".lora_" not in name or ".experts." in name or self.config.get("use_dora"):
+        if (
+            ".lora_" not in name
+            or self.is_parameter(module_of(name))
+            or self.config.get("use_dora")
+        ):
             return False
         second = self.tensors.get(name.partition(".lora_")[0] + ".lora_B.weight")
         return second is not None and not read_values(second).any()

@@ -7,12 +7,16 @@ from collections.abc import Iterable, Mapping
 
 from yeto._core.flags import recipe_has
 from yeto.errors import YetoError
+from yeto.learner.options import Options
 
 PRESETS = ("auto", "all-linear", "attention")
 HEADS = frozenset({"lm_head", "embed_out", "output"})
 EMBEDDINGS = frozenset({"embed_tokens", "embed_in", "wte", "wpe", "word_embeddings"})
 # Linear layers that decide where a token goes, not what becomes of it.
 ROUTERS = frozenset({"gate", "router", "shared_expert_gate"})
+# The names that the layers of an MLP or of an expert have, or had before they were fused.
+EXPERT_LAYERS = frozenset({"gate_proj", "up_proj", "gate_up_proj", "down_proj", "w1", "w2", "w3"})
+_USUAL = frozenset({"q_proj", "k_proj", "v_proj", "o_proj", "gate_proj", "up_proj", "down_proj"})
 _ATTENTION = re.compile(r"(^|\.)(\w*attn\w*|\w*attention\w*)\.|\.mixer\.[qkvo]_proj$")
 _FEED_FORWARD = re.compile(r"\.\w*(mlp|feed_forward|ffn|moe)\w*\.")
 _BLOCK = re.compile(r".*?\.\d+\.")
@@ -47,6 +51,37 @@ def resolve(flag: str, linear_names: Iterable[str], experts: bool = False) -> li
     if not chosen:
         raise _no_match(flag, set(), counts, experts)
     return sorted(chosen)
+
+
+def follows_tool(options: Options) -> bool:
+    """Whether the targets come from another trainer's config, and mean what they mean there."""
+    is_translated = bool(options.recipe.get("conventions")) or isinstance(
+        options.lora_expert_r, str
+    )
+    return is_translated and options.recipe_has("ToolLoraTargets")
+
+
+def without_unmatched(
+    flag: str, linear_names: Iterable[str], any_name: bool, experts: bool
+) -> tuple[str, list[str]]:
+    """A list of targets without the names that match no layer, and those names.
+
+    Unless `any_name`, only the usual seven and the names of `experts` are dropped, so that a typing
+    error remains an error. Nothing is dropped if no name would be left.
+    """
+    layers = [name for name in linear_names if not _EXPERTS.search(name)]
+    known = _USUAL | EXPERT_LAYERS if experts else _USUAL
+    names = flag.split(",")
+    unmatched = [
+        name
+        for name in names
+        if (any_name or name.rpartition(".")[2] in known)
+        and not any(matches([name], layer) for layer in layers)
+    ]
+    kept = [name for name in names if name not in unmatched]
+    if not kept or flag in PRESETS or flag.startswith("re:"):
+        return flag, []
+    return ",".join(kept), unmatched
 
 
 def is_plain(name: str) -> bool:
@@ -93,7 +128,7 @@ def _no_match(flag: str, missing: set[str], counts: Mapping[str, int], experts: 
     what = f"{', '.join(sorted(missing))} of " if missing else ""
     hint = "choose among these, or use all-linear"
     if experts:
-        hint += "; fused MoE experts cannot have an adapter by this flag: see --lora-expert-r"
+        hint += "; experts cannot have an adapter alone: also name a layer such as q_proj"
     return YetoError(
         "E_MODEL",
         f"{what}--lora-targets {flag} matches no linear layer of the model",

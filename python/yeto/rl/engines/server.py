@@ -85,7 +85,8 @@ class Server(ABC):
         """If not, the run's adapters are merged into the base model first."""
         options = settings.options
         # Engines have skipped the adapters of experts silently, and a probe misses a small update.
-        plain = holds("plain-lora", options) and not parent_rows(options)
+        facts = {"model.model_type": settings.model.kind}
+        plain = holds("plain-lora", options, facts) and not parent_rows(options)
         if plain and (parent := find_parent(options)):
             plain = parent.is_plain
         return plain and cls.supports_lora(settings)

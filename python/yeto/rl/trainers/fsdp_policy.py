@@ -21,6 +21,7 @@ from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm import attention, layers, liger
+from yeto.tasks.causal_lm._lora_selection import linear_targets
 from yeto.tasks.causal_lm.batch import Batch
 from yeto.tasks.causal_lm.logprobs import Sampler, TargetLogprobs
 from yeto.tasks.causal_lm.model import add_adapter, load_base
@@ -54,7 +55,7 @@ class FsdpPolicy(torch.nn.Module):
             if not (full and trained(name)):
                 parameter.requires_grad_(False)
         lora = options.tuning == "lora"
-        self._targets = layers.choose_targets(model, options.lora_targets) if lora else None
+        self._targets = linear_targets(model, options) if lora else None
         self.model: Any = model
         # By the next two the frameworks choose what to shard separately. They leave a tied head
         # with the root, which keeps it gathered for all chunks of a pass.

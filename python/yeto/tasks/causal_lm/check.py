@@ -63,10 +63,11 @@ def check_model(options: Options) -> CheckedModel:
     chosen: list[str] = []
     notes: list[str] = []
     if find_spec("torch"):
-        from yeto.tasks.causal_lm.model import check_targets
+        from yeto.tasks.causal_lm.model import check_targets, target_notes
 
         config = load_config(base)
         chosen = check_targets(options, base)
+        notes = target_notes(options, base)
     else:
         config, notes = _config_without_torch(base)
         notes += _unchecked_targets(options, base)

@@ -6,14 +6,13 @@ Everything is decided from the model's structure, so it works on the meta device
 
 import re
 from collections.abc import Callable, Container, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import torch
 
 from yeto.errors import YetoError
 from yeto.learner._model import targets
-from yeto.learner.log import log
 from yeto.tasks.vision import parts as vision
 
 # These only select tokens or experts, and a selection has no gradient.
@@ -23,11 +22,12 @@ _SELECTORS = re.compile(r"\.(indexer\.|e_score_correction_bias$)")
 @dataclass(frozen=True)
 class Targets:
     """`modules` and `excluded` are PEFT's `target_modules` and `exclude_modules`. `layers` are the
-    full names of the layers that they select."""
+    full names of the layers that they select. `notes` are warnings about names left out."""
 
     modules: list[str]
     excluded: str | None
     layers: list[str]
+    notes: list[str] = field(default_factory=list)
 
 
 def linear_layers(model: Any) -> dict[str, type]:
@@ -39,6 +39,12 @@ def linear_layers(model: Any) -> dict[str, type]:
         for name, module in model.named_modules()
         if isinstance(module, torch.nn.Linear | Conv1D)
     }
+
+
+def linear_leaves(model: Any) -> set[str]:
+    """The last parts of the names of all linear layers that text trains, except the head."""
+    names = filter(trained_by_text(model), linear_layers(model))
+    return {name.rpartition(".")[2] for name in names} - targets.HEADS
 
 
 def plain_layers(model: Any, adapted: Container[str] = ()) -> list[str]:
@@ -88,14 +94,15 @@ def choose_targets(model: Any, flag: str) -> Targets:
         elif reason := _obstacle(model, name, preset=flag in targets.PRESETS):
             reasons[name] = reason
     usable = [name for name in every if name not in reasons]
+    notes: list[str] = []
     if flag not in targets.PRESETS and not flag.startswith("re:"):
-        flag = _without_unusable(flag, usable, reasons)
+        flag, notes = _without_unusable(flag, usable, reasons)
     experts = has_experts(model)
     try:
         modules = targets.resolve(flag, usable, experts)
     except YetoError:  # The flag may spell full names as the text-only class does.
         modules = resolve_text_names(flag, usable, experts)
-    return select(model, modules, usable)
+    return replace(select(model, modules, usable), notes=notes)
 
 
 def with_vision(model: Any, text: Targets, flag: str | None) -> Targets:
@@ -108,7 +115,8 @@ def with_vision(model: Any, text: Targets, flag: str | None) -> Targets:
     # In Gemma 4's tower, q_proj and the like are wrappers of a linear layer, which PEFT refuses.
     parents = {name.rpartition(".")[0] for name in added}
     wrappers = [re.escape(name) for name in sorted(parents) if targets.matches(text.modules, name)]
-    return replace(both, excluded="|".join(filter(None, [both.excluded, *wrappers])) or None)
+    excluded = "|".join(filter(None, [both.excluded, *wrappers])) or None
+    return replace(both, excluded=excluded, notes=text.notes)
 
 
 def resolve_text_names(flag: str, names: Iterable[str], experts: bool) -> list[str]:
@@ -136,8 +144,10 @@ def _prefixes(name: str) -> list[str]:
     return [".".join(parts[:end]) for end in range(1, len(parts) + 1)]
 
 
-def _without_unusable(flag: str, usable: list[str], reasons: dict[str, str]) -> str:
-    """Drops, with a warning, the names that match only layers which cannot have an adapter."""
+def _without_unusable(
+    flag: str, usable: list[str], reasons: dict[str, str]
+) -> tuple[str, list[str]]:
+    """Drops, with a note, the names that match only layers which cannot have an adapter."""
     kept, dropped = [], []
     for suffix in flag.split(","):
         found = [why for name, why in reasons.items() if targets.matches([suffix], name)]
@@ -147,9 +157,7 @@ def _without_unusable(flag: str, usable: list[str], reasons: dict[str, str]) -> 
             kept.append(suffix)
     if not kept:
         raise YetoError("E_MODEL", dropped[0], f"--lora-targets {flag}", "use --lora-targets auto")
-    for text in dropped:
-        log.warning(f"--lora-targets: {text}")
-    return ",".join(kept)
+    return ",".join(kept), [f"--lora-targets: {text}" for text in dropped]
 
 
 def _obstacle(model: Any, name: str, preset: bool) -> str | None:
@@ -158,8 +166,8 @@ def _obstacle(model: Any, name: str, preset: bool) -> str | None:
     parent, _, leaf = name.rpartition(".")
     if not _is_one_product(model.get_submodule(name)):
         return "it is not a plain linear layer"
-    if _means_experts_to_peft(model, leaf):
-        return "in this family PEFT takes the name for the fused experts; see --lora-expert-r"
+    if leaf in peft_renames(model):
+        return "in this family PEFT takes the name for the fused experts, not a dense or shared MLP"
     owner = model.get_submodule(parent)
     in_mamba = hasattr(owner, "A_log") and hasattr(owner, "D")
     if in_mamba and (leaf == "out_proj" or (preset and leaf != "in_proj")):
@@ -184,10 +192,11 @@ def _is_one_product(layer: Any) -> bool:
         return False
 
 
-def _means_experts_to_peft(model: Any, leaf: str) -> bool:
+def peft_renames(model: Any) -> dict[str, str]:
     """In some families PEFT moves a target such as up_proj from the layers of that name to the
-    fused experts, whenever it creates or loads an adapter."""
+    fused experts, whenever it creates or loads an adapter. These are the parameters that
+    it adapts, by the name of the target."""
     from peft.utils import transformers_weight_conversion as conversion
 
     pattern = conversion._MODEL_TO_CONVERSION_PATTERN.get(model.config.model_type, "")
-    return leaf in conversion._MOE_TARGET_MODULE_MAPPING.get(pattern, ())
+    return dict(conversion._MOE_TARGET_MODULE_MAPPING.get(pattern, {}))

@@ -11,12 +11,12 @@ from yeto.backends.pretrained import auto_class, load_config, load_tokenizer, to
 from yeto.backends.torch import nf4
 from yeto.backends.torch._quantized_checkpoint import from_pretrained
 from yeto.backends.torch.devices import choose_device
-from yeto.backends.torch.expert_lora import wrappers_of
+from yeto.backends.torch.expert_lora import expert_wrappers
 from yeto.backends.torch.memory import Memory
 from yeto.backends.torch.model import TrainableModel, base_of, set_first_values
 from yeto.backends.torch.shard import Shards, own_rows
 from yeto.errors import YetoError, first_line
-from yeto.learner._checks.capabilities import expert_rank
+from yeto.learner._checks.capabilities import facts_of
 from yeto.learner._model import targets
 from yeto.learner._model.inheritance import Inheritance, TrainedModules, split_parent
 from yeto.learner._model.lora_scale import plain_alpha
@@ -28,6 +28,7 @@ from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm import attention, expert_forward, experts, first_recipe, layers
+from yeto.tasks.causal_lm._lora_selection import left_out, linear_targets
 from yeto.tasks.causal_lm._passed_checks import PassedChecks
 from yeto.tasks.causal_lm.placement import Placement
 from yeto.tasks.causal_lm.tensor_check import unused_text
@@ -78,8 +79,9 @@ def load_adapted(
         _freeze_others(model, by_text, options)
     else:
         former = first_recipe.adapted_layers(model, options.lora_targets)
-        choose = first_recipe.choose_targets if first else layers.choose_targets
-        selected = _choose_targets(model, options, choose)
+        selected = _choose_targets(model, options, first)
+        for note in selected.notes:
+            log.warning(note)
         chosen = sorted(map(run_name, selected.modules))
         model = add_adapter(model, selected, options, device, token_ids, quantize=quantizes)
         placement.insert_quantized(model)
@@ -159,12 +161,21 @@ def check_targets(options: Options, base: BaseFolder) -> list[str]:
     """Refuses named `--lora-targets` as `load_adapted` would, without loading any weights. Returns
     the target modules; for a preset only if they will be compared with those of a parent."""
     compared = options.resume_from is not None and options.recipe_has("PublishedModelClass")
-    is_named = options.lora_targets not in targets.PRESETS or options.lora_expert_r
+    has_rank = isinstance(options.lora_expert_r, int) and options.lora_expert_r > 0
+    is_named = options.lora_targets not in targets.PRESETS or has_rank
     if options.tuning == "full" or not (is_named or compared):
         return []
     model = _meta_model(base)
     experts.lora_settings(model, options)
     return sorted(_choose_targets(model, options).modules)
+
+
+def target_notes(options: Options, base: BaseFolder) -> list[str]:
+    """Warnings about what the adapter leaves out, without loading any weights."""
+    is_moe = facts_of(options, "auto", base.config).get("model.experts", "0") != "0"
+    if options.tuning == "full" or not (is_moe or options.lora_targets not in targets.PRESETS):
+        return []
+    return left_out(_meta_model(base), options)
 
 
 def _meta_model(base: BaseFolder) -> Any:
@@ -184,9 +195,11 @@ def inherit_from_parent(
     _settle_ties(model, options)
     selected = _choose_targets(model, options).layers
     lora = dict.fromkeys(selected, int(options.lora_r))
-    if experts.lora_settings(model, options):
-        for path, (module, name) in experts.fused_weights(model).items():
-            lora[path.rpartition(".")[0]] = expert_rank(options) * len(getattr(module, name))
+    for path, rank in experts.adapted_parameters(model, options).items():
+        module, weight = path.rpartition(".")[0], model.get_parameter(path)
+        if module in lora:  # PEFT wraps the adapter of the first weight in that of the second.
+            lora[f"{module}.base_layer"] = lora[module]
+        lora[module] = rank * (len(weight) if weight.dim() == 3 else 1)
     leaves = _full_copies(model, options)
     copies = [name for name, _ in model.named_modules() if targets.matches(leaves, name)]
     rows: list[str] = []
@@ -207,10 +220,12 @@ def _full_copies(model: Any, options: Options) -> list[str]:
     return copies + vision.full_copies(model, options.train_vision)
 
 
-def _choose_targets(
-    model: Any, options: Options, choose: Callable[..., layers.Targets] = layers.choose_targets
-) -> layers.Targets:
-    return layers.with_vision(model, choose(model, options.lora_targets), options.train_vision)
+def _choose_targets(model: Any, options: Options, is_first_recipe: bool = False) -> layers.Targets:
+    if is_first_recipe:
+        text = first_recipe.choose_targets(model, options.lora_targets)
+    else:
+        text = linear_targets(model, options)
+    return layers.with_vision(model, text, options.train_vision)
 
 
 def _freeze_others(model: Any, by_text: Callable[[str], bool], options: Options) -> None:
@@ -365,10 +380,11 @@ def add_adapter(
         nf4.quantize_model(model, blocks, options.nf4_double, device, dtype)
     alpha: Any = plain_alpha(options)
     for_experts = experts.lora_settings(model, options)
+    dropout = options.lora_dropout if options.training_mode == "sft" else 0.0
     config = LoraConfig(
         r=options.lora_r,
         lora_alpha=alpha,
-        lora_dropout=options.lora_dropout,
+        lora_dropout=0.0 if for_experts else dropout,  # PEFT refuses dropout beside experts.
         target_modules=chosen.modules,
         exclude_modules=chosen.excluded,
         modules_to_save=_full_copies(model, options) or None,
@@ -385,6 +401,9 @@ def add_adapter(
     adapted.peft_config[ADAPTER].target_modules = chosen.modules
     if for_experts:
         adapted.peft_config[ADAPTER].target_parameters = for_experts["target_parameters"]
+        for layer in adapted.modules():
+            if dropout and isinstance(layer, LoraLinear):
+                layer.lora_dropout[ADAPTER] = torch.nn.Dropout(dropout)
     _join_copies(adapted)
     token_rows.prepare(adapted)
     return adapted
@@ -447,6 +466,6 @@ def describe(adapted: TrainableModel, base: BaseFolder) -> str:
 def _describe_experts(adapted: TrainableModel) -> str:
     if not adapted.targets or not layers.has_experts(adapted.model):
         return ""
-    wrapper = next(filter(wrappers_of, adapted.model.modules()), None)
+    wrapper = next(iter(expert_wrappers(adapted.model)), None)
     rank = "no adapter" if wrapper is None else f"LoRA rank {wrapper.r[ADAPTER]}"
     return f"; the experts have {rank} (--lora-expert-r)"

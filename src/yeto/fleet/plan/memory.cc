@@ -34,9 +34,14 @@ double quantization_savings(const ModelShape& m, const TrainShape& t) {
 }
 
 double expert_adapter_values(const ModelShape& m, const TrainShape& t) {
-  return t.expert_r *
-         (m.is_known() ? (m.layers - m.dense_layers) * m.experts * (2 * m.hidden + 3 * m.expert_ff)
-                       : kCoarseExpertTrained * (m.parameters - m.active));
+  if (!m.is_known()) {
+    return t.expert_r * (t.doubles_gate_up ? 1.5 : 1) * kCoarseExpertTrained *
+           (m.parameters - m.active);
+  }
+  const double gate_up = (t.doubles_gate_up ? 2 : 1) * (m.hidden + 2 * m.expert_ff);
+  const double router = t.adapts_routers ? t.lora_r * (m.hidden + m.experts) : 0;
+  return (m.layers - m.dense_layers) *
+         (t.expert_r * m.experts * (gate_up + m.expert_ff + m.hidden) + router);
 }
 
 // What the average layer keeps of a token in attention or in its place, with the heads' norms.
@@ -68,7 +73,8 @@ double routed_bytes(const ModelShape& m, const TrainShape& t) {
     return 4 * m.experts + (has_adapters ? 2 : 1) * inner + t.value_bytes * rows * m.hidden;
   }
   // Each of the two adapters of an expert keeps a masked product with all experts' A, and the mask.
-  const double masked = 2 * (t.value_bytes + 1) * m.experts_used * m.experts * t.expert_r;
+  const double ranks = t.doubles_gate_up ? 3 : 2;
+  const double masked = ranks * (t.value_bytes + 1) * m.experts_used * m.experts * t.expert_r;
   return 4 * m.experts + 4 * m.experts_used * m.hidden + (has_adapters ? inner + masked : 0);
 }
 

@@ -49,6 +49,8 @@ struct TrainShape {
   std::array<double, 2> kappa = {1, 1};   // measured / estimated, without and with checkpointing
   bool liger = false;                     // It is used where the model has it.
   double expert_r = 0;                    // The LoRA rank of each routed expert; 0 is none.
+  bool doubles_gate_up = false;           // Their fused gate and up projection has twice that rank.
+  bool adapts_routers = false;            // With `lora_r`.
   bool nf4_experts = true;                // `nf4` includes the routed experts.
   int scoring_passes = 0, sequences = 1;  // As in config::JobKind.
 

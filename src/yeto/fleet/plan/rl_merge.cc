@@ -28,7 +28,7 @@ double adapted_weights(const ModelShape& shape, const TrainShape& train) {
 }  // namespace
 
 bool serves_adapter(std::string_view engine, const FlagValues& flags, const config::Facts& model) {
-  if (!config::broken_rules("plain-lora", flags).empty()) {
+  if (!config::broken_rules("plain-lora", flags, model).empty()) {
     return false;
   }
   const auto type = model.find("model.model_type");

@@ -9,6 +9,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
+#include "yeto/config/peft_experts.h"
 #include "yeto/config/shared_rules.h"
 #include "yeto/config/versions.h"
 #include "yeto/data/rows/image_files.h"
@@ -55,7 +56,9 @@ TrainShape train_shape(const FlagValues& flags) {
   out.lora_r = flags.number("lora-r");
   out.expert_r = fleet_expert_rank(flags);
   out.nf4_experts = config::recipe_has(flags, Behavior::kQuantizedExperts);
-  out.f32_adapter = flags.number("lora-dropout") > 0 || flags.text("fast-paths") == "off";
+  const bool has_dropout =
+      flags.number("lora-dropout") > 0 && config::value_or_default(flags, "training-mode") == "sft";
+  out.f32_adapter = has_dropout || flags.text("fast-paths") == "off";
   out.seq_len = flags.number("seq-len");
   out.micro_batch = flags.number("micro-batch-size", 1);
   out.checkpointing = flags.text("gradient-checkpointing") == "on";
@@ -406,6 +409,12 @@ void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job) 
   job.rules = IslandRules(flags, sized.facts);
   job.train.seq_len = model.is_diffusion() ? model.sample_tokens : job.train.seq_len;
   job.train.attention_only = targets == "attention" || (targets == "auto" && model.experts > 0);
+  if (config::leaves_experts_to_peft(flags)) {
+    const config::PeftExperts selected = config::peft_experts(flags, sized.facts);
+    job.train.expert_r = selected.experts ? job.train.expert_r : 0;
+    job.train.doubles_gate_up = selected.experts;
+    job.train.adapts_routers = selected.routers;
+  }
   if (model.tower > 0 && expects_images(flags)) {
     job.train.image_tokens =
         model.vision.largest_image(flags.number("image-max-tokens", 0),

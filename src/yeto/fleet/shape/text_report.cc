@@ -25,12 +25,14 @@ std::string model_text(const ShapeAnswer& answer) {
                                            : "",
            answer.model.source);
   const std::string format = base_format_text(model, job.train);
+  std::string experts;
+  if (model.has_experts() && !job.train.full) {
+    experts = job.train.expert_r > 0 ? strf(" (experts: {:.0f})", job.train.expert_r)
+                                     : " (experts: frozen)";
+  }
   out += strf("training   {}{}{}: {} trainable parameters, sequence length {:.0f}\n",
               job.train.full ? "full fine-tuning" : strf("LoRA rank {:.0f}", job.train.lora_r),
-              model.has_experts() && job.train.expert_r > 0
-                  ? strf(" (experts: {:.0f})", job.train.expert_r)
-                  : "",
-              format.empty() ? "" : ", base in " + format,
+              experts, format.empty() ? "" : ", base in " + format,
               count_text(trained_values(model, job.train)), job.train.seq_len);
   return out;
 }
