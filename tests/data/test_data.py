@@ -16,6 +16,7 @@ from shared.combinations import VARIANT, slow_except
 from shared.data.data_command import FAMILIES, Data, data, marked
 from shared.models.chat_fixtures import make_tokenizer, talk, write_rows
 from shared.paths import ROOT
+from shared.runs.doc_page import matches
 
 assert data  # fixtures
 
@@ -211,4 +212,4 @@ def test_examples_of_the_page_are_true(data: Data) -> None:
     assert len(examples) >= 2
     for command, printed in examples:
         done = data(*shlex.split(command))
-        assert done.stdout.strip() == printed.strip(), command
+        assert matches(printed, done.stdout), command

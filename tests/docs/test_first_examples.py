@@ -18,10 +18,6 @@ from shared.runs.lab import kill_all
 DOCS = ROOT / "docs"
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 NOT_CONVERTED = {
-    "data/fields.md",
-    "data/files.md",
-    "data/formats.md",
-    "data/length.md",
     "guide/adapters.md",
     "guide/ascend.md",
     "guide/clouds.md",
@@ -56,25 +52,6 @@ NOT_CONVERTED = {
     "guide/versions.md",
     "guide/wandb.md",
     "guide/without_cloud.md",
-    "rl/agents.md",
-    "rl/algorithms.md",
-    "rl/backends.md",
-    "rl/code.md",
-    "rl/cybergym.md",
-    "rl/distillation.md",
-    "rl/elastic.md",
-    "rl/engines.md",
-    "rl/environments.md",
-    "rl/guide.md",
-    "rl/inspection.md",
-    "rl/islands.md",
-    "rl/peer_agents.md",
-    "rl/planning.md",
-    "rl/prompts.md",
-    "rl/rewards.md",
-    "rl/sandbox.md",
-    "rl/snapshots.md",
-    "rl/ssh.md",
 }
 GUIDES = sorted(
     {
@@ -85,7 +62,9 @@ GUIDES = sorted(
     - NOT_CONVERTED
 )
 TUTORIAL_RUN = re.compile(r" sft(-adapter)?\b(?!\.)")
-IMPORTS_PYTORCH = re.compile(r"--wait|--self-test|--model-kind|yeto (chat|eval)\b")
+IMPORTS_PYTORCH = re.compile(
+    r"--wait|--self-test|--model-kind|--dry-run \| grep -m|yeto (chat|eval|rl)\b"
+)
 
 
 def first_example(name):
