@@ -40,7 +40,6 @@ NOT_CONVERTED = {
     "guide/mlx.md",
     "guide/planning.md",
     "guide/platforms.md",
-    "guide/preference.md",
     "guide/provenance.md",
     "guide/self_test.md",
     "guide/serving.md",
