@@ -9,7 +9,6 @@ from shared.models.chat_fixtures import talk
 
 from yeto._core.flags import LATEST_RECIPE_VERSION
 from yeto._inference.rows import _other_prompts
-from yeto.rl.algorithms import spec
 
 __all__ = ["data", "translate"]  # fixtures
 CHAT = "{path: a/b, type: chat_template}"
@@ -189,12 +188,6 @@ def test_evaluation_in_another_prompt_format_is_noted():
 
 def test_other_data_does_not_lose_the_format_silently(translate):
     assert "append #format=alpaca-text" in translate(AXOLOTL, "--data=mine.jsonl").stdout
-
-
-def test_grpo_gets_the_loss_of_trl(translate):
-    flags = flags_of(translate(TRL + "reward_funcs: [accuracy_reward]\nnum_generations: 2"))
-    assert (flags["rollout-batch-size"], flags["reward-function"]) == (4, ["math:solution"])
-    assert spec._read(flags["rl-algorithm-spec"])["aggregation"] == "token_mean"
 
 
 def preview(data, source):

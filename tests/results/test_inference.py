@@ -340,6 +340,13 @@ def test_thinking_stays_on_for_a_reference_without_reasoning(qwen_folder, tmp_pa
     assert is_match("4", question.reference) and not is_match("1.4", "1.4.0")
 
 
+def test_a_system_prompt_is_part_of_each_question(qwen_folder, tmp_path):
+    rows = [{"question": "q", "answer": 4.0}]
+    models = models_of(qwen_folder, tmp_path, rows, "--system-prompt=Be kind.")
+    (question,) = read_rows(models).questions
+    assert "system\nBe kind." in models.chat.decode(question.prompt.ids)
+
+
 def test_greedy_takes_the_first_of_equal_logits():
     members = [
         (n % 2, hf_decoder.Request([1], Sampling(1, (), top_k=1, seed=n))) for n in range(20)

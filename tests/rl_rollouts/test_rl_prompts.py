@@ -329,3 +329,20 @@ def test_sources_whose_files_have_the_same_name_are_scored_apart(tmp_path):
     assert all(one.source == one.content[:-1] for one in map(prompts.at, range(4)))
     assert sorted(one.source for one in prompts.heldout) == ["easy/test.jsonl", "hard/test.jsonl"]
     assert open_prompts(rl_options(easy)).at(0).source == "train.jsonl"
+
+
+def test_a_system_prompt_goes_before_each_prompt_without_one(read):
+    given, own = ({"role": "system", "content": text} for text in ("be\nkind", "be short"))
+    rows = [{"prompt": "hello there"}, {"prompt": ASK}, {"prompt": [own, *ASK]}]
+    prompts = read(rows, "--system-prompt", "be\nkind", check=True)
+    contents = [one.content for one in prompts.in_order()]
+    assert contents == [[given, *ASK], [given, *ASK], [own, *ASK]]
+    assert prompts.in_order()[0].ids == prompts.chat.encode_chat([given, *ASK])
+    with pytest.raises(YetoError, match="--system-prompt needs the chat template"):
+        read(rows, "--system-prompt=a", "--rl-prompt-format=text")
+
+
+@pytest.mark.parametrize("more", [{}, {"messages": [*ASK, {"role": "assistant", "content": "4"}]}])
+def test_the_rows_of_open_r1_may_have_solved_messages_beside_the_problem(read, more):
+    prompts = read([{"problem": "2+2"} | more], "--data-columns=ignore=messages")
+    assert prompts.at(0).content == "2+2"

@@ -20,7 +20,7 @@ _MANIFEST = "yeto_manifest.json"
 # None of these may name code or a file, because a manifest can come from anyone.
 _INHERITED = """template_arg reasoning train_on train_reasoning train_tool_calls val_seed
     allow_special_tokens image_max_tokens image_max_pixels rl_prompt_format rollout_stop
-    conventions special_token""".split()
+    conventions special_token system_prompt""".split()
 
 
 @dataclass(frozen=True)

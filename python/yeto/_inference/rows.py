@@ -139,6 +139,8 @@ class Reader(ABC):
             ) from None
         if self._options.reward_function and rows.kind != "prompts":
             rows.questions = list(self._with_columns(rows.questions))
+        if self._options.system_prompt and rows.kind != "prompts":
+            rows.notes.append("--system-prompt applies only to prompts of RL, not to these rows")
         return rows
 
     @abstractmethod
@@ -175,7 +177,8 @@ class Reader(ABC):
         kind, errors = self._request.data_kind, list[Exception]()
         may_be_prompts = kind == "auto" and not self._request.loss_only
         was_rl = self._was_rl
-        is_told = any(word.startswith("--rl-prompt-format") for word in self._request.learner_flags)
+        prompt_flags = ("--rl-prompt-format", "--system-prompt")
+        is_told = any(word.startswith(prompt_flags) for word in self._request.learner_flags)
         if kind == "prompts" or (may_be_prompts and (is_told or was_rl and self._are_problems())):
             return self._prompts()
         for name in _MODES if kind == "auto" else [kind]:

@@ -16,8 +16,12 @@ void translate_axolotl_datasets(Translation& job);
 void translate_llama_factory(Translation& job);
 void translate_trl(Translation& job);
 // The keys of TRL's GRPOConfig, which Axolotl has in a map of their own.
-void translate_grpo(Translation& job, const Node& map, double step_responses);
-void translate_axolotl_grpo(Translation& job, double batch);
+void translate_trl_grpo(Translation& job, double step_responses);
+void translate_axolotl_grpo(Translation& job, double step_responses);
+void translate_rewards(Translation& job, const Node& map, bool is_open_r1);
+bool is_open_r1_file(Translation& job);
+// Files count optimizer steps, and Yeto's RL counts rounds. A share of the run stays as it is.
+double rounds_of_steps(const Translation& job, double steps);
 const Node& take_axolotl_beta(const Translation& job);
 
 struct TrainerDefaults {

@@ -93,6 +93,7 @@ std::string print_config(config::Verb verb, const config::ParsedLine& line) {
 config::ParsedLine parse_line(config::Verb verb, std::span<const std::string> args,
                               config::ReadConfig read, config::ReadVariable environment) {
   std::map<std::string, std::string> texts;  // A pipe can be read only once.
+  config::FlagValues replaced;
   const config::FlagValues* given = nullptr;
   bool has_other_file = false;
   std::set<std::string> skipped;
@@ -113,6 +114,7 @@ config::ParsedLine parse_line(config::Verb verb, std::span<const std::string> ar
     Translation job(root, *given, read);
     trainer->translate(job);
     skipped.insert(job.skipped().begin(), job.skipped().end());
+    replaced = job.replaced();
     return for_command(verb, job.finish(trainer->name));
   };
   // A translation depends on the other flags, such as --gpu, so those are read first.
@@ -123,6 +125,9 @@ config::ParsedLine parse_line(config::Verb verb, std::span<const std::string> ar
   given = &own.values;
   config::ParsedLine line = has_other_file ? config::read_line(verb, args, load, environment) : own;
   check_ignored_keys(skipped, line);
+  for (const auto& [name, setting] : replaced.all()) {
+    line.values.set(FlagName::unchecked(name), setting);
+  }
   return line;
 }
 

@@ -182,6 +182,17 @@ void Translation::set(FlagName flag, const std::string& text, const Node& from) 
   out_.values.set(flag, {joined_by(values, "\n"), text, "config", std::string(spec.name)});
 }
 
+void Translation::replace(FlagName flag, const std::vector<std::string>& texts) {
+  for (const std::string& text : texts) {
+    set(flag, text);
+  }
+  if (given_.given(flag)) {
+    config::Setting setting = *given_.find(flag);
+    setting.text = joined_by(texts, "\n");
+    replaced_.set(flag, setting);
+  }
+}
+
 void Translation::rename(const Node& map, std::span<const Rename> table) {
   for (const Rename& row : table) {
     const Node& node = map.take(row.keys);

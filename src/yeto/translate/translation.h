@@ -67,6 +67,9 @@ class Translation {
 
   // An empty value sets nothing. A value of a flag that repeats is added.
   void set(FlagName flag, const std::string& text, const Node& from = {});
+  // As `set` for each, but it also overrides a given flag, whose values the caller has worked in.
+  void replace(FlagName flag, const std::vector<std::string>& texts);
+  const config::FlagValues& replaced() const { return replaced_; }
   void rename(const Node& map, std::span<const Rename> table);
   void rename(std::initializer_list<Rename> table) { rename(root_, table); }
   void refuse(const Node& node, std::string_view why);
@@ -88,6 +91,7 @@ class Translation {
   std::vector<std::string> no_effect_;
   std::set<std::string> skipped_;
   std::size_t values_set_ = 0;
+  config::FlagValues replaced_;
 };
 
 std::string joined_by(const std::vector<std::string>& items, std::string_view separator);

@@ -76,7 +76,8 @@ constexpr std::string_view kTrlColumns =
     "chat_template_kwargs|input_ids|labels|completion_mask|assistant_masks";
 
 std::string mode_of_keys(const Node& root) {
-  if (root.find("reward_funcs reward_model_name_or_path num_generations use_vllm")) {
+  if (root.find("reward_funcs reward_model_name_or_path num_generations use_vllm "
+                "vllm_device num_iterations generation_batch_size scale_rewards")) {
     return "rl";
   }
   const Node& loss = root.find("loss_type");
@@ -377,7 +378,7 @@ void translate_trl(Translation& job) {
   translate_trl_model(job);
   translate_trl_datasets(job);
   if (mode == "rl") {
-    translate_grpo(job, job.root(), batch);
+    translate_trl_grpo(job, batch);
   } else {
     translate_trl_length(job, packs);
   }

@@ -33,7 +33,7 @@ void translate_save_interval(Translation& job) {
     translate_save_epochs(job, 1, strategy);
   } else if (const Node& steps = job.take("save_steps");
              job.number(steps, strategy ? 500 : 0) > 0) {
-    job.set("save-steps", strf("{}", job.number(steps, 500)), steps);
+    job.set("save-steps", strf("{}", rounds_of_steps(job, job.number(steps, 500))), steps);
   }
 }
 

@@ -91,6 +91,9 @@ class Prompts:
         self.image_tokens_max = 0  # Of one image, among the rows that have been read.
         self._image_notes: dict[str, str] = {}  # By place, among the same rows.
         self._read_mappings()
+        if options.system_prompt and options.rl_prompt_format == "text":
+            what = "--system-prompt needs the chat template, but --rl-prompt-format is text"
+            raise YetoError("E_CONFLICT", what, hint="remove one of these flags")
         if "strict" in options.recipe and options.recipe_has("ExtendedStrict"):
             for fault in self._unused_system_prompts():
                 raise fault
@@ -204,6 +207,8 @@ class Prompts:
         if isinstance(first.content, str):
             form = "plain text"
             form += " (--rl-prompt-format chat applies the chat template)" * self.chat.has_template
+        elif (system := self._options.system_prompt) and first.content[0].get("content") == system:
+            form += " and --system-prompt"
         return [
             *self._table["report"].splitlines(),
             f"prompts: {len(self):,} per epoch from {self._table['rows_read']:,} rows; "
@@ -264,7 +269,8 @@ class Prompts:
             if field not in (*_MAPPED, "prompt", "messages", "ignore"):
                 hint = f"use one of: prompt, {', '.join(_MAPPED)}, ignore"
                 raise YetoError("E_CONFLICT", f"prompts have no field `{field}`", where, hint)
-            if column not in columns:
+            # open-r1's configs ignore this column in any data set, whether or not it is there.
+            if column not in columns and (field, column) != ("ignore", "messages"):
                 hint = f"the columns are: {', '.join(columns[:30])}"
                 raise YetoError("E_DATA", f"no row has the column `{column}`", where, hint)
         self._renamed = {_MAPPED[field]: name for field, name in mappings if field in _MAPPED}
@@ -442,6 +448,8 @@ class Prompts:
         if value is None or value == [] or (isinstance(value, str) and not value.strip()):
             raise _fault("the prompt is empty")
         system = columns["system"] if "system" in self._renamed else None
+        if not (system or _has_system_message(value)):
+            system = self._options.system_prompt
         if isinstance(value, str):
             if form == "chat" or (form == "auto" and (system or columns.get("tools"))):
                 value = [{"role": "user", "content": value}]
@@ -493,6 +501,12 @@ class Prompts:
 
 def _fault(what: str, hint: str = "fix or remove these rows") -> YetoError:
     return YetoError("E_DATA", what, hint=hint)
+
+
+def _has_system_message(prompt: Any) -> bool:
+    return isinstance(prompt, list) and any(
+        isinstance(one, dict) and one.get("role") in ("system", "developer") for one in prompt
+    )
 
 
 def _typed(value: Any, kind: type, name: str) -> Any:

@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 
 VARIABLE = "YETO_RL_CODE"
 BUILT_IN = re.compile(
-    r"(math|regex|json-schema|cybergym|cybergym-fix)(?::|$)|(https?|wss?)://|code(?:$|:[^a-z_])",
+    r"(math|regex|json-schema|cybergym|cybergym-fix)(?::|$)|(https?|wss?)://|code(?:$|:[^a-z_])"
+    r"|open-r1:|trl:(?=\w*(accuracy_reward|think_format_reward|soft_overlong_punishment)$)",
     re.IGNORECASE,
 )
 BYTES_MAX = 32 << 20

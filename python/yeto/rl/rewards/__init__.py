@@ -23,7 +23,7 @@ from yeto.rl.rewards._code_tests import check_rows
 from yeto.rl.rewards._isolation import service
 from yeto.rl.rewards._references import check_references
 from yeto.rl.rewards._urls import expanded_url
-from yeto.rl.rewards.built_in import is_code, reads_answer, shown_name
+from yeto.rl.rewards.built_in import is_code, needs_sandbox, reads_answer, shown_name
 from yeto.rl.rewards.built_in import load as load_built_in
 from yeto.rl.rewards.conventions import ANSWER, Function, Sample, Score, answer_of
 from yeto.rl.rewards.pool import CallFailed, Pool
@@ -209,7 +209,7 @@ def prepare_sandbox(options: Options) -> None:
     """Decides where this process runs generated code. Raises YetoError if the run is known to
     need that, and it does not work."""
     service.configure(options.sandbox_url)
-    if options.sandbox_url or any(map(is_code, options.reward_function or ())):
+    if options.sandbox_url or any(map(needs_sandbox, options.reward_function or ())):
         check_sandbox()
 
 

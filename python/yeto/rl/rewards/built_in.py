@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The rewards that need no code: math[:COLUMN], code[:SECONDS], regex:PATTERN, json-schema:FILE,
-a URL, and those of cybergym.py."""
+a URL, and those of cybergym.py and _trl_rewards.py."""
 
 import ast
 import asyncio
@@ -11,12 +11,13 @@ import signal
 import warnings
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from yeto.errors import YetoError, first_line, install_hint
 from yeto.json_text import parse_json
 from yeto.rl._user import user_code
-from yeto.rl.rewards import _code
+from yeto.rl.rewards import _code, _trl_rewards
 from yeto.rl.rewards._urls import expanded_url
 from yeto.rl.rewards._urls import shown_name as shown_name
 from yeto.rl.rewards.conventions import ANSWER, Call, Function, Sample, answer_of, short_name
@@ -32,6 +33,10 @@ def is_code(name: str) -> bool:
     return bool(user_code.BUILT_IN.match(name)) and name.partition(":")[0] == "code"
 
 
+def needs_sandbox(name: str) -> bool:
+    return is_code(name) or _trl_rewards.runs_code(name)
+
+
 def reads_answer(name: str) -> bool:
     """Whether this is a built-in reward that must tell the answer from the reasoning."""
     kinds = ("math", "json-schema", "cybergym", "cybergym-fix")
@@ -45,6 +50,9 @@ def load(name: str, bounded: bool = False) -> tuple[Function, Call]:
     if kind == "code":
         seconds = _code.time_limit(value)
         return Function(kind, "built in"), lambda samples, _: _code.score(samples[0], seconds)
+    if kind in ("trl", "open-r1"):
+        bound = partial(_bounded, seconds=_ANSWER_CPU_SECONDS)
+        return _trl_rewards.load(name, bound if bounded else lambda reward: reward)
     makers = {"math": _math, "regex": _regex, "json-schema": _json_schema}
     try:
         if kind in ("cybergym", "cybergym-fix"):

@@ -65,6 +65,7 @@ class Function:
     columns: Sequence[str] = ()  # Those that it cannot do without.
     takes_list: bool = False
     is_async: bool = False
+    may_not_apply: bool = False  # It may return None for a sample.
 
 
 # Calls the function with samples (one, unless it takes a list), and collects logged metrics.
@@ -234,12 +235,16 @@ def adapt(name: str, function: Any, settings: Mapping[str, Any]) -> tuple[Functi
         return function(*leading, **{k: v for k, v in keywords.items() if rest or k in named})
 
     is_async = any(map(inspect.iscoroutinefunction, (function, type(function).__call__)))
-    return Function(short_name(name), convention, columns, takes_list, is_async), call
+    may_not_apply = convention == "TRL"
+    described = Function(short_name(name), convention, columns, takes_list, is_async, may_not_apply)
+    return described, call
 
 
 def short_name(name: str) -> str:
     """What scores call this value of --reward-function."""
     if built_in := BUILT_IN.match(name):
+        if built_in[0] in ("trl:", "open-r1:"):
+            return name.split(":")[1]
         return "http" if built_in[0].endswith("://") else name.partition(":")[0]
     return name.replace(":", ".").rpartition(".")[2][:60]
 

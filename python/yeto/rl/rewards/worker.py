@@ -42,7 +42,7 @@ def _score(result: Any, function: Function, metrics: Mapping[str, Any]) -> Score
         value = result[key]
         metrics = {**metrics, **{name: one for name, one in result.items() if name != key}}
     number = _number(value)
-    if number is None and not (value is None and function.convention == "TRL"):
+    if number is None and not (value is None and function.may_not_apply):
         return Score(error=f"returned {value!r} instead of a finite number")
     kept = [(f"{name!s:.40}", n) for name, v in metrics.items() if (n := _number(v)) is not None]
     return Score(number, dict(kept[:_METRICS_MAX]))
