@@ -108,7 +108,6 @@ def test_an_agent_log_becomes_a_model_that_transformers_loads(open_page, tmp_pat
     ("name", "pattern"),
     [
         ("../README.md", "--training-mode rl"),
-        ("rl/from_trl.md", "--gpu .*grpo.yaml"),
         ("guide/from_trl.md", "--gpu .*axolotl.yaml"),
     ],
 )
