@@ -465,7 +465,7 @@ def test_launch_writes_the_folder_and_returns(yeto: Yeto) -> None:
     assert done.returncode == 0, done.stderr
     for verb in ("yeto status one", "yeto logs one", "yeto stop-run one", "yeto down one"):
         assert verb in done.stdout
-    assert "no limit was given: --epochs 1" in done.stdout
+    assert "no training length was given, so the run uses --epochs 1" in done.stdout
     assert "1 rows have no trained tokens and are skipped: rows.jsonl:2" in done.stdout
     status = yeto.status("one")
     assert (status["state"], status["exit"]) == ("PENDING", None)

@@ -68,7 +68,7 @@ def test_a_bucket_takes_the_place_of_backups():
 def test_own_hosts_are_told_what_a_lost_head_costs(hosts, backups, head_loss):
     fleet = ",".join(f"ssh:8xh100@{host}" for host in hosts)
     text = shape("--model=qwen35-9b", f"--gpu={fleet}", "--syncer-region=ssh:a").stdout
-    assert f"backups    {backups}" in text and head_loss in text
+    assert f"backups    the checkpoint is copied {backups}" in text and head_loss in text
 
 
 def test_the_text_has_the_plan_and_price_first_and_details_only_on_request():

@@ -130,7 +130,7 @@ std::vector<TrafficSetting> traffic_settings(const ShapeAnswer& answer) {
   if (trains_alone(job.exchange.mode)) {
     const double every_s = job.copies.checkpoint_every_s;
     return {{"checkpoint-every", strf("{:g}", every_s),
-             strf("the island uploads a checkpoint of {}{}, {:g} s after the last upload",
+             strf("the island uploads a checkpoint of {}{}, and waits {:g} s between uploads",
                   human_bytes(job.exchange.bytes_both()),
                   job.exchange.to_bucket ? " to the bucket" : "", every_s)}};
   }

@@ -125,7 +125,7 @@ std::string controller_lines(const ShapeAnswer& answer) {
           : "stays up, and is billed until your next yeto command";
   return strf(
       "controller on the head node on {}, so the run continues while this machine is off\n"
-      "           if it is off at the end, the head node {}\n",
+      "           if this machine is off when the run ends, the head node {}\n",
       name, end);
 }
 

@@ -102,9 +102,9 @@ std::string parts_line(const JobTotal& total, const Figures& figures) {
       parts.islands, parts.head, part_text(parts.traffic, figures.egress_known),
       part_text(parts.storage, figures.storage.is_known));
   if (ending.download_bytes > 0) {
-    out +=
-        strf(", {} for the last download ({}, {} more)", part_text(parts.delivery, ending.is_known),
-             human_bytes(ending.download_bytes), human_seconds(ending.download_s));
+    out += strf(", {} for the final download ({}, which takes another {})",
+                part_text(parts.delivery, ending.is_known), human_bytes(ending.download_bytes),
+                human_seconds(ending.download_s));
   }
   return out + "\n";
 }
@@ -114,6 +114,20 @@ std::string slurm_line(const Plan& plan) {
              ? "slurm      the cluster's charges and the time in its queue are unknown, and not "
                "included\n"
              : "";
+}
+
+// "1.8 to 3.0", or one number if both ends are printed alike.
+std::string span_text(double low, double high, int decimals) {
+  const std::string from = strf("{:.{}f}", low, decimals);
+  const std::string to = strf("{:.{}f}", high, decimals);
+  return from == to ? from : from + " to " + to;
+}
+
+std::string range_line(const JobTotal& low, const JobTotal& high) {
+  return strf("range      probably {}{}\n",
+              high.usd > 0 ? span_text(low.usd.value_or(0), *high.usd, 2) + " $ and " : "",
+              high.hours < 1.5 ? span_text(60 * low.hours, 60 * high.hours, 0) + " minutes"
+                               : span_text(low.hours, high.hours, 1) + " hours");
 }
 
 std::string total_line(const ShapeAnswer& answer) {
@@ -146,18 +160,15 @@ std::string total_line(const ShapeAnswer& answer) {
                   value > *limit ? "will" : "may", value > *limit ? "that" : "its end");
     }
   }
-  return out +
-         strf("range      probably {}{}\n",
-              high.usd > 0 ? strf("{:.2f} to {:.2f} $ and ", low.usd.value_or(0), *high.usd) : "",
-              high.hours < 1.5 ? strf("{:.0f} to {:.0f} minutes", 60 * low.hours, 60 * high.hours)
-                               : strf("{:.1f} to {:.1f} hours", low.hours, high.hours));
+  return out + range_line(low, high);
 }
 
 std::string budget_line(const PlanRequest& request, const Figures& figures) {
   return !request.usd_h_max || !figures.usd_h
              ? ""
              : strf(
-                   "budget     {:.2f} of {:g} $/h, with a margin of {:.0f} % in case the islands' "
+                   "budget     {:.2f} of {:g} $/h, including a margin of {:.0f} % in case the "
+                   "islands' "
                    "prices rise\n",
                    request.budgeted(figures), *request.usd_h_max, 100 * request.margin);
 }
@@ -306,9 +317,9 @@ std::string backups_line(const BackupFigures& backups) {
                 human_seconds(backups.launcher_every_s));
   }
   if (backups.usd_h > 0) {
-    out += strf(": {:.2f} $/h of the traffic", backups.usd_h);
+    out += strf(", which costs {:.2f} $/h (included in the traffic)", backups.usd_h);
   }
-  return out.empty() ? "" : strf("backups    {}\n", out);
+  return out.empty() ? "" : strf("backups    the checkpoint is copied {}\n", out);
 }
 
 std::string result_wait_line(const ShapeAnswer& answer) {
@@ -320,8 +331,13 @@ std::string result_wait_line(const ShapeAnswer& answer) {
   const double usd_h = *figures.usd_h / figures.islands;
   const double wait_s = result_wait_s(figures.usd.value_or(0), usd_h);
   const std::string most = strf("{} ({:.2f} $)", human_seconds(wait_s), usd_h * wait_s / 3600);
-  return strf("result     one island stays until the result has left the head node, at most {}{}\n",
-              most, figures.usd ? "" : strf(" or {:g} % of the cost", 100 * kResultWaitShare));
+  return strf(
+      "result     one island stays rented until the result is safely copied from the head node, "
+      "for at most {}{}\n",
+      most,
+      figures.usd ? ""
+                  : strf(", or for up to {:g} % of the run's cost if that is more",
+                         100 * kResultWaitShare));
 }
 
 std::string price_age_line(const Plan& plan) {
@@ -332,7 +348,7 @@ std::string price_age_line(const Plan& plan) {
       ages.insert(strf("{} ({})", offer->cloud,
                        offer->age_s ? strf("fetched {} ago", human_seconds(*offer->age_s))
                        : days       ? strf("built in, from {}, {} days old", offer->as_of, *days)
-                                    : "built in, of unknown age"));
+                                    : "built in, date unknown"));
     }
   }
   std::string out;

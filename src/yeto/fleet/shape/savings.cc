@@ -38,11 +38,13 @@ std::string bucket_line(const ShapeAnswer& answer) {
                                   : total_usd_h(answer.request, answer.plan.figures) -
                                         total_usd_h(request, plan.figures);
   const std::string& region = request.job.copies.checkpoint.region;
-  return strf("bucket     {}{} would {} about {:.2f} ${}{}, and a failure would lose up to {}\n",
-              bucket_flag(*answer.with_bucket), region.empty() ? "" : " in " + region,
-              saved < 0 ? "add" : "save", std::abs(saved), has_totals ? "" : "/h",
-              plan.figures.egress_known ? "" : " of the known prices",
-              human_seconds(work_at_risk_s(plan).value_or(0)));
+  return strf(
+      "bucket     {}{} would {} about {:.2f} ${}{}; with it, a failure loses up to {} of "
+      "training\n",
+      bucket_flag(*answer.with_bucket), region.empty() ? "" : " in " + region,
+      saved < 0 ? "add" : "save", std::abs(saved), has_totals ? "" : "/h",
+      plan.figures.egress_known ? "" : " (not counting traffic whose price is unknown)",
+      human_seconds(work_at_risk_s(plan).value_or(0)));
 }
 
 // Empty unless a lone island's states are further apart than a quarter of its run.

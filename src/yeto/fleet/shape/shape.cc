@@ -538,7 +538,7 @@ void note_clouds(const ShapeAnswer& answer, Names& notes) {
     }
   };
   add("prices for", undated, "come from the built-in catalog, not from the cloud");
-  add("availability on", unscored, "is unknown");
+  add("it is unknown whether", unscored, "can supply these machines now");
   add("the price of traffic from", unpriced, "is unknown and not counted");
 }
 
@@ -551,9 +551,10 @@ void note_orphans(const ChosenFleet& fleet, Names& notes) {
                         " has no automatic shutdown: if the controller is lost, its machines are "
                         "billed until you run yeto down");
       } else if (cloud.keeps_preempted_disk && offer.slot.has("spot")) {
-        notes.push_back(cloud.name +
-                        " only stops a preempted machine: if the controller is lost too, its disk "
-                        "is billed until you run yeto down");
+        notes.push_back(
+            cloud.name +
+            " keeps the disk of a preempted machine; if the controller is lost before it "
+            "deletes that disk, the disk is billed until you run yeto down");
       }
     }
   }
@@ -610,7 +611,9 @@ void note_rare_merges(const ShapeAnswer& answer, std::vector<std::string>& notes
 void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   Names& notes = answer.chosen.notes;
   if (!answer.model.shape.is_known()) {
-    notes.emplace_back("only the parameter count is known, so the memory estimate is rough");
+    notes.emplace_back(
+        "only the model's parameter count is known, not its config.json, so the memory estimate is "
+        "rough");
   }
   if (answer.model.shape.is_diffusion()) {
     notes.emplace_back(answer.model.source == "table"

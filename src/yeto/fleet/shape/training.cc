@@ -181,7 +181,7 @@ std::string training_lines(const ShapeAnswer& answer) {
   const std::optional<PlannedTraining> training =
       planned_training(answer, answer.request, answer.plan);
   if (!training) {
-    return "batch      depends on --data; this plan assumes that it keeps every GPU busy\n";
+    return "batch      depends on --data; this plan assumes a batch that keeps every GPU busy\n";
   }
   std::string out = strf("{} {}", count_text(in_work_units(answer.model, training->batch_tokens)),
                          work_unit(answer.model));

@@ -59,9 +59,9 @@ std::string planned_work_at_risk(const ShapeAnswer& answer) {
       strf("if an island fails, up to {} of its training is lost", human_seconds(*lost_s));
   if (const std::optional<double> head_s = head_work_at_risk_s(answer)) {
     out += "; if the head node fails, " +
-           (*head_s > 0 ? "up to " + human_seconds(*head_s) : "nothing");
+           (*head_s > 0 ? "up to " + human_seconds(*head_s) : "nothing") + " is lost";
     if (has_no_lasting_place(answer.asked, answer)) {
-      out += " while this machine is on, and otherwise all since its last backup";
+      out += " (if this machine is off then, all training since the last backup is lost)";
     }
   }
   return out;

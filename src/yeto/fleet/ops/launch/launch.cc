@@ -369,7 +369,8 @@ Checked settle_training(Launch& launch, const Context& context) {
   YETO_TRY(check_inputs_at_length(launch, context));
   YETO_TRY(check_output_space(launch));
   if (has_no_limit) {
-    launch.notes.push_back("no limit was given: --epochs " + record.flags.text("epochs"));
+    launch.notes.push_back("no training length was given, so the run uses --epochs " +
+                           record.flags.text("epochs"));
   }
   std::ranges::copy(launch.check.warnings, std::back_inserter(launch.notes));
   pin_sources(record.flags, launch.check);

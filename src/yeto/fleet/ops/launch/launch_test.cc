@@ -34,7 +34,8 @@ TEST_F(LaunchTest, TheLearnerChoosesTheEpochsUnlessALimitIsGiven) {
   const Launch launch = prepared("--gpu 2*local:1xcpu");
   EXPECT_EQ(launch.record.flags.text("epochs"), "3");
   EXPECT_EQ(launch.record.flags.text("data-sharding"), "auto");
-  EXPECT_TRUE(has(launched_text(launch), "no limit was given: --epochs 3"));
+  EXPECT_TRUE(
+      has(launched_text(launch), "no training length was given, so the run uses --epochs 3"));
   EXPECT_TRUE(has(launched_text(launch), "training  3 epochs, about 150 steps"));
   EXPECT_TRUE(has(launched_json(prepared("--gpu local:1xcpu --epochs 0.5")), "0.5"));
   EXPECT_FALSE(prepared("--gpu local:1xcpu --local-steps 9").record.flags.has("epochs"));

@@ -261,10 +261,12 @@ Status fit_flags(RunRecord& record, Notes& notes) {
             : std::min<std::int64_t>(
                   awaited, std::max<std::int64_t>(flags.integer("min-islands"), 3 * prompt / 4));
     set_by_rule(flags, "start-quorum", std::to_string(enough));
-    notes.push_back(
-        strf("--start-quorum {}: if islands are still missing after {} s, training starts with "
-             "this many",
-             enough, flags.text("start-timeout")));
+    if (enough < awaited) {
+      notes.push_back(
+          strf("--start-quorum {0}: if some islands have not joined after {1} s, training "
+               "starts as soon as {0} of them are there",
+               enough, flags.text("start-timeout")));
+    }
   }
   return Unit{};
 }
