@@ -246,7 +246,9 @@ def test_dry_run_creates_nothing_and_forwards_every_flag(yeto: Yeto) -> None:
 
 
 def test_the_config_file_of_the_guide_is_the_run_that_its_flags_are(yeto: Yeto) -> None:
-    text = (ROOT / "docs/guide/config.md").read_text().split("```yaml\n")[1].split("```")[0]
+    text = (
+        (ROOT / "docs/guide/config.md").read_text().split("```yaml run.yaml\n")[1].split("```")[0]
+    )
     (yeto.folder / "run.yaml").write_text(text)
     printed = yeto("launch", "--config=run.yaml", "--print-config").stdout
     (yeto.folder / "printed.yaml").write_text(printed)

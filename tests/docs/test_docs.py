@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from shared.paths import ROOT
 from shared.runs.command_lines import parse_errors
+from shared.runs.doc_page import DocPage
 
 import reference
 import tidy
@@ -74,13 +75,14 @@ def test_pages_have_lower_case_names_in_topic_folders() -> None:
 
 
 def yeto_commands(page: Path) -> list[list[str]]:
-    """The words of each `yeto` command in the page's code blocks."""
+    """The words of each `yeto` command in the page's code blocks that has flags to parse."""
     commands = []
     for block in re.findall(r"^ *```.*?\n(.*?)^ *```", page.read_text(), re.MULTILINE | re.DOTALL):
         for line in block.replace("\\\n", " ").splitlines():
             if start := re.match(r" *(?:\$ )?(?:[A-Z_]+=\S+ +)*(?=yeto(-[a-z\d-]+)? )", line):
                 commands.append(shlex.split(re.split(r" (?:[#|&]|\d?>)", line[start.end() :])[0]))
-    return commands
+    # The last alternative is the output of the first.
+    return [one for one in commands if not re.fullmatch(r"--version|--build-id|[\d.]+", one[1])]
 
 
 @pytest.mark.parametrize(
@@ -90,6 +92,7 @@ def yeto_commands(page: Path) -> list[list[str]]:
 )
 def test_the_parser_accepts_every_command(page: Path, tmp_path: Path) -> None:
     (tmp_path / "examples").symlink_to(ROOT / "examples")
+    DocPage(str(page), tmp_path).write_files()
     for words in yeto_commands(page):
         errors = parse_errors(words, tmp_path)
         assert not errors, f"{shlex.join(words)}: {errors}"

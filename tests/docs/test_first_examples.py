@@ -18,39 +18,7 @@ from shared.runs.lab import kill_all
 DOCS = ROOT / "docs"
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 NOT_CONVERTED = {
-    "guide/adapters.md",
-    "guide/ascend.md",
-    "guide/clouds.md",
-    "guide/config.md",
-    "guide/dashboard.md",
-    "guide/defaults.md",
-    "guide/delivery.md",
-    "guide/diffusion.md",
-    "guide/evaluation.md",
-    "guide/exchange.md",
-    "guide/from_kohya.md",
     "guide/from_trl.md",
-    "guide/hello_world.md",
-    "guide/images.md",
-    "guide/install.md",
-    "guide/kubernetes.md",
-    "guide/long_rows.md",
-    "guide/megatron.md",
-    "guide/mixed_fleets.md",
-    "guide/mlx.md",
-    "guide/planning.md",
-    "guide/platforms.md",
-    "guide/provenance.md",
-    "guide/self_test.md",
-    "guide/serving.md",
-    "guide/slurm.md",
-    "guide/stores.md",
-    "guide/troubleshooting.md",
-    "guide/tutorial.md",
-    "guide/unattended.md",
-    "guide/versions.md",
-    "guide/wandb.md",
-    "guide/without_cloud.md",
 }
 GUIDES = sorted(
     {
@@ -62,7 +30,7 @@ GUIDES = sorted(
 )
 TUTORIAL_RUN = re.compile(r" sft(-adapter)?\b(?!\.)")
 IMPORTS_PYTORCH = re.compile(
-    r"--wait|--self-test|--model-kind|--dry-run \| grep -m|yeto (chat|eval|rl)\b"
+    r"--wait|--self-test|\./pipeline|--dry-run \| grep -m|yeto (chat|eval|rl)\b"
 )
 
 
@@ -142,6 +110,8 @@ def test_the_first_example_prints_what_the_guide_shows(name, open_page, request)
     [
         ("lr  0.00056, 1,990 tokens", "lr 1e-05, 87 tokens", True),
         ("run (01MBGKVZFFM7W2Y5PB58FE7VF8)", "run (01MBGM00000000000000000ABC)", True),
+        ("loss 8.0 [7.9, 8.0] *", "loss 8.0", True),
+        ("every 6m49s", "every 31.0s", True),
         ("first\n…\nlast", "first\nsecond\nthird\nlast", True),
         ("2 rows are trained", "2 rows are dropped", False),
         ("2 rows", "no rows", False),

@@ -128,8 +128,7 @@ def test_the_diffusion_guide_trains_samples_and_exports(open_page):
     page = open_page("guide/diffusion.md")
     make_pipeline("sd15", page.folder / "pipeline")
     write_pictures(page.folder / "pictures", 6, (32, 32))
-    check, launch, watch, sample = commands(page, "")[:4]
-    page.run(f"{check} --resolution 32")
+    launch, watch, sample = commands(page, "")[:3]
     page.run(f"{launch} --resolution 32 --local-steps 8")
     assert "SUCCEEDED" in page.run(watch)
     page.run(f"{sample} --steps 2")

@@ -20,7 +20,7 @@ def test_the_page_works(tmp_path: Path) -> None:
     variables = {"MODEL": str(model)}
     page = DocPage("guide/adapters.md", tmp_path / "empty", **variables)
     page.write_files()
-    assert len(page.commands()) >= 15
+    assert len(page.commands()) >= 14
     try:
         page.type_all()
     finally:

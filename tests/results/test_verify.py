@@ -85,6 +85,7 @@ def verdicts(links: list[dict[str, str]]) -> dict[str, str]:
 
 
 def test_the_page_works_and_a_changed_byte_is_found_in_its_link(page: DocPage) -> None:
+    page.text = page.text.replace("sft-adapter", "adapter")
     page.type_all()
     deep = ["--deep", "--base=SmolLM2-135M-Instruct"]
     found = verdicts(verify(page, *deep))

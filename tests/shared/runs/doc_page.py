@@ -2,7 +2,7 @@
 """Types the commands of a page of the docs, one after the other, in an empty folder.
 
 What the page shows below a command must come: … stands for any text, a number for any number, a
-run's id or a digest for any other, and spaces for any number of them.
+duration, a run's id or a digest for any other, and spaces for any number of them.
 """
 
 from __future__ import annotations
@@ -17,12 +17,23 @@ from shared.paths import ROOT
 
 _NUMBER = r"[-+]?\d+(?:[.,]\d+)*(?:e[-+]?\d+)?"
 _ID = r"\b(?:[\dA-Z]{26}|[\da-f]{12,})\b"
-_VARYING = ("…", ".*"), (_ID, r"\w+"), (_NUMBER, f"(?>{_NUMBER})"), (" +", " +")
+_DURATION = r"\b(?:\d+(?:\.\d+)?[hms])+\b"
+_INTERVAL = rf" \[{_NUMBER}, {_NUMBER}\](?: \*)?"  # Of yeto eval. Equal scores have none.
+# What a page shows, and what may be printed in its place.
+_VARYING = (
+    ("…", ".*"),
+    (_INTERVAL, f"(?:{_INTERVAL})?"),
+    (_ID, r"\w+"),
+    (_DURATION, _DURATION),
+    (_NUMBER, f"(?>{_NUMBER})"),
+    (" +", " +"),
+)
 
 
 def matches(shown: str, printed: str) -> bool:
     """Whether a command printed what a page shows."""
-    pieces = re.split(f"({'|'.join(form for form, _ in _VARYING)})", shown.strip())
+    shown = shown.strip().replace("\n…\n", "\n…")  # It may stand for no line at all.
+    pieces = re.split(f"({'|'.join(form for form, _ in _VARYING)})", shown)
     pattern = "".join(
         next((wild for form, wild in _VARYING if re.fullmatch(form, piece)), re.escape(piece))
         for piece in pieces
