@@ -127,8 +127,8 @@ TEST(Flags, LaterNamesAreNoFlagsOfThisBuild) {
 // C-1
 TEST(Flags, EveryLaunchFlagHasAReceiverOrActsAtOnce) {
   const std::set<std::string_view> at_once = {
-      "config", "print-config", "schema",     "dry-run", "yes",
-      "o",      "help",         "resume-run", "explain", "wait"};
+      "config", "print-config", "schema",  "dry-run", "yes",       "o",
+      "help",   "resume-run",   "explain", "wait",    "ignore-key"};
   for (const FlagSpec& spec : flag_table()) {
     if ((spec.verbs & kLaunch) != 0) {
       EXPECT_EQ(spec.to == 0, at_once.contains(spec.name)) << spec.name;
