@@ -112,6 +112,7 @@ def test_the_first_example_prints_what_the_guide_shows(name, open_page, request)
         ("run (01MBGKVZFFM7W2Y5PB58FE7VF8)", "run (01MBGM00000000000000000ABC)", True),
         ("loss 8.0 [7.9, 8.0] *", "loss 8.0", True),
         ("every 6m49s", "every 31.0s", True),
+        ("0.4.0+3c2a4f9cace1", "0.4.0+cc1b4060e384", True),
         ("first\n…\nlast", "first\nsecond\nthird\nlast", True),
         ("2 rows are trained", "2 rows are dropped", False),
         ("2 rows", "no rows", False),

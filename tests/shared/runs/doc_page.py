@@ -15,7 +15,7 @@ from pathlib import Path
 
 from shared.paths import ROOT
 
-_NUMBER = r"[-+]?\d+(?:[.,]\d+)*(?:e[-+]?\d+)?"
+_NUMBER = r"(?:(?<!\w)[-+])?\d+(?:[.,]\d+)*(?:e[-+]?\d+)?"
 _ID = r"\b(?:[\dA-Z]{26}|[\da-f]{12,})\b"
 _DURATION = r"\b(?:\d+(?:\.\d+)?[hms])+\b"
 _INTERVAL = rf" \[{_NUMBER}, {_NUMBER}\](?: \*)?"  # Of yeto eval. Equal scores have none.
