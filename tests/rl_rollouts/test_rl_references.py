@@ -67,6 +67,19 @@ def test_launch_names_rows_none_of_whose_solutions_pass(warnings):
     assert "1 of 3" in warning and "p.jsonl:3;" in warning
 
 
+@pytest.mark.parametrize("reward", ["open-r1:accuracy", "trl:reasoning_accuracy_reward"])
+def test_launch_names_solutions_that_another_trainers_accuracy_cannot_read(warnings, reward):
+    rows = [{"solution": one} for one in (r"So it is $\boxed{\frac{1}{2}}$.", "12", "Unknown.")]
+    assert launch(reward, rows) == f"references: 2 of 3 sampled score 1 with {reward}"
+    assert "p.jsonl:3;" in warnings[-1]
+
+
+def test_launch_scores_solutions_with_the_code_reward_of_open_r1(warnings):
+    tests = {"verification_info": {"test_cases": [{"input": "2", "output": "4"}]}}
+    rows = [tests | {"solutions": [f"print({n} * int(input()))"]} for n in (2, 3)]
+    assert launch("open-r1:code", rows) == "references: 1 of 2 sampled score 1 with open-r1:code"
+
+
 def test_strict_refuses_failing_references(warnings):
     rows = [{"answer": "yes"}, {"answer": "perhaps"}]
     with pytest.raises(YetoError, match="--strict: 1 of 2 sampled") as raised:

@@ -27,6 +27,8 @@ _SOLUTIONS_MAX = 3  # Of one row. Data sets of contests also have wrong ones, or
 _SECONDS = 5.0  # For each reward. No further row is started after this time.
 _ROW_SECONDS_MAX = 15.0
 _FORMATS = ("regex", "json-schema")
+_CODE = ("code", "open-r1:code", "open-r1:binary_code")
+_ACCURACIES = ("open-r1:accuracy", "trl:accuracy_reward", "trl:reasoning_accuracy_reward")
 
 Scorer = Callable[[int, Sample], Awaitable[Score]]  # With the index of a reward function.
 
@@ -41,9 +43,9 @@ class _Tally:
 async def check_references(options: Options, rows: Sequence[Prompt], scorer: Scorer) -> list[str]:
     """Returns lines for the plan. It warns of failures, and with --strict raises YetoError."""
     names, lines = options.reward_function or (), []
-    kinds = [name.partition(":")[0] for name in names]
+    kinds = list(map(_kind_of, names))
     # Beside a reward of another kind, a reference is its bare answer, without the asked format.
-    checked = _FORMATS if set(kinds) <= set(_FORMATS) else ("math", "code")
+    checked = _FORMATS if set(kinds) <= set(_FORMATS) else ("math", *_CODE, *_ACCURACIES)
     for index, (name, kind) in enumerate(zip(names, kinds, strict=True)):
         if kind not in checked:
             continue
@@ -60,6 +62,10 @@ async def check_references(options: Options, rows: Sequence[Prompt], scorer: Sco
     return lines
 
 
+def _kind_of(name: str) -> str:
+    return name if name in _CODE + _ACCURACIES else name.partition(":")[0]
+
+
 def _report(options: Options, share: str, kind: str, tally: _Tally) -> None:
     what = f"{share} do not score 1 with the reward {kind}, so right responses may not either"
     hint = "fix or remove such rows, or choose another reward"
@@ -71,7 +77,7 @@ def _report(options: Options, share: str, kind: str, tally: _Tally) -> None:
 async def _tally(
     name: str, rows: Sequence[Prompt], scorer: Callable[[Sample], Awaitable[Score]]
 ) -> _Tally:
-    kind, _, value = name.partition(":")
+    kind, value = _kind_of(name), name.partition(":")[2]
     tally, end = _Tally(), time.monotonic() + _SECONDS
     for row in rows:
         score = None
@@ -86,7 +92,7 @@ async def _tally(
             break
         if score is None:
             continue
-        if score.error and kind == "code":  # This machine may have no sandbox, unlike the islands.
+        if score.error and kind in _CODE:  # This machine may have no sandbox, unlike the islands.
             tally.obstacle = score.error.removeprefix("failed: ")
             break
         if score.value == 1:
@@ -103,6 +109,12 @@ def _responses(kind: str, value: str, columns: Mapping[str, Any]) -> list[str]:
     """What a right response to this row might be. One of them must score 1."""
     if kind == "code":
         return solutions_of(columns)[:_SOLUTIONS_MAX]
+    if kind in _CODE:  # open-r1's rewards read only code blocks.
+        found = solutions_of(columns)[:_SOLUTIONS_MAX]
+        return [one if "```" in one else f"```python\n{one}\n```" for one in found]
+    if kind in _ACCURACIES:
+        solution = str(columns.get("solution"))
+        return [f"</think>{one}" for one in (solution, f"\\boxed{{{solution}}}")]
     if kind == "math":
         answers = math_answers(math_reference(columns, value)) or [""]
         return [f"\\boxed{{{one}}}" if is_bare_math(one) else one for one in answers]

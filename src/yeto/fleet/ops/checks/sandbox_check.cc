@@ -28,7 +28,7 @@ bool runs_code_on_islands(const FlagValues& flags) {
   return !flags.has("sandbox-url") &&
          std::ranges::any_of(flags.list("reward-function"), [](const std::string& name) {
            // code:NAME is a function of the user's.
-           return name == "code" ||
+           return name == "code" || name == "open-r1:code" || name == "open-r1:binary_code" ||
                   (name.starts_with("code:") && name.find_first_of("0123456789.") == 5);
          });
 }
