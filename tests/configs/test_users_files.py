@@ -47,6 +47,7 @@ MIXED = FACTORY + "dataset: a,b\ndataset_dir: mixed\n"
         (AXOLOTL + "evals_per_epoch: 4", "", {"eval-every": None}),
         (AXOLOTL + "optimizer: muon", "", {"optimizer": "muon", "betas": "0.95,0.95"}),
         (TRL + "do_train: false", "", {"tuning": "full"}),
+        (AXOLOTL + "datasets: [{path: a/b, type: pretrain}]", "", {"data": ["a/b#format=tokens"]}),
         (AXOLOTL + "epochs: 5", "", {"epochs": 1}),
         (
             AXOLOTL + "datasets:\npretraining_dataset: [{path: json, data_files: a.jsonl}]",

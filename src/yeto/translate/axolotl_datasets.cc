@@ -226,7 +226,8 @@ void add_axolotl_dataset(Translation& job, FlagName flag, const Node& entry) {
   const Node& type = entry.take("type");
   const bool is_sft = job.value("training-mode") == "sft";
   DataSource source;
-  if (!type.is_on() || (!is_sft && type.text == "passthrough.default")) {
+  // Under `datasets`, Axolotl can use the type pretrain only for rows that are token ids already.
+  if (!type.is_on() || type.text == (is_sft ? "pretrain" : "passthrough.default")) {
     source.add("format", is_sft ? "tokens" : "");
   } else if (uses_chat_template(entry)) {
     add_conversation(job, entry, source);
