@@ -17,16 +17,8 @@ from shared.runs.lab import kill_all
 
 DOCS = ROOT / "docs"
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
-NOT_CONVERTED = {
-    "guide/from_trl.md",
-}
 GUIDES = sorted(
-    {
-        f"{topic}/{page.name}"
-        for topic in ("data", "guide", "rl")
-        for page in DOCS.glob(f"{topic}/*")
-    }
-    - NOT_CONVERTED
+    f"{topic}/{page.name}" for topic in ("data", "guide", "rl") for page in DOCS.glob(f"{topic}/*")
 )
 TUTORIAL_RUN = re.compile(r" sft(-adapter)?\b(?!\.)")
 IMPORTS_PYTORCH = re.compile(
