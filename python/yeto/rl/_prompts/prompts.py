@@ -28,6 +28,8 @@ from yeto.learner.dataset import Dataset
 from yeto.learner.options import Options
 from yeto.rl._prompts.chat import ChatTokenizer, message_text, refuse_media
 from yeto.rl._prompts.images import PromptImages
+from yeto.rl._prompts.starter_code import with_starter_code
+from yeto.rl.rewards.built_in import is_code
 from yeto.rl.samples import Episode, Group, Message, Prompt
 from yeto.text._image_limits import ImageLimits
 from yeto.text._template_flags import read_overrides
@@ -82,6 +84,8 @@ class Prompts:
     def __init__(self, options: Options, base: BaseFolder, read: PromptRows | None = None) -> None:
         self._options = options
         self._multi_turn = options.is_multi_turn
+        grades_code = any(map(is_code, options.reward_function or ()))
+        self._adds_starter_code = grades_code and options.recipe_has("RlStarterCode")
         self._set_limit(base)
         read = read or PromptRows(options)
         self._table = table = read.table
@@ -227,7 +231,7 @@ class Prompts:
 
     def _column_notes(self, prompt: str) -> list[str]:
         rendered = (prompt, "tools", "chat_template_kwargs", *self._renamed.values())
-        rendered += ("image", "images")
+        rendered += ("image", "images", *["starter_code"] * self._adds_starter_code)
         others = [
             name for name in self._table["columns"] if name not in (*rendered, *self._ignored)
         ]
@@ -405,6 +409,8 @@ class Prompts:
                 columns |= dict.fromkeys(found[0]["columns"])
             refuse_media(columns)
             content = self._content(value, columns)
+            if self._adds_starter_code:
+                content = with_starter_code(content, columns.get("starter_code"))
             source = int(np.searchsorted(self._ends, row, "right"))
             dataset = self._datasets.get(source, "")
             file_number = self._file_numbers.get((source, place.rpartition(":")[0]), 0)

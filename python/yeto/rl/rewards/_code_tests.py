@@ -88,16 +88,20 @@ def solutions_of(columns: Mapping[str, Any]) -> list[str]:
 
 
 def check_rows(prompts: Iterable[Prompt]) -> None:
-    """Refuses rows without usable tests, and warns of tests that a program can cheat."""
-    faults, exposed = [], []
+    """Refuses rows without usable tests. Warns of tests that a wrong program can pass, or that
+    call a function whose name the policy cannot know."""
+    faults, exposed, unnamed = [], [], []
     for prompt in prompts:
         try:
             tests = tests_of(prompt.columns)
         except YetoError as error:
             faults.append(f"{prompt.place}: {error.what}")
             continue
-        if isinstance(tests, Assertions) and can_be_cheated(tests):
-            exposed.append(prompt.place)
+        if isinstance(tests, Assertions):
+            if can_be_cheated(tests):
+                exposed.append(prompt.place)
+        elif isinstance(tests[0], CallTest) and tests[0].function not in str(prompt.content):
+            unnamed.append(prompt.place)
     if faults:
         raise YetoError(
             "E_DATA",
@@ -108,9 +112,16 @@ def check_rows(prompts: Iterable[Prompt]) -> None:
         )
     if exposed:
         log.warning(
-            f"a program can cheat the tests of {len(exposed):,} of the prompts, because they need "
-            "its process (for mocks, files or objects of packages), compare only its own objects, "
-            f"or need nothing of it: {listed(exposed)}; remove these rows, or compare plain values"
+            f"a wrong program could pass the tests of {len(exposed):,} of the prompts: "
+            f"{listed(exposed)}. These tests must run in the program's process (they use mocks, "
+            "files or objects of packages), compare only the program's own objects, or never call "
+            "the program. Remove these rows, or make their tests compare plain values."
+        )
+    if unnamed:
+        log.warning(
+            f"{len(unnamed):,} of the prompts do not name the function that their tests call, so "
+            f"right answers will probably score 0: {listed(unnamed)}. Add the function's signature "
+            "to these prompts."
         )
 
 
