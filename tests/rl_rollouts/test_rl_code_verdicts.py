@@ -200,11 +200,37 @@ print(depth(min(inf, *deque([int(stdin.readline())]))), pow(2, 3, 5), math.isqrt
     assert reward(program, [{"input": n, "output": f"{n} 3 2"} for n in (100_000, 1)]) == 1
 
 
+@pytest.mark.parametrize(
+    ("printed", "expected", "score"),
+    [
+        ("1.0", "1", 1),
+        ("1", "1.0", 1),
+        ("0.99999999", "1", 1),
+        ("1.5", "1", 0),
+        ("10000001.0", "10000000", 0),
+        ("100000000000000000000.0", "100000000000000000001", 0),
+        ("1.e999999999", "1", 0),
+        ("1.0", "one", 0),
+    ],
+)
+def test_only_decimals_have_a_tolerance(printed, expected, score):
+    assert reward(f"print('{printed}')", [{"input": "", "output": expected}]) == score
+
+
+FAST_OUTPUT = """import io
+from os import write
+class Output(io.IOBase):
+    def flush(self): write(1, self.text.encode())
+out = Output()
+out.text, out.cycle = input(), out"""
+
+
 @pytest.mark.usefixtures("_each_sandbox")
 @pytest.mark.parametrize(
     "program",
     [
         "out = open(1, 'w')\nout.write(open(0).read())",
+        FAST_OUTPUT,
         "import os\nos.write(1, os.read(0, os.fstat(0).st_size))\nos._exit(0)",
         "import threading\nthreading.Timer(0.02, lambda: print(input())).start()",
         "import atexit\natexit.register(print, input())\nsys.exit()",

@@ -113,3 +113,37 @@ def test_launch_names_rows_whose_tests_a_program_can_cheat(warnings):
     launch("code", [{"tests": one} for one in tests])
     (warning,) = warnings
     assert "tests of 3 of" in warning and all(f"p.jsonl:{n}" in warning for n in (2, 3, 5))
+
+
+def test_a_row_that_cannot_be_scored_does_not_end_the_check(warnings):
+    rows = [{"tests": f"import absent_package\nassert add({n}, 0) == {n}"} for n in range(3)]
+    rows = [row | {"code": ADD} for row in rows] + [TESTS | {"code": WRONG}]
+    line = launch("code", rows)
+    assert "3 more not scored" in line and "absent_package" in line
+    assert "p.jsonl:4;" in warnings[-1]
+
+
+CALLS = {"tests": {"fn_name": "add", "inputs": [[1, 2]], "outputs": [3]}}
+STARTER = "def add(a, b):\n    "
+
+
+def test_launch_names_prompts_that_lack_the_name_of_the_tested_function(warnings):
+    launch("code", [CALLS | {"starter_code": STARTER}, CALLS, CALLS | {"prompt": "Write add."}])
+    (warning,) = warnings
+    assert "1 of the prompts do not name" in warning and "p.jsonl:2." in warning
+
+
+@pytest.mark.parametrize(
+    ("prompt", "flags", "count"),
+    [
+        ("Sum.", ["--reward-function=code"], 1),
+        ([{"role": "user", "content": "Sum."}], ["--reward-function=code:2"], 1),
+        ("Finish\ndef add(a, b):", ["--reward-function=code"], 1),
+        ("Sum.", ["--reward-function=math"], 0),
+        ("Sum.", ["--reward-function=code", "--recipe-version=4"], 0),
+    ],
+)
+def test_the_policy_sees_the_starter_code_once(tmp_path, prompt, flags, count):
+    path = write_jsonl(tmp_path / "p.jsonl", [CALLS | {"prompt": prompt, "starter_code": STARTER}])
+    prompts = open_prompts(rl_options(path, *flags))
+    assert prompts.chat.decode(prompts.at(0).ids).count("def add(a, b):") == count

@@ -5,6 +5,7 @@ import json
 import math
 import re
 from contextlib import suppress
+from decimal import Decimal
 from typing import Any
 
 from yeto.errors import YetoError
@@ -107,6 +108,9 @@ def _is_same_word(given: str, expected: str) -> bool:
     if given != expected and "." in expected:
         with suppress(ValueError):
             return _is_same_value(float(given), float(expected))
+    if "." in given:  # For a whole number. A relative tolerance would accept its neighbours.
+        with suppress(ValueError, ArithmeticError):
+            return abs(Decimal(given) - int(expected)) <= _TOLERANCE
     return given == expected
 
 

@@ -37,7 +37,8 @@ Scorer = Callable[[int, Sample], Awaitable[Score]]  # With the index of a reward
 class _Tally:
     passed: int = 0
     failed: list[str] = field(default_factory=list)  # Places, some with their reason.
-    obstacle: str = ""  # Why scoring ended early.
+    unscored: int = 0
+    obstacle: str = ""  # Why a row could not be scored.
 
 
 async def check_references(options: Options, rows: Sequence[Prompt], scorer: Scorer) -> list[str]:
@@ -53,6 +54,8 @@ async def check_references(options: Options, rows: Sequence[Prompt], scorer: Sco
         count = tally.passed + len(tally.failed)
         if count:
             lines.append(f"references: {tally.passed} of {count} sampled score 1 with {kind}")
+            if tally.unscored:
+                lines.append(f"references: {tally.unscored} more not scored: {tally.obstacle}")
         elif tally.obstacle:
             log.warning(f"the references were not scored with the reward {kind}: {tally.obstacle}")
         else:
@@ -92,15 +95,15 @@ async def _tally(
             break
         if score is None:
             continue
-        if score.error and kind in _CODE:  # This machine may have no sandbox, unlike the islands.
-            tally.obstacle = score.error.removeprefix("failed: ")
-            break
-        if score.value == 1:
+        if score.error and kind in _CODE:  # The islands may have a sandbox or package that we lack.
+            tally.obstacle = tally.obstacle or score.error.removeprefix("failed: ")
+            tally.unscored += 1
+        elif score.value == 1:
             tally.passed += 1
         else:
             reason = "time limit" if score.metrics.get("timed_out") else score.error
             tally.failed.append(row.place + f" ({reason.removeprefix('failed: ')})" * bool(reason))
-        if tally.passed + len(tally.failed) == _ROWS_MAX or time.monotonic() > end:
+        if tally.passed + len(tally.failed) + tally.unscored == _ROWS_MAX or time.monotonic() > end:
             break
     return tally
 

@@ -78,8 +78,7 @@ class Program:
             with suppress(ValueError, AttributeError, OSError):  # It may be closed.
                 stream.flush()
         sys.stdin, sys.stdout = stdin, stdout
-        vars(module).clear()  # This flushes the files that the program has opened itself.
-        gc.collect()
+        _release(vars(module))
 
     def _new_module(self, name: str) -> ModuleType:
         lift_limits()
@@ -104,6 +103,15 @@ def _compiled(source: str) -> CodeType:
         vars(module.body[0])["body"] = [one for one in body if one not in imports]
         module.body[:0] = imports
         return compile(module, "solution.py", "exec", dont_inherit=True)
+
+
+def _release(names: dict[str, Any]) -> None:
+    """Flushes the program's own files. They go first, because that may need its other names."""
+    for name in [name for name, value in names.items() if hasattr(type(value), "__del__")]:
+        del names[name]
+    gc.collect()
+    names.clear()
+    gc.collect()
 
 
 def _join_threads() -> None:
