@@ -5,6 +5,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
+#include "yeto/model/model_shape.h"
 #include "yeto/translate/trainers.h"
 
 namespace yeto::translate {
@@ -156,8 +157,9 @@ void translate_lengths(Translation& job, const Node& map, const Release& release
     return;
   }
   if (job.has(Behavior::kToolDefaults)) {
-    const Node model = job.read_document(job.value("model") + "/config.json").value_or(Node{});
-    const double context = number_of(model.find("max_position_embeddings").text).value_or(HUGE_VAL);
+    const Result<model::ModelShape> shape =
+        model::describe(job.read_file(job.value("model") + "/config.json").value_or(""));
+    const double context = shape && shape->positions > 0 ? shape->positions : HUGE_VAL;
     job.set("rollout-max-response-len",
             strf("{:.0f}", std::min(kUnlimitedCompletionTokens, context / 2)));
   }

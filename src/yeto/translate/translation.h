@@ -55,6 +55,7 @@ class Translation {
   std::string value(FlagName flag) const;
   // A file that the config names, from the current folder or else from one above the config.
   Result<Node> read_document(const std::string& path);
+  Result<std::string> read_file(const std::string& path) const { return read_(path); }
 
   // These refuse a node of another type.
   std::string text(const Node& node, std::string_view preset = {});
