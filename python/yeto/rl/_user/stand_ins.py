@@ -72,7 +72,8 @@ class GenerateState:
         if key not in self._tokenizers:
             from transformers import AutoTokenizer
 
-            tokenizer = AutoTokenizer.from_pretrained(model)
+            trusted = vars(self.args).get("trust_remote_code", False)
+            tokenizer = AutoTokenizer.from_pretrained(model, trust_remote_code=trusted)
             if template:
                 with open(template, encoding="utf-8") as file:
                     tokenizer.chat_template = file.read()

@@ -84,6 +84,7 @@ def _run_arguments(options: Options, chat: ChatTokenizer, function: Any) -> dict
         **{name: getattr(options, name) for name in shared},
         "sglang_server_concurrency": _CONNECTIONS,
         "hf_checkpoint": chat.tokenizer.place,
+        "trust_remote_code": options.trust_remote_code,
         "apply_chat_template": True,
         "rollout_seed": options.seed,
         "rollout_stop": stop_strings(options) or None,
