@@ -12,7 +12,7 @@ from yeto.tasks.causal_lm.batch import Batch
 
 
 @contextmanager
-def embedding_noise(embedding: torch.nn.Module, alpha: float, batch: Batch) -> Iterator[None]:
+def embedding_noise(model: Any, alpha: float, batch: Batch) -> Iterator[None]:
     """For a forward pass of `batch` inside. The noise is at most alpha / √(row length × width).
     Passes without gradients, which evaluate or score the reference, get none."""
     if not (alpha and torch.is_grad_enabled()):
@@ -26,7 +26,7 @@ def embedding_noise(embedding: torch.nn.Module, alpha: float, batch: Batch) -> I
         bound = (alpha * sizes.rsqrt()).to(vectors.dtype)
         return vectors + torch.empty_like(vectors).uniform_(-1, 1) * bound[:, None]
 
-    with embedding.register_forward_hook(add_noise):
+    with model.get_input_embeddings().register_forward_hook(add_noise):
         yield
 
 

@@ -186,7 +186,6 @@ class TargetLoss:
         )
         self.selective = self._decoder is not base and hasattr(self._head, "weight")
         self._shares_prefixes = False
-        self._embedding = base.get_input_embeddings()
         self.noise_alpha = 0.0  # Of NEFTune. Set it after the checks that compare two passes.
         self.vision = VisionInputs(base)
 
@@ -341,7 +340,7 @@ class TargetLoss:
         return torch.autocast(batch.ids.device.type, dtype=self._compute)
 
     def _forward(self, module: Any, batch: Batch) -> Any:
-        with embedding_noise(self._embedding, self.noise_alpha, batch):
+        with embedding_noise(self._model, self.noise_alpha, batch):
             return module(input_ids=batch.ids, position_ids=batch.position_ids, use_cache=False)
 
     def _selected(self, states: torch.Tensor, batch: Batch) -> torch.Tensor:
