@@ -505,7 +505,7 @@ def test_launch_as_json(yeto: Yeto) -> None:
     value = json.loads(done.stdout)
     assert value["schema"] == "yeto.launch/1" and value["name"] == "yeto" and value["islands"] == 2
     assert value["check"]["rows"] == 3
-    assert any("no limit" in warning for warning in value["warnings"])
+    assert any("no training length" in warning for warning in value["warnings"])
 
 
 def test_a_busy_name_is_refused_until_it_is_free(yeto: Yeto) -> None:

@@ -12,7 +12,7 @@ from yeto.learner._checks.capabilities import limits_of
 from yeto.learner.options import FLAGS
 
 FACTS = """device ranks ranks-min engine evaluates compares-responses value-head lora-targets
-teacher-only capability engine-by-rule"""
+teacher-only capability engine-by-rule expert-rank-given peft-experts"""
 TRAINERS = {"torch", "mlx", "megatron", "native", "miles", "verl", "unsplit"}
 REFUSE_NOTHING = {"plain-lora", "lora-presets", "lora-lists"}
 

@@ -142,7 +142,7 @@ def test_a_plan_says_what_stays_billed_after_a_lost_head(model):
         return str(answer(NINE_B[0], f"--gpu={fleet}")["warnings"])
 
     assert "is billed" not in notes("aws:8xh100|verda:1xb200")
-    assert "its disk is billed" in notes("nebius:8xh100")
+    assert "the disk is billed" in notes("nebius:8xh100")
     assert "is billed" not in notes("aws:8xh100,nebius:8xh100[on-demand]")
 
 
@@ -153,7 +153,7 @@ def test_prices_are_those_of_what_is_rented_and_show_their_age(model):
     days = (datetime.now(UTC).date() - date.fromisoformat(nebius["as_of"])).days
     assert nebius["age_days"] == pytest.approx(max(0, days), abs=1)
     assert re.search(
-        r"(?s)\nprices +aws .*unknown age.*nebius .* \d+ days old", shape(*line).stdout
+        r"(?s)\nprices +aws .*date unknown.*nebius .* \d+ days old", shape(*line).stdout
     )
 
 
