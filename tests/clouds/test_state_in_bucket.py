@@ -28,6 +28,8 @@ ISLAND = "aws:1xl4@us-west-2"
 JOB = ("--model=./model", "--data=rows.jsonl", "--lora-r=64", "--log-every=1")
 STORE = "--control-store=s3://runs/store"
 SYNCER_PORT = 29400
+OBSERVER = "127.0.0.2"  # The test's own requests come from here, and do not queue behind uploads.
+FILTER = "tc filter add dev lo parent 1: prio 1 u32 match ip"  # The first one that matches counts.
 STATE_BYTES = 6_150_000
 
 
@@ -44,8 +46,9 @@ class Bucket:
             "ip addr add 10.8.0.1/24 dev lan;"  # The second head has this address.
             "ip link set lo mtu 1500; tc qdisc add dev lo root handle 1: htb;"
             "tc class add dev lo parent 1: classid 1:2 htb rate 1gbit quantum 1500;"
-            f"tc filter add dev lo parent 1: u32 match ip dport {SYNCER_PORT} 0xffff flowid 1:2;"
-            f"tc filter add dev lo parent 1: u32 match ip sport {SYNCER_PORT} 0xffff flowid 1:2",
+            f"{FILTER} src {OBSERVER} flowid 1:0;"
+            f"{FILTER} dport {SYNCER_PORT} 0xffff flowid 1:2;"
+            f"{FILTER} sport {SYNCER_PORT} 0xffff flowid 1:2",
         )
 
     def let_uploads_take(self, seconds):
@@ -55,7 +58,7 @@ class Bucket:
             "hub",
             f"tc class replace dev lo parent 1: classid 1:1 htb rate {rate}bps quantum 1500;"
             "tc qdisc replace dev lo parent 1:1 pfifo limit 8;"
-            f"tc filter add dev lo parent 1: u32 match ip dport {port} 0xffff flowid 1:1",
+            f"{FILTER} dport {port} 0xffff flowid 1:1",
         )
 
     def _inside(self, *command):
@@ -67,7 +70,8 @@ class Bucket:
 
     def read(self, key):
         signed = "Authorization: AWS4-HMAC-SHA256 Credential=tester/1/us-east-1/s3/aws4_request"
-        return self._inside("curl", "-sfH", signed, f"{self.url}/runs/{key}")
+        url = f"{self.url}/runs/{key}"
+        return self._inside("curl", "--interface", OBSERVER, "-sfH", signed, url)
 
     def keys(self, part):
         keys = re.findall(r"<Key>(.*?)</Key>", self.read("?list-type=2").decode())
