@@ -153,7 +153,9 @@ bool is_fleet_flag(std::string_view flag) {
   if (spec.section == "machines" || spec.section == "planning") {
     return !is_one_of(flag, "control-store external-learners max-cost max-hours");
   }
-  return is_one_of(flag, "gpu rl-rollout-fleet teacher-island island-backend ranks shard") ||
+  return is_one_of(flag,
+                   "gpu rl-rollout-fleet teacher-island island-backend ranks shard "
+                   "discard-checkpoint") ||
          (spec.affects == config::Affects::kRounding && spec.role != config::Role::kContract);
 }
 
