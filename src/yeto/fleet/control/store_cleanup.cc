@@ -58,9 +58,8 @@ Status remove_unneeded(const RunRecord& record) {
 
 }  // namespace
 
-void clean_up_stores(const RunRecord& record, const StoredState& state) {
-  if (state.state != RunState::kSucceeded || state.artifact.empty() ||
-      !config::recipe_has(record.flags, Behavior::kOnePlace)) {
+void clean_up_stores(const RunRecord& record) {
+  if (!config::recipe_has(record.flags, Behavior::kOnePlace)) {
     return;
   }
   const bridge::CancelScope scope(

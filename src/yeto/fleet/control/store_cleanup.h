@@ -8,7 +8,7 @@ namespace yeto::fleet {
 
 // Removes the cache, and all snapshots but each island's newest, from the stores that Yeto has
 // placed itself; with --discard-checkpoint also those and the RL store. A store that the user has
-// named stays as it is, and so does everything after another end. A failure is only logged.
-void clean_up_stores(const RunRecord& record, const StoredState& state);
+// named stays as it is. A failure is only logged.
+void clean_up_stores(const RunRecord& record);
 
 }  // namespace yeto::fleet

@@ -103,7 +103,7 @@ cp -r "$1" "$dir/far"
 class Running {
  public:
   Running(const RunPaths& paths, const RunRecord& record)
-      : controller_(paths, record, spawner_, machines_, hooks()) {
+      : controller_(paths, record, spawner_, machines_, hooks(paths)) {
     thread_ = JoiningThread([this] {
       const Result<int> code = controller_.run();
       code_ = code ? *code : -1;
@@ -111,19 +111,24 @@ class Running {
   }
   ~Running() { thread_.join(); }
   void down() { down_ = true; }
+  bool cleaned_before_end() const { return cleaned_before_end_; }
   int code() {
     thread_.join();
     return code_;
   }
 
  private:
-  ControllerHooks hooks() {
-    return {own_handle(), [this] { return down_.load(); },
-            [](Nanos limit) {
-              ::poll(nullptr, 0,
-                     static_cast<int>(std::min<Nanos>(limit, 20 * kMillisecond) / kMillisecond));
-            }};
+  ControllerHooks hooks(const RunPaths& paths) {
+    ControllerHooks out{
+        own_handle(), [this] { return down_.load(); },
+        [](Nanos limit) {
+          ::poll(nullptr, 0,
+                 static_cast<int>(std::min<Nanos>(limit, 20 * kMillisecond) / kMillisecond));
+        }};
+    out.clean_up = [this, paths] { cleaned_before_end_ = !is_terminal(read_state(paths)->state); };
+    return out;
   }
+  std::atomic<bool> cleaned_before_end_ = false;
   std::atomic<bool> down_ = false;
   std::atomic<int> code_ = -2;
   LocalSpawner spawner_;
@@ -215,6 +220,7 @@ TEST_F(ControllerTest, AGoodRunIsDelivered) {
   EXPECT_TRUE(fs::exists(fs::path(record_.output) / "loss.html"));
   EXPECT_TRUE(fs::exists(fs::path(record_.output) / "summary.json"));
   EXPECT_FALSE(claimed()) << "the name is free again";
+  EXPECT_TRUE(running.cleaned_before_end());
   EXPECT_TRUE(nothing_left());
 }
 

@@ -742,6 +742,9 @@ int Controller::close_run() {
   std::error_code problem;
   std::filesystem::remove(paths_.reserve(), problem);
   const CoreView view = core_.view();
+  if (view.state == RunState::kSucceeded && !view.artifact.empty() && !machines_.fenced()) {
+    hooks_.clean_up();
+  }
   log_result(view);
   note({.kind = "state", .what = std::string(run_state_name(view.state)), .reason = view.error});
   // A terminal state that is not on disk would leave the run "lost" for ever.

@@ -117,15 +117,15 @@ Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Co
     // A head is terminated as soon as it has stored the end.
     return wandb.poll(end, must_end()) && (notified || !record.has_head());
   };
+  const auto clean_up = [&] { clean_up_stores(record); };
   controller.emplace(paths, record, spawner, machines,
-                     ControllerHooks{own_handle(), must_end, wait, step, report});
+                     ControllerHooks{own_handle(), must_end, wait, step, report, clean_up});
   YETO_TRY(machines.hold_lease());
   YETO_ASSIGN(const int exit, machines.fenced() ? kExitFenced : controller->run());
   if (const HeadLease::State lease = machines.end_lease(); lease != HeadLease::State::kHeld) {
     return lease == HeadLease::State::kRevoked ? kExitFenced : kExitAwaitLease;
   }
   notify_of_leftovers(paths);
-  clean_up_stores(record, read_state(paths).value_or(StoredState{}));
   if (record.has_head()) {
     await_collection(paths, record, machines, context);
   } else {
