@@ -28,7 +28,7 @@ struct Network {
 
 void add_transfers(const fleet::Job& job, const Island& island, Scenario& out) {
   const Network network{job.priors};
-  const Copies& copies = job.copies;
+  const fleet::Copies& copies = job.copies;
   const bool is_direct = out.writes_to_bucket();
   const Place machine{island.offer->cloud, island.offer->region};
   const Place keeper = is_direct ? copies.checkpoint : Place{job.syncer_cloud, job.syncer_region};
