@@ -128,6 +128,14 @@ def test_all_packings_share_one_graph_of_the_gpus_attention(graphs):
     assert graphs() == 1
 
 
+def test_attention_with_a_dense_mask_has_no_graph_break():
+    from yeto.tasks.causal_lm.attention import attend
+
+    x, mask = torch.randn(1, 2, 5, 8), torch.ones(1, 1, 5, 5, dtype=torch.bool).tril()
+    compiled = torch.compile(attend, backend="eager", fullgraph=True)
+    assert torch.equal(compiled(None, x, x, x, mask)[0], attend(None, x, x, x, mask)[0])
+
+
 def test_a_model_with_experts_trains_as_without_the_flag(tmp_path, capfd):
     assert not compile_layers(load(make_family(tmp_path / "m", "qwen3_moe")), has_images=False)
     assert "torch.compile is not used: the model has experts" in "".join(capfd.readouterr())

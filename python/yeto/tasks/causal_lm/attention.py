@@ -121,7 +121,8 @@ def attend(
         layout = (starts, starts, longest, longest)
         return kernel.varlen_attention(inputs, layout, attention_mask.window), None
     if not isinstance(attention_mask, RowMask):
-        if _split_rows.current.get():
+        # The compiler cannot read a context variable, and its rows are never split.
+        if not torch.compiler.is_compiling() and _split_rows.current.get():
             raise ValueError("the model makes its own attention masks")
         causal = attention_mask is None and query.shape[2] > 1
         out = kernel(inputs[0], inputs[1], inputs[2], attention_mask, causal)
