@@ -7,6 +7,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import numpy as np
+import pytest
 from safetensors.numpy import save_file
 from shared.paths import ROOT
 from shared.releases import stored_files
@@ -93,6 +94,25 @@ def test_the_contract_is_the_text_that_checkpoints_hold_digests_of():
         "seq-len": "2048",
         "loss": "cross_entropy",
     }
+
+
+@pytest.mark.parametrize(
+    ("kind", "names"),
+    [
+        ("--training-mode=dpo", "beta loss_type loss_weights training_mode"),
+        ("--training-mode=kto", "beta desirable_weight training_mode undesirable_weight"),
+        (
+            "--model-kind=diffusion",
+            "bucket_by_shape caption_dropout diffusion_loss_weighting diffusion_min_snr_gamma "
+            "first_frame flow_shift fps frame_extraction height instance_prompt model_kind "
+            "num_frames resize_mode resolution timestep_sampling training_guidance trigger_word "
+            "width",
+        ),
+    ],
+)
+def test_a_new_flag_that_is_not_given_leaves_the_contract_of_stored_runs(kind, names):
+    found = json.loads(contract(parse([*NEEDED, kind]), FACTS)["loss"])
+    assert list(found) == names.split(), "add the new flag to _RECORDED_ONLY_IF_SET"
 
 
 def test_nothing_that_is_stored_holds_the_path_of_a_secret(tmp_path):

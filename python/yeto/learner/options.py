@@ -58,6 +58,7 @@ _RECORDED_ONLY_IF_SET = (
     "adam_epsilon",
     "rl_prompt_sampling",
     "rl_filter_metric",
+    "simpo_gamma",
 )
 
 
