@@ -73,7 +73,8 @@ def test_an_island_of_two_hosts_trains_under_torchrun_and_recovers_as_one(lab: L
     )
     kill_all(f"YETO_NODE={lab.nodes('box2')}")
     run.until(lambda: (one := run.island(0))["attempt"] == 1 and one["state"] == "RUNNING", "back")
-    run.wait_for_step(run.step() + 2)
+    # A result that is behind the steps of the lost island would give exit code 7.
+    run.wait_for_step(max(run.step(), run.json("state.json")["trained_step"] or 0) + 2)
     assert lab("stop-run", "pair").returncode == 0
     run.expect_end("STOPPED")
     assert lab("verify", str(run.output), "--deep").returncode == 0
