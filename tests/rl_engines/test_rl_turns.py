@@ -50,7 +50,8 @@ def test_two_ranks_take_turns_through_a_preemption(rl):  # noqa: F811
 
 
 def test_two_islands_take_turns_through_the_final_merge_and_its_evaluation(rl):  # noqa: F811
-    run = start(rl, 3, "--gpu", "local:1xcpu,local:1xcpu")
+    # An engine's first turn may yield the responses of three rounds, and then it never wakes.
+    run = start(rl, 6, "--gpu", "local:1xcpu,local:1xcpu")
     run.expect_end("SUCCEEDED")
     assert [one["when"] for one in run.events("rl_eval")] == ["before", "after"]
     for island in (0, 1):
