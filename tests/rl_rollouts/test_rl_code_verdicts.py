@@ -245,6 +245,7 @@ def test_each_pair_is_judged_as_if_it_had_its_own_python(program):
 
 
 def test_assertions_share_one_time_limit_and_each_pair_has_its_own():
+    # A sleep uses up the limit at the same rate on a busy machine as on an idle one.
     program = "import time\ndef f(n): time.sleep(0.2); return n"
     pairs = {"fn_name": "f", "inputs": [[1]] * 5, "outputs": [1] * 5}
     assert reward(program, pairs, name="code:0.6") == 1

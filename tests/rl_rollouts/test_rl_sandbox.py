@@ -46,7 +46,8 @@ depth(10**5 if sys.version_info < (3, 12) else 100)"""  # Later ones have their 
 DELETED_FILES = """import tempfile, time
 files = [tempfile.TemporaryFile() for _ in range(3)]
 for file in files: file.write(bytes(25 << 20))
-time.sleep(5)"""
+time.sleep(5)  # The files stay open until the monitor has counted them.
+"""
 THREADS = """import threading, time
 for _ in range({}):
     threading.Thread(target=time.sleep, args=[{}]).start()"""
@@ -177,6 +178,7 @@ def test_unix_sockets_are_out_of_reach(tmp_path, kind, address):
         if kind == socket.SOCK_STREAM:
             listener.listen()
         name = address if address != "socket" else str(tmp_path / address)
+        # An event loop needs a pair of sockets, which must stay allowed.
         own = "import asyncio; asyncio.run(asyncio.sleep(0))"
         assert attempts(
             f"socket.socket(socket.AF_UNIX, {kind:d}).connect({name!r})",

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.rl.rewards._code_tests import listed, solutions_of
+from yeto.rl.rewards._trl_rewards import CODE_REWARDS
 from yeto.rl.rewards.built_in import is_bare_math, math_answers, math_reference
 from yeto.rl.rewards.conventions import Sample, Score, answer_of
 
@@ -27,7 +28,7 @@ _SOLUTIONS_MAX = 3  # Of one row. Data sets of contests also have wrong ones, or
 _SECONDS = 5.0  # For each reward. No further row is started after this time.
 _ROW_SECONDS_MAX = 15.0
 _FORMATS = ("regex", "json-schema")
-_CODE = ("code", "open-r1:code", "open-r1:binary_code")
+_CODE = ("code", *CODE_REWARDS)
 _ACCURACIES = ("open-r1:accuracy", "trl:accuracy_reward", "trl:reasoning_accuracy_reward")
 
 Scorer = Callable[[int, Sample], Awaitable[Score]]  # With the index of a reward function.

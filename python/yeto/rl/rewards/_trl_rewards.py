@@ -17,6 +17,7 @@ from yeto.rl.rewards.conventions import Call, Function, Sample, short_name
 Reward = Callable[[Sample], Any]
 Bound = Callable[[Reward], Reward]  # Makes a reward give 0 where it takes too long.
 
+CODE_REWARDS = ("open-r1:code", "open-r1:binary_code")
 _TEST_SECONDS = 5.0
 _TAGS = ("<think>\n", "\n</think>\n", "\n<answer>\n", "\n</answer>")
 _STEP = re.compile(r"\A\d+\.|Step \d+:|\n[-*]|(?:First|Second|Next|Finally),")
@@ -63,7 +64,7 @@ _COLUMNS = {
 
 
 def runs_code(name: str) -> bool:
-    return name in ("open-r1:code", "open-r1:binary_code")
+    return name in CODE_REWARDS
 
 
 def load(name: str, bound: Bound) -> tuple[Function, Call]:

@@ -7,7 +7,7 @@ import sys
 
 _OPEN_FILES_MAX = 64
 STACK_BYTES = 128 << 20  # Solutions of contest problems recurse deeply.
-_LENGTH_BYTES = 8
+LENGTH_BYTES = 8
 
 
 def _set_limit(kind: int, value: int) -> None:
@@ -21,12 +21,12 @@ def _main(devices: str, cpu_seconds: int, memory_bytes: int, file_bytes: int) ->
     requests, replies = open(os.dup(0), "rb"), open(os.dup(1), "wb")
 
     def receive() -> bytes:
-        if not (length := requests.read(_LENGTH_BYTES)):
+        if not (length := requests.read(LENGTH_BYTES)):
             raise EOFError
         return requests.read(int.from_bytes(length))
 
     def send(data: bytes) -> None:
-        replies.write(len(data).to_bytes(_LENGTH_BYTES) + data)
+        replies.write(len(data).to_bytes(LENGTH_BYTES) + data)
         replies.flush()
 
     def reopen_streams() -> None:

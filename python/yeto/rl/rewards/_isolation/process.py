@@ -17,6 +17,7 @@ from typing import BinaryIO, NamedTuple
 
 from yeto.errors import YetoError
 from yeto.rl.rewards._isolation import bubblewrap, chroot, mechanism
+from yeto.rl.rewards._isolation.inside import LENGTH_BYTES
 from yeto.rl.rewards._isolation.mechanism import Confined
 
 DEFAULT_MEMORY_BYTES = 1 << 30
@@ -26,7 +27,6 @@ _SCRATCH_FILES_MAX = 4096
 _THREADS_MAX = 64
 _POLL_SECONDS = 0.02
 _STALL_SECONDS = 300
-_LENGTH_BYTES = 8
 _INSIDE = Path(__file__).with_name("inside.py")
 _MECHANISMS = {"bubblewrap": bubblewrap.start_python, "chroot": chroot.start_python}
 _failed: set[str] = set()  # Mechanisms that are tried last.
@@ -139,7 +139,7 @@ def _start_python(arguments: list[str]) -> Iterator[Confined]:
 
 
 def _framed(message: bytes) -> bytes:
-    return len(message).to_bytes(_LENGTH_BYTES) + message
+    return len(message).to_bytes(LENGTH_BYTES) + message
 
 
 class Child:
@@ -219,14 +219,14 @@ class Child:
         if not (data := self._replies.read(1 << 16)):
             raise Ended(self.wait())
         self._received += data
-        if len(self._received) > _LENGTH_BYTES + OUTPUT_BYTES_MAX:
+        if len(self._received) > LENGTH_BYTES + OUTPUT_BYTES_MAX:
             raise Ended("failed")
 
     def _take_reply(self) -> bytes | None:
-        end = _LENGTH_BYTES + int.from_bytes(self._received[:_LENGTH_BYTES])
+        end = LENGTH_BYTES + int.from_bytes(self._received[:LENGTH_BYTES])
         if len(self._received) < end:
             return None
-        reply = bytes(self._received[_LENGTH_BYTES:end])
+        reply = bytes(self._received[LENGTH_BYTES:end])
         del self._received[:end]
         return reply
 
