@@ -191,8 +191,7 @@ def test_check_preview_and_shape_need_no_training(islands):
     assert Image.open(islands.folder / "sheet.png").width > 6 * 256
 
     def shape(*words):
-        # The host of AWS's smallest L4 has too little memory for Wan's text encoder.
-        gpu = "--gpu=runpod:1xl4"
+        gpu = "--gpu=aws:1xl4"
         done = islands("shape", "--model-kind=diffusion", "--offline", gpu, "-o", "json", *words)
         return done.returncode, json.loads(done.stdout)
 

@@ -231,5 +231,14 @@ def test_m1_the_host_must_hold_what_is_exchanged(sky: Sky) -> None:
     assert found["islands"][0]["zone"] == "b"
     assert "host_memory" in [one["code"] for one in found["rejections"]]
     assert sky.price("--tuning=full")["usd_h"] == 21
+
+
+def test_a_named_host_is_refused_only_if_all_its_memory_is_too_little(sky: Sky) -> None:
+    # The job needs 217.1 GB, which is 202.2 GiB.
+    sky.world["offers"] = [row("a", 20, memory_gib=202), row("b", 21, memory_gib=203)]
     small = sky.plan("--tuning=full", "--gpu=aws:8xh100@us-east-1/a", code=1)
     assert "too little memory" in small["refusals"][0]["what"]
+    full = sky.plan("--tuning=full", "--gpu=aws:8xh100@us-east-1")
+    assert full["islands"][0]["zone"] == "b"
+    assert full["islands"][0]["memory"]["fits"]
+    assert "may run out of RAM" in str(full["warnings"])

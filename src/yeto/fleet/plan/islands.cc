@@ -2,6 +2,7 @@
 #include "yeto/fleet/plan/islands.h"
 
 #include <algorithm>
+#include <functional>
 #include <tuple>
 #include <utility>
 #include <vector>
@@ -515,6 +516,10 @@ double Island::usable_host_gb() const { return kHostShare * host_gb.value_or(0);
 
 bool Island::fits_host() const { return !host_gb || host_need_gb <= usable_host_gb(); }
 
+bool Island::may_fit_host() const {
+  return fits_host() || (long_rows.offloaded_bytes == 0 && host_need_gb <= host_gb.value_or(0));
+}
+
 std::optional<double> on_demand_usd_h(const Job& job, const Slot& slot) {
   Slot any = slot;
   any.options.erase("spot");
@@ -563,14 +568,17 @@ std::vector<Island> ways_to_rent(const Job& job, const Slot& slot, std::size_t m
     if (offers.empty()) {
       offers = offers_for(job, choice, false);
     }
-    // If all are too small they stay, so that the refusal can say why.
-    const auto small = [&](const Offer* one) { return !make_island(job, choice, one).fits_host(); };
-    if (!std::ranges::all_of(offers, small)) {
-      std::erase_if(offers, small);
+    std::vector<Island> ways;
+    std::ranges::transform(offers, std::back_inserter(ways),
+                           [&](const Offer* one) { return make_island(job, choice, one); });
+    // If all are too small they stay, so that a warning or the refusal can say why.
+    for (const auto has_room : {&Island::may_fit_host, &Island::fits_host}) {
+      if (std::ranges::any_of(ways, has_room)) {
+        std::erase_if(ways, std::not_fn(has_room));
+      }
     }
-    for (std::size_t i = 0; i < std::min(each, offers.size()); ++i) {
-      out.push_back(make_island(job, choice, offers[i]));
-    }
+    ways.resize(std::min(each, ways.size()));
+    std::ranges::move(ways, std::back_inserter(out));
   }
   return out;
 }

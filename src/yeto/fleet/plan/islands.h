@@ -103,6 +103,8 @@ struct Island {
 
   double usable_host_gb() const;
   bool fits_host() const;  // true where its memory is not known
+  // Also true if it needs the share that a plan keeps free. The learner never offloads into that.
+  bool may_fit_host() const;
   double start_s() const { return provision_s.value + setup_s.value; }
 };
 

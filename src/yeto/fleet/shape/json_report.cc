@@ -32,25 +32,25 @@ Json memory_json(const Island& island) {
   const TrainShape& train = island.fitted.train;
   const LongRows& rows = island.long_rows;
   const bool is_unknown = train.checkpointing && island.fitted.recomputed_layers == 0;
-  return {
-      {"fits", island.memory_gb ? Json(island.fitted.fits && island.fits_host()) : Json(nullptr)},
-      {"per_gpu_gb", memory.total_bytes() / kGb},
-      {"card_gb", or_null(island.memory_gb)},
-      {"host_need_gb", island.host_need_gb},
-      {"host_gb", or_null(island.host_gb)},
-      {"margin", memory.margin},
-      {"kappa", memory.kappa},
-      {"terms", terms_json(memory)},
-      {"micro_batch_size", train.micro_batch},
-      {"gradient_checkpointing", train.checkpointing},
-      {"pass_tokens", train.tokens()},
-      {"recomputed_layers", is_unknown ? Json() : Json(island.fitted.recomputed_layers)},
-      {"shard", train.sharded ? "fsdp" : "ddp"},
-      {"context_parallel", static_cast<int>(rows.gpus)},
-      {"split_above_tokens", rows.gpus > 1 ? Json(rows.above_tokens) : Json()},
-      {"tiled_mlp", rows.is_tiled},
-      {"offloaded_layers", rows.offloaded_layers},
-      {"offloaded_gb", rows.offloaded_bytes / kGb}};
+  return {{"fits",
+           island.memory_gb ? Json(island.fitted.fits && island.may_fit_host()) : Json(nullptr)},
+          {"per_gpu_gb", memory.total_bytes() / kGb},
+          {"card_gb", or_null(island.memory_gb)},
+          {"host_need_gb", island.host_need_gb},
+          {"host_gb", or_null(island.host_gb)},
+          {"margin", memory.margin},
+          {"kappa", memory.kappa},
+          {"terms", terms_json(memory)},
+          {"micro_batch_size", train.micro_batch},
+          {"gradient_checkpointing", train.checkpointing},
+          {"pass_tokens", train.tokens()},
+          {"recomputed_layers", is_unknown ? Json() : Json(island.fitted.recomputed_layers)},
+          {"shard", train.sharded ? "fsdp" : "ddp"},
+          {"context_parallel", static_cast<int>(rows.gpus)},
+          {"split_above_tokens", rows.gpus > 1 ? Json(rows.above_tokens) : Json()},
+          {"tiled_mlp", rows.is_tiled},
+          {"offloaded_layers", rows.offloaded_layers},
+          {"offloaded_gb", rows.offloaded_bytes / kGb}};
 }
 
 Json price_json(const Island& island) {

@@ -363,7 +363,7 @@ std::optional<FlagError> refuse_slot(const ShapeAnswer& answer, const Island& fi
           request.job.rl ? refuse_rl_memory(answer, way) : refuse_sft_memory(answer, way),
           request.job, way);
     }
-    if (!way.fits_host()) {
+    if (!way.may_fit_host()) {
       FlagError error = plan_error(
           ErrorCode::kNoPlan, strf("the host of {} has too little memory", way.slot.text()),
           strf("the island needs {:.1f} GB of RAM, and may use {:.1f} of the host's {:.0f} GB",
@@ -497,6 +497,15 @@ void note_unknown_memory(const Island& island, Names& notes) {
   if (card != nullptr && !island.memory_gb && card->device != "cpu") {
     notes.push_back(strf("the memory of {} is unknown, so the model may not fit{}", card->name,
                          card->device == "npu" ? "; name the variant, such as 910b2" : ""));
+  }
+}
+
+void note_full_host(const Island& island, Names& notes) {
+  if (!island.fits_host() && island.may_fit_host()) {
+    notes.push_back(strf(
+        "{} may run out of RAM: it needs up to {:.1f} of the host's {:.1f} GB; use machines with "
+        "more RAM",
+        island.slot.text(), island.host_need_gb, island.host_gb.value_or(0)));
   }
 }
 
@@ -652,6 +661,7 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   for (const Island& island : answer.plan.islands) {
     note_island(island, notes);
     note_unknown_memory(island, notes);
+    note_full_host(island, notes);
     note_faster_layout(answer.request.job, island, notes);
   }
   note_rare_merges(answer, notes);
