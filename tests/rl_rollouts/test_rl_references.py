@@ -80,6 +80,19 @@ def test_launch_scores_solutions_with_the_code_reward_of_open_r1(warnings):
     assert launch("open-r1:code", rows) == "references: 1 of 2 sampled score 1 with open-r1:code"
 
 
+def test_launch_names_the_row_at_which_it_ran_out_of_time(warnings, monkeypatch):
+    responses = _references._responses
+
+    def slow_second_row(kind, value, columns):
+        if columns["answer"] == "2":
+            raise TimeoutError
+        return responses(kind, value, columns)
+
+    monkeypatch.setattr(_references, "_responses", slow_second_row)
+    line = launch("math", [{"answer": "1"}, {"answer": "2"}])
+    assert line.startswith("references: 1 more not scored: ") and "p.jsonl:2 took more" in line
+
+
 def test_strict_refuses_failing_references(warnings):
     rows = [{"answer": "yes"}, {"answer": "perhaps"}]
     with pytest.raises(YetoError, match="--strict: 1 of 2 sampled") as raised:

@@ -93,6 +93,7 @@ async def _tally(
                         break
         except TimeoutError:
             tally.obstacle = f"{row.place} took more than {_ROW_SECONDS_MAX:g} s"
+            tally.unscored += 1
             break
         if score is None:
             continue
