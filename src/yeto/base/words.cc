@@ -18,6 +18,13 @@ std::vector<std::string> split(std::string_view text, char by) {
   return out;
 }
 
+bool is_among(std::string_view names, std::string_view name) {
+  return std::ranges::any_of(split(names, ' '), [&](std::string_view one) {
+    return one.ends_with('*') ? name.starts_with(one.substr(0, one.size() - 1))
+                              : !one.empty() && one == name;
+  });
+}
+
 std::string plain_name(std::string_view text) {
   std::string out(text);
   std::transform(out.begin(), out.end(), out.begin(), [](unsigned char c) {

@@ -12,6 +12,10 @@ namespace yeto {
 // The parts between separators; one empty part for an empty text.
 std::vector<std::string> split(std::string_view text, char by);
 
+// Whether `name` is one of `names`, which are separated by spaces. One that ends in * stands for
+// all that begin so.
+bool is_among(std::string_view names, std::string_view name);
+
 // A name as tables write it: small letters, and "-" for "_".
 std::string plain_name(std::string_view text);
 

@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/config/peft_experts.h"
 
-#include <algorithm>
-
 #include "yeto/base/words.h"
 
 namespace yeto::config {
@@ -17,10 +15,6 @@ constexpr std::string_view kWithSharedMlp =
     "afmoe beam cohere2_moe deepseek_v2 deepseek_v3 deepseek_v32 dots1 ernie4_5_moe exaone_moe "
     "glm4_moe glm4_moe_lite glm4v_moe glm_moe_dsa hunyuan_v1_moe longcat_flash qwen3_next "
     "sarvam_mla solar_open";
-
-bool is_among(std::string_view words, std::string_view word) {
-  return std::ranges::count(split(words, ' '), word) > 0;
-}
 
 }  // namespace
 

@@ -34,7 +34,7 @@ bool is_true(const std::string& value) {
   return !value.empty() && value != "false" && number_of(value).value_or(1) != 0;
 }
 
-bool is_among(const std::string& value, const std::vector<std::string>& choices) {
+bool equals_one_of(const std::string& value, const std::vector<std::string>& choices) {
   const std::optional<double> number = number_of(value);
   return std::ranges::any_of(choices, [&](const std::string& choice) {
     return choice == value || (number && number == number_of(choice));
@@ -45,7 +45,8 @@ bool is_among(const std::string& value, const std::vector<std::string>& choices)
 bool names_mlp(const std::string& targets) {
   const auto has = [&](const std::vector<std::string>& names) {
     return std::ranges::any_of(split(targets, ','), [&](const std::string& path) {
-      return is_among(path.substr(path.rfind('.') + 1), names) && path.find("shared") == path.npos;
+      return equals_one_of(path.substr(path.rfind('.') + 1), names) &&
+             path.find("shared") == path.npos;
     });
   };
   return !targets.starts_with("re:") && has({"up_proj", "gate_up_proj", "w3"}) &&
@@ -147,7 +148,7 @@ class RuleReader {
       return RecipeVersion::recorded(*text).has(*behavior);
     }
     return std::ranges::all_of(split(*text, ','), [&](const std::string& item) {
-      return is_among(item, split(one.right, ',')) == (one.operation == "=");
+      return equals_one_of(item, split(one.right, ',')) == (one.operation == "=");
     });
   }
 

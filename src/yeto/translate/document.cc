@@ -101,13 +101,6 @@ void move_keys(Node& node, const Matches& matches, std::vector<Node>& out) {
 
 }  // namespace
 
-bool is_among(Names names, std::string_view name) {
-  return std::ranges::any_of(split(names, ' '), [&](std::string_view one) {
-    return one.ends_with('*') ? name.starts_with(one.substr(0, one.size() - 1))
-                              : !one.empty() && one == name;
-  });
-}
-
 bool Node::is_on() const {
   if (kind != Kind::kScalar) {
     return !children.empty();

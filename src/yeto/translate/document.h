@@ -13,9 +13,7 @@
 
 namespace yeto::translate {
 
-// Names separated by spaces. One that ends in * stands for all that begin so.
-using Names = std::string_view;
-bool is_among(Names names, std::string_view name);
+using Names = std::string_view;  // As is_among() takes them.
 
 struct Node {
   enum class Kind : std::uint8_t { kNull, kScalar, kList, kMap };

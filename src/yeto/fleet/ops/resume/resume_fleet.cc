@@ -19,15 +19,11 @@
 namespace yeto::fleet::ops {
 namespace {
 
-bool is_one_of(std::string_view flag, std::string_view names) {
-  return std::ranges::count(split(names, ' '), flag) > 0;
-}
-
 // Whether a recorded value says something about machines that the command replaces.
 bool is_replaced(const config::FlagSpec& spec, const FlagValues& given, const FlagValues& flags) {
-  if (is_one_of(spec.name,
-                "controller controller-job syncer-region syncer-public-addr head-cost "
-                "syncer-instance-type")) {
+  if (is_among("controller controller-job syncer-region syncer-public-addr head-cost "
+               "syncer-instance-type",
+               spec.name)) {
     return is_typed(given, "gpu") || is_typed(given, "controller") ||
            is_typed(given, "syncer-region");
   }
@@ -35,9 +31,9 @@ bool is_replaced(const config::FlagSpec& spec, const FlagValues& given, const Fl
     return !flags.given(spec.name);
   }
   const bool of_machines = spec.section == "machines" || spec.section == "planning" ||
-                           is_one_of(spec.name, "ranks device");
+                           is_among("ranks device", spec.name);
   return is_typed(given, "gpu") && of_machines && is_fleet_flag(spec.name) &&
-         !is_one_of(spec.name, "budget min-islands env controller-poll orphan-timeout");
+         !is_among("budget min-islands env controller-poll orphan-timeout", spec.name);
 }
 
 void copy_flag(FlagName flag, const FlagValues& from, FlagValues& to) {
@@ -56,7 +52,7 @@ FlagError keeps_islands(const RunRecord& before, std::string why) {
 
 bool has_built_in_backend(const RunRecord& record) {
   return std::ranges::all_of(record.islands, [&](const Slot& slot) {
-    return is_one_of(backend_of(record.flags, slot), "torch fsdp mlx megatron");
+    return is_among("torch fsdp mlx megatron", backend_of(record.flags, slot));
   });
 }
 
@@ -69,7 +65,7 @@ std::string why_not_resizable(const RunRecord& record) {
   if (!leases_rows(flags) || flags.text("data-sharding") == "static") {
     return "each island has a fixed shard of the data (--data-sharding static or --lockstep)";
   }
-  if (!is_one_of(flags.text("optimizer"), "adamw muon")) {
+  if (!is_among("adamw muon", flags.text("optimizer"))) {
     return "several islands share the syncer's optimizer, and it has no " + flags.text("optimizer");
   }
   if (config::trains_alone(flags) && !has_built_in_backend(record)) {
@@ -137,7 +133,7 @@ Checked check_same_islands(const RunRecord& before, const RunRecord& now) {
   const std::string was = before.flags.text("island-backend", "torch");
   const std::string is = now.flags.text("island-backend", "torch");
   constexpr std::string_view kBuiltIn = "torch mlx megatron";
-  if (was != is && !(is_one_of(was, kBuiltIn) && is_one_of(is, kBuiltIn))) {
+  if (was != is && !(is_among(kBuiltIn, was) && is_among(kBuiltIn, is))) {
     return fail(flag_error(
         ErrorCode::kConflict, "--island-backend",
         strf("the backend of a resumed run cannot change from {} to {}", was, is),
@@ -151,11 +147,12 @@ Checked check_same_islands(const RunRecord& before, const RunRecord& now) {
 bool is_fleet_flag(std::string_view flag) {
   const config::FlagSpec& spec = *config::find_flag(config::kLaunch, flag);
   if (spec.section == "machines" || spec.section == "planning") {
-    return !is_one_of(flag, "control-store external-learners max-cost max-hours");
+    return !is_among("control-store external-learners max-cost max-hours", flag);
   }
-  return is_one_of(flag,
-                   "gpu rl-rollout-fleet teacher-island island-backend ranks shard "
-                   "discard-checkpoint") ||
+  return is_among(
+             "gpu rl-rollout-fleet teacher-island island-backend ranks shard "
+             "discard-checkpoint",
+             flag) ||
          (spec.affects == config::Affects::kRounding && spec.role != config::Role::kContract);
 }
 
