@@ -128,15 +128,23 @@ def test_the_plan_covers_the_peak_of_a_real_learner(
     if exchange != "none":
         learner += ["--val-rows=2", "--eval-every=0.3"]
 
-    def sizes(name):
-        flags = [f"--model={inputs / name}", *job]
-        measured = measured_bytes(tmp_path / name, [*flags, *learner], syncer, ranks)
-        return planned_bytes([*flags, *wire], ranks), measured
+    def plan(name):
+        return planned_bytes([f"--model={inputs / name}", *job, *wire], ranks)
 
-    planned, measured = (a - b for a, b in zip(sizes("large"), sizes("tiny"), strict=True))
-    assert measured <= planned
+    def measure(name, attempt=0):
+        flags = [f"--model={inputs / name}", *job, *learner]
+        return measured_bytes(tmp_path / f"{name}-{attempt}", flags, syncer, ranks)
+
+    planned, tiny = plan("large") - plan("tiny"), measure("tiny")
     # For sliced gradients the plan is known to be about 1.5 times the peak.
-    assert planned <= (1.6 if (exchange, ranks) == ("gradients", 2) else 1.4) * measured
+    slack = 1.6 if (exchange, ranks) == ("gradients", 2) else 1.4
+    # The peak is where a snapshot overlaps a transfer, which a short run may miss.
+    for attempt in range(3):
+        measured = measure("large", attempt) - tiny
+        assert measured <= planned
+        if planned <= slack * measured:
+            break
+    assert planned <= slack * measured
 
 
 def change(model, **settings):
