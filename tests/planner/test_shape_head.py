@@ -58,7 +58,9 @@ def test_the_launch_rents_the_planned_head(lab, cloud, count, flag):
     done = lab(*LAUNCH, *flags, "-y")
     assert done.returncode == 0, done.stderr
     head = json.loads(machines(cloud)[0].with_suffix(".json").read_text())
-    assert head["instance_type"] == planned["head_instance_type"]
+    # Without a type, the cloud chooses the cheapest with enough memory.
+    assert head["instance_type"] == (planned["head_instance_type"] or "")
+    assert head["memory_gb"] > 32
 
 
 def test_one_island_pays_only_for_uploads_of_its_state(model):

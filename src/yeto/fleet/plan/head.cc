@@ -2,6 +2,7 @@
 #include "yeto/fleet/plan/head.h"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 namespace yeto::fleet {
@@ -92,6 +93,27 @@ std::vector<HeadType> head_types(const Job& job) {
     }
   }
   return out;
+}
+
+double head_usd_h(const config::FlagValues& flags, const Workload& job, const std::string& cloud) {
+  if (flags.given("head-cost")) {
+    return flags.number("head-cost");
+  }
+  if (job.exchange.head.usd_h > 0) {
+    return job.exchange.head.usd_h;
+  }
+  // Machines for general use cost about as much for each GB, whatever their size.
+  const double times = flags.number("syncer-memory", job.syncer_bytes() / 1e9) / kUsualHeadGb;
+  for (const HeadType& usual : catalogue().heads) {
+    if (usual.cloud == cloud && usual.instance_type.empty() && usual.usd_h > 0) {
+      return std::ceil(times) * usual.usd_h;
+    }
+  }
+  const bool sells_small = std::ranges::any_of(catalogue().heads, [&](const HeadType& type) {
+    return type.cloud == cloud && type.usd_h > 0 && type.memory_gib < kUsualHeadGb;
+  });
+  const double units = job.has_small_head() && sells_small ? times : std::ceil(times);
+  return is_rented(cloud) ? units * PlanRequest{}.head_usd_h : 0;
 }
 
 Purchase with_best_head(PlanRequest request, const TrafficFreedom& freedom, const Plan& fleet) {

@@ -3,6 +3,7 @@
 // functions.
 #pragma once
 
+#include <string>
 #include <vector>
 
 #include "yeto/fleet/plan/best_buy.h"
@@ -18,6 +19,9 @@ double gradient_round_trip_s(const Pace& pace, double islands, const Exchange& e
 
 // The instance types whose price is known in the syncer's region.
 std::vector<HeadType> head_types(const Job& job);
+
+// The hourly price of a head node on `cloud` with enough memory for the job.
+double head_usd_h(const config::FlagValues& flags, const Workload& job, const std::string& cloud);
 
 // The same islands, with the head node in the place and of the type that learn most per dollar.
 Purchase with_best_head(PlanRequest request, const TrafficFreedom& freedom, const Plan& fleet);

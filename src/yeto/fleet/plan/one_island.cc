@@ -98,7 +98,7 @@ Purchase without_exchange(const PlanRequest& asked, const TrafficFreedom& freedo
 
 bool state_fits(const Job& job, const Island& island) {
   const bool is_usual_head = is_rented(job.syncer_cloud) && job.exchange.head.instance_type.empty();
-  return island.fits_host() && !(is_usual_head && job.syncer_bytes() > kLargestHeadGb * kGb);
+  return island.may_fit_host() && !(is_usual_head && job.syncer_bytes() > kLargestHeadGb * kGb);
 }
 
 }  // namespace yeto::fleet

@@ -7,6 +7,7 @@
 #include <tuple>
 #include <utility>
 
+#include "yeto/fleet/plan/head.h"
 #include "yeto/fleet/plan/rl_planner.h"
 
 namespace yeto::fleet {
@@ -206,6 +207,9 @@ void move_syncer(PlanRequest& request, const TrafficFreedom& freedom, const Plan
   };
   std::tie(request.job.syncer_cloud, request.job.syncer_region) =
       *std::ranges::min_element(places, {}, rank);
+  if (const Job& job = request.job; job.syncer_cloud != usual.first) {
+    request.head_usd_h = head_usd_h(job.rules.flags(), job, job.syncer_cloud);
+  }
 }
 
 Plan tune_traffic(PlanRequest& request, const TrafficFreedom& freedom, const Plan& fleet) {

@@ -6,6 +6,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
+#include "yeto/fleet/plan/head.h"
 #include "yeto/fleet/shape/training.h"
 #include "yeto/fleet/spec/backends.h"
 #include "yeto/fleet/spec/lone_island.h"

@@ -443,27 +443,6 @@ void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job) 
   job.small_head_gb = small_head_gb(flags);
 }
 
-double head_usd_h(const FlagValues& flags, const Workload& job, const std::string& cloud) {
-  if (flags.given("head-cost")) {
-    return flags.number("head-cost");
-  }
-  if (job.exchange.head.usd_h > 0) {
-    return job.exchange.head.usd_h;
-  }
-  // Machines for general use cost about as much for each GB, whatever their size.
-  const double times = flags.number("syncer-memory", job.syncer_bytes() / 1e9) / kUsualHeadGb;
-  for (const HeadType& usual : catalogue().heads) {
-    if (usual.cloud == cloud && usual.instance_type.empty() && usual.usd_h > 0) {
-      return std::ceil(times) * usual.usd_h;
-    }
-  }
-  const bool sells_small = std::ranges::any_of(catalogue().heads, [&](const HeadType& type) {
-    return type.cloud == cloud && type.usd_h > 0 && type.memory_gib < kUsualHeadGb;
-  });
-  const double units = job.has_small_head() && sells_small ? times : std::ceil(times);
-  return is_rented(cloud) ? units * PlanRequest{}.head_usd_h : 0;
-}
-
 Result<Workload> workload_of(const FlagValues& flags) {
   YETO_ASSIGN(const SizedModel model, size_model(flags));
   std::vector<FlagError> reported_elsewhere;

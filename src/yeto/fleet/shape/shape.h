@@ -94,8 +94,6 @@ config::Facts local_model_facts(const FlagValues& flags);
 PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors);
 // Adds the model, and what depends on its size.
 void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job);
-// The hourly price of a head node on `cloud` with enough memory for the job.
-double head_usd_h(const FlagValues& flags, const Workload& job, const std::string& cloud);
 // What the job that the flags describe needs. Fails as size_model does.
 Result<Workload> workload_of(const FlagValues& flags);
 
