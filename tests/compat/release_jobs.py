@@ -74,6 +74,12 @@ NOT_RUN = {
     "examples/python/search_learning_rate.py": "its trials depend on which run ends first",
     "examples/rl/sums_score.py": "it does not use Yeto",
 }
+# Differences that correct a wrong result of the previous release. Empty this at each release.
+CORRECTED = {
+    r"/host_need_gb: ": "plans left out the host memory of snapshots and of the result",
+    r"/cost/(total_usd_h|job/usd): ": "totals left out disks, buckets and the last download",
+    r"/check/training: .* 100 steps of warmup.* 2 steps of warmup": "100 was only the upper limit",
+}
 
 # Runs a notebook's cells after the first, which names the model and the machine.
 NOTEBOOK = """

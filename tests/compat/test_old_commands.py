@@ -111,6 +111,12 @@ def test_sft_on_two_islands(inputs: Path, line: str, version: int, plan: Plan) -
     assert plan_of(dry_run(inputs, f"{TWO_ISLANDS} {line} --recipe-version {version}")) == plan
 
 
+@pytest.mark.parametrize(("version", "every"), [(4, 5), (5, "auto")])
+def test_the_evaluation_interval(inputs: Path, version: int, every: int | str) -> None:
+    report = dry_run(inputs, f"{TWO_ISLANDS} {FOLDER} --val-rows 4 --recipe-version {version}")
+    assert report["flags"]["eval-every"]["value"] == every
+
+
 @pytest.mark.parametrize(
     ("version", "rate", "settings"),
     [

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The previous release's examples and tutorial do the same today, under that release's recipe."""
 
+import re
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -8,7 +9,7 @@ from pathlib import Path
 import previous_release
 import pytest
 from release_comparison import Installation, differences
-from release_jobs import EXAMPLES, NOT_RUN, make_inputs, tutorial
+from release_jobs import CORRECTED, EXAMPLES, NOT_RUN, make_inputs, tutorial
 from shared import engine_envs
 
 pytestmark = pytest.mark.release(reason="builds the previous release, and trains everything twice")
@@ -48,7 +49,8 @@ def test_both_versions_do_the_same(previous, inputs, tmp_path, name):
         assert any(one.any() for key, one in result["weights"].items() if "lora_A" not in key)
 
     today = replace(previous, python=Path(sys.executable))
-    found = list(differences(old, today.observe(commands, inputs, tmp_path / "job", packages)))
+    new = today.observe(commands, inputs, tmp_path / "job", packages)
+    found = [one for one in differences(old, new) if not re.search("|".join(CORRECTED), one)]
     assert not found, "\n".join(found)
 
 

@@ -96,6 +96,13 @@ void set_simpo_default(FlagValues& values) {
   }
 }
 
+void set_evaluation_default(FlagValues& values) {
+  if (values.text("eval-every") == "auto" && !values.given("eval-every") &&
+      !recipe_has(values, Behavior::kValidationShare)) {
+    values.set("eval-every", {"5", "", "default"});
+  }
+}
+
 const FlagSpec* find_on_any(Verbs verbs, std::string_view name) {
   for (const FlagSpec& spec : flag_table()) {
     if ((spec.verbs & verbs) != 0 && spec.has_name(name)) {
@@ -389,6 +396,7 @@ class LineReader {
       set_rl_defaults(out_.values);
     }
     set_simpo_default(out_.values);
+    set_evaluation_default(out_.values);
     check_explain();
     if (!out_.values.has("explain") || !out_.positionals.empty()) {
       check_words();
