@@ -79,7 +79,7 @@ class Installation:
                 print(f"{self.python}: {line}\n{done.stdout[-3000:]}{done.stderr[-3000:]}")
             elif flags.endswith("-o json"):
                 text = RUN_FOLDER.sub(r"\1", done.stdout)
-                return {"exit": 0, "answer": json.loads(text, object_hook=_unordered_argv)}
+                return {"exit": 0, "answer": json.loads(text, object_hook=_lists_that_may_grow)}
             return {"exit": done.returncode}
 
         if command.startswith(("yeto launch", "yeto shape", "yeto data")):
@@ -97,8 +97,10 @@ class Installation:
         return shell("--wait --lockstep" if several else "--wait --deterministic") | {"plan": plan}
 
 
-def _unordered_argv(fields: dict[str, Any]) -> dict[str, Any]:
-    """A process may get more flags, and its program has another path."""
+def _lists_that_may_grow(fields: dict[str, Any]) -> dict[str, Any]:
+    """A plan may get more lines, and a process more flags. Its program has another path."""
+    if isinstance(fields.get("plan"), list):
+        fields["plan"] = dict.fromkeys(fields["plan"], True)
     if isinstance(fields.get("argv"), list):
         fields["argv"] = dict.fromkeys(fields["argv"][1:], True)
     return fields
