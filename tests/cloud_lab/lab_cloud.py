@@ -23,7 +23,7 @@ from multiprocessing.managers import BaseManager
 from pathlib import Path
 
 from lab_cache import IMAGE, ROOT, WHEELS
-from lab_machine import Machine, forget_timer, new_key, write_files
+from lab_machine import BLAS_SETTINGS, Machine, forget_timer, new_key, write_files
 
 UNSHARE = ["unshare", "-rnmpf", "--mount-proc", "--kill-child"]
 AWS = "http://127.0.0.1:4566"
@@ -332,6 +332,7 @@ def start(folder, code="import lab_cloud; lab_cloud.serve()"):
         "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
         "AWS_EC2_METADATA_DISABLED": "true",
         "MOTO_IAM_LOAD_MANAGED_POLICIES": "true",
+        **BLAS_SETTINGS,
     }
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     command = [*UNSHARE, sys.executable, "-c", code]

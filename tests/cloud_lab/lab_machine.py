@@ -24,6 +24,10 @@ RAY_PORTS = (
     "PORT DASHBOARD_PORT OBJECT_MANAGER_PORT NODE_MANAGER_PORT DASHBOARD_AGENT_LISTEN_PORT "
     "RUNTIME_ENV_AGENT_PORT METRICS_EXPORT_PORT CLIENT_SERVER_PORT"
 ).split()
+# They choose the kernels, and tests compare a machine's weights with this computer's, bit by bit.
+BLAS_SETTINGS = {
+    key: os.environ[key] for key in os.environ if key.startswith(("OPENBLAS_", "MKL_"))
+}
 
 
 def write_files(folder, files):
@@ -55,6 +59,7 @@ class Machine:
         variables = {
             "PATH": "/run/lab/bin:/usr/bin:/bin",
             "PYTHONPATH": "/run/lab/site",
+            **BLAS_SETTINGS,
             "OMP_NUM_THREADS": "1",
             "PIP_NO_INDEX": "1",
             "PIP_FIND_LINKS": "/run/wheels",
