@@ -56,7 +56,8 @@ def catalogue():
     ]
     images = ["Tag,Region,ImageId"]
     for region, zone in zip(REGIONS, ("use1-az1", "use2-az1", "usw2-az1"), strict=True):
-        vms.append(f"m6i.2xlarge,,,,8,32,0.384,,{region},{zone},x86_64")
+        for kind, vcpus in (("m6i.large", 2), ("m6i.xlarge", 4), ("m6i.2xlarge", 8)):  # For heads.
+            vms.append(f"{kind},,,,{vcpus},{4 * vcpus},{0.048 * vcpus:g},,{region},{zone},x86_64")
         for tag in ("cpu-ubuntu", "gpu-ubuntu-cuda13"):
             images.append(f"skypilot:custom-{tag}-ray256,{region},ami-12c6146b")
     tables = {
