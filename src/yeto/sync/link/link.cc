@@ -315,7 +315,7 @@ void Link::Impl::lose(const std::string& reason) {
   LinkHandler* const told = handler;
   std::vector<std::uint64_t> received;
   for (const auto& [id, transfer] : incoming) {
-    if (transfer.is_accepted()) {
+    if (transfer.is_accepted() || transfer.is_accepted_too_late) {
       received.push_back(id);
     }
   }

@@ -63,6 +63,7 @@ class Link::Impl : public StreamOwner, public std::enable_shared_from_this<Link:
     Nanos moved_at = 0;  // accepted, last chunk arrived, or HAVE was sent again
     // An early transfer is kReceiving from the start. The link keeps its body until accept().
     std::shared_ptr<Bytes> early_body;
+    bool is_accepted_too_late = false;  // It is kWithdrawn, and the owner waits for its end.
 
     bool is_accepted() const { return state == State::kReceiving && early_body == nullptr; }
   };

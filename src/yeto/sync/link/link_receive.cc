@@ -100,6 +100,7 @@ void Link::Impl::accept(std::uint64_t id, MutableByteView target,
   YETO_CHECK(found != incoming.end(), "accept() of a transfer that is not offered");
   Incoming& transfer = found->second;
   if (transfer.state == Incoming::State::kWithdrawn) {
+    transfer.is_accepted_too_late = true;
     return post([id](Impl& impl) {
       if (impl.incoming.erase(id) == 1) {
         impl.handler->on_received(id, false);

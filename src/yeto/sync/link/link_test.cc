@@ -673,6 +673,26 @@ TEST_F(LinkTest, LossAnswersWhatWasBrokenOffJustBefore) {
   EXPECT_EQ(syncer.sent, (std::map<std::uint64_t, bool>{{1, false}}));
 }
 
+TEST_F(LinkTest, LossAnswersAWithdrawnTransferThatWasAcceptedJustBefore) {
+  make_raw_session(1);
+  syncer.answer = Recorder::Answer::kLater;
+  wire::Offer withdrawal = raw_offer(1, TransferKind::kPush, 5);
+  withdrawal.parts = 0;
+  raw_send(0, withdrawal);
+  syncer.act = [&] { syncer.accept(syncer.offers.at(0)); };
+  // In one write, so that the link is lost before the loop runs anything else.
+  Bytes frames;
+  for (const wire::Message& message :
+       {wire::Message(wire::LearnerBeat{}), wire::Message(wire::Have{7, 1, {}, {}})}) {
+    const Bytes frame =
+        wire::encode_frame(wire::type_of(message), sequences[0]++, wire::encode_message(message));
+    frames.insert(frames.end(), frame.begin(), frame.end());
+  }
+  write(*raw[0], frames);
+  EXPECT_TRUE(wait([&] { return syncer.closed.has_value(); }));
+  EXPECT_EQ(syncer.received, (std::map<std::uint64_t, bool>{{1, false}}));
+}
+
 TEST_F(LinkTest, ChunkThatComesOverAnotherStreamEndsTheOneInTheMiddleOfIt) {
   make_raw_session(2);
   raw_offer(1, TransferKind::kPush, kChunk);
