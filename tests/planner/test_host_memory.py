@@ -5,6 +5,7 @@ import ctypes
 import json
 import re
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -57,24 +58,30 @@ def learn_with_snapshots(line):
     return main(line)
 
 
-def resident_bytes(pid):
-    """Without mapped files, which the kernel can drop."""
+def memory_sizes(pid):
+    """In bytes, by their names in /proc. Empty once the process has ended."""
     with suppress(OSError):
-        if found := re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{pid}/status").read_text()):
-            return 1024 * int(found[1])
-    return 0
+        lines = re.findall(r"(\w+):\s*(\d+) kB", Path(f"/proc/{pid}/status").read_text())
+        return Counter({name: 1024 * int(size) for name, size in lines})
+    return Counter()
 
 
 def peak_bytes(pids):
-    """Of the largest of these processes, which must succeed."""
-    peak = 0
+    """Of the largest of these processes, which must succeed. Without mapped files, which the kernel
+    can drop."""
+    most = {pid: Counter() for pid in pids}
     with ThreadPoolExecutor(1) as pool:
         exits = pool.submit(codes, pids)
         while not exits.done():
-            peak = max(peak, *map(resident_bytes, pids))
+            for pid in pids:
+                most[pid] |= memory_sizes(pid)
             time.sleep(0.005)  # The sampling interval: /proc announces no change.
     assert exits.result() == [0] * len(pids)
-    return peak
+    # Samples miss short peaks on a busy machine. The kernel's own mark does not, but it has files.
+    return max(
+        max(one["RssAnon"], one["VmHWM"] - one["RssFile"] - one["RssShmem"])
+        for one in most.values()
+    )
 
 
 def measured_bytes(folder, flags, syncer_flags, ranks):
@@ -128,23 +135,15 @@ def test_the_plan_covers_the_peak_of_a_real_learner(
     if exchange != "none":
         learner += ["--val-rows=2", "--eval-every=0.3"]
 
-    def plan(name):
-        return planned_bytes([f"--model={inputs / name}", *job, *wire], ranks)
+    def sizes(name):
+        flags = [f"--model={inputs / name}", *job]
+        measured = measured_bytes(tmp_path / name, [*flags, *learner], syncer, ranks)
+        return planned_bytes([*flags, *wire], ranks), measured
 
-    def measure(name, attempt=0):
-        flags = [f"--model={inputs / name}", *job, *learner]
-        return measured_bytes(tmp_path / f"{name}-{attempt}", flags, syncer, ranks)
-
-    planned, tiny = plan("large") - plan("tiny"), measure("tiny")
+    planned, measured = (a - b for a, b in zip(sizes("large"), sizes("tiny"), strict=True))
+    assert measured <= planned
     # For sliced gradients the plan is known to be about 1.5 times the peak.
-    slack = 1.6 if (exchange, ranks) == ("gradients", 2) else 1.4
-    # The peak is where a snapshot overlaps a transfer, which a short run may miss.
-    for attempt in range(3):
-        measured = measure("large", attempt) - tiny
-        assert measured <= planned
-        if planned <= slack * measured:
-            break
-    assert planned <= slack * measured
+    assert planned <= (1.6 if (exchange, ranks) == ("gradients", 2) else 1.4) * measured
 
 
 def change(model, **settings):
