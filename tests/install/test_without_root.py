@@ -31,6 +31,7 @@ def test_setup_builds_a_portable_wheel_with_conda():
         env = {key: value for key, value in os.environ.items() if not key.startswith("XDG_")}
         env |= {"HOME": name, "PATH": f"{home}/bin", "MAMBA_ROOT_PREFIX": f"{home}/mamba"}
         env["YETO_SOURCE_MIRROR"] = name  # No library may be downloaded.
+        del env["PYTHONPATH"]  # Another user cannot read the folder for warm starts.
         options = {"cwd": clone, "env": env}
         if os.geteuid() == 0:
             user = pwd.getpwnam("nobody")
