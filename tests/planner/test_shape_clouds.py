@@ -30,7 +30,7 @@ for line in sys.stdin:
     ]
     reply = {"result": {"offers": world["offers"], "answers": answers, "note": world.get("note")}}
     reply["result"]["region"] = world.get("bucket_region")
-    if params.get("cloud", "aws") != world["enabled"] or method == world["broken"]:
+    if params.get("cloud", "aws") not in world["enabled"].split() or method == world["broken"]:
         reply = {"error": {"code": -32000, "message": "no", "data": {"error": "E_CREDENTIALS"}}}
     print(json.dumps({"jsonrpc": "2.0", "id": call["id"], **reply}), flush=True)
 """
@@ -242,3 +242,8 @@ def test_a_named_host_is_refused_only_if_all_its_memory_is_too_little(sky: Sky) 
     assert full["islands"][0]["zone"] == "b"
     assert full["islands"][0]["memory"]["fits"]
     assert "may run out of RAM" in str(full["warnings"])
+
+
+def test_a_head_that_moves_to_another_cloud_has_its_price(sky: Sky) -> None:
+    cost = sky.plan("--gpu=aws:8xh100,3*verda:8xh100", enabled="aws verda")["cost"]
+    assert cost["syncer"].startswith("verda") and cost["head_usd_h"] == 0.096

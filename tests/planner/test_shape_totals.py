@@ -38,8 +38,8 @@ def test_a_search_and_its_machines_as_gpu_give_the_same_plan(model, seed):
     ]
     found = answer(*job, *pick([[], ["--objective=worth"], ["--min-islands=2"]]))
     slots = [island["slot"] for island in found["islands"]]
-    if all(slot.startswith(("lambda:", "modal:")) for slot in slots):
-        # These are poor hosts for a head, but only a search may assume an AWS account.
+    if all(slot.startswith(("lambda:", "modal:", "runpod:", "verda:")) for slot in slots):
+        # Without credentials, only a search may assume an AWS account for the head.
         job.append(f"--syncer-region={found['cost']['syncer']}")
     named = answer(*job, "--gpu=" + ",".join(slots))
     for key in ("job", "training", "exchange", "total_usd_h", "syncer", "head_instance_type"):

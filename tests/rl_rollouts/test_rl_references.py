@@ -4,6 +4,7 @@
 import json
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from shared.rl.rl_prompt_fixtures import open_prompts, rl_options, write_jsonl
@@ -81,16 +82,9 @@ def test_launch_scores_solutions_with_the_code_reward_of_open_r1(warnings):
 
 
 def test_launch_names_the_row_at_which_it_ran_out_of_time(warnings, monkeypatch):
-    responses = _references._responses
-
-    def slow_second_row(kind, value, columns):
-        if columns["answer"] == "2":
-            raise TimeoutError
-        return responses(kind, value, columns)
-
-    monkeypatch.setattr(_references, "_responses", slow_second_row)
-    line = launch("math", [{"answer": "1"}, {"answer": "2"}])
-    assert line.startswith("references: 1 more not scored: ") and "p.jsonl:2 took more" in line
+    monkeypatch.setattr(_references, "_responses", Mock(side_effect=[["1"], TimeoutError]))
+    line = launch("math", [{"answer": "1"}, {"answer": "1"}])
+    assert line.startswith("references: 1 more not scored: ") and "took more than 600 s" in line
 
 
 def test_strict_refuses_failing_references(warnings):

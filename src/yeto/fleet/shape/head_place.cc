@@ -61,8 +61,11 @@ std::string head_cloud(const FlagValues& flags, Names of_fleet, MarketData& clou
 
 bool may_move_head(const FlagValues& flags, const std::string& from, const std::string& to,
                    MarketData& clouds) {
-  const int most = config::recipe_has(flags, Behavior::kControllerOnOwnCloud) ? 1 : 0;
-  return drawbacks(to) <= most && (clouds.is_enabled(to) || !clouds.is_enabled(from));
+  if (drawbacks(to) == 0) {
+    return clouds.is_enabled(to) || !clouds.is_enabled(from);
+  }
+  return drawbacks(to) == 1 && clouds.is_enabled(to) &&
+         config::recipe_has(flags, Behavior::kControllerOnOwnCloud);
 }
 
 }  // namespace
