@@ -7,6 +7,7 @@
 #include <utility>
 
 #include "yeto/adapter/model_identity.h"
+#include "yeto/artifact/pipeline.h"
 #include "yeto/artifact/trained.h"
 #include "yeto/base/format.h"
 #include "yeto/data/rows/media_files.h"

@@ -16,6 +16,7 @@
 #include "yeto/data/rows/image_files.h"
 #include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/sources.h"
+#include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/providers/clouds.h"
 #include "yeto/fleet/relay/files.h"

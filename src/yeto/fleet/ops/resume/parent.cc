@@ -9,6 +9,7 @@
 #include "yeto/artifact/pipeline.h"
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/words.h"
 #include "yeto/config/agents.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/trainer_choice.h"
