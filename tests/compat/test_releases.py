@@ -16,6 +16,7 @@ QUICK_CHECKS = {
     "f520d8c": "set flags config python json routes export rl",
     "57f95b6": "set flags config python json caches export gradients",
     "d8cbbc4": "set flags config python json export rounding alone",
+    "1689372": "set flags config python json traces parts rented calls versions bucket",
 }
 
 
