@@ -159,3 +159,10 @@ def test_a_saved_data_set_is_read_as_it_was_saved(
     with ipc.new_stream(folder / "data-00000-of-00001.arrow", table.schema) as writer:
         writer.write_table(table)
     assert build(environment, tmp_path, "saved").stat().st_size > 0
+
+
+def test_a_dataset_with_more_files_than_the_hubs_summary_is_read_whole(environment, hub, tmp_path):
+    rows = [{"messages": talk(f"{n}+1?", f"{n + 1}")} for n in range(30)]
+    shards = {f"data/train-{n:05}.jsonl": json.dumps(row).encode() for n, row in enumerate(rows)}
+    hub.add("org/set", shards)
+    assert "30 read, 30 kept" in read(environment, tmp_path, "data stats", "org/set")

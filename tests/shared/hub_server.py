@@ -15,11 +15,14 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
 from typing import Any
-from urllib.parse import unquote
+from urllib.parse import parse_qs, unquote
 
 import pytest
 
 from shared.s3_server import clean_environment
+
+SUMMARY_FILES = 20  # The real Hub cuts its summary's list too, though much later.
+PAGE_FILES = 16
 
 
 class Hub:
@@ -61,6 +64,10 @@ class Hub:
                 return key
         return name
 
+    def has(self, name: str, revision: str) -> bool:
+        key = self.branch(name, revision)
+        return revision in (key.partition("@")[2] or "main", self.commit(key))
+
     def environment(self, home: Path) -> dict[str, str]:
         env = {k: v for k, v in clean_environment().items() if not k.startswith(("HF_", "HUGGING"))}
         quiet = {"HF_HUB_DISABLE_TELEMETRY": "1", "HF_HUB_DISABLE_PROGRESS_BARS": "1"}
@@ -88,7 +95,7 @@ class Answers(BaseHTTPRequestHandler):
             self.tell_who()
             return
         info = re.fullmatch(r"/api/(?:datasets|models)/([^/]+/[^/]+)(/revision/(.+))?", path)
-        tree = re.fullmatch(r"/api/models/([^/]+/[^/]+)/tree/(.+)", path)
+        tree = re.fullmatch(r"/api/(?:datasets|models)/([^/]+/[^/]+)/tree/(.+)", path)
         file = re.fullmatch(r"(?:/datasets)?/([^/]+/[^/]+)/resolve/([^/]+)/(.+)", path)
         asked = info or tree or file
         name = asked[1] if asked else ""
@@ -97,8 +104,10 @@ class Answers(BaseHTTPRequestHandler):
             self.answer(401, b"", {"X-Error-Code": "RepoNotFound"})
         elif name not in self.hub.files:
             self.answer(404, b"", {"X-Error-Code": "RepoNotFound"})
+        elif (info or tree) and not self.hub.has(name, tree[2] if tree else info[3] or "main"):
+            self.answer(404, b"", {"X-Error-Code": "RevisionNotFound"})
         elif info:
-            self.describe(self.hub.branch(name, info[3] or "main"), info[3])
+            self.describe(self.hub.branch(name, info[3] or "main"))
         elif tree:
             self.list_files(self.hub.branch(name, tree[2]))
         elif name in self.hub.gated and self.token() != self.hub.gated[name]:
@@ -173,27 +182,27 @@ class Answers(BaseHTTPRequestHandler):
     def tell(self, value: Any) -> None:
         self.answer(200, json.dumps(value).encode(), {"Content-Type": "application/json"})
 
-    def describe(self, name: str, revision: str | None) -> None:
-        commit = self.hub.commit(name)
-        if revision not in (None, name.partition("@")[2] or "main", commit):
-            self.answer(404, b"", {"X-Error-Code": "RevisionNotFound"})
-            return
-        files = self.hub.files[name].items()
-        siblings = [{"rfilename": path, "size": len(content)} for path, content in files]
-        for one, (path, content) in zip(siblings, files, strict=True):
-            if path.endswith(".safetensors"):
-                digest = hashlib.sha256(content).hexdigest()
-                one["lfs"] = {"size": len(content), "sha256": digest, "pointerSize": 130}
-        card = self.hub.cards[name]
-        info = {"id": name, "sha": commit, "siblings": siblings, "cardData": card}
-        self.tell(info | {"private": name not in self.hub.public})
+    def describe(self, name: str) -> None:
+        siblings = [{"rfilename": path} for path in list(self.hub.files[name])[:SUMMARY_FILES]]
+        info = {"id": name, "sha": self.hub.commit(name), "siblings": siblings}
+        is_public = name.partition("@")[0] in self.hub.public
+        self.tell(info | {"cardData": self.hub.cards[name], "private": not is_public})
 
     def list_files(self, name: str) -> None:
-        listing = [
-            {"type": "file", "path": path, "size": len(content), "oid": "0" * 40}
-            for path, content in self.hub.files[name].items()
-        ]
-        self.tell(listing)
+        files = self.hub.files[name]
+        folders = sorted({path.rpartition("/")[0] for path in files} - {""})
+        listing = [{"type": "directory", "path": path, "oid": "0" * 40} for path in folders]
+        for path, content in files.items():
+            listing.append({"type": "file", "path": path, "size": len(content), "oid": "0" * 40})
+            if path.endswith(".safetensors"):
+                digest = hashlib.sha256(content).hexdigest()
+                listing[-1]["lfs"] = {"size": len(content), "oid": digest, "pointerSize": 130}
+        path, _, query = self.path.partition("?")
+        begin = int(parse_qs(query).get("cursor", ["0"])[0])
+        end, headers = begin + PAGE_FILES, {"Content-Type": "application/json"}
+        if end < len(listing):
+            headers["Link"] = f'<{self.hub.url}{path}?cursor={end}>; rel="next"'
+        self.answer(200, json.dumps(listing[begin:end]).encode(), headers)
 
     def give(self, name: str, path: str) -> None:
         content = self.hub.files[name][path]

@@ -345,3 +345,13 @@ def test_the_model_card_is_the_readme_until_somebody_edits_that(hub: Hub, tmp_pa
     hub.files["org/made"]["README.md"] = b"by hand"
     upload(env, folder)
     assert hub.files["org/made"]["README.md"] == b"by hand"
+
+
+def test_an_upload_sees_the_files_that_the_summary_leaves_out(hub, tmp_path):
+    env = hub.environment(tmp_path / "home") | {"HF_TOKEN": "hf_x"}
+    hub.add("org/made", {f"notes/{n}.md": b"" for n in range(30)} | {"config.json": b"mine"})
+    (folder := tmp_path / "result").mkdir()
+    (folder / "config.json").write_bytes(b"ours")
+    with pytest.raises(YetoError, match="will not replace: config"):
+        upload(env, folder)
+    assert hub.files["org/made"]["config.json"] == b"mine"

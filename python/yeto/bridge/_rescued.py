@@ -60,8 +60,7 @@ class HubBranch:
     def names(self) -> list[str]:
         missing = self._hub.errors.RepositoryNotFoundError, self._hub.errors.RevisionNotFoundError
         with self._hub.hub_errors(self._id, "repository"), suppress(*missing):
-            files = self._api.model_info(self._id, revision=self._branch).siblings
-            return [one.rfilename for one in files or []]
+            return list(self._api.list_repo_files(self._id, revision=self._branch))
         return []
 
     def change(self, added: dict[str, Path], removed: list[str]) -> None:

@@ -104,14 +104,15 @@ def ask(
 
 
 def complete(url: str, model: str, system: str, user: str) -> dict[str, Any]:
-    """The text that `model` answers; empty if it says nothing."""
+    """The text that `model` answers; empty if it says nothing, or if the server cut it off."""
     messages = [{"role": "system", "content": system}, {"role": "user", "content": user}]
     answer = ask(endpoint(url), {"model": model, "messages": messages})
     try:
         text = answer["choices"][0]["message"]["content"]
     except (KeyError, IndexError, TypeError) as problem:
         raise YetoError("E_PROTOCOL", "the response is not a chat completion", url) from problem
-    return {"text": (text or "").strip()}
+    is_cut = answer["choices"][0].get("finish_reason") in ("length", "content_filter")
+    return {"text": "" if is_cut else (text or "").strip()}
 
 
 METHODS: dict[str, Callable[..., dict[str, Any]]] = {"complete": complete}

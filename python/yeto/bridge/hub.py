@@ -38,6 +38,7 @@ try:
         set_client_factory,
         snapshot_download,
     )
+    from huggingface_hub.hf_api import RepoFile
 except ImportError as error:
     raise YetoError(
         "E_SETUP",
@@ -148,6 +149,16 @@ def splits_of_config(config: dict[str, Any], names: list[str]) -> dict[str, list
     return splits
 
 
+def repository_info(id: str, revision: str | None, kind: str = "model") -> Any:
+    """The Hub's summary of one commit, with all its files as `siblings`. The Hub cuts that list
+    without saying so, and only the paged tree is complete."""
+    api = HfApi()
+    info = api.repo_info(id, revision=revision or None, repo_type=kind)
+    tree = api.list_repo_tree(id, recursive=True, revision=info.sha, repo_type=kind)
+    vars(info)["siblings"] = [one for one in tree if isinstance(one, RepoFile)]
+    return info
+
+
 def _data_names(info: Any, data_name: re.Pattern[str]) -> list[str]:
     names = [one.rfilename for one in info.siblings or []]
     return sorted(
@@ -183,8 +194,8 @@ def resolve(id: str, revision: str, config: str, split: str, patterns: str = "")
     """The commit that the revision (else the main branch) is now, and the split's files there."""
     where = f"{id}@{revision}" if revision else id
     with hub_errors(where):
-        info = HfApi().dataset_info(id, revision=revision or None)
-    names = [one.rfilename for one in info.siblings or []]
+        info = repository_info(id, revision, "dataset")
+    names = [one.rfilename for one in info.siblings]
     if patterns:
         chosen = [one for part in patterns.split("|") for one in _matching(names, part, where)]
         return {"commit": info.sha, "split": "", "files": [{"name": one} for one in chosen]}
@@ -233,8 +244,8 @@ def _choose_split(splits: dict[str, list[str]], split: str, where: str) -> tuple
 def dataset_files(id: str, revision: str) -> tuple[str, list[str]]:
     """A dataset's commit, and its files that are not hidden."""
     with hub_errors(f"{id}@{revision}" if revision else id):
-        info = HfApi().dataset_info(id, revision=revision or None)
-    names = (one.rfilename for one in info.siblings or [])
+        info = repository_info(id, revision, "dataset")
+    names = (one.rfilename for one in info.siblings)
     return str(info.sha), sorted(name for name in names if "/." not in f"/{name}")
 
 
@@ -245,8 +256,8 @@ def resolve_media(
     """Of an image or video dataset: its commit, the split's files, and those of other splits."""
     where = f"{id}@{revision}" if revision else id
     with hub_errors(where):
-        info = HfApi().dataset_info(id, revision=revision or None)
-    names = sorted(one.rfilename for one in info.siblings or [] if "/." not in f"/{one.rfilename}")
+        info = repository_info(id, revision, "dataset")
+    names = sorted(one.rfilename for one in info.siblings if "/." not in f"/{one.rfilename}")
     if any(map(MEDIA_TABLE_NAME.search, names)):
         splits = find_splits(info, config, where, MEDIA_TABLE_NAME)
         return str(info.sha), _choose_split(splits, split, where)[1], []
@@ -416,8 +427,7 @@ def repository(id: str, commit: str, folder: str) -> dict[str, Any]:
 def check_download(id: str, commit: str, kind: str) -> dict[str, Any]:
     """Whether a machine with this token and an empty cache could fetch a model or a dataset."""
     with hub_errors(id, kind):
-        files = HfApi().repo_info(id, repo_type=kind, revision=commit).siblings or []
-        names = [one.rfilename for one in files]
+        names = HfApi().list_repo_files(id, repo_type=kind, revision=commit)
         wanted = [name for name in names if kind != "model" or name.endswith(".safetensors")]
         # A gated repository lists its files and serves its card to everybody.
         for name in [name for name in wanted if not name.startswith((".", "README", "LICEN"))][:1]:
@@ -469,11 +479,11 @@ class _Repository:
 
     def __init__(self, id: str, branch: str) -> None:
         try:
-            info = HfApi().model_info(id, revision=branch or None, files_metadata=True)
+            info = repository_info(id, branch)
         except errors.RevisionNotFoundError:
-            info = HfApi().model_info(id, files_metadata=True)
+            info = repository_info(id, None)
         self.id, self.commit = id, info.sha
-        self.files = {one.rfilename: one for one in info.siblings or []}
+        self.files = {one.rfilename: one for one in info.siblings}
         self._uploaded: dict[str, str] = {}
         if _MANIFEST in self.files:
             text = self._read(_MANIFEST)
@@ -551,8 +561,7 @@ def upload(id: str, branch: str, folder: str, public: bool) -> dict[str, Any]:
             parent_commit=there.commit,
             revision=branch or None,
         )
-        info = api.model_info(id, revision=made.oid, files_metadata=True)
-        sizes = {one.rfilename: one.size for one in info.siblings or []}
+        sizes = {one.rfilename: one.size for one in repository_info(id, made.oid).siblings}
         return {"commit": made.oid, "sizes": sizes}
 
 

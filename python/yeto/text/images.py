@@ -190,7 +190,7 @@ def _load(place: dict[str, Any]) -> bytes:
 
 def _download(url: str, bytes_max: int) -> bytes:
     """Raises OSError, whose text leaves out the URL because it may hold a token."""
-    from http.client import HTTPException
+    from http.client import HTTPException, IncompleteRead
     from urllib.error import HTTPError
     from urllib.parse import quote
     from urllib.request import Request, urlopen
@@ -200,7 +200,10 @@ def _download(url: str, bytes_max: int) -> bytes:
         try:
             request = Request(quote(url, "%/:=&?#+!$,;'@()*[]"), headers={"User-Agent": "yeto"})
             with urlopen(request, timeout=_DOWNLOAD_TIMEOUT_S) as response:
-                return bytes(response.read(bytes_max))
+                data = bytes(response.read(bytes_max))
+                if response.length and len(data) < bytes_max:  # A limited read does not raise this.
+                    raise IncompleteRead(data)
+                return data
         except HTTPError as error:
             problem = f"HTTP status {error.code}"
             error.close()

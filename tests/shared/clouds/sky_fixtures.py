@@ -234,8 +234,11 @@ class Clouds:
         if request.headers.get("X-Amz-Target", "").endswith(".GetServiceQuota"):
             return Response(json.dumps({"Quota": {"Value": self.quota}}))
         if action == "GetSpotPlacementScores":
-            scores = "<item><score>3</score></item><item><score>7</score></item>"
-            return Response(f"<R><spotPlacementScoreSet>{scores}</spotPlacementScoreSet></R>")
+            score, more = (
+                (7, "") if "NextToken" in request.form else (3, "<nextToken>2</nextToken>")
+            )
+            scores = f"<spotPlacementScoreSet><item><score>{score}</score></item>"
+            return Response(f"<R>{scores}</spotPlacementScoreSet>{more}</R>")
         return self.moto
 
     def __call__(self, environ: Any, respond: Any) -> Any:

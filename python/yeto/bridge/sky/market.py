@@ -116,13 +116,14 @@ def vcpus_free(region: str, code: str) -> float:
 
 
 def _score(ask: dict[str, Any]) -> int | None:
-    found = aws("ec2", ask["region"]).get_spot_placement_scores(
+    pages = aws("ec2", ask["region"]).get_paginator("get_spot_placement_scores")
+    found = pages.paginate(
         InstanceTypes=[ask["instance_type"]],
         TargetCapacity=ask["nodes"] or 1,
         RegionNames=[ask["region"]],
         SingleAvailabilityZone=True,  # as the nodes of an island are
     )
-    return max((one["Score"] for one in found["SpotPlacementScores"]), default=None)
+    return max(found.search("SpotPlacementScores[].Score"), default=None)
 
 
 def capacity(cloud: str, ask: dict[str, Any]) -> dict[str, Any]:

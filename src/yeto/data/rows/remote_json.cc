@@ -149,7 +149,8 @@ Status Remote::find_hub(Source& source, const std::string& revision) {
   const std::string split = source.word.split.value_or("");
   const auto record_of = [&](const std::string& commit) {
     const std::string key = Json{id, commit, config, split}.dump() + source.word.files.value_or("");
-    return cache_ / "hub" / (name_of(key) + ".json");
+    // Earlier releases wrote NAME.json, from a list of files that the Hub may have cut.
+    return cache_ / "hub" / (name_of(key) + ".tree.json");
   };
   source.kind = SourceKind::kHub;
   if (is_commit(wanted)) {
