@@ -288,8 +288,8 @@ class Cloud:
             return "", 401
         role = ROLE | {"Expiration": "2099-01-01T00:00:00Z"}
         known = {
-            "meta-data/iam/security-credentials/": "skypilot-v1",
-            "meta-data/iam/security-credentials/skypilot-v1": json.dumps(role),
+            "meta-data/iam/security-credentials/": "yeto-role",
+            "meta-data/iam/security-credentials/yeto-role": json.dumps(role),
         }
         if instance.noticed:
             known["meta-data/spot/instance-action"] = '{"action": "terminate"}'

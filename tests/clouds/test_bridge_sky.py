@@ -17,6 +17,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
@@ -74,10 +75,6 @@ def url() -> Iterator[str]:
 @pytest.fixture(scope="module")
 def ec2(url: str) -> Any:
     session = boto3.Session("key", "secret", region_name="us-east-1")
-    iam = session.client("iam", endpoint_url=url)  # SkyPilot would make these, and then sleep
-    iam.create_role(RoleName="skypilot-v1", AssumeRolePolicyDocument="{}")
-    iam.create_instance_profile(InstanceProfileName="skypilot-v1")
-    iam.add_role_to_instance_profile(InstanceProfileName="skypilot-v1", RoleName="skypilot-v1")
     client = session.client("ec2", endpoint_url=url)
     table = client.describe_route_tables()["RouteTables"][0]["RouteTableId"]
     gate = client.create_internet_gateway()["InternetGateway"]["InternetGatewayId"]
@@ -166,13 +163,13 @@ def test_dry_run_has_a_price_and_no_foreign_key(
 
 
 ROLES_AND_TIMER = """
-import inspect, pathlib, re
+import pathlib, re
 from unittest.mock import MagicMock
-from sky.provision import aws, azure, gcp
-from yeto.bridge.sky import methods
+from sky.provision import azure, gcp
+from yeto.bridge.sky import _aws_roles, methods
 template = pathlib.Path(azure.__file__).with_name("azure-config-template.json").read_text()
 result = {
-    "aws": re.findall(r"aws:policy/(\\w+)", inspect.getsource(aws.config)),
+    "aws": [_aws_roles.ISLAND, _aws_roles.HEAD],
     "gcp": gcp.constants.DEFAULT_SERVICE_ACCOUNT_ROLES,
     "azure": re.findall(r'roleDefinitionId": ".variables..(\\w+)', template),
 }
@@ -419,6 +416,69 @@ def test_a_launch_whose_bridge_died_is_found_and_ended(
     bridge.call("terminate", **machine)
     assert bridge.call("observe", **machine)["state"] == "gone"
     assert bridge.call("find", cloud="aws", prefix="half") == {"machines": []}
+
+
+# What SkyPilot's timer calls on a node. There, the default security group has another name.
+END_ITSELF = """
+import os
+from sky import provision
+from sky.clouds import aws
+aws.DEFAULT_SECURITY_GROUP_NAME = os.environ["DEFAULT_GROUP"]
+where = {"region": "us-east-1", "security_group": {"GroupName": "its-own"}}
+if "-head-" in os.environ["CLUSTER"]:
+    provision.stop_instances("aws", os.environ["CLUSTER"], where)
+provision.terminate_instances("aws", os.environ["CLUSTER"], where)
+result = None
+"""
+
+
+@slow
+@pytest.mark.parametrize("name", ["role-abc123-l0-a1", "role-abc123-head-a0"])
+def test_an_aws_machine_may_do_only_what_its_timer_needs(bridge, sdk, environment, ec2, url, name):
+    call = {"jsonrpc": "2.0", "id": 1, "method": "create", "params": request("aws", name, False)}
+    tagged = [{"Name": "tag:yeto-name", "Values": [name]}]
+    with Bridge(environment, "sky").child as child:
+        try:
+            child.stdin.write(json.dumps(call).encode() + b"\n")
+            child.stdin.flush()
+            eventually(lambda: ec2.describe_instances(Filters=tagged)["Reservations"])
+        finally:
+            child.kill()
+    (machine,) = ec2.describe_instances(Filters=tagged)["Reservations"][0]["Instances"]
+    bridge.call("terminate", cloud="aws", name=name, id="")
+    profile = machine["IamInstanceProfile"]["Arn"]
+    iam = boto3.Session("key", "secret", region_name="us-east-1").resource("iam", endpoint_url=url)
+    (role,) = iam.InstanceProfile(profile.rpartition("/")[2]).roles
+    assert not list(role.attached_policies.all())
+    (policy,) = role.policies.all()
+    rules = policy.policy_document["Statement"]
+    (ending,) = [rule for rule in rules if "ec2:TerminateInstances" in rule["Action"]]
+    assert fnmatchcase(profile, ending["Condition"]["ArnLike"]["ec2:InstanceProfile"])
+    assert ("head" in profile) == ("head" in name), "an island cannot end a head"
+
+    rent_by_hand(ec2, name)
+    CLOUDS.actions.clear()
+    sdk(END_ITSELF, CLUSTER=f"{name}-0a1b2c3d", DEFAULT_GROUP="default")
+    needed = {f"ec2:{action}" for action in CLOUDS.actions if action}
+    assert {action for rule in rules for action in rule["Action"]} == needed
+
+
+@slow
+def test_the_users_own_aws_role_is_kept(bridge, environment):
+    config = Path(environment["HOME"], ".sky/config.yaml")
+    before = config.read_text()
+    settings = json.loads(before)
+    settings["aws"]["remote_identity"] = [{"*-head-*": "mine"}]
+    config.write_text(json.dumps(settings))
+    child = Bridge(environment, "sky")
+    try:
+        for name, role in (("own-abc123-head-a0", "mine"), ("own-abc123-l0-a0", "yeto-island-v1")):
+            child.call("create", **request("aws", name))
+            (path,) = Path(environment["HOME"]).rglob(f"{name}.yml*")
+            assert re.search(rf"IamInstanceProfile:\s+Name: {role}\n", path.read_text())
+    finally:
+        config.write_text(before)
+        child.close()
 
 
 @slow

@@ -271,6 +271,8 @@ def test_keys_of_a_credential_process_cannot_be_renewed_on_a_head(home):
     assert notes(run(head="gcp")) == "", "these do not expire"
     home({"keys": keys | {"SessionToken": "session", "Expiration": (end := stamp(2))}})
     assert f"credential_process) expire at {end}" in notes(run(head="gcp"))
+    assert "cannot be copied" in refusal(methods.check, run(OUTPUT), False).what
+    home({".sky/config.yaml": {"aws": {"remote_identity": [{"*-head-*": "mine"}]}}})
     assert "own role or login will be used, which was not checked" in notes(run(OUTPUT))
     assert "AWS_ACCESS_KEY_ID" not in head_gets(run())[0]
     assert "it is unknown when" in notes(run(head=""))

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from yeto.bridge.credentials import login
+from yeto.bridge.credentials import login, sky_config
 from yeto.bridge.credentials.login import NEVER, Login
 from yeto.bridge.provider import LOGIN
 from yeto.errors import YetoError, first_line, install_hint
@@ -170,6 +170,10 @@ def for_controller(head: str) -> Login:
     if not head:
         lasts = resolved.method in ("iam-role", "container-role")
         return Login(now.kind, expires=NEVER if lasts else None, advice=_ADVICE)
+    if head == "aws" and not sky_config.aws_role("yeto-000000-head-a0"):
+        what = f"the head node needs AWS credentials, but those from {now.kind} cannot be copied"
+        hint = 'use an access key or SSO, or name its role; see "AWS roles" in docs/guide/clouds.md'
+        raise YetoError("E_CREDENTIALS", what, "aws", hint)
     if head in ("aws", "ssh"):
         return Login(now.kind, travels=False)
     return replace(now, kind=f"a copy of the keys from {now.kind}", renewable=False)

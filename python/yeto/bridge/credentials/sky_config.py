@@ -3,6 +3,7 @@
 
 import os
 from collections.abc import Iterable
+from fnmatch import fnmatchcase
 from typing import Any
 
 from yeto.bridge.credentials import login
@@ -31,6 +32,15 @@ def section(cloud: str) -> dict[str, Any]:
     """The cloud's settings, with those of the active workspace."""
     config = _read()
     return dict(_overlay(config.get(cloud) or {}, _workspace(config).get(cloud) or {}))
+
+
+def aws_role(machine: str) -> str | None:
+    """The instance profile that the user has named for a machine, if any."""
+    named = section("aws").get("remote_identity") or []
+    rules = [{"*": named}] if isinstance(named, str) else named
+    roles = (role for rule in rules for names, role in rule.items() if fnmatchcase(machine, names))
+    role = next(roles, None)
+    return None if role in ("LOCAL_CREDENTIALS", "SERVICE_ACCOUNT", "NO_UPLOAD") else role
 
 
 def for_head(clouds: Iterable[str]) -> dict[str, Any]:

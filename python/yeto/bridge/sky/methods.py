@@ -28,6 +28,7 @@ from yeto.bridge import provider
 from yeto.bridge.credentials import aws
 from yeto.bridge.sky import (
     STATE,
+    _aws_roles,
     _head,
     _run_key,
     _server,
@@ -202,7 +203,9 @@ def _launch(cloud: str, name: str, task: Any) -> Any:
     retries = RACE_RETRIES
     while True:
         try:
-            return _launched(cloud, name, sdk.launch(task, name, retry_until_up=False))
+            with _aws_roles.with_role(cloud, name, create=True):
+                request = sdk.launch(task, name, retry_until_up=False)
+            return _launched(cloud, name, request)
         except YetoError as error:
             cleaned_up = isinstance(error.__cause__, exceptions.ResourcesUnavailableError)
             if not (retries and cleaned_up and re.search(LOST_RACE, error.what)):
@@ -343,7 +346,8 @@ def create(
     with _guarded(cloud, name), tasks.with_volumes(wanted):
         task, planned = _order(name, wanted, tags, ports)
         if dry_run:
-            sdk.get(sdk.launch(task, name, dryrun=True))
+            with _aws_roles.with_role(cloud, name):
+                sdk.get(sdk.launch(task, name, dryrun=True))
             return {"id": "", "address": "", "usd_h": _usd_h(planned, task.num_nodes)}
         launches, record = _launches(name), global_user_state.get_cluster_from_name(name)
         if launches:
@@ -440,7 +444,8 @@ def _wake(
         _server.replace_if_outdated()
         began, rented_s = time.monotonic(), None
         if not _leaves_disk(cloud, name):
-            handle = _head.power_on(cloud, name, IDLE_MINUTES)
+            with _aws_roles.with_role(cloud, name):  # Or SkyPilot would create its own.
+                handle = _head.power_on(cloud, name, IDLE_MINUTES)
         elif not (handle := _reachable(name)) or not _is_alive(cloud, _place(cloud, handle)):
             if not (handle := _rent_for_disk(name, id, provider.Offer(**offer), ports)):
                 return {"address": ""}
