@@ -28,9 +28,12 @@ Status check_flags(const config::FlagValues& values) {
     return fail(ErrorCode::kConflict, "--style mlx and --merge exclude each other", "",
                 "remove --style; mlx-lm loads a merged model as it is");
   }
-  if (values.on("hf-public") && !artifact::is_on_hub(values.text("to"))) {
-    return fail(ErrorCode::kConflict, "--hf-public requires --to with a Hugging Face repository",
-                "", "add --to hf://org/name");
+  for (const config::FlagName flag : config::FlagNames{"hf-public", "hf-replace"}) {
+    if (values.on(flag) && !artifact::is_on_hub(values.text("to"))) {
+      return fail(ErrorCode::kConflict,
+                  strf("--{} requires --to with a Hugging Face repository", flag), "",
+                  "add --to hf://org/name");
+    }
   }
   if (!values.has("out") && !values.has("to")) {
     return fail(ErrorCode::kUsage, "--out is missing", "", "add --out DIR, or --to PLACE");
@@ -110,7 +113,7 @@ ops::Outcome<int> run_export(const VerbLine& line) {
   request.mlx_style = line.values.text("style") == "mlx";
   request.folder = line.values.text("out");
   request.remote = line.values.text("to");
-  request.hub_public = line.values.on("hf-public");
+  request.hub = fleet::send_options(line.values);
   YETO_ASSIGN(const exporting::Delivery done, deliver(request));
   print_answer(line.json ? delivery_json(done) : delivery_text(done));
   return 0;

@@ -232,8 +232,12 @@ def test_a_public_repository_gets_only_the_newest_result_of_each_island(hub, tmp
     for part in ("result", "state"):
         (rescue / part).mkdir(parents=True)
         (rescue / part / "a").write_text(part)
-    command = ["-m", "yeto.bridge._rescued", "upload", "hf://org/result", "RUN", rescue, "private"]
-    subprocess.run([sys.executable, *command], env=hub.environment(tmp_path), check=True)
+    command = ["-m", "yeto.bridge._rescued", "upload", "hf://org/result", "RUN", rescue]
+    env = hub.environment(tmp_path)
+    refused = subprocess.run([sys.executable, *command, "private"], env=env, capture_output=True)
+    assert b"the repository is public" in refused.stderr
+    assert not [request for request in hub.requests if "/commit/" in request]
+    subprocess.run([sys.executable, *command, "public"], env=env, check=True)
     assert hub.files["org/result"] == {"README.md": b"mine"}
     kept = {"island-1-step-9/result/a", "island-10-step-5/result/a"}
     assert hub.files["org/result@rescued-RUN"].keys() == kept

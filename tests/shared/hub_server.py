@@ -35,6 +35,10 @@ class Hub:
         self.large: dict[str, bytes] = {}  # uploaded and not yet part of a commit, by SHA-256
         self.token_role = "write"
         self.scopes: dict[str, list[str]] = {}  # of a fine-grained token, by owner or repository
+        self.role_in_team = "write"  # The token is that of the user org, a member of Team.
+        self.is_paid = False
+        self.is_full = False  # The storage quota is used up.
+        self.refusals: dict[str, tuple[int, str]] = {}  # status and message, by a part of the path
         self.is_away = False
         self.public: set[str] = set()
         self.required_token: str | None = None  # if set, all repositories are private
@@ -91,19 +95,24 @@ class Answers(BaseHTTPRequestHandler):
         if self.hub.is_away:
             self.answer(503, b"", {})
             return
+        if self.refuses():
+            return
         if path == "/api/whoami-v2":
             self.tell_who()
             return
         info = re.fullmatch(r"/api/(?:datasets|models)/([^/]+/[^/]+)(/revision/(.+))?", path)
         tree = re.fullmatch(r"/api/(?:datasets|models)/([^/]+/[^/]+)/tree/(.+)", path)
         file = re.fullmatch(r"(?:/datasets)?/([^/]+/[^/]+)/resolve/([^/]+)/(.+)", path)
-        asked = info or tree or file
+        access = re.fullmatch(r"/api/models/([^/]+/[^/]+)/auth-check/write", path)
+        asked = info or tree or file or access
         name = asked[1] if asked else ""
         token = self.hub.required_token
         if token and self.headers["Authorization"] != f"Bearer {token}":
             self.answer(401, b"", {"X-Error-Code": "RepoNotFound"})
         elif name not in self.hub.files:
             self.answer(404, b"", {"X-Error-Code": "RepoNotFound"})
+        elif access:
+            self.tell({})
         elif (info or tree) and not self.hub.has(name, tree[2] if tree else info[3] or "main"):
             self.answer(404, b"", {"X-Error-Code": "RevisionNotFound"})
         elif info:
@@ -119,11 +128,12 @@ class Answers(BaseHTTPRequestHandler):
         """What an upload asks for: a repository or branch, how each file is sent, the commit."""
         self.hub.requests.append(f"{self.command} {self.path}")
         text = self.rfile.read(int(self.headers["Content-Length"]))
+        if self.refuses():
+            return
         if self.path == "/api/repos/create":
-            asked = json.loads(text)
-            name = f"{asked['organization']}/{asked['name']}"
-            self.hub.add(name, self.hub.files.get(name, {}))
-            self.tell({"url": f"{self.hub.url}/{name}"})
+            self.create(json.loads(text))
+        elif self.path == "/oauth/token":
+            self.tell({"access_token": "hf_renewed", "expires_in": 30 * 24 * 3600})
         elif self.path == "/api/validate-yaml":  # For the metadata of a README.md.
             self.tell({})
         elif made := re.fullmatch(r"/api/models/([^/]+/[^/]+)/branch/(.+)", self.path):
@@ -141,6 +151,44 @@ class Answers(BaseHTTPRequestHandler):
             url = f"{self.hub.url}/{found[1]}/commit/{commit}"
             self.tell({"success": True, "commitOid": commit, "commitUrl": url, "hookOutput": ""})
 
+    def may_write(self, name: str) -> bool:
+        hub, owner = self.hub, name.split("/")[0].lower()
+        if hub.token_role == "fineGrained":
+            scopes = {
+                scope.lower() for scope, rights in hub.scopes.items() if "repo.write" in rights
+            }
+            return bool(scopes & {owner, name.lower()})
+        is_member = owner == "org" or (owner == "team" and hub.role_in_team != "read")
+        return hub.token_role == "write" and is_member
+
+    def refuse(self, status: int, message: str) -> None:
+        self.answer(status, json.dumps({"error": message}).encode(), {"X-Error-Message": message})
+
+    def refuses(self) -> bool:
+        """Answers a request that the real Hub would refuse."""
+        found = [refusal for part, refusal in self.hub.refusals.items() if part in self.path]
+        writes = r"(?:/api/models)?/([^/]+/[^/]+?)(\.git|/auth-check|/branch|/preupload|/commit)/"
+        if (written := re.match(writes, self.path)) and not self.may_write(written[1]):
+            found.append((403, "You have read access but not the required permissions"))
+        if self.hub.is_full and self.path.endswith("/lfs/objects/batch"):
+            found.append((403, "Private repository storage limit reached"))
+        if found:
+            self.refuse(*found[0])
+        return bool(found)
+
+    def create(self, asked: dict[str, Any]) -> None:
+        name = f"{asked['organization']}/{asked['name']}"
+        url = json.dumps({"url": f"{self.hub.url}/{name}"}).encode()
+        if not self.may_write(name):
+            self.refuse(403, "You don't have the rights to create a model under this namespace")
+        elif name in self.hub.files:  # It keeps its visibility.
+            self.answer(409, url, {})
+        else:
+            self.hub.add(name, {})
+            if not (asked.get("private") or asked.get("visibility") == "private"):
+                self.hub.public.add(name)
+            self.answer(200, url, {})
+
     def do_DELETE(self) -> None:
         del self.hub.files[self.path.removeprefix("/api/models/").replace("/branch/", "@")]
         self.tell({})
@@ -157,7 +205,9 @@ class Answers(BaseHTTPRequestHandler):
         if "Authorization" in self.headers:
             scoped = [{"entity": {"name": k}, "permissions": v} for k, v in self.hub.scopes.items()]
             auth = {"accessToken": {"role": self.hub.token_role, "fineGrained": {"scoped": scoped}}}
-            self.tell({"name": "org", "orgs": [{"name": "Team"}], "auth": auth})
+            team = {"name": "Team", "roleInOrg": self.hub.role_in_team}
+            plan = {"isPro": self.hub.is_paid, "canPay": self.hub.is_paid}
+            self.tell({"name": "org", "orgs": [team], "auth": auth} | plan)
         else:
             self.answer(401, b"", {})
 

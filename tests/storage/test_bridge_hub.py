@@ -13,6 +13,7 @@ import json
 import socket
 import subprocess
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
@@ -188,15 +189,15 @@ def test_patterns_of_cards() -> None:
     assert matches("./data/**", "data/x/y") and not matches("a.b", "axb")
 
 
-def upload(environment: dict[str, str], folder: Path, branch: str = "") -> dict[str, Any]:
+def upload(environment, folder, branch="", run="first", **options):
     (folder / MANIFEST).unlink(missing_ok=True)
     listed = {
         str(path.relative_to(folder)): {"sha256": hashlib.sha256(path.read_bytes()).hexdigest()}
         for path in filter(Path.is_file, folder.rglob("*"))
     }
-    (folder / MANIFEST).write_text(json.dumps({"files": listed}))
+    (folder / MANIFEST).write_text(json.dumps({"files": listed, "run": {"id": run}}))
     params = {"id": "org/made", "branch": branch, "folder": str(folder), "public": False}
-    return ask(environment, "upload", **params)
+    return ask(environment, "upload", **params | options)
 
 
 def test_a_folder_becomes_one_commit(hub: Hub, tmp_path: Path) -> None:
@@ -283,7 +284,7 @@ def test_an_upload_replaces_and_removes_only_what_yeto_wrote(hub, tmp_path):
     upload(env, folder)
     assert theirs.items() <= there.items()
     with pytest.raises(YetoError, match=r"will not replace: model\.safetensors$"):
-        ask(env, "check_upload", id="org/made")
+        ask(env, "check_upload", id="org/made", replace=True)
     there["adapter_model.safetensors"] = b"mine"  # The manifest lists this name and size.
     with pytest.raises(YetoError, match="will not replace: adapter_model") as refused:
         upload(env, folder)
@@ -355,3 +356,79 @@ def test_an_upload_sees_the_files_that_the_summary_leaves_out(hub, tmp_path):
     with pytest.raises(YetoError, match="will not replace: config"):
         upload(env, folder)
     assert hub.files["org/made"]["config.json"] == b"mine"
+
+
+@pytest.fixture
+def result(tmp_path):
+    (folder := tmp_path / "result").mkdir()
+    (folder / "model.safetensors").write_bytes(b"first")
+    return folder
+
+
+@pytest.fixture
+def writer(hub, tmp_path):
+    return hub.environment(tmp_path / "home") | {"HF_TOKEN": "hf_x"}
+
+
+def test_a_repository_that_became_public_during_the_run_gets_nothing(hub, writer, result):
+    ask(writer, "check_upload", id="org/made")
+    hub.add("org/made", {})
+    hub.public.add("org/made")
+    with pytest.raises(YetoError, match="the repository is public"):
+        upload(writer, result)
+    assert not hub.files["org/made"] and not hub.large
+
+
+def test_an_upload_keeps_another_runs_result(hub, writer, result):
+    upload(writer, result)
+    (result / "model.safetensors").write_bytes(b"second")
+    with pytest.raises(YetoError, match="another run's result"):
+        upload(writer, result, run="second")
+    upload(writer, result, "new", run="second")
+    with pytest.raises(YetoError, match="another run's result"):
+        upload(writer, result, "new", run="third")
+    assert hub.files["org/made"]["model.safetensors"] == b"first"
+    upload(writer, result, run="second", replace=True)
+    assert hub.files["org/made"]["model.safetensors"] == b"second"
+
+
+@pytest.mark.parametrize("status", [401, 403])
+def test_a_refusal_with_xet_is_no_outage(hub, writer, result, status):
+    hub.refusals["/xet-write-token/"] = (status, "no")
+    with pytest.raises(YetoError, match=f"HTTP {status}") as refused:
+        upload(writer | {"HF_HUB_DISABLE_XET": "0"}, result)
+    assert refused.value.code == "E_CREDENTIALS"
+
+
+def test_an_upload_to_full_storage_has_the_hubs_explanation(hub, writer, result):
+    hub.is_full = True
+    with pytest.raises(YetoError, match="storage limit reached"):
+        upload(writer | {"HF_HUB_DISABLE_XET": "0"}, result)
+
+
+@pytest.mark.parametrize("refusal", [(401, "OAuth token has expired"), (403, "Not in this group")])
+def test_a_refused_download_has_the_hubs_explanation(hub, writer, refusal):
+    commit = hub.add("org/set", {"train.jsonl": b"x"})
+    hub.refusals["/resolve/"] = refusal
+    with pytest.raises(YetoError, match=refusal[1]) as refused:
+        ask(writer, "fetch", id="org/set", commit=commit, name="train.jsonl")
+    assert refused.value.code == "E_CREDENTIALS"
+
+
+def test_a_private_result_must_fit_into_a_free_account(hub, writer):
+    ask(writer, "reserve", id="org/made", public=False, size=16 * 10**9)
+    with pytest.raises(YetoError, match="needs 140 GB"):
+        ask(writer, "reserve", id="org/made", public=False, size=140 * 10**9)
+    ask(writer, "reserve", id="org/open", public=True, size=140 * 10**9)
+    hub.is_paid = True
+    ask(writer, "reserve", id="org/made", public=False, size=140 * 10**9)
+
+
+@pytest.mark.parametrize(("days_left", "token"), [(2, "hf_renewed"), (28, "hf_old")])
+def test_the_token_that_machines_get_lasts_for_weeks(hub, tmp_path, days_left, token):
+    end = int(time.time()) + days_left * 24 * 3600
+    login = f"[oauth-org]\nhf_token = hf_old\nrefresh_token = r\nexpires_at = {end}\n"
+    (tmp_path / "stored_tokens").write_text(login)
+    (tmp_path / "token").write_text("hf_old")
+    ask(hub.environment(tmp_path), "check_upload", id="org/made")
+    assert (tmp_path / "token").read_text() == token

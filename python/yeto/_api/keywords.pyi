@@ -18,6 +18,7 @@ class LaunchFlags(TypedDict, total=False):
     model_revision: Text | None
     output: Text | None
     hf_public: bool | None
+    hf_replace: bool | None
     signing_key: Text | None
     resume_from: Text | None
     branch_from: Text | None
@@ -434,6 +435,7 @@ class ExportFlags(TypedDict, total=False):
     style: Literal["peft", "mlx"] | None
     to: Text | None
     hf_public: bool | None
+    hf_replace: bool | None
     merge: bool | None
     base: Text | None
     dtype: Literal["auto", "bf16", "fp16", "fp32"] | None
@@ -521,6 +523,7 @@ class EvalFlags(TypedDict, total=False):
     num_fewshot: int | None
     apply_chat_template: bool | None
     url: Text | None
+    api_key_env: Text | None
     served_model: Text | None
     request_timeout: float | str | None
 

@@ -52,10 +52,10 @@ class HubBranch:
 
     def create(self, public: bool) -> bool:
         """Returns whether the repository is private; it may have existed before."""
+        is_private: bool = self._hub.open_repository(self._id, public)
         with self._hub.hub_errors(self._id, "repository"):
-            self._api.create_repo(self._id, private=not public, exist_ok=True)
             self._api.create_branch(self._id, branch=self._branch, exist_ok=True)
-            return bool(self._api.model_info(self._id).private)
+        return is_private
 
     def names(self) -> list[str]:
         missing = self._hub.errors.RepositoryNotFoundError, self._hub.errors.RevisionNotFoundError

@@ -39,6 +39,8 @@ try:
         snapshot_download,
     )
     from huggingface_hub.hf_api import RepoFile
+    from huggingface_hub.lfs import UploadInfo, post_lfs_batch_info
+    from huggingface_hub.utils import _auth
 except ImportError as error:
     raise YetoError(
         "E_SETUP",
@@ -48,6 +50,9 @@ except ImportError as error:
     ) from error
 
 cover_libraries()
+# `hf auth login` gives a token for 30 days, which the client renews only on its last day. Other
+# machines get a copy that they cannot renew, so renew it while three weeks are left.
+vars(_auth)["_OAUTH_REFRESH_MARGIN"] = 21 * 24 * 3600
 
 DATA_NAME = re.compile(r"(\.(jsonl|ndjson|json)(\.gz|\.zst)?|\.parquet|\.arrow)$")
 # Tables and text files often lie beside the data, so each pattern is tried only if those before it
@@ -78,8 +83,11 @@ CONVERTED = "refs/convert/parquet"
 MODEL_FILES = ["*.safetensors", "*.json", "*.jinja", "*.txt", "*.model", "*.py", "LICENSE*"]
 
 SILENCE_S = 300  # without a byte either way; a head is paid for while it delivers
+_FREE_PRIVATE_BYTES = 100 * 10**9
 
 WEIGHTS_NAME = re.compile(r"\.safetensors(\.index\.json)?$")
+# Xet's client has only this text for a refused token. A refused block can be an outdated link.
+_XET_REFUSAL = re.compile(r"\b(40[13]) (Unauthorized|Forbidden)\b.*/xet-(read|write)-token/")
 _MODEL_CARD = "MODEL_CARD.md"
 _README = "README.md"
 _MANIFEST, _SIGNATURE = "yeto_manifest.json", "yeto_manifest.sig"
@@ -438,21 +446,69 @@ def check_download(id: str, commit: str, kind: str) -> dict[str, Any]:
     return {}
 
 
-def check_upload(id: str) -> dict[str, Any]:
-    """The token may write to org/name or org/name@branch, and a result would replace nothing
-    there that Yeto did not upload."""
+def check_upload(
+    id: str, public: bool = False, replace: bool = False, run_id: str = ""
+) -> dict[str, Any]:
+    """Refuses what `upload` would refuse for org/name or org/name@branch. Creates nothing."""
     id, _, branch = id.partition("@")
     with hub_errors(id, "repository"):
-        _check_token(HfApi().whoami(), id)
-        with suppress(errors.RepositoryNotFoundError):
+        who = HfApi().whoami()
+        try:
             there = _Repository(id, branch)
-            there.refuse_foreign(list(filter(_RESULT_NAME.fullmatch, there.files)))
+        except errors.RepositoryNotFoundError:
+            _check_token(who, id)
+            return {}
+        _check_access(id, public)
+        there.refuse_foreign(list(filter(_RESULT_NAME.fullmatch, there.files)))
+        if not replace:
+            there.refuse_other_run(run_id)
+    return {}
+
+
+def _check_access(id: str, public: bool) -> bool:
+    """Returns whether the repository is private."""
+    HfApi().auth_check(id, write=True)
+    is_private = bool(HfApi().model_info(id).private)
+    if not (is_private or public):
+        hint = "add --hf-public to publish the result, or choose a private repository"
+        raise YetoError("E_CONFLICT", "the repository is public", id, hint)
+    return is_private
+
+
+def open_repository(id: str, public: bool) -> bool:
+    """Creates a missing repository, and returns whether it is private. Raises YetoError if it is
+    public without `public`, or if the Hub would not take weights from this token."""
+    with hub_errors(id, "repository"):
+        HfApi().create_repo(id, private=not public, exist_ok=True)
+        is_private = _check_access(id, public)
+        try:  # The Hub reports full storage only when a large file is announced. None is sent.
+            weights = UploadInfo.from_bytes(os.urandom(1024))
+            post_lfs_batch_info([weights], None, "model", id)
+        except errors.HfHubHTTPError as error:
+            if error.response.status_code == 403:
+                raise
+        return is_private
+
+
+def _reserve(id: str, public: bool, size: int) -> dict[str, Any]:
+    """At launch, for a result of at least `size` bytes."""
+    if open_repository(id, public) and size > _FREE_PRIVATE_BYTES:
+        with hub_errors(id, "repository"):
+            who = HfApi().whoami()
+        for account in (who, *who.get("orgs", ())):
+            has_plan = any(map(account.get, ("isPro", "isEnterprise", "plan")))
+            is_free = account.get("canPay") is False and not has_plan
+            if is_free and str(account.get("name")).lower() == id.split("/")[0].lower():
+                what = f"the result needs {size / 1e9:.0f} GB, but a free account may store 100 GB"
+                raise YetoError("E_IO", what, id, "use a bucket as --output, or a paid plan")
     return {}
 
 
 def _check_token(who: dict[str, Any], id: str) -> None:
+    """Whether the token could create this repository."""
     token, owner = who.get("auth", {}).get("accessToken", {}), id.split("/")[0]
-    owners = [str(one.get("name")) for one in (who, *who.get("orgs", ()))]
+    accounts = (who, *who.get("orgs", ()))
+    owners = [str(one.get("name")) for one in accounts if one.get("roleInOrg") != "read"]
     if token.get("role") == "read":
         hint = "create a token with write access, then log in with it or set HF_TOKEN"
         raise YetoError("E_CREDENTIALS", "the Hugging Face token is read-only", id, hint)
@@ -471,7 +527,16 @@ def _check_token(who: dict[str, Any], id: str) -> None:
     elif token.get("role") == "write" and "orgs" in who:
         if owner.lower() not in map(str.lower, owners):
             hint = f"use a repository of {' or '.join(owners)}"
-            raise YetoError("E_CREDENTIALS", "you are not a member of this organization", id, hint)
+            what = "you are not a member of this organization, or may only read there"
+            raise YetoError("E_CREDENTIALS", what, id, hint)
+
+
+def _run_of(manifest: bytes) -> str:
+    """The id of the run that a result is from, or else the manifest's own digest."""
+    with suppress(ValueError, LookupError, TypeError):
+        if run_id := parse_json(manifest)["run"]["id"]:
+            return str(run_id)
+    return hashlib.sha256(manifest).hexdigest()
 
 
 class _Repository:
@@ -484,11 +549,13 @@ class _Repository:
             info = repository_info(id, None)
         self.id, self.commit = id, info.sha
         self.files = {one.rfilename: one for one in info.siblings}
+        self._branch, self._run_id = branch, ""
         self._uploaded: dict[str, str] = {}
         if _MANIFEST in self.files:
             text = self._read(_MANIFEST)
             with suppress(ValueError, LookupError, TypeError, AttributeError):
                 self._uploaded = {k: one["sha256"] for k, one in parse_json(text)["files"].items()}
+            self._run_id = _run_of(text)
 
     def _read(self, name: str) -> bytes:
         with TemporaryDirectory() as cache:
@@ -522,6 +589,14 @@ class _Repository:
                 raise YetoError("E_DAMAGED", what, self.id, hint)
         return missing
 
+    def refuse_other_run(self, run_id: str) -> None:
+        if _MANIFEST not in self.files or (run_id and run_id == self._run_id):
+            return
+        if self._branch not in ("", "main") and HfApi().model_info(self.id).sha == self.commit:
+            return  # The branch is new, and that result stays on the main one.
+        hint = "add --hf-replace, or choose another repository or a new branch (hf://org/name@new)"
+        raise YetoError("E_CONFLICT", "the repository has another run's result", self.id, hint)
+
     def refuse_foreign(self, names: list[str]) -> None:
         if foreign := sorted(name for name in names if not self.is_own(name)):
             shown = ", ".join(foreign[:5]) + ", ..." * (len(foreign) > 5)
@@ -530,18 +605,25 @@ class _Repository:
             raise YetoError("E_CONFLICT", what, self.id, hint)
 
 
-def upload(id: str, branch: str, folder: str, public: bool) -> dict[str, Any]:
+def upload(
+    id: str, branch: str, folder: str, public: bool, replace: bool = False
+) -> dict[str, Any]:
     """The files of the folder become one commit of a model repository, which is made if there is
-    none, private unless `public`. Only files of Yeto's earlier upload are replaced or removed."""
+    none, private unless `public`. Only files of Yeto's earlier upload are replaced or removed, and
+    those of another run only with `replace`."""
     api = HfApi()
     files = {
         path.relative_to(folder).as_posix(): path
         for path in Path(folder).rglob("*")
         if path.is_file()
     }
+    open_repository(id, public)
     with hub_errors(id, "repository"):
-        api.create_repo(id, private=not public, exist_ok=True)
         there = _Repository(id, branch)
+        if not replace:
+            there.refuse_other_run(
+                _run_of(files[_MANIFEST].read_bytes()) if _MANIFEST in files else ""
+            )
         replaced = there.files.keys() & files.keys()
         if _MODEL_CARD in files and not there.has_foreign_readme():
             files.setdefault(_README, files[_MODEL_CARD])  # The Hub shows only this name.
@@ -581,6 +663,15 @@ def _limit_all_clients() -> None:
 _limit_all_clients()
 
 
+def _refusal(status: int, said: str | None, where: str) -> YetoError:
+    what = f"the Hub returned HTTP {status}" + (f": {' '.join(said.split())[:300]}" if said else "")
+    if status in (401, 403):
+        hint = "check the token's rights and the account's storage, or log in with `hf auth login`"
+        return YetoError("E_CREDENTIALS", what, where, hint)
+    may_pass = status >= 500 or status in (408, 412, 429)  # 412: somebody else has just committed.
+    return YetoError("E_UNREACHABLE" if may_pass else "E_IO", what, where)
+
+
 @contextmanager
 def hub_errors(where: str, kind: str = "dataset") -> Iterator[None]:
     try:
@@ -598,11 +689,16 @@ def hub_errors(where: str, kind: str = "dataset") -> Iterator[None]:
     except errors.RevisionNotFoundError as error:
         raise YetoError("E_NOT_FOUND", f"the {kind} has no such revision", where) from error
     except errors.RepositoryNotFoundError as error:
+        if "expired" in (error.server_message or ""):  # The client takes any 401 for "not found".
+            raise _refusal(401, error.server_message, where) from error
         hint = f"check the name; start a local path with ./, and set HF_TOKEN for a private {kind}"
         raise YetoError("E_NOT_FOUND", f"the Hub has no such {kind}", where, hint) from error
     except errors.HFValidationError as error:
         raise YetoError("E_CONFIG", f"the {kind} name is invalid", where) from error
     except (errors.LocalEntryNotFoundError, errors.OfflineModeIsEnabled) as error:
+        cause = error.__cause__  # The client also reports a refused download in this way.
+        if isinstance(cause, errors.HfHubHTTPError) and cause.response.status_code in (401, 403):
+            raise _refusal(cause.response.status_code, cause.server_message, where) from error
         text = "the Hub cannot be reached, and the files are not in its cache"
         raise YetoError(
             "E_UNREACHABLE",
@@ -611,15 +707,13 @@ def hub_errors(where: str, kind: str = "dataset") -> Iterator[None]:
             "to work offline, pin a full commit hash that is already cached",
         ) from error
     except errors.HfHubHTTPError as error:
-        status = getattr(error.response, "status_code", 0)
-        code = "E_CREDENTIALS" if status in (401, 403) else "E_IO"
-        if status >= 500 or status in (408, 412, 429):  # 412: somebody else has just committed.
-            code = "E_UNREACHABLE"
-        raise YetoError(code, f"the Hub returned HTTP {status}", where) from error
+        raise _refusal(error.response.status_code, error.server_message, where) from error
     except Exception as error:  # connection errors of whichever HTTP client the package uses
         if getattr(error, "errno", None) in (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EACCES):
             hint = "free disk space, or set HF_HOME to another folder"
             raise YetoError("E_IO", f"a file cannot be written: {error}", where, hint) from error
+        if refused := _XET_REFUSAL.search(str(error)):
+            raise _refusal(int(refused[1]), refused[2], where) from error
         text = f"the Hub cannot be reached: {type(error).__name__}: {str(error)[:200]}"
         raise YetoError("E_UNREACHABLE", text, where) from error
 
@@ -634,5 +728,6 @@ METHODS = {
     "repository": repository,
     "check_download": check_download,
     "check_upload": check_upload,
+    "reserve": _reserve,
     "upload": upload,
 }

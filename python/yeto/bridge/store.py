@@ -49,6 +49,11 @@ SINGLE_BYTES = 32 << 20  # `create` sends more than this in parts.
 _DELETES_AT_ONCE = 250  # Azure takes 256 in one request, and S3 1,000.
 STREAMS = 16  # The parts under way when an object is written from memory, or read into it.
 _AZURE = ("az", "abfs", "abfss")
+_UNSIGNED = {
+    "aws": "AWS_SKIP_SIGNATURE",
+    "azure": "AZURE_SKIP_SIGNATURE",
+    "gcp": "GOOGLE_SKIP_SIGNATURE",
+}
 # The variables of Alibaba Cloud's SDKs and tools: key id, secret and session token.
 OSS_CREDENTIALS = (
     ("OSS_ACCESS_KEY_ID", "OSS_ACCESS_KEY_SECRET", "OSS_SESSION_TOKEN"),
@@ -261,6 +266,23 @@ def probe(url: str, writes: bool) -> dict[str, Any]:
         calls.write(url, key, b"")
         calls.delete(url, key)
     return {}
+
+
+def is_public(url: str) -> dict[str, Any]:
+    """Whether anybody can read what is written at this URL. Trying that with a small object covers
+    every policy and ACL, and needs no right to read them."""
+    unsigned = _UNSIGNED.get(stores.CLOUD_OF_SCHEME.get(urlsplit(url).scheme, ""))
+    if not unsigned or login.is_on(unsigned):  # The user has chosen a store without logins.
+        return {"public": False}
+    key, content = f"yeto-probe-{secrets.token_hex(8)}", secrets.token_bytes(8)
+    stranger = _open(url, True, _access(url) | {"skip_signature": True})
+    write(url, key, content)
+    try:
+        return {"public": bytes(obstore.get(stranger, key).bytes()) == content}
+    except (exceptions.BaseError, OSError):
+        return {"public": False}
+    finally:
+        delete(url, key)
 
 
 def _part_bytes(size: int) -> int:

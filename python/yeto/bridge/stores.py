@@ -130,6 +130,7 @@ METHODS: dict[str, Method] = {
     "parse": _parse,
     "check": _method("check"),
     "probe": _method("probe", "writes"),
+    "is_public": _method("is_public"),
     "region": _method("region_of"),
     "put": _method("put", "key path create"),
     "get": _method("get", "key path max_bytes"),

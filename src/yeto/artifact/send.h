@@ -4,6 +4,7 @@
 // usual files, as with each service's own tools.
 #pragma once
 
+#include <cstdint>
 #include <filesystem>
 #include <string>
 #include <string_view>
@@ -16,14 +17,23 @@ namespace yeto::artifact {
 bool is_remote(std::string_view place);
 bool is_on_hub(std::string_view place);
 
+// These concern only the Hub.
+struct SendOptions {
+  bool is_public = false;    // The repository may be public, and a new one is.
+  bool may_replace = false;  // It may hold another run's result.
+};
+
 // Refuses a place that cannot take an artifact: one that is none (kConfig), one that these
 // credentials do not open (kPermission), a URL with objects below it or a repository with a model
-// that Yeto did not upload (kConflict). Makes nothing. kUnreachable, kSetup.
-Status check_remote(const std::string& place);
+// that Yeto did not upload, or that `options` do not allow (kConflict). The repository may hold a
+// result of `run_id`. Makes nothing. kUnreachable, kSetup.
+Status check_remote(const std::string& place, const SendOptions& options = {},
+                    const std::string& run_id = "");
 
-struct SendOptions {
-  bool is_public = false;  // a repository that is made for it can be seen by everybody
-};
+// Creates the repository, and asks the Hub whether it would take a result of at least `bytes`.
+// Does nothing for other places. kQuota, and the errors of check_remote.
+Status reserve_repository(const std::string& place, const SendOptions& options,
+                          std::uint64_t bytes);
 
 // Gives the address under which it can be read again: "hub:org/name@<commit>" or the URL. May be
 // repeated after an error. kConflict if the URL has objects of something else; kDamaged if what

@@ -90,7 +90,8 @@ Result<std::string> send_to_hub(const fs::path& folder, const Repository& reposi
                                    {{"id", repository.id},
                                     {"branch", repository.branch},
                                     {"folder", fs::absolute(folder).string()},
-                                    {"public", options.is_public}}));
+                                    {"public", options.is_public},
+                                    {"replace", options.may_replace}}));
   const Json commit = made.value("commit", Json());
   if (!commit.is_string()) {
     return fail(ErrorCode::kProtocol,
@@ -238,9 +239,14 @@ Status check_prefix(const std::string& place) {
   return check_free(found, earlier, prefix.url());
 }
 
-Status check_login(const Repository& repository) {
+Status check_repository(const Repository& repository, const SendOptions& options,
+                        const std::string& run_id) {
   bridge::Bridge hub({"hub", {}});
-  YETO_TRY(ask(hub, "check_upload", {{"id", repository.id + "@" + repository.branch}}));
+  YETO_TRY(ask(hub, "check_upload",
+               {{"id", repository.id + "@" + repository.branch},
+                {"public", options.is_public},
+                {"replace", options.may_replace},
+                {"run_id", run_id}}));
   return Unit{};
 }
 
@@ -249,15 +255,26 @@ Status check_login(const Repository& repository) {
 bool is_on_hub(std::string_view place) { return repository_of(place).has_value(); }
 bool is_remote(std::string_view place) { return is_on_hub(place) || store::is_store_url(place); }
 
-Status check_remote(const std::string& place) {
+Status check_remote(const std::string& place, const SendOptions& options,
+                    const std::string& run_id) {
   if (const std::optional<Repository> repository = repository_of(place)) {
     if (std::count(repository->id.begin(), repository->id.end(), '/') != 1) {
       return fail(ErrorCode::kConfig, "the model repository name is invalid", place,
                   "write hf://org/name or hf://org/name@branch");
     }
-    return check_login(*repository);
+    return check_repository(*repository, options, run_id);
   }
   return check_prefix(place);
+}
+
+Status reserve_repository(const std::string& place, const SendOptions& options,
+                          std::uint64_t bytes) {
+  if (const std::optional<Repository> repository = repository_of(place)) {
+    bridge::Bridge hub({"hub", {}});
+    YETO_TRY(ask(hub, "reserve",
+                 {{"id", repository->id}, {"public", options.is_public}, {"size", bytes}}));
+  }
+  return Unit{};
 }
 
 Result<std::string> send(const fs::path& artifact, const std::string& place,

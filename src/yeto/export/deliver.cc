@@ -66,7 +66,8 @@ Result<artifact::Manifest> export_as_requested(const DeliveryRequest& request,
 
 Result<Delivery> deliver(const DeliveryRequest& request) {
   if (!request.remote.empty()) {
-    YETO_TRY(artifact::check_remote(request.remote));
+    // Only the upload knows which run the result is from.
+    YETO_TRY(artifact::check_remote(request.remote, {request.hub.is_public, true}));
   }
   Delivery delivery;
   delivery.folder = request.folder;
@@ -78,7 +79,7 @@ Result<Delivery> deliver(const DeliveryRequest& request) {
   }
   YETO_ASSIGN(delivery.manifest, export_as_requested(request, out, delivery));
   if (!request.remote.empty()) {
-    YETO_ASSIGN(delivery.sent, artifact::send(out, request.remote, {request.hub_public}));
+    YETO_ASSIGN(delivery.sent, artifact::send(out, request.remote, request.hub));
   }
   if (const auto rl = delivery.manifest.others.find("rl");
       rl != delivery.manifest.others.end() && !request.options.cuts.empty()) {

@@ -3,6 +3,7 @@
 #pragma once
 
 #include "yeto/adapter/merge.h"
+#include "yeto/artifact/send.h"
 #include "yeto/export/export.h"
 
 namespace yeto::exporting {
@@ -17,7 +18,7 @@ struct DeliveryRequest {
   bool mlx_style = false;  // The adapter gets mlx-lm's layout. Not with `merge`.
   std::string folder;      // Empty: no local copy is kept.
   std::string remote;      // Empty: nothing is uploaded.
-  bool hub_public = false;
+  artifact::SendOptions hub;
 };
 
 struct Delivery {

@@ -382,8 +382,12 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
     out.env.push_back("YETO_MODEL_STORE=" + (store.starts_with('/') ? store : kModelStoreMount));
   }
   if (const std::optional<BucketPlaces> places = bucket_places_of(record)) {
-    out.bucket = {places->versions, places->result, config::versions_kept(flags),
-                  config::delivers_best(flags), flags.on("hf-public")};
+    out.bucket = {places->versions,
+                  places->result,
+                  config::versions_kept(flags),
+                  config::delivers_best(flags),
+                  flags.on("hf-public"),
+                  flags.on("hf-replace")};
   }
   out.cuts = seat < seats_with_cuts(record);
   out.stays = record.offers.contains(seat) &&

@@ -91,12 +91,13 @@ BucketUploader::~BucketUploader() { stop(); }
 void BucketUploader::start(const char* task) {
   stop();
   const BucketSpec& bucket = spec_.bucket;
-  Intent intent{strf("upload-{}", task),
-                {own_program(), "_upload", task, bucket.versions,
-                 std::to_string(bucket.versions_kept), bucket.result,
-                 bucket.delivers_best ? "best" : "last", bucket.is_public ? "public" : "private"},
-                spec_.env,
-                log_};
+  Intent intent{
+      strf("upload-{}", task),
+      {own_program(), "_upload", task, bucket.versions, std::to_string(bucket.versions_kept),
+       bucket.result, bucket.delivers_best ? "best" : "last",
+       bucket.is_public ? "public" : "private", bucket.may_replace ? "replace" : "keep"},
+      spec_.env,
+      log_};
   intent.env.insert(intent.env.end(), spec_.secrets.begin(), spec_.secrets.end());
   if (const Result<Handle> made = spawner_.create(std::move(intent))) {
     child_ = *made;
@@ -137,7 +138,7 @@ bool BucketUploader::finish(bool has_result, const std::function<bool()>& beat) 
 }
 
 Status upload_to_bucket(const std::vector<std::string>& arguments) {
-  if (arguments.size() != 6) {
+  if (arguments.size() != 7) {
     return fail(ErrorCode::kUsage, "yeto _upload is started by a node daemon");
   }
   const VersionStore store{{"."}, arguments[1], std::strtoull(arguments[2].c_str(), nullptr, 10)};
@@ -152,7 +153,8 @@ Status upload_to_bucket(const std::vector<std::string>& arguments) {
     YETO_ASSIGN(const fs::path result, find_delivered(store, arguments[4] == "best"));
     YETO_TRY(verify_artifact(result));
     YETO_ASSIGN(const std::string place,
-                artifact::send(result, arguments[3], {arguments[5] == "public"}));
+                artifact::send(result, arguments[3],
+                               {arguments[5] == "public", arguments[6] == "replace"}));
     log(LogLevel::kInfo, "node", "the result was uploaded to {}", place);
     return Unit{};
   });

@@ -72,7 +72,8 @@ struct BucketSpec {
   std::string result = {};
   std::uint64_t versions_kept = 0;
   bool delivers_best = false;
-  bool is_public = false;  // --hf-public
+  bool is_public = false;    // --hf-public
+  bool may_replace = false;  // --hf-replace
 };
 
 struct NodeSpec {

@@ -13,7 +13,8 @@ YETO_OPTIONAL_JSON_FIELDS(Beat, exit, unfit, master, finish, link, noticed, hear
                           unsaved_bytes, keeps_state, state_sent_to, backup_problem)
 YETO_OPTIONAL_JSON_FIELDS(Orders, drain, epoch, time, syncer_port, master, signpost, controller,
                           collects_state, backup_every_s, limit_s, syncer_host)
-YETO_JSON_FIELDS(BucketSpec, versions, result, versions_kept, delivers_best, is_public)
+YETO_OPTIONAL_JSON_FIELDS(BucketSpec, versions, result, versions_kept, delivers_best, is_public,
+                          may_replace)
 YETO_JSON_FIELDS(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env, secrets, inputs,
                  orphan_s, stays, island, cuts, rescue, bucket)
 YETO_JSON_FIELDS(Request, method, name, offset, last, beat)

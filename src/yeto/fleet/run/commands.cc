@@ -301,6 +301,9 @@ std::vector<std::string> send_argv(const RunRecord& record, const RunPaths& path
   if (record.flags.on("hf-public")) {
     out.emplace_back("--hf-public");
   }
+  if (record.flags.on("hf-replace")) {
+    out.emplace_back("--hf-replace");
+  }
   return out;
 }
 

@@ -9,6 +9,7 @@
 
 #include "yeto/artifact/best.h"
 #include "yeto/artifact/manifest.h"
+#include "yeto/artifact/send.h"
 #include "yeto/artifact/signature.h"
 #include "yeto/base/result.h"
 #include "yeto/fleet/run/run_record.h"
@@ -51,6 +52,11 @@ Status clear_end(const RunPaths& paths, int seats);
 
 // Whether a folder is what this run has delivered there before, with nothing changed or added.
 bool is_own_delivery(const RunPaths& paths, const std::filesystem::path& folder);
+
+// --hf-public and --hf-replace.
+inline artifact::SendOptions send_options(const config::FlagValues& flags) {
+  return {flags.on("hf-public"), flags.on("hf-replace")};
+}
 
 // The run was resumed for the n-th time: its results so far become artifacts.<n>, and what else its
 // end has left goes. The islands' own copies are among it; the checkpoint holds the same values.

@@ -84,10 +84,11 @@ class EarlyChecks {
   void check_stores() {
     for (const FlagName flag : FlagNames{"output", "control-store", "checkpoint-copy",
                                          "snapshot-store", "rl-store", "cache-store"}) {
+      const std::string place = flags_.text(flag);
       if (flag == "cache-store" && !config::is_diffusion(flags_)) {
+        check_private(flag, place);
         continue;
       }
-      const std::string place = flags_.text(flag);
       const bool is_url = store::is_store_url(place);
       if (place.empty() || (flag == "output" && (!is_url || place.starts_with("hf:")))) {
         continue;  // artifact::check_target and check_remote know these.
@@ -103,13 +104,14 @@ class EarlyChecks {
         error.what = "cannot write there: " + error.what;
         // Other machines may have a role or a mount that this one lacks.
         add(flag, place, error, error.code == ErrorCode::kConfig || must_work_here(flag, error));
+      } else {
+        check_private(flag, place);
       }
     }
   }
 
   // What can be known about URLs without contacting anything.
   void check_url_forms() {
-    bridge::Bridge stores({"store", {}});
     for (const FlagName flag :
          FlagNames{"output", "control-store", "checkpoint-copy", "snapshot-store", "rl-store",
                    "cache-store", "data", "val-data"}) {
@@ -118,7 +120,7 @@ class EarlyChecks {
           continue;
         }
         const Json params = {{"url", place}};
-        if (const auto parsed = stores.call("parse", params.dump(), 60 * kSecond); !parsed) {
+        if (const auto parsed = stores_.call("parse", params.dump(), 60 * kSecond); !parsed) {
           add(flag, place, parsed.error(), parsed.error().code == ErrorCode::kConfig);
         }
       }
@@ -153,6 +155,21 @@ class EarlyChecks {
   std::vector<FlagError> errors;
 
  private:
+  // A store that cannot be written from here cannot be tested.
+  void check_private(FlagName flag, const std::string& place) {
+    if (!store::is_store_url(place)) {
+      return;
+    }
+    const auto answer = stores_.call("is_public", Json{{"url", place}}.dump(), 300 * kSecond);
+    if (answer && try_parse_json(*answer) == Json{{"public", true}}) {
+      add(flag, place,
+          {ErrorCode::kConflict,
+           "the bucket is public, so anybody could read the run's data and weights", "",
+           "use a private bucket; yeto export NAME --to URL can publish the result afterwards"},
+          true);
+    }
+  }
+
   bool must_work_here(std::string_view flag, const Error& error) const {
     if (flag == "output" || flag == "control-store") {
       return true;
@@ -218,6 +235,7 @@ class EarlyChecks {
   Launch& launch_;
   const FlagValues& flags_;
   bridge::Bridge hub_{{"hub", {}}};
+  bridge::Bridge stores_{{"store", {}}};
   std::set<std::string> silent_clouds_;
 };
 

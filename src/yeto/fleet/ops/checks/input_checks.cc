@@ -16,6 +16,7 @@
 #include "yeto/fleet/ops/launch/launch_steps.h"
 #include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/providers/process.h"
+#include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/view/run_look.h"
@@ -125,9 +126,9 @@ Status check_model(const FlagValues& values, std::string& text) {
   return Unit{};
 }
 
-Status check_output(std::string& place) {
+Status check_output(std::string& place, const FlagValues& values) {
   if (artifact::is_remote(place)) {
-    return is_kept_offline() ? Status() : artifact::check_remote(place);
+    return is_kept_offline() ? Status() : artifact::check_remote(place, send_options(values));
   }
   make_absolute(place);
   YETO_TRY(artifact::check_target(place));
@@ -261,14 +262,16 @@ std::vector<FlagError> check_places(FlagValues& values, const Registry& registry
       return Unit{};
     });
   }
-  check("hf-public", [&](const std::string& on) {
-    return on != "true" || artifact::is_on_hub(values.text("output"))
-               ? Status()
-               : fail(ErrorCode::kConflict, "it applies only to an --output on the Hub", "",
-                      "add --output hf://org/name, or remove the flag");
-  });
+  for (const FlagName flag : FlagNames{"hf-public", "hf-replace"}) {
+    check(flag, [&](const std::string& on) {
+      return on != "true" || artifact::is_on_hub(values.text("output"))
+                 ? Status()
+                 : fail(ErrorCode::kConflict, "it applies only to an --output on the Hub", "",
+                        "add --output hf://org/name, or remove the flag");
+    });
+  }
   check("output", [&](std::string& place) -> Status {
-    YETO_TRY(check_output(place));
+    YETO_TRY(check_output(place, values));
     return check_outside_output(registry.dir(), values);
   });
   check("signing-key", check_signing_key);

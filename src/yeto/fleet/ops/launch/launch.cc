@@ -22,6 +22,7 @@
 #include "yeto/fleet/ops/stop/stop.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
+#include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/location.h"
 #include "yeto/fleet/run/ulid.h"
 #include "yeto/fleet/shape/exchange.h"
@@ -252,13 +253,17 @@ Status check_wandb(Launch& launch) {
 }
 
 // A whole model has at least two bytes for each parameter.
+std::uint64_t result_bytes_min(const Launch& launch) {
+  const auto parameters = static_cast<std::uint64_t>(launch.check.parameters.value_or(0));
+  return launch.record.flags.text("tuning") == "full" ? 2 * parameters : 0;
+}
+
 Checked check_output_space(const Launch& launch) {
   const std::string& output = launch.record.output;
-  if (launch.record.flags.text("tuning") != "full" || !output.starts_with('/')) {
+  if (result_bytes_min(launch) == 0 || !output.starts_with('/')) {
     return Unit{};
   }
-  const Status fits = artifact::check_room(
-      output, 2 * static_cast<std::uint64_t>(launch.check.parameters.value_or(0)));
+  const Status fits = artifact::check_room(output, result_bytes_min(launch));
   return fits ? Checked() : fail(value_error("output", output, fits.error()));
 }
 
@@ -285,6 +290,10 @@ Status fill_folder(Launch& launch, const Registry& registry) {
 }
 
 Status create_run(Launch& launch, const Registry& registry) {
+  if (!is_kept_offline()) {
+    YETO_TRY(artifact::reserve_repository(launch.record.output, send_options(launch.record.flags),
+                                          result_bytes_min(launch)));
+  }
   YETO_ASSIGN(launch.paths, registry.create(launch.record.name, launch.record.run_id));
   Status filled = fill_folder(launch, registry);
   if (std::error_code problem; !filled) {

@@ -141,7 +141,7 @@ Status deliver_again(Launch& launch) {
   YETO_ASSIGN(const FileLock lock, lock_run(paths, 60 * kSecond));
   YETO_ASSIGN(StoredState state, read_state(paths));
   if (artifact::is_remote(output)) {
-    YETO_TRY(artifact::send(paths.artifacts(), output, {launch.record.flags.on("hf-public")}));
+    YETO_TRY(artifact::send(paths.artifacts(), output, send_options(launch.record.flags)));
   } else {
     YETO_ASSIGN(output, publish_artifact(paths, paths.artifacts(), output));
   }

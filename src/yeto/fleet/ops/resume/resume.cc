@@ -18,6 +18,7 @@
 #include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/ops/follow/follow.h"
 #include "yeto/fleet/ops/launch/launch_steps.h"
+#include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/rent/ledger.h"
 #include "yeto/fleet/run/delivery.h"
@@ -236,6 +237,19 @@ std::vector<FlagError> refuse_spent_cost(const RunLook& run, const RunRecord& re
 std::vector<FlagError> take_output(const FlagValues& given, Launch& launch,
                                    const Registry& registry) {
   RunRecord& record = launch.record;
+  const std::string output = given.given("output") ? given.text("output") : record.output;
+  if (output != record.output && !given.on("hf-replace")) {
+    record.flags.forget("hf-replace");  // It was given for another repository.
+  }
+  if (artifact::is_on_hub(output)) {
+    record.flags.set("output", {output, output, "argv"});
+    record.output = output;
+    const Status free = is_kept_offline() ? Status()
+                                          : artifact::check_remote(
+                                                output, send_options(record.flags), record.run_id);
+    return free ? std::vector<FlagError>()
+                : std::vector{value_error("output", output, free.error())};
+  }
   FlagValues places;
   if (given.given("output")) {
     places.set("output", *given.find("output"));

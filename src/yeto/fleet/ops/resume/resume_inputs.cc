@@ -263,7 +263,8 @@ Checked compare_code(const FlagValues& given, Launch launch, const Context& cont
 
 bool is_place_flag(std::string_view flag) {
   static const Notes others = split(
-      "output hf-public model-revision data-revision cache-dir cache-store snapshot-store rl-store "
+      "output hf-public hf-replace model-revision data-revision cache-dir cache-store "
+      "snapshot-store rl-store "
       "rollout-python rollout-url rl-trainer-python control-store checkpoint-copy http "
       "sandbox-url teacher-url teacher-revision wandb wandb-project wandb-entity wandb-mode",
       ' ');
@@ -275,7 +276,7 @@ bool is_code_flag(std::string_view flag) { return std::ranges::count(kCodeFlags,
 std::vector<FlagError> find_inputs(const FlagValues& given, FlagValues& flags,
                                    const Registry& registry) {
   FlagValues places = flags;
-  for (const FlagName flag : FlagNames{"output", "hf-public", "cluster-prefix"}) {
+  for (const FlagName flag : FlagNames{"output", "hf-public", "hf-replace", "cluster-prefix"}) {
     places.forget(flag);
   }
   std::vector<FlagError> errors = check_places(places, registry);
