@@ -110,7 +110,8 @@ int main(int argc, char** argv) {
   print(bench::less_is_better("overnight/lost_with_head", unit, 0, 0),
         head_losses[HeadLossCost::kLost]);
   print({"overnight/gaps", unit}, gaps);
-  print({"overnight/lost_as_warned", unit}, head_losses[HeadLossCost::kLostAsWarned]);
+  print(bench::less_is_better("overnight/lost_as_warned", unit, 0, 0),
+        head_losses[HeadLossCost::kLostAsWarned]);
   print({"overnight/behind_after_lost_head", unit},
         head_losses[HeadLossCost::kWithinBackupInterval]);
   print({"overnight/goodput", "of paid GPU time", 0.95, 0.95}, calm.share());

@@ -200,16 +200,6 @@ def test_an_orphan_does_not_idle_past_max_hours(lab, cloud):
     assert "--max-cost is nearly reached" in (island / "boot/node.log").read_text()
 
 
-def test_the_plan_warns_if_orphans_have_no_lasting_place(lab, cloud):
-    warning = "nowhere to save their work: set --output"
-    shape = ("shape", "--model=model", "--offline", "--gpu=aws:1xl4")
-    assert warning in succeed(lab, *shape)
-    line = (*LAUNCH, "--gpu=aws:1xl4", "--dry-run")
-    assert warning in succeed(lab, *line, "--output=out")
-    for advice in ("--output=hf://org/name", "--output=s3://runs", "--control-store=s3://runs/a"):
-        assert warning not in succeed(lab, *shape, advice)
-
-
 @pytest.mark.slow(reason="starts moto and checks two launches")
 @pytest.mark.parametrize("service", ["oss", "oss-versioned"])
 def test_a_control_store_is_chosen_only_if_it_has_create_only_writes(lab, cloud, service):

@@ -354,6 +354,7 @@ class LaunchFlags(TypedDict, total=False):
     preempt_grace: float | None
     controller: Literal["auto", "head", "local", "slurm"] | None
     controller_job: Text | None
+    temporary_bucket: bool | None
     control_store: Text | None
     syncer_public_addr: Text | None
     external_learners: int | None
@@ -383,7 +384,7 @@ class LaunchFlags(TypedDict, total=False):
     flops: float | None
     objective: Literal["auto", "cost", "time", "tflops", "worth"] | None
     max_hours: float | None
-    max_cost: float | None
+    max_cost: float | Literal["none"] | None
     price_margin: float | None
     head_cost: float | None
     max_islands: int | None

@@ -119,6 +119,14 @@ def _method(name: str, parameters: str = "") -> Method:
     return call
 
 
+def _create_bucket(url: str, region: str) -> dict[str, Any]:
+    return dict(import_module("yeto.bridge._buckets").create(url, region))
+
+
+def _delete_bucket(url: str) -> dict[str, Any]:
+    return dict(import_module("yeto.bridge._buckets").delete(url))
+
+
 def _parse(url: str) -> dict[str, Any]:
     """Checks only the form of a URL, which needs no package and no credentials."""
     if not url.startswith(_NO_STORES):
@@ -141,4 +149,6 @@ METHODS: dict[str, Method] = {
     "list_below": answered_by_login("list_below")(_method("list_below")),
     "delete": _method("delete", "key"),
     "delete_below": _method("delete_below"),
+    "create_bucket": _create_bucket,
+    "delete_bucket": _delete_bucket,
 }

@@ -49,6 +49,9 @@ class RemoteStore final : public ObjectStore {
                                  std::uint64_t max_bytes) const;
   // Removes every object below the URL, however deep.
   Status remove_all();
+  // The URL is s3://BUCKET or gs://BUCKET. Its objects are deleted with it.
+  Status create_bucket(const std::string& region);
+  Status delete_bucket();
   // Ends the call in progress and all later ones. Any thread.
   void stop() { bridge_.stop(); }
 

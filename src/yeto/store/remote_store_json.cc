@@ -172,6 +172,17 @@ Status RemoteStore::remove_all() {
   return Unit{};
 }
 
+Status RemoteStore::create_bucket(const std::string& region) {
+  YETO_TRY(bridge_.call("create_bucket", Json{{"url", url_}, {"region", region}}.dump(),
+                        options_.timeout));
+  return Unit{};
+}
+
+Status RemoteStore::delete_bucket() {
+  YETO_TRY(bridge_.call("delete_bucket", Json{{"url", url_}}.dump(), options_.timeout));
+  return Unit{};
+}
+
 Status RemoteStore::remove_unfinished() { return Unit{}; }
 
 Status RemoteStore::upload(std::string_view key, const fs::path& path, std::uint64_t) {

@@ -21,6 +21,14 @@ PYTHON = f"""#!/bin/bash
 [ "$2" = yeto.preflight ] && [ ! -e "$CLOUD/no-cards" ] && exit 0
 exec {sys.executable} "${{@/--device=cuda/--device=cpu}}"
 """
+# The cloud has buckets only in tests that start the service "s3".
+YETO = """#!/bin/sh
+case "$*" in
+  *--dry-run*) ;;
+  launch*aws:*) [ -n "$AWS_ENDPOINT_URL" ] || set -- "$@" --no-temporary-bucket;;
+esac
+exec {program} "$@"
+"""
 JOB = ("--model", "model", "--data", "rows.jsonl", "--seq-len", "128", "--offline")
 LAUNCH = ("launch", *JOB, *NUMPY)
 
@@ -32,6 +40,7 @@ def cloud(lab: Lab) -> Path:
     keys = "[default]\naws_access_key_id = tester\naws_secret_access_key = secret\n"
     (lab.folder / ".aws/credentials").write_text(keys)
     write_program(lab.folder / "bin/nvidia-smi", "#!/bin/sh\necho 'NVIDIA L4, 23034, 580.65'\n")
+    lab.program = str(write_program(lab.folder / "yeto-rents", YETO.format(program=lab.program)))
     lab.env |= {
         "CLOUD": str(lab.folder / "cloud"),
         "HOME": str(lab.folder),

@@ -17,6 +17,7 @@
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/control/stored_versions.h"
+#include "yeto/fleet/control/temporary_bucket.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/bucket_places.h"
 #include "yeto/fleet/run/commands.h"
@@ -151,7 +152,8 @@ Status Follower::follow(ControlStore::Depth depth, AtEnd at_end) {
   head_answered_ = false;
   const bool submitter = is_submitter(paths_);
   if (submitter && has_ended(paths_)) {
-    return Unit{};
+    const bool is_over = is_terminal(read_state(paths_).value_or(StoredState{}).state);
+    return is_over && at_end == AtEnd::kDeliver ? release_temporary_bucket(paths_) : Unit{};
   }
   Status heard = from_head();
   if (heard && is_head_woken() && !has_ended(paths_.far()) && at_end == AtEnd::kDeliver) {
@@ -197,16 +199,25 @@ Status Follower::follow(ControlStore::Depth depth, AtEnd at_end) {
     }
   }
   if (submitter && is_terminal(state->state)) {
-    remove_rescued(paths_, record_, *state);
-    discard_checkpoint(paths_, record_, *state);
+    return close_run(*state);
   }
   YETO_TRY(write_state(paths_, *state));
-  if (submitter && is_terminal(state->state) && record_.flags.has("control-store")) {
-    static_cast<void>(store_end());  // yeto down repeats it
-  }
   return is_terminal(state->state)
              ? Registry(paths_.root.parent_path()).release(record_.name, record_.run_id)
              : heard;
+}
+
+// A run is over even if its temporary bucket stays: the next command tries again.
+Status Follower::close_run(const StoredState& state) const {
+  remove_rescued(paths_, record_, state);
+  discard_checkpoint(paths_, record_, state);
+  Status released = release_temporary_bucket(paths_);
+  YETO_TRY(write_state(paths_, state));
+  if (read_run_record(paths_).value_or(record_).flags.has("control-store")) {
+    static_cast<void>(store_end());  // yeto down repeats it
+  }
+  YETO_TRY(Registry(paths_.root.parent_path()).release(record_.name, record_.run_id));
+  return released;
 }
 
 // The head's wait for this machine, and the download of its checkpoint.

@@ -51,6 +51,7 @@ class Follower {
   Status fetch_artifact();
   Status fetch_checkpoints(const StoredState& state);
   double cost_since_end(const StoredState& state) const;
+  Status close_run(const StoredState& state) const;
   Status store_end() const;
   Status from_head();
   Status from_store(ControlStore::Depth depth);

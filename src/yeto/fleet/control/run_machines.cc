@@ -395,6 +395,7 @@ void RunMachines::describe(StoredState& state) const {
   const Rentals& rentals = renter_->rentals();
   state.usd_h = is_terminal(state.state) ? 0 : rentals.usd_h();
   state.spent_usd = rentals.spent_usd();
+  state.max_cost_usd = rentals.limit_usd();
   state.state_upload_s = state_upload_s_;
   if (closing_since_ && rentals.keeps_any()) {
     state.phase = run_phase_name(RunPhase::kKept);

@@ -13,7 +13,7 @@ namespace yeto::fleet {
 namespace {
 
 std::optional<double> limit(const FlagValues& flags, FlagName name) {
-  return flags.has(name) ? std::optional(flags.number(name)) : std::nullopt;
+  return number_of(flags.text(name));
 }
 
 RentConfig common_config(const RunRecord& record) {

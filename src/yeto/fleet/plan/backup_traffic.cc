@@ -17,7 +17,7 @@ BackupFigures backup_figures(const Job& job, const std::vector<const Island*>& i
                              (first.is_slurm() || can_keep_backup(first, copies.head_host));
   BackupFigures out;
   out.at_risk_s = outlives_head ? 0 : copies.checkpoint_every_s;
-  if (!copies.backups ||
+  if (!copies.backups || job.has_temporary_bucket() ||
       (!copies.checkpoint.cloud.empty() && Slot{.cloud = job.syncer_cloud}.is_rented())) {
     return out;
   }

@@ -60,7 +60,7 @@ Ending ending_of(const Job& job, const std::vector<const Island*>& islands,
     return out;
   }
   out.result_s = add_download(job, job.result_bytes(), copies.output, out);
-  const bool has_store = figures.backups.launcher_every_s == 0;
+  const bool has_store = figures.backups.launcher_every_s == 0 && !job.has_temporary_bucket();
   if (!copies.discards_checkpoint && !(has_store && copies.checkpoint.cloud.empty())) {
     const double cuts = figures.rl ? figures.rl->trainers * job.snapshot_bytes() : 0;
     add_download(job, job.checkpoint_bytes() + cuts, has_store ? copies.checkpoint : Bucket{}, out);

@@ -14,6 +14,7 @@
 #include "yeto/fleet/plan/workload.h"
 #include "yeto/fleet/spec/gpu.h"
 #include "yeto/fleet/spec/hosts.h"
+#include "yeto/fleet/spec/lasting_place.h"
 
 namespace yeto::fleet {
 
@@ -36,6 +37,11 @@ struct Job : Workload {
   std::shared_ptr<const Market> market = market_of_tables();  // islands point into it
   bool doubtful = false;        // prices that are not believed count too
   bool guesses_egress = false;  // An unknown egress price counts as that of AWS.
+
+  // In the head's region. The launching machine downloads the checkpoint from it after the run.
+  bool has_temporary_bucket() const {
+    return copies.wants_temporary_bucket && can_create_bucket(syncer_cloud);
+  }
 };
 
 // Between an island and a store. A price is that of the end which sends.

@@ -60,8 +60,9 @@ StorageFigures storage_figures(const Job& job, const std::vector<const Island*>&
   const auto keep = [&](const Bucket& bucket, double bytes) {
     out.buckets_usd_h += bucket.cloud.empty() ? 0 : known(bucket_usd_h(bucket.cloud, bytes / kGb));
   };
-  keep(copies.checkpoint, kStoredCheckpoints * job.checkpoint_bytes());
-  keep(job.rl ? copies.checkpoint : copies.snapshot, snapshots);
+  const Bucket store = job.has_temporary_bucket() ? Bucket{job.syncer_cloud} : copies.checkpoint;
+  keep(store, kStoredCheckpoints * job.checkpoint_bytes());
+  keep(job.rl ? store : copies.snapshot, snapshots);
   return out;
 }
 

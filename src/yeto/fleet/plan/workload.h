@@ -31,6 +31,7 @@ struct Copies {
   double snapshot_every_s = 300;
   // Without a store, other machines keep backups: spec/backups.h.
   bool backups = false;
+  bool wants_temporary_bucket = false;  // It replaces them; see Job::has_temporary_bucket().
   double backup_every_s = 300;
   std::string head_host = {};
   double snapshots_kept = 2;

@@ -266,7 +266,7 @@ void Rentals::advance_seat(int number, Seat& seat) {
   if (hopeless || (tired && (offer == nullptr || seat.tries >= std::ssize(offers)))) {
     give_up(number);
   } else if (offer != nullptr) {
-    check_limits(price(*offer));
+    check_limits(price(*offer), std::max(0.0, offer->extra_limit_usd - extra_limit_usd(number)));
     if (!limit_) {
       rent(number, *offer);
     }

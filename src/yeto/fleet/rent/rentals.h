@@ -144,6 +144,8 @@ class Rentals {
     return machines_usd_h() + ledger_.disks_usd_h() + config_.head_disk_usd_h;
   }
   double spent_usd() const;
+  // --max-cost, with what the most expensive machine of each seat so far adds to a default one.
+  std::optional<double> limit_usd() const;
   // Until --max-hours, or --max-cost at the current price. Nothing without such a limit.
   std::optional<double> seconds_to_limit() const;
   // The job of a seat and why it waits; empty unless it is in a queue.
@@ -247,6 +249,7 @@ class Rentals {
 
   // rentals_audit.cc
   double machines_usd_h() const { return ledger_.usd_h() + config_.head_usd_h; }
+  double extra_limit_usd(int seat) const;
   std::optional<double> spendable_usd() const;
   double planned_traffic_usd_h() const;
   double measured_traffic_usd_h() const;
@@ -254,7 +257,7 @@ class Rentals {
   void check_budget();
   void check_credentials();
   Nanos time_to_save() const;
-  void check_limits(double more_usd_h);
+  void check_limits(double more_usd_h, double more_limit_usd = 0);
   void reach_limit(StopMode mode, const std::string& which);
   void add_audit(const Slot& slot);
   void advance_audits();

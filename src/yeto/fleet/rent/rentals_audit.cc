@@ -36,12 +36,39 @@ double Rentals::spent_usd() const {
          usd_of(config_.head_usd_h + config_.head_disk_usd_h, now_ - config_.began);
 }
 
+double Rentals::extra_limit_usd(int seat) const {
+  double out = 0;
+  for (const PricedSlot& offer : config_.offers.at(seat)) {
+    if (offer.extra_limit_usd <= out) {
+      continue;
+    }
+    const std::string text = offer.slot.text();
+    const auto was_used = [&](const Rental& one) {  // A refused request is not a machine.
+      return one.seat == seat && (one.id || !one.gone) && one.offer == text;
+    };
+    out = std::ranges::any_of(ledger_.rentals(), was_used) ? offer.extra_limit_usd : out;
+  }
+  return out;
+}
+
+std::optional<double> Rentals::limit_usd() const {
+  if (!config_.usd_max) {
+    return std::nullopt;
+  }
+  double out = *config_.usd_max;
+  for (const auto& [seat, offers] : config_.offers) {
+    out += extra_limit_usd(seat);
+  }
+  return out;
+}
+
 // What --max-cost leaves for the training.
 std::optional<double> Rentals::spendable_usd() const {
-  if (!config_.usd_max || has_finished_) {
-    return config_.usd_max;
+  const std::optional<double> limit = limit_usd();
+  if (!limit || has_finished_) {
+    return limit;
   }
-  return *config_.usd_max - std::min(config_.last_download_usd, *config_.usd_max / 2);
+  return *limit - std::min(config_.last_download_usd, *limit / 2);
 }
 
 void Rentals::add_traffic(double usd) {
@@ -127,9 +154,12 @@ std::optional<double> Rentals::seconds_to_limit() const {
 
 // The run is asked to finish while there is time to save, and is cut off when that is over. Saving
 // gets at most half of a limit: the weights, which are sent first, need a third of its time.
-void Rentals::check_limits(double more_usd_h) {
+void Rentals::check_limits(double more_usd_h, double more_limit_usd) {
   const double price = usd_h() + more_usd_h;
-  const std::optional<double> usd_max = spendable_usd();
+  std::optional<double> usd_max = spendable_usd();
+  if (usd_max) {
+    *usd_max += more_limit_usd;
+  }
   for (const StopMode mode : {StopMode::kFinish, StopMode::kNow}) {
     const int part = mode == StopMode::kNow ? 2 : 1;
     const StopCost save =
@@ -138,7 +168,7 @@ void Rentals::check_limits(double more_usd_h) {
     if (usd_max &&
         spent_usd() + usd_of(price, config_.reserve / part) + std::min(save_usd, *usd_max / 2) >=
             *usd_max) {
-      reach_limit(mode, strf("--max-cost {:g} is reached", config_.usd_max.value_or(0)));
+      reach_limit(mode, strf("--max-cost {:g} is reached", limit_usd().value_or(0)));
     }
     if (config_.time_max && now_ - config_.began +
                                     std::min(config_.reserve, *config_.time_max / 4) / part +

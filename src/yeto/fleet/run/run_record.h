@@ -39,6 +39,8 @@ struct PricedSlot {
   Slot slot;
   double usd_h = 0;          // of all its nodes
   double traffic_usd_h = 0;  // What the plan expects its merges to cost.
+  // A default --max-cost rises by this once the island has been on these machines.
+  double extra_limit_usd = 0;
 };
 
 // Of a run that exchanges gradients only if its links are fast enough; see link_check.h.
@@ -142,6 +144,7 @@ struct StoredState {
   std::string artifact = {};
   double usd_h = 0;  // of the machines that it has now
   double spent_usd = 0;
+  std::optional<double> max_cost_usd = {};  // With what fallback machines have added.
   double updated_at = 0;
   std::uint64_t seq = 0;
   std::string disk_shortage = {};  // on the controller's machine, in words

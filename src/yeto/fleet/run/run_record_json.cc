@@ -126,7 +126,8 @@ void fill_record(const Json& json, RunRecord& out) {
   for (const Json& island : json.at("islands")) {
     for (const Json& offer : island.value("offers", Json::array())) {
       out.offers[static_cast<int>(out.islands.size())].push_back(
-          {slot_from(offer), offer.at("usd_h").get<double>(), offer.value("traffic_usd_h", 0.0)});
+          {slot_from(offer), offer.at("usd_h").get<double>(), offer.value("traffic_usd_h", 0.0),
+           offer.value("extra_limit_usd", 0.0)});
     }
     if (const IslandSpec spec = island.value("spec", IslandSpec{}); spec != IslandSpec{}) {
       out.specs[static_cast<int>(out.islands.size())] = spec;
@@ -203,7 +204,8 @@ std::string run_record_json(const RunRecord& record) {
       islands[static_cast<std::size_t>(seat)]["offers"].push_back(
           {{"slot", offer.slot.text()},
            {"usd_h", offer.usd_h},
-           {"traffic_usd_h", offer.traffic_usd_h}});
+           {"traffic_usd_h", offer.traffic_usd_h},
+           {"extra_limit_usd", offer.extra_limit_usd}});
     }
   }
   Json out = {{"schema", "yeto.run/1"},
@@ -419,6 +421,7 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
                   {"artifact", or_null(state.artifact)},
                   {"usd_per_h", state.usd_h},
                   {"spent_usd", state.spent_usd},
+                  {"max_cost_usd", or_null(state.max_cost_usd)},
                   {"updated_at", state.updated_at},
                   {"seq", state.seq},
                   {"disk_shortage", or_null(state.disk_shortage)},
@@ -462,6 +465,7 @@ Result<StoredState> read_state(const RunPaths& paths) {
     out.disk_shortage = text_of(json, "disk_shortage");
     out.usd_h = json.value("usd_per_h", 0.0);
     out.spent_usd = json.value("spent_usd", 0.0);
+    out.max_cost_usd = number_in(json, "max_cost_usd");
     out.updated_at = bounded(json.value("updated_at", 0.0));
     out.seq = json.value("seq", std::uint64_t{0});
   }));

@@ -113,7 +113,9 @@ std::string controller_lines(const ShapeAnswer& answer) {
   }
   const char* const kept = kept_files(name);
   const std::string end =
-      answer.asked.has("control-store")
+      answer.request.job.has_temporary_bucket() ? "terminates itself, and leaves the result in a "
+                                                  "temporary bucket until your next yeto command"
+      : answer.asked.has("control-store")
           ? strf("terminates itself{}", name == "runpod" ? ", and its network volume is billed "
                                                            "until your next yeto command"
                                                          : "")
@@ -137,15 +139,6 @@ void note_head_limits(const FlagValues& flags, const ShapeAnswer& answer, Names&
         "and otherwise delivers early and can be resumed",
         human_seconds(flags.number("modal-timeout-s", 86400))));
   }
-  const Cloud* cloud = catalogue().cloud(answer.request.job.syncer_cloud);
-  if (cloud == nullptr || !cloud->is_rented() || cloud->head_stops || flags.has("control-store")) {
-    return;
-  }
-  notes.push_back(strf(
-      "{} cannot stop a machine: if this one is off when the run ends, the head node keeps the "
-      "result for {:.2f} $ per day, also beyond --max-cost and --max-hours; --control-store avoids "
-      "that",
-      cloud->name, 24 * answer.request.head_usd_h));
 }
 
 }  // namespace yeto::fleet

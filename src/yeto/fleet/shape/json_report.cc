@@ -5,6 +5,7 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/config/config.h"
 #include "yeto/fleet/plan/quantized_base.h"
+#include "yeto/fleet/shape/cost_limit.h"
 #include "yeto/fleet/shape/idle_gpus.h"
 #include "yeto/fleet/shape/layouts.h"
 #include "yeto/fleet/shape/savings.h"
@@ -306,6 +307,14 @@ Json job_json(const ShapeAnswer& answer, const PlanRequest& request, const Plan&
           {"usd_high", or_null(high.usd)}};
 }
 
+Json default_limit_json(const ShapeAnswer& answer) {
+  const std::optional<CostLimit> limit = default_cost_limit(answer);
+  return limit ? Json{{"usd", limit->usd},
+                      {"usd_on_fallbacks", limit->highest_usd()},
+                      {"reason", limit->reason}}
+               : Json();
+}
+
 // Sets rounds_per_h, tokens_per_s, images_per_s or clips_per_s, if the speed is known.
 void add_speed_json(const SizedModel& model, const Figures& figures, Json& out) {
   if (figures.together) {
@@ -400,6 +409,7 @@ Json cost_json(const ShapeAnswer& answer) {
           {"budgeted_usd_h", only_if(priced, answer.request.budgeted(figures))},
           {"all_prices_known", priced && timed && figures.egress_known &&
                                    figures.storage.is_known && figures.ending.is_known},
+          {"default_max_cost", default_limit_json(answer)},
           {"syncer", syncer_place(job)},
           {"head_instance_type", or_null(job.exchange.head.instance_type)},
           {"exchange", exchange_name(job.exchange.mode)},

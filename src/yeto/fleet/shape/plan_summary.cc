@@ -9,6 +9,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/shell.h"
 #include "yeto/fleet/plan/quantized_base.h"
+#include "yeto/fleet/shape/cost_limit.h"
 #include "yeto/fleet/shape/exchange.h"
 #include "yeto/fleet/shape/head_place.h"
 #include "yeto/fleet/shape/idle_gpus.h"
@@ -452,10 +453,11 @@ std::string plan_summary(const ShapeAnswer& answer) {
   const Figures& figures = answer.plan.figures;
   std::string out =
       headline(answer) + price_line(answer.request, figures) + slurm_line(answer.plan) +
-      total_line(answer) + budget_line(answer.request, figures) + data_lines(answer.data) +
-      training_lines(answer) + worth_line(answer.model, answer.plan) + idle_lines(answer) +
-      exchange_lines(answer) + alternatives_text(answer) + risk_line(answer) +
-      savings_lines(answer) + backups_line(answer.plan.figures.backups) + result_wait_line(answer) +
+      total_line(answer) + (answer.chosen.errors.empty() ? cost_limit_lines(answer) : "") +
+      budget_line(answer.request, figures) + data_lines(answer.data) + training_lines(answer) +
+      worth_line(answer.model, answer.plan) + idle_lines(answer) + exchange_lines(answer) +
+      alternatives_text(answer) + risk_line(answer) + savings_lines(answer) +
+      backups_line(answer.plan.figures.backups) + result_wait_line(answer) +
       controller_lines(answer) + price_age_line(answer.plan) + layout_lines(answer) +
       long_row_lines(answer);
   if (const auto& better = answer.better; better && figures.rl && answer.chosen.errors.empty() &&

@@ -20,6 +20,7 @@
 #include "yeto/fleet/shape/work_at_risk.h"
 #include "yeto/fleet/spec/backends.h"
 #include "yeto/fleet/spec/backups.h"
+#include "yeto/fleet/spec/lasting_place.h"
 #include "yeto/fleet/spec/lone_island.h"
 #include "yeto/fleet/spec/run_place.h"
 #include "yeto/fleet/spec/state_in_bucket.h"
@@ -238,6 +239,7 @@ Copies copies_of(const FlagValues& flags, double values) {
           .snapshot = {rl ? "" : store_cloud(flags.text("snapshot-store"))},
           .snapshot_every_s = std::max(30.0, flags.number("snapshot-every")),
           .backups = needs_backups(flags),
+          .wants_temporary_bucket = wants_temporary_bucket(flags),
           .backup_every_s = flags.number("snapshot-every"),
           .head_host = named_head_host(flags),
           .snapshots_kept = flags.number("snapshot-keep"),
@@ -380,7 +382,7 @@ PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors
   out.tflops_min = number(flags, "flops");
   out.tokens = number(flags, "tokens");
   out.hours_max = number(flags, "max-hours");
-  out.usd_max = number(flags, "max-cost");
+  out.usd_max = number_of(flags.text("max-cost"));
   out.islands_min =
       static_cast<int>(std::max(flags.integer("min-islands"), flags.integer("start-quorum")));
   out.islands_min_by =

@@ -87,7 +87,7 @@ std::optional<Purchase> plan_with_bucket(PlanRequest asked, TrafficFreedom freed
   flags.set("control-store", {url_of(bucket), "", "rule"});
   freedom.none = settings_with(flags, ExchangeMode::kNone, answer, asked.job);
   asked.job.copies.checkpoint = bucket;
-  asked.job.copies.backups = false;
+  asked.job.copies.backups = asked.job.copies.wants_temporary_bucket = false;
   Purchase out = best_exchange(asked, freedom, job_size(answer), answer.plan).chosen;
   return out.request.job.exchange.to_bucket ? std::optional(std::move(out)) : std::nullopt;
 }

@@ -593,14 +593,6 @@ void note_large_versions(const FlagValues& flags, const ShapeAnswer& answer, Nam
   }
 }
 
-void note_no_lasting_place(const FlagValues& flags, const ShapeAnswer& answer, Names& notes) {
-  if (has_no_lasting_place(flags, answer)) {
-    notes.emplace_back(
-        "if the head node is lost while this machine is off, the islands have nowhere to save "
-        "their work: set --output to a bucket or hf://org/name, or add --control-store");
-  }
-}
-
 void note_rare_merges(const ShapeAnswer& answer, std::vector<std::string>& notes) {
   const Job& job = answer.request.job;
   const std::optional<Together>& together = answer.plan.figures.together;
@@ -668,7 +660,6 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   note_clouds(answer, notes);
   note_orphans(answer.chosen, notes);
   note_runpod_spot(answer.chosen, notes);
-  note_no_lasting_place(flags, answer, notes);
   note_head_limits(flags, answer, notes);
   note_large_versions(flags, answer, notes);
   std::ranges::move(gpu_support_notes(answer), std::back_inserter(notes));

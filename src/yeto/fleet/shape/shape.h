@@ -122,6 +122,7 @@ struct ShapeAnswer {
   FlagTexts picks;         // The flags that the planner has set, except those of a search.
   FlagTexts layout_picks;  // Those of them that are the backend and layout of RL.
   DataSize data;
+  double spent_usd = 0;                      // By a resumed run, so far.
   std::optional<Purchase> single, quickest;  // See Purchases.
   std::optional<Purchase> with_weights;
   std::optional<Purchase> with_bucket;     // Of a lone island that has none.

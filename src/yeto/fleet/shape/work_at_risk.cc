@@ -72,8 +72,8 @@ bool has_no_lasting_place(const config::FlagValues& flags, const ShapeAnswer& an
     return slot.is_rented() && lasting_place(flags, slot) == LastingPlace::kNone;
   };
   const std::vector<Slot>& slots = answer.chosen.slots;
-  return answer.request.job.syncer_cloud != "local" && !slots.empty() &&
-         std::ranges::all_of(slots, has_none);
+  return answer.request.job.syncer_cloud != "local" && !answer.request.job.has_temporary_bucket() &&
+         !slots.empty() && std::ranges::all_of(slots, has_none);
 }
 
 std::string work_at_risk(const ShapeAnswer& answer) {

@@ -40,6 +40,8 @@ Copies::Copies(const Scenario& scenario, const Options& options, World& world)
   place_ = lasting_place(flags, {scenario.first_cloud, scenario.nodes, 8, "h100"});
   if (needs_backups(flags)) {
     launcher_interval_ = backup_interval(scenario, bytes, Reach::kInternet, kLauncherBackupShare);
+  }
+  if (needs_backups(flags) || scenario.has_temporary_bucket()) {
     launcher_download_ = from_seconds(bytes / kLauncherBytesPerS);
   }
   // With one RL trainer, the syncer's checkpoint has nothing before the end.
@@ -65,13 +67,15 @@ Nanos Copies::advance(Backup& backup, Weights& copy, Nanos interval, Nanos durat
 }
 
 bool Copies::is_downloading_final_state() const {
-  return scenario_.billing && launcher_interval_ > 0 && !scenario_.discards_checkpoint &&
+  return scenario_.billing && launcher_download_ > 0 && !scenario_.discards_checkpoint &&
          world_.result_has_arrived && on_launcher_.step < world_.on_head.step;
 }
 
 void Copies::serve_launcher(double spent_usd) {
   Upload& transfer = launcher_backup_.transfer;
+  Nanos interval = launcher_interval_;
   if (is_downloading_final_state()) {
+    interval = kTick;
     launcher_backup_.due = 0;
     if (transfer.sending && transfer.sending->step < world_.on_head.step) {
       transfer = {};
@@ -81,8 +85,7 @@ void Copies::serve_launcher(double spent_usd) {
                  std::max(kFirstBackupUsdMax, kLauncherBackupShare * spent_usd)) {
     return;
   }
-  if (const Nanos sent =
-          advance(launcher_backup_, on_launcher_, launcher_interval_, launcher_download_)) {
+  if (const Nanos sent = advance(launcher_backup_, on_launcher_, interval, launcher_download_)) {
     world_.moved.launcher_copies += seconds(sent) / seconds(launcher_download_);
   }
 }

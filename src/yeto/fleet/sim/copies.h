@@ -25,7 +25,9 @@ class Copies {
   bool has_lasting_place() const { return place_ != LastingPlace::kNone; }
   // How far each kind of backup may be behind the head; 0 if the run has none.
   Nanos island_lag() const { return island_interval_; }
-  Nanos launcher_lag() const { return launcher_interval_ + 2 * launcher_download_; }
+  Nanos launcher_lag() const {
+    return launcher_interval_ > 0 ? launcher_interval_ + 2 * launcher_download_ : 0;
+  }
 
  private:
   // A download that is repeated after a pause.

@@ -101,13 +101,22 @@ TEST(LostHead, OrphansSaveTheirWorkAndStopBilling) {
   EXPECT_FALSE(outcome.billed_after_lost_head);
   EXPECT_EQ(simulate(scenario, {.orphans_save = false}).head_loss, HeadLossCost::kLost);
   EXPECT_TRUE(simulate(scenario, {.orphans_end = false}).billed_after_lost_head);
-  scenario.output = Output::kLocal;
-  EXPECT_EQ(simulate(scenario).head_loss, HeadLossCost::kLostAsWarned);
+}
+
+TEST(LostHead, ATemporaryBucketKeepsTheWorkOfARunWithALocalOutput) {
+  for (const int islands : {1, 4}) {
+    Scenario scenario =
+        asleep_until(10 * kHour, with_lost_head(Job::kSft, islands, Output::kLocal));
+    EXPECT_EQ(simulate(scenario).head_loss, HeadLossCost::kWithinSnapshotInterval);
+    scenario.may_create_bucket = false;
+    EXPECT_EQ(simulate(scenario).head_loss, HeadLossCost::kLostAsWarned);
+  }
 }
 
 TEST(LostHead, ALauncherThatWakesAdoptsAMachineThatItsJournalLacks) {
   Scenario scenario =
       asleep_until(6 * kHour + 10 * kMinute, with_lost_head(Job::kRlColocated, 1, Output::kLocal));
+  scenario.may_create_bucket = false;
   // The trainer moves to another cloud while the launcher sleeps.
   scenario.faults.insert(scenario.faults.begin(),
                          {Cause::kNoStock, 2 * kHour, kHour, false, false, 0, ""});

@@ -49,6 +49,8 @@ void add_transfers(const fleet::Job& job, const Island& island, Scenario& out) {
   if (is_direct) {
     billing.result_upload =
         network.send(job.result_bytes(), machine, is_local ? keeper : copies.output, true);
+  }
+  if (is_direct || out.has_temporary_bucket()) {
     billing.bucket_usd_h = bucket_usd_h(keeper.cloud, 2 * state / kGb).value_or(0);
   }
   if (is_local || !is_direct) {
@@ -77,6 +79,7 @@ Scenario scenario_for(const FlagValues& flags, const Purchase& planned) {
   const std::string& output = job.copies.output.cloud;
   out.output = output.empty() ? Output::kLocal : output == "hf" ? Output::kHub : Output::kBucket;
   out.names_control_store = flags.has("control-store");
+  out.may_create_bucket = job.has_temporary_bucket();
   out.discards_checkpoint = flags.on("discard-checkpoint");
   const DiskSizes disks = disk_sizes(job, 0);
   out.billing = {.island_disk_gb = disks.island_gb,

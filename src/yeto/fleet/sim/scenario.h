@@ -125,6 +125,7 @@ struct Scenario {
   double preemptions_per_hour = kPreemptionsPerHour;
   double node_usd_h = kNodeUsdH;
   bool names_control_store = false;
+  bool may_create_bucket = true;  // False with --no-temporary-bucket, and on clouds without one.
   bool discards_checkpoint = false;
   std::optional<Billing> billing;
 
@@ -132,8 +133,12 @@ struct Scenario {
   bool trains_alone() const { return !is_rl() && trainers == 1; }  // --exchange none
   int islands() const { return trainers + rollouts; }
   double usd_h() const { return (trainers * nodes + rollouts) * node_usd_h; }
-  bool has_control_store() const { return names_control_store || output == Output::kBucket; }
-  bool writes_to_bucket() const { return trains_alone() && has_control_store(); }
+  bool has_own_bucket() const { return names_control_store || output == Output::kBucket; }
+  bool has_temporary_bucket() const {
+    return may_create_bucket && !names_control_store && output == Output::kLocal;
+  }
+  bool has_control_store() const { return has_own_bucket() || has_temporary_bucket(); }
+  bool writes_to_bucket() const { return trains_alone() && has_own_bucket(); }
   // With a billing: from the request of the night's n-th machine until its cloud takes it back.
   Nanos lifetime(std::size_t machine) const;
   std::string text() const;

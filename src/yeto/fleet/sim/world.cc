@@ -396,7 +396,7 @@ void World::start_syncer() {
 }
 
 void World::run_syncer() {
-  if (scenario_.has_control_store() && !scenario_.trains_alone() && !has(Cause::kStoreAway)) {
+  if (scenario_.has_control_store() && !scenario_.writes_to_bucket() && !has(Cause::kStoreAway)) {
     copy_.advance(on_head, in_store, scenario_.upload);
   }
   syncer_hung = syncer_hung || (syncer_up && strikes(Cause::kSyncerHang, kSyncerSeat));

@@ -1,6 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/spec/lasting_place.h"
 
+#include <algorithm>
+
+#include "yeto/base/format.h"
+#include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 
 namespace yeto::fleet {
@@ -18,6 +22,27 @@ LastingPlace lasting_place(const FlagValues& flags, const Slot& island) {
   const bool is_url = output.find("://") != std::string::npos && !output.starts_with('/');
   const bool is_remote = output.starts_with("hub:") || (is_url && !output.starts_with("file:"));
   return island.is_rented() && is_remote ? LastingPlace::kOutput : LastingPlace::kNone;
+}
+
+bool wants_temporary_bucket(const FlagValues& flags) {
+  return flags.text("temporary-bucket") != "false" &&
+         lasting_place(flags, {.cloud = "aws"}) == LastingPlace::kNone;
+}
+
+bool can_create_bucket(std::string_view cloud) { return cloud == "aws" || cloud == "gcp"; }
+
+std::string temporary_bucket_url(std::string_view cloud, const std::string& unique_id) {
+  return strf("{}://yeto-tmp-{}", cloud == "gcp" ? "gs" : "s3", plain_name(unique_id));
+}
+
+bool is_temporary_bucket(std::string_view url) {
+  return (url.starts_with("s3://yeto-tmp-") || url.starts_with("gs://yeto-tmp-")) &&
+         std::ranges::count(url, '/') == 2;
+}
+
+bool has_temporary_bucket(const FlagValues& flags) {
+  return is_temporary_bucket(flags.text("control-store")) &&
+         flags.find("control-store")->origin == "rule";
 }
 
 }  // namespace yeto::fleet

@@ -16,4 +16,13 @@ enum class LastingPlace {
 // `flags` must already have the control store that a launch chooses by itself.
 LastingPlace lasting_place(const FlagValues& flags, const Slot& island);
 
+// A run that has no such place gets a temporary bucket as its control store, if its head node is on
+// a cloud where Yeto can create one.
+bool wants_temporary_bucket(const FlagValues& flags);
+bool can_create_bucket(std::string_view cloud);
+std::string temporary_bucket_url(std::string_view cloud, const std::string& unique_id);
+bool is_temporary_bucket(std::string_view url);
+// Whether the run's control store is one. One that the user has named is the user's.
+bool has_temporary_bucket(const FlagValues& flags);
+
 }  // namespace yeto::fleet

@@ -5,6 +5,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/config/conditions.h"
+#include "yeto/fleet/spec/lasting_place.h"
 #include "yeto/fleet/spec/rl_rules.h"
 
 namespace yeto::fleet {
@@ -38,7 +39,7 @@ std::string url_of_store(const FlagValues& flags, StoreKind kind) {
   const char* const folder = kind == StoreKind::kCache       ? "cache"
                              : kind == StoreKind::kSnapshots ? "snapshots"
                                                              : "rl";
-  return is_bucket(place)
+  return is_bucket(place) && !has_temporary_bucket(flags)
              ? strf("{}/{}/{}", without_last_slashes(place), flags.text("cluster-prefix"), folder)
              : "";
 }

@@ -8,6 +8,7 @@
 
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/spec/gpu.h"
+#include "yeto/fleet/spec/lasting_place.h"
 #include "yeto/fleet/spec/lone_island.h"
 #include "yeto/fleet/spec/run_place.h"
 
@@ -18,7 +19,8 @@ namespace yeto::fleet {
 // the control store that a launch chooses by itself. Without --gpu, the island counts as rented.
 inline bool state_goes_to_bucket(const FlagValues& flags, std::size_t islands) {
   const std::string place = flags.text("checkpoint-copy", flags.text("control-store"));
-  if (islands != 1 || !is_bucket(place) || !config::recipe_has(flags, Behavior::kStateToBucket) ||
+  if (islands != 1 || !is_bucket(place) || has_temporary_bucket(flags) ||
+      !config::recipe_has(flags, Behavior::kStateToBucket) ||
       !(config::trains_alone(flags) || would_train_alone(flags))) {
     return false;
   }

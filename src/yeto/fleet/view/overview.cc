@@ -70,11 +70,13 @@ std::string overview_json(const RunPaths& paths) {
   // A run stops so much below --max-cost, to pay for saving its result.
   out["reserved_usd"] = usd_of(status.usd_h.value_or(0), RentConfig{}.reserve);
   out["flags"] = Json::object();
-  for (const FlagName name :
-       FlagNames{"model", "model-kind", "training-mode", "max-cost", "rl-store"}) {
+  for (const FlagName name : FlagNames{"model", "model-kind", "training-mode", "rl-store"}) {
     if (look.record && look.record->flags.has(name)) {
       out["flags"][std::string(name)] = look.record->flags.text(name);
     }
+  }
+  if (status.max_cost_usd > 0) {
+    out["flags"]["max-cost"] = strf("{}", status.max_cost_usd);
   }
   return json_line(out);
 }

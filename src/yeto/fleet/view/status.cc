@@ -46,6 +46,7 @@ void fill_from_state(const RunLook& look, RunStatus& out) {
       out.trained_step = look.state->steps.trained;
     }
     out.usd_h = look.state->usd_h;
+    out.max_cost_usd = look.state->max_cost_usd.value_or(0);
     out.spent_usd =
         look.state->spent_usd +
         usd_of(look.state->usd_h, from_seconds(out.checked_at - look.state->updated_at));
@@ -113,7 +114,7 @@ void fill_from_record(const RunPaths& paths, RunStatus& out) {
                                                                   : "trainer";
   }
   out.exchange = run->exchange;
-  out.max_cost_usd = run->max_cost_usd;
+  out.max_cost_usd = std::max(out.max_cost_usd, run->max_cost_usd);
   out.counts_images = run->kind.unit == "images";
   for (const std::string& name : split(run->kind.headline, ' ')) {
     out.headline.try_emplace(name);

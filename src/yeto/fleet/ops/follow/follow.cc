@@ -90,8 +90,9 @@ void refresh_run(const RunPaths& paths, const Context& context, bool with_logs) 
   }
   if (!followed) {
     const Error& error = followed.error();
-    context.say(strf("warning: showing the last known state: {} ({}) {}\n", error.what, error.where,
-                     error.hint));
+    context.say(strf("warning: {}{} ({}) {}\n",
+                     has_ended(paths) ? "" : "showing the last known state: ", error.what,
+                     error.where, error.hint));
   }
 }
 

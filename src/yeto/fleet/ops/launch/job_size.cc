@@ -322,9 +322,10 @@ Checked check_inputs_at_length(Launch& launch, const Context& context) {
   return check_reachable_inputs(launch, context);
 }
 
-void size_estimate(Launch& launch) {
+void size_estimate(Launch& launch, double spent_usd) {
   if (launch.estimate) {
     ShapeAnswer sized = *launch.estimate;
+    sized.spent_usd = spent_usd;
     if (!launch.record.check_json.empty()) {
       sized.data = data_size_of(launch, sized.model.shape);
     }

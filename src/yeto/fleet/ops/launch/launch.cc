@@ -13,6 +13,7 @@
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/job_files.h"
 #include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/control/temporary_bucket.h"
 #include "yeto/fleet/control/wandb.h"
 #include "yeto/fleet/ops/controller/controller_job.h"
 #include "yeto/fleet/ops/controller/notify.h"
@@ -25,6 +26,7 @@
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/location.h"
 #include "yeto/fleet/run/ulid.h"
+#include "yeto/fleet/shape/cost_limit.h"
 #include "yeto/fleet/shape/exchange.h"
 #include "yeto/fleet/shape/response_length.h"
 #include "yeto/fleet/shape/shape.h"
@@ -285,6 +287,7 @@ Status fill_folder(Launch& launch, const Registry& registry) {
     YETO_TRY(stage_inputs(paths, record));
   }
   YETO_TRY(record.offers.empty() ? Unit{} : make_wheels(paths));
+  YETO_TRY(launch.creates_bucket ? create_temporary_bucket(record) : Unit{});
   YETO_TRY(stored ? claim_name(paths, record) : Unit{});
   return registry.link_newest(record.name, paths);
 }
@@ -297,6 +300,7 @@ Status create_run(Launch& launch, const Registry& registry) {
   YETO_ASSIGN(launch.paths, registry.create(launch.record.name, launch.record.run_id));
   Status filled = fill_folder(launch, registry);
   if (std::error_code problem; !filled) {
+    static_cast<void>(release_temporary_bucket(launch.paths, BucketContents::kDiscard));
     std::filesystem::remove_all(launch.paths.root, problem);
   }
   return filled;
@@ -432,6 +436,7 @@ Outcome<Launch> prepare_run(config::ParsedLine line, const Context& context) {
       YETO_TRY(check_wandb(resumed));
       YETO_TRY(check_credentials(resumed, context));
     }
+    YETO_TRY(resumed.kind == Launch::Kind::kResume ? settle_lasting_place(resumed) : Unit{});
     return resumed;
   }
   Launch launch;
@@ -457,8 +462,10 @@ Outcome<Launch> prepare_run(config::ParsedLine line, const Context& context) {
   if (launch.start && !record.check_json.empty()) {
     YETO_TRY(compare_with_parent(*launch.start, record, launch.check, launch.notes));
   }
+  YETO_TRY(settle_cost_limit(launch));
   YETO_TRY(check_before_renting(launch, context));
   YETO_TRY(check_credentials(launch, context));
+  YETO_TRY(settle_lasting_place(launch));
   record.run_id = "<run-id>";
   launch.paths = {context.registry.dir() / (record.name + ".<run6>")};
   return launch;
@@ -505,7 +512,9 @@ Result<bool> confirm_cost(const Launch& launch, const FlagValues& given, const C
         fleets += strf("{}{}", fleets.empty() ? "" : " and ", record.flags.text(flag));
       }
     }
-    return context.ask(given, strf("this rents {} again\n{}", fleets, notes));
+    return context.ask(given,
+                       strf("this rents {} again\n{}{}", fleets,
+                            launch.estimate ? cost_limit_lines(*launch.estimate) : "", notes));
   }
   std::string text = launch.estimate ? plan_summary(*launch.estimate) : "";
   if (record.has_head() && !launch.estimate) {

@@ -65,6 +65,7 @@ struct Launch {
   LearnerCheck check;
   std::optional<StartingPoint> start;
   Notes notes;
+  bool creates_bucket = false;  // Its control store is a temporary bucket that does not exist yet.
   std::vector<std::string> secret_names;             // Of the variables that other machines get.
   std::shared_ptr<const ShapeAnswer> estimate;       // The plan of a rented fleet or an RL dry run.
   std::shared_ptr<exporting::TemporaryFolder> code;  // The check of an RL run packs code/ into it.

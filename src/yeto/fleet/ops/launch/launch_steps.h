@@ -80,12 +80,21 @@ Status arrange_nodes(Launch& launch);
 // The last part of place_islands, for a run that keeps its offers.
 Checked check_providers(Launch& launch, const Context& context);
 bool costs_money(const RunRecord& record);
-// The part of --max-cost that the controller reserves for ending the run, at the first offers.
-double reserve_usd(const RunRecord& record);
+
+// max_cost.cc
+// Gives a rented run without --max-cost the default limit, and refuses a limit that allows no
+// training. Call it after the learner's check. `spent_usd` is what a resumed run has cost.
+Checked settle_cost_limit(Launch& launch, double spent_usd = 0);
+
+// lasting_place.cc
+// Names a temporary bucket if the run needs one, or refuses a head node that could be billed
+// without limit. Call it after stores and credentials have been checked: the bucket does not exist
+// yet.
+Checked settle_lasting_place(Launch& launch);
 
 // job_size.cc
 // Gives the estimate of a launch, if it has one, what the learner's check has counted.
-void size_estimate(Launch& launch);
+void size_estimate(Launch& launch, double spent_usd = 0);
 // run_learner_check, except that what an offline dry run cannot read becomes a note. An
 // automatic --seq-len is lowered if the machines cannot hold it.
 Checked check_inputs_at_length(Launch& launch, const Context& context);

@@ -3,7 +3,7 @@
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/ops/controller/controller.h"
 #include "yeto/fleet/ops/ops_testing.h"
-#include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/shape/cost_limit.h"
 
 #include "yeto/fleet/rent/world_testing.h"
 
@@ -73,7 +73,7 @@ TEST_F(MaxCostTest, IslandsOfAPoolTakeItsCheapestHostsAndPayTheirOwnPrices) {
       "- {host: fair, gpu: 1xcpu, pool: lab, price: 2}\n");
   EXPECT_TRUE(has(refusal("--gpu 2*ssh:pool/lab --budget 2.5"), "costs 3.00 $/h"));
   const std::string words = "--gpu 2*ssh:pool/lab --budget 10.5 --max-cost 0.4";
-  EXPECT_TRUE(has(joined(prepared(words).notes), "0.50 $ are reserved"));
+  EXPECT_TRUE(has(refusal(words), "set --max-cost above 0.50"));
   Rentals rentals(rent_config(prepared("--gpu 2*ssh:pool/lab --budget 10.5").record), {}, kSecond);
   rentals.start(0, 0);
   rentals.start(1, 0);
@@ -92,11 +92,84 @@ TEST_F(MaxCostTest, AResumeIsRefusedWhileTheLimitIsUsedUp) {
   EXPECT_EQ(refusal("--resume-run demo --max-cost 1051"), "accepted");
 }
 
-TEST_F(MaxCostTest, ALimitBelowTheReserveGetsANoteAndRentsNothing) {
-  const std::string words = "--gpu ssh:1xcpu@box1 --max-cost 500";
-  EXPECT_TRUE(has(joined(prepared(words).notes), "--max-cost 500 stops the run before it trains"));
-  EXPECT_EQ(run_to_its_end(words).spent_usd, 0);
-  EXPECT_EQ(provider_.created, 0);
+TEST_F(MaxCostTest, ALimitThatAllowsNoTrainingIsRefused) {
+  EXPECT_TRUE(has(refusal("--gpu ssh:1xcpu@box1 --max-cost 500"), "set --max-cost above 600.00"));
+  // More than the ten minutes of the reserve, but the machines also take time to start.
+  const double usd_h = 2 * prepared(kRented).record.offers.at(0).front().usd_h;
+  EXPECT_TRUE(has(refusal(strf("{} --max-cost {}", kRented, usd_h / 4)), "before it trains"));
+  EXPECT_EQ(refusal(strf("{} --max-cost {}", kRented, usd_h)), "accepted");
+}
+
+TEST_F(MaxCostTest, ARentedRunStopsAndDeliversAtTwiceTheTopOfItsRange) {
+  const Launch launch = written(strf("{} --tokens 600M", kRented));
+  const ShapeAnswer& plan = *launch.estimate;
+  const double limit = 2 * job_range(plan.request, plan.plan, job_size(plan))->back().usd.value();
+  const RunRecord record = controller_record(launch.paths).value();
+  EXPECT_NEAR(record.flags.number("max-cost"), limit, 0.01);
+  EXPECT_TRUE(has(plan_summary(plan), strf("limit      {} $", record.flags.text("max-cost"))));
+
+  FleetWorld world(2);
+  world.core_config = core_config(record);
+  world.config = rent_config(record);
+  world.steps_wanted = 1'000'000;
+  EXPECT_EQ(world.finish(), kExitLimit);
+  EXPECT_EQ(world.lines("finish"), 1) << "the final merge";
+  EXPECT_EQ(world.cloud.alive(), 0);
+  EXPECT_LE(world.cloud.billed_usd(world.now), limit);
+  EXPECT_GE(world.cloud.billed_usd(world.now), 0.9 * limit);
+}
+
+TEST_F(MaxCostTest, TheDefaultLimitRisesOnlyWithAFallbackMachineThatWasRented) {
+  const auto limit_after_refusals = [&](const RunRecord& record, std::size_t refusals) {
+    Rentals rentals(rent_config(record), {}, kSecond);
+    rentals.start(0, 0);
+    for (Nanos now = kSecond; rentals.ledger().rentals().size() <= refusals; now += kSecond) {
+      rentals.set_time(now);
+      while (const std::optional<RentOutput> output = rentals.next()) {
+        if (const Call* call = std::get_if<Call>(&*output);
+            call != nullptr && call->kind == Call::Kind::kCreate) {
+          rentals.answer(*call, {.error = Error{ErrorCode::kNoCapacity, "sold out", "", ""}});
+        }
+      }
+      rentals.advance();
+    }
+    return rentals.limit_usd().value();
+  };
+  const RunRecord record =
+      controller_record(written(strf("{} --tokens 600M", kRented)).paths).value();
+  const std::vector<PricedSlot>& offers = record.offers.at(0);
+  const double planned = record.flags.number("max-cost");
+  EXPECT_EQ(limit_after_refusals(record, 0), planned);
+  const std::size_t last = offers.size() - 1;
+  ASSERT_GT(offers[last].usd_h, 2 * offers[0].usd_h);
+  // This island has half of the fleet's price.
+  const double expected = planned * (1 + offers[last].usd_h / offers[0].usd_h) / 2;
+  EXPECT_NEAR(limit_after_refusals(record, last), expected, 0.15 * expected);
+}
+
+TEST_F(MaxCostTest, AGivenLimitStaysFixedAndNoneRemovesIt) {
+  const RentConfig fixed = rent_config(prepared(strf("{} --max-cost 100", kRented)).record);
+  EXPECT_EQ(fixed.usd_max, 100);
+  EXPECT_EQ(fixed.offers.at(0).back().extra_limit_usd, 0);
+  EXPECT_FALSE(rent_config(prepared(strf("{} --max-cost none", kRented)).record).usd_max);
+  EXPECT_FALSE(rent_config(prepared("--gpu ssh:1xcpu@box1").record).usd_max);
+}
+
+TEST_F(MaxCostTest, AJobOfUnknownSizeGetsAProvisionalLimit) {
+  learner_reports(R"({"cache": "aa"})");
+  const Launch launch = prepared(kRented);
+  EXPECT_TRUE(has(plan_summary(*launch.estimate), "provisional: the price of 12 hours"));
+  const double islands_usd = 12 * 2 * launch.record.offers.at(0).front().usd_h;
+  EXPECT_NEAR(launch.record.flags.number("max-cost"), islands_usd, 0.3 * islands_usd);
+}
+
+TEST_F(MaxCostTest, ARunThatReachedTheDefaultLimitIsResumedWithAsMuchAgain) {
+  const Launch first = written(strf("{} --tokens 600M", kRented));
+  const double limit = first.record.flags.number("max-cost");
+  leave(first, {.state = RunState::kStopped, .spent_usd = limit});
+  const Launch resumed = prepared("--resume-run demo");
+  EXPECT_NEAR(resumed.record.flags.number("max-cost"), 2 * limit, 0.02);
+  EXPECT_TRUE(has(cost_limit_lines(*resumed.estimate), "spent so far"));
 }
 
 }  // namespace

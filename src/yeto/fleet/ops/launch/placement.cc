@@ -15,7 +15,6 @@
 #include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/ops/checks/doctor.h"
 #include "yeto/fleet/ops/controller/controller_job.h"
-#include "yeto/fleet/ops/controller/finished_head.h"
 #include "yeto/fleet/ops/follow/follow.h"
 #include "yeto/fleet/ops/launch/launch_steps.h"
 #include "yeto/fleet/ops/offline.h"
@@ -333,14 +332,6 @@ void add_warnings(const RunRecord& record, const ShapeAnswer* estimate, Notes& n
         "what the cluster charges for Slurm jobs is unknown: prices, --budget and --max-cost leave "
         "it out");
   }
-  if (record.has_head() && !record.flags.has("control-store")) {
-    notes.emplace_back(
-        head_can_stop(record)
-            ? "without --control-store, the head node stops if this machine is off when the run "
-              "ends; its disk is billed until your next yeto command has downloaded the result"
-            : "without --control-store, the head stays up until this machine has downloaded the "
-              "result");
-  }
   if (config::is_diffusion(record.flags) && !record.offers.empty() &&
       default_store(record.flags, StoreKind::kCache).empty() &&
       record.flags.text("cache-store", record.flags.text("snapshot-store", "/")).starts_with('/')) {
@@ -351,12 +342,6 @@ void add_warnings(const RunRecord& record, const ShapeAnswer* estimate, Notes& n
   if (record.flags.text("rl-store").starts_with('/') && record.trainer_seats() < record.seats() &&
       !record.offers.empty()) {
     notes.emplace_back("--rl-store is a folder: all islands must mount it at that path");
-  }
-  if (record.flags.has("max-cost") && record.flags.number("max-cost") <= reserve_usd(record)) {
-    notes.push_back(
-        strf("--max-cost {} stops the run before it trains: {:.2f} $ are reserved for the final "
-             "merge and teardown",
-             record.flags.text("max-cost"), reserve_usd(record)));
   }
 }
 
@@ -392,7 +377,8 @@ Status check_image_keys(const RunRecord& record) {
 void apply_images(RunRecord& record, Notes& notes) {
   for (auto& [seat, offers] : record.offers) {
     std::set<std::string> problems;
-    for (auto& [slot, usd_h, traffic_usd_h] : offers) {
+    for (PricedSlot& offer : offers) {
+      Slot& slot = offer.slot;
       const std::string image = image_for(record.flags, seat, slot);
       if (image.empty()) {
         continue;
@@ -466,7 +452,8 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
     }
   }
   for (auto& [seat, offers] : record.offers) {
-    for (auto& [slot, usd_h, traffic_usd_h] : offers) {
+    for (PricedSlot& offer : offers) {
+      Slot& slot = offer.slot;
       if (slot.cloud == "modal" && flags.on("modal-gpu-exact")) {
         slot.options["exact"];
       } else if (slot.is_rented() && slot.cloud != "modal") {
@@ -585,15 +572,6 @@ std::vector<FlagError> machine_conflicts(FlagValues& flags) {
 
 bool costs_money(const RunRecord& record) {
   return !clouds_of(record).empty() || (record.has_head() && head_offer(record).slot.is_rented());
-}
-
-double reserve_usd(const RunRecord& record) {
-  const RentConfig rent = rent_config(record);
-  double usd_h = rent.head_usd_h;
-  for (const auto& [seat, offers] : rent.offers) {
-    usd_h += offers.front().usd_h;
-  }
-  return usd_of(usd_h, rent.reserve);
 }
 
 Checked check_providers(Launch& launch, const Context& context) {

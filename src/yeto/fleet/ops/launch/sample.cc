@@ -32,6 +32,7 @@ Outcome<config::ParsedLine> sampling_line(const FlagValues& flags, const fs::pat
   }
   std::vector<std::string> words = split(ran.out, '\n');
   std::erase(words, "");
+  words.emplace_back("--no-temporary-bucket");  // The job has no checkpoint.
   for (const auto& [name, setting] : flags.all()) {
     if (is_machine_flag(name) && setting.text != "false") {
       words.push_back(name == "yes" ? "--yes" : strf("--{}={}", name, setting.text));

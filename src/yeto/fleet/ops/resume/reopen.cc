@@ -7,6 +7,7 @@
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
+#include "yeto/fleet/control/temporary_bucket.h"
 #include "yeto/fleet/ops/launch/launch_steps.h"
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/relay/credentials.h"
@@ -113,6 +114,10 @@ Status reopen_run(Launch& launch, const Context& context) {
   YETO_ASSIGN(StoredState state, read_state(paths));
   YETO_TRY(renew_keys(launch));
   YETO_TRY(renew_node_files(paths, record));
+  if (launch.creates_bucket) {
+    set_by_rule(record.flags, "checkpoint-copy", checkpoint_url(record));
+    YETO_TRY(create_temporary_bucket(record));
+  }
   YETO_TRY(drop_outdated_checkpoint(paths, record));
   YETO_TRY(record.flags.has("control-store") ? claim_name(paths, record) : Unit{});
   YETO_TRY(launch.resized ? set_snapshots_aside(paths, record.resumed) : Unit{});

@@ -152,6 +152,9 @@ std::vector<FlagError> take_limits(const FlagValues& given, const Reached& reach
           "limits count from the start of the run", {strf("use a value above {}", *done)}));
     }
   };
+  if (!flags.given("max-cost")) {
+    flags.forget("max-cost");  // The default is computed again.
+  }
   refuse_low("total-steps", reached.rounds);
   refuse_low("tokens", reached.tokens);
   refuse_low("epochs", reached.epochs);
@@ -217,19 +220,6 @@ std::vector<FlagError> refuse_ended(const RunLook& run, const FlagValues& given,
       {config::is_rl(run.record->flags)
            ? "set a higher limit: --total-steps or --epochs"
            : "set a higher limit: --total-steps, --epochs, --tokens or --local-steps"})};
-}
-
-// The controller would rent machines and stop the run again before they train.
-std::vector<FlagError> refuse_spent_cost(const RunLook& run, const RunRecord& record) {
-  const double least = run.state->spent_usd + reserve_usd(record);
-  if (!record.flags.has("max-cost") || record.flags.number("max-cost") > least) {
-    return {};
-  }
-  return {flag_error(ErrorCode::kRange, "--max-cost",
-                     strf("--max-cost {}: the run has already cost {:.2f} $",
-                          record.flags.text("max-cost"), run.state->spent_usd),
-                     "the limit counts from the start of the run, with a reserve for the teardown",
-                     {strf("set --max-cost above {:.2f}", least)})};
 }
 
 // A folder that a moved run records is the original's, or one of another machine. Otherwise it
@@ -497,9 +487,8 @@ Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launc
                               {"yeto launch --resume-run " + run.name}));
   }
   copy_checkpoints_to_store(record);  // A rented head may have been given a store.
-  YETO_TRY(fail_if_any({only_delivery ? std::vector<FlagError>() : refuse_spent_cost(run, record),
-                        config::kind_conflicts(config::kLaunch, record.flags),
-                        rl_conflicts(record.flags)}));
+  YETO_TRY(fail_if_any(
+      {config::kind_conflicts(config::kLaunch, record.flags), rl_conflicts(record.flags)}));
   YETO_TRY(check_no_machines(run, reached, launch, context));
   record.ended_term = reached.state && !only_delivery ? reached.state->term : 0;
   record.resumed += 1;
@@ -521,6 +510,8 @@ Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launc
   }
   YETO_TRY(check_same_inputs(given, *run.record, reached.state ? &*reached.state : nullptr, launch,
                              context));
+  const Checked has_limit = settle_cost_limit(launch, run.state->spent_usd);
+  YETO_TRY(only_delivery ? Unit{} : has_limit);
   const bool finished = run.state->state == RunState::kSucceeded;
   if (finished || config::has_one_optimizer(record.flags)) {
     note_rate_change(*run.record,

@@ -33,7 +33,8 @@ bool is_replaced(const config::FlagSpec& spec, const FlagValues& given, const Fl
   const bool of_machines = spec.section == "machines" || spec.section == "planning" ||
                            is_among("ranks device", spec.name);
   return is_typed(given, "gpu") && of_machines && is_fleet_flag(spec.name) &&
-         !is_among("budget min-islands env controller-poll orphan-timeout", spec.name);
+         !is_among("budget min-islands env controller-poll orphan-timeout temporary-bucket",
+                   spec.name);
 }
 
 void copy_flag(FlagName flag, const FlagValues& from, FlagValues& to) {

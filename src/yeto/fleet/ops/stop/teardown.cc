@@ -14,6 +14,7 @@
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
+#include "yeto/fleet/control/temporary_bucket.h"
 #include "yeto/fleet/ops/controller/controller_job.h"
 #include "yeto/fleet/ops/follow/follow.h"
 #include "yeto/fleet/ops/launch/launch_steps.h"
@@ -55,7 +56,7 @@ class Teardown {
     if (by_hand && would_lose_result()) {
       return fail(keep_only_head());
     }
-    const std::unique_ptr<ControlStore> store = look_.record ? fence() : nullptr;
+    const std::unique_ptr<ControlStore> store = now.record ? fence(*now.record) : nullptr;
     std::vector<Target> targets = look_.far ? std::vector<Target>() : find_targets();
     if (!options_.force) {
       end_targets(targets, Force::kAsk, std::min(end_, monotonic_now() + from_seconds(kGraceS)));
@@ -81,6 +82,11 @@ class Teardown {
     YETO_TRY(write_end(left));
     if (store) {
       YETO_TRY(store->push(ControlStore::Depth::kState));
+    }
+    if (left.empty() || options_.forget) {
+      YETO_TRY(release_temporary_bucket(look_.paths, options_.discard_artifact
+                                                         ? BucketContents::kDiscard
+                                                         : BucketContents::kDownload));
     }
     return left;
   }
@@ -213,8 +219,8 @@ class Teardown {
   }
 
   // So that no controller anywhere replaces what is ended. A store that is away keeps no machine.
-  std::unique_ptr<ControlStore> fence() const {
-    auto store = ControlStore::of(look_.paths, *look_.record);
+  std::unique_ptr<ControlStore> fence(const RunRecord& record) const {
+    auto store = ControlStore::of(look_.paths, record);
     const Status taken = !store ? fail(store.error()) : *store ? (*store)->take() : Status(Unit{});
     if (!taken) {
       context_.say(strf("warning: control store: {}\n", taken.error().what));
