@@ -42,6 +42,9 @@ std::vector<config::FlagError> conflicts_of(const config::FlagValues& values) {
     refuse("--backfill-model", "--backfill and --backfill-model must be used together", "",
            asks ? "add --backfill-model NAME" : "add --backfill URL");
   }
+  if (!asks && values.given("api-key-env")) {
+    refuse("--api-key-env", "--api-key-env needs --backfill", "", "remove it");
+  }
   return out;
 }
 
@@ -76,6 +79,7 @@ Result<data::TraceOptions> options_of(const VerbLine& line) {
   out.strict = values.on("strict");
   out.backfill_url = values.text("backfill");
   out.backfill_model = values.text("backfill-model");
+  out.api_key_env = values.text("api-key-env");
   out.threads = static_cast<std::size_t>(values.integer("threads"));
   out.threads = out.threads == 0 ? std::max(1U, std::thread::hardware_concurrency()) : out.threads;
   out.cancelled = interrupted;

@@ -8,8 +8,8 @@
 
 #include "verbs.h"
 #include "yeto/base/clock.h"
-#include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/output_file.h"
 #include "yeto/base/terminal.h"
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/config/conditions.h"
@@ -156,12 +156,15 @@ Result<std::string> preview(const VerbLine& line) {
   options.still_wanted = [] {
     return interrupted() ? Status(fail(ErrorCode::kClosed, "interrupted")) : Status(Unit{});
   };
-  const std::string html = line.values.text("html");
+  std::optional<OutputFile> html;
+  if (const std::string path = line.values.text("html"); !path.empty()) {
+    YETO_ASSIGN(html, OutputFile::check(path, kPageMark));
+  }
   std::vector<data::PreviewRow> rows;
   std::string method;
   const auto show = [&](data::PreviewRow row, const std::string& mask_method) {
     method = mask_method;
-    if (line.json || !html.empty()) {
+    if (line.json || html) {
       rows.push_back(std::move(row));
     } else {
       std::printf("%s\n", data::preview_text(row, method, has_colours()).c_str());
@@ -169,8 +172,8 @@ Result<std::string> preview(const VerbLine& line) {
     }
   };
   YETO_ASSIGN(const std::string totals, data::read_preview(recipe, options, selection, show));
-  if (!html.empty()) {
-    YETO_TRY(write_file_atomic(html, data::preview_html(rows, "Trained tokens", method)));
+  if (html) {
+    YETO_TRY(html->write(data::preview_html(rows, "Trained tokens", method), 0600));
   }
   return line.json ? data::preview_json(rows, method) : totals;
 }

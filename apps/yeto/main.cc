@@ -10,12 +10,14 @@
 #include "cli.h"
 #include "verbs.h"
 #include "yeto/base/format.h"
+#include "yeto/base/home.h"
 #include "yeto/base/terminal.h"
 #include "yeto/base/words.h"
 #include "yeto/config/commands.h"
 #include "yeto/config/flags.h"
 #include "yeto/config/hints.h"
 #include "yeto/fleet/ops/follow/head_takeover.h"
+#include "yeto/fleet/run/registry.h"
 
 namespace yeto::apps {
 namespace {
@@ -113,6 +115,10 @@ int unknown_verb(int argc, char** argv) {
 }
 
 int run_verb(const VerbRow& row, int argc, char** argv) {
+  // Earlier releases, installers and users create these with the default mode.
+  for (const auto& folder : {yeto_home(), yeto_home() / "cache", fleet::Registry::default_dir()}) {
+    make_private(folder);
+  }
   if (!row.name.starts_with('_') && row.name != "syncer" && row.name != "learner") {
     ops::restart_followers(terminal());
   }

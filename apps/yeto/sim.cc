@@ -6,9 +6,9 @@
 
 #include "verbs.h"
 #include "yeto/base/clock.h"
-#include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/log.h"
+#include "yeto/base/output_file.h"
 #include "yeto/codec/codec.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/nearest.h"
@@ -163,13 +163,6 @@ Result<sim::PlanningOptions> read_plan(const FlagValues& values) {
   return out;
 }
 
-Status write_timeline(const std::string& file, const sim::PlanningReport& report) {
-  const auto format =
-      file.ends_with(".png") ? sim::TimelineFormat::kPng : sim::TimelineFormat::kHtml;
-  YETO_ASSIGN(const std::string content, sim::render_timeline(report, format));
-  return write_file_atomic(file, content);
-}
-
 ops::Outcome<int> plan(const FlagValues& values, bool json) {
   YETO_ASSIGN(const sim::PlanningOptions options, read_plan(values));
   const std::string file = values.text("timeline");
@@ -177,10 +170,17 @@ ops::Outcome<int> plan(const FlagValues& values, bool json) {
     return fail(ErrorCode::kType, strf("\"{}\" must end in .html or .png", file), "--timeline",
                 "name the file plan.html or plan.png");
   }
+  const bool is_png = file.ends_with(".png");
+  std::optional<OutputFile> timeline;
+  if (!file.empty()) {
+    YETO_ASSIGN(timeline, OutputFile::check(file, is_png ? kImageMark : kPageMark));
+  }
   set_log_level(LogLevel::kError);
   const sim::PlanningReport result = sim::run_planning(options);
-  if (!file.empty()) {
-    YETO_TRY(write_timeline(file, result));
+  if (timeline) {
+    const auto format = is_png ? sim::TimelineFormat::kPng : sim::TimelineFormat::kHtml;
+    YETO_ASSIGN(const std::string content, sim::render_timeline(result, format));
+    YETO_TRY(timeline->write(content));
   }
   print_answer(json ? sim::report_json(result) : sim::report_text(result));
   return result.violation.empty() ? 0 : 1;

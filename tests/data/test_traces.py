@@ -220,9 +220,9 @@ def test_missing_reasoning_is_asked_for_after_redaction(yeto: Folder, endpoint: 
     write_log(yeto.path / "logs/c.jsonl", [says("user", "q"), thought, says("assistant", "a")])
     arguments = ("codex-traces", "logs", "--out", "rows.jsonl", "--reasoning", "keep",
                  "--backfill", endpoint.url, "--backfill-model", "m")  # fmt: skip
-    refused = yeto(*arguments, OPENAI_API_KEY="wrong")
-    assert refused.returncode == 77 and "OPENAI_API_KEY" in refused.stderr
-    done = yeto(*arguments, OPENAI_API_KEY="key")
+    refused = yeto(*arguments, OPENAI_API_KEY="key")  # The right key, but nobody has named it.
+    assert refused.returncode == 77 and "--api-key-env" in refused.stderr
+    done = yeto(*arguments, "--api-key-env=TEACHER_KEY", TEACHER_KEY="key")
     assert done.returncode == 0, done.stderr
     last = [row["messages"][-1]["reasoning_content"] for row in yeto.rows()]
     assert last == ["I should count.", "I should count.", "own"]

@@ -51,13 +51,26 @@ def value(report, metric="exact_match"):
     return report["metrics"][metric]["result"]["value"]
 
 
+def test_only_a_named_key_is_sent(server, evaluate, monkeypatch):
+    monkeypatch.setenv("OPENAI_API_KEY", KEY)
+    evaluate([ROW])
+    assert server.keys == {None}
+    with pytest.raises(YetoError, match="not set") as failure:
+        evaluate([ROW], api_key_env=KEY)
+    assert KEY not in failure.value.text()
+
+
 def test_the_command_needs_no_model_and_keeps_the_key_to_itself(server, tmp_path, monkeypatch):
     monkeypatch.setenv("OPENAI_API_KEY", KEY + "\n")
     monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
     data = write_rows(tmp_path / "rows.jsonl", [talk("a", "yes"), talk("b", "no")])
     out = tmp_path / "answers.jsonl"
     command = [program(), "eval", "--url", server.url, "--data", data, "--out", out]
-    done = subprocess.run([*command, "--request-timeout=2m"], capture_output=True, text=True)
+    done = subprocess.run(
+        [*command, "--request-timeout=2m", "--api-key-env=OPENAI_API_KEY"],
+        capture_output=True,
+        text=True,
+    )
     text = " ".join(done.stdout.split())
     assert text.startswith(f"server mine at {server.url}"), done.stderr[-2000:]
     assert "loss unknown answer_tokens unknown exact_match 2 0.500 [" in text
@@ -206,7 +219,7 @@ def test_errors_name_the_row_and_never_the_key(
     monkeypatch.setenv("OPENAI_API_KEY", KEY)
     server.respond = lambda body: response
     with pytest.raises(YetoError) as failure:
-        evaluate([ROW])
+        evaluate([ROW], api_key_env="OPENAI_API_KEY")
     text = failure.value.text()
     assert failure.value.code == code and said in text and "rows.jsonl.gz:1" in text
     assert KEY not in text + capsys.readouterr().err and "/moved" not in server.paths
@@ -215,7 +228,7 @@ def test_errors_name_the_row_and_never_the_key(
 def test_a_malformed_key_is_not_shown(evaluate, monkeypatch):
     monkeypatch.setenv("OPENAI_API_KEY", f"{KEY}\nsecond line")
     with pytest.raises(YetoError, match="control character") as failure:
-        evaluate([ROW])
+        evaluate([ROW], api_key_env="OPENAI_API_KEY")
     assert KEY not in failure.value.text()
 
 

@@ -25,7 +25,7 @@ class _Stderr(logging.Handler):
 
 
 def run(request: Request) -> None:
-    os.makedirs(home(), exist_ok=True)
+    os.makedirs(home(), 0o700, exist_ok=True)
     # A merged model may not fit into /tmp.
     with tempfile.TemporaryDirectory(prefix=f"{request.command}-", dir=home()) as scratch:
         try:

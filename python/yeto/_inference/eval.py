@@ -56,7 +56,7 @@ _ORDER = (
     *CHECKS,
 )
 _NOT_WITH_URL = "tasks against compare loss-only".split()
-_ONLY_WITH_URL = "served-model request-timeout".split()
+_ONLY_WITH_URL = "api-key-env served-model request-timeout".split()
 _ONLY_WITH_RESULT = """base nf4-base device dtype engine trust-remote-code seq-len chat-template
     conventions special-token
     image-max-tokens image-max-pixels

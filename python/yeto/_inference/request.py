@@ -45,6 +45,7 @@ class Request:
     num_fewshot: int | None = None
     apply_chat_template: bool = False
     url: str = ""
+    api_key_env: str = ""
     served_model: str = ""
     request_timeout: float = 600  # Seconds.
     help: bool = False

@@ -62,7 +62,7 @@ def base_url(given: str) -> str:
         raise YetoError("E_TYPE", "--url is not an HTTP URL", hint="write http://HOST:PORT/v1")
     if "@" in parts.netloc or parts.query or parts.fragment:
         what = "--url must not contain a user, a password or a query"
-        raise YetoError("E_USAGE", what, hint="put the API key into OPENAI_API_KEY")
+        raise YetoError("E_USAGE", what, hint="pass the API key with --api-key-env")
     path = parts.path.rstrip("/") or "/v1"
     path = path.removesuffix("/chat/completions").removesuffix("/completions")
     return f"{parts.scheme}://{parts.netloc}{path}"
@@ -106,7 +106,7 @@ class Server:
         if body is None:
             timeout = min(timeout, _LISTING_TIMEOUT_S)
         try:
-            return ask(f"{self.url}/{path}", body, timeout, warn)
+            return ask(f"{self.url}/{path}", body, timeout, warn, self._request.api_key_env)
         except YetoError as error:
             if error.code == "E_UNREACHABLE" and "ssl" in error.what.lower():
                 error.hint = "check the server's certificate; a server without TLS needs http://"

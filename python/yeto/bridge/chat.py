@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """One question to an OpenAI-compatible endpoint, by the standard library alone.
 
-The key is OPENAI_API_KEY of the environment; local servers need none. Proxies and certificates are
-those of the environment. Redirects are not followed, because they would take the key along.
+A key is sent only if the caller names its environment variable. Proxies and certificates are those
+of the environment. Redirects are not followed, because they would take the key along.
 """
 
 import json
@@ -31,36 +31,41 @@ def endpoint(url: str) -> str:
     return base if base.endswith("/chat/completions") else f"{base}/chat/completions"
 
 
-def _key() -> str:
-    key = os.environ.get("OPENAI_API_KEY", "").strip()
+def _key(variable: str) -> str:
+    """Errors do not repeat `variable`, because it may be the key itself."""
+    key = os.environ.get(variable, "").strip()
+    if variable and not key:
+        what = "--api-key-env names a variable that is not set"
+        raise YetoError("E_CREDENTIALS", what, hint="export the key, and pass the variable's name")
     if not (key.isascii() and key.isprintable()):  # The HTTP library's error would show the key.
-        what = "OPENAI_API_KEY contains a control character or one that is not ASCII"
-        raise YetoError("E_CREDENTIALS", what, hint="set it to the key alone")
+        what = "the API key contains a control character or one that is not ASCII"
+        raise YetoError("E_CREDENTIALS", what, hint="set the variable to the key alone")
     return key
 
 
-def _without_key(text: str) -> str:
+def _without_key(text: str, key: str) -> str:
     """Some servers repeat a wrong key in their error."""
-    if key := _key():
-        text = text.replace(key, "***").replace(json.dumps(key)[1:-1], "***")
-    return text
+    return text.replace(key, "***").replace(json.dumps(key)[1:-1], "***") if key else text
 
 
-def _describe(problem: urllib.error.HTTPError) -> str:
+def _describe(problem: urllib.error.HTTPError, key: str) -> str:
     said = ""
     with suppress(OSError, HTTPException), problem:
         said = problem.read(ANSWER_BYTES_MAX).decode(errors="replace").strip()
-    return _without_key(f"HTTP {problem.code}: {said or problem.reason}")[:2000]
+    return _without_key(f"HTTP {problem.code}: {said or problem.reason}", key)[:2000]
 
 
-def refusal(url: str, problem: urllib.error.HTTPError) -> YetoError:
-    what = f"the endpoint returned {_describe(problem)}"
+def refusal(url: str, problem: urllib.error.HTTPError, key: str = "") -> YetoError:
+    what = f"the endpoint returned {_describe(problem, key)}"
     if 300 <= problem.code < 400:
-        target = _without_key(problem.headers.get("Location", "another URL"))
+        target = _without_key(problem.headers.get("Location", "another URL"), key)
         hint = "redirects are not followed; give the final URL"
         return YetoError("E_PROTOCOL", f"the endpoint redirects to {target}", url, hint)
     if problem.code in (401, 403):
-        return YetoError("E_CREDENTIALS", what, url, "set OPENAI_API_KEY")
+        hint = "name the variable with its key, for example --api-key-env OPENAI_API_KEY"
+        return YetoError(
+            "E_CREDENTIALS", what, url, "check the key of --api-key-env" if key else hint
+        )
     return YetoError(
         "E_USAGE", what, url, "check the model name and the URL, which ends in /v1 for most servers"
     )
@@ -71,11 +76,12 @@ def ask(
     body: dict[str, Any] | None,
     timeout_s: float | None = None,
     on_retry: Callable[[str], None] | None = None,
+    key_variable: str = "",
 ) -> Any:
     """The JSON response to a POST of `body`, or to a GET without one. Temporary failures are
     retried after growing pauses, and `on_retry` is told of each. Raises YetoError."""
     headers = {"Content-Type": "application/json", "User-Agent": "yeto"}
-    if key := _key():
+    if key := _key(key_variable):
         headers["Authorization"] = f"Bearer {key}"
     data = None if body is None else json.dumps(body).encode()
     opener = urllib.request.build_opener(NoRedirect)
@@ -88,14 +94,14 @@ def ask(
                 return json.loads(answer.read(ANSWER_BYTES_MAX))
         except urllib.error.HTTPError as problem:
             if problem.code not in PASSING:
-                raise refusal(url, problem) from None
-            last = _describe(problem)
+                raise refusal(url, problem, key) from None
+            last = _describe(problem, key)
             if (wanted := problem.headers.get("Retry-After", "")).isdecimal():
                 pause_s = min(int(wanted), _RETRY_AFTER_MAX_S)
         except json.JSONDecodeError:  # A broken connection can look like this too.
             last = "the response is not JSON"
         except (OSError, HTTPException, ValueError) as problem:
-            last = _without_key(str(getattr(problem, "reason", problem)))
+            last = _without_key(str(getattr(problem, "reason", problem)), key)
         if attempt + 1 < TRIES:
             if on_retry:
                 on_retry(last)
@@ -103,10 +109,12 @@ def ask(
     raise YetoError("E_UNREACHABLE", f"the endpoint did not respond: {last}", url)
 
 
-def complete(url: str, model: str, system: str, user: str) -> dict[str, Any]:
+def complete(
+    url: str, model: str, system: str, user: str, key_variable: str = ""
+) -> dict[str, Any]:
     """The text that `model` answers; empty if it says nothing, or if the server cut it off."""
     messages = [{"role": "system", "content": system}, {"role": "user", "content": user}]
-    answer = ask(endpoint(url), {"model": model, "messages": messages})
+    answer = ask(endpoint(url), {"model": model, "messages": messages}, key_variable=key_variable)
     try:
         text = answer["choices"][0]["message"]["content"]
     except (KeyError, IndexError, TypeError) as problem:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.report._output_file import IMAGE_MARK, PAGE_MARK, check_output, write_output
 from yeto.report.chart import INK, PALETTE, SOFT, TOP, WIDTH, Chart, Line, Marker, Point, Text, thin
 from yeto.report.chart import smooth as smooth
 from yeto.report.dashboard.export import result_page
@@ -359,18 +360,19 @@ def main(argv: Sequence[str] | None = None) -> int:
         )
         return 66
     try:
-        options.out.mkdir(parents=True, exist_ok=True)
         page, image = options.out / f"{name}.html", options.out / f"{name}.png"
-        page.write_text(_page(options.tape, options.metrics, report, options.out), encoding="utf-8")
+        check_output(page, PAGE_MARK)
+        check_output(image, IMAGE_MARK)
+        write_output(page, _page(options.tape, options.metrics, report, options.out).encode())
         print(f"wrote {page}")
         if content := to_png(report):
-            image.write_bytes(content)
+            write_output(image, content)
             print(f"wrote {image}")
         else:
             print(f"skipped {image.name}: {NO_MATPLOTLIB}")
-    except OSError as error:
-        sys.stderr.write(f"error[E_IO]: cannot write the plot: {error}\n")
-        return 1
+    except YetoError as error:
+        sys.stderr.write(error.text())
+        return error.exit_code
     return 0
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from html import escape
 
 from yeto.errors import install_hint
+from yeto.report._output_file import IMAGE_MARK, PAGE_MARK
 from yeto.report.chart import GRID, INK, LEFT, SOFT, WIDTH, Chart, Line, Shape, Text
 
 NO_MATPLOTLIB = f"matplotlib is not installed ({install_hint('plot')})"
@@ -60,7 +61,7 @@ def to_html(report: Report) -> str:
         for fact in report.facts
     )
     return (
-        '<!doctype html>\n<html lang="en"><head><meta charset="utf-8">'
+        f'<!doctype html>\n<html lang="en"><head><meta charset="utf-8">{PAGE_MARK}'
         '<meta name="viewport" content="width=device-width,initial-scale=1">'
         f"<title>{escape(report.title)}</title><style>{_STYLE}</style></head><body><main>"
         f"<h1>{escape(report.title)}</h1><p>{escape(report.introduction)}</p>{charts}"
@@ -124,5 +125,5 @@ def to_png(report: Report) -> bytes | None:
                 image.add_artist(lines.Line2D([shape.at[0]], [shape.at[1]], **style, **common))
         top -= height
     out = io.BytesIO()
-    image.savefig(out, format="png", dpi=108)
+    image.savefig(out, format="png", dpi=108, metadata={"Software": IMAGE_MARK})
     return out.getvalue()

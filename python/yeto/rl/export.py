@@ -78,7 +78,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _export(flags: argparse.Namespace) -> dict[str, Any]:
-    out = flags.out.absolute()
+    out = flags.out.resolve()
     if not (flags.place or flags.run_dir):
         raise YetoError("E_USAGE", "yeto-rl-export needs the name of a run, or --from")
     if out.exists() and (not out.is_dir() or any(out.iterdir())):

@@ -2,7 +2,6 @@
 #include "yeto/base/files.h"
 
 #include <fcntl.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 #include <cerrno>
@@ -64,7 +63,7 @@ Status write_file_atomic(const std::filesystem::path& path, ByteView bytes, unsi
   if (Status written = write_all(handle.get(), bytes, temp); !written) {
     return give_up(std::move(written).error());
   }
-  if (::fchmod(handle.get(), mode) != 0 || ::fsync(handle.get()) != 0) {
+  if (::fsync(handle.get()) != 0) {
     return give_up(io_error("cannot sync file", temp.string(), errno));
   }
   handle.reset();

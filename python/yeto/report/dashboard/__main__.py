@@ -4,13 +4,13 @@ folders, and starts this module."""
 
 import argparse
 import asyncio
-import os
 import sys
 from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
 
 from yeto.errors import YetoError, install_hint
+from yeto.report._output_file import PAGE_MARK, check_output, write_output
 from yeto.report.dashboard.export import export_page
 from yeto.report.dashboard.native import Native
 from yeto.report.dashboard.page import RUNS_MAX
@@ -22,16 +22,8 @@ def _export(native: Native, folders: Sequence[Path], out: Path) -> None:
         raise YetoError("E_USAGE", "--out must end in .html", str(out), "--out run.html")
     if len(folders) > RUNS_MAX:
         raise YetoError("E_USAGE", f"a page shows at most {RUNS_MAX} runs", "--compare")
-    partial = out.with_name(f".{out.name}.{os.getpid()}")
-    try:
-        out.parent.mkdir(parents=True, exist_ok=True)
-        try:
-            partial.write_text(export_page(native, folders), encoding="utf-8")
-            partial.replace(out)
-        finally:
-            partial.unlink(missing_ok=True)
-    except OSError as error:
-        raise YetoError("E_IO", f"cannot write the page: {error.strerror}", str(out)) from None
+    check_output(out, PAGE_MARK)
+    write_output(out, export_page(native, folders).encode())
     print(show_controls(f"wrote {out}"))
 
 

@@ -13,6 +13,7 @@ from typing import Any
 
 import yeto
 from yeto.errors import YetoError
+from yeto.report._output_file import PAGE_MARK
 
 SCHEMA = "yeto.dashboard/1"
 RUNS_MAX = 8  # Each of the compared runs has one of the COLORS of charts.js.
@@ -63,7 +64,7 @@ def render(content: dict[str, Any] | None) -> Page:
     # Without "<", no text can end the element or open a comment.
     data = to_json(content and {"schema": SCHEMA, **content}).replace("<", "\\u003c")
     html = (
-        '<!doctype html>\n<html lang="en"><head><meta charset="utf-8">\n'
+        f'<!doctype html>\n<html lang="en"><head><meta charset="utf-8">{PAGE_MARK}\n'
         f'<meta http-equiv="Content-Security-Policy" content="{policy}">\n'
         '<meta name="viewport" content="width=device-width,initial-scale=1">\n'
         f'<link rel="icon" href="data:,"><title>Yeto</title>\n<style>{style}</style></head>\n'

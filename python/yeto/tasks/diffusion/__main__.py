@@ -13,6 +13,7 @@ from yeto._core.flags import LATEST_RECIPE_VERSION
 from yeto.errors import YetoError
 from yeto.learner.cli import exit_code_of
 from yeto.learner.options import Options, parse
+from yeto.report._output_file import IMAGE_MARK, check_output, write_output
 from yeto.terminal import show_controls
 
 _PREVIEWED = 24
@@ -74,6 +75,8 @@ def preview(words: list[str]) -> None:
     if Path(own.out).suffix.lower() not in (".jpg", ".jpeg", ".png") or own.rows > 1000:
         what = "a contact sheet is a .jpg or .png file with at most 1000 examples"
         raise YetoError("E_RANGE", what, hint="change --out or --rows")
+    out = Path(own.out)
+    check_output(out, IMAGE_MARK)
     examples = Examples(options, open_pipeline(Choice.of(options), fetch_weights=False), True)
     every = examples.training + examples.heldout
     if not every:
@@ -87,7 +90,7 @@ def preview(words: list[str]) -> None:
         pictures += [mask.convert("RGB")] if (mask := one.mask()) else []
         tiles.append(sheet.Tile(pictures, f"{place} ({one.size}): {one.entry.caption}"))
     columns = min(len(tiles), 6 // max(len(tile.pictures) for tile in tiles) or 1)
-    sheet.draw_sheet(tiles, columns, 256).save(own.out, quality=90)
+    write_output(out, sheet.marked_file(sheet.draw_sheet(tiles, columns, 256), out.suffix))
     if own.o == "table":
         lines = (f"{row['place']} ({row['size']}): {row['caption']}" for row in rows)
         _say(*lines, *examples.describe(), *examples.warnings(), f"contact sheet: {own.out}")

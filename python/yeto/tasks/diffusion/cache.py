@@ -9,6 +9,7 @@ import time
 import uuid
 import weakref
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -35,12 +36,14 @@ class CacheFolder:
         root = Path(options.recipe.get("cache_dir") or Path(home()) / "cache")
         self.path = root / f"{key_of(SCHEMA, *key)}.ydc"
         self.put("label", label.encode(errors="replace"))
+        with suppress(OSError):  # An earlier release left it open, or another user owns it.
+            self.path.chmod(0o700)
         weakref.finalize(self, acquire(self.path, shared=True).release)
 
     def put(self, name: str, content: bytes) -> Path:
         unfinished = self.path / f".{uuid.uuid4().hex}"
         try:
-            self.path.mkdir(parents=True, exist_ok=True)
+            self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
             unfinished.write_bytes(content)
             return unfinished.replace(self.path / name)
         except OSError as error:

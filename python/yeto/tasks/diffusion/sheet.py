@@ -1,11 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """Puts labeled pictures into one: contact sheets and sample grids."""
 
+import io
 import textwrap
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 from PIL import Image, ImageDraw, ImageFont, ImageOps
+from PIL.PngImagePlugin import PngInfo
+
+from yeto.report._output_file import IMAGE_MARK
 
 _GAP, _LINE, _LINES = 8, 15, 3
 _LETTER_WIDTH = 6.5
@@ -44,3 +48,14 @@ def draw_sheet(tiles: Sequence[Tile], columns: int, side: int) -> Image.Image:
         for place, line in enumerate(lines):
             draw.text((left, top + side + 3 + place * _LINE), line, "white", font)
     return sheet
+
+
+def marked_file(sheet: Image.Image, suffix: str) -> bytes:
+    """A PNG or JPEG file that a later preview may replace."""
+    content, texts = io.BytesIO(), PngInfo()
+    texts.add_text("Software", IMAGE_MARK)
+    if suffix.lower() == ".png":
+        sheet.save(content, "PNG", pnginfo=texts)
+    else:
+        sheet.save(content, "JPEG", quality=90, comment=IMAGE_MARK)
+    return content.getvalue()

@@ -161,7 +161,7 @@ class Builder {
       YETO_TRY(out.rules.judge(settings_.strict, settings_.dropped_max));
     }
     // Only messages need the names; the folder may be somebody else's.
-    static_cast<void>(write_file_atomic(names_file(out.path), names_json(out.sources)));
+    static_cast<void>(write_file_atomic(names_file(out.path), names_json(out.sources), 0600));
     YETO_TRY(folder_.touch(out.path));
     if (store_ && settings_.publish) {
       YETO_TRY(store_->publish());

@@ -8,9 +8,9 @@
 #include <algorithm>
 #include <cerrno>
 #include <chrono>
-#include <cstdlib>
 
 #include "yeto/base/clock.h"
+#include "yeto/base/home.h"
 #include "yeto/data/tokens/cache_reader.h"
 #include "yeto/data/tokens/cache_writer.h"
 
@@ -24,11 +24,6 @@ constexpr const char* kDiffusionSuffix = ".ydc";
 constexpr const char* kLockSuffix = ".lock";
 constexpr const char* kFolderLock = ".builders";
 constexpr Nanos kWait = 100 * kMillisecond;
-
-std::string environment(const char* name) {
-  const char* value = std::getenv(name);
-  return value == nullptr ? "" : value;
-}
 
 bool has_reader(const fs::path& cache) {
   const Result<FileLock> lock = FileLock::take_existing(cache, 0);
@@ -51,22 +46,13 @@ std::uint64_t cache_bytes(const fs::path& cache, std::error_code& problem) {
 
 }  // namespace
 
-fs::path CacheFolder::default_dir() {
-  if (const std::string home = environment("YETO_HOME"); !home.empty()) {
-    return fs::absolute(home).lexically_normal() / "cache";
-  }
-  return fs::path(environment("HOME")) / ".yeto" / "cache";
-}
+fs::path CacheFolder::default_dir() { return yeto_home() / "cache"; }
 
 fs::path CacheFolder::path_of(const Sha256& key) const { return dir_ / (hex(key) + kSuffix); }
 
 Result<BuildLock> CacheFolder::lock(const Sha256& key,
                                     const std::function<Status()>& still_waiting) const {
-  std::error_code problem;
-  fs::create_directories(dir_, problem);
-  if (problem) {
-    return fail(io_error("cannot create the cache folder", dir_.string(), problem.value()));
-  }
+  YETO_TRY(create_private_folders(dir_));
   sweep();
   BuildLock out;
   // Waits only while another process sweeps.
@@ -107,6 +93,7 @@ void CacheFolder::remove(const fs::path& cache) const {
 }
 
 Status CacheFolder::touch(const fs::path& cache) const {
+  make_private(cache);  // It may come from a store, or from an earlier release.
   if (::utimensat(AT_FDCWD, cache.c_str(), nullptr, 0) != 0 && errno != EACCES && errno != EROFS) {
     return fail(io_error("cannot mark the cache as used", cache.string(), errno));
   }

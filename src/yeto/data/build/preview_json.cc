@@ -8,7 +8,8 @@ namespace yeto::data {
 namespace {
 
 constexpr std::string_view kPageHead = R"(<!doctype html>
-<html lang="en"><head><meta charset="utf-8"><title>%</title><style>
+<html lang="en"><head><meta charset="utf-8"><meta name="generator" content="Yeto">
+<title>%</title><style>
 :root { color-scheme: light dark; --back: #fff; --ink: #111; --dim: #777; --mark: #d7ffd7; }
 @media (prefers-color-scheme: dark) { :root { --back: #161616; --ink: #eee; --dim: #8a8a8a; } }
 body { background: var(--back); color: var(--ink); font: 15px/1.5 system-ui, sans-serif;

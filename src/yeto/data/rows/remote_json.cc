@@ -11,6 +11,7 @@
 #include "yeto/base/file_lock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/home.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/log.h"
 #include "yeto/bridge/cancel_scope.h"
@@ -55,14 +56,6 @@ bool is_commit(std::string_view revision) {
 // Not kTimeout: a call's limit leaves the SDK the time for its own tries.
 bool may_pass(ErrorCode code) {
   return code == ErrorCode::kUnreachable || code == ErrorCode::kClosed || code == ErrorCode::kIo;
-}
-
-Status make_folder(const fs::path& folder) {
-  std::error_code error;
-  fs::create_directories(folder, error);
-  return error ? Status(fail(
-                     io_error("cannot create the download folder", folder.string(), error.value())))
-               : Unit{};
 }
 
 bool has_size(const fs::path& path, std::uint64_t bytes) {
@@ -182,7 +175,7 @@ Status Remote::find_hub(Source& source, const std::string& revision) {
     return fail(ErrorCode::kProtocol, "the Python helper process returned an incomplete response",
                 source.word.text);
   }
-  YETO_TRY(make_folder(cache_ / "hub"));
+  YETO_TRY(create_private_folders(cache_ / "hub"));
   return write_file_atomic(record_of(commit), listing.dump());
 }
 
@@ -290,8 +283,9 @@ Result<std::vector<Remote::Object>> Remote::list_objects(Source& source) {
 }
 
 Result<fs::path> Remote::download(Object& object) {
+  make_private(cache_);
   for (const char* folder : {"files", "seen", "parts"}) {
-    YETO_TRY(make_folder(cache_ / folder));
+    YETO_TRY(create_private_folders(cache_ / folder));
   }
   // Processes take turns. Mostly they want the same, and whoever comes second finds it.
   YETO_ASSIGN(const FileLock lock, FileLock::take(cache_ / "lock", FileLock::kForever));

@@ -36,7 +36,7 @@ class Appender {
     path_ = path;
     before_step_ = &before_step;
     YETO_TRY(step("create"));
-    file_ = FileHandle(::open(path.c_str(), O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0644));
+    file_ = FileHandle(::open(path.c_str(), O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600));
     if (!file_) {
       return fail(io_error("cannot create file", path.string(), errno));
     }

@@ -5,11 +5,12 @@
 #include <deque>
 #include <future>
 #include <iterator>
+#include <optional>
 #include <set>
 #include <utility>
 
-#include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/output_file.h"
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/data/rows/glob.h"
 #include "yeto/data/rows/local_files.h"
@@ -22,6 +23,7 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr std::size_t kFilesShown = 20;
+constexpr OutputMark kReportMark{R"("yeto.traces/1")"};
 
 // ---- files
 
@@ -122,13 +124,13 @@ class Conversion {
     return Unit{};
   }
 
-  Result<TracesReport> finish() {
+  Result<TracesReport> finish(const std::optional<OutputFile>& report_file) {
     const std::vector<bool> keep = choose();
     for (const TraceFileReport& file : report_.files) {
       add(file.counts, report_.total);
     }
-    if (!options_.report.empty()) {
-      YETO_TRY(write_file_atomic(options_.report, report_json(report_)));
+    if (report_file) {
+      YETO_TRY(report_file->write(report_json(report_), 0600));
     }
     if (options_.strict && report_.total.bad_lines > 0) {
       return fail(bad_lines_error());
@@ -239,7 +241,12 @@ Result<TracesReport> convert_traces(const TraceOptions& options) {
   for (std::unique_ptr<Rationales>& one : rationales) {
     one = options.backfill_url.empty()
               ? nullptr
-              : std::make_unique<Rationales>(options.backfill_url, options.backfill_model);
+              : std::make_unique<Rationales>(options.backfill_url, options.backfill_model,
+                                             options.api_key_env);
+  }
+  std::optional<OutputFile> report_file;
+  if (!options.report.empty()) {
+    YETO_ASSIGN(report_file, OutputFile::check(options.report, kReportMark));
   }
   YETO_ASSIGN(RowFile rows, RowFile::create(options.out));
   // A row depends on the tools and turns of other sessions, so the logs are read twice.
@@ -265,7 +272,7 @@ Result<TracesReport> convert_traces(const TraceOptions& options) {
   };
   const auto take_rows = [&](ConvertedFile file) { return conversion.take(std::move(file)); };
   YETO_TRY(for_each_log(files, options, threads, read_rows, take_rows));
-  return conversion.finish();
+  return conversion.finish(report_file);
 }
 
 std::string report_text(const TracesReport& report) {

@@ -31,6 +31,7 @@ struct TraceOptions {
   // An OpenAI-compatible endpoint that is asked for missing reasoning; empty: nobody is.
   std::string backfill_url{};
   std::string backfill_model{};
+  std::string api_key_env{};  // The variable with the endpoint's key. Without it, none is sent.
   std::size_t threads = 1;
   std::function<bool()> cancelled = [] { return false; };  // asked by any thread
 };

@@ -36,8 +36,11 @@ std::string seen_text(const TraceChat& chat, std::size_t last) {
 
 }  // namespace
 
-Rationales::Rationales(std::string url, std::string model)
-    : url_(std::move(url)), model_(std::move(model)), bridge_({"chat", {}}) {}
+Rationales::Rationales(std::string url, std::string model, std::string key_variable)
+    : url_(std::move(url)),
+      model_(std::move(model)),
+      key_variable_(std::move(key_variable)),
+      bridge_({"chat", {}}) {}
 
 Status Rationales::fill(TraceChat& chat, TraceCounts& counts) {
   const auto last = std::find_if(chat.turns.rbegin(), chat.turns.rend(), [](const TraceTurn& turn) {
@@ -47,8 +50,11 @@ Status Rationales::fill(TraceChat& chat, TraceCounts& counts) {
     return Unit{};
   }
   const auto index = static_cast<std::size_t>(chat.turns.rend() - last) - 1;
-  const Json params{
-      {"url", url_}, {"model", model_}, {"system", kTask}, {"user", seen_text(chat, index)}};
+  const Json params{{"url", url_},
+                    {"model", model_},
+                    {"system", kTask},
+                    {"user", seen_text(chat, index)},
+                    {"key_variable", key_variable_}};
   const Result<std::string> reply = bridge_.call("complete", params.dump(), kCallTimeout);
   if (!reply) {
     const ErrorCode code = reply.error().code;

@@ -11,13 +11,14 @@
 #include <vector>
 
 #include "yeto/base/files.h"
+#include "yeto/base/output_file.h"
 #include "yeto/base/result.h"
 
 namespace yeto::data {
 
 class RowFile {
  public:
-  // kIo.
+  // A new file has mode 0600. Errors as OutputFile::check.
   static Result<RowFile> create(const std::filesystem::path& path);
   ~RowFile();
   RowFile(RowFile&&) = default;
@@ -28,12 +29,13 @@ class RowFile {
   Status publish(const std::vector<bool>& keep);
 
  private:
-  RowFile(std::filesystem::path path, std::filesystem::path temp, FileHandle file)
-      : path_(std::move(path)), temp_(std::move(temp)), file_(std::move(file)) {}
+  RowFile(OutputFile output, std::filesystem::path temp, FileHandle file)
+      : output_(std::move(output)), temp_(std::move(temp)), file_(std::move(file)) {}
   Status flush();
+  Status copy_to_stream();
   Status move_down(std::uint64_t from, std::uint64_t to, std::uint64_t bytes);
 
-  std::filesystem::path path_;
+  OutputFile output_;
   std::filesystem::path temp_;
   FileHandle file_;
   std::string waiting_;

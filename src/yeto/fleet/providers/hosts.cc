@@ -52,7 +52,8 @@ ssh -n -oBatchMode=yes -oConnectTimeout=10 -oStrictHostKeyChecking=accept-new \
   -oUserKnownHostsFile=/dev/null "$@" true || exit 1
 )sh";
 constexpr const char* kLease = R"sh(
-mkdir -p "$home/nodes" || exit 1
+(umask 077; mkdir -p "$home/nodes") || exit 1
+[ ! -O "$home/nodes" ] || chmod go= "$home/nodes"
 ln -sn "$name" "$lease" 2>/dev/null; readlink "$lease"
 )sh";
 // A relay without a host is where this connection comes from. Without setsid, job control gives the

@@ -12,6 +12,7 @@
 #include "yeto/base/clock.h"
 #include "yeto/base/file_lock.h"
 #include "yeto/base/files.h"
+#include "yeto/base/home.h"
 #include "yeto/base/result.h"
 #include "yeto/fleet/run/run_paths.h"
 #include "yeto/fleet/run/spawner.h"
@@ -20,8 +21,6 @@ namespace yeto::fleet {
 
 // An environment variable, or `fallback` if it is not set.
 std::string variable(const std::string& name, const std::string& fallback = "");
-// $YETO_HOME, else ~/.yeto.
-std::filesystem::path yeto_home();
 
 struct Claim {
   std::string run_id = {};
@@ -45,7 +44,7 @@ class Registry {
   // Takes the claim away if it is this run's.
   Status release(const std::string& name, const std::string& run_id) const;
 
-  // Makes the run's folder with its subfolders (security/ with mode 0700).
+  // Makes the run's folder with its subfolders (with mode 0700).
   Result<RunPaths> create(const std::string& name, const std::string& run_id) const;
   // Enters a folder that was copied here or lies elsewhere, and makes the subfolders that it lacks.
   // A folder elsewhere stays there and gets a link. Returns its paths in the registry.

@@ -30,18 +30,17 @@ Status make_folder(const fs::path& path, unsigned mode) {
 }
 
 Status make_parents(const fs::path& path) {
-  std::error_code problem;
-  fs::create_directories(path, problem);
-  if (problem) {
-    return fail(ErrorCode::kIo, "cannot create folder: " + problem.message(), path.string(),
-                "set YETO_HOME to a writable folder");
+  Status made = create_private_folders(path);
+  if (!made) {
+    made.error().hint = "set YETO_HOME to a writable folder";
   }
-  return Unit{};
+  return made;
 }
 
 Status make_subfolders(const RunPaths& paths) {
   YETO_TRY(make_folder(paths.security(), 0700));
-  ::chmod(paths.security().c_str(), 0700);  // A copy may have lost the mode.
+  make_private(paths.root);  // A copy may have lost the modes.
+  make_private(paths.security());
   for (const fs::path& folder : {paths.logs(), paths.logs() / "learner", paths.tape().parent_path(),
                                  paths.checkpoint(), paths.root / "islands"}) {
     YETO_TRY(make_folder(folder, 0755));
@@ -61,12 +60,6 @@ fs::path Registry::default_dir() {
     return fs::absolute(runs).lexically_normal();
   }
   return yeto_home() / "runs";
-}
-
-fs::path yeto_home() {
-  const std::string home = variable("YETO_HOME");
-  return home.empty() ? fs::path(variable("HOME")) / ".yeto"
-                      : fs::absolute(home).lexically_normal();
 }
 
 Result<FileLock> Registry::lock_claims() const {
@@ -130,7 +123,7 @@ Status Registry::release(const std::string& name, const std::string& run_id) con
 Result<RunPaths> Registry::create(const std::string& name, const std::string& run_id) const {
   YETO_TRY(make_parents(dir_));
   RunPaths paths{dir_ / strf("{}.{}", name, run6(run_id))};
-  if (::mkdir(paths.root.c_str(), 0755) != 0) {
+  if (::mkdir(paths.root.c_str(), 0700) != 0) {
     return fail(io_error("cannot create the run folder", paths.root.string(), errno));
   }
   YETO_TRY(make_subfolders(paths));

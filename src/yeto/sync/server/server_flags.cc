@@ -9,6 +9,7 @@
 #include <thread>
 
 #include "yeto/base/format.h"
+#include "yeto/base/output_file.h"
 #include "yeto/codec/codec.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/shared_rules.h"
@@ -244,6 +245,17 @@ void read_http(const FlagValues& flags, SyncerRequest& request) {
   }
 }
 
+// The syncer replaces these files again and again, and reads some of them.
+std::filesystem::path read_state_file(const FlagValues& flags, config::FlagName flag,
+                                      SyncerRequest& request) {
+  if (std::error_code problem; std::filesystem::is_other(flags.text(flag), problem)) {
+    request.errors.push_back(error_at(ErrorCode::kConflict, flags, flag,
+                                      strf("{} is a pipe or a device", flags.text(flag)),
+                                      "name a regular file"));
+  }
+  return follow_links(flags.text(flag));
+}
+
 void read_wiring(const FlagValues& flags, SyncerRequest& request) {
   ServerOptions& options = request.options;
   options.bind = read_address(flags, "bind", request.errors).value_or(options.bind);
@@ -252,10 +264,10 @@ void read_wiring(const FlagValues& flags, SyncerRequest& request) {
   request.checkpoint = flags.text("checkpoint");
   request.checkpoint_copy = flags.text("checkpoint-copy");
   options.resume = flags.on("resume");
-  options.endpoint = flags.text("endpoint");
-  options.status = flags.text("status");
-  options.tape = flags.text("tape");
-  options.description = flags.text("description");
+  options.endpoint = read_state_file(flags, "endpoint", request);
+  options.status = read_state_file(flags, "status", request);
+  options.tape = read_state_file(flags, "tape", request);
+  options.description = read_state_file(flags, "description", request);
 }
 
 // The recipe of the run: what the checkpoint's manifest and the tape tell.

@@ -121,6 +121,7 @@ Result<RunPaths> mirror_run(const std::string& source, const FlagValues& flags,
     const MirrorSource remote{source.substr(0, colon), source.substr(colon + 1)};
     const RunPaths copy{std::filesystem::absolute(flags.text("out")).lexically_normal()};
     YETO_ASSIGN(const std::string folder, open_mirror(remote, copy));
+    make_private(copy.root);
     return keep_updating(
         copy, [&] { return update_over_ssh(remote, folder, copy); }, flags, context);
   }

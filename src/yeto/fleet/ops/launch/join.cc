@@ -116,7 +116,7 @@ Result<Joined> join_run(const Ticket& ticket, const FlagValues& flags, const Con
     return fail(ErrorCode::kNotFound, "--data: " + problem.message(), flags.text("data"),
                 "remove the flag to download the data from the run");
   }
-  fs::create_directories(below, problem);
+  YETO_TRY(create_private_folders(below));
   std::string folder = (below / "join-XXXXXX").string();
   if (::mkdtemp(folder.data()) == nullptr || ::chdir(folder.c_str()) != 0) {
     return fail(io_error("cannot create a working directory", folder, errno));
