@@ -2,7 +2,7 @@
 """A task whose answer is only in the picture: a parcel goes to the gate of its colour.
 
     python examples/images/parcels.py make FOLDER
-    python examples/images/parcels.py score FOLDER ADAPTER
+    python examples/images/parcels.py score FOLDER ADAPTER [--base LOCAL_MODEL]
 
 `make` writes train.jsonl, heldout.jsonl, and shuffled.jsonl, in which the training pictures are
 dealt evenly over the answers. `score` uses only Transformers and PEFT. Chance is 0.25.
@@ -51,14 +51,14 @@ def make(folder: Path) -> None:
     write_rows(folder / "shuffled.jsonl", names, sorted(colours))
 
 
-def score(folder: Path, adapter: Path) -> dict[str, float]:
+def score(folder: Path, adapter: Path, base: str = "") -> dict[str, float]:
     """How often the first token is that of the right answer, and its mean probability."""
     import torch
     from peft import PeftConfig, PeftModel
     from transformers import AutoModelForImageTextToText, AutoProcessor
 
     processor = AutoProcessor.from_pretrained(adapter)
-    base = PeftConfig.from_pretrained(str(adapter)).base_model_name_or_path
+    base = base or PeftConfig.from_pretrained(str(adapter)).base_model_name_or_path
     model = AutoModelForImageTextToText.from_pretrained(base, dtype=torch.float32)
     model = PeftModel.from_pretrained(model, adapter)
     right, probability = 0, 0.0
@@ -81,8 +81,9 @@ if __name__ == "__main__":
     scoring = commands.add_parser("score")
     scoring.add_argument("folder", type=Path)
     scoring.add_argument("adapter", type=Path)
+    scoring.add_argument("--base", default="")
     given = parser.parse_args()
     if given.command == "make":
         make(given.folder)
     else:
-        print(json.dumps(score(given.folder, given.adapter)))
+        print(json.dumps(score(given.folder, given.adapter, given.base)))

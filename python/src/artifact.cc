@@ -14,6 +14,7 @@
 #include "yeto/adapter/json_edit.h"
 #include "yeto/adapter/model_files.h"
 #include "yeto/artifact/draft.h"
+#include "yeto/artifact/private_text.h"
 #include "yeto/artifact/trained.h"
 #include "yeto/artifact/usage.h"
 #include "yeto/base/non_finite_json.h"
@@ -89,6 +90,9 @@ void seal_trained(const std::string& folder, nb::handle setup, nb::handle proven
   assign(out.run.targets, provenance.attr("run_targets"));
   assign(out.base.source, provenance.attr("base").attr("source"));
   assign(out.base.id, setup.attr("base_id"));
+  if (const nb::object path = setup.attr("base_path"); !path.is_none()) {
+    assign(out.base.others["path"], path);
+  }
   assign(out.base.revision, provenance.attr("base").attr("revision"));
   assign_digest(out.base.tree_sha256, provenance, "base_sha256");
   assign_digest(out.base.weights_sha256, setup, "weights_sha256");
@@ -138,6 +142,13 @@ void bind_artifact(nb::module_& module) {
   module.def("edit_json", [](std::string_view original, std::string_view wanted) {
     return unquote_non_finite(
         adapter::edit_json(quote_non_finite(original), quote_non_finite(wanted)));
+  });
+  module.def("keep_text", [](const nb::bytes& text) {
+    return artifact::keep_text({text.c_str(), text.size()});
+  });
+  module.def("kept_text", [](const std::string& recorded) -> std::optional<nb::bytes> {
+    const std::optional<std::string> text = artifact::kept_text(recorded);
+    return text ? std::optional(nb::bytes(text->data(), text->size())) : std::nullopt;
   });
   module.def("untied_head_warning", &artifact::untied_head_warning);
 }

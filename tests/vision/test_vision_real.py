@@ -18,6 +18,6 @@ def test_smolvlm_learns_from_the_pictures(islands):
     task["make"](data)
     base = download("HuggingFaceTB/SmolVLM-256M-Instruct")
     train(islands, base, data / "train.jsonl", f"--config={EXAMPLE / 'parcels.yaml'}")
-    found = task["score"](data, islands.folder / "out")
+    found = task["score"](data, islands.folder / "out", str(base))
     print(found)
     assert found["accuracy"] >= 0.9 and found["probability"] >= 0.7

@@ -387,6 +387,12 @@ def seal_trained(folder: str, setup: object, provenance: object, contents: objec
     """Like `seal`, with a manifest that is made from the three dataclasses of
     `yeto.learner.manifest`. Raises ArtifactError."""
 
+def keep_text(text: bytes, /) -> str:
+    """See artifact/private_text.h."""
+
+def kept_text(recorded: str, /) -> bytes | None:
+    """See artifact/private_text.h."""
+
 def tensors_for_merge(adapter: str, model: str) -> list[str]:
     """The names of the model's tensors that a merge of the adapter needs. Only headers are read.
     Raises ValueError if names or shapes do not fit."""

@@ -49,7 +49,7 @@ class Side:
 
     @property
     def source(self) -> str:
-        return str(self.adapter.folder) if self.adapter else self.model.reference
+        return str(self.adapter.folder) if self.adapter else self.model.place
 
 
 class Models:
@@ -130,7 +130,7 @@ class Models:
             return side
         if source not in self._plain_copies:
             out = self.scratch / f"{side.name}-dequantized"
-            say(f"dequantizing {side.model.reference} into a temporary model in {out}")
+            say(f"dequantizing {side.model.place} into a temporary model in {out}")
             call("merge", dict(adapter=source, out=out, dtype=DTYPES[self.settings(side).dtype]))
             self._plain_copies[source] = self._side(side.name, Result(out)).model
         return replace(side, model=self._plain_copies[source])
@@ -220,7 +220,7 @@ class Serving:
         shares = side.model.path == result.model.path and (is_hf or not side.adapter)
         if (wanted := result if shares else side) is not self._started:
             await self.close()
-            say(f"loading {side.model.reference}")
+            say(f"loading {side.model.place}")
             settings = self._settings(wanted)
             count = _threads() if settings.on_cpu else self._options.rollout_num_gpus_per_engine
             opening = open_pool(settings, self._models.scratch, range(count))

@@ -12,6 +12,7 @@ from typing import Any
 from yeto._api.run import Run
 from yeto._inference.request import Request
 from yeto.errors import YetoError
+from yeto.learner._private_text import kept_folder, kept_text
 from yeto.learner.base import BaseFolder, open_base
 from yeto.learner.options import Options, parse
 from yeto.text.tokenizer import file_digests, optional_json
@@ -20,7 +21,7 @@ _MANIFEST = "yeto_manifest.json"
 # None of these may name code or a file, because a manifest can come from anyone.
 _INHERITED = """template_arg reasoning train_on train_reasoning train_tool_calls val_seed
     allow_special_tokens image_max_tokens image_max_pixels rl_prompt_format rollout_stop
-    conventions special_token system_prompt""".split()
+    conventions special_token""".split()
 
 
 @dataclass(frozen=True)
@@ -68,9 +69,11 @@ class Result:
         base, run = self.manifest.get("base") or {}, self.manifest.get("run") or {}
         if base.get("source") == "hub":
             return base["id"], base.get("revision")
+        if folder := kept_folder(base.get("path")):
+            return folder, None
         if self.adapter:
             return self.adapter.get("base_model_name_or_path") or "", self.adapter.get("revision")
-        with suppress(YetoError, KeyError):  # A manifest has no paths, but the run's record does.
+        with suppress(YetoError, KeyError):  # Earlier releases have it only in the run's record.
             record = optional_json(Run(run["name"] or "").folder / "run.json")
             path = record["flags"]["model"]["text"]
             if record["run_id"] == run["id"] and Path(path).is_dir():
@@ -102,6 +105,8 @@ def learner_options(request: Request, recipe: dict[str, Any]) -> Options:
         values = value if isinstance(value, list) else [value]
         words += [flag if one is True else f"{flag}={one}" for one in values]
     words = [word for word in words if key(word) not in map(key, request.learner_flags)]
+    if request.command == "eval" and ["--system-prompt"] not in map(key, request.learner_flags):
+        words += _system_prompt_flag(recipe)
     words += [f"--data={source}" for source in (request.data or "unused").split("\n")]
     words += [
         f"--model={request.result or 'unused'}",
@@ -112,6 +117,15 @@ def learner_options(request: Request, recipe: dict[str, Any]) -> Options:
     words += [f"--device={request.device}", f"--rollout-engine={request.engine}"]
     with redirect_stderr(io.StringIO()):  # The executable has warned about the given flags.
         return parse([*words, *request.learner_flags])
+
+
+def _system_prompt_flag(recipe: dict[str, Any]) -> list[str]:
+    if not (recorded := recipe.get("system_prompt")):
+        return []
+    if (text := kept_text(str(recorded))) is None:
+        what = "the result was trained with a system prompt, and records only its digest"
+        raise YetoError("E_USAGE", what, hint="pass the text with --system-prompt")
+    return [f"--system-prompt={text}"]
 
 
 def open_result(name: str) -> Result:

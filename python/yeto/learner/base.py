@@ -72,11 +72,16 @@ class BaseFolder:
 
     @property
     def reference(self) -> str:
-        """How an adapter names this base. A node has only a copy of a local folder, and the adapter
-        is used on the machine that launched the run."""
+        """How an adapter names this base. An adapter may be published, so of a local folder this
+        is only the name, in a form that no library takes for a model of the Hub."""
+        return self.id if self.source == "hub" else f"./{Path(self.place).name}"
+
+    @property
+    def place(self) -> str:
+        """The Hub ID, or the folder on the machine that launched the run. A node has a copy."""
         if self.source == "hub":
             return self.id
-        return str(Path(os.environ.get("YETO_BASE_FOLDER") or self.original.path.resolve()))
+        return os.environ.get("YETO_BASE_FOLDER") or str(self.original.path.resolve())
 
     def tokenizer_digest(self) -> str:
         path = self.original.path

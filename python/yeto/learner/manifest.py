@@ -8,6 +8,7 @@ from typing import Any
 
 from yeto import _core, version
 from yeto.errors import YetoError
+from yeto.learner._private_text import keep_text
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import FLAGS, Options
 from yeto.text.tokenizer import file_digest, listing_digest
@@ -75,6 +76,7 @@ class _Setup:
     run_id: str | None
     run_dir: str | None
     base_id: str
+    base_path: str | None  # A digest.
     weights_sha256: str | None
     text_sha256: str | None
     tokenizer_sha256: str
@@ -96,6 +98,7 @@ def seal(folder: Path, options: Options, provenance: Provenance, contents: Conte
         run_id=options.run_id or None,
         run_dir=options.run_dir,
         base_id=base.name,
+        base_path=keep_text(base.place) if base.reference.startswith("./") else None,
         weights_sha256=weights_sha256,
         text_sha256=text_sha256,
         tokenizer_sha256=base.tokenizer_digest(),

@@ -9,6 +9,7 @@
 #include "yeto/adapter/text_files.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/pipeline.h"
+#include "yeto/artifact/private_text.h"
 #include "yeto/artifact/trained.h"
 #include "yeto/artifact/usage.h"
 #include "yeto/base/files.h"
@@ -24,6 +25,9 @@ namespace fs = std::filesystem;
 
 // Where the adapter says that its base is.
 std::string own_base(const PeftConfig& config, const artifact::BasePart& base) {
+  if (const std::optional<std::string> folder = artifact::local_base_folder(base)) {
+    return *folder;
+  }
   std::error_code error;
   if (fs::is_directory(config.base, error)) {
     return config.base;
@@ -207,7 +211,6 @@ bool has_tokenizer_of_transformers5(const fs::path& folder) {
   return config && config->find(R"("backend":)") != std::string::npos;
 }
 
-// A manifest has no paths, so only a base model of the Hub is found without --base.
 Status find_base_files(const MergeOptions& options, const artifact::BasePart& base, MergeJob& job) {
   job.base_files = options.adapter;
   if (!options.base.empty() && base.tree_sha256) {

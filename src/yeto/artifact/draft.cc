@@ -11,9 +11,11 @@
 #include <utility>
 #include <vector>
 
+#include "yeto/artifact/private_text.h"
 #include "yeto/artifact/usage.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
+#include "yeto/base/output_file.h"
 #include "yeto/config/flags.h"
 
 namespace yeto::artifact {
@@ -135,10 +137,11 @@ Status empty_folder(const fs::path& folder) {
   return io_status(problem, "cannot list", folder);
 }
 
-// "out/" and "." name a folder too.
+// "out/", "." and a link name a folder too.
 fs::path named(const fs::path& given) {
   const fs::path path = fs::absolute(given).lexically_normal();
-  return path.has_filename() ? path : path.parent_path();
+  const fs::path folder = follow_links(path.has_filename() ? path : path.parent_path());
+  return folder.has_filename() ? folder : folder.parent_path();
 }
 
 // Of the folders that the target will lie in, the lowest that is there.
@@ -227,6 +230,7 @@ Result<Manifest> seal(const fs::path& folder, Manifest manifest, const SealOptio
       manifest.recipe.erase(flag.field());
     }
   }
+  replace_private_texts(manifest);
   manifest.tree_sha256 = tree_digest(manifest.files);
   manifest.created_utc = utc_text(wall_now());
   manifest.code.yeto = YETO_VERSION;

@@ -6,6 +6,7 @@
 
 #include "yeto/artifact/call_parsers.h"
 #include "yeto/artifact/gap.h"
+#include "yeto/artifact/private_text.h"
 #include "yeto/artifact/trained.h"
 #include "yeto/artifact/usage.h"
 #include "yeto/artifact/versions.h"
@@ -269,6 +270,9 @@ std::string model_card(const fs::path& folder, const Manifest& manifest) {
     return step_note;
   }
   std::string text = card_header(*usage, manifest.base) + step_note;
+  if (usage->is_adapter && manifest.base.source == "local") {
+    text += strf("Replace `{}` with the path of the base model.\n\n", usage->base);
+  }
   text += strf("## Load it\n\n```python\n{}```\n\n## Serve it\n\n", python_example(*usage));
   if (!usage->warning.empty()) {
     text += strf("**Warning:** {}.\n\n", usage->warning);
@@ -297,10 +301,11 @@ std::string model_card(const fs::path& folder, const Manifest& manifest) {
 
 std::string serving_lines(const fs::path& folder, const std::string& merged) {
   const Result<Manifest> manifest = read_manifest(folder);
-  const std::optional<Usage> usage = manifest ? usage_of(folder, *manifest) : std::nullopt;
+  std::optional<Usage> usage = manifest ? usage_of(folder, *manifest) : std::nullopt;
   if (!usage) {
     return "";
   }
+  usage->base = local_base_folder(manifest->base).value_or(usage->base);
   std::string text = usage->warning.empty() ? "" : strf("  warning: {}\n", usage->warning);
   if (!usage->needs_merge.empty()) {
     text += strf("  merge it before serving: {}\n", merge_reason(*usage));

@@ -13,6 +13,7 @@
 #include "yeto/adapter/model_config.h"
 #include "yeto/adapter/peft_adapter.h"
 #include "yeto/artifact/draft.h"
+#include "yeto/artifact/private_text.h"
 #include "yeto/artifact/usage.h"
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
@@ -196,7 +197,8 @@ Status write_mlx_files(const adapter::PeftAdapter& peft, const artifact::BasePar
   }
   if (!experts.empty() || !peft.token_rows.empty()) {
     if (base_place.empty()) {
-      base_place = peft.config.base + (recorded.revision ? "@" + *recorded.revision : "");
+      base_place = artifact::local_base_folder(recorded).value_or(
+          peft.config.base + (recorded.revision ? "@" + *recorded.revision : ""));
     }
     YETO_ASSIGN(const weights::ModelFolder base, open_run_base(base_place, recorded));
     YETO_ASSIGN(const adapter::ModelConfig config, adapter::read_model_config(base.path()));

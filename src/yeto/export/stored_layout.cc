@@ -5,6 +5,7 @@
 
 #include "yeto/adapter/base_model.h"
 #include "yeto/artifact/description.h"
+#include "yeto/artifact/private_text.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
@@ -101,7 +102,10 @@ Result<StoredLayout> take_stored_layout(const std::filesystem::path& folder,
   try {
     const auto json = with_sorted_keys(try_parse_json(text));
     YETO_TRY(add_trained(json.at("trained"), trained, out));
-    const std::string place = base_place.empty() ? json.at("base").get<std::string>() : base_place;
+    const std::string place =
+        base_place.empty()
+            ? artifact::local_base_folder(base).value_or(json.at("base").get<std::string>())
+            : base_place;
     YETO_ASSIGN(const std::vector<weights::TensorRef> available,
                 std::filesystem::exists(frozen, problem) ? tensors_in_file(frozen)
                                                          : tensors_in_base(place, base));

@@ -6,6 +6,7 @@
 #include <optional>
 #include <set>
 
+#include "yeto/artifact/private_text.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/shell.h"
@@ -133,13 +134,25 @@ std::string as_typed(const config::FlagSpec* flag, const Json& value) {
   if (flag != nullptr && flag->type == config::FlagType::kChoice && value.is_boolean()) {
     return value.get<bool>() ? "on" : "off";
   }
-  return value.is_string() ? value.get<std::string>() : canonical_json(value);
+  if (value.is_string()) {
+    const std::string text = value.get<std::string>();
+    return artifact::kept_text(text).value_or(strf("(the text with the digest {})", text));
+  }
+  return canonical_json(value);
 }
 
 // Empty if the recipe does not have the field.
 std::string typed_field(const Recipe& recipe, const std::string& field) {
   const auto found = recipe.fields.find(field);
   return found == recipe.fields.end() ? "" : as_typed(nullptr, try_parse_json(found->second.text));
+}
+
+// The field as a manifest records it.
+Json public_field(const Recipe& recipe, const std::string& field) {
+  const auto found = recipe.fields.find(field);
+  return found == recipe.fields.end()
+             ? Json()
+             : try_parse_json(artifact::public_value(field, found->second).text);
 }
 
 // Whether the recipe rules out a condition of the form "flag=value", so the flag does nothing.
@@ -171,6 +184,9 @@ bool mean_the_same(const Rule& rule, const Recipe& before, const Recipe& now) {
   const std::string old = typed_field(before, rule.field);
   const std::string fresh = typed_field(now, rule.field);
   if (rule.flag != nullptr && has_no_effect(*rule.flag, before) && has_no_effect(*rule.flag, now)) {
+    return true;
+  }
+  if (public_field(before, rule.field) == public_field(now, rule.field)) {
     return true;
   }
   if (rule.field == "lora_targets") {

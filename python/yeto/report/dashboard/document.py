@@ -115,7 +115,9 @@ def _islands(overview: Json, history: History, end: float) -> list[Json]:
 
 
 def remove_private_parts(document: Json) -> None:
-    """Paths, hosts and error texts: a delivered result may be published."""
+    """Prompts, paths, hosts and error texts: a delivered result may be published."""
+    for sample in document["samples"]:
+        sample["prompt"] = ""
     own = ["damaged_lines"]
     if document["status"]:
         own += [one["code"] for one in document["status"]["problems"] if one.get("public")]

@@ -48,6 +48,7 @@ class Settings:
     model_files: Sequence[str] = ()
     prediction_type: str | None = None
     zero_terminal_snr: bool = False
+    model_path: str | None = None  # A digest, like each of `model_files`.
 
     @property
     def size(self) -> Size:

@@ -14,6 +14,7 @@ from typing import Any
 from yeto._core import data
 from yeto._shared_answers import once_per_file
 from yeto.errors import YetoError
+from yeto.learner._private_text import keep_text
 from yeto.learner._process.outage import retrying_hub
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
@@ -73,9 +74,11 @@ class PipelineFolder(BaseFolder):
         return self.id if self.revision else super().reference
 
     def file_references(self) -> list[str]:
-        """As `reference`, for the files of --model-file."""
-        paths = enumerate(self.checkpoint.paths)
-        return [os.environ.get(f"YETO_MODEL_FILE_{n}") or str(p.absolute()) for n, p in paths]
+        """The digests of the paths of --model-file, on the machine that launched the run."""
+        return [
+            keep_text(os.environ.get(f"YETO_MODEL_FILE_{number}") or str(path.absolute()))
+            for number, path in enumerate(self.checkpoint.paths)
+        ]
 
     def parts(self, *prefixes: str) -> list[str]:
         """The components whose names begin with one of these."""

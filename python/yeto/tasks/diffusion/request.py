@@ -8,6 +8,7 @@ from pathlib import Path
 from PIL.Image import Image
 
 from yeto.errors import YetoError
+from yeto.learner._private_text import kept_folder, kept_text
 from yeto.tasks.diffusion import adapter, media
 from yeto.tasks.diffusion.buckets import check_size
 from yeto.tasks.diffusion.family import Size
@@ -58,8 +59,9 @@ def check_request(request: Request, fetch_weights: bool, revision: str | None = 
         raise YetoError("E_USAGE", what, request.adapter, "pass the same file again")
     if request.model is None:
         revision = settings.model_revision
-    model, family_file = request.model or settings.model, request.diffusion_adapter
-    files = request.model_file or (() if request.model else settings.model_files)
+    model = request.model or kept_folder(settings.model_path) or settings.model
+    family_file = request.diffusion_adapter
+    files = request.model_file or (() if request.model else _model_files(settings))
     objective = settings.prediction_type, settings.zero_terminal_snr
     choice = Choice(model, revision, family_file, settings.first_frame, files, *objective)
     base = open_pipeline(choice, fetch_weights=fetch_weights)
@@ -80,6 +82,14 @@ def check_request(request: Request, fetch_weights: bool, revision: str | None = 
         raise YetoError("E_CONFLICT", "--fps needs a video model", hint="remove it")
     prompts = [fill_trigger(prompt, settings.trigger_word) for prompt in request.prompt]
     return Job(base, prompts, size, request.fps or settings.fps, _image(request, base, size))
+
+
+def _model_files(settings: adapter.Settings) -> list[str]:
+    files = [path for path in map(kept_text, settings.model_files) if path]
+    if len(files) < len(settings.model_files):
+        what = "the adapter was trained with --model-file on another machine"
+        raise YetoError("E_USAGE", what, hint="pass the files that base.id of its manifest names")
+    return files
 
 
 def fill_trigger(prompt: str, trigger: str | None) -> str:

@@ -21,6 +21,7 @@ from yeto.backends.torch.memory import Memory
 from yeto.backends.torch.task import Task
 from yeto.errors import YetoError
 from yeto.learner._evaluation.samples import FOLDER
+from yeto.learner._private_text import keep_text
 from yeto.learner.base import BaseFolder
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
@@ -136,6 +137,7 @@ class Diffusion(Task):
         clip = ClipSettings.of(options, base.family)
         settings = adapter.Settings(
             model=base.reference,
+            model_path=None if base.revision else keep_text(base.place),
             model_revision=base.revision,
             model_files=base.file_references(),
             prediction_type=options.prediction_type,
@@ -170,9 +172,9 @@ class Diffusion(Task):
         self.model.model.eval()
         try:
             sampler = Sampler(self._components, dict(self.model.model))
-            for prompt in self._prompts:
+            for number, prompt in enumerate(self._prompts, 1):  # The grids may be published.
                 made = (sampler.frames(self._texts[prompt], shot, seed, between) for seed in seeds)
-                tiles.append(sheet.Tile(sheet.some_frames(sum(made, [])), prompt))
+                tiles.append(sheet.Tile(sheet.some_frames(sum(made, [])), f"prompt {number}"))
             del sampler
         finally:
             self.model.model.train()

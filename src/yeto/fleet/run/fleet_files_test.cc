@@ -610,7 +610,7 @@ TEST_F(FleetFiles, SummaryHasTheFiguresAndNullForTheRest) {
   for (const char* part :
        {"\"heldout_loss_before\": 3.25", "\"heldout_loss_after\": 2.0", "\"train_seconds\": 32.0",
         "\"tokens\": 4000", "\"commits\": 36", "\"pushes\": 18", "\"restarts\": 3",
-        "\"prompt\": \"p?\"", "\"sample_before\": \"dunno\"", "\"sample_after\": null",
+        "\"prompt\": null", "\"sample_before\": \"dunno\"", "\"sample_after\": null",
         "\"bytes_received\": null"}) {
     EXPECT_NE(text.find(part), std::string::npos) << part << "\n" << text;
   }

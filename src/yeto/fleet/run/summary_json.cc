@@ -19,7 +19,6 @@ struct SummaryFigures {
   std::map<std::string, Json> eval;         // "before", "after" → loss
   std::map<std::string, Json> sample, metrics;
   std::map<std::string, std::optional<double>> newest_ts;  // Of each kind of these.
-  Json prompt;
   std::optional<double> best;  // The validation loss of the stored best version.
   Json best_step;
   std::int64_t commits = 0;
@@ -83,9 +82,6 @@ void take_metric(const Json& json, SummaryFigures& out) {
     out.repeated_rounds = member(json, "repeated_rounds");
   } else if (event == "sample" && is_newest(json, event + when, out)) {
     out.sample[when] = json.contains("text") ? json["text"] : Json();
-    if (json.contains("prompt")) {
-      out.prompt = json["prompt"];
-    }
   } else if (event.empty() && json.contains("step") && json.contains("ts")) {
     out.rounds = json.contains("rl") ? json["step"] : out.rounds;
     const double ts = json["ts"].get<double>();
@@ -213,7 +209,7 @@ std::string summary_json(const RunPaths& paths, const RunRecord& record, const C
               {"tokens", or_null(status.run_tokens)},
               {"commits", commits},
               {"islands", islands},
-              {"prompt", figures.prompt},
+              {"prompt", nullptr},  // The summary may be published.
               {"sample_before", figures.sample["before"]},
               {"sample_after", figures.sample["after"]}};
   for (const std::string when : {"before", "after"}) {

@@ -6,6 +6,7 @@
 #include <thread>
 
 #include "yeto/artifact/draft.h"
+#include "yeto/artifact/private_text.h"
 #include "yeto/config/aliases.h"
 #include "yeto/fleet/control/boot.h"
 #include "yeto/fleet/control/follower.h"
@@ -292,11 +293,24 @@ Status fill_folder(Launch& launch, const Registry& registry) {
   return registry.link_newest(record.name, paths);
 }
 
+// The result will have only the digests of these, and may be written on another machine.
+void keep_private_texts(const FlagValues& flags) {
+  for (const config::FlagName flag : config::FlagNames{"model", "system-prompt"}) {
+    if (flags.has(flag)) {
+      artifact::keep_text(flags.text(flag));
+    }
+  }
+  for (const std::string& file : flags.list("model-file")) {
+    artifact::keep_text(file);
+  }
+}
+
 Status create_run(Launch& launch, const Registry& registry) {
   if (!is_kept_offline()) {
     YETO_TRY(artifact::reserve_repository(launch.record.output, send_options(launch.record.flags),
                                           result_bytes_min(launch)));
   }
+  keep_private_texts(launch.record.flags);
   YETO_ASSIGN(launch.paths, registry.create(launch.record.name, launch.record.run_id));
   Status filled = fill_folder(launch, registry);
   if (std::error_code problem; !filled) {
