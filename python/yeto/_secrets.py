@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps keys out of captured code, which is stored with the run and in its --control-store."""
+"""Keeps keys out of the user's code, which is stored with the run and in its --control-store."""
 
 import ast
 import os

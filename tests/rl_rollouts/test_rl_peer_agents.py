@@ -21,6 +21,7 @@ from yeto.errors import YetoError
 from yeto.learner.options import parse
 from yeto.rl._prompts.chat import ChatTokenizer
 from yeto.rl._user import stand_ins, user_code, user_packages
+from yeto.rl._user.variables import only_agent_variables
 from yeto.rl.agents import check_agent, open_agent
 from yeto.rl.environments import Environment
 from yeto.rl.ports import Sampling
@@ -327,12 +328,12 @@ def test_a_key_in_the_tool_config_is_not_stored(tmp_path):
     assert "a1b2" not in str(refusal.value) and not list(tmp_path.glob("code/**/*.yaml"))
 
 
-def test_a_variable_that_other_machines_would_lack_is_named(chat, monkeypatch, caplog):
+def test_a_variable_of_the_tool_config_must_be_named(monkeypatch):
     monkeypatch.setenv("SHOP_CURRENCY", "USD")
-    check_agent(options_of(TOOLS, "--rollout-remote", "--reward-env=SHOP_CURRENCY"), chat)
-    assert "SHOP_CURRENCY" not in caplog.text
-    check_agent(options_of(TOOLS, "--rollout-remote"), chat)
-    assert "send it with --reward-env SHOP_CURRENCY" in caplog.text
+    with only_agent_variables(options_of(TOOLS, "--reward-env=SHOP_CURRENCY")):
+        assert os.environ["SHOP_CURRENCY"] == "USD"
+    with pytest.raises(YetoError, match="SHOP_CURRENCY"), only_agent_variables(options_of(TOOLS)):
+        pass
 
 
 def test_a_module_that_only_the_trainers_environment_has_is_left_to_the_islands(chat, caplog):

@@ -54,6 +54,23 @@ def test_a_package_and_its_imports_are_copied_without_secrets(tmp_path):
     assert pack(tmp_path / "code", *flags, "--rl-algorithm-spec=spec.toml")[1] == set(wanted)
 
 
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"judge.py": "API_KEY = 'swordfish-3'"},
+        {"judge.py": "import near", "near.py": "client = dict(token='swordfish-1')"},
+        {"judge.py": "open('settings.json')", "settings.json": '{"a": "swordfish-1"}'},
+    ],
+)
+def test_a_key_in_a_file_is_refused_and_not_copied(tmp_path, monkeypatch, files):
+    monkeypatch.setenv("JUDGE_TOKEN", "swordfish-1")
+    write(files)
+    with pytest.raises(YetoError, match=f"{list(files)[-1]} cannot be sent") as refusal:
+        pack(tmp_path / "code", "--reward-function=judge:score")
+    assert "swordfish" not in refusal.value.text() and "--reward-env" in refusal.value.hint
+    assert not any("swordfish" in path.read_text() for path in tmp_path.glob("code/*"))
+
+
 def test_editing_after_launch_changes_nothing(tmp_path, monkeypatch):
     sources = {
         "../other/f.py": "from near import N\nimport shared\nvalue = N + shared.N",

@@ -27,6 +27,7 @@ from yeto.rl._rounds.adapter_rounding import correct_for_rounding
 from yeto.rl._teacher.teacher import find_teacher
 from yeto.rl._teacher.teacher_check import check_teacher
 from yeto.rl._user import user_code, user_packages
+from yeto.rl._user.variables import only_agent_variables
 from yeto.rl.agents import check_agent
 from yeto.rl.algorithms import AlgorithmSpec, check_loss_function, load_spec
 from yeto.rl.elastic.splits import check_elastic
@@ -132,6 +133,8 @@ def _findings(options: Options) -> dict[str, Any]:
     engine = check_engine(rollout, base, prompts.processor)
     _warn_of_short_responses(options, prompts)
     teacher = find_teacher(options, fetch_weights=False) if options.teacher else None
+    with only_agent_variables(options):
+        agent = check_agent(options, prompts.chat)
     plan = [
         f"placement: {options.rl_placement}; {_PLACEMENTS[options.rl_placement]}; "
         f"policy age {options.rl_max_policy_age}",
@@ -139,7 +142,7 @@ def _findings(options: Options) -> dict[str, Any]:
         f"algorithm: {spec.describe()}",
         *prompts.describe(),
         *check_rewards(options, prompts, score_references=not options.run_dir),
-        *check_agent(options, prompts.chat),
+        *agent,
         *user_packages.describe(targets),
         *trainer,
         *engine,

@@ -37,6 +37,7 @@ class ChatTokenizer:
         overrides: Overrides | None = None,
     ) -> None:
         """`template` replaces the tokenizer's own, and `arguments` are its variables."""
+        self._arguments = folder, template, arguments, allow_special_tokens, overrides
         tokenizer = open_tokenizer(str(folder))
         self.tokenizer = tokenizer = overrides.with_tokens(tokenizer) if overrides else tokenizer
         given = TextOptions(template_args=dict(arguments or {})).template_args
@@ -61,6 +62,9 @@ class ChatTokenizer:
         self.reasoning = find_format((source or "") + (tokenizer.template or ""), probed)
         added = tokenizer.added_tokens()
         self.unknown_reasoning = unknown_markers(source or "", probed, added.values())
+
+    def __reduce__(self) -> tuple[type, tuple[object, ...]]:
+        return ChatTokenizer, self._arguments
 
     def encode(self, text: str) -> list[int]:
         """Adds no token. Text that spells a special token becomes that token."""

@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import signal
+import socket
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -33,6 +34,12 @@ class Child:
         except TimeoutError:
             return f"did not finish within {seconds:g} s"
         return f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
+
+    async def shut_down_at_exit(self, connection: socket.socket) -> None:
+        """Other processes of its group hold its end of a socket too, so its exit closes nothing."""
+        await self.process.wait()
+        with contextlib.suppress(OSError):
+            connection.shutdown(socket.SHUT_RD)
 
     def tail(self) -> str:
         """The last lines that this process wrote. Earlier exceptions come first, since a server

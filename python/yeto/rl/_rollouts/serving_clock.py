@@ -3,6 +3,7 @@
 
 import asyncio
 import time
+from collections.abc import Callable
 
 
 class ServingClock:
@@ -13,12 +14,20 @@ class ServingClock:
         self._running.set()
         self._paused_at = 0.0
         self._past_pauses = 0.0  # In seconds.
+        self._on_change: Callable[[bool], None] = lambda _: None
 
     @property
     def is_running(self) -> bool:
         return self._running.is_set()
 
+    def watch(self, on_change: Callable[[bool], None]) -> None:
+        """Tells one watcher whether the clock runs, now and at every change."""
+        self._on_change = on_change
+        on_change(self.is_running)
+
     def set_running(self, running: bool) -> None:
+        if running != self.is_running:
+            self._on_change(running)
         if running and not self.is_running:
             self._past_pauses += time.monotonic() - self._paused_at
             self._running.set()

@@ -30,6 +30,7 @@ from yeto.rl._scoring.wrong_answers import with_provisional_limit_reward
 from yeto.rl._teacher.teacher import BaseTeacher, evaluates_kl, open_teacher
 from yeto.rl._transport.buffer import BufferWriter
 from yeto.rl._transport.evaluation import Evaluations, Request, summarize
+from yeto.rl.agents._agent_process import open_agent_process
 from yeto.rl.elastic.planner import engine_load
 from yeto.rl.engines.pool import first_of
 from yeto.rl.ports import Agent, Policy, Sampling, Store
@@ -188,7 +189,9 @@ class RolloutWorker:
                 teacher.neighbor if teacher else None,
                 self._prompts.processor,
             ) as engine,
-            agents.open_agent(options, engine, chat) as agent,
+            open_agent_process(options, engine, engine.clock, chat)
+            if options.is_multi_turn
+            else agents.open_agent(options, engine, chat) as agent,
         ):
             starting.close()
             self._ports = ports = _Ports(engine, agent, reward, teacher)

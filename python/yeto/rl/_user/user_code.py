@@ -14,6 +14,7 @@ import os
 import re
 import shutil
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from functools import reduce
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -285,6 +286,7 @@ class _Copy:
                     str(path),
                     "move data out of the package, or install it with --requirements",
                 )
+            self._refuse_keys(path)
             target.parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(path, target)
             tree = ast.parse(target.read_bytes() if path.suffix == ".py" else "")
@@ -302,6 +304,20 @@ class _Copy:
                 elif _DATA_PATH.fullmatch(text) and os.path.isfile(path.parent / text):
                     self._add(path.parent / text, root, roots)
 
+    def _refuse_keys(self, path: Path) -> None:
+        """The copy is stored with the run and in its --control-store."""
+        secrets, content = Secrets(self._options.reward_env or ()), path.read_bytes()
+        try:
+            if path.suffix == ".py":
+                with suppress(SyntaxError, ValueError):  # Importing the file reports this.
+                    secrets.refuse_source(content.decode("utf-8-sig", errors="ignore"))
+            else:
+                secrets.refuse_file(content)
+        except YetoError as error:
+            what = f"{path.name} cannot be sent to the islands: {error.what}"
+            hint = 'read os.environ["NAME"] in your code instead, and add --reward-env NAME'
+            raise YetoError(error.code, what, str(path), hint) from None
+
     def _add_captured_data(self, text: str, roots: Sequence[_Root]) -> None:
         """A notebook opens files in its working directory."""
         path = code_folder() / (os.path.expanduser(text) if text.startswith("~/") else text)
@@ -315,12 +331,6 @@ class _Copy:
                     "working directory, and name it like data/answers.json"
                 )
             return
-        if not _why_left_out(path):
-            try:
-                Secrets(self._options.reward_env or ()).refuse_file(path.read_bytes())
-            except YetoError as error:
-                what = f"{text} cannot be sent to the islands: {error.what}"
-                raise YetoError(error.code, what, str(path), error.hint) from None
         self._add(path, (code_folder(), ""), roots)
 
 

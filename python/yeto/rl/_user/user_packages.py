@@ -68,7 +68,7 @@ def prepare_launch(options: Options, trainer: Environment) -> list[Target]:
     here = own if own.python else _install(options, Target("yeto", base_python()))
     activate(here.overlay)
     if trainer.name in PACKAGES:
-        verifiers_name.remember(options.rl_env)
+        verifiers_name.remember(options)
     is_decoupled = options.rl_placement == "decoupled"
     rewards, agents = _code_of(options, trains=False, generates=True)
     _, in_trainer = _code_of(options, trains=True, generates=not is_decoupled)
@@ -88,7 +88,7 @@ def prepare_island(options: Options, trainer: Environment | None) -> list[Target
         activate(own.overlay)
     python = trainer.python() if trainer and trainer.name in PACKAGES else own.python
     if generates and python != own.python:
-        verifiers_name.remember(options.rl_env)
+        verifiers_name.remember(options)
     in_children, in_process = _code_of(options, trains=trainer is not None, generates=generates)
     if trainer and python != own.python and in_process:
         other = _install(options, Target(trainer.name, python, code=in_process))

@@ -7,7 +7,9 @@ from contextlib import suppress
 from importlib.util import find_spec
 
 from yeto.errors import YetoError
+from yeto.learner.options import Options
 from yeto.rl._user import user_code
+from yeto.rl._user.variables import only_agent_variables
 
 _VARIABLE = "YETO_VERIFIERS_CLASS"  # It outlasts the move to another interpreter.
 
@@ -26,7 +28,11 @@ def is_verifiers(name: str | None) -> bool:
     return any(base.__module__.startswith("verifiers.") for base in bases[1:])
 
 
-def remember(name: str | None) -> None:
+def remember(options: Options) -> None:
+    if not (options.rl_env and find_spec("verifiers")):
+        return
     with suppress(YetoError):  # Another class may need the trainer's packages.
-        if name and find_spec("verifiers") and is_verifiers(name):
-            os.environ[_VARIABLE] = name
+        with only_agent_variables(options):
+            found = is_verifiers(options.rl_env)
+        if found:
+            os.environ[_VARIABLE] = options.rl_env

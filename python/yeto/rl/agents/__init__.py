@@ -5,7 +5,8 @@
 it in `user_threads`, and it talks to `server` in one of the `apis`, or is played by `environments`,
 `openenv`, `verifiers_player`, `_verl_tools` or `_miles_generate`. All of them generate through a
 `recorder`, which keeps the tokens and reads the text with `replies`. These modules import aiohttp,
-so they are loaded only if a run needs them.
+so they are loaded only if a run needs them. A rollout worker has all this in a child process: see
+`_agent_process`.
 """
 
 from collections.abc import AsyncIterator
@@ -19,7 +20,7 @@ from yeto.rl.ports import Agent, Engine
 
 @asynccontextmanager
 async def open_agent(options: Options, engine: Engine, chat: ChatTokenizer) -> AsyncIterator[Agent]:
-    """The agent that the options ask for."""
+    """The agent that the options ask for, in this process."""
     if not options.is_multi_turn:
         yield SingleTurn(engine, chat, stop_strings(options))
         return

@@ -3,7 +3,6 @@
 
 import asyncio
 import inspect
-import os
 import sys
 import uuid
 from collections.abc import Mapping, Sequence
@@ -19,7 +18,7 @@ from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.rl._prompts.chat import ChatTokenizer
 from yeto.rl._user import stand_ins, user_code
-from yeto.rl._user.tool_config import ToolEntry, read_tools, resolved, variables_in
+from yeto.rl._user.tool_config import ToolEntry, read_tools, resolved
 from yeto.rl.agents import environments
 from yeto.rl.agents.env_arguments import env_arguments
 from yeto.rl.agents.multi_turn import Outcome, Player
@@ -64,9 +63,6 @@ class Limits:
 
 def _load(options: Options) -> list[tuple[Any, ToolEntry]]:
     found, entries = [], read_tools(user_code.locate(str(options.tool_config_path)))
-    if options.rollout_remote:
-        for name in variables_in(entries).intersection(os.environ) - {*(options.reward_env or ())}:
-            log.warning(f"the tool config reads {name}; send it with --reward-env {name}")
     for entry in entries:
         kind = user_code.load_for(entry.class_name, "verl")
         if not (inspect.isclass(kind) and hasattr(kind, "execute")):

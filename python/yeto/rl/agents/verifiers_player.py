@@ -14,7 +14,7 @@ from typing import Any
 
 from yeto.errors import YetoError
 from yeto.learner.options import Options
-from yeto.rl._rollouts.process import Child, start_child
+from yeto.rl._rollouts.process import start_child
 from yeto.rl.agents.multi_turn import Outcome, Player, checked_reward
 from yeto.rl.agents.recorder import Recorder
 from yeto.rl.agents.server import ChatServer
@@ -48,7 +48,7 @@ class _Process:
             child = await self._stack.enter_async_context(
                 start_child(command, base_variables(), None, [theirs.fileno()])
             )
-        self._stack.callback(asyncio.create_task(_end_with(child, ours)).cancel)
+        self._stack.callback(asyncio.create_task(child.shut_down_at_exit(ours)).cancel)
         try:
             first = json.loads(await asyncio.wait_for(reader.readline(), _LOAD_SECONDS))
         except TimeoutError:
@@ -91,13 +91,6 @@ class _Process:
                 with suppress(OSError):
                     self._writer.write_eof()
                 await asyncio.wait([self._listener], timeout=_CANCEL_SECONDS)
-
-
-async def _end_with(child: Child, connection: socket.socket) -> None:
-    """Other processes of the child's group hold its socket too, so its exit does not close that."""
-    await child.ended()
-    with suppress(OSError):
-        connection.shutdown(socket.SHUT_RD)
 
 
 def check(options: Options) -> str:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from yeto.errors import YetoError
 from yeto.learner._process.outage import Backoff, is_network_error
 from yeto.learner.log import log
-from yeto.rl._user import user_code
+from yeto.rl._user import user_code, variables
 from yeto.rl.environments.interpreter import base_python, base_variables
 from yeto.rl.rewards.conventions import Function, Sample, Score
 from yeto.rl.samples import plain_value
@@ -25,9 +25,6 @@ from yeto.rl.samples import plain_value
 if TYPE_CHECKING:
     from yeto.learner.options import Options
 
-_INHERITED = """PATH HOME USER LANG LC_ALL LC_CTYPE TZ TMPDIR VIRTUAL_ENV CONDA_PREFIX PYTHONHOME
-    LD_LIBRARY_PATH SSL_CERT_FILE SSL_CERT_DIR REQUESTS_CA_BUNDLE XDG_CACHE_HOME HF_HOME
-    HF_HUB_CACHE HF_HUB_OFFLINE NLTK_DATA YETO_HOME YETO_SANDBOX_URL""".split()
 # What a Miles function finds in `args`.
 _ARGUMENTS = """seed n_samples_per_prompt rollout_batch_size rollout_max_prompt_len
     rollout_max_response_len rollout_temperature rollout_top_p rollout_top_k""".split()
@@ -47,7 +44,7 @@ class _Worker:
         self._socket, theirs = socket.socketpair()
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         lifeline, self._lifeline = os.pipe()  # The worker is killed when this end closes.
-        names = [*_INHERITED, *(options.reward_env or ())]
+        names = [*variables.BASIC, *(options.reward_env or ())]
         environment = {"OMP_NUM_THREADS": "1", "PYTHONUNBUFFERED": "1", "PYTHONHASHSEED": "0"}
         environment |= {name: os.environ[name] for name in names if name in os.environ}
         if paths := base_variables().get("PYTHONPATH"):
