@@ -52,8 +52,7 @@ class _StoredWeight(nf4.Nf4Weight):
             nf4.pad_rows(section.to(device), torch.float32.itemsize) for section in sections
         ]
         self._bytes = [section.numel() for section in sections]
-        packed = torch.cat([section.flatten() for section in sections]).view(self.dtype)
-        self.packed = torch.nn.Parameter(packed, requires_grad=False)
+        self._store([section.flatten() for section in sections])
 
 
 class Mxfp4Weight(_StoredWeight):

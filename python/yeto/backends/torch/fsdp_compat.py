@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Two methods of FSDP that PyTorch has only from 2.13 on. Private names are used only where the
+"""Three features of FSDP that PyTorch has only from 2.13 on. Private names are used only where the
 method is missing, in releases that no longer change. Remove this file with their support."""
 
 from collections.abc import Iterator
@@ -7,6 +7,10 @@ from functools import partial
 from typing import Any
 
 import torch
+
+# The type as which FSDP shards raw bytes. Older releases take only floats. A 16-bit float will not
+# do: CUDA copies it through float32, which turns all bit patterns of NaN into one.
+BYTES_DTYPE = torch.uint8 if torch.__version__ >= "2.13" else torch.float32
 
 
 def reduce_unused_parameters(root: Any) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 import torch
 from torch.nn import functional
 
+from yeto.backends.torch import fsdp_compat
 from yeto.backends.torch.devices import kind_of
 from yeto.errors import YetoError, install_hint
 
@@ -141,8 +142,8 @@ class Nf4Weight(torch.nn.Module):
     """A weight of any shape in one flat parameter, `packed`, which FSDP can shard.
 
     `parts` equal runs of its values are quantized separately, each as `quantize` would. `packed`
-    has the codes of all parts, then their scale codes, scales and means. These bytes are declared
-    as the weight's own type, because FSDP shards only floats, and must never be cast.
+    has the codes of all parts, then their scale codes, scales and means. It holds bytes, whatever
+    its type, and must never be cast.
     """
 
     def __init__(
@@ -158,8 +159,11 @@ class Nf4Weight(torch.nn.Module):
         self._bytes = [parts * size for size in (blocks * BLOCK // 2, *scale_bytes)]
         if device.type == "cuda":
             import_bitsandbytes()  # If it is missing, say so before the whole model is loaded.
-        packed = torch.cat(self._pack(weight.detach().reshape(parts, -1), device))
-        self.packed = torch.nn.Parameter(packed.view(self.dtype), requires_grad=False)
+        self._store(self._pack(weight.detach().reshape(parts, -1), device))
+
+    def _store(self, sections: list[torch.Tensor]) -> None:
+        packed = torch.cat(sections).view(fsdp_compat.BYTES_DTYPE)
+        self.packed = torch.nn.Parameter(packed, requires_grad=False)
 
     def _pack(self, parts: torch.Tensor, device: torch.device) -> list[torch.Tensor]:
         pieces = pad_rows(parts, BLOCK).flatten().split(_PACKED_TOGETHER)

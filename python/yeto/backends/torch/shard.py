@@ -9,17 +9,20 @@ rank holds all adapters; a model that is trained is shared out with its gradient
 import math
 import os
 from collections.abc import Callable, Container, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 import torch
 
 from yeto.backends.torch import fsdp_compat
+from yeto.errors import YetoError
 from yeto.learner._process.full_disk import waiting_for_space
 from yeto.learner.parameters import Slice
 from yeto.learner.ranks import Ranks
 
 T = TypeVar("T")
+_SUMMED_TOGETHER = 1 << 22  # Summing takes 8 bytes of temporary memory for each byte.
 
 
 class _Pass(torch.nn.Module):
@@ -58,7 +61,8 @@ class Shards:
         )
         ignored = set(whole)
         self._root: Any = _Pass(model)
-        for module in (*(block for block in blocks(model) if block not in optional), self._root):
+        self._blocks = [block for block in blocks(model) if block not in optional]
+        for module in (*self._blocks, self._root):
             fully_shard(module, mesh=mesh, mp_policy=policy, ignored_params=ignored)
         for module in self._root.modules():
             if isinstance(module, FSDPModule):
@@ -69,6 +73,38 @@ class Shards:
     def run(self, call: Callable[[], T]) -> T:
         """What `call` gives, which passes data through the model. All ranks call it together."""
         return run_sharded(self._root, call)
+
+    @torch.no_grad()
+    def check_gather(self) -> None:
+        """Raises YetoError (E_SETUP) unless gathering a block keeps the bytes of its shards.
+        All ranks call this together, once the weights are loaded."""
+        # The last one, because a mixture of experts may begin with dense blocks.
+        for block in self._blocks[-1:]:
+            if changed := self.run(partial(_changed_by_gather, block)):
+                raise YetoError(
+                    "E_SETUP",
+                    f"FSDP changes the weights when it gathers them from the ranks: {changed[0]}",
+                    f"PyTorch {torch.__version__}",
+                    "use another machine or release of PyTorch, or --shard ddp",
+                )
+
+
+def _changed_by_gather(block: Any) -> list[str]:
+    """The parameters whose checksum, once gathered, is not the sum of those of their shards."""
+    shards = {name: one for name, one in block.named_parameters() if hasattr(one, "to_local")}
+    block.unshard()
+    gathered = {name: block.get_parameter(name) for name in shards}
+    found = [_byte_sum(one) for one in gathered.values()]
+    own = [_byte_sum(one.to_local().to(gathered[name].dtype)) for name, one in shards.items()]
+    block.reshard()
+    expected = torch.tensor(own)
+    torch.distributed.all_reduce(expected)
+    return [name for name, a, b in zip(shards, expected.tolist(), found, strict=True) if a != b]
+
+
+def _byte_sum(tensor: torch.Tensor) -> int:
+    parts = tensor.detach().flatten().view(torch.uint8).split(_SUMMED_TOGETHER)
+    return int(sum(part.sum() for part in parts))
 
 
 def run_sharded(root: Any, call: Callable[[], T]) -> T:

@@ -93,7 +93,9 @@ def load_adapted(
         optional = vision.modules(base_of(model)) if images else []
         shards = Shards(model, device, own, dtype if full else None, optional)
     placement.fill(model)
-    if not shared_out:
+    if shards:
+        shards.check_gather()
+    else:
         model.to(device)
     named = {run_name(name): tensor for name, tensor in trained_tensors(model).items()}
     names = sorted(named)
