@@ -2,7 +2,7 @@
 """What are islands worth? Their held-out loss against that of synchronous training.
 
     make bench BENCH=convergence
-    scripts/bench convergence -- [--only WORDS | --only exchanges | --only worth]
+    scripts/bench convergence -- [--only WORDS | --only exchanges | --only worth | --only outer]
                                  [--seeds N] [--again] [--write]
 
 A Llama of a quarter million parameters learns Python's standard library. The benchmark first
@@ -34,6 +34,7 @@ from bench.convergence.cells import (
     EIGHT,
     EVEN,
     FAR,
+    FEW_MERGES,
     FULL,
     LORA,
     MUON,
@@ -144,6 +145,16 @@ class Bench:
         shares = [value / 8 for value in self.worths(FULL, ROUGH)]
         print_figure(Figure("convergence/worth_gradients_rough", "share", goal=0.85), shares)
 
+    def print_outer(self) -> None:
+        """How much worse than `direct` the default outer step is, with the first seed."""
+        excess = []
+        for cell in (*FEW_MERGES, WEIGHTS):
+            auto = self.result(runs.islands, FAR, cell, 0)
+            direct = self.islands(FAR, replace(cell, outer="direct"), 0)
+            excess.append(100.0 * (auto.held_out_loss / direct - 1.0))
+            print(f"{cell.name()}: {auto.merges:g} merges, {excess[-1]:+.2f} % above direct")
+        print_figure(Figure("convergence/auto_above_direct", "% of loss", limit=1), [max(excess)])
+
     def curves(self) -> dict[str, runs.Curve]:
         """One machine takes eight seconds for the batch that eight islands train in one."""
         alone = self.result(runs.synchronous, FAR, FULL.without_exchange(), 0).curve
@@ -221,7 +232,7 @@ def print_figures(rows: dict[Cell, dict[str, list[float]]]) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="convergence", description="Loss of islands.")
     parser.add_argument(
-        "--only", default="", help="exchanges, worth, or words in the names of cells"
+        "--only", default="", help="exchanges, worth, outer, or words in the names of cells"
     )
     parser.add_argument("--seeds", type=int, choices=range(1, len(SEEDS) + 1), default=len(SEEDS))
     parser.add_argument("--again", action="store_true", help="make finished runs again")
@@ -241,7 +252,9 @@ def main() -> int:
             write_plot(PAGE.with_name("convergence.svg"), bench.curves())
     if arguments.only in ("", "worth"):
         bench.print_worth()
-    if arguments.only in ("exchanges", "worth"):
+    if arguments.only in ("", "outer"):
+        bench.print_outer()
+    if arguments.only in ("exchanges", "worth", "outer"):
         return 0
     rows: dict[Cell, dict[str, list[float]]] = {}
     for cell in CELLS:

@@ -43,6 +43,7 @@ class Result:
     bytes_pushed: int = 0
     used_share: float = 1.0  # Of the compute that was up: what went into the model.
     stale_share: float = 0.0
+    merges: float = 0.0  # Of each fragment, on average.
 
 
 def is_plotted(cell: Cell, seed: int, steps_done: int) -> bool:
@@ -148,7 +149,8 @@ class Trainer:
                 mean = {name: value.detach().mean(0) for name, value in self.model.values.items()}
                 average = Islands(self.task.shape, mean, 1, 0.0, self.model.frozen)
                 self.curve.append((step, average.held_out_loss(self.task.held_out())))
-            share = cosine_with_warmup(min(step, STEPS - 1), STEPS, WARMUP)
+            steps = self.cell.steps
+            share = cosine_with_warmup(min(step, steps - 1), steps, min(WARMUP, steps // 4))
             rows = self.task.rows(self.task.corpus.code, self.generator, self.model.count * ROWS)
             self.model.step(rows.view(self.model.count, ROWS, -1), share)
             self.steps_done += 1
@@ -168,7 +170,8 @@ def islands(task: Task, regime: Regime, cell: Cell, seed: int) -> Result:
             "islands": cell.islands,
             "fragments": cell.fragments,
             "sync_interval_steps": cell.interval,
-            "limit_steps": STEPS,
+            "limit_steps": cell.steps,
+            **({"slow_transfer_steps": cell.slow} if cell.slow else {}),
             "outer": cell.outer,
             **({"outer_lr": 1.0, "outer_momentum": cell.momentum} if cell.momentum else {}),
             "merge_alpha": cell.alpha,
@@ -191,4 +194,5 @@ def islands(task: Task, regime: Regime, cell: Cell, seed: int) -> Result:
     }
     final = Islands(task.shape, values, 1, regime.lr, frozen=start.frozen)
     loss = final.held_out_loss(task.held_out())
-    return Result(loss, [*trainer.curve, (STEPS, loss)], report["bytes_in"])
+    curve = [*trainer.curve, (cell.steps, loss)]
+    return Result(loss, curve, report["bytes_in"], merges=report["commits"] / cell.fragments)

@@ -85,6 +85,11 @@ Plan plan_of(const nb::dict& settings, std::vector<TensorSpec> tensors) {
     island.link.jitter = uneven ? island.step : 0;
     plan.islands.push_back(island);
   }
+  if (settings.contains("slow_transfer_steps")) {
+    const auto bytes = codec::encoded_bytes(*plan.core.push_codec, plan.layout.values());
+    plan.islands.back().link.bytes_per_s =
+        static_cast<double>(bytes) / nb::cast<double>(settings["slow_transfer_steps"]);
+  }
   return plan;
 }
 

@@ -60,6 +60,16 @@ def test_islands_end_at_the_mean_of_their_minima() -> None:
     assert trainer.steps[: len(steps)] == steps
 
 
+@pytest.mark.parametrize("slow_link", [{}, {"slow_transfer_steps": 8.0}])
+@pytest.mark.parametrize("steps", [2, 6, 10, 14, 18, 22, 26])
+def test_the_default_outer_step_ends_as_near_the_minimum_as_direct(steps, slow_link) -> None:
+    def distance(outer: str) -> float:
+        report, _ = run(outer=outer, limit_steps=steps, **slow_link)
+        return max(np.abs(values - 1.0).max() for values in report["values"])
+
+    assert distance("auto") <= distance("direct") + 0.07  # 1 % of the way from the start
+
+
 def test_the_same_seed_gives_the_same_bits() -> None:
     first, second = run(codec="q4")[0], run(codec="q4")[0]
     for a, b in zip(first["values"], second["values"], strict=True):

@@ -296,7 +296,8 @@ def simulate(
     `settings`: "seed", "islands", "fragments", "sync_interval_steps", "limit_steps" (steps of each
     island), "tokens" (of a step), "quorum", "outer", "merge_alpha", "delta_reference",
     "correction", "matrix_merge", "codec", "uneven_links" (frames come up to one step late and no
-    grace is given). `initial`: one flat f32 array per tensor. `on_step(island, step, values)`
+    grace is given), and optionally "slow_transfer_steps" (the last island's link takes so many
+    steps for all values). `initial`: one flat f32 array per tensor. `on_step(island, step, values)`
     makes step 0, 1, … of an island in place: `values[island][tensor]` are flat f32 arrays, those
     of all islands as they were when the first island came to this step. The islands take each step
     in the order of their seats. Returns "values" (final, one flat f32 array per tensor), "commits",

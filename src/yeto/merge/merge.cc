@@ -26,10 +26,12 @@ constexpr double kLeastDirection = 1e-12;
 // Directions are summed at the length of the longest delta, so that neither tiny nor huge ones
 // leave f32; within these powers of two.
 constexpr int kUnitExponentMax = 100;
-// auto: μ = 0.9·clamp((c − 0.3)/0.5, 0, 1); docs/benchmarks/convergence.md has the evidence.
+// The rule of auto, which merge.h states; docs/benchmarks/convergence.md has the evidence.
 constexpr double kAutoMomentum = 0.9;
 constexpr double kAutoLeast = 0.3;
 constexpr double kAutoRange = 0.5;
+constexpr double kAutoSizeBound = 0.5;
+constexpr std::uint64_t kAutoPlainMerges = 4;
 
 // What the kernels read as numbers must begin at a multiple of their size; q4 images are bytes.
 bool aligned(CodecId codec, const void* pointer) {
@@ -177,10 +179,16 @@ PieceMean radial_pass(const PiecePushes& pushes, const std::vector<SeatWeight>& 
   return mean;
 }
 
-// μ of `auto`: how far the mean goes the way of the momentum.
+// μ of `auto`: how far the mean agrees with the momentum, in direction and in size. A small delta
+// must not repeat a large earlier one, and a large one must not be extrapolated from a small one.
 float agreed_momentum(const PieceMean& mean) {
   const double c = cosine(mean.dot, mean.square, mean.momentum_square);
-  return static_cast<float>(kAutoMomentum * std::clamp((c - kAutoLeast) / kAutoRange, 0.0, 1.0));
+  if (!(c > kAutoLeast)) {
+    return 0.0F;
+  }
+  const double ratio = mean.scale * std::sqrt(mean.square / mean.momentum_square);
+  return static_cast<float>(std::min(kAutoMomentum * (c - kAutoLeast) / kAutoRange,
+                                     kAutoSizeBound * std::min(ratio, 1.0 / ratio)));
 }
 
 }  // namespace
@@ -393,7 +401,7 @@ bool FragmentMerge::run_whole_piece(const Part& part) const {
     waiting.resize(std::max<std::size_t>(waiting.size(), piece.count));
     mean = std::span<float>(waiting).first(piece.count);
   }
-  const bool asks_agreement = in_.outer.kind == OuterKind::kAuto && !in_.first_commit;
+  const bool asks_agreement = in_.outer.kind == OuterKind::kAuto && in_.version > kAutoPlainMerges;
   Wanted wanted{asks_agreement, {}};
   if (asks_agreement) {
     wanted.agreement = momentum;

@@ -225,7 +225,7 @@ TEST(Merge, LargeFragmentsEqualTheReference) {
     fill(c.values, 1.0);
     simplify(c, codec, OuterKind::kAuto);
     fill(c.momentum, 0.02);
-    c.first_commit = false;
+    c.version = 5;
     c.weights = WeightRule::kEqual;
     c.deltas.resize(3);
     c.pushes.clear();

@@ -32,7 +32,7 @@ struct Case {
   WeightRule weights = WeightRule::kTokens2;
   CodecId codec = CodecId::kF32;  // of the broadcast
   Correction correction = Correction::kNone;
-  bool first_commit = false;
+  std::uint64_t version = 5;
   Values values;
   Values momentum;
   Bytes old_public;            // q4 only
@@ -68,7 +68,7 @@ inline Case random_case(std::uint64_t seed) {
   made.codec = static_cast<CodecId>(rng.below(3));
   made.correction = static_cast<Correction>(rng.below(2));
   const auto push_codec = static_cast<CodecId>(rng.below(3));
-  made.first_commit = rng.below(4) == 0;
+  made.version = 4 + rng.below(4);
   const std::size_t values = made.layout.fragments[0].values;
   for (std::size_t i = 0; i < values; ++i) {
     made.values.push_back(normal(rng, 0.5));
@@ -146,8 +146,8 @@ struct Outcome {
 };
 
 inline Inputs inputs_of(const Case& c) {
-  return {&c.layout, 0,          c.first_commit, c.weights,   c.outer,
-          c.values,  c.momentum, c.pushes,       c.correction};
+  return {&c.layout, 0,          c.version, c.weights,   c.outer,
+          c.values,  c.momentum, c.pushes,  c.correction};
 }
 
 inline Outcome outcome_room(const Case& c) {
@@ -259,9 +259,13 @@ inline void expect_near_reference(const Case& c, const Outcome& got) {
     const std::vector<double> delta = reference_delta(c, piece);
     double mu = c.outer.momentum;
     if (c.outer.kind == OuterKind::kAuto) {
-      const double agree =
-          cosine64(delta, std::span<const float>(c.momentum).subspan(piece.offset, piece.count));
-      mu = c.first_commit ? 0.0 : 0.9 * std::clamp((agree - 0.3) / 0.5, 0.0, 1.0);
+      const auto before = std::span<const float>(c.momentum).subspan(piece.offset, piece.count);
+      const double agree = cosine64(delta, before);
+      const double ratio =
+          norm64(delta) / norm64(std::vector<double>(before.begin(), before.end()));
+      mu = c.version <= 4 || agree <= 0.3
+               ? 0.0
+               : std::min({0.9 * (agree - 0.3) / 0.5, 0.5 * ratio, 0.5 / ratio});
     }
     for (std::size_t i = 0; i < piece.count; ++i) {
       const std::size_t at = piece.offset + i;

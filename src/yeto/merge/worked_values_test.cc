@@ -36,7 +36,7 @@ struct Server {
   Values values;
   Values momentum;
   WeightRule weights = WeightRule::kTokens;
-  bool first_commit = false;
+  std::uint64_t version = 1;
   Correction correction = Correction::kNone;
 
   Server(MergeMode mode, OuterRule rule, Values start)
@@ -48,7 +48,7 @@ struct Server {
     in.layout = &layout;
     in.weights = weights;
     in.outer = outer;
-    in.first_commit = first_commit;
+    in.version = version++;
     in.values = values;
     in.momentum = momentum;
     in.correction = correction;
@@ -130,21 +130,27 @@ TEST(WorkedValues, SgdAndDirect) {
 
 TEST(WorkedValues, AutoFollowsTheAgreementWithItsMomentum) {
   Server server(MergeMode::kAvg, OuterRule::of(OuterKind::kAuto), {0.0F, 0.0F});
-  server.first_commit = true;
-  ASSERT_TRUE(server.merge({{{1, 0}, 1}}));
-  EXPECT_EQ(server.values[0], -1.0F) << "the first commit has no momentum";
+  for (int merge = 0; merge < 4; ++merge) {
+    ASSERT_TRUE(server.merge({{{1, 0}, 1}}));
+  }
+  EXPECT_EQ(server.values[0], -4.0F) << "the first four merges have no momentum";
   EXPECT_EQ(server.momentum, (Values{1, 0}));
-  server.first_commit = false;
 
-  // Same direction: c = 1, μ = 0.9.
+  // Same direction and size: μ = 0.5.
   Server agree = server;
   ASSERT_TRUE(agree.merge({{{1, 0}, 1}}));
-  EXPECT_EQ(agree.momentum[0], 0.9F + 1.0F);
-  // Half way: c = 0.6, μ = 0.9·(0.6 − 0.3)/0.5.
-  Server half = server;
-  ASSERT_TRUE(half.merge({{{3, 4}, 1}}));
-  EXPECT_FLOAT_EQ(half.momentum[0], 0.54F + 3.0F);
-  EXPECT_EQ(half.momentum[1], 4.0F);
+  EXPECT_EQ(agree.momentum[0], 0.5F + 1.0F);
+  // An eighth of the size, or eight times the size: μ = 0.5/8.
+  for (const float size : {0.125F, 8.0F}) {
+    Server unequal = server;
+    ASSERT_TRUE(unequal.merge({{{size, 0}, 1}}));
+    EXPECT_EQ(unequal.momentum[0], 0.0625F + size);
+  }
+  // Partly the same direction: c = 5/13, μ = 0.9·(c − 0.3)/0.5.
+  Server partly = server;
+  ASSERT_TRUE(partly.merge({{{0.5F, 1.2F}, 1}}));
+  EXPECT_NEAR(partly.momentum[0], 0.152308F + 0.5F, 1e-6);
+  EXPECT_EQ(partly.momentum[1], 1.2F);
   // At a right angle: c = 0, μ = 0.
   Server side = server;
   ASSERT_TRUE(side.merge({{{0, 1}, 1}}));
@@ -153,7 +159,7 @@ TEST(WorkedValues, AutoFollowsTheAgreementWithItsMomentum) {
   Server against = server;
   ASSERT_TRUE(against.merge({{{-1, 0}, 1}}));
   EXPECT_EQ(against.momentum, (Values{-1, 0}));
-  EXPECT_EQ(against.values[0], -1.0F + 1.0F);
+  EXPECT_EQ(against.values[0], -4.0F + 1.0F);
 }
 
 // What is left of one delta beside a momentum: without a share of the old momentum the new one is

@@ -102,25 +102,6 @@ void note_island_sizes(const RunRecord& record, Notes& notes) {
   }
 }
 
-// Over a few steps, successive updates agree because of the island's own momentum. Outer momentum
-// then overshoots, and a short run ends before training can correct that.
-void choose_outer_optimizer(Launch& launch, bool is_short) {
-  FlagValues& flags = launch.record.flags;
-  if (flags.given("outer") || flags.given("outer-lr") || flags.given("correction") ||
-      flags.text("outer") == "direct" || !config::recipe_has(flags, Behavior::kDirectShortRuns)) {
-    return;
-  }
-  const bool resumes = launch.start && launch.start->mode == "resume";
-  if (resumes ? told_by(launch.start->parent, "outer") == "\"direct\"" : is_short) {
-    set_by_rule(flags, "outer", "direct");
-    launch.notes.push_back(strf(
-        "--outer direct: {}",
-        resumes
-            ? "as in the resumed run"
-            : "weights are averaged without momentum, which would overshoot in a run this short"));
-  }
-}
-
 // A fragment that is merged only once or twice learns little from the other islands, so the
 // interval is lowered if the planned steps would merge it fewer than four times.
 void lower_sync_interval(Launch& launch) {
@@ -129,15 +110,13 @@ void lower_sync_interval(Launch& launch) {
   const std::int64_t interval = flags.integer("sync-interval-steps");
   const std::int64_t steps = launch.check.steps.value_or(flags.integer("local-steps", -1));
   const std::int64_t lowered = std::max<std::int64_t>(1, steps / kMergesWanted);
-  const bool is_short = steps >= 0 && lowered < interval;
-  if (is_short) {
+  if (steps >= 0 && lowered < interval) {
     set_by_rule(flags, "sync-interval-steps", std::to_string(lowered));
     launch.notes.push_back(
         strf("--sync-interval-steps {} -> {}: an island makes about {} steps, and the weights "
              "should be averaged at least {} times",
              interval, lowered, steps, kMergesWanted));
   }
-  choose_outer_optimizer(launch, is_short);
 }
 
 // An island leases the rows of several steps ahead, so in a very short run the first one to ask

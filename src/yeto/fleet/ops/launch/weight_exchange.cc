@@ -57,6 +57,11 @@ void inherit_settings(const lineage::Parent& parent, Launch& launch) {
   if (told_by(parent, "betas") == strf("[{}]", kIslandBetas) && !flags.given("betas")) {
     set_by_rule(flags, "betas", kIslandBetas);
   }
+  if (told_by(parent, "outer") == "\"direct\"" &&
+      config::recipe_has(flags, Behavior::kDirectShortRuns) && !flags.given("outer") &&
+      !flags.given("outer-lr") && !flags.given("correction")) {
+    set_by_rule(flags, "outer", "direct");
+  }
   const std::string interval = told_by(parent, "sync_interval_steps").value_or("inf");
   if (told_by(parent, "wire_dtype") == "\"q4\"" && may_merge_often(flags) &&
       std::strtod(interval.c_str(), nullptr) <= kIntervalStepsMin) {
