@@ -32,7 +32,7 @@ def phase(name):
 def skip_value_checks():
     """Without values, the start-up checks cannot compare anything."""
     from yeto.backends.megatron import checkpoint
-    from yeto.backends.torch import autoscale, model
+    from yeto.backends.torch import autoscale, model, shard
     from yeto.learner import base, lora_init
     from yeto.tasks.causal_lm import (
         attention_kernels,
@@ -50,6 +50,7 @@ def skip_value_checks():
     lora_init.initial_values = lambda _seed, _name, shape: np.zeros(shape, np.float32)
     checkpoint.Checkpoint.read_into = lambda *_: None
     autoscale._TRIES = 1
+    shard._byte_sum = lambda _: 0
     model.TrainableModel.compress = lambda _, values: torch.empty(
         values.shape, dtype=torch.bfloat16
     )

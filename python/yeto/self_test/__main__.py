@@ -8,7 +8,6 @@ processes of their own, which are this program with the folder of the inputs as 
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -23,6 +22,7 @@ import torch
 
 from yeto import home
 from yeto.backends.torch import distributed
+from yeto.backends.torch._rendezvous import LOOPBACK, serve_store
 from yeto.backends.torch.devices import device_kind
 from yeto.learner.ranks import Ranks
 from yeto.self_test import _fast_paths, _report
@@ -83,10 +83,9 @@ def run_on_ranks(
     cases: Sequence[Case], folder: Path, module: str = _TORCH.module
 ) -> Iterator[Finding]:
     """Starts the ranks as torchrun would. They all end at the first case that raises."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
-    place = {"MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(port), "WORLD_SIZE": str(_RANKS)}
+    store = serve_store()
+    place = {"MASTER_ADDR": LOOPBACK, "MASTER_PORT": str(store.port), "WORLD_SIZE": str(_RANKS)}
+    place["TORCHELASTIC_USE_AGENT_STORE"] = "True"  # Rank 0 starts no store of its own.
     (folder / _FINDINGS).write_text("", encoding="utf-8")
     command = [sys.executable, "-m", module, str(folder), *(case.name for case in cases)]
     children = [

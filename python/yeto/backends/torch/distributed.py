@@ -17,6 +17,7 @@ from typing import Any
 
 import torch
 
+from yeto.backends.torch._rendezvous import LOOPBACK, keep_collectives_on_loopback, serve_store
 from yeto.backends.torch.devices import available_kind, device_kind
 from yeto.host import exit_with_parent
 from yeto.learner._process.signals import PREEMPTED
@@ -104,6 +105,8 @@ def start(ranks: int, arguments: Sequence[str], seat: int = 0, device: str = "au
     """This process's place among `ranks`. `arguments` are those of this process, for the others.
     Islands that share a machine take its cards in the order of their seats."""
     first_card = int(os.environ.get("YETO_FIRST_CARD", seat * ranks))  # a node shares none
+    if _is_on_one_machine():
+        keep_collectives_on_loopback()
     if RANK_STORE in os.environ:
         return _join_parent(ranks, first_card, device)
     if int(os.environ.get("WORLD_SIZE", "1")) > 1:  # torchrun has started us
@@ -112,9 +115,7 @@ def start(ranks: int, arguments: Sequence[str], seat: int = 0, device: str = "au
     choose_card(first_card, device)
     if ranks == 1:
         return Ranks()
-    from torch.distributed import TCPStore
-
-    store = TCPStore("127.0.0.1", 0, ranks, is_master=True, wait_for_workers=False)
+    store = serve_store()
     children = []
     for rank in range(1, ranks):
         command = [sys.executable, "-m", "yeto.learner", *arguments]
@@ -126,13 +127,19 @@ def start(ranks: int, arguments: Sequence[str], seat: int = 0, device: str = "au
     return Group(children, device, store=store, rank=0, world_size=ranks)
 
 
+def _is_on_one_machine() -> bool:
+    size = os.environ.get("WORLD_SIZE", "1")
+    all_are_local = size == os.environ.get("LOCAL_WORLD_SIZE", "1")
+    return all_are_local or os.environ.get("MASTER_ADDR") == LOOPBACK
+
+
 def _join_parent(ranks: int, first_card: int, device: str) -> Ranks:
     from torch.distributed import TCPStore
 
     port, rank = map(int, os.environ[RANK_STORE].split(","))
     end_with_parent()
     choose_card(first_card + rank, device)
-    store = TCPStore("127.0.0.1", port, ranks, is_master=False)
+    store = TCPStore(LOOPBACK, port, ranks, is_master=False)
     return _quiet(Group([], device, store=store, rank=rank, world_size=ranks))
 
 

@@ -5,7 +5,6 @@ import os
 import secrets
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -19,6 +18,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 
+from yeto.backends.torch._rendezvous import LOOPBACK, keep_collectives_on_loopback, serve_store
 from yeto.backends.torch.devices import choose_device
 from yeto.errors import YetoError
 from yeto.learner._model.start_model import start_model
@@ -30,7 +30,6 @@ from yeto.rl.trainers.miles.job import Arrays, Job, Rank
 from yeto.rl.trainers.miles.versions import miles_module
 from yeto.tasks.causal_lm.model import inherit_from_parent
 
-_LOOPBACK = "127.0.0.1"
 _START_SECONDS = 86400  # Other nodes first download the model. --setup-timeout bounds that.
 _OWN_MODEL = "YETO_MILES_MODEL"  # For their actors: the folder of this node's copy.
 _RAY_VARIABLES = {
@@ -49,7 +48,8 @@ class Actors(Ranks):
 
     def start(self, job: Job) -> None:
         self._rank = Rank()
-        self._rank.start(job, (1, 0, _LOOPBACK, 0), self._device)
+        self._rank_store = serve_store()
+        self._rank.start(job, (1, 0, LOOPBACK, self._rank_store.port), self._device)
 
     def call(self, method: str, *arguments: Any) -> list[Any]:
         """What this method of each actor returns."""
@@ -67,11 +67,12 @@ class Actors(Ranks):
 def start_actors(options: Options) -> Actors:
     """Returns in the driver only. On other nodes, one process keeps the node in the cluster."""
     if int(os.environ.get("WORLD_SIZE", "1")) == 1:
+        keep_collectives_on_loopback()
         first = int(os.environ.get("YETO_FIRST_CARD", (options.seat or 0) * options.ranks))
         first = 0 if device_of(options) == "cpu" else first
         if options.ranks == 1:
             return Actors(first)
-        return RayActors(options.ranks, range(first, first + options.ranks), _LOOPBACK)
+        return RayActors(options.ranks, range(first, first + options.ranks), LOOPBACK)
     if os.environ["LOCAL_RANK"] != "0":  # torchrun has started a process for each device.
         raise SystemExit(0)
     store, rank, count = next(dist.rendezvous("env://", timeout=timedelta(seconds=_START_SECONDS)))
@@ -101,7 +102,7 @@ class RayNode:
 
     def __init__(self, devices: range, head: str, arguments: list[str]) -> None:
         os.environ.update(_RAY_VARIABLES)
-        if head == _LOOPBACK:  # Despite its name, this keeps Ray on loopback on Linux too.
+        if head == LOOPBACK:  # Despite its name, this keeps Ray on loopback on Linux too.
             os.environ["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = "0"
         self.folder = Path(tempfile.mkdtemp(prefix="ray", dir="/tmp"))  # Socket paths are short.
         visible = os.environ.get("CUDA_VISIBLE_DEVICES", "").split(",")
@@ -151,7 +152,7 @@ class RayActors(Actors):
             .remote()
             for bundle in bundles
         ]
-        (master,) = self._results([self._ranks[0].free_address.remote()])
+        (master,) = self._results([self._ranks[0].start_store.remote()])
         places = [(self.count, number, *master) for number in range(self.count)]
         starts = zip(self._ranks, places, strict=True)
         self._results([rank.start_here.remote(job, place) for rank, place in starts])
@@ -220,11 +221,12 @@ class _RayRank(Rank):
             self._chunks = None
         return chunk
 
-    def free_address(self) -> tuple[str, int]:
+    def start_store(self) -> tuple[str, int]:
+        """Returns the address at which all ranks meet."""
         import ray
 
-        with socket.create_server((ray.util.get_node_ip_address(), 0)) as server:
-            return server.getsockname()[0], server.getsockname()[1]
+        self._store = serve_store(ray.util.get_node_ip_address())
+        return self._store.host, self._store.port
 
     def start_here(self, job: Job, place: tuple[int, int, str, int]) -> None:
         if own := os.environ.get(_OWN_MODEL):
