@@ -430,19 +430,6 @@ def test_a_short_run_lowers_the_sync_interval_and_says_so(yeto: Yeto) -> None:
 
 
 @pytest.mark.parametrize(
-    ("flags", "direct"),
-    [
-        ("--local-steps=8", True),
-        ("--local-steps=8 --outer=auto", False),
-        ("--local-steps=999", False),
-    ],
-)
-def test_a_short_run_has_no_outer_momentum_unless_asked(yeto, flags, direct):
-    plan = json.loads(yeto(*LAUNCH, "--exchange=weights", *flags.split(), "--dry-run").stdout)
-    assert ("--outer=direct" in plan["syncer"]["argv"]) == direct
-
-
-@pytest.mark.parametrize(
     ("flags", "expected"),
     [
         ("", (3e-4, 0.9, 24)),

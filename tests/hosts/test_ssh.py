@@ -27,6 +27,7 @@ from shared.runs.lab import (
     processes_with,
     without_yeto,
 )
+from shared.sockets import listening_sockets
 
 assert lab  # a fixture
 
@@ -67,7 +68,9 @@ def test_an_island_of_two_hosts_trains_under_torchrun_and_recovers_as_one(lab: L
     run.wait_for_step(2)
     assert "starting yeto.learner" in lab("logs", "pair", "--node", "1").stdout
     pids = ",".join(map(str, processes_with(f"YETO_NODE={lab.nodes('box2')}")))
-    assert b"torch.distributed.run" in subprocess.check_output(["ps", "-ww", "-oargs", "-p", pids])
+    assert b"--nnodes=2" in subprocess.check_output(["ps", "-ww", "-oargs", "-p", pids])
+    sockets = listening_sockets(processes_with(f"YETO_NODE={lab.nodes('box1')}"))
+    assert {one.host for one in sockets if not one.is_loopback} == {"10.7.0.11"}
     assert "bandwidth of 2 ranks" in lab("logs", "pair", "--node", "0").stdout, (
         "FB-17: their bandwidth"
     )

@@ -44,7 +44,7 @@ def refusal(islands: Islands, *flags: str) -> str:
 def test_a_branch_begins_with_its_parents_weights_and_names_it(islands: Islands, hub: Hub) -> None:
     parent = finished(islands, "parent", "--local-steps", "8", "--inner-lr", "0.01")
     known = manifest_of(parent.output)
-    assert known["parent"] is None and known["recipe"]["outer"] == "direct"  # a short run
+    assert known["parent"] is None and known["recipe"]["outer"] == "direct"  # one island
     digest = known["tree_sha256"]
 
     # From a folder, with another rate and order; the adapter's form is its parent's.

@@ -15,7 +15,8 @@ from typing import Any
 import pytest
 from shared.runs.doc_page import DocPage
 
-WEIGHTS = (2).to_bytes(8, "little") + b"{}"  # a safetensors file without tensors
+HEADER = b'{"w":{"dtype":"F32","shape":[1],"data_offsets":[0,4]}}'
+WEIGHTS = len(HEADER).to_bytes(8, "little") + HEADER + bytes(4)  # a safetensors file
 ROWS = ("rows.jsonl", "heldout.jsonl")
 
 
@@ -101,9 +102,26 @@ def test_the_page_works_and_a_changed_byte_is_found_in_its_link(page: DocPage) -
     assert verdicts(verify(page, *deep, code=82))["base"] == "mismatch"
 
 
-def test_a_damaged_header_is_found_without_reading_all_bytes(page: DocPage) -> None:
-    (page.folder / "adapter" / "adapter_model.safetensors").write_bytes(bytes(len(WEIGHTS)))
-    assert "adapter_model.safetensors" in verify(page, code=82)[0]["text"]
+@pytest.mark.parametrize(
+    ("link", "file"),
+    [
+        ("files", "adapter/adapter_model.safetensors"),
+        ("base", "SmolLM2-135M-Instruct/model.safetensors"),
+    ],
+)
+def test_a_changed_weight_is_found_without_deep(page: DocPage, link: str, file: str) -> None:
+    base = "--base=SmolLM2-135M-Instruct"
+    assert verdicts(verify(page, base))[link] == "ok"
+    (page.folder / file).write_bytes(WEIGHTS[:-1] + bytes([WEIGHTS[-1] ^ 1]))
+    assert verdicts(verify(page, base, code=82))[link] == "mismatch"
+
+
+def test_changed_weights_are_not_signed(page: DocPage) -> None:
+    page.run("openssl genpkey -algorithm ed25519 -out one.key")
+    weights = page.folder / "adapter" / "adapter_model.safetensors"
+    weights.write_bytes(WEIGHTS[:-1] + bytes([WEIGHTS[-1] ^ 1]))
+    yeto(page, "sign", "adapter", "--signing-key", "one.key", code=82)
+    assert not (page.folder / "adapter" / "yeto_manifest.sig").exists()
 
 
 def test_who_signs_and_who_must_have_signed(page: DocPage) -> None:

@@ -114,6 +114,13 @@ def test_the_check_fails_if_llama_cpp_reads_the_model_differently(
     assert (tmp_path / "out-gguf/model-f16.gguf").exists()
 
 
+def test_the_check_fails_if_llama_cpp_returns_a_tool_call_as_text(trained, tmp_path):
+    path = path_with_server_flags(tmp_path, "--skip-chat-parsing")
+    error = merge(trained.adapter, tmp_path / "out", "--gguf=f16", code=65, PATH=path)
+    assert "a tool call is returned as text" in error["what"]
+    assert sorted(os.listdir(tmp_path / "out-gguf")) == ["Modelfile", "model-f16.gguf"]
+
+
 @slow
 def test_the_check_fails_if_a_small_update_is_lost(trained, tmp_path):
     adapter = shutil.copytree(trained.adapter, tmp_path / "adapter")

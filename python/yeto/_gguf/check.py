@@ -58,7 +58,8 @@ def check_model(request: Request, report: Report) -> Check:
                 hint = f"give llama-server --override-kv tokenizer.ggml.eos_token_id=int:{stop}"
                 raise _failure(request, f"llama.cpp does not stop at {stop_text}", hint)
             answers = [server.answer(prompt, _ANSWER_TOKENS, chat.stop_ids) for prompt in prompts]
-            calls = _check_calls(chat, server, report.notes) if renders_calls(chat) else None
+            has_calls = renders_calls(chat)
+            problem = _tool_call_problem(chat, server) if has_calls else None
             image = None
             if report.projector:
                 image = images.compare_prompt(request, chat, server, report.notes)
@@ -66,7 +67,12 @@ def check_model(request: Request, report: Report) -> Check:
         hint = "use a llama-server that is as new as the converter"
         raise _failure(request, f"llama-server cannot run it: {error}", hint) from None
     agreement = _compare_answers(request, answers, report.notes)
-    return Check(len(prompts), stop_text, agreement, calls, image)
+    if image and image.differs():
+        problem = f"an image prompt has {image.served} tokens, and {image.trained} in training"
+    if problem:
+        hint = "text prompts passed the check; for others, update llama.cpp or use another server"
+        raise _failure(request, f"in llama.cpp {problem}", hint)
+    return Check(len(prompts), stop_text, agreement, has_calls or None, image)
 
 
 def _failure(request: Request, problem: str, hint: str) -> YetoError:
@@ -117,19 +123,13 @@ def _difference(chat: ChatTokenizer, trained: list[int], served: list[int]) -> s
     return None
 
 
-def _check_calls(chat: ChatTokenizer, server: Server, notes: list[str]) -> bool:
-    """A problem is only a note, since the model may never be given tools."""
+def _tool_call_problem(chat: ChatTokenizer, server: Server) -> str | None:
     try:
-        problem = _difference(chat, *_chat_ids(chat, server, TOOL_ROUND, TOOLS))
-        is_parsed = _parses_call(chat, server)
+        if difference := _difference(chat, *_chat_ids(chat, server, TOOL_ROUND, TOOLS)):
+            return f"a prompt with tools has {difference}"
+        return None if _parses_call(chat, server) else "a tool call is returned as text"
     except (ToolError, YetoError, ValueError) as error:
-        notes.append(f"tool calls will not work in llama.cpp: {error}")
-        return False
-    if problem:
-        notes.append(f"llama.cpp gives a prompt with tools {problem}")
-    if not is_parsed:
-        notes.append("tool calls may not work in llama.cpp: it returned a trained call as text")
-    return is_parsed and not problem
+        return f"tool calls do not work: {error}"
 
 
 def _parses_call(chat: ChatTokenizer, server: Server) -> bool:

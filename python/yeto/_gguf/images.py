@@ -25,7 +25,6 @@ from yeto.text.tokenizer import optional_json
 _SETTINGS = "processor_config.json"  # The converter prefers it to preprocessor_config.json.
 _IMAGE_SIZE = (800, 600)
 _QUESTION = {"type": "text", "text": "What is this?"}
-_TOLERANCE = 0.05  # llama.cpp has its own delimiters around an image, and rounds its sides.
 
 
 def _settings(merged: Path) -> dict[str, Any]:
@@ -70,18 +69,12 @@ def server_flags(merged: Path) -> list[str]:
 def compare_prompt(
     request: Request, chat: ChatTokenizer, server: Server, notes: list[str]
 ) -> ImagePrompt | None:
-    """Adds a note if the lengths differ much, or cannot be compared."""
+    """Adds a note if the lengths cannot be compared."""
     try:
-        lengths = ImagePrompt(_trained_length(request, chat), _served_length(server))
+        return ImagePrompt(_trained_length(request, chat), _served_length(server))
     except (YetoError, RowRefused, ToolError, ImportError) as error:
         notes.append(f"a prompt with an image could not be compared: {error}")
         return None
-    if abs(lengths.served - lengths.trained) > _TOLERANCE * lengths.trained:
-        notes.append(
-            "llama.cpp scales images differently than training did; measure the effect with "
-            "yeto eval --url, or serve it with another program"
-        )
-    return lengths
 
 
 def _trained_length(request: Request, chat: ChatTokenizer) -> int:

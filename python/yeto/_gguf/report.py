@@ -4,6 +4,8 @@
 import shlex
 from dataclasses import dataclass, field
 
+_IMAGE_TOLERANCE = 0.05  # llama.cpp has its own delimiters around an image, and rounds its sides.
+
 
 @dataclass(frozen=True)
 class Agreement:
@@ -34,6 +36,9 @@ class ImagePrompt:
     trained: int
     served: int
 
+    def differs(self) -> bool:
+        return abs(self.served - self.trained) > _IMAGE_TOLERANCE * self.trained
+
 
 @dataclass(frozen=True)
 class Check:
@@ -42,7 +47,7 @@ class Check:
     prompts: int
     stop_token: str | None
     agreement: Agreement | None  # None if the answers could not be compared; a note says why.
-    tool_calls: bool | None  # Whether they work as trained; None if the template has none.
+    tool_calls: bool | None  # True, or None if the template has none.
     image_prompt: ImagePrompt | None
 
 

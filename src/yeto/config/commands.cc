@@ -341,7 +341,7 @@ R"(  openssl genpkey -algorithm ed25519 -out release.key
 R"(Prints one line each for the files, parents, run, base model, data and code: ok, unknown (not
 recorded or not available) or MISMATCH. Exits with 82 on a mismatch.
 )",
-"  yeto verify ./adapter --base ./SmolLM2-135M-Instruct --data rows.jsonl --deep\n"},
+"  yeto verify ./adapter --base ./SmolLM2-135M-Instruct --data rows.jsonl\n"},
 
 {kCodexTraces, "codex-traces", "convert agent logs to training data, with secrets redacted",
 "yeto codex-traces LOG... --out ROWS.jsonl [flags]",

@@ -14,7 +14,6 @@
 #include "yeto/data/rows/recipe.h"
 #include "yeto/data/rows/sources.h"
 #include "yeto/lineage/parent.h"
-#include "yeto/weights/model_folder.h"
 
 namespace yeto::lineage {
 namespace {
@@ -51,24 +50,17 @@ Status check_nothing_added(const fs::path& folder, const Manifest& manifest) {
   return Unit{};
 }
 
-Status check_folder(const fs::path& folder, const Manifest& manifest, bool deep) {
-  YETO_TRY(artifact::check_files(folder, manifest,
-                                 deep ? artifact::Depth::kBytes : artifact::Depth::kSizes));
-  for (const auto& [name, file] : manifest.files) {
-    if (!deep && name.ends_with(".safetensors")) {
-      YETO_TRY(weights::SafetensorsFile::open(folder / name));
-    }
-  }
+Status check_folder(const fs::path& folder, const Manifest& manifest) {
+  YETO_TRY(artifact::check_files(folder, manifest, artifact::Depth::kBytes));
   return check_nothing_added(folder, manifest);
 }
 
-Link files_link(std::string name, const fs::path& folder, const Manifest& manifest, bool deep) {
-  if (const Status checked = check_folder(folder, manifest, deep); !checked) {
+Link files_link(std::string name, const fs::path& folder, const Manifest& manifest) {
+  if (const Status checked = check_folder(folder, manifest); !checked) {
     return {std::move(name), Verdict::kMismatch, error_text(checked.error())};
   }
   return {std::move(name), Verdict::kOk,
-          strf("{} of {} files in {}{}", manifest.kind, manifest.files.size(), folder.string(),
-               deep ? "" : " (only sizes and headers were checked)")};
+          strf("{} of {} files in {}", manifest.kind, manifest.files.size(), folder.string())};
 }
 
 Link signature_link(const fs::path& folder, const Places& places) {
@@ -131,7 +123,7 @@ struct Candidate {
 // A parent at hand: its files, who signed it, and what it says of those before it.
 Link check_parent(std::string name, std::span<const ParentPart> line, const Candidate& parent,
                   const Places& places) {
-  Link link = files_link(std::move(name), parent.folder, *parent.manifest, places.deep);
+  Link link = files_link(std::move(name), parent.folder, *parent.manifest);
   if (link.verdict != Verdict::kOk) {
     return link;
   }
@@ -215,7 +207,7 @@ Link base_link(const Manifest& manifest, const Places& places) {
   if (!places.base && !fs::is_directory(folder, problem)) {
     return {"base", Verdict::kUnknown, label + ": not available locally; pass --base to check it"};
   }
-  if (!places.deep) {
+  if (!places.base && !places.reads_hub_cache) {
     return {"base", Verdict::kUnknown,
             strf("{}: pass --deep to compare the weights in {}", label, folder.string())};
   }
@@ -343,8 +335,7 @@ std::string_view verdict_name(Verdict verdict) {
 
 Result<std::vector<Link>> trace(const fs::path& folder, const Places& places) {
   YETO_ASSIGN(const Manifest manifest, artifact::read_manifest(folder));
-  std::vector<Link> links{files_link("files", folder, manifest, places.deep),
-                          signature_link(folder, places)};
+  std::vector<Link> links{files_link("files", folder, manifest), signature_link(folder, places)};
   add_parents(manifest, places, links);
   links.push_back(run_link(manifest, places));
   links.push_back(base_link(manifest, places));

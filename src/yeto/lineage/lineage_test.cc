@@ -29,7 +29,6 @@ class LineageTest : public ::testing::Test {
     put("rows.jsonl", "{\"messages\": []}\n");
     places_.base = dir_ / "base";
     places_.data = {(dir_ / "rows.jsonl").string()};
-    places_.deep = true;
     Manifest first;
     first.kind = "adapter";
     first.run.id = "01ABC";

@@ -500,7 +500,7 @@ class Node {
     if (several) {
       YETO_ASSIGN(const net::Address master, net::parse_address(orders_.master));
       out.insert(out.end(),
-                 {"-m", "torch.distributed.run", strf("--nnodes={}", slot_.nodes),
+                 {"-m", "yeto.backends.torch._rendezvous", strf("--nnodes={}", slot_.nodes),
                   strf("--node-rank={}", spec_.rank), strf("--nproc-per-node={}", spec_.ranks),
                   // Nodes may finish their downloads hours apart. --setup-timeout is the limit.
                   "--rdzv-conf=timeout=86400", "--master-addr=" + master.host,

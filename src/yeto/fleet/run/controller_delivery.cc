@@ -183,16 +183,14 @@ bool Controller::retrain_from(std::int64_t step) {
 }
 
 void Controller::finish_delivery() {
+  const std::string key_file = record_.flags.text("signing-key");
   std::optional<artifact::SigningKey> key;
-  if (const std::string file = record_.flags.text("signing-key"); !file.empty()) {
-    Result<artifact::SigningKey> read = artifact::SigningKey::read(file);
+  if (!key_file.empty()) {
+    Result<artifact::SigningKey> read = artifact::SigningKey::read(key_file);
     if (read) {
       key = std::move(*read);
     } else {
-      // What was trained is not given up for it.
-      log(LogLevel::kWarn, "controller",
-          "delivering without a signature (add one with yeto sign): {}: {}", file,
-          read.error().what);
+      log(LogLevel::kError, "controller", "{}: {}", key_file, read.error().what);
     }
   }
   const bool is_far = artifact::is_remote(record_.output);
@@ -207,6 +205,12 @@ void Controller::finish_delivery() {
   if (!place) {
     const Error& error = place.error();
     feed(event::Delivered{false, strf("{} ({})", error.what, error.where)});
+  } else if (std::error_code problem;
+             !key_file.empty() &&
+             !std::filesystem::exists(*place / artifact::kSignatureName, problem)) {
+    feed(event::Delivered{false, strf("cannot read --signing-key, so the result in {0} is not "
+                                      "signed: run yeto sign {0} --signing-key FILE",
+                                      place->string())});
   } else if (!is_far && !is_fetching_weights_) {
     end_delivery(place->string());
   } else {

@@ -79,8 +79,7 @@ class Acceptance {
       check_recovery(fault, ended_well);
     }
     if (ended_well) {
-      ask("result", {"verify", run_.paths.artifacts().string(), "--deep"},
-          "its files match the manifest");
+      ask("result", {"verify", run_.paths.artifacts().string()}, "its files match the manifest");
     } else {
       add("result", -1, settled(false), "the run has delivered none");
     }
