@@ -249,7 +249,9 @@ ops::Context terminal() {
 }
 
 Result<fleet::RunPaths> find_run(const VerbLine& line) {
-  return ops::find_run(line.name, line.values, open_registry());
+  YETO_ASSIGN(fleet::RunPaths paths, ops::find_run(line.name, line.values, open_registry()));
+  ops::refresh_login(paths, terminal());
+  return paths;
 }
 
 fleet::Registry open_registry() { return fleet::Registry(fleet::Registry::default_dir()); }

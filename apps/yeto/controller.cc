@@ -16,6 +16,7 @@
 #include "yeto/fleet/ops/controller/controller_job.h"
 #include "yeto/fleet/ops/controller/finished_head.h"
 #include "yeto/fleet/ops/follow/head_takeover.h"
+#include "yeto/fleet/relay/renewed_login.h"
 
 namespace yeto::apps {
 namespace {
@@ -37,6 +38,9 @@ Result<int> control(const fleet::RunPaths& paths, std::string_view option) {
     return 0;
   }
   YETO_ASSIGN(const fleet::RunRecord record, ops::controller_record(paths));
+  if (record.has_nodes()) {
+    fleet::follow_renewed_login(paths);
+  }
   struct sigaction action{};
   action.sa_handler = on_signal;
   action.sa_flags = SA_RESTART;
@@ -79,7 +83,9 @@ int run_controller(int argc, char** argv) {
 }
 
 int run_follow(int argc, char** argv) {
-  const Status followed = ops::follow_head({argc == 2 ? argv[1] : ""}, terminal());
+  const fleet::RunPaths paths{argc == 2 ? argv[1] : ""};
+  fleet::follow_renewed_login(paths);
+  const Status followed = ops::follow_head(paths, terminal());
   return followed ? 0 : report(followed.error(), false);
 }
 

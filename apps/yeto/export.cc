@@ -8,6 +8,7 @@
 #include "yeto/base/format.h"
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/export/deliver.h"
+#include "yeto/fleet/ops/follow/follow.h"
 #include "yeto/fleet/ops/results/versions.h"
 #include "yeto/fleet/run/delivery.h"
 
@@ -74,6 +75,7 @@ Status choose_checkpoint(const VerbLine& line, exporting::ExportOptions& options
     }
     options.version = at == line.name.npos ? options.version : line.name.substr(at + 1);
     YETO_ASSIGN(const fleet::RunPaths paths, open_registry().find(line.name.substr(0, at)));
+    ops::refresh_login(paths, terminal());
     options.checkpoint = paths.root.string();
   }
   // A checkpoint that lies in its run's folder has the run's record beside it.

@@ -79,15 +79,12 @@ def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> 
     assert "must not exceed" in lab(*line, "--offer-timeout=5000").stderr, "K-9"
     assert "cannot log in to ssh: islands" in lab(*LAUNCH, "--gpu=aws:1xl4,ssh:1xcpu@box1").stderr
     beside = json.loads(lab(*line, f"--output=file://{lab.folder}/far/result", "--dry-run").stdout)
-    assert beside["flags"]["control-store"]["text"] == f"file://{lab.folder}/far/yeto-runs"
+    assert "control-store" not in beside["flags"]  # Rented machines do not have that folder.
     (lab.model / "token.txt").touch()
     assert "model/token.txt" in lab(*line, "-y").stderr, "S-6"
     (lab.model / ".yetoignore").write_text("# not for nodes\n*.txt\n!token.txt\n")
     assert "model/token.txt" in lab(*line, "-y").stderr
     (lab.model / ".yetoignore").write_text("/token.*\n")
-    lab.env |= {"AWS_CREDENTIAL_EXPIRATION": "2031-01-01T12:00:00+02:00", "AWS_ACCESS_KEY_ID": "a"}
-    assert "expire at 2031-01-01T10:00:00" in lab(*line).stderr, "FB-24"
-    del lab.env["AWS_ACCESS_KEY_ID"]
     (lab.folder / ".nebius").mkdir()
     (lab.folder / ".nebius/NEBIUS_IAM_TOKEN.txt").write_text("token")
     on_nebius = (*LAUNCH, "--gpu", "nebius:1xh100")

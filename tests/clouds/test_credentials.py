@@ -128,6 +128,14 @@ def notes(fields):
     return " | ".join(methods.check(fields, False)["notes"])
 
 
+def end_of(fields):
+    return methods.expiry(fields)["expires_at"]
+
+
+def newer(fields, history="{}"):
+    return methods.METHODS["newer"](fields, json.loads(history))
+
+
 def refusal(call, *arguments):
     with pytest.raises(YetoError) as caught:
         call(*arguments)
@@ -218,23 +226,37 @@ def test_an_sso_login_reaches_the_head_and_only_short_keys_reach_nodes(home):
     token = log_in_by_sso(home, expiresAt=end)
     fields = run(OUTPUT, SNAPSHOTS, head="nebius")
     home({".nebius/credentials.json": "{}"})
-    assert f"(an SSO login) expire at {end}" in notes(fields)
+    assert end_of(fields) == login.seconds_of(end) and notes(fields) == ""
     variables, files = head_gets(fields)
     assert set(files) == {".aws/config", token} and "AWS_ACCESS_KEY_ID" not in variables
     nodes = methods.for_nodes(fields)
     assert nodes["variables"]["AWS_SESSION_TOKEN"] == "session" and "sso-token" not in str(nodes)
-    assert nodes["renew_s"] == 300 and "AWS_SESSION_TOKEN" in nodes["variables"]["YETO_RENEWED"]
-    assert notes(run(hours=4)) == "" and "expire at" in notes(run(hours=4.9))
-    assert methods.expiry(run(head=""))["expires_at"] == login.seconds_of(end)
-    home({}, **variables)
-    assert methods.expiry(fields)["expires_at"] == login.seconds_of(end), "on the head"
+    assert nodes["renew_s"] == 300
+
+
+def test_a_newer_sso_login_reaches_the_head_as_a_file_and_an_older_one_never_does(home):
+    token = log_in_by_sso(home, expiresAt=stamp(1))
+    history = newer(run(OUTPUT))["history"]
+    assert newer(run(OUTPUT), history)["clouds"] == []
+    log_in_by_sso(home, expiresAt=(end := stamp(8)))
+    found = newer(run(OUTPUT), history)
+    assert found["clouds"] == ["aws"] and end.encode() in bytes.fromhex(found["head_files"][token])
+    assert "sso-token" not in found["history"]
+    log_in_by_sso(home, expiresAt=stamp(2))
+    assert newer(run(OUTPUT), found["history"])["clouds"] == []
+
+
+def test_an_access_key_takes_the_place_of_a_session_token(home):
+    home({}, AWS_ACCESS_KEY_ID="a", AWS_SECRET_ACCESS_KEY="b", AWS_SESSION_TOKEN="c")
+    history = newer(run(OUTPUT))["history"]
+    home({}, AWS_ACCESS_KEY_ID="writer", AWS_SESSION_TOKEN="")
+    lines = newer(run(OUTPUT), history)["head_lines"].splitlines()
+    assert {"AWS_ACCESS_KEY_ID=writer", "AWS_SESSION_TOKEN="} <= set(lines)
 
 
 RENEWAL = """
-import datetime, os, pathlib
+import os, pathlib
 from yeto.bridge import store
-from yeto.bridge.credentials import login
-login._ASK_AGAIN = datetime.timedelta(0)
 for key in ("reader", "writer"):
     pathlib.Path(os.environ["YETO_CREDENTIALS_FILE"]).write_text(f"AWS_ACCESS_KEY_ID={key}\\n")
     store.list_keys("s3://runs")
@@ -249,7 +271,7 @@ def test_a_learner_takes_the_keys_that_its_node_has_renewed(home, s3):
 
 def test_sso_logins_of_unknown_life_and_expired_ones(home):
     log_in_by_sso(home, expiresAt=stamp(1), refreshToken="refresh")
-    assert "it is unknown when your aws credentials (an SSO login) expire" in notes(run(hours=1))
+    assert end_of(run()) is None and notes(run(hours=1)) == ""
     log_in_by_sso(home, expiresAt=stamp(-1))
     assert "aws sso login" in refusal(methods.check, run(), False).hint
 
@@ -270,17 +292,16 @@ def test_keys_of_a_credential_process_cannot_be_renewed_on_a_head(home):
     home({".aws/config": f"[default]\ncredential_process = cat {home({'keys': keys})}/keys\n"})
     assert notes(run(head="gcp")) == "", "these do not expire"
     home({"keys": keys | {"SessionToken": "session", "Expiration": (end := stamp(2))}})
-    assert f"credential_process) expire at {end}" in notes(run(head="gcp"))
+    assert end_of(run(head="gcp")) == login.seconds_of(end)
     assert "cannot be copied" in refusal(methods.check, run(OUTPUT), False).what
     home({".sky/config.yaml": {"aws": {"remote_identity": [{"*-head-*": "mine"}]}}})
     assert "own role or login will be used, which was not checked" in notes(run(OUTPUT))
     assert "AWS_ACCESS_KEY_ID" not in head_gets(run())[0]
-    assert "it is unknown when" in notes(run(head=""))
 
 
 def test_session_tokens_have_a_known_end_or_an_unknown_one(home):
     home({".aws/credentials": WRITER + "aws_session_token = session\n"})
-    assert "unknown when your aws credentials (a session token)" in notes(run(hours=1))
+    assert end_of(run()) is None and notes(run(hours=1)) == ""
     home({}, AWS_ACCESS_KEY_ID="a", AWS_SESSION_TOKEN="b", AWS_CREDENTIAL_EXPIRATION=stamp(-1))
     assert "expired at" in refusal(methods.check, run(), False).what
 
@@ -294,8 +315,7 @@ def test_a_google_user_login_stays_on_the_head_and_nodes_get_a_token(home, login
     home(files, CLOUDSDK_CONFIG="~/gcloud", GOOGLE_BASE_URL=logins.url)
     fields = run({"url": "gs://runs", "writes": False, "on_nodes": True}, islands=["gcp"])
     logins.seen.clear()
-    said = notes(fields)
-    assert "unknown when your gcp" in said and "cannot rent" in said and "use gs://runs" in said
+    assert notes(fields) == ""
     assert [line.endswith("Bearer google-hour") for line in logins.seen] == [True, True]
     assert ".config/gcloud/application_default_credentials.json" in head_gets(fields)[1]
     nodes = methods.for_nodes(fields)
@@ -321,7 +341,7 @@ def test_an_az_login_becomes_a_signature_for_each_container(home, logins):
     (folder / "bin/az").chmod(0o755)
     fields = run({"url": "az://rows", "writes": False, "on_nodes": True}, islands=["azure"])
     logins.seen.clear()
-    assert f"(a signature made with az) expire at {end}" in notes(fields)
+    assert notes(fields) == "" and end_of(fields) == login.seconds_of(end)
     assert ["sig=signed" in line for line in logins.seen] == [True, True]
     assert (
         "--account-name=lab --name=rows --permissions=rl " in (folder / "bin/az.calls").read_text()

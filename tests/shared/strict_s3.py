@@ -99,9 +99,11 @@ class Handler(BaseHTTPRequestHandler):
         if "list-type" in query:
             return self.xml("ListBucketResult", self.listing(query))
         if "delete" in query:
-            (key,) = re.findall(r"<Key>(.*?)</Key>", b"".join(blocks).decode())
-            objects.pop(key, None)
-            return self.xml("DeleteResult", f"<Deleted><Key>{key}</Key></Deleted>")
+            keys = re.findall(r"<Key>(.*?)</Key>", b"".join(blocks).decode())
+            for one in keys:
+                objects.pop(one, None)
+            deleted = "".join(f"<Deleted><Key>{one}</Key></Deleted>" for one in keys)
+            return self.xml("DeleteResult", deleted)
         if self.command == "PUT":
             self.publish(key, blocks)
             return self.reply(200, etag='"whole"')

@@ -186,6 +186,16 @@ def get_part(url: str, key: str, path: str, begin: int, end: int, tag: str) -> d
 
 
 @_with_deadline
+def matches(url: str, key: str, path: str) -> dict[str, Any]:
+    with _open(url, key) as source, open(path, "rb") as file:
+        while block := file.read(_BLOCK_BYTES):
+            _step()
+            if source.read(len(block)) != block:
+                return {"same": False}
+    return {"same": True}
+
+
+@_with_deadline
 def list_below(url: str) -> dict[str, Any]:
     objects = []
     for path in sorted(Path(url).rglob("*")):

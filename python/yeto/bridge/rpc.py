@@ -10,6 +10,7 @@ import traceback
 from collections.abc import Callable, Mapping
 from typing import Any, BinaryIO
 
+from yeto.bridge.credentials.login import apply_renewed
 from yeto.errors import YetoError
 
 Method = Callable[..., dict[str, Any]]
@@ -63,6 +64,7 @@ def answer(methods: Callable[[], Mapping[str, Method]], line: bytes) -> dict[str
         except ValueError as error:
             raise RpcError(PARSE_ERROR, "the line is not JSON") from error
         request_id = request.get("id") if isinstance(request, dict) else None
+        apply_renewed()
         return {"jsonrpc": "2.0", "id": request_id, "result": call(methods(), request)}
     except RpcError as error:
         return error_reply(request_id, error.code, YetoError("E_PROTOCOL", str(error)))

@@ -48,6 +48,7 @@ PART_BYTES = 32 << 20  # Of a download, so that a broken connection loses little
 SINGLE_BYTES = 32 << 20  # `create` sends more than this in parts.
 _DELETES_AT_ONCE = 250  # Azure takes 256 in one request, and S3 1,000.
 STREAMS = 16  # The parts under way when an object is written from memory, or read into it.
+_SAMPLES = 16  # Of QUICK_BYTES each, by which `matches` compares a large object.
 _AZURE = ("az", "abfs", "abfss")
 _UNSIGNED = {
     "aws": "AWS_SKIP_SIGNATURE",
@@ -66,6 +67,7 @@ OSS_CREDENTIALS = (
 )
 
 _stores: dict[tuple[str, bool], Any] = {}
+_stores_login = ""  # The renewed credentials that they were opened with.
 
 
 def module_for(url: str) -> Any:
@@ -186,14 +188,17 @@ def _open(
 
 
 def _store(url: str, quick: bool = False) -> Any:
+    global _stores_login
     quick = quick and not url.startswith("memory:")  # A second client would be another store.
-    if (url, quick) not in _stores:
+    if (renewed := login.apply_renewed()) != _stores_login:
+        _stores_login = renewed
+        _stores.clear()
+    if (store := _stores.get((url, quick))) is None:
         access = _access(url)
         store = _open(url, quick, access)
-        if None in access.values():
-            return store
-        _stores[url, quick] = store
-    return _stores[url, quick]
+        if None not in access.values():
+            _stores[url, quick] = store
+    return store
 
 
 def _first_line(error: Exception) -> str:
@@ -517,6 +522,22 @@ def get_part(url: str, key: str, path: str, begin: int, end: int, tag: str) -> d
             file.seek(begin)
             _save(found, file)
             return {"same": file.tell() == end}
+
+
+def matches(url: str, key: str, path: str) -> dict[str, Any]:
+    """Whether an object of the file's size has its bytes. Of a large one, evenly spread samples are
+    compared: an object is only ever replaced as a whole, and a download costs time and traffic."""
+    size = os.path.getsize(path)
+    stride = max(QUICK_BYTES, (size - QUICK_BYTES) // (_SAMPLES - 1))
+    with _guarded(f"{url}/{key}"), open(path, "rb") as file:
+        for begin in range(0, size, stride):
+            file.seek(begin)
+            own = file.read(QUICK_BYTES)
+            got = obstore.get_range(_store(url, quick=True), key, start=begin, length=len(own))
+            progress()
+            if bytes(got) != own:
+                return {"same": False}
+    return {"same": True}
 
 
 def list_below(url: str) -> dict[str, Any]:

@@ -134,7 +134,15 @@ def _parse(url: str) -> dict[str, Any]:
     return {}
 
 
+def _touch(url: str, key: str) -> dict[str, Any]:
+    """Creates an empty object."""
+    open_store(url).put(key, b"")
+    return {}
+
+
 METHODS: dict[str, Method] = {
+    "touch": _touch,
+    "matches": _method("matches", "key path"),
     "parse": _parse,
     "check": _method("check"),
     "probe": _method("probe", "writes"),

@@ -6,6 +6,7 @@
 
 #include <cstdint>
 #include <filesystem>
+#include <functional>
 #include <string>
 #include <string_view>
 
@@ -41,6 +42,14 @@ Status reserve_repository(const std::string& place, const SendOptions& options,
 // there already, from an earlier upload.
 Result<std::string> send(const std::filesystem::path& artifact, const std::string& place,
                          const SendOptions& options = {});
+
+// Reserves a bucket's URL for a run, until its result is complete there. kConflict if the URL has
+// another run's objects, or its claim; the claim of a run that `has_ended` is removed instead.
+// Both do nothing for a folder or the Hub.
+Status claim_prefix(const std::string& place, const std::string& run_id,
+                    const std::function<bool(const std::string& run_id)>& has_ended);
+// Logs what goes wrong.
+void release_prefix(const std::string& place, const std::string& run_id);
 
 // Downloads the weights that the folder lacks from where the artifact was sent, which is not the
 // Hub. kDamaged, and the store's errors.

@@ -10,6 +10,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/log.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/store/remote_store.h"
 
@@ -23,6 +24,8 @@ constexpr std::string_view kHubForms[] = {"hf://", "hub:"};
 constexpr Nanos kCallTimeout = 4 * (3600 * kSecond);  // of the largest upload
 // Stands below a URL from the first object to the last: who finds it finds an unfinished upload.
 constexpr std::string_view kUnfinishedName = "yeto_manifest.json.part";
+// With a run's id after it, an empty object that reserves the URL for that run.
+constexpr std::string_view kClaimName = "yeto_claim.";
 
 struct Repository {
   std::string id;      // org/name
@@ -111,17 +114,39 @@ class Prefix {
   }
   const std::string& url() const { return url_; }
 
-  // Names with their sizes. What orphaned islands have saved is no part of any delivery.
-  Result<Json> list() {
+  struct Listing {
+    Json sizes = Json::object();  // By name.
+    Json tags = Json::object();   // They change when an object is replaced.
+    std::vector<std::string> claims;
+  };
+
+  // What orphaned islands have saved is no part of any delivery, and neither is a test of access.
+  Result<Listing> list() {
     YETO_ASSIGN(const Json listing, ask(bridge_, "list_below", {{"url", url_}}));
-    Json out = Json::object();
+    Listing out;
     for (const Json& object : listing.value("objects", Json::array())) {
-      if (object.is_object() && object.contains("name") && object["name"].is_string() &&
-          !object["name"].get<std::string>().starts_with("rescued/")) {
-        out[object["name"].get<std::string>()] = object.value("bytes", Json());
+      const std::string name = text_in(object, "name");
+      if (name.starts_with(kClaimName)) {
+        out.claims.push_back(name.substr(kClaimName.size()));
+      } else if (!name.starts_with("rescued/") && !name.starts_with("yeto-probe-")) {
+        out.sizes[name] = member(object, "bytes");
+        out.tags[name] = member(object, "tag");
       }
     }
     return out;
+  }
+  // Of two runs that each write their claim and then list, at least one sees the other's. That
+  // needs no conditional writes, which some stores lack.
+  Result<Listing> claim_and_list(const std::string& run_id) {
+    YETO_TRY(ask(bridge_, "touch", {{"url", url_}, {"key", strf("{}{}", kClaimName, run_id)}}));
+    return list();
+  }
+  Status release(const std::string& run_id) { return remove(strf("{}{}", kClaimName, run_id)); }
+  Result<bool> matches(std::string_view key, const fs::path& file) {
+    YETO_ASSIGN(const Json answer,
+                ask(bridge_, "matches",
+                    {{"url", url_}, {"key", key}, {"path", fs::absolute(file).string()}}));
+    return member(answer, "same") == true;
   }
   Status put(std::string_view key, const fs::path& file) {
     YETO_TRY(ask(
@@ -166,7 +191,7 @@ Result<Earlier> earlier_upload(const Json& found, const std::string& url) {
   return out;
 }
 
-// An upload that broke off may be done again.
+// An upload that broke off passes, because its own run may continue it.
 Status check_free(const Json& found, const Earlier& earlier, const std::string& url) {
   for (const auto& [name, bytes] : found.items()) {
     if (earlier.is_finished || !earlier.files.contains(name)) {
@@ -177,24 +202,58 @@ Status check_free(const Json& found, const Earlier& earlier, const std::string& 
   return Unit{};
 }
 
-// A run that was resumed delivers once more, to the same place.
-bool are_of_one_run(std::string_view a, std::string_view b) {
-  const Result<Manifest> left = manifest_from_json(a, "");
-  const Result<Manifest> right = manifest_from_json(b, "");
-  return left && right && left->run.id && left->run.id == right->run.id;
+// Who may continue or replace the upload of this manifest.
+std::string owner_of(std::string_view text) {
+  const Manifest manifest = manifest_from_json(text, "").value_or(Manifest{});
+  return manifest.run.id.value_or(hex(manifest.tree_sha256.value_or(Sha256{})));
 }
 
-Result<std::string> send_to_store(const fs::path& folder, const std::string& place) {
-  Prefix prefix(place);
-  YETO_ASSIGN(const Json before, prefix.list());
+// A run that was resumed delivers once more, to the same place.
+Status check_owned(const Prefix::Listing& found, const Earlier& earlier, const std::string& owner,
+                   const std::string& url) {
+  for (const std::string& other : found.claims) {
+    if (other != owner) {
+      return fail(ErrorCode::kConflict, strf("run {} will deliver its result there", other), url,
+                  strf("choose another prefix; if that run is gone, delete the object {}{}",
+                       kClaimName, other));
+    }
+  }
+  if (found.sizes.empty() || (!earlier.manifest.empty() && owner_of(earlier.manifest) == owner)) {
+    return Unit{};
+  }
+  return fail(ErrorCode::kConflict,
+              earlier.is_finished ? "the destination URL already contains objects"
+                                  : strf("the destination URL has an unfinished upload of run {}",
+                                         owner_of(earlier.manifest)),
+              url, "choose an empty prefix");
+}
+
+// The folder has the bytes to compare with, except for the weights of an island's earlier upload.
+Status check_arrived(Prefix& prefix, const fs::path& folder, const Sizes& sent,
+                     const Prefix::Listing& before) {
+  YETO_ASSIGN(const Prefix::Listing after, prefix.list());
+  YETO_TRY(compare(sent, after.sizes, prefix.url()));
+  const Files sent_before = missing_weights(folder);
+  for (const auto& [name, bytes] : sent) {
+    YETO_ASSIGN(const bool is_same, sent_before.contains(name)
+                                        ? Result<bool>(before.tags[name] == after.tags[name])
+                                        : prefix.matches(name, folder / name));
+    if (!is_same) {
+      return fail(ErrorCode::kDamaged, strf("{} has other content after the upload", name),
+                  prefix.url(), "stop whatever else writes there, and upload the artifact again");
+    }
+  }
+  return Unit{};
+}
+
+Status upload_claimed(Prefix& prefix, const fs::path& folder, const std::string& manifest) {
+  YETO_ASSIGN(const Prefix::Listing found, prefix.claim_and_list(owner_of(manifest)));
+  const Json& before = found.sizes;
   YETO_ASSIGN(const Earlier earlier, earlier_upload(before, prefix.url()));
-  YETO_ASSIGN(const std::string here, read_text_file(folder / kManifestName));
-  if (earlier.is_finished && earlier.manifest == here) {
-    return prefix.url();
+  if (earlier.is_finished && earlier.manifest == manifest) {
+    return Unit{};
   }
-  if (!are_of_one_run(earlier.manifest, here)) {
-    YETO_TRY(check_free(before, earlier, prefix.url()));
-  }
+  YETO_TRY(check_owned(found, earlier, owner_of(manifest), prefix.url()));
   YETO_ASSIGN(const Sizes sent, sizes_of(folder));
   for (const auto& [name, bytes] : sent) {
     if (before.contains(name) && !earlier.files.contains(name)) {
@@ -225,18 +284,27 @@ Result<std::string> send_to_store(const fs::path& folder, const std::string& pla
   }
   // The manifest comes last: whoever finds it finds all.
   YETO_TRY(prefix.put(kManifestName, folder / kManifestName));
-  YETO_ASSIGN(const Json after, prefix.list());
-  YETO_TRY(compare(sent, after, prefix.url()));
-  YETO_TRY(prefix.remove(kUnfinishedName));
+  YETO_TRY(check_arrived(prefix, folder, sent, found));
+  return prefix.remove(kUnfinishedName);
+}
+
+Result<std::string> send_to_store(const fs::path& folder, const std::string& place) {
+  Prefix prefix(place);
+  YETO_ASSIGN(const std::string manifest, read_text_file(folder / kManifestName));
+  const Status uploaded = upload_claimed(prefix, folder, manifest);
+  if (uploaded || uploaded.error().code == ErrorCode::kConflict) {
+    YETO_TRY(prefix.release(owner_of(manifest)));
+  }
+  YETO_TRY(uploaded);
   return prefix.url();
 }
 
 Status check_prefix(const std::string& place) {
   YETO_TRY(store::open_store(place));  // knows which URLs are none
   Prefix prefix(place);
-  YETO_ASSIGN(const Json found, prefix.list());
-  YETO_ASSIGN(const Earlier earlier, earlier_upload(found, prefix.url()));
-  return check_free(found, earlier, prefix.url());
+  YETO_ASSIGN(const Prefix::Listing found, prefix.list());
+  YETO_ASSIGN(const Earlier earlier, earlier_upload(found.sizes, prefix.url()));
+  return check_free(found.sizes, earlier, prefix.url());
 }
 
 Status check_repository(const Repository& repository, const SendOptions& options,
@@ -281,6 +349,33 @@ Result<std::string> send(const fs::path& artifact, const std::string& place,
                          const SendOptions& options) {
   const std::optional<Repository> repository = repository_of(place);
   return repository ? send_to_hub(artifact, *repository, options) : send_to_store(artifact, place);
+}
+
+Status claim_prefix(const std::string& place, const std::string& run_id,
+                    const std::function<bool(const std::string& run_id)>& has_ended) {
+  if (!is_remote(place) || is_on_hub(place)) {
+    return Unit{};
+  }
+  Prefix prefix(place);
+  YETO_ASSIGN(Prefix::Listing found, prefix.claim_and_list(run_id));
+  std::erase_if(found.claims, [&](const std::string& other) {
+    return other != run_id && has_ended(other) && prefix.release(other);
+  });
+  Status owned = earlier_upload(found.sizes, prefix.url()).and_then([&](const Earlier& earlier) {
+    return check_owned(found, earlier, run_id, prefix.url());
+  });
+  YETO_TRY(owned ? Unit{} : prefix.release(run_id));
+  return owned;
+}
+
+void release_prefix(const std::string& place, const std::string& run_id) {
+  if (!is_remote(place) || is_on_hub(place)) {
+    return;
+  }
+  if (const Status released = Prefix(place).release(run_id); !released) {
+    log(LogLevel::kInfo, "output", "{}{} stays in {}: {}", kClaimName, run_id, place,
+        released.error().what);
+  }
 }
 
 Status fetch_missing_weights(const fs::path& artifact, const std::string& url) {

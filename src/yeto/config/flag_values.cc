@@ -9,6 +9,7 @@
 #include "yeto/base/words.h"
 #include "yeto/config/flags.h"
 #include "yeto/config/nearest.h"
+#include "yeto/config/place.h"
 
 namespace yeto::config {
 namespace {
@@ -170,7 +171,7 @@ Result<std::string> check_value(const FlagSpec& spec, std::string_view text) {
       if (spec.repeats && text.find('\n') != std::string_view::npos) {
         return fail(ErrorCode::kType, "contains a line break");
       }
-      return std::string(text);
+      return normalize_place(spec.name, text);
     case FlagType::kInt:
     case FlagType::kIntOr:
       return check_int(spec, text);

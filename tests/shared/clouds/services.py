@@ -11,8 +11,10 @@ from shared.runs.cli_fakes import until
 
 
 def start_service(lab, kind: str) -> dict[str, str]:
-    """Starts "hub", "s3", "oss" or "oss-versioned", and gives the lab its variables. The Hub has
-    the lab's model as org/tiny, and the stores have the bucket `runs`."""
+    """Starts "hub", "s3", "strict-s3", "oss" or "oss-versioned", and gives the lab its variables.
+    The Hub has the lab's model as org/tiny, and the stores have the bucket `runs`. "strict-s3"
+    accepts the key ids that the lab's folder `s3-keys` has files for, and "private-hub" is a Hub
+    that accepts only the token in the lab's file `hub-token`."""
     file = lab.folder / f"{kind}.json"
     module = ("-m", "shared.clouds.services", kind, str(file))
     lab.spawn("hub", "env", f"PYTHONPATH={TESTS}", sys.executable, *module)
@@ -24,14 +26,39 @@ def start_service(lab, kind: str) -> dict[str, str]:
     return variables
 
 
+class _FileNames:
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+
+    def __contains__(self, name: str) -> bool:
+        return (self._folder / name).exists()
+
+
+class _FileText:
+    def __init__(self, file: Path) -> None:
+        self._file = file
+
+    def __str__(self) -> str:
+        return self._file.read_text()
+
+
 def _serve(kind: str, model: Path) -> dict[str, str]:
-    if kind == "hub":
+    if kind in ("hub", "private-hub"):
         from shared.hub_server import Hub
 
         hub = Hub()
+        if kind == "private-hub":
+            (token := model.with_name("hub-token")).write_text("hf_ofThisTest")
+            hub.required_token = _FileText(token)
         files = {file.name: file.read_bytes() for file in model.iterdir()}
         hub.add("org/tiny", files | {"original/consolidated.safetensors": b"another copy"})
         return {"HF_ENDPOINT": hub.url, "HF_HUB_DISABLE_XET": "1", "HF_TOKEN": "hf_ofThisTest"}
+    if kind == "strict-s3":
+        from shared.strict_s3 import StrictS3
+
+        server = StrictS3()
+        server.keys = _FileNames(model.with_name("s3-keys"))
+        return {"AWS_ENDPOINT_URL": server.url}
     from shared.s3_server import S3
 
     s3 = S3()

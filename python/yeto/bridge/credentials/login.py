@@ -14,7 +14,7 @@ from typing import Any
 from yeto.errors import YetoError, install_hint
 
 NEVER = math.inf
-# On a node, this file has the newest values of the variables that the controller renews.
+# This file has the credentials that came after the process began; see fleet/relay/renewed_login.h.
 RENEWED_FILE = "YETO_CREDENTIALS_FILE"
 # obstore asks again five minutes before the time that it was given, so after one minute.
 _ASK_AGAIN = timedelta(minutes=6)
@@ -75,11 +75,23 @@ def provider(ask: Callable[[], dict[str, Any]]) -> Callable[[], dict[str, Any]]:
     return lambda: ask() | {"expires_at": datetime.now(UTC) + _ASK_AGAIN}
 
 
+def apply_renewed() -> str:
+    """Puts the newest credentials into the environment. The result changes whenever they do."""
+    text = ""
+    with suppress(KeyError, FileNotFoundError):
+        text = Path(os.environ[RENEWED_FILE]).read_text()
+    for name, value in dict(line.split("=", 1) for line in text.splitlines()).items():
+        if not value:
+            os.environ.pop(name, None)
+        elif os.environ.get(name) != value:
+            os.environ[name] = value
+    return text
+
+
 def renewed() -> dict[str, str]:
-    """The environment, with the values that the controller has sent since this process began."""
-    path = os.environ.get(RENEWED_FILE)
-    lines = Path(path).read_text().splitlines() if path else []
-    return {**os.environ, **dict(line.split("=", 1) for line in lines)}
+    """The environment, with the newest credentials."""
+    apply_renewed()
+    return dict(os.environ)
 
 
 def seconds_of(text: str) -> float | None:

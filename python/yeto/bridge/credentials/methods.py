@@ -19,12 +19,11 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from yeto.bridge.credentials import aws, azure, gcp, login, machines, sky_config, vendors
+from yeto.bridge.credentials import _renewal, aws, azure, gcp, login, machines, sky_config, vendors
 from yeto.bridge.credentials.login import NEVER, Login, Store
 from yeto.bridge.stores import CLOUD_OF_SCHEME
 from yeto.errors import YetoError
 
-_END = "YETO_CREDENTIALS_END"  # For the head: a copy of a file does not show the original's age.
 _MARGIN_S = 1800  # For the question, the teardown, and a machine's own timer.
 _RENEW_S_MAX = 300
 _REGION_TIMEOUT_S = 10
@@ -35,6 +34,8 @@ _SETTINGS = {
     "gcp": "GOOGLE_SKIP_SIGNATURE GOOGLE_BASE_URL",
 }
 _PUBLIC = {"aws": "AWS_SKIP_SIGNATURE", "gcp": "GOOGLE_SKIP_SIGNATURE"}
+# The credentials among a run's `head_variables` that belong to no `Login`.
+_PLAIN_KEYS = {"hub": re.compile("HF_TOKEN"), "oss": re.compile("OSS_(ACCESS|SESSION)|ALIBABA_")}
 _CREDENTIAL_NAME = re.compile("(AWS|BOTO|GOOGLE|GCE|CLOUDSDK|AZURE|MODAL|OSS|ALIBABA|YETO)_")
 
 
@@ -138,28 +139,33 @@ def _variables(uses: list[Use]) -> dict[str, str]:
 def _end(uses: list[Use]) -> float | None:
     """The first known end."""
     ends = [use.login.expires or NEVER for use in uses]
-    end = min([float(os.environ.get(_END, NEVER)), *ends])
+    end = min(ends, default=NEVER)
     return None if end == NEVER else end
 
 
-def _fill_home(run: Run, uses: list[Use], home: Path) -> None:
-    """Nothing is put into the home of a host that stays."""
+def _head_files(run: Run, uses: list[Use]) -> dict[str, bytes]:
+    """By their path below the head's home. Nothing is put into the home of a host that stays."""
     if run.head == "ssh":
-        return
-    files = {name: source for use in uses for name, source in use.login.files.items()}
-    if config := sky_config.for_head(run.clouds()):
-        files[".sky/config.yaml"] = json.dumps(config, default=str)  # JSON is YAML.
-    for name, source in files.items():
+        return {}
+    files = {}
+    for name, source in (one for use in uses for one in use.login.files.items()):
         with login.reading(source if isinstance(source, Path) else name):
-            content = source.read_bytes() if isinstance(source, Path) else source.encode()
+            files[name] = source.read_bytes() if isinstance(source, Path) else source.encode()
+    return files
+
+
+def _fill_home(run: Run, uses: list[Use], home: Path) -> None:
+    files = _head_files(run, uses)
+    if run.head != "ssh" and (config := sky_config.for_head(run.clouds())):
+        files[".sky/config.yaml"] = json.dumps(config, default=str).encode()  # JSON is YAML.
+    for name, content in files.items():
         (home / name).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         (home / name).touch(mode=0o600)
         (home / name).write_bytes(content)
 
 
 def _head_variables(run: Run, uses: list[Use]) -> dict[str, str]:
-    end = _end(uses)
-    return run.head_variables | _variables(uses) | ({_END: f"{end:.0f}"} if end else {})
+    return run.head_variables | _variables(uses)
 
 
 def for_head(run: dict[str, Any], home: str) -> dict[str, Any]:
@@ -187,27 +193,43 @@ def _renewable(given: dict[str, str], uses: list[Use]) -> dict[str, Any]:
     if short := [use.login for use in uses if use.login.renewable]:
         left_s = min(one.expires or NEVER for one in short) - time.time()
         renew_s = int(max(1, min(_RENEW_S_MAX, left_s / 4)))
-        variables["YETO_RENEW_S"] = str(renew_s)
-        variables["YETO_RENEWED"] = " ".join(name for one in short for name in one.variables)
     return {"variables": variables, "renew_s": renew_s}
 
 
 def expiry(run: dict[str, Any]) -> dict[str, Any]:
-    """Called where the controller runs: the first known end of its credentials, in wall seconds."""
-    here = Run.of(run | {"head": ""})
-    return {"expires_at": _end([] if run["head"] else _controller_uses(here))}
+    """The first known end of the credentials that the run would get here, in wall seconds."""
+    return {"expires_at": _end(_controller_uses(Run.of(run)))}
+
+
+def _newer(run: dict[str, Any], history: dict[str, Any]) -> dict[str, Any]:
+    """The credentials of this process that the run has not had; see `_renewal.newer`."""
+    wanted = Run.of(run)
+    try:
+        uses = _controller_uses(wanted)
+    except YetoError:  # This shell is not logged in.
+        uses = []
+    logins = {}
+    for cloud in {use.cloud for use in uses}:
+        own = [use for use in uses if use.cloud == cloud]
+        variables = {name: value for use in own for name, value in use.login.variables.items()}
+        logins[cloud] = _renewal.Held(variables, _head_files(wanted, own), _end(own))
+    for name, pattern in _PLAIN_KEYS.items():
+        found = {key: value for key, value in wanted.head_variables.items() if pattern.match(key)}
+        logins[name] = _renewal.Held(found, {}, None)
+    return _renewal.newer(logins, history)
 
 
 def _utc(seconds: float) -> str:
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def _lifetime_note(run: Run, use: Use) -> str | None:
-    """Raises YetoError where a machine could be left with nothing that can end it."""
+def _check_lifetime(run: Run, use: Use) -> None:
+    """Raises YetoError for credentials that have expired, and where a machine could be left with
+    nothing that can end it."""
     found, now = use.login, time.time()
     needed_until = now + 3600 * run.hours + _MARGIN_S if run.hours else NEVER
     if found.expires is not None and found.expires >= needed_until:
-        return None
+        return
     subject = f"your {use.cloud} credentials ({found.kind})"
     if found.expires is None:
         when = f"it is unknown when {subject} expire"
@@ -225,8 +247,6 @@ def _lifetime_note(run: Run, use: Use) -> str | None:
         raise YetoError("E_CREDENTIALS", what, use.cloud, f"{found.advice}; or {remedy}")
     if found.expires is not None and found.expires <= now:
         raise YetoError("E_CREDENTIALS", when, use.cloud, f"log in again; {found.advice}")
-    effect = f"use {use.stores[0].url}" if use.stores else "rent or terminate machines"
-    return "; ".join(filter(None, (when, f"after that the run cannot {effect}", found.advice)))
 
 
 def _stranded_note(use: Use, places: list[str], who: str) -> str:
@@ -300,17 +320,18 @@ def check(run: dict[str, Any], dry_run: bool) -> dict[str, Any]:
     uses = _controller_uses(wanted)
     # The head gets the key of its own cloud too, if it needs one to end itself.
     only_head = {wanted.head}.intersection(machines.NODE_NEEDS_KEY).difference(wanted.clouds())
-    notes = [_lifetime_note(wanted, use) for use in (*uses, *_machine_uses(wanted, [*only_head]))]
+    for use in (*uses, *_machine_uses(wanted, [*only_head])):
+        _check_lifetime(wanted, use)
     node_uses = list(_store_uses(wanted, wanted.node_stores(), None))
     variables = wanted.node_variables | _variables(node_uses)
-    notes += _access_notes(wanted, node_uses, variables, False, dry_run)
+    notes = list(_access_notes(wanted, node_uses, variables, False, dry_run))
     if any(store.for_rescue for store in wanted.stores):
         notes += _rescue_notes(wanted, dry_run)
     if wanted.head:
         variables = _head_variables(wanted, uses)
         notes += _access_notes(wanted, uses, variables, True, dry_run)
-    return {"notes": list(dict.fromkeys(filter(None, notes))), "names": sorted(variables)}
+    return {"notes": list(dict.fromkeys(notes)), "names": sorted(variables)}
 
 
 METHODS = {one.__name__: one for one in (check, for_head, for_nodes, expiry)}
-METHODS["for_rescue"] = _for_rescue
+METHODS |= {"for_rescue": _for_rescue, "newer": _newer}

@@ -22,7 +22,7 @@ import numpy as np
 from yeto._core import Boundary as NativeBoundary
 from yeto._reports import StoredState
 from yeto.errors import YetoError
-from yeto.learner._process.outage import retrying_store
+from yeto.learner._process.outage import Backoff, retrying_store
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
 
@@ -31,6 +31,7 @@ _TENSORS = ("params", "exp_avg", "exp_avg_sq")
 _HEADER_BYTES_MAX = 100 << 20
 _MANIFEST_BYTES_MAX = 256 << 20
 _LONGEST_PAUSE_S = 30.0
+_PATIENCE = 1 / 20  # Of --recover-timeout: by default, a minute of errors is no mere hiccup.
 
 
 def state_bucket() -> str | None:
@@ -83,6 +84,7 @@ class BucketState:
         self._downloaded: tuple[int, list[_File]] | None = None
         self.seconds: float | None = None  # What a whole state takes, at the last measured rate.
         self.error: str | None = None  # Of the last attempt.
+        self._failing_since: float | None = None
 
     # Uploading.
 
@@ -128,6 +130,14 @@ class BucketState:
         most = (upload.sent + in_flight) / upload.values.nbytes
         return min(max(by_time, least), most, 0.999), self.seconds
 
+    def has_failed(self) -> bool:
+        """Whether every upload has failed for some time. The attempts continue."""
+        since = self._failing_since
+        return since is not None and time.monotonic() - since >= _PATIENCE * Backoff().timeout
+
+    def is_uploading(self) -> bool:
+        return self._thread is not None and self._thread.is_alive()
+
     def close(self) -> None:
         """Ends an upload that is under way, so that the bucket keeps no parts of it."""
         self._cancel()
@@ -172,11 +182,13 @@ class BucketState:
                     return ""
                 if not upload.is_cancelled.is_set():
                     self.error = error.what if isinstance(error, YetoError) else repr(error)
+                    self._failing_since = self._failing_since or time.monotonic()
                     log.warning(f"cannot write the checkpoint to {self._url}: {self.error}")
                     upload.is_cancelled.wait(pause)
                     pause = min(2 * pause, _LONGEST_PAUSE_S)
                 continue
             self.error, self.seconds = None, len(self._values) * (time.monotonic() - begun)
+            self._failing_since = None
             upload.sent = (part + 1) * upload.values[0].nbytes
             report_progress()
             return str(file)

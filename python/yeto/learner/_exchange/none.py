@@ -16,10 +16,12 @@ from yeto._core import Boundary as NativeBoundary
 from yeto._reports import FinalReport, ReadyReport, StepReport, StoredState
 from yeto.errors import YetoError
 from yeto.learner._data.fixed_feed import FixedFeed
+from yeto.learner._exchange.base import POLL_S
 from yeto.learner._exchange.boundary import Boundary, GradientSource, SavedSession, Shared
 from yeto.learner._exchange.bucket_state import BucketState, state_bucket
 from yeto.learner._exchange.flat_state import FlatState
 from yeto.learner._exchange.optimizer_recipe import optimizer_recipe
+from yeto.learner._exchange.relay_fallback import RelayFallback
 from yeto.learner._exchange.weights import WeightExchange
 from yeto.learner._process.signals import Preempted
 from yeto.learner._training.parts import TrainingParts
@@ -49,6 +51,7 @@ class NoExchange(WeightExchange):
 
     merges = False
     _bucket: BucketState | None = None  # Only on rank 0.
+    _fallback: RelayFallback | None = None  # With `_bucket`.
     _sent_step: int | None = None
     _copy_s = 0.0  # How long it took to gather the last state.
     _are_steps_long = False
@@ -102,6 +105,7 @@ class NoExchange(WeightExchange):
         values = None
         if (url := state_bucket()) and ranks.rank == 0:
             self._bucket = BucketState(url, self._session, self._flat.count, self._check_stop)
+            self._fallback = RelayFallback(self._options, self._bucket, self._checkpointer)
 
         def download() -> tuple[StoredState, bool] | None:
             nonlocal values
@@ -167,7 +171,33 @@ class NoExchange(WeightExchange):
             self._is_state_put_off = False
             self._send_state()
 
+    def await_turn(self) -> bool:
+        """Training waits while its work can be saved nowhere."""
+        if state_bucket() and self._ranks.first(self._must_wait):
+            log.warning("training waits: neither the bucket nor the controller takes its state")
+            self.pause("snapshot")
+            while self._ranks.first(self._must_wait):
+                self.poll()
+            self.resume()
+        return super().await_turn()
+
+    def _must_wait(self) -> bool:
+        fallback = self._fallback
+        return bool(fallback and fallback.is_nothing_saved() and not self.is_short_of_time())
+
+    def _is_fallback_due(self) -> bool:
+        return bool(self._fallback and self._fallback.take_turn(self._state.counts.steps))
+
+    def _save_for_controller(self) -> None:
+        if self._checkpointer.stop_skipping():
+            self._state.mark_unsaved()
+        self.save()
+
     def save_between_steps(self, is_snapshot_due: bool) -> None:
+        if state_bucket() and self._ranks.first(self._is_fallback_due):
+            self.pause("snapshot")
+            self._save_for_controller()
+            self.resume()
         is_wanted, self._is_state_wanted = self._is_state_wanted, False
         self._is_state_put_off = is_wanted and not self._ranks.first(self._outbox.is_empty)
         is_wanted = is_wanted and not self._is_state_put_off
@@ -322,6 +352,8 @@ class NoExchange(WeightExchange):
 
         state = self._state
         with self._stop.during(leave_later):
+            if state_bucket() and self._ranks.first(self._is_last_state_refused):
+                return self._end_without_syncer()
             if state.stops_early and self._ranks.rank == 0:
                 self._await_last_state()
             self._report_early_stop()
@@ -340,6 +372,28 @@ class NoExchange(WeightExchange):
                 self._flat.load(values, final.global_step)
             state.run_tokens = self._ranks.first(lambda: self._session.poll().run_tokens)
         return final
+
+    def _is_last_state_refused(self) -> bool:
+        """Waits until the bucket has it, or has failed, or the run has a later state."""
+        bucket, fallback, steps = self._bucket, self._fallback, self._state.counts.steps
+        while bucket and fallback and bucket.is_uploading() and not self._stop.requested:
+            if self._session.poll().global_step > steps:
+                break
+            if fallback.is_needed():
+                return True
+            time.sleep(POLL_S)
+        return False
+
+    def _end_without_syncer(self) -> FinalReport:
+        """The syncer would wait for the last state for ever. The controller gets the last snapshot
+        and the result from the node daemon, and ends the run."""
+        if self._bucket is not None:
+            self._bucket.close()
+        if not self._options.discard_checkpoint:
+            self._save_for_controller()
+        self._report_early_stop()
+        steps = self._state.counts.steps
+        return FinalReport(steps, [steps], [0], lowest=True)
 
     def _await_last_state(self) -> None:
         while not (self._stop.requested or self._session.await_state(1.0)):

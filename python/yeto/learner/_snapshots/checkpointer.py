@@ -205,6 +205,11 @@ class Checkpointer:
             with ignoring_full_disk():
                 self._trail.write(steps, tokens)
 
+    def stop_skipping(self) -> bool:
+        """Snapshots leave the island's nodes from now on. Returns whether any were skipped."""
+        has_skipped, self._skips = self._skips, False
+        return has_skipped
+
     def due(self) -> bool:
         waited = time.monotonic() - self._last
         return waited >= max(APART_S, self._options.snapshot_every) and not self.is_busy()

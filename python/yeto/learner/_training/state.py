@@ -100,6 +100,9 @@ class TrainingState(Stateful):
     def mark_saved(self) -> None:
         self._saved_counts = replace(self.counts)
 
+    def mark_unsaved(self) -> None:
+        self._saved_counts = replace(self.counts, steps=-1)
+
     def count(self, batch: Step, result: StepResult, steps: int) -> None:
         """Adds a batch that was trained in so many optimizer steps of this island."""
         counts = self.counts

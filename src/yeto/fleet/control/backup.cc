@@ -108,9 +108,12 @@ Status fetch_backups(const RunPaths& paths, const RunRecord& record, const Relay
   return fetch_saved_versions(paths, record, call, {is_affordable, true});
 }
 
-// A run that ends right after its head was replaced has its newest state in the island's snapshot.
+// The island's snapshot has the newest state of a run that ends right after its head was replaced,
+// or while its bucket fails.
 Status fetch_lone_snapshot(const RunPaths& paths, const RunRecord& record, const RelayCall& call) {
-  YETO_ASSIGN(const CheckpointManifest checkpoint, local_checkpoint(paths));
+  YETO_ASSIGN(const CheckpointManifest here, local_checkpoint(paths));
+  const CheckpointManifest stored = stored_checkpoint(record).value_or(std::nullopt);
+  const CheckpointManifest& checkpoint = is_newer(stored, here) ? stored : here;
   const auto step = static_cast<std::int64_t>(checkpoint ? checkpoint->state.global_step : 0);
   const SavedFolder snapshots = saved_cuts(paths, record, 0);
   YETO_TRY(fetch_cut(call, snapshots, step));
@@ -212,7 +215,7 @@ Status fetch_final_state(const RunPaths& paths, const RunRecord& record, const R
   for (int seat = 0; seat < seats_with_cuts(record); ++seat) {
     YETO_TRY(fetch_cut(call, saved_cuts(paths, record, seat), stored_cut(record, seat)));
   }
-  if (config::trains_alone(record.flags) && needs_backups(record.flags)) {
+  if (config::trains_alone(record.flags)) {
     YETO_TRY(fetch_lone_snapshot(paths, record, call));
   }
   return drop_outdated_checkpoint(paths, record);

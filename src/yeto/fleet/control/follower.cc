@@ -50,7 +50,37 @@ Nanos time_stopped(const RunPaths& paths) {
   return head != nullptr ? head->stopped_for : 0;
 }
 
+fs::path end_not_stored_file(const RunPaths& paths) { return paths.root / "end-not-stored"; }
+
+Status push_known_end(const RunPaths& paths, const RunRecord& record) {
+  if (check_name(record.flags.text("control-store"), record.name)) {
+    return Unit{};
+  }
+  YETO_ASSIGN(const auto store, ControlStore::of(paths, record));
+  YETO_ASSIGN(const bool ahead, store->is_ahead());
+  YETO_TRY(ahead ? Unit{} : store->take());
+  return ahead ? Unit{} : store->push(ControlStore::Depth::kLogs, true);
+}
+
 }  // namespace
+
+void store_known_end(const RunPaths& paths, const RunRecord& record) {
+  if (!record.flags.has("control-store") || push_known_end(paths, record)) {
+    discard(end_not_stored_file(paths));
+  } else {
+    static_cast<void>(put_file(end_not_stored_file(paths), record.run_id));
+  }
+}
+
+void retry_storing_end(const RunPaths& paths) {
+  if (size_of(end_not_stored_file(paths)) == 0) {
+    return;
+  }
+  const Result<FileLock> lock = lock_run(paths, kSecond);
+  if (const Result<RunRecord> record = read_run_record(paths); lock && record && has_ended(paths)) {
+    store_known_end(paths, *record);
+  }
+}
 
 bool has_ended(const RunPaths& paths) {
   const RunState state = read_state(paths).value_or(StoredState{}).state;
@@ -202,6 +232,9 @@ Status Follower::follow(ControlStore::Depth depth, AtEnd at_end) {
     return close_run(*state);
   }
   YETO_TRY(write_state(paths_, *state));
+  if (submitter) {
+    release_output(paths_, record_);
+  }
   return is_terminal(state->state)
              ? Registry(paths_.root.parent_path()).release(record_.name, record_.run_id)
              : heard;
@@ -213,9 +246,8 @@ Status Follower::close_run(const StoredState& state) const {
   discard_checkpoint(paths_, record_, state);
   Status released = release_temporary_bucket(paths_);
   YETO_TRY(write_state(paths_, state));
-  if (read_run_record(paths_).value_or(record_).flags.has("control-store")) {
-    static_cast<void>(store_end());  // yeto down repeats it
-  }
+  release_output(paths_, record_);
+  store_known_end(paths_, read_run_record(paths_).value_or(record_));
   YETO_TRY(Registry(paths_.root.parent_path()).release(record_.name, record_.run_id));
   return released;
 }
@@ -227,18 +259,6 @@ double Follower::cost_since_end(const StoredState& state) const {
   const Nanos waited = from_seconds(until - state.updated_at) - time_stopped(paths_);
   return usd_of(head.usd_h + disks_usd_h(head.slot), waited) +
          final_download_gb_ * egress_between(head.slot, {});
-}
-
-// A head that is terminated right after the end may not have told the store, and the run would stay
-// active there.
-Status Follower::store_end() const {
-  if (check_name(record_.flags.text("control-store"), record_.name)) {
-    return Unit{};
-  }
-  YETO_ASSIGN(const auto store, ControlStore::of(paths_, record_));
-  YETO_ASSIGN(const bool ahead, store->is_ahead());
-  YETO_TRY(ahead ? Unit{} : store->take());
-  return ahead ? Unit{} : store->push(ControlStore::Depth::kLogs, true);
 }
 
 Status Follower::from_head() {

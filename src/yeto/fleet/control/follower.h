@@ -20,6 +20,11 @@ bool has_ended(const RunPaths& paths);
 bool is_submitter(const RunPaths& paths);
 // Wall seconds of the last sign of life of that controller; 0: none.
 double last_heard(const RunPaths& paths);
+// Tells the control store that the run has ended. Its controller may have been terminated first, or
+// its login may have expired, and then the run would stay active there. A failure is noted.
+void store_known_end(const RunPaths& paths, const RunRecord& record);
+// Does nothing unless that has failed.
+void retry_storing_end(const RunPaths& paths);
 
 class Follower {
  public:
@@ -52,7 +57,6 @@ class Follower {
   Status fetch_checkpoints(const StoredState& state);
   double cost_since_end(const StoredState& state) const;
   Status close_run(const StoredState& state) const;
-  Status store_end() const;
   Status from_head();
   Status from_store(ControlStore::Depth depth);
   Status fetch_whole(const std::string& name, const std::filesystem::path& to);

@@ -19,8 +19,17 @@ Result<Handover> handover_for_head(const RunRecord& record, const std::filesyste
 Result<Handover> handover_for_nodes(const RunRecord& record);
 // For the process that uploads an orphan's work to --output. Empty if the run has no such islands.
 Result<Handover> handover_for_rescue(const RunRecord& record);
-// When the first of the controller's credentials expires, in wall time, if that is known.
-std::optional<Nanos> credentials_expiry(const RunRecord& record);
+
+struct NewerLogin {
+  std::vector<std::string> clouds = {};  // Whose credentials are new; "hub" counts as one.
+  std::string history = {};              // To pass next time. Empty if the run needs no login.
+  std::map<std::string, std::string> head_files = {};  // By their path below the head's home.
+  std::string head_lines = {};                         // For the head; see relay/renewed_login.h.
+  std::string own_lines = {};                          // The same for this machine.
+};
+
+// The credentials of this process that are not in `history`, a JSON object that is empty at first.
+Result<NewerLogin> find_newer_login(const RunRecord& record, const std::string& history);
 
 struct HandoverCheck {
   std::vector<std::string> notes = {};

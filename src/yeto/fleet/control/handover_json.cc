@@ -132,15 +132,28 @@ Result<Handover> handover_for_rescue(const RunRecord& record) {
   return ask_credentials("for_rescue", record).and_then(handover_of);
 }
 
-std::optional<Nanos> credentials_expiry(const RunRecord& record) {
-  if (!needs_bridge(record)) {
-    return std::nullopt;
+Result<NewerLogin> find_newer_login(const RunRecord& record, const std::string& history) {
+  const bool has_hub_token =
+      std::ranges::any_of(secrets_for(Holder::kHead, record.flags),
+                          [](const std::string& one) { return one.starts_with("HF_TOKEN="); });
+  if (!record.has_nodes() || !(needs_bridge(record) || has_hub_token)) {
+    return NewerLogin{};
   }
-  const Result<Json> answer = ask_credentials("expiry", record);
-  const Json end = answer ? answer->value("expires_at", Json()) : nullptr;
-  constexpr double kLatest = 9e9;  // what Nanos can hold
-  return end.is_number() ? std::optional(from_seconds(std::min(end.get<double>(), kLatest)))
-                         : std::nullopt;
+  YETO_ASSIGN(const Json answer,
+              ask_credentials("newer", record, {{"history", try_parse_json(history)}}));
+  try {
+    NewerLogin out{.clouds = answer.at("clouds").get<std::vector<std::string>>(),
+                   .history = answer.at("history").get<std::string>(),
+                   .head_lines = answer.at("head_lines").get<std::string>(),
+                   .own_lines = answer.at("own_lines").get<std::string>()};
+    for (const auto& file : answer.at("head_files").items()) {
+      const Bytes content = from_hex(file.value().get<std::string>()).value_or(Bytes());
+      out.head_files[file.key()].assign(content.begin(), content.end());
+    }
+    return out;
+  } catch (const Json::exception&) {
+    return fail(ErrorCode::kProtocol, "the Python helper process returned no credentials");
+  }
 }
 
 Result<HandoverCheck> check_handover(const RunRecord& record) {

@@ -20,6 +20,7 @@
 #include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/providers/clouds.h"
 #include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/relay/renewed_login.h"
 #include "yeto/fleet/run/bucket_places.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/input_stamps.h"
@@ -167,8 +168,8 @@ Status add_images(const FlagValues& flags, std::set<fs::path>& out) {
 std::string hub_token() {
   const std::string home = variable(
       "HF_HOME", variable("XDG_CACHE_HOME", variable("HOME") + "/.cache") + "/huggingface");
-  const std::string text =
-      variable("HF_TOKEN", read_text_file(variable("HF_TOKEN_PATH", home + "/token")).value_or(""));
+  const std::string text = renewed_variable(
+      "HF_TOKEN", read_text_file(variable("HF_TOKEN_PATH", home + "/token")).value_or(""));
   return text.substr(0, text.find_first_of("\r\n"));
 }
 
@@ -285,7 +286,7 @@ std::vector<std::string> secrets_for(Holder holder, const FlagValues& flags) {
     const bool needed = std::ranges::any_of(
         split(schemes, ' '), [&](const std::string& one) { return used.contains(one); });
     for (const std::string& name : needed ? split(names, ' ') : std::vector<std::string>()) {
-      if (const std::string value = name == "HF_TOKEN" ? hub_token() : variable(name);
+      if (const std::string value = name == "HF_TOKEN" ? hub_token() : renewed_variable(name);
           !value.empty()) {
         out.push_back(strf("{}={}", name, value));
       }

@@ -8,6 +8,7 @@
 
 #include "yeto/artifact/send.h"
 #include "yeto/base/log.h"
+#include "yeto/base/rng.h"
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/control/boot.h"
@@ -20,6 +21,7 @@
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/relay/renewed_login.h"
 #include "yeto/fleet/run/bucket_places.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/delivery.h"
@@ -138,9 +140,9 @@ Result<event::Restored> RunMachines::open(Journal& journal, std::span<const Jour
   if (config::trains_alone(record_.flags)) {  // The next measurement may be hours away.
     state_upload_s_ = read_state(paths_).value_or(StoredState{}).state_upload_s;
   }
-  config.credentials_end = credentials_expiry(record_);
-  if (const Nanos wait = renew_secrets(); wait > 0) {
-    secrets_thread_ = JoiningThread([this, wait] { keep_secrets(wait); });
+  if (record_.has_nodes()) {
+    secrets_thread_ = JoiningThread(
+        [this, login = renewed_login(), wait = renew_secrets()] { keep_secrets(login, wait); });
   }
   const RentHooks hooks{
       [this] { return store_ ? store_->push(ControlStore::Depth::kState) : Unit{}; },
@@ -322,6 +324,7 @@ void RunMachines::post_board() {
                          cuts_.contains(seat) && cuts_.at(seat).is_downloading()};
   }
   board.collects_state = collects_state_;
+  board.secrets_id = secrets_id_;
   const HeadEndpoints head = head_endpoints(record_, variable("YETO_HEAD_ADDRESS"));
   if (head.syncer != net::Address{head.relay.host, listen_address(record_).port}) {
     board.mapped_syncer = head.syncer;
@@ -431,6 +434,8 @@ bool RunMachines::close(bool down) {
 // It also uploads the run's versions.
 bool RunMachines::checkpoint_is_safe() {
   bool safe = !record_.has_head() || store_checkpoint(paths_, record_).has_value();
+  // While its bucket failed, a lone island has sent its state here.
+  safe = safe && !(bucket_places_of(record_) && rescued_snapshot(paths_, record_));
   safe = (!versions_ || versions_->synchronize()) && safe;
   for (auto& [seat, mirror] : cuts_) {
     safe = (mirror.is_downloading() || mirror.synchronize()) && safe;
@@ -490,16 +495,22 @@ Nanos RunMachines::renew_secrets() {
   if (rescue) {
     rescue_secrets_ = std::move(rescue->variables);
   }
+  secrets_id_ = (random_u64() >> 12) + 1;
   const Nanos rescue_after = rescue ? rescue->renew_after : 60 * kSecond;
   const auto [sooner, later] = std::minmax(found->renew_after, rescue_after);
   return sooner > 0 ? sooner : later;
 }
 
-// Nodes get keys that last about an hour, and ask for their spec again to get newer ones.
-void RunMachines::keep_secrets(Nanos wait) {
+std::string RunMachines::renewed_login() const {
+  return read_text_file(renewed_login_file(paths_)).value_or("");
+}
+
+// Nodes get new keys before those of a role or an SSO login expire, and after a newer login.
+void RunMachines::keep_secrets(std::string login, Nanos wait) {
   const bridge::CancelScope scope([this] { return ended_.load(); });
-  for (Nanos due = monotonic_now() + wait; !ended_ && wait > 0; ::poll(nullptr, 0, 100)) {
-    if (monotonic_now() >= due) {
+  for (Nanos due = monotonic_now() + wait; !ended_; ::poll(nullptr, 0, 100)) {
+    const std::string before = std::exchange(login, renewed_login());
+    if (login != before || (wait > 0 && monotonic_now() >= due)) {
       wait = renew_secrets();
       due = monotonic_now() + wait;
     }

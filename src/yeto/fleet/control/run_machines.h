@@ -54,7 +54,8 @@ class RunMachines : public Machines {
   bool push_end();
   // Returns the time until the next renewal, or 0 if none is needed.
   Nanos renew_secrets();
-  void keep_secrets(Nanos wait);
+  std::string renewed_login() const;
+  void keep_secrets(std::string login, Nanos wait);
   bool checkpoint_is_safe();
   Status keep_signpost();
   void note_link(NodePlace node, LinkRates link);
@@ -74,6 +75,7 @@ class RunMachines : public Machines {
   Mutex secrets_mutex_;  // The relay's threads take it, so it outlives them.
   std::vector<std::string> rescue_secrets_ YETO_GUARDED_BY(secrets_mutex_);
   std::vector<std::string> node_secrets_ YETO_GUARDED_BY(secrets_mutex_);
+  std::atomic<std::uint64_t> secrets_id_ = 0;  // As in Orders.
   std::unique_ptr<ControlStore> store_;
   std::optional<HeadLease> lease_;
   std::map<int, CutMirror> cuts_;

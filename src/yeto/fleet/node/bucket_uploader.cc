@@ -66,7 +66,8 @@ Result<fs::path> find_delivered(const VersionStore& store, bool delivers_best) {
 }
 
 Status through_outages(const std::function<Status()>& attempt) {
-  const Nanos patience = from_seconds(number_of(variable("YETO_RECOVER_TIMEOUT")).value_or(0));
+  // As long as the learner tries, by default a minute. Then the relay is the better way.
+  const Nanos patience = from_seconds(number_of(variable("YETO_RECOVER_TIMEOUT")).value_or(0) / 20);
   for (const Nanos end = monotonic_now() + patience;;
        ::poll(nullptr, 0, kBucketRetry / kMillisecond)) {
     Status done = attempt();
@@ -116,7 +117,12 @@ void BucketUploader::keep_running() {
   }
 }
 
-bool BucketUploader::finish(bool has_result, const std::function<bool()>& beat) {
+bool BucketUploader::has_failed() const {
+  std::error_code problem;
+  return fs::exists(RunPaths{"."}.island(0) / "bucket-failed", problem);
+}
+
+BucketUploader::Arrived BucketUploader::finish(bool has_result, const std::function<bool()>& beat) {
   const auto run = [&](const char* task) {
     start(task);
     SpawnReport report;
@@ -132,9 +138,7 @@ bool BucketUploader::finish(bool has_result, const std::function<bool()>& beat) 
     stop();
     return report.exit == 0;
   };
-  const bool has_arrived = has_result && run("result");
-  run("versions");
-  return has_arrived;
+  return {.result = has_result && run("result"), .versions = run("versions")};
 }
 
 Status upload_to_bucket(const std::vector<std::string>& arguments) {

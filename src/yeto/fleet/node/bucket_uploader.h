@@ -22,9 +22,16 @@ class BucketUploader {
 
   // Starts the child again if it has died.
   void keep_running();
+  // Whether the learner cannot write its state there; see learner/_exchange/relay_fallback.py.
+  bool has_failed() const;
+
+  struct Arrived {
+    bool result = false;
+    bool versions = false;
+  };
   // Uploads the result, if there is one, and then the last versions. Calls `beat` meanwhile, and
-  // gives up when that returns false. Returns whether the result has arrived.
-  bool finish(bool has_result, const std::function<bool()>& beat);
+  // gives up when that returns false.
+  Arrived finish(bool has_result, const std::function<bool()>& beat);
 
  private:
   void start(const char* task);

@@ -11,6 +11,7 @@ namespace {
 constexpr Nanos kOfferAgain = 5 * kSecond;  // A new head node may lack the cut.
 // The trainer reads it, and keeps the samples of later rounds.
 constexpr const char* kUploadedFile = "uploaded-step";
+constexpr const char* kErrorFile = "upload-error";  // Empty while uploads succeed.
 
 }  // namespace
 
@@ -20,6 +21,8 @@ CutUploader::CutUploader(SavedFolder cuts, RelayCall call, Say say)
       call_(std::move(call)),
       say_(std::move(say)) {
   static_cast<void>(put_file(root_ / kUploadedFile, "0"));
+  std::error_code problem;
+  std::filesystem::remove(root_ / kErrorFile, problem);
   thread_ = JoiningThread([this] { run(); });
 }
 
@@ -48,8 +51,11 @@ void CutUploader::run() {
     due = monotonic_now() + (sent ? kOfferAgain : kSecond);
     finished_ = last && sent && step_ >= newest;
     const std::string what = sent ? "" : sent.error().what;
-    if (std::exchange(trouble, what) != what && !sent) {
-      say_(strf("the snapshot of round {} has not reached the controller yet: {}", newest, what));
+    if (std::exchange(trouble, what) != what) {
+      static_cast<void>(put_file(root_ / kErrorFile, what));
+      if (!sent) {
+        say_(strf("the snapshot of round {} has not reached the controller yet: {}", newest, what));
+      }
     }
     if (!sent && sent.error().code == ErrorCode::kDamaged) {
       cut_.reset();

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Sends an RL trainer's cuts to the relay on a thread of its own. It completes the cut that it has
-// begun and then takes the newest, so cuts arrive however quickly they are made. Thread-safe.
+// begun and then takes the newest, so cuts arrive however quickly they are made. A lone
+// island's snapshots take the same way while its bucket fails. Thread-safe.
 #pragma once
 
 #include <atomic>

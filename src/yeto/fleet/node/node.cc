@@ -15,12 +15,12 @@
 #include "yeto/base/terminal.h"
 #include "yeto/base/transfer_time.h"
 #include "yeto/base/words.h"
-#include "yeto/config/secrets.h"
 #include "yeto/fleet/node/bucket_uploader.h"
 #include "yeto/fleet/node/cut_uploader.h"
 #include "yeto/fleet/node/hardware.h"
 #include "yeto/fleet/node/input_fetcher.h"
 #include "yeto/fleet/node/neighbours.h"
+#include "yeto/fleet/node/node_secrets.h"
 #include "yeto/fleet/node/rescue.h"
 #include "yeto/fleet/node/state_keeper.h"
 #include "yeto/fleet/node/version_uploader.h"
@@ -49,7 +49,6 @@ constexpr Nanos kOrphanDelay = 60 * kSecond;    // Of silence, before an island 
 constexpr Nanos kHostKillDelay = 10 * kSecond;  // From HostProvider's TERM to its KILL.
 constexpr Nanos kShutdownTime = 420 * kSecond;  // For the last rescue and the cloud's idle timer.
 constexpr int kPreempted = 81;
-constexpr std::ptrdiff_t kMaskedMax = 1024;  // The oldest have long expired, or are added again.
 
 // A notice may be a TERM to every process, at times twice, and a second signal would end the
 // learner without a snapshot. So the program runs with TERM blocked, and the node sends it one INT.
@@ -108,6 +107,9 @@ class Node {
     if (code != 0 && has_new_controller_ && trains_alone() && beat_.keeps_state &&
         !slot_.is_slurm() && !relay_is_away_) {
       start_uploader();  // A restarted syncer may not have got the learner's state yet.
+    }
+    if (bucket_) {
+      follow_bucket();
     }
     if (uploader_) {
       save_last_cut();
@@ -278,7 +280,8 @@ class Node {
       spec_.inputs.insert(spec_.inputs.end(), more.spec.inputs.begin(), more.spec.inputs.end());
     }
     slot_ = parsed.fleet.slots.front();
-    YETO_TRY(take_secrets(spec_.secrets));
+    YETO_TRY(secrets_.take(spec_));
+    spec_.env.push_back(secrets_.variable());
     YETO_ASSIGN(const double bytes, inputs_.plan(spec_.inputs, variable("YETO_SHARED_DIR")));
     YETO_ASSIGN(const Hardware hardware, probe_this_machine());
     say(strf("island {}, node {} of {}; {} of input files", spec_.seat, spec_.rank, spec_.slot,
@@ -286,37 +289,16 @@ class Node {
     return preflight(hardware, slot_, bytes, ahead_s);
   }
 
-  void mask_in_logs(const std::vector<std::string>& secrets) {
-    for (const std::string& one : secrets) {
-      if (std::ranges::count(masked_, one) == 0) {
-        masked_.push_back(one);
-      }
+  Status renew_secrets() {
+    YETO_ASSIGN(Reply newer, call({"spec", "", spec_.inputs.size()}));
+    YETO_TRY(secrets_.take(newer.spec));
+    if (rescuer_) {
+      rescuer_->set_secrets(newer.spec.rescue.secrets);
     }
-    masked_.erase(masked_.begin(), masked_.end() - std::min(std::ssize(masked_), kMaskedMax));
-  }
-
-  // A process's environment cannot change, so the secrets that expire also go into a file, which
-  // the learner reads again every minute.
-  Status take_secrets(const std::vector<std::string>& secrets) {
-    std::map<std::string, std::string> values;
-    for (const std::string& one : secrets) {
-      values[one.substr(0, one.find('='))] = one.substr(one.find('=') + 1);
-    }
-    mask_in_logs(secrets);
-    const std::optional<double> period_s = number_of(values["YETO_RENEW_S"]);
-    if (!period_s) {
-      return Unit{};
-    }
-    std::string text;
-    for (const std::string& name : split(values["YETO_RENEWED"], ' ')) {
-      text += strf("{}={}\n", name, values[name]);
-    }
-    std::error_code problem;
-    const fs::path file = fs::absolute(paths_.security() / "store-credentials", problem);
-    if (!std::exchange(next_secrets_, monotonic_now() + from_seconds(*period_s / 2))) {
-      spec_.env.push_back("YETO_CREDENTIALS_FILE=" + file.string());
-    }
-    return put_file(file, text, 0600);
+    spec_.secrets = std::move(newer.spec.secrets);
+    spec_.rescue.secrets = std::move(newer.spec.rescue.secrets);
+    secrets_id_ = orders_.secrets_id;
+    return Unit{};
   }
 
   // What only the learner's libraries know: whether the cards work, and what the Hub will send.
@@ -621,8 +603,10 @@ class Node {
       next_beat_ = monotonic_now() + (reached_ && is_awaited ? 0 : kBeat);
       if (versions_) {
         versions_->release_learner_if_stuck();
-      } else if (bucket_) {
+      }
+      if (bucket_) {
         bucket_->keep_running();
+        follow_bucket();
       }
     }
     return !leaving_;
@@ -655,16 +639,7 @@ class Node {
     const bool known =
         orders_.syncer_port == 0 || read_text_file(paths_.endpoint_json()) == endpoint;
     YETO_TRY(known ? Unit{} : write_file_atomic(paths_.endpoint_json(), endpoint));
-    if (next_secrets_ && monotonic_now() >= *next_secrets_) {
-      YETO_ASSIGN(const Reply newer, call({"spec"}));
-      YETO_TRY(take_secrets(newer.spec.secrets));
-    }
-    if (rescuer_ && !spec_.rescue.output.empty() && monotonic_now() >= next_rescue_secrets_) {
-      YETO_ASSIGN(Reply newer, call({"spec", "", spec_.inputs.size()}));
-      mask_in_logs(newer.spec.rescue.secrets);
-      rescuer_->set_secrets(std::move(newer.spec.rescue.secrets));
-      next_rescue_secrets_ = monotonic_now() + kOrphanDelay;
-    }
+    YETO_TRY(orders_.secrets_id == secrets_id_ || options_.offered ? Unit{} : renew_secrets());
     if (monotonic_now() < next_renewal_) {
       return Unit{};
     }
@@ -708,6 +683,17 @@ class Node {
   }
 
   bool uses_bucket() const { return !spec_.bucket.versions.empty(); }
+  // While the bucket fails, snapshots and versions go to the relay.
+  void follow_bucket() {
+    if (std::exchange(bucket_fails_, bucket_->has_failed()) == bucket_fails_) {
+      return;
+    }
+    uploader_.reset();
+    versions_.reset();
+    if (bucket_fails_) {
+      start_uploader();
+    }
+  }
   // Then the controller keeps its state.
   bool trains_alone() const { return spec_.rescue.snapshots && !spec_.cuts && !uses_bucket(); }
 
@@ -777,14 +763,14 @@ class Node {
     return sender.step(relay_, VersionSender::Pace::kUrgent);
   }
   Result<bool> send_versions(bool is_last) {
-    if (beat_.keeps_state && !versions_ && !uses_bucket()) {
+    if (beat_.keeps_state && !versions_ && (!uses_bucket() || bucket_fails_)) {
       versions_.emplace(paths_, spec_.seat);
     }
     return versions_ ? versions_->step(relay_, is_last) : true;
   }
 
   Status send_result(const fs::path& folder) {
-    return uses_bucket() && !has_result_ ? Unit{} : send_folder(folder, !uses_bucket());
+    return uses_bucket() && !has_result_ ? Unit{} : send_folder(folder, !is_result_in_bucket_);
   }
   Status send_folder(const fs::path& folder, bool with_weights = true) {
     const fs::path island = paths_.island(spec_.seat);
@@ -807,7 +793,7 @@ class Node {
     if (text.empty()) {
       return Unit{};
     }
-    config::mask_secrets(text, masked_);
+    secrets_.mask(text);
     YETO_ASSIGN(const Reply reply,
                 call({.method = "put", .name = name, .offset = sent, .bytes = text}));
     sent = reply.size;
@@ -844,11 +830,13 @@ class Node {
     }
     beat_.unsaved_bytes += versions_ ? versions_->unsent_saved_bytes() : 0;
     if (bucket_) {  // The child gives up by itself when its upload makes no progress.
-      has_result_ = bucket_->finish(has_result_, [this] {
+      const BucketUploader::Arrived arrived = bucket_->finish(has_result_, [this] {
         static_cast<void>(append_to(paths_.heartbeat(spec_.seat), "\n"));
         const Status heard = beat();
         return heard || !is_past_limit();
       });
+      is_result_in_bucket_ = arrived.result;
+      bucket_fails_ = !arrived.versions || arrived.result != has_result_;
     }
     Status shipped = ship(true);
     while (!shipped && is_patient(shipped.error())) {
@@ -968,9 +956,8 @@ class Node {
   std::optional<Handle> download_;  // Of the weights.
   Nanos next_beat_ = 0, next_notice_ = 0;
   Nanos next_renewal_ = 0, next_signpost_ = 0;
-  std::optional<Nanos> next_secrets_;
-  Nanos next_rescue_secrets_ = 0;
-  std::vector<std::string> masked_;  // The secrets, also those that were replaced.
+  NodeSecrets secrets_{paths_};
+  std::uint64_t secrets_id_ = 0;
   bool reached_ = false, leaving_ = false;
   const RelayCall relay_ = [this](const Request& request) { return call(request); };
   std::uint64_t controller_ = 0;  // The one that `sent_`, `whole_` and `senders_` are about.
@@ -984,6 +971,7 @@ class Node {
   KernelArchives kernels_{"./kernel-archives"};
   bool has_new_controller_ = false;
   bool has_result_ = false;
+  bool bucket_fails_ = false, is_result_in_bucket_ = false;
   std::optional<CutUploader> uploader_;
   std::optional<BackupKeeper> backup_;
   std::optional<Rescuer> rescuer_;

@@ -6,7 +6,7 @@ yeto_room(fleet/ops
     controller/finished_head.cc controller/notify.cc follow/follow.cc follow/head_takeover.cc follow/mirror.cc
     follow/wait.cc launch/exchange_choice.cc launch/job_size.cc launch/join.cc launch/launch.cc
     launch/lasting_place.cc launch/launch_report.cc launch/length_limit.cc launch/max_cost.cc
-    launch/placement.cc launch/sample.cc launch/substitutes.cc launch/weight_exchange.cc
+    launch/output_claim.cc launch/placement.cc launch/sample.cc launch/substitutes.cc launch/weight_exchange.cc
     results/find_result.cc results/versions.cc resume/parent.cc resume/rate_change.cc resume/reopen.cc resume/resume.cc
     resume/resume_fleet.cc resume/resume_inputs.cc rl_ssh/rl_ssh_faults.cc rl_ssh/rl_ssh_steps.cc
     rl_ssh/rl_ssh_verify.cc stop/stop.cc stop/sweep.cc stop/teardown.cc

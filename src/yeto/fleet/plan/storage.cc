@@ -34,7 +34,10 @@ DiskSizes disk_sizes(const Workload& job, int rl_trainers) {
   const double island_gb = whole_gb(std::max(kDiskBytesMin, node + cuts + 2 * backup));
   if (job.has_small_head()) {  // If the island is gone, it exports the stored checkpoint.
     const double export_bytes = 4 * 4 * values + 2 * job.model.parameters;
-    return {island_gb, whole_gb(kSmallHeadSystemBytes + needs.input_bytes + export_bytes)};
+    // If the bucket fails, it keeps the island's snapshot while the next one arrives.
+    const double snapshot_bytes = 2 * 12 * values;
+    return {island_gb,
+            whole_gb(kSmallHeadSystemBytes + needs.input_bytes + export_bytes + snapshot_bytes)};
   }
   const double head = node + rl_trainers * cuts + (kBackupIslandsMax + 1) * backup;
   return {island_gb, whole_gb(std::max(kDiskBytesMin, head))};

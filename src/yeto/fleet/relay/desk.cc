@@ -12,6 +12,9 @@
 #include "yeto/config/versions.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/relay/kernel_transfer.h"
+#include "yeto/fleet/relay/renewed_login.h"
+#include "yeto/fleet/run/bucket_places.h"
+#include "yeto/fleet/run/registry.h"
 #include "yeto/wire/identity.h"
 
 namespace yeto::fleet {
@@ -39,6 +42,11 @@ bool is_input(const std::string& name) {
           name == "run.json" || name == "lineage.json");
 }
 
+// Every cloud's tools keep their credentials in a hidden file or folder.
+bool is_below_home(const std::string& name) {
+  return name.starts_with('.') && name.find("..") == std::string::npos;
+}
+
 // `sent` has what a node has added to its island's `metrics`, and a new head lacks it. It notes
 // that by an empty file. The node then starts again, and its first lines show where its part
 // begins.
@@ -64,7 +72,9 @@ Desk::Desk(RunPaths paths, const RunRecord& record, SpecOf spec_of)
       run_id_(record.run_id),
       slots_(static_cast<int>(record.islands.size())),
       seats_(record.seats()),
-      cuts_kept_(static_cast<std::size_t>(record.flags.integer("snapshot-keep", 2))),
+      // The head of a run with a bucket has a small disk.
+      cuts_kept_(static_cast<std::size_t>(
+          bucket_places_of(record) ? 1 : record.flags.integer("snapshot-keep", 2))),
       versions_kept_(config::versions_kept(record.flags)),
       id_((random_u64() >> 12) + 1),
       spec_of_(std::move(spec_of)) {}
@@ -115,6 +125,10 @@ Result<Reply> Desk::answer_owner(const Request& request) {
   }
   if (request.method == "stop") {
     YETO_TRY(write_file_atomic(paths_.stop(), request.bytes));
+  } else if (request.method == "login") {
+    YETO_TRY(add_to_renewed_login(paths_, request.bytes));
+  } else if (request.method == "login-file" && is_below_home(request.name)) {
+    YETO_TRY(put_file(fs::path(variable("HOME")) / request.name, request.bytes, 0600));
   } else if (request.method == "down") {
     down_ = true;
   } else if (request.method == "fetched") {
@@ -274,6 +288,7 @@ Result<Reply> Desk::beat(NodePlace node, const Beat& beat) {
                 masters_[{node.seat, node.attempt, 0}], board_.signpost, id_, board_.collects_state,
                 node.seat < slots_ ? board_.seats.at(node.seat).backup_every_s : 0,
                 board_.limit_s}};
+  out.orders.secrets_id = board_.secrets_id;
   if (board_.mapped_syncer && out.orders.syncer_port != 0) {
     out.orders.syncer_host = board_.mapped_syncer->host;
     out.orders.syncer_port = board_.mapped_syncer->port;

@@ -30,7 +30,8 @@ struct Board {
   double limit_s = -1;  // As in Orders.
   // Where nodes reach the syncer, if the head's cloud maps its ports.
   std::optional<net::Address> mapped_syncer = {};
-  bool collects_state = false;  // As in Orders. Only then may islands upload a checkpoint.
+  bool collects_state = false;   // As in Orders. Only then may islands upload a checkpoint.
+  std::uint64_t secrets_id = 0;  // As in Orders.
 };
 
 class Desk {

@@ -54,6 +54,7 @@ struct Orders {
   double backup_every_s = 0;     // 0: this node keeps no backup of the checkpoint.
   double limit_s = -1;  // Until --max-hours or --max-cost is reached; negative without them.
   std::string syncer_host = {};  // Empty: the relay's.
+  std::uint64_t secrets_id = 0;  // A random number, which changes with the secrets in the spec.
 };
 
 // What node 0 saves when it has lost the controller.

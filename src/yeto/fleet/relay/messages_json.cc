@@ -12,7 +12,7 @@ YETO_JSON_FIELDS(RescueSpec, enabled, output, is_public, snapshots, restores, se
 YETO_OPTIONAL_JSON_FIELDS(Beat, exit, unfit, master, finish, link, noticed, heartbeat,
                           unsaved_bytes, keeps_state, state_sent_to, backup_problem)
 YETO_OPTIONAL_JSON_FIELDS(Orders, drain, epoch, time, syncer_port, master, signpost, controller,
-                          collects_state, backup_every_s, limit_s, syncer_host)
+                          collects_state, backup_every_s, limit_s, syncer_host, secrets_id)
 YETO_OPTIONAL_JSON_FIELDS(BucketSpec, versions, result, versions_kept, delivers_best, is_public,
                           may_replace)
 YETO_JSON_FIELDS(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env, secrets, inputs,

@@ -241,7 +241,6 @@ void Rentals::set_time(Nanos now) {
 
 void Rentals::advance() {
   check_budget();
-  check_credentials();
   check_limits(0);
   for (auto& [number, seat] : seats_) {
     if (seat.wanted && !seat.held && !limit_ && may_rent_ && now_ >= seat.due) {

@@ -42,7 +42,6 @@ struct RentConfig {
   // Machines of islands that have finished, or failed, stay until close(), a limit, or the seat's
   // next start.
   bool keep_done = false, keep_failed = false;
-  std::optional<Nanos> credentials_end;            // of the clouds, where it is known
   std::optional<Nanos> patience = 1200 * kSecond;  // of a seat without a machine; none: no end
   // These seats wait for stock as long as another has a machine, and then for stock_patience.
   std::set<int> waits_for_stock;
@@ -255,7 +254,6 @@ class Rentals {
   double measured_traffic_usd_h() const;
   bool is_over_budget(const PricedSlot& offer);
   void check_budget();
-  void check_credentials();
   Nanos time_to_save() const;
   void check_limits(double more_usd_h, double more_limit_usd = 0);
   void reach_limit(StopMode mode, const std::string& which);
@@ -283,7 +281,6 @@ class Rentals {
   Nanos limit_since_ = 0;
   bool may_rent_ = true;
   bool has_finished_ = false;  // An island has, so the last download may have begun.
-  bool warned_of_credentials_ = false;
   std::optional<Nanos> closing_since_;
   std::deque<RentOutput> out_;
 };

@@ -12,7 +12,6 @@ namespace {
 
 constexpr int kPollsPerAudit = 4;
 constexpr double kTrafficWindowS = 600;  // The time constant of the measured rate.
-constexpr Nanos kCredentialsWarning = 1800 * kSecond;
 
 // Where a person ends by hand what we could not.
 std::string console_of(const std::string& offer) {
@@ -118,16 +117,6 @@ void Rentals::check_budget() {
     stop(rental(*dearest).seat);
   } else {
     reach_limit(StopMode::kFinish, why);
-  }
-}
-
-void Rentals::check_credentials() {
-  if (config_.credentials_end && *config_.credentials_end - now_ <= kCredentialsWarning &&
-      !std::exchange(warned_of_credentials_, true)) {
-    decide(kWholeRun, "credentials",
-           strf("they expire at {}: islands keep training but are not replaced, and yeto down "
-                "needs new credentials to terminate them",
-                utc_text(seconds(*config_.credentials_end))));
   }
 }
 

@@ -528,15 +528,6 @@ TEST(Rentals, RetriesCountLostMachinesAndNotThoseHandedOver) {
   EXPECT_EQ(w.cloud.machines.size(), 4U);
 }
 
-TEST(Rentals, FB24TheEndOfCredentialsIsToldHalfAnHourBefore) {
-  FleetWorld w(1);
-  w.config.credentials_end = w.now + 2000 * kSecond;
-  w.pass(195 * kSecond);
-  EXPECT_EQ(w.lines("credentials"), 0);
-  w.pass(100 * kSecond);
-  EXPECT_EQ(w.lines("credentials"), 1);
-}
-
 // A short run with a sold-out cloud and a lost machine. `each` is called before every step.
 int eventful_run(FleetWorld& w, const std::function<void()>& each) {
   w.steps_wanted = 100;

@@ -18,15 +18,18 @@ std::optional<BucketPlaces> bucket_places_of(const RunRecord& record) {
       artifact::is_remote(control.string()) && !control.string().starts_with("file:")
           ? control / strf("{}.{}", record.name, run6(record.run_id))
           : std::filesystem::path(flags.text("checkpoint-copy"));
-  return BucketPlaces{flags.text("checkpoint-copy"), run / "versions",
-                      artifact::is_remote(record.output) && !record.output.starts_with("file:")
-                          ? record.output
-                          : (run / "result").string()};
+  return BucketPlaces{
+      flags.text("checkpoint-copy"), run / "versions",
+      artifact::is_remote(record.output) ? record.output : (run / "result").string()};
 }
 
 std::vector<std::string> bucket_env(const RunRecord& record) {
   const std::optional<BucketPlaces> places = bucket_places_of(record);
-  return places ? std::vector{"YETO_STATE_BUCKET=" + places->state} : std::vector<std::string>();
+  if (!places) {
+    return {};
+  }
+  return {"YETO_STATE_BUCKET=" + places->state,
+          "YETO_CHECKPOINT_EVERY=" + record.flags.text("checkpoint-every", "30")};
 }
 
 }  // namespace yeto::fleet

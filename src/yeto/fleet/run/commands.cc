@@ -250,15 +250,14 @@ std::vector<std::string> seat_env(const RunRecord& record, const RunPaths& paths
 }
 
 std::vector<std::string> export_argv(const RunRecord& record, const RunPaths& paths) {
-  // A head that has come after the syncer's end has no checkpoint of its own. For RL, the export
-  // itself searches the run's stores.
+  // A head that has come after the syncer's end has no checkpoint of its own. For RL and for a
+  // run with a bucket, the export itself searches the run's stores.
   std::error_code problem;
   const std::string here = paths.root.string();
-  const std::string from =
-      bucket_places_of(record) || (!config::is_rl(record.flags) &&
-                                   std::filesystem::is_empty(paths.checkpoint(), problem))
-          ? record.flags.text("checkpoint-copy", here)
-          : here;
+  const std::string from = !bucket_places_of(record) && !config::is_rl(record.flags) &&
+                                   std::filesystem::is_empty(paths.checkpoint(), problem)
+                               ? record.flags.text("checkpoint-copy", here)
+                               : here;
   std::vector<std::string> out = record.programs.exporter;
   append(out, {"--checkpoint=" + from, "--out=" + paths.exported().string()});
   return out;

@@ -75,6 +75,7 @@ class Controller {
   void apply_finish(StopMode mode);
   void apply_deliver(const std::vector<int>& seats);
   bool start_export();
+  Status prepare_from_bucket();
   Status check_room_for_export() const;
   Nanos delivery_deadline() const;
   Status stage(const std::vector<std::filesystem::path>& results);

@@ -27,17 +27,9 @@ constexpr Nanos kDeliveryTimeout = 600 * kSecond;  // besides the time for the b
 
 void Controller::apply_deliver(const std::vector<int>& seats) {
   watch_skipped_rows();
-  if (bucket_places_of(record_)) {
-    std::error_code problem;
-    const bool exports = !has_artifact(0) && !std::filesystem::exists(paths_.artifacts(), problem);
-    if (const Status fits = exports ? check_room_for_export() : Unit{}; !fits) {
-      return feed(event::Delivered{false, fits.error().what});
-    }
-    if (const Status read = machines_.read_bucket(exports && config::delivers_best(record_.flags));
-        !read) {
-      return feed(event::Delivered{false, "cannot read the run's bucket: " + read.error().what,
-                                   read.error().code == ErrorCode::kUnreachable});
-    }
+  if (const Status read = bucket_places_of(record_) ? prepare_from_bucket() : Unit{}; !read) {
+    const bool is_transient = read.error().code == ErrorCode::kUnreachable;
+    return feed(event::Delivered{false, read.error().what, is_transient});
   }
   std::vector<std::filesystem::path> results;
   for (int seat = 0; seat < std::ssize(record_.islands); ++seat) {
@@ -52,6 +44,22 @@ void Controller::apply_deliver(const std::vector<int>& seats) {
   if (const Status staged = stage(results); !staged && !start_export()) {
     feed(event::Delivered{false, staged.error().what});
   }
+}
+
+// An island whose bucket has failed has sent its weights here, and then the bucket is not needed.
+Status Controller::prepare_from_bucket() {
+  std::error_code problem;
+  const bool exports = !has_artifact(0) && !std::filesystem::exists(paths_.artifacts(), problem);
+  YETO_TRY(exports ? check_room_for_export() : Unit{});
+  const bool has_weights =
+      exports ? has_cut() && newest_cut() >= hooks_.checkpoint_step()
+              : has_artifact(0) && artifact::missing_weights(paths_.result(0)).empty();
+  const Status read =
+      machines_.read_bucket((exports || has_weights) && config::delivers_best(record_.flags));
+  if (read || has_weights) {
+    return Unit{};
+  }
+  return fail(read.error().code, "cannot read the run's bucket: " + read.error().what);
 }
 
 // `yeto export` takes the newer of cut and checkpoint. A checkpoint without a merge has the initial

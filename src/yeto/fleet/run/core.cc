@@ -308,7 +308,10 @@ void FleetCore::handle(const event::HeartbeatSeen& e, Nanos now) {
   }
 }
 
-void FleetCore::handle(const event::CutSaved& e, Nanos) {
+void FleetCore::handle(const event::CutSaved& e, Nanos now) {
+  if (config_->trains_alone && e.rounds > cut_rounds_) {
+    progress_rose(now);  // While the bucket fails, the syncer's step does not rise.
+  }
   cut_rounds_ = std::max(cut_rounds_, e.rounds);
 }
 

@@ -10,6 +10,7 @@ namespace yeto::fleet {
 namespace {
 
 constexpr Nanos kSettledSlack = 30 * kSecond;
+constexpr Nanos kStatusLag = 5 * kSecond;  // Until the syncer's status shows that it has ended.
 
 }  // namespace
 
@@ -138,8 +139,12 @@ void FleetCore::check_settled(Nanos now) {
     return;
   }
   settled_since_ = settled_since_.value_or(now);
+  // A lone island whose bucket fails ends without the syncer, which would wait for its last state.
+  const bool is_bypassed =
+      config_->trains_alone && (syncer_phase_ == "training" || syncer_phase_ == "sweeping");
   const bool waited =
-      now - *settled_since_ >= config_->final_timeout + kSettledSlack + extra_time_to_end();
+      now - *settled_since_ >=
+      (is_bypassed ? kStatusLag : config_->final_timeout + kSettledSlack + extra_time_to_end());
   if (waited || (!syncer_.may_be_alive())) {
     stop_all(now, "all islands are done");
   }

@@ -59,6 +59,7 @@ struct CoreConfig {
   // By trainer, its rollout islands, if no others can stand in for them.
   std::vector<std::vector<int>> rollout_groups = {};
   bool lockstep = false;
+  bool trains_alone = false;  // --exchange none
   // Islands whose wait for a machine does not count against recover_timeout.
   std::set<int> waits_for_stock = {};
   Nanos snapshot_grace = 0;  // What a trainer may need after TERM for its last snapshot.

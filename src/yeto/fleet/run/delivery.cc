@@ -6,6 +6,7 @@
 #include "yeto/artifact/description.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/gap.h"
+#include "yeto/artifact/send.h"
 #include "yeto/artifact/usage.h"
 #include "yeto/artifact/versions.h"
 #include "yeto/base/files.h"
@@ -127,6 +128,13 @@ Status clear_away(const fs::path& path) {
 
 }  // namespace
 
+void release_output(const RunPaths& paths, const RunRecord& record) {
+  const StoredState state = read_state(paths).value_or(StoredState{});
+  if (is_terminal(state.state) && state.artifact != record.output) {
+    artifact::release_prefix(record.output, record.run_id);
+  }
+}
+
 std::string redelivery_hint(const std::string& name) {
   return strf("to deliver it again: yeto launch --resume-run {} [--output NEW_PLACE]", name);
 }
@@ -200,7 +208,8 @@ Weights weights_of(const RunRecord& record) {
 
 std::optional<artifact::BestVersion> best_of_run(const RunPaths& paths) {
   const std::optional<artifact::BestVersion> stored = artifact::find_best(paths.from_bucket().root);
-  return stored ? stored : artifact::find_best(paths.root);
+  const std::optional<artifact::BestVersion> here = artifact::find_best(paths.root);
+  return !stored || (here && here->beats(*stored)) ? here : stored;
 }
 
 Status verify_artifact(const fs::path& folder, Weights weights) {

@@ -41,6 +41,9 @@ Result<std::filesystem::path> publish_artifact(const RunPaths& paths,
                                                const artifact::SigningKey* key = nullptr,
                                                const StepCheck& steps = {});
 
+// At the end of a run that has delivered nothing: lets other runs have its --output.
+void release_output(const RunPaths& paths, const RunRecord& record);
+
 // The command that delivers the result of a run again, with a few words around it.
 std::string redelivery_hint(const std::string& name);
 

@@ -10,6 +10,7 @@
 #include "yeto/base/json_text.h"
 #include "yeto/base/process.h"
 #include "yeto/config/conditions.h"
+#include "yeto/config/place.h"
 #include "yeto/fleet/run/fast_paths.h"
 #include "yeto/fleet/run/link_check.h"
 #include "yeto/fleet/run/run_record.h"
@@ -142,6 +143,10 @@ void fill_record(const Json& json, RunRecord& out) {
   out.programs.send = programs.value("send", out.programs.send);
   out.programs.exporter = programs.value("export", out.programs.exporter);
   out.output = text_of(json, "output");
+  out.output = config::normalize_output(out.output).value_or(out.output);  // It was a file:// URL.
+  if (const config::Setting* given = out.flags.find("output"); given && !out.output.empty()) {
+    out.flags.set("output", {out.output, given->given, given->origin, given->typed});
+  }
   if (json.contains("check") && json["check"].is_object()) {
     out.check_json = json["check"].dump();
   }
@@ -328,6 +333,7 @@ CoreConfig core_config(const RunRecord& record) {
   out.exports_on_stop = !record.programs.exporter.empty();
   out.lockstep = flags.on("lockstep") &&
                  !config::exchanges_gradients(flags);  // Gradient runs can be rejoined.
+  out.trains_alone = config::trains_alone(flags);
   out.fixed_roster = flags.text("roster") == "fixed";
   out.merges_only_at_end = flags.text("training-mode") == "rl" && record.trainer_seats() == 1;
   // Islands count their own steps, tokens and rounds, and do not repeat those of lost merges.

@@ -20,7 +20,7 @@ LastingPlace lasting_place(const FlagValues& flags, const Slot& island) {
   }
   const std::string output = flags.text("output");
   const bool is_url = output.find("://") != std::string::npos && !output.starts_with('/');
-  const bool is_remote = output.starts_with("hub:") || (is_url && !output.starts_with("file:"));
+  const bool is_remote = output.starts_with("hub:") || is_url;
   return island.is_rented() && is_remote ? LastingPlace::kOutput : LastingPlace::kNone;
 }
 

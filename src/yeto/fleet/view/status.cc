@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/view/status.h"
+#include "yeto/fleet/run/bucket_places.h"
 
 #include <algorithm>
 #include <cmath>
@@ -496,6 +497,9 @@ RunStatus status_of(const RunLook& look) {
     syncer = std::move(*read);
   }
   fill_from_syncer(syncer, out);
+  if (syncer && !syncer->copy_error.empty() && look.record && bucket_places_of(*look.record)) {
+    out.checkpoint_step = syncer->copied_step;  // The syncer's own folder has no values.
+  }
   forget_old_news(look, syncer, out);
   out.facts =
       read_facts(paths, static_cast<int>(out.islands.size()), syncer.value_or(SyncerStatus{}));

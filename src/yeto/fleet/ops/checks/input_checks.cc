@@ -14,6 +14,7 @@
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/ops/launch/launch_steps.h"
+#include "yeto/fleet/ops/launch/output_claim.h"
 #include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/delivery.h"
@@ -174,16 +175,6 @@ bool anything_alive(const RunPaths& paths) {
 
 }  // namespace
 
-Status check_no_broken_url(const std::string& place) {
-  const std::size_t at = place.find(":/");
-  if (at == place.npos || store::is_store_url(place) ||
-      !store::is_store_url(place.substr(0, at) + "://")) {
-    return Unit{};
-  }
-  return fail(ErrorCode::kConfig, "a URL needs two slashes after its scheme", "",
-              strf("write {}://, or begin the name of a folder with ./", place.substr(0, at)));
-}
-
 FlagError value_error(std::string_view flag, const std::string& value, const Error& error) {
   const std::string name = strf("--{}", flag);
   return {error.code,
@@ -240,10 +231,8 @@ std::vector<FlagError> check_places(FlagValues& values, const Registry& registry
   const auto check = [&](FlagName flag, const FlagRule& rule) {
     check_flag(values, flag, rule, errors);
   };
-  check("output", check_no_broken_url);
   for (const FlagName flag : FlagNames{"control-store", "rl-store", "snapshot-store",
                                        "checkpoint-copy", "cache-store", "cache-dir"}) {
-    check(flag, check_no_broken_url);
     check(flag, [&](const std::string& place) { return check_outside_output(place, values); });
   }
   check("cache-dir", [](std::string& path) {
@@ -272,6 +261,7 @@ std::vector<FlagError> check_places(FlagValues& values, const Registry& registry
   }
   check("output", [&](std::string& place) -> Status {
     YETO_TRY(check_output(place, values));
+    YETO_TRY(check_output_unclaimed(place, registry));
     return check_outside_output(registry.dir(), values);
   });
   check("signing-key", check_signing_key);

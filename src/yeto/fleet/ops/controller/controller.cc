@@ -8,6 +8,7 @@
 #include <cstdlib>
 
 #include "yeto/base/log.h"
+#include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
@@ -20,7 +21,9 @@
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/relay/renewed_login.h"
 #include "yeto/fleet/run/controller.h"
+#include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/location.h"
 #include "yeto/fleet/spec/slurm_options.h"
 #include "yeto/fleet/view/run_look.h"
@@ -129,11 +132,15 @@ Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Co
   if (record.has_head()) {
     await_collection(paths, record, machines, context);
   } else {
-    machines.store_end();
+    if (!machines.store_end() && !machines.fenced() && has_ended(paths)) {
+      store_known_end(paths, record);
+    }
+    release_output(paths, record);
     if (const auto state = read_state(paths); state && context.provider == nullptr) {
       remove_rescued(paths, record, *state);
     }
   }
+  remove_renewed_login(paths);
   return exit;
 }
 

@@ -2,9 +2,11 @@
 #include "yeto/fleet/ops/follow/follow.h"
 #include "yeto/fleet/view/run_look.h"
 
+#include "yeto/base/words.h"
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/control/head_loss.h"
+#include "yeto/fleet/control/newer_login.h"
 #include "yeto/fleet/ops/controller/controller_job.h"
 #include "yeto/fleet/ops/follow/head_takeover.h"
 #include "yeto/fleet/relay/files.h"
@@ -16,6 +18,8 @@ namespace yeto::fleet::ops {
 using Depth = ControlStore::Depth;
 
 namespace {
+
+constexpr Nanos kLoginCheck = 60 * kSecond;
 
 HeadFinding examine_briefly(const RunPaths& paths, const RunRecord& record) {
   const Nanos end = monotonic_now() + 30 * kSecond;
@@ -61,7 +65,28 @@ Status refuse_mirror(const RunPaths& paths) {
               paths.root.string(), "run the command on the machine that launched the run");
 }
 
+void refresh_login(const RunPaths& paths, const Context& context) {
+  // Commands that follow a run call this several times a second.
+  thread_local std::map<std::filesystem::path, Nanos> next_check;
+  if (monotonic_now() < next_check[paths.root]) {
+    return;
+  }
+  next_check[paths.root] = monotonic_now() + kLoginCheck;
+  const Result<RunRecord> record = read_run_record(paths);
+  if (!record) {
+    return;
+  }
+  if (const auto clouds = hand_over_newer_login(paths, *record); !clouds) {
+    context.say(strf("warning: {} did not get this shell's credentials: {}\n", record->name,
+                     clouds.error().what));
+  } else if (!clouds->empty()) {
+    context.say(strf("{} now uses your newer credentials for {}\n", record->name, joined(*clouds)));
+  }
+}
+
 void refresh_run(const RunPaths& paths, const Context& context, bool with_logs) {
+  refresh_login(paths, context);
+  retry_storing_end(paths);
   refresh_controller_job(paths);
   if (!is_far(paths) || size_of(paths.mirror()) > 0) {
     return;

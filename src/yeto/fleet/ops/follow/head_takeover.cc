@@ -7,9 +7,11 @@
 #include "yeto/fleet/control/head_loss.h"
 #include "yeto/fleet/ops/controller/finished_head.h"
 #include "yeto/fleet/ops/controller/notify.h"
+#include "yeto/fleet/ops/follow/follow.h"
 #include "yeto/fleet/ops/stop/stop.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/relay/renewed_login.h"
 #include "yeto/fleet/view/run_look.h"
 
 namespace yeto::fleet::ops {
@@ -177,6 +179,7 @@ Status follow_head(const RunPaths& paths, const Context& context) {
   std::optional<HeadWatch> watch;
   std::string trouble;
   while (is_far(paths) && !(watch && watch->gives_up())) {
+    refresh_login(paths, context);
     Result<Succession> decision = Succession::kWait;
     // Under the lock: who has it may be about to start the next head, or fail to end this one.
     if (const auto lock = lock_run(paths, 0)) {
@@ -200,6 +203,9 @@ Status follow_head(const RunPaths& paths, const Context& context) {
   }
   watch.reset();
   end_leftover_head(paths, record, context);
+  if (has_ended(paths)) {
+    remove_renewed_login(paths);
+  }
   return Unit{};
 }
 

@@ -7,12 +7,14 @@
 
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/private_text.h"
+#include "yeto/artifact/send.h"
 #include "yeto/config/aliases.h"
 #include "yeto/fleet/control/boot.h"
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/control/handover.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/job_files.h"
+#include "yeto/fleet/control/newer_login.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/temporary_bucket.h"
 #include "yeto/fleet/control/wandb.h"
@@ -20,6 +22,7 @@
 #include "yeto/fleet/ops/controller/notify.h"
 #include "yeto/fleet/ops/follow/head_takeover.h"
 #include "yeto/fleet/ops/launch/launch_steps.h"
+#include "yeto/fleet/ops/launch/output_claim.h"
 #include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/ops/stop/stop.h"
 #include "yeto/fleet/providers/local.h"
@@ -539,12 +542,17 @@ Status write_run(Launch& launch, const Context& context) {
   } else {
     YETO_ASSIGN(launch.paths, registry.adopt(record.name, record.run_id, launch.paths));
   }
+  YETO_TRY(claim_output(record, registry));
   const std::string folder = is_new ? strf("{}.{}", record.name, run6(record.run_id))
                                     : launch.paths.root.filename().string();
   YETO_TRY(registry.claim(record.name, {record.run_id, folder, own_handle(), wall_now()}));
   Status written = is_new ? create_run(launch, registry) : reopen_run(launch, context);
+  written = written ? note_first_login(launch.paths, record) : written;
   written = written ? store_notify_target(launch.paths, context.notify) : written;
-  YETO_TRY(written ? Unit{} : registry.release(record.name, record.run_id));
+  if (!written) {
+    artifact::release_prefix(record.output, record.run_id);
+    YETO_TRY(registry.release(record.name, record.run_id));
+  }
   return written;
 }
 

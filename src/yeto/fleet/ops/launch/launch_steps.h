@@ -29,8 +29,6 @@ FlagError value_error(std::string_view flag, const std::string& value, const Err
 std::vector<FlagError> check_places(FlagValues& values, const Registry& registry);
 // The same for the model, the data and the chat template alone.
 std::vector<FlagError> check_inputs(FlagValues& values);
-// Refuses "s3:/bucket", which would silently become a folder.
-Status check_no_broken_url(const std::string& place);
 // Nothing if the name is free. A run that is over, or whose launch died, does not hold its name.
 std::optional<FlagError> busy_name(const Registry& registry, const std::string& name);
 

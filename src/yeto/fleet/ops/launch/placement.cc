@@ -10,6 +10,7 @@
 #include "yeto/config/secrets.h"
 #include "yeto/config/versions.h"
 #include "yeto/fleet/control/control_store.h"
+#include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/stored_cuts.h"
@@ -562,9 +563,7 @@ std::vector<FlagError> machine_conflicts(FlagValues& flags) {
         "--external-learners excludes --lockstep, --roster fixed and --data-sharding static",
         "external islands can join and leave at any time", "remove one of the flags"));
   }
-  // A mistyped URL stays as it is, for check_places() to refuse.
-  if (const std::string place = control_store_of(flags);
-      !place.empty() && check_no_broken_url(flags.text("control-store"))) {
+  if (const std::string place = control_store_of(flags); !place.empty()) {
     flags.set("control-store", {place, place, flags.find("control-store")->origin});
   }
   return out;
@@ -641,6 +640,9 @@ Checked place_islands(Launch& launch, const Context& context) {
     YETO_TRY(costs_money(record) ? size_machines(record, files, data) : Unit{});
   }
   if (flags.has("control-store") && !contacts_nothing(flags)) {
+    if (const Result<RunPaths> earlier = context.registry.find(flags.text("cluster-prefix"))) {
+      retry_storing_end(*earlier);
+    }
     YETO_TRY(check_name(flags.text("control-store"), flags.text("cluster-prefix")));
   }
   add_warnings(record, launch.estimate.get(), launch.notes);

@@ -45,16 +45,20 @@ bool has_delivered_last(const RunPaths& paths) {
          artifact::missing_weights(paths.artifacts()).empty();
 }
 
-// 0 if no step is saved.
-std::int64_t newest_saved_step(const RunPaths& paths, const RunRecord& record) {
-  if (config::is_rl(record.flags)) {
-    return std::max(store::newest_snapshot_step(cuts_folder(paths, 0)), stored_cut(record, 0));
-  }
+std::int64_t newest_checkpoint_step(const RunPaths& paths, const RunRecord& record) {
   std::uint64_t step = 0;
   for (const auto& checkpoint : {local_checkpoint(paths), stored_checkpoint(record)}) {
     step = std::max(step, checkpoint && *checkpoint ? (*checkpoint)->state.global_step : 0);
   }
   return static_cast<std::int64_t>(step);
+}
+
+// 0 if no step is saved.
+std::int64_t newest_saved_step(const RunPaths& paths, const RunRecord& record) {
+  if (config::is_rl(record.flags)) {
+    return std::max(store::newest_snapshot_step(cuts_folder(paths, 0)), stored_cut(record, 0));
+  }
+  return newest_checkpoint_step(paths, record);
 }
 
 // The head node may have been lost before this machine got its last checkpoint.
@@ -135,7 +139,10 @@ Status locate_version(exporting::ExportOptions& options) {
                 paths.root.string(), "use its result, which is in " + state.artifact);
   }
   if (bucket_places_of(*record)) {
-    options.checkpoint = record->flags.text("checkpoint-copy");
+    const std::int64_t snapshot_step = store::newest_snapshot_step(cuts_folder(paths, 0));
+    options.checkpoint = snapshot_step > 0 && snapshot_step > newest_checkpoint_step(paths, *record)
+                             ? paths.root.string()  // The bucket has failed since.
+                             : record->flags.text("checkpoint-copy");
   } else if (seats_with_cuts(*record) > 0 || record->has_head()) {
     YETO_ASSIGN(NewestWeights newest, newest_weights(paths, *record));
     options.checkpoint = std::move(newest.checkpoint);

@@ -22,6 +22,7 @@
 #include "yeto/fleet/ops/stop/sweep.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
+#include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/run/observed.h"
 
@@ -482,6 +483,9 @@ Status tear_down(const RunPaths& paths, const DownOptions& options, const Contex
   } else if (!left.empty()) {
     return fail(ErrorCode::kTeardown, left_text(left), paths.root.string(),
                 strf("run it again: yeto down {}", look.name));
+  }
+  if (look.record && !look.is_over()) {
+    release_output(paths, *look.record);
   }
   return Unit{};
 }
