@@ -159,7 +159,7 @@ def test_prices_are_those_of_what_is_rented_and_show_their_age(model):
 
 def test_the_cuts_of_an_rl_trainer_are_priced(model):
     line = (*RL[:2], "--gpu=aws:8xh100@us-east-2", "--syncer-region=us-west-2")
-    plan = answer(*line, "--snapshot-every=600")
+    plan = answer(*line, "--snapshot-every=600", "--no-temporary-bucket")
     assert plan["work_at_risk_s"] == 600
     gb = 12e-9 * plan["trained_values"]
     to_launcher = 3600 / plan["backups"]["launcher_every_s"] * gb * 0.09

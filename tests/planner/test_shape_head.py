@@ -64,7 +64,7 @@ def test_the_launch_rents_the_planned_head(lab, cloud, count, flag):
 
 
 def test_one_island_pays_only_for_uploads_of_its_state(model):
-    plan = answer(f"--model={model}", ONE, "--checkpoint-every=600")
+    plan = answer(f"--model={model}", ONE, "--checkpoint-every=600", "--no-temporary-bucket")
     cost = plan["cost"]
     assert (cost["exchange"], cost["broadcast_bytes"]) == ("none", 0)
     assert cost["push_bytes"] == 12 * plan["trained_values"]

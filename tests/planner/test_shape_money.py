@@ -41,7 +41,7 @@ def test_the_quick_start_stays_within_its_budget_with_little_traffic(output):
 
 @pytest.mark.parametrize("tuning", ["lora", "full"])
 def test_backups_count_in_the_price_and_stay_within_their_share(tuning):
-    plan = answer(*TWO_CLOUDS, f"--tuning={tuning}")
+    plan = answer(*TWO_CLOUDS, f"--tuning={tuning}", "--no-temporary-bucket")
     cost, backups = plan["cost"], plan["backups"]
     machines = cost["islands_usd_h"] + cost["head_usd_h"]
     assert 0 < cost["backups_usd_h"] <= 0.07 * machines + 1e-9

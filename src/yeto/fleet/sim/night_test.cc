@@ -90,7 +90,8 @@ TEST(LostHead, EveryKindOfJobContinuesUnderASuccessor) {
 }
 
 TEST(LostHead, TheChecksNoticeMissingBackups) {
-  const Scenario scenario = with_lost_head(Job::kSft, 4, Output::kLocal);
+  Scenario scenario = with_lost_head(Job::kSft, 4, Output::kLocal);
+  scenario.may_create_bucket = false;
   EXPECT_EQ(simulate(scenario, {.makes_backups = false}).head_loss, HeadLossCost::kLost);
 }
 
