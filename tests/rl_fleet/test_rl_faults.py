@@ -202,7 +202,7 @@ def test_down_leaves_no_engine_or_reward_process(rl):  # noqa: F811
         ("broken", (), "FAILED", "the judge is away"),
         ("never", (), "FAILED", "nothing can be learned"),
         ("never", ("--rl-algorithm", "dapo"), "FAILED", "nothing can be learned"),
-        ("always", (), "SUCCEEDED", "nothing was learned"),
+        ("always", (), "FAILED", "nothing was learned"),
     ],
 )
 def test_rewards_that_teach_nothing_end_the_run_with_the_reason(rl, reward, flags, state, said):  # noqa: F811

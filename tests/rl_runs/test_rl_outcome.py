@@ -152,9 +152,10 @@ def test_a_stop_is_clean_and_a_resume_counts_tokens_once(numpy_rl):
     assert 0 <= run.island(0)["tokens"] - run.rounds()[-1]["tokens"] <= 3
 
 
-def test_a_run_without_a_step_says_so(numpy_rl):
+def test_a_run_without_a_step_fails(numpy_rl):
     run = numpy_rl.tiny("job", 2, reward="always")
-    assert codes(run.wait_for_end()) == ["no_step", "rl_responses"]
+    end = run.wait_for_end()
+    assert (end["state"], end["exit"], codes(end)) == ("FAILED", 7, ["no_step", "rl_responses"])
     assert "took no optimizer step" in (run.output / "reward.html").read_text()
 
 

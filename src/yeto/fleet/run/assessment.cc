@@ -77,7 +77,7 @@ std::string early_end_text(const StoredState& state, const RunFacts& facts) {
     return state.error.empty() ? "it reached a limit" : state.error;
   }
   if (state.exit == error_exit_code(ErrorCode::kIncomplete)) {
-    return state.error;  // The limit, if one has stopped it.
+    return facts.stepped == false ? facts.early_end : state.error;  // A limit may have stopped it.
   }
   if (state.state == RunState::kFailed && state.exit != error_exit_code(ErrorCode::kDelivery)) {
     return strf("it failed with exit code {}", state.exit.value_or(1));

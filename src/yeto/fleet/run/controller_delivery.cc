@@ -131,6 +131,8 @@ Status Controller::stage(const std::vector<std::filesystem::path>& results) {
     }
     YETO_ASSIGN(found.steps, stage_best(found.steps));
   }
+  found.is_untrained = config::is_rl(record_.flags) &&
+                       read_facts(paths_, record_.seats(), syncer_status()).stepped == false;
   FleetCore ended = core_;  // The summary says how the run ends once it has delivered.
   ended.on(found, monotonic_now());
   ended.on(event::Delivered{true, staged_.string()}, monotonic_now());

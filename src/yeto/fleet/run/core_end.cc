@@ -307,6 +307,12 @@ void FleetCore::handle(const event::ResultStaged& e, Nanos) {
   if ((unseen_training_ || lost_unmerged_steps_) && !has_finished_training() && !steps_.has_gap()) {
     steps_.trained.reset();
   }
+  if (e.is_untrained && !failure_ && !stop_.has_begun()) {
+    failure_ = error_exit_code(ErrorCode::kIncomplete);
+    error_ =
+        "nothing was trained, because no prompt's responses got different rewards; check the "
+        "reward function and the prompts with yeto rl samples";
+  }
 }
 
 bool FleetCore::should_retrain(std::int64_t step) const {

@@ -157,6 +157,7 @@ struct StepTrained {
 // The weights that are about to be delivered.
 struct ResultStaged {
   StepCheck steps = {};
+  bool is_untrained = false;  // No round of RL has taken an optimizer step.
 };
 // Takes the place of Delivered if FleetCore::should_retrain() says so.
 struct Retrain {
