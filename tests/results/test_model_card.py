@@ -149,4 +149,6 @@ def test_untying_gemma_warns_at_launch_and_after_a_merge(base, tmp_path):
     assert not check_model(make_options(base, *COPIES)).warnings
     _, result = delivered(gemma, tmp_path, *COPIES)
     assert warning in str(yeto(result, "--out", tmp_path / "merged")["notes"])
-    assert warning in card(tmp_path / "merged")
+    text = card(tmp_path / "merged")
+    assert warning in text and "vllm serve" in text
+    assert "sglang.launch_server" not in text and "--gguf" not in text

@@ -34,7 +34,7 @@ struct Usage {
   int vllm_rank = 0;             // 0 if the adapter's rank is too high.
   std::uint64_t vocabulary = 0;  // The rows of a fully trained embedding or head, if there is one.
   std::string needs_merge;       // What servers skip or refuse in the adapter.
-  std::string warning;
+  std::string warning;           // Names servers that would compute another model.
   CallParsers parsers;
 
   bool is_beside_base() const { return is_adapter && needs_merge.empty(); }
@@ -285,10 +285,15 @@ std::string model_card(const fs::path& folder, const Manifest& manifest) {
         "the base model.\n\n";
   }
   const ServeCommands commands = serve_commands(*usage, ".", "../merged-model");
-  text += strf("```sh\n{}\n```\n\nOr with SGLang:\n\n```sh\n{}\n```\n\n", commands.vllm,
-               commands.sglang);
+  text += strf("```sh\n{}\n```\n\n", commands.vllm);
+  if (usage->warning.empty()) {
+    text += strf("Or with SGLang:\n\n```sh\n{}\n```\n\n", commands.sglang);
+  }
   for (const std::string& note : usage->parsers.notes) {
     text += strf("**Note:** {}.\n\n", note);
+  }
+  if (contains_any(usage->warning, {"llama.cpp"})) {
+    return text;
   }
   text += "For llama.cpp and Ollama:\n\n```sh\nyeto merge . --out ../converted --gguf q8_0\n```\n";
   if (std::ranges::count(template_args_of(manifest), "enable_thinking=false") > 0) {
@@ -313,7 +318,9 @@ std::string serving_lines(const fs::path& folder, const std::string& merged) {
   const bool is_named = usage->is_beside_base();
   const ServeCommands commands = serve_commands(*usage, folder.string(), merged);
   text += strf("  serve it{}: {}\n", is_named ? " as the model \"tuned\"" : "", commands.vllm);
-  text += strf("  or{}: {}\n", is_named ? " as \"base:tuned\"" : "", commands.sglang);
+  if (usage->warning.empty()) {
+    text += strf("  or{}: {}\n", is_named ? " as \"base:tuned\"" : "", commands.sglang);
+  }
   for (const std::string& note : usage->parsers.notes) {
     text += strf("  note: {}\n", note);
   }
