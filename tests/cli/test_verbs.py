@@ -64,10 +64,6 @@ def test_c3_c8_variables_and_presets_fill_what_is_unset_and_say_so(yeto: Yeto) -
     assert [(one["value"], one["origin"]) for one in found] == [
         (0.5, "argv"), (0.9, "preset"), (str(yeto.folder / "store"), "env"),
     ]  # fmt: skip
-    assert plan["warnings"][:2] == [
-        "--assistant-mask-mode legacy is taken as spans",
-        "preset nesterov: --outer-momentum unset -> 0.9",
-    ]
     assert "0.28  (preset" in yeto("launch", "--outer=sgd", "--explain", "outer-lr").stdout
     assert yeto(*LAUNCH, "--dry-run", "--outer=direct").returncode == 0
     (refusal,) = objects(yeto, *LAUNCH, "--outer=direct", "--outer-lr=0.5", "--spot")

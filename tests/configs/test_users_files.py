@@ -95,6 +95,13 @@ def test_the_plan_says_what_was_decided(translate, text, line, said):
     assert said in done.stdout, done.stdout + done.stderr
 
 
+def test_a_missing_accelerator_config_is_refused(translate):
+    text = TRL + "accelerator_config: missing.json"
+    done = translate(text)
+    assert done.returncode != 0 and "may set the batch size" in done.stderr
+    assert translate(text, "--ignore-key=accelerator_config").returncode == 0
+
+
 @pytest.mark.parametrize("text", [TRL, "model: m"])
 def test_a_key_to_skip_must_exist(translate, text):
     done = translate(text, "--ignore-key=mine")

@@ -403,6 +403,5 @@ def test_second_life_raises_the_term_and_goes_on_with_the_tape(syncer: Syncer) -
     syncer.start("--resume")
     assert syncer.json("endpoint.json")["term"] == 2
     assert "starts from the beginning" in syncer.log()
-    assert "incomplete line" in syncer.log()
     until(lambda: len(syncer.tape()) == 2, "a second run record")
     assert [(line["seq"], line["term"]) for line in syncer.tape()] == [(0, 1), (1, 2)]

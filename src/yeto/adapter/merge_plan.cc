@@ -108,9 +108,9 @@ class Planner {
     for (const LoraFactors& factors : adapter_.factors) {
       const std::string name = factors.module + std::string(kWeight);
       // Text never reaches the adapters of a tower, so it is no loss if its names are not known.
-      if (!home_of(name) && model::is_outside_text_model(canonical(name)) && is_idle(factors)) {
-        ++plan_.skipped;
-      } else if (factors.parameter.empty()) {
+      const bool is_unused =
+          !home_of(name) && model::is_outside_text_model(canonical(name)) && is_idle(factors);
+      if (!is_unused && factors.parameter.empty()) {
         trained_[name].factors = &factors;
       }
     }

@@ -53,7 +53,6 @@ struct MergePlan {
   std::vector<MergedTensor> tensors;  // in the order of the base
   std::size_t merged = 0;             // Tensors to which a LoRA update is added.
   std::size_t replaced = 0;           // Other tensors that the adapter replaces, or rows of them.
-  std::size_t skipped = 0;            // Untrained LoRA modules that have no tensor in the base.
   // What became of a shared embedding and head that the adapter changes: "shared", "untie", "both".
   std::string tied;
   std::optional<std::uint64_t> vocabulary;  // where the embedding has other rows than the base's

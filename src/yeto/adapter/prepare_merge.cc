@@ -140,13 +140,6 @@ void add_notes(MergeJob& job) {
     job.notes.push_back("these weight files are not part of the base model and were ignored: " +
                         names);
   }
-  if (job.plan.skipped > 0) {
-    job.notes.push_back(
-        strf("{} untrained LoRA modules outside the text model were skipped", job.plan.skipped));
-  }
-  if (job.plan.vocabulary) {
-    job.notes.push_back(strf("the vocabulary was resized to {} tokens", *job.plan.vocabulary));
-  }
   if (job.plan.tied == "untie") {
     job.notes.emplace_back(
         "the embedding and the LM head are tied in the base model and untied in the merged model");

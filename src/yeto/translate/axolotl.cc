@@ -222,10 +222,6 @@ void translate_axolotl(Translation& job) {
   const bool packs = mode == "sft" && (job.boolean(job.take("sample_packing")) ||
                                        job.root().find("pretraining_dataset").is_on());
   const double batch = translate_training(job, {"axolotl", 1, "1", "cosine", ""}, packs);
-  if (mode == "sft" && batch > job.number(job.take("micro_batch_size"), 1)) {
-    job.differ(job.take("gradient_accumulation_steps"),
-               "all tokens of a step count equally in the loss; in Axolotl, all micro-batches do");
-  }
   job.classify(job.root(),
                {job.number(job.root().find("batch_size"), 0) == batch ? "batch_size" : ""});
   if (job.value("inner-lr").empty()) {

@@ -246,7 +246,6 @@ std::string aggregation_of(Translation& job, const Node& type, const std::string
   if (job.number(job.root().find("micro_batch_size per_device_train_batch_size"), 8) == 1) {
     return "sequence_mean";
   }
-  job.differ(type, "the loss bnpo averages over the tokens of a step here, not of a micro-batch");
   return "token_mean";
 }
 
@@ -271,12 +270,8 @@ std::string policy_loss_of(Translation& job, const Node& map, bool is_cispo) {
 // Further members, for TRL's KL penalty. Its k3 times the ratio has the gradient of k2 wherever
 // the ratio is 1.
 std::string kl_penalty_of(Translation& job, const Node& map, const Release& release) {
-  const Node& key = map.take("use_bias_correction_kl");
-  if (!job.boolean(key, release.corrects_kl_bias)) {
+  if (!job.boolean(map.take("use_bias_correction_kl"), release.corrects_kl_bias)) {
     return job.has(Behavior::kToolDefaults) ? R"(,"kl_clamp":0)" : "";
-  }
-  if (steps_per_round(job) > 1 && number_of(job.value("rl-kl-coef")) != 0) {
-    job.differ(key, "after a round's first step, the KL penalty is not weighted by the ratio");
   }
   return R"(,"kl_estimator":"k2")";
 }
@@ -295,9 +290,6 @@ void translate_loss(Translation& job, const Node& map, const Release& release) {
                advantage, aggregation, loss, job.number(map.take("delta"), 0),
                job.number(map.take("entropy_coef"), 0),
                job.boolean(map.take("mask_truncated_completions")), penalty));
-  job.differ({},
-             "unlike TRL, Yeto's GRPO uses no dropout, skips a step in which no prompt's rewards "
-             "differ, and takes the learning rate from the middle of each step");
 }
 
 // open-r1 makes each prompt the user's message, and removes a column `messages`. Without the key

@@ -136,11 +136,6 @@ void match_rewards(Translation& job, const Node& list, const std::vector<std::st
                             i + 1, weights.back()));
     }
   }
-  if (std::ranges::count(functions, "open-r1:length") > 0) {
-    job.differ(list,
-               "the reward length compares the responses to one prompt, while open-r1 compares all "
-               "that one device has generated");
-  }
   if (std::ranges::count(functions, "open-r1:format") > 0 &&
       std::ranges::count(names, "tag_count") == 0 &&
       job.root().find("vllm_device dataset_configs")) {

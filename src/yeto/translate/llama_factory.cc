@@ -40,7 +40,6 @@ constexpr Gap kFactoryDifferences[] = {
     {"image_resolution", "this older key is not followed; pass --image-max-pixels"},
     {"rope_scaling",
      "the model keeps its RoPE, as in LLaMA-Factory while cutoff_len is within its context"},
-    {"pure_bf16", "trained weights and optimizer state stay in 32 bits"},
 };
 
 constexpr Names kFactoryNoEffect =
@@ -52,7 +51,7 @@ constexpr Names kFactoryNoEffect =
     "moe_token_dispatcher_type recompute_* mixed_precision master_addr master_port "
     "resources_per_worker placement_strategy use_hyper_parallel hyper_parallel_* "
     "megatron_bridge_args "
-    "device_map visual_inputs "
+    "device_map visual_inputs pure_bf16 "
     // Preprocessing, logs and inference.
     "cache_dir overwrite_cache preprocessing_* use_fast_tokenizer data_shared_file_system "
     "hf_hub_token ms_hub_token om_hub_token plot_loss print_param_status compute_accuracy "
@@ -230,8 +229,9 @@ void translate_factory_datasets(Translation& job, FlagName flag, const Node& nam
   for (std::size_t i = 0; i < all.size(); ++i) {
     const std::string& name = all[i];
     if (!added.insert(name).second) {
-      job.note(strf("the dataset {} is named twice, and read once", name));
-    } else if (const Node& entry = info->find(name)) {
+      continue;
+    }
+    if (const Node& entry = info->find(name)) {
       add_factory_dataset(job, flag, entry, weights[i]);
     } else {
       job.refuse(names, strf("{} has no dataset \"{}\"; add it there", info->place.file, name));
@@ -344,10 +344,9 @@ void translate_llama_factory(Translation& job) {
   }
   translate_training(job, {.conventions = "llama-factory", .learning_rate = "5e-5"},
                      packs && mode == "sft");
-  if (const Node& muon = job.take("use_muon"); job.boolean(muon)) {
+  if (job.boolean(job.take("use_muon"))) {
     job.set("optimizer", "muon");
     job.set("betas", strf("0.95,{}", job.number(job.take("adam_beta2"), 0.999)));
-    job.differ(muon, "embeddings and norms get Muon's momentum of 0.95 too, not adam_beta1");
   }
   translate_factory_tuning(job);
   job.rename({{"cutoff_len", "seq-len", "2048"}});

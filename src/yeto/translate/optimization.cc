@@ -82,10 +82,8 @@ void translate_warmup(Translation& job, bool is_axolotl) {
     job.set("warmup-steps", strf("{:.0f}", value), node);
   } else {
     job.set("warmup", strf("{:.15g}%", 100 * value), node);
-    if (is_axolotl && node.key == "warmup_steps") {
-      job.differ(node, "the warmup may be one step shorter");
-    } else if (is_axolotl && !job.value("local-steps").empty() &&
-               job.number(job.root().find("num_epochs"), 1) != 1) {
+    if (is_axolotl && node.key != "warmup_steps" && !job.value("local-steps").empty() &&
+        job.number(job.root().find("num_epochs"), 1) != 1) {
       job.differ(node, "it refers to max_steps, or to one epoch if that is shorter");
     }
   }

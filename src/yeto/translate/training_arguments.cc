@@ -54,7 +54,6 @@ constexpr Gap kSharedDifferences[] = {
     {"group_by_length", "batches are random, not grouped by length"},
     {"train_sampling_strategy", "batches are random", "random"},
     {"dataloader_drop_last", "the last, smaller batch of an epoch is trained too"},
-    {"auto_find_batch_size", "the batch keeps its size, and is split into passes that fit"},
     {"load_best_model_at_end",
      "the last version is delivered; yeto export --version best saves the best"},
     {"push_to_hub hub_model_id", "nothing is uploaded unless you pass --output hf://ORG/NAME"},
@@ -73,6 +72,7 @@ constexpr Names kSharedNoEffect =
     "ddp* fsdp* accelerator_config local_rank use_cpu no_cuda ray_* average_tokens_across_devices "
     "use_flash_attention_2 use_mps_device use_ipex xpu_backend half_precision_backend tpu_* "
     "torchdynamo jit_mode_eval sharded_ddp mp_parameters dispatch_batches split_batches "
+    "auto_find_batch_size "
     // Logs, evaluations and checkpoints.
     "logging_* log_* disable_tqdm report_to run_name project debug skip_memory_metrics "
     "include_* wandb_* swanlab_* use_swanlab trackio_* profiler_* eval_* evaluation_strategy "
@@ -121,8 +121,9 @@ bool splits_batches(Translation& job) {
                                             : job.read_document(written.text);
   }
   if (!options) {
-    job.differ(job.take("accelerator_config"),
-               "the file cannot be read, so split_batches in it is not used");
+    job.refuse(job.take("accelerator_config"),
+               "the file cannot be read, and may set the batch size; correct its path, or pass "
+               "--ignore-key accelerator_config");
     return false;
   }
   const bool is_nested = job.boolean(options->find("split_batches"));
@@ -266,11 +267,6 @@ double translate_training(Translation& job, const TrainerDefaults& defaults, boo
   }
   job.set(packs ? FlagName("global-batch-size") : FlagName("batch-examples"),
           strf("{:.15g}", batch), job.root().find("micro_batch_size per_device_train_batch_size"));
-  if (packs) {
-    job.differ(job.root().find("sample_packing packing"),
-               "Yeto packs with its own algorithm, and attention stays within each example; the "
-               "number of steps may differ a little");
-  }
   return batch;
 }
 
@@ -308,10 +304,6 @@ void translate_added_tokens(Translation& job, const Node& tokens,
                             const std::vector<std::string>& names) {
   for (const std::string& name : names) {
     job.set("special-token", "added_token=" + name, tokens);
-  }
-  if (!names.empty()) {
-    job.note(
-        strf("{}: Yeto adds no tokens, so it checks that the tokenizer has these", tokens.key));
   }
 }
 

@@ -173,10 +173,7 @@ void translate_mixture(Translation& job, const DataSource& usual) {
     source.emit(job, "data", entry.take("split"));
     job.close(entry);
   }
-  if (const Node& size = mixture.take("test_split_size")) {
-    translate_validation_size(job, size);
-    job.differ(size, "as many rows are held out, but another random choice");
-  }
+  translate_validation_size(job, mixture.take("test_split_size"));
   job.close(mixture, {"seed"});
 }
 
@@ -226,9 +223,6 @@ void translate_empty_system_message(Translation& job) {
             "{% set messages = [{'role': 'system', 'content': ''}] + messages %}{% endif %}" +
                 jinja.text,
             jinja);
-    job.note(
-        "the chat template gives rows without a system message an empty one, as the alignment "
-        "handbook does");
   }
 }
 
@@ -238,7 +232,6 @@ void translate_trl_datasets(Translation& job) {
       column && job.value("training-mode") == "sft" &&
       !is_among("text messages conversations", column.text)) {
     source.add_column("text", job.text(column));
-    job.differ(column, "TRL ignores this column if the rows also have messages or a prompt");
   } else if (job.value("training-mode") != "rl" && !job.given().given("data-columns")) {
     const Node& completion_only = job.root().find("completion_only_loss");
     if (job.value("training-mode") == "sft" && !job.boolean(completion_only, true)) {
@@ -349,9 +342,6 @@ void translate_trl_length(Translation& job, bool packs) {
   if (job.root().has_null("max_length")) {
     job.set("seq-len", "2048");
     job.set("overlong", "error");
-    job.note(
-        "max_length is null, so no row is truncated; for rows above 2048 tokens, raise "
-        "--seq-len");
   }
 }
 
@@ -389,7 +379,6 @@ void translate_trl(Translation& job) {
     job.rename({{"beta", "beta", "0.1"}});
     translate_dpo_losses(job, job.items(types), types, job.take("loss_weights"));
   } else if (mode == "kto") {
-    job.differ({}, "batches are random; TRL's KTO takes the rows in order");
     job.rename({{"beta", "beta", "0.1"},
                 {"desirable_weight", "desirable-weight"},
                 {"undesirable_weight", "undesirable-weight"}});

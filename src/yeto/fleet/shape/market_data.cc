@@ -95,8 +95,8 @@ Result<CloudAnswer> MarketData::call(const CloudQuery& question, double age_s_ma
                                                      : sky_;
   YETO_ASSIGN(const std::string text,
               fetch_ ? fetch_(question) : bridge.call(question.method, question.params, kTimeout));
-  if (flags_.on("cache") && !flags_.on("dry-run") && !cache_.store(question, text, wall_now())) {
-    notes_.push_back(strf("cannot write the price cache in {}", cache_.dir.string()));
+  if (flags_.on("cache") && !flags_.on("dry-run")) {
+    static_cast<void>(cache_.store(question, text, wall_now()));
   }
   return CloudAnswer{text, 0};
 }

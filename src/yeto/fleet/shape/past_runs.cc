@@ -135,7 +135,7 @@ std::optional<Experience> recall(const Json& index, const std::string& stamp) {
   }
 }
 
-Experience read_runs(const FlagValues& flags, std::vector<std::string>& notes) {
+Experience read_runs(const FlagValues& flags) {
   const fs::path file = data::CacheFolder::default_dir() / "history.json";
   const Json before = try_parse_json(flags.on("cache") ? read_text_file(file).value_or("") : "");
   const std::vector<RunPaths> runs = Registry(Registry::default_dir()).list();
@@ -153,9 +153,8 @@ Experience read_runs(const FlagValues& flags, std::vector<std::string>& notes) {
       std::ranges::copy(values, std::back_inserter(out.history.records[key]));
     }
   }
-  if (fresh && flags.on("cache") && !flags.on("dry-run") && !put_file(file, compact_json(index))) {
-    notes.push_back(
-        strf("cannot write {}, so each plan reads all earlier runs again", file.string()));
+  if (fresh && flags.on("cache") && !flags.on("dry-run")) {
+    static_cast<void>(put_file(file, compact_json(index)));
   }
   return out;
 }
@@ -199,7 +198,7 @@ Status read_priors(Priors& priors) {
 
 Status add_experience(const FlagValues& flags, ShapeAnswer& answer) {
   Job& job = answer.request.job;
-  Experience runs = read_runs(flags, answer.chosen.notes);
+  Experience runs = read_runs(flags);
   job.history = std::move(runs.history);
   answer.calibration =
       runs.calibration + read_text_file(yeto_home() / "calibration.jsonl").value_or("");

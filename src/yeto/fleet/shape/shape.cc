@@ -523,15 +523,11 @@ void note_faster_layout(const Job& job, const Island& island, Names& notes) {
 // One note for each thing that is not known, with the clouds of which it is not.
 void note_clouds(const ShapeAnswer& answer, Names& notes) {
   std::set<std::string> undated;
-  std::set<std::string> unscored;
   std::set<std::string> unpriced = {answer.request.job.syncer_cloud};
   for (const Island& island : answer.plan.islands) {
     unpriced.insert(island.slot.cloud);
     if (island.offer != nullptr && !island.offer->age_s) {
       undated.insert(island.slot.cloud);
-    }
-    if (island.offer != nullptr && !island.capacity.score) {
-      unscored.insert(island.slot.cloud);
     }
   }
   std::erase_if(unpriced, [](const std::string& cloud) {
@@ -547,7 +543,6 @@ void note_clouds(const ShapeAnswer& answer, Names& notes) {
     }
   };
   add("prices for", undated, "come from the built-in catalog, not from the cloud");
-  add("it is unknown whether", unscored, "can supply these machines now");
   add("the price of traffic from", unpriced, "is unknown and not counted");
 }
 
@@ -555,11 +550,7 @@ void note_orphans(const ChosenFleet& fleet, Names& notes) {
   for (const std::vector<PricedSlot>& offers : fleet.offers) {
     for (const PricedSlot& offer : offers) {
       const Cloud& cloud = *catalogue().cloud(offer.slot.cloud);
-      if (!cloud.dead_man) {
-        notes.push_back(cloud.name +
-                        " has no automatic shutdown: if the controller is lost, its machines are "
-                        "billed until you run yeto down");
-      } else if (cloud.keeps_preempted_disk && offer.slot.has("spot")) {
+      if (cloud.keeps_preempted_disk && offer.slot.has("spot")) {
         notes.push_back(
             cloud.name +
             " keeps the disk of a preempted machine; if the controller is lost before it "
@@ -628,9 +619,6 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
                "{} of GPU time to encode",
                gb, human_seconds(job_size(answer).encoding_s)));
     }
-  } else if (const std::string targets = flags.text("lora-targets");
-             targets != "auto" && targets != "all-linear" && targets != "attention") {
-    notes.emplace_back("the estimate treats --lora-targets as all-linear");
   }
   for (const FlagName flag : FlagNames{"train-modules", "dora", "eval-worker"}) {
     if (flags.text(flag, "false") != "false") {
@@ -642,13 +630,6 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   }
   if (answer.request.job.rl && flags.has("rl-algorithm-spec") && !flags.has("rl-kl-coef")) {
     notes.emplace_back("the estimate counts a reference model only if --rl-kl-coef is given");
-  }
-  if (const auto& rl = answer.request.job.rl;
-      rl && flags.has("rl-algorithm-spec") &&
-      rl->policy_age(config::is_colocated(flags)) !=
-          config::max_policy_age(flags, config::is_colocated(flags), false)) {
-    notes.emplace_back(
-        "if the spec turns importance sampling off, plan with --rl-max-policy-age 0");
   }
   for (const Island& island : answer.plan.islands) {
     note_island(island, notes);
@@ -684,10 +665,6 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   if (const std::optional<Together>& it = figures.together;
       it && it->batch < it->batch_min && !answer.idle) {
     notes.push_back(small_batch_note(it->batch, it->batch_min));
-  }
-  if (!answer.plan.proved && !answer.plan.islands.empty()) {
-    notes.push_back(strf("the search stopped early; the best fleet may be up to {:.1f} % better",
-                         100 * answer.plan.gap));
   }
   std::sort(notes.begin(), notes.end());
   notes.erase(std::unique(notes.begin(), notes.end()), notes.end());

@@ -230,10 +230,6 @@ Result<std::optional<TapeFile>> open_tape(const ServerOptions& options) {
     return std::optional<TapeFile>();
   }
   YETO_ASSIGN(TapeFile tape, TapeFile::open(options.tape));
-  if (tape.bytes_cut_off() > 0) {
-    log(LogLevel::kWarn, "syncer", "the tape ended with an incomplete line; {} bytes were removed",
-        tape.bytes_cut_off());
-  }
   return std::optional<TapeFile>(std::move(tape));
 }
 
@@ -242,10 +238,6 @@ Status mend_tape(TapeFile& tape, const checkpoint::Manifest& manifest) {
   if (repair.missing_bytes > 0) {
     log(LogLevel::kWarn, "syncer", "the tape {} is {} bytes shorter than the checkpoint says",
         tape.path().string(), repair.missing_bytes);
-  }
-  for (const std::uint64_t round : repair.rounds) {
-    log(LogLevel::kWarn, "syncer",
-        "round {} was missing from the tape and was restored from the checkpoint", round);
   }
   if (repair.lost > 0) {
     log(LogLevel::kWarn, "syncer",

@@ -142,8 +142,6 @@ void set_min_global_batch(Launch& launch) {
   }
   if (sequences > 0) {
     set_by_rule(flags, "min-global-batch-size", strf("{:.0f}", sequences));
-    launch.notes.push_back(
-        strf("--min-global-batch-size {:.0f}: one micro-batch for each device", sequences));
   }
 }
 

@@ -43,16 +43,16 @@ std::vector<Slot> scoring_machines(const RunRecord& record) {
   return out;
 }
 
-// Empty if there is none, and nullopt if the machine cannot be asked.
-std::optional<std::string> problem_of(const Slot& slot, const FlagValues& flags) {
+// Empty if there is none, or if the machine cannot be asked. An island checks again when it starts.
+std::string problem_of(const Slot& slot, const FlagValues& flags) {
   if (slot_device(slot).name == "mlx") {
     return "it does not run Linux";
   }
   if (slot.is_slurm() || (slot.cloud == "ssh" && (is_kept_offline() || contacts_nothing(flags)))) {
-    return std::nullopt;
+    return "";
   }
   const Result<std::string> said = Providers().hosts.run({.slot = slot}, 0, kProbe);
-  return said ? std::optional(said->substr(0, said->find('\n'))) : std::nullopt;
+  return said ? said->substr(0, said->find('\n')) : "";
 }
 
 }  // namespace
@@ -67,15 +67,9 @@ Status check_sandboxes(Launch& launch) {
     if (slot.is_rented() || !asked.insert(slot.place()).second) {
       continue;
     }
-    const std::optional<std::string> problem = problem_of(slot, record.flags);
-    if (!problem) {
-      launch.notes.push_back(
-          strf("{} was not asked whether it can run the code reward's sandbox; it checks that when "
-               "it starts",
-               slot.text()));
-    } else if (!problem->empty()) {
+    if (const std::string problem = problem_of(slot, record.flags); !problem.empty()) {
       const std::string what =
-          strf("{} cannot run the code reward's sandbox: {}", slot.text(), *problem);
+          strf("{} cannot run the code reward's sandbox: {}", slot.text(), problem);
       if (launch.kind == Launch::Kind::kNew) {
         return fail(ErrorCode::kSetup, what, "", kHint);
       }

@@ -85,8 +85,9 @@ void settle_lone_island(Launch& launch) {
       launch.start && launch.start->mode == "resume" &&
       !trains_alone(recorded_exchange(launch.start->parent).value_or(ExchangeMode::kNone));
   if (!config::recipe_has(flags, Behavior::kPlainSingleIsland)) {
-    launch.notes.emplace_back("one island: there are no other updates to merge with");
-  } else if (parent_merged || !would_train_alone(flags)) {
+    return;
+  }
+  if (parent_merged || !would_train_alone(flags)) {
     make_merges_lossless(launch);
   } else if (!config::trains_alone(flags)) {
     if (flags.given("exchange") && config::chosen_exchange(flags)) {

@@ -2,7 +2,6 @@
 #include "yeto/fleet/ops/launch/launch.h"
 
 #include <algorithm>
-#include <limits>
 #include <thread>
 
 #include "yeto/artifact/draft.h"
@@ -46,26 +45,10 @@ namespace {
 constexpr double kControllerTimeoutS = 10;
 constexpr double kStoreTimeoutS = 120;  // The controller may ask a store or a login service first.
 
-// One note for each value that a preset has filled, and for each choice given by another name.
-Notes flag_notes(const FlagValues& flags) {
-  Notes out;
-  for (const auto& [name, setting] : flags.all()) {
-    const config::FlagSpec* const spec = config::find_flag(config::kLaunch, name);
-    if (setting.origin == "preset") {
-      out.push_back(strf("preset {}: --{} unset -> {}", flags.text("outer"), name, setting.text));
-    } else if (spec != nullptr && spec->type == config::FlagType::kChoice &&
-               setting.typed == name && setting.given != setting.text) {
-      out.push_back(strf("--{} {} is taken as {}", name, setting.given, setting.text));
-    }
-  }
-  return out;
-}
-
 // Reports together all errors that need neither the model nor the network.
 Checked check_line(config::ParsedLine line, Launch& launch, const Registry& registry) {
   FlagValues& flags = launch.record.flags = std::move(line.values);
-  launch.notes = flag_notes(flags);
-  std::ranges::move(line.warnings, std::back_inserter(launch.notes));
+  launch.notes = std::move(line.warnings);
   if (!line.errors.empty() && flags.has("config") && !flags.has("gpu")) {
     return fail(line.errors);  // The fleet may be in the file that was refused.
   }
@@ -85,23 +68,15 @@ Checked check_line(config::ParsedLine line, Launch& launch, const Registry& regi
   return Unit{};
 }
 
-void note_island_sizes(const RunRecord& record, Notes& notes) {
+void note_shared_cores(const RunRecord& record, Notes& notes) {
   int cores = 0;
-  int fewest = std::numeric_limits<int>::max();
   for (const Slot& slot : record.islands) {
-    if (slot.gpu == "cpu") {
-      cores += slot.cloud == "local" ? slot.nodes * slot.count : 0;
-      fewest = std::min(fewest, slot.nodes * slot.count);
-    }
+    cores += slot.gpu == "cpu" && slot.cloud == "local" ? slot.nodes * slot.count : 0;
   }
   const int here = static_cast<int>(std::thread::hardware_concurrency());
   if (here > 0 && cores > here) {
     notes.push_back(
         strf("the islands ask for {} cores and will share the {} of this machine", cores, here));
-  }
-  if (const std::int64_t ranks = record.flags.integer("ranks", 1); ranks > fewest) {
-    notes.push_back(strf("--ranks {}: an island has {} core{}, which its processes share", ranks,
-                         fewest, fewest == 1 ? "" : "s"));
   }
 }
 
@@ -134,8 +109,6 @@ void share_few_rows(Launch& launch) {
   if (steps < kStepsLeased && flags.has("epochs") && launch.record.seats() > 1 && all_come &&
       flags.text("data-sharding") == "auto") {
     set_by_rule(flags, "data-sharding", "static");
-    launch.notes.emplace_back(
-        "--data-sharding auto -> static: the run is so short that one island could get all rows");
   }
 }
 
@@ -444,7 +417,7 @@ Outcome<Launch> prepare_run(config::ParsedLine line, const Context& context) {
   record.name = record.flags.text("cluster-prefix");
   record.version = context.version;
   record.output = record.flags.text("output");
-  note_island_sizes(record, launch.notes);
+  note_shared_cores(record, launch.notes);
   YETO_TRY(check_installation(launch));
   YETO_TRY(check_wandb(launch));
   YETO_TRY(find_parent(launch, context));

@@ -23,12 +23,8 @@ void tune_optimizer(Launch& launch) {
   if (flags.text("inner-lr") == "auto" && !flags.has("lr-scale")) {
     const double scale = std::min(std::sqrt(launch.record.seats()), kRateScaleMax);
     set_by_rule(flags, "lr-scale", strf("{:.2g}", scale));
-    launch.notes.push_back(strf(
-        "--lr-scale {:.2g}: islands that exchange weights need a higher learning rate", scale));
     if (!flags.given("betas") && flags.text("optimizer") != "muon") {
       set_by_rule(flags, "betas", kIslandBetas);
-      launch.notes.push_back(
-          strf("--betas {}: averaging the weights takes the place of momentum", kIslandBetas));
     }
   }
 }

@@ -329,7 +329,6 @@ Checked compare_with_parent(StartingPoint& begin, RunRecord& record, const Learn
                 same_commit ? adapter::ModelIdentity{*base} : identity_of_model(record.flags));
     now.fields["base"].text = strf("\"{}\"", hex(found.digest));
     if (found.digest != *base && found.matches(before)) {
-      notes.emplace_back("--model is the parent's base model, as yeto merge has rewritten it");
       accept_repaired_base(begin, now, record.flags);
     }
   } else {

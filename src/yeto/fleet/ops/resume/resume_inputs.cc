@@ -202,7 +202,6 @@ Result<std::vector<FlagError>> compare_model(const RunRecord& recorded, const By
   }
   keep_digest(hex(model.digest), hex(*original), flags);
   keep_digest(launch.check.tokenizer_digest, first_tokenizer_digest(recorded), flags);
-  launch.notes.emplace_back("--model is the run's model, as yeto merge has rewritten it");
   return std::vector<FlagError>();
 }
 
