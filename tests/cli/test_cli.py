@@ -716,7 +716,7 @@ def test_what_is_delivered_is_signed(yeto: Yeto) -> None:
         run.reach("STOPPED")
         assert (run.output / "yeto_manifest.sig").exists() == signed
     log = (run.folder / "logs/controller.log").read_text()
-    assert "delivering without a signature" in log and "run.key: file does not exist" in log
+    assert "is not signed" in log and "run.key: file does not exist" in log
 
 
 def test_a_new_controller_takes_a_lost_run_over(yeto: Yeto) -> None:
