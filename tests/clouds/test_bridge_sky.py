@@ -17,6 +17,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
@@ -31,6 +32,7 @@ from shared.paths import ROOT, SHARED
 from werkzeug.serving import make_server
 
 from yeto.bridge.credentials import azure
+from yeto.bridge.credentials.login import RENEWED_FILE
 from yeto.bridge.provider import LOGIN
 from yeto.errors import YetoError
 
@@ -268,6 +270,18 @@ def test_skypilots_timer_deletes_a_head_only_without_a_wake_script(sdk, tmp_path
     (tmp_path / "boot.sh").write_text("mkdir run; echo 'rm \"$0\"' >run/wake.sh; exit 3")
     kept, removed, *addresses = sdk(HEAD_JOBS, CLOUD=cloud, FOLDER=str(tmp_path))
     assert (kept, removed, addresses) == ([3, minutes, False], [0, 1, True], ["new", ""])
+
+
+@slow
+def test_a_running_bridge_signs_with_a_newer_login(url, tmp_path):
+    renewed = tmp_path / "renewed"
+    keys = {"AWS_ACCESS_KEY_ID": "first", "AWS_SECRET_ACCESS_KEY": SECRET}
+    child = Bridge(make_home(tmp_path, url) | keys | {RENEWED_FILE: str(renewed)}, "sky")
+    with closing(child):
+        for key in ("first", "second"):
+            child.call("find", cloud="aws", prefix="none")
+            assert f"Credential={key}/" in CLOUDS.signature
+            renewed.write_text("AWS_ACCESS_KEY_ID=second\n")
 
 
 @slow

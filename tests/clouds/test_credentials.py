@@ -128,12 +128,12 @@ def notes(fields):
     return " | ".join(methods.check(fields, False)["notes"])
 
 
-def end_of(fields):
-    return methods.expiry(fields)["expires_at"]
+def newer(fields, history="null"):
+    return methods.newer(fields, json.loads(history))
 
 
-def newer(fields, history="{}"):
-    return methods.METHODS["newer"](fields, json.loads(history))
+def end_of(fields, cloud="aws"):
+    return json.loads(newer(fields)["history"])[cloud]["end"]
 
 
 def refusal(call, *arguments):
@@ -254,6 +254,19 @@ def test_an_access_key_takes_the_place_of_a_session_token(home):
     assert {"AWS_ACCESS_KEY_ID=writer", "AWS_SESSION_TOKEN="} <= set(lines)
 
 
+def test_a_shell_with_another_profile_or_token_gives_the_run_nothing(home, monkeypatch):
+    profiles = WRITER.replace("default", "limited") + WRITER.replace("writer", "admin")
+    home({".aws/credentials": profiles}, AWS_PROFILE="limited", HF_TOKEN="limited")
+    history = newer(run() | {"head_variables": {"HF_TOKEN": "limited"}})["history"]
+    monkeypatch.delenv("AWS_PROFILE")
+    monkeypatch.delenv("HF_TOKEN")
+    with_saved_token = run() | {"head_variables": {"HF_TOKEN": "admin"}}
+    assert newer(with_saved_token, history)["clouds"] == []
+    home({}, AWS_ACCESS_KEY_ID="admin", AWS_SECRET_ACCESS_KEY="secret")
+    assert newer(with_saved_token, history)["clouds"] == []
+    assert "hub" not in newer(with_saved_token, newer(run())["history"])["clouds"]
+
+
 RENEWAL = """
 import os, pathlib
 from yeto.bridge import store
@@ -341,7 +354,7 @@ def test_an_az_login_becomes_a_signature_for_each_container(home, logins):
     (folder / "bin/az").chmod(0o755)
     fields = run({"url": "az://rows", "writes": False, "on_nodes": True}, islands=["azure"])
     logins.seen.clear()
-    assert notes(fields) == "" and end_of(fields) == login.seconds_of(end)
+    assert notes(fields) == "" and end_of(fields, "azure") == login.seconds_of(end)
     assert ["sig=signed" in line for line in logins.seen] == [True, True]
     assert (
         "--account-name=lab --name=rows --permissions=rl " in (folder / "bin/az.calls").read_text()

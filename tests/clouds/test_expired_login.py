@@ -2,6 +2,7 @@
 """A rented run whose login expires loses nothing, and takes a newer login from any command."""
 
 import json
+import re
 import subprocess
 
 import pytest
@@ -39,13 +40,22 @@ class Account:
         self.lab.env |= {"AWS_ACCESS_KEY_ID": key, "AWS_SECRET_ACCESS_KEY": "secret"}
         self.lab.env["AWS_SESSION_TOKEN"] = f"token-of-the-{key}-login"
 
+    def guard_machines_too(self):
+        (self.lab.folder / "cloud/key-ids").write_text(str(self.keys))
+
     def expire(self, key):
         (self.keys / key).unlink()
 
     def read(self, key):
+        return self._get(f"{self.url}/runs/{key}").stdout
+
+    def has_bucket(self, url):
+        return self._get(f"{self.url}/{url.removeprefix('s3://')}?list-type=2").returncode == 0
+
+    def _get(self, url):
         signed = f"Authorization: AWS4-HMAC-SHA256 Credential=reader/1/{REGION}/s3/aws4_request"
-        curl = ("curl", "-sfH", signed, f"{self.url}/runs/{key}")
-        return subprocess.check_output([*self.lab.enter("hub"), *curl])
+        curl = [*self.lab.enter("hub"), "curl", "-sfH", signed, url]
+        return subprocess.run(curl, capture_output=True, check=False)
 
 
 @pytest.fixture
@@ -91,6 +101,7 @@ def test_without_a_new_login_result_and_state_reach_this_machine(lab, cloud, acc
 
 
 def test_a_command_hands_a_newer_login_to_head_and_island(lab, cloud, account):
+    account.guard_machines_too()
     run = launch_until_expiry(lab, account, "--local-steps=100000", OUTPUT)
     run.until(lambda: "cannot write the checkpoint" in island_log(cloud), "the refusal")
     account.use("reader")  # It cannot do the run's work.
@@ -113,6 +124,40 @@ def test_a_command_hands_a_newer_login_to_head_and_island(lab, cloud, account):
         return [one for one in files if b"token-of-the" in one.read_bytes()]
 
     run.until(lambda: not holders(), "the removal of the login")
+
+
+def temporary_bucket(run):
+    return re.search(r"s3://yeto-tmp-\w+", (run.folder / "run.json").read_text())[0]
+
+
+@slow
+def test_a_temporary_bucket_that_refuses_loses_nothing_and_is_deleted_later(lab, cloud, account):
+    run = launch_until_expiry(lab, account, "--local-steps=100", "--output=job")
+    bucket = temporary_bucket(run)
+    run.expect_end("SUCCEEDED")
+    assert not machines(cloud) and account.has_bucket(bucket)
+    assert "is not deleted yet" in lab("status", "job").stderr
+    weights = undisturbed(lab, "--local-steps=100")
+    assert (run.output / WEIGHTS).read_bytes() == weights
+
+    account.log_in("second")
+    assert "warning" not in lab("status", "job").stderr and not account.has_bucket(bucket)
+    succeed(lab, "export", "job", "--out=state")
+    assert (lab.folder / "state" / WEIGHTS).read_bytes() == weights
+
+
+@slow
+def test_the_island_ends_itself_while_cloud_and_bucket_refuse(lab, cloud, account):
+    account.guard_machines_too()
+    run = launch_until_expiry(lab, account, "--local-steps=100", "--output=job")
+    bucket = temporary_bucket(run)
+    run.until(lambda: (run.output / WEIGHTS).exists(), "the result")
+    run.until(lambda: not list(cloud.glob("*-l0-*/")), "the end of the island")
+
+    account.log_in("second")
+    run.expect_end("SUCCEEDED")
+    assert not machines(cloud) and not account.has_bucket(bucket)
+    assert (run.output / WEIGHTS).read_bytes() == undisturbed(lab, "--local-steps=100")
 
 
 @slow
@@ -146,6 +191,7 @@ def test_a_head_that_cannot_upload_keeps_the_result_for_a_machine_that_is_off(la
     lab.shell("hub", "ip addr del 10.7.0.1/24 dev lan")
 
     account.log_in("second")
+    assert "warning" not in lab("status", "job").stderr
     assert run.wait_for_end()["exit"] == 2 and not machines(cloud)
     succeed(lab, "launch", "--resume-run=job")
     assert account.read(f"out/{WEIGHTS}") == undisturbed(lab, "--local-steps=100")

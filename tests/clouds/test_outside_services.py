@@ -124,7 +124,7 @@ def test_a_store_inside_the_output_is_refused(islands):
 def test_folders_need_no_obstore_and_a_second_delivery_spares_other_files(islands, tmp_path):
     without_obstore(islands)
     stores = ("--control-store=control", "--snapshot-store=copies", "--cache-store=tokens")
-    out = tmp_path / "bucket"
+    out = tmp_path / "out"
     run = islands.launch(
         "twice", 1, "--total-steps=4", *stores, output=out.as_uri(), exchange="weights"
     )
@@ -133,12 +133,14 @@ def test_folders_need_no_obstore_and_a_second_delivery_spares_other_files(island
         assert any(tmp_path.glob(pattern)), pattern
     first = json.loads((out / "yeto_manifest.json").read_text())
     (out / "merged.safetensors").write_text("mine")
-    done = islands("launch", "--resume-run", "twice", "--total-steps=16")
+    resume = ("launch", "--resume-run", "twice", "--total-steps=16")
+    assert islands(*resume).returncode and (out / "merged.safetensors").read_text() == "mine"
+    (out / "merged.safetensors").unlink()
+    done = islands(*resume)
     assert done.returncode == 0, done.stderr
     run.wait_for_step(16)
     run.expect_end("SUCCEEDED")
     assert json.loads((out / "yeto_manifest.json").read_text()) != first
-    assert (out / "merged.safetensors").read_text() == "mine"
 
 
 def test_a_learner_keeps_a_folder_of_the_user_that_has_the_name_of_its_result(islands, tmp_path):

@@ -49,7 +49,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def serve(self):
         blocks, url = self.body(), urlsplit(self.path)
-        key = unquote(url.path).partition("/runs")[2].removeprefix("/")
+        bucket, _, key = unquote(url.path).removeprefix("/").partition("/")
         query = {name: one[0] for name, one in parse_qs(url.query, True).items()}
         signed = re.search(r"Credential=(\w+)/\d+/([\w-]+)/", self.headers.get("Authorization", ""))
         self.server.requests.append((self.command, key, signed and signed[1]))
@@ -61,7 +61,19 @@ class Handler(BaseHTTPRequestHandler):
                 raise Refusal(403, "AccessDenied")
             if sum(map(len, blocks)) > self.server.request_bytes_max:
                 raise Refusal(400, "EntityTooLarge")
-            if "uploads" in query or "uploadId" in query:
+            others = self.server.other_buckets
+            if not key and self.command == "PUT":
+                others[bucket] = {}
+                return self.reply(200)
+            self.objects = self.server.objects if bucket == "runs" else others.get(bucket)
+            if self.objects is None:
+                raise Refusal(404, "NoSuchBucket")
+            if not key and self.command == "DELETE":
+                if self.objects:
+                    raise Refusal(409, "BucketNotEmpty")
+                del others[bucket]
+                self.reply(204)
+            elif "uploads" in query or "uploadId" in query:
                 self.multipart(key, query, blocks)
             else:
                 self.single(key, query, blocks)
@@ -72,9 +84,9 @@ class Handler(BaseHTTPRequestHandler):
 
     def publish(self, key, blocks):
         with self.server.lock:
-            if self.headers.get("If-None-Match") == "*" and key in self.server.objects:
+            if self.headers.get("If-None-Match") == "*" and key in self.objects:
                 raise Refusal(412, "PreconditionFailed")
-            self.server.objects[key] = blocks
+            self.objects[key] = blocks
 
     def multipart(self, key, query, blocks):
         uploads = self.server.uploads
@@ -95,7 +107,7 @@ class Handler(BaseHTTPRequestHandler):
         return self.xml("CompleteMultipartUploadResult", "<ETag>whole</ETag>")
 
     def single(self, key, query, blocks):
-        objects = self.server.objects
+        objects = self.objects
         if "list-type" in query:
             return self.xml("ListBucketResult", self.listing(query))
         if "delete" in query:
@@ -127,7 +139,7 @@ class Handler(BaseHTTPRequestHandler):
         return "".join(
             f"<Contents><Key>{key}</Key><Size>{sum(map(len, blocks))}</Size>"
             "<LastModified>2026-01-01T00:00:00Z</LastModified><ETag>x</ETag></Contents>"
-            for key, blocks in sorted(self.server.objects.items())
+            for key, blocks in sorted(self.objects.items())
             if key.startswith(prefix) and not (query.get("delimiter") and "/" in key[len(prefix) :])
         )
 
@@ -140,6 +152,7 @@ class StrictS3(ThreadingHTTPServer):
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.request_bytes_max, self.keys, self.pause_s = request_bytes_max, {"writer"}, 0
         self.objects, self.uploads = {}, {}
+        self.other_buckets = {}  # Those that clients have created, with their objects.
         self.requests = []  # Method, key and key id.
         self.lock, self.numbers = threading.Lock(), itertools.count()
         self.on_part = lambda number: None

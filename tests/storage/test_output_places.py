@@ -88,6 +88,8 @@ def test_an_output_that_is_a_link_stays_one_and_its_target_gets_the_result(islan
     train(islands, "job", "--output=out")
     assert link.is_symlink()
     succeed(islands, "verify", target)
+    succeed(islands, "export", "job", f"--to={target.with_name('a copy').as_uri()}")
+    succeed(islands, "verify", target.with_name("a copy"))
 
 
 def test_a_folder_belongs_to_the_run_that_was_launched_first(islands):

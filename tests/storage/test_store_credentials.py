@@ -48,11 +48,12 @@ def test_a_node_gets_short_keys_and_their_renewals(lab):  # noqa: F811
     )
     run.wait_for_step(2)
 
-    (file,) = lab.nodes("box1").glob("keys-*/security/store-credentials")
+    files = lambda: list(lab.nodes("box1").glob("keys-*/security/renewed-credentials"))  # noqa: E731
+    (file,) = run.until(files, "renewed keys")
     first = file.read_text()
     assert "AWS_SESSION_TOKEN=token-" in first and file.stat().st_mode & 0o077 == 0
     assert processes_with("YETO_CREDENTIALS_FILE=" + str(lab.nodes("box1")))
-    until(lambda: file.read_text() != first, "renewed keys")
+    until(lambda: file.read_text() != first, "the next keys")
     run.until(lambda: "snapshots/" in (lab.folder / "objects").read_text(), "a snapshot's copy")
     assert lab("stop-run", "keys").returncode == 0
     run.expect_end("STOPPED")

@@ -14,6 +14,7 @@ from typing import BinaryIO, NoReturn
 
 from yeto import version
 from yeto.bridge import sky_environment as environment
+from yeto.bridge.credentials.login import apply_renewed
 from yeto.bridge.provider import LOGIN
 from yeto.bridge.rpc import Method, answer, take_stdout
 from yeto.errors import YetoError
@@ -26,7 +27,9 @@ _CLI = "import sys; sys.argv[0] = 'sky'; from sky.cli import cli; cli()"
 
 
 def serve(methods: Callable[[], Mapping[str, Method]]) -> None:
-    """As `rpc.serve`. The process changes its Python when a request needs another SDK."""
+    """As `rpc.serve`. The process changes its Python when a request needs another SDK. It also
+    starts again after a newer login, because the SDKs keep the credentials that they first saw."""
+    first_login = apply_renewed()
     parent, passed = os.environ.pop(_PARENT, None), os.environ.pop(_REQUEST, None)
     pending: list[bytes] = []
     if passed:
@@ -44,9 +47,10 @@ def serve(methods: Callable[[], Mapping[str, Method]]) -> None:
         if not parent:
             python = _python_for(cloud, is_first, say)
             _hand_over(python, line, replies, environment.variables() | {_PARENT: sys.executable})
-        if cloud and is_first and not is_pending:
-            if cloud not in environment.clouds_in(Path(sys.prefix)):
-                _hand_over(Path(parent), line, replies, dict(os.environ))
+        may_install = cloud and is_first and not is_pending
+        lacks_sdk = may_install and cloud not in environment.clouds_in(Path(sys.prefix))
+        if lacks_sdk or apply_renewed() != first_login:
+            _hand_over(Path(parent), line, replies, dict(os.environ))
         return methods()
 
     # Unbuffered, so that later requests are still there for the next Python.

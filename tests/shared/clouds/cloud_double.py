@@ -7,6 +7,8 @@ $CLOUD/slow a machine is made and the answer never comes; with $CLOUD/deaf none 
 NAME.listed says more of a machine. With $CLOUD/timers a head stops or is terminated when its job
 ends. It is woken at another address, but not with $CLOUD/sold-out.
 $CLOUD/logins names the only clouds with credentials, and $CLOUD/offers has their live prices.
+$CLOUD/key-ids names a folder with a file for each valid AWS key. All other keys are then refused,
+and an island is terminated when its job ends.
 """
 
 import contextlib
@@ -38,6 +40,12 @@ def check(cloud: str) -> Answer:
     return {}
 
 
+def check_key() -> None:
+    if (file := CLOUD / "key-ids").exists():
+        if not Path(file.read_text(), os.environ["AWS_ACCESS_KEY_ID"]).exists():
+            raise YetoError("E_CREDENTIALS", "aws reports: the security token has expired")
+
+
 def check_offer(offer: Answer, ports: list[int]) -> Answer:
     if offer["region"] == "us-east-1" and not (CLOUD / "logins").exists():
         raise YetoError("E_QUOTA", "the quota is zero")
@@ -53,6 +61,7 @@ def create(
     name: str, offer: Answer, tags: Answer, ports: list[int], life_s: int, dry_run: bool
 ) -> Answer:
     check(offer["cloud"])
+    check_key()
     if Offer(**offer).region == "us-east-2":
         raise YetoError("E_NO_CAPACITY", "sold out")
     (CLOUD / name).mkdir()
@@ -74,6 +83,7 @@ def can_reach(name: str, key: str) -> bool:
 
 
 def observe(cloud: str, name: str, id: str, key: str = "") -> Answer:
+    check_key()
     if (CLOUD / name / "stopped").exists():
         return {"state": "idle"}
     if can_reach(name, key) and (CLOUD / name / "boot/ended").exists():
@@ -105,7 +115,7 @@ def start(cloud: str, name: str, id: str, folder: str, key: str = "") -> Answer:
 def run_job(name: str, script: str, env: dict[str, str]) -> None:
     env = env | {"HOME": str(CLOUD / name), "YETO_NODE": str(CLOUD / name), "CLOUD": str(CLOUD)}
     end = "touch ended"
-    if "-head-" in name and (CLOUD / "timers").exists():
+    if (CLOUD / ("timers" if "-head-" in name else "key-ids")).exists():
         end = f"exec {sys.executable} {__file__} timer {name}"
     command = f"exec >boot.log 2>&1 </dev/null; {script}; {end}"
     subprocess.Popen(
@@ -130,6 +140,7 @@ def fire_timer(name: str) -> None:
 
 
 def wake(cloud: str, name: str, id: str, offer: Answer, ports: list[int]) -> Answer:
+    check_key()
     if (CLOUD / "sold-out").exists():
         raise YetoError("E_NO_CAPACITY", "sold out")
     if not (CLOUD / name / "boot/run/wake.sh").exists():
@@ -144,6 +155,7 @@ def wake(cloud: str, name: str, id: str, offer: Answer, ports: list[int]) -> Ans
 
 
 def terminate(cloud: str, name: str, id: str) -> Answer:
+    check_key()
     if not ((CLOUD / "deaf").exists() or (CLOUD / name / "deaf").exists()):
         power_off(name)
         shutil.rmtree(CLOUD / name, ignore_errors=True)
@@ -151,6 +163,7 @@ def terminate(cloud: str, name: str, id: str) -> Answer:
 
 
 def find(cloud: str, prefix: str) -> Answer:
+    check_key()
     names = [one.name for one in CLOUD.glob(f"{prefix}*") if one.is_dir()]
     made = {one.stem: json.loads(one.read_text()) for one in CLOUD.glob("*.listed")}
     return {"machines": [{"name": name, "id": name} | made.get(name, {}) for name in names]}

@@ -192,6 +192,7 @@ class Clouds:
         self.refusals: dict[str, str] = {}  # by action
         self.refusals_once: dict[str, str] = {}
         self.actions: list[str] = []  # All that were asked of AWS.
+        self.signature = ""  # Of the last request.
         self.quota = 64
         self.verda: list[dict[str, str]] = []
         self.verda_volumes: dict[str, dict[str, Any]] = {}  # by id
@@ -203,6 +204,7 @@ class Clouds:
     def _answer(self, request: Request, body: bytes) -> Any:
         action = request.form.get("Action", "")
         self.actions.append(action)
+        self.signature = request.headers.get("Authorization", "")
         if request.path == "/verda/oauth2/token":
             token = dict.fromkeys(["access_token", "refresh_token", "scope", "token_type"], "t")
             return Response(json.dumps(token | {"expires_in": 3600}))

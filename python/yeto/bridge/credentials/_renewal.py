@@ -9,6 +9,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 _GAIN_MIN = 1.1  # Some tools give other keys at every call, which last hardly longer.
+# The variables of a cloud begin with its name, or with these.
+_PREFIXES = {"gcp": ("GOOGLE", "CLOUDSDK"), "hub": ("HF_",), "oss": ("OSS_", "ALIBABA")}
+_KEY_ENDINGS = ("_KEY", "_TOKEN", "_SECRET")
+_FILE_ENDINGS = ("PROFILE", "CONFIG", "CONFIG_NAME", "CONFIG_DIR", "CREDENTIALS", "_FILE", "_PATH")
 
 
 @dataclass(frozen=True)
@@ -28,23 +32,46 @@ class Held:
         return self.end is None or end is None or self.end - now > _GAIN_MIN * (end - now)
 
 
-def newer(logins: dict[str, Held], history: dict[str, Any]) -> dict[str, Any]:
-    """Chooses the logins that the run has never had, and that do not end before those it has. So a
+def _source(cloud: str) -> str:
+    """Where this process gets the cloud's credentials: from variables, or from which files."""
+    prefix = _PREFIXES.get(cloud, cloud.upper())
+    names = sorted(name for name in os.environ if name.startswith(prefix) and os.environ[name])
+    if any(name.endswith(_KEY_ENDINGS) for name in names):
+        return "variables"
+    return " ".join(f"{name}={os.environ[name]}" for name in names if name.endswith(_FILE_ENDINGS))
+
+
+def _is_renewal(cloud: str, held: Held, before: dict[str, Any]) -> bool:
+    """A login from another source may have rights that the user has kept from the run."""
+    is_new = bool(held.variables or held.files) and held.digest() not in before["digests"]
+    return is_new and _source(cloud) == before["source"] and held.outlasts(before["end"])
+
+
+def newer(logins: dict[str, Held], history: dict[str, Any] | None) -> dict[str, Any]:
+    """Chooses the logins that have taken the place of the run's, and do not end before them. So a
     shell or a process that still has an older login cannot undo a renewal.
 
-    `history` has, by cloud, the digests of all earlier logins, the names of their variables, and
-    the end of the last one. The answer has the new history, the chosen `clouds`, their files and
-    variables for the head, and the variables for the run's processes on this machine.
+    `history` is None at the launch. Later it has, by cloud, the source of the login, the digests
+    of all earlier logins, the names of their variables, and the end of the last one. The answer has
+    the new history, the chosen `clouds`, their files and variables for the head, and the variables
+    for the run's processes on this machine.
     """
-    clouds, files, for_head, for_here = [], {}, {}, {}
+    if history is None:
+        history = {
+            cloud: {"source": _source(cloud), "digests": [], "names": [], "end": None}
+            for cloud, held in logins.items()
+            if held.variables or held.files
+        }
+    clouds = []
+    files: dict[str, str] = {}
+    for_head: dict[str, str] = {}
+    for_here: dict[str, str] = {}
     for cloud, held in sorted(logins.items()):
-        before = history.get(cloud, {"digests": [], "names": [], "end": None})
-        is_known = held.digest() in before["digests"]
-        if is_known or not (held.variables or held.files) or not held.outlasts(before["end"]):
+        if not ((before := history.get(cloud)) and _is_renewal(cloud, held, before)):
             continue
-        names = sorted({*before["names"], *held.variables, *["AWS_PROFILE"] * (cloud == "aws")})
+        names = sorted({*before["names"], *held.variables})
         after = {"digests": [*before["digests"], held.digest()], "names": names, "end": held.end}
-        history = history | {cloud: after}
+        history = history | {cloud: before | after}
         clouds.append(cloud)
         files |= {name: content.hex() for name, content in held.files.items()}
         for_head |= {name: held.variables.get(name, "") for name in names}

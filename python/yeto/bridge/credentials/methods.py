@@ -164,16 +164,12 @@ def _fill_home(run: Run, uses: list[Use], home: Path) -> None:
         (home / name).write_bytes(content)
 
 
-def _head_variables(run: Run, uses: list[Use]) -> dict[str, str]:
-    return run.head_variables | _variables(uses)
-
-
 def for_head(run: dict[str, Any], home: str) -> dict[str, Any]:
     """The head's variables. The files for its home are written below the folder `home`."""
     wanted = Run.of(run)
     uses = _controller_uses(wanted)
     _fill_home(wanted, uses, Path(home))
-    return {"variables": _head_variables(wanted, uses)}
+    return {"variables": wanted.head_variables | _variables(uses)}
 
 
 def for_nodes(run: dict[str, Any]) -> dict[str, Any]:
@@ -196,12 +192,7 @@ def _renewable(given: dict[str, str], uses: list[Use]) -> dict[str, Any]:
     return {"variables": variables, "renew_s": renew_s}
 
 
-def expiry(run: dict[str, Any]) -> dict[str, Any]:
-    """The first known end of the credentials that the run would get here, in wall seconds."""
-    return {"expires_at": _end(_controller_uses(Run.of(run)))}
-
-
-def _newer(run: dict[str, Any], history: dict[str, Any]) -> dict[str, Any]:
+def newer(run: dict[str, Any], history: dict[str, Any] | None) -> dict[str, Any]:
     """The credentials of this process that the run has not had; see `_renewal.newer`."""
     wanted = Run.of(run)
     try:
@@ -328,10 +319,10 @@ def check(run: dict[str, Any], dry_run: bool) -> dict[str, Any]:
     if any(store.for_rescue for store in wanted.stores):
         notes += _rescue_notes(wanted, dry_run)
     if wanted.head:
-        variables = _head_variables(wanted, uses)
+        variables = wanted.head_variables | _variables(uses)
         notes += _access_notes(wanted, uses, variables, True, dry_run)
     return {"notes": list(dict.fromkeys(notes)), "names": sorted(variables)}
 
 
-METHODS = {one.__name__: one for one in (check, for_head, for_nodes, expiry)}
-METHODS |= {"for_rescue": _for_rescue, "newer": _newer}
+METHODS = {one.__name__: one for one in (check, for_head, for_nodes, newer)}
+METHODS["for_rescue"] = _for_rescue

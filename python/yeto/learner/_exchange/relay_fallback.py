@@ -44,21 +44,19 @@ class RelayFallback:
         """Whether the caller must save a snapshot of this step now."""
         if not self.is_needed():
             return False
-        if self._step is not None and not (self._has_arrived() and self._is_interval_over()):
+        is_early = time.monotonic() - self._taken_at < self._interval_s
+        if self._step is not None and (is_early or not self._has_arrived()):
             return False
         self._step, self._taken_at = step, time.monotonic()
         return True
 
     def is_nothing_saved(self) -> bool:
-        """Whether the last snapshot is overdue, and can reach neither bucket nor controller."""
+        """Whether the last snapshot can reach neither bucket nor controller."""
         if not self.is_needed() or self._step is None or self._has_arrived():
             return False
         newest = max((step for step, _ in snapshot.folders(self._snapshots)), default=0)
         is_unwritten = newest < self._step and not self._checkpointer.is_busy()
-        return self._is_interval_over() and (is_unwritten or bool(self._read("upload-error")))
-
-    def _is_interval_over(self) -> bool:
-        return time.monotonic() - self._taken_at >= self._interval_s
+        return is_unwritten or bool(self._read("upload-error"))
 
     def _has_arrived(self) -> bool:
         return int(self._read("uploaded-step") or 0) >= (self._step or 0)

@@ -232,9 +232,6 @@ Status Follower::follow(ControlStore::Depth depth, AtEnd at_end) {
     return close_run(*state);
   }
   YETO_TRY(write_state(paths_, *state));
-  if (submitter) {
-    release_output(paths_, record_);
-  }
   return is_terminal(state->state)
              ? Registry(paths_.root.parent_path()).release(record_.name, record_.run_id)
              : heard;

@@ -28,7 +28,7 @@ struct NewerLogin {
   std::string own_lines = {};                          // The same for this machine.
 };
 
-// The credentials of this process that are not in `history`, a JSON object that is empty at first.
+// The credentials of this process that are not in `history`, which is JSON, and null at first.
 Result<NewerLogin> find_newer_login(const RunRecord& record, const std::string& history);
 
 struct HandoverCheck {

@@ -67,7 +67,7 @@ Status send_to_head(const RunPaths& paths, const RunRecord& record, const NewerL
 
 Status note_first_login(const RunPaths& paths, const RunRecord& record) {
   remove_renewed_login(paths);
-  YETO_ASSIGN(const NewerLogin login, find_newer_login(record, "{}"));
+  YETO_ASSIGN(const NewerLogin login, find_newer_login(record, "null"));
   return login.history.empty() ? Unit{} : put_file(login_history_file(paths), login.history, 0600);
 }
 
@@ -83,9 +83,14 @@ Result<std::vector<std::string>> hand_over_newer_login(const RunPaths& paths,
   if (login.clouds.empty()) {
     return login.clouds;
   }
-  YETO_TRY(check_newer_login(paths, record, login));
-  // The follower needs them also for a head that does not answer, and then sends them again.
-  YETO_TRY(add_to_renewed_login(paths, login.own_lines));
+  // The follower needs them also for a head that does not answer, and sends them again later.
+  const Status taken = check_newer_login(paths, record, login).and_then([&](Unit) {
+    return add_to_renewed_login(paths, login.own_lines);
+  });
+  if (record.has_head() && !Follower(paths, record).call({"list"})) {
+    return std::vector<std::string>();  // It may have ended the run and all machines.
+  }
+  YETO_TRY(taken);
   YETO_TRY(record.has_head() ? send_to_head(paths, record, login) : Unit{});
   YETO_TRY(put_file(history, login.history, 0600));
   return login.clouds;

@@ -29,7 +29,8 @@ Status NodeSecrets::take(const NodeSpec& spec) {
 
   std::map<std::string, std::string> values;
   for (const std::string& one : spec.secrets) {
-    values[one.substr(0, one.find('='))] = one.substr(one.find('=') + 1);
+    std::string& value = values[one.substr(0, one.find('='))] = one.substr(one.find('=') + 1);
+    std::ranges::replace(value, '\n', ' ');  // Only a key in JSON has line breaks.
   }
   std::map<std::string, std::string> before = values_.value_or(values);
   for (const auto& [name, value] : before) {

@@ -202,7 +202,8 @@ std::vector<RunProblem> assess_run(const StoredState& state, const RunFacts& fac
   if (!over && !facts.store_error.empty()) {
     out.push_back({"store_error",
                    "a store cannot be used: " + facts.store_error,
-                   {"if your login has expired, log in again; any yeto command gives it to the run",
+                   {"if your login has expired, log in as for the launch, and run any yeto command "
+                    "on the run",
                     "otherwise check the store; " + logs}});
   }
   if (!facts.checkpoint_error.empty()) {

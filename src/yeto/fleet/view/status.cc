@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/view/status.h"
-#include "yeto/fleet/run/bucket_places.h"
 
 #include <algorithm>
 #include <cmath>
@@ -15,6 +14,7 @@
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/rent/ledger.h"
+#include "yeto/fleet/run/bucket_places.h"
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/outline.h"
 #include "yeto/fleet/run/problems_json.h"

@@ -10,6 +10,7 @@
 #include "yeto/fleet/ops/controller/controller_job.h"
 #include "yeto/fleet/ops/follow/head_takeover.h"
 #include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/relay/renewed_login.h"
 #include "yeto/fleet/run/location.h"
 #include "yeto/store/remote_store.h"
 
@@ -99,7 +100,13 @@ void refresh_run(const RunPaths& paths, const Context& context, bool with_logs) 
   Follower follower(paths, *record);
   const Depth depth = with_logs ? Depth::kLogs : Depth::kState;
   const bool was_heard = last_heard(paths) > 0;
-  Status followed = follower.follow(depth);
+  // The follower has the newest login, whereas this shell's may be unable to terminate the head.
+  const bool leaves_end = size_of(renewed_login_file(paths)) > 0 && !lock_run(paths.far(), 0);
+  Status followed =
+      follower.follow(depth, leaves_end ? Follower::AtEnd::kOnlyReport : Follower::AtEnd::kDeliver);
+  if (leaves_end && (followed || followed.error().code == ErrorCode::kDelivery)) {
+    return;
+  }
   if (!was_heard && follower.head_answered()) {  // The launch was killed before the first answer.
     restart_followers(context);
   }

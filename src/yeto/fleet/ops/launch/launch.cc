@@ -243,6 +243,7 @@ Status fill_folder(Launch& launch, const Registry& registry) {
     YETO_TRY(stage_inputs(paths, record));
   }
   YETO_TRY(record.offers.empty() ? Unit{} : make_wheels(paths));
+  YETO_TRY(note_first_login(paths, record));
   YETO_TRY(launch.creates_bucket ? create_temporary_bucket(record) : Unit{});
   YETO_TRY(stored ? claim_name(paths, record) : Unit{});
   return registry.link_newest(record.name, paths);
@@ -520,7 +521,6 @@ Status write_run(Launch& launch, const Context& context) {
                                     : launch.paths.root.filename().string();
   YETO_TRY(registry.claim(record.name, {record.run_id, folder, own_handle(), wall_now()}));
   Status written = is_new ? create_run(launch, registry) : reopen_run(launch, context);
-  written = written ? note_first_login(launch.paths, record) : written;
   written = written ? store_notify_target(launch.paths, context.notify) : written;
   if (!written) {
     artifact::release_prefix(record.output, record.run_id);

@@ -5,6 +5,7 @@
 #include "yeto/fleet/control/boot.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/inputs.h"
+#include "yeto/fleet/control/newer_login.h"
 #include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/control/temporary_bucket.h"
@@ -114,6 +115,7 @@ Status reopen_run(Launch& launch, const Context& context) {
   YETO_ASSIGN(StoredState state, read_state(paths));
   YETO_TRY(renew_keys(launch));
   YETO_TRY(renew_node_files(paths, record));
+  YETO_TRY(note_first_login(paths, record));
   if (launch.creates_bucket) {
     set_by_rule(record.flags, "checkpoint-copy", checkpoint_url(record));
     YETO_TRY(create_temporary_bucket(record));

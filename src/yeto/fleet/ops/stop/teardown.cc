@@ -22,6 +22,7 @@
 #include "yeto/fleet/ops/stop/sweep.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
+#include "yeto/fleet/relay/renewed_login.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/run/observed.h"
@@ -486,6 +487,7 @@ Status tear_down(const RunPaths& paths, const DownOptions& options, const Contex
   }
   if (look.record && !look.is_over()) {
     release_output(paths, *look.record);
+    remove_renewed_login(paths);
   }
   return Unit{};
 }
