@@ -12,6 +12,7 @@ import sys
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import psutil
 import pytest
@@ -266,6 +267,9 @@ async def check_everything(folder, *flags, before_kill, seeded=True):
         await engine._slots[0].server.wake()
         await check_activation(engine, adapters[1])
         check_key_is_hidden(folder / "scratch")
+        if "vllm" in flags:
+            with pytest.raises(OSError, match="401"):
+                urlopen(engine._slots[0].server._url + "/collective_rpc", b"{}")
         assert engine.note == "" and engine._slots[0].activations == 12  # It was never restarted.
         before_kill()
         await check_activation(engine, adapters[0])

@@ -62,6 +62,7 @@ class Vllm(Server):
         words += [f"--tokenizer={settings.base}", f"--dtype={settings.dtype}"]
         words += [f"--max-model-len={settings.context}", f"--max-num-seqs={_sequences(settings)}"]
         words += ["--enable-scale-out", "--worker-extension-cls=yeto_vllm.WeightLoader"]
+        words += ["--middleware=yeto_vllm_key.RequireKey"]
         words += ["--logprobs-mode=processed_logprobs", "--generation-config=vllm"]
         words += ["--disable-uvicorn-access-log", "--disable-log-stats"]
         if settings.on_cpu:
