@@ -141,3 +141,12 @@ def test_a_search_only_offers_a_fleet_that_trains_differently():
     assert cost["with_weights"]["job"]["hours"] < cost["job"]["hours"]
     for flag in ("--exchange=weights", f"--max-hours={0.6 * cost['job']['hours']}"):
         assert "trains differently from one machine" in shape(*job, flag).stdout
+
+
+def test_modals_price_has_the_cores_and_memory_that_are_asked_for():
+    def price(*flags):
+        return answer("--model=qwen3-8b", *flags)["islands"][0]["price"]["usd_h"]
+
+    assert price("--gpu=modal:1xh100[mem=132]") == pytest.approx(price("--gpu=modal:1xh100") + 2.4)
+    found = price("--budget=10", "--clouds=modal", "--gpus=h100", "--learner-cpus=14")
+    assert found == pytest.approx(price("--gpu=modal:1xh100") + 1.419)

@@ -30,6 +30,12 @@ double option(const Slot& slot, const char* name, double fallback) {
   return found == slot.options.end() ? fallback : number_of(found->second.value).value_or(fallback);
 }
 
+// Modal's Sandbox rates for what exceeds the 4 cores and 32 GiB that the price of a GPU includes.
+double extra_host_usd_h(const Slot& slot) {
+  return 0.1419 * std::max(0.0, option(slot, "cpus", 0) - 4 * slot.count) +
+         0.0240 * std::max(0.0, option(slot, "mem", 0) - 32 * slot.count);
+}
+
 // How far the syncer is; nothing for a machine of one's own.
 std::optional<Reach> reach_of(const Job& job, const Slot& slot, const Offer* offer) {
   if (!catalogue().cloud(slot.cloud)->is_rented()) {
@@ -468,7 +474,8 @@ std::optional<double> price_of(const Slot& slot, const Offer& offer) {
     return std::nullopt;
   }
   const double pinned = offer.region.empty() && !slot.region.empty() ? cloud.region_factor : 1;
-  const double usd_h = offer.usd_h * pinned * slot.nodes * (slot.count / offer.cards);
+  const double extra = cloud.sells_cards() ? extra_host_usd_h(slot) : 0;
+  const double usd_h = (offer.usd_h * (slot.count / offer.cards) + extra) * pinned * slot.nodes;
   return usd_h <= option(slot, "max", usd_h) ? std::optional(usd_h) : std::nullopt;
 }
 

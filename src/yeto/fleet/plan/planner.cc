@@ -94,8 +94,11 @@ Island smallest_island(const PlanRequest& request, const Offer& offer, int count
   // A launch does not join containers, so no plan may count on it.
   const int most = cloud.several_nodes && !cloud.sells_cards() ? request.nodes_max : 1;
   for (int nodes = std::min(request.nodes_min, most);; ++nodes) {
-    Island out =
-        make_island(request.job, pinned_to(offer, {.nodes = nodes, .count = count}), &offer);
+    Slot slot = pinned_to(offer, {.nodes = nodes, .count = count});
+    if (cloud.sells_cards() && request.cpus_min > 0) {
+      slot.options["cpus"].value = strf("{:g}", request.cpus_min);
+    }
+    Island out = make_island(request.job, slot, &offer);
     if (nodes >= most || (out.fitted.fits && out.fits_host())) {
       return out;
     }
