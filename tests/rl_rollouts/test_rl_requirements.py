@@ -104,6 +104,19 @@ def test_a_later_machine_gets_the_versions_of_the_launch(check_flags, wheels, mo
     assert _overlay.versions_in(target.overlay) == {"scale": "1.0", "the-grader": "1.0"}
 
 
+@pytest.mark.parametrize("ref", ["", "@main", "@v1"])
+def test_a_git_requirement_is_pinned_to_its_commit(ref, monkeypatch):
+    Path("config").write_text(f'[url "{Path.cwd()}/"]\ninsteadOf = https://git.invalid/')
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", os.path.abspath("config"))
+    git = "git -C a -c user.name=a -c user.email=a@example.com"
+    script = f"git init -qb main a && {git} commit -qm a --allow-empty && {git} tag -am a v1"
+    commit = subprocess.check_output(f"{script} && {git} rev-parse HEAD", shell=True, text=True)
+    line = "a @ git+https://git.invalid/a{}#subdirectory=b\n"
+    stored = (packed(line.format(ref)) / "requirements.txt").read_text()
+    assert stored == line.format(f"@{commit.strip()}")
+    assert "cannot find the commit" in refusal(packed, line.format("@absent"))
+
+
 def test_an_island_that_shares_the_launchs_disk_needs_no_index(wheels):
     folder, baseline = packed("the-grader"), _baseline.of_yeto()
     overlay = _overlay.install(folder, baseline)

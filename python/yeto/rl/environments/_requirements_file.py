@@ -4,6 +4,7 @@
 import os
 import re
 import shutil
+import subprocess
 from collections.abc import Collection, Iterator
 from pathlib import Path
 from urllib.parse import unquote
@@ -11,7 +12,6 @@ from urllib.parse import unquote
 from packaging.requirements import InvalidRequirement, Requirement
 
 from yeto.errors import YetoError
-from yeto.learner.log import log
 
 FOLDER = "yeto-requirements"  # In the copy of the user's code.
 REQUIREMENTS, CONSTRAINTS = "requirements.txt", "constraints.txt"
@@ -20,6 +20,7 @@ _WHEEL_BYTES_MAX = 256 << 20
 _OPTION = re.compile(r"(--[\w-]+|-\w)[\s=]*(.*)")
 _LOCAL_WHEEL = re.compile(r"([\w.-]+(?:\[.*?\])?\s*@\s*)?(.+?\.whl)\b(.*)")
 _REMOTE_URL = re.compile(r"(?<!file)://|^\$\{|@\s*\$\{")
+_GIT_URL = re.compile(r"git\+(\w+://[^/\s]+/[^@#\s]+)(?:@([^#\s]+))?")
 _CREDENTIAL = re.compile(
     r"://[^/\s:]*:([^/\s]+)@|https?://([^/\s:]+):?@"
     r"|[?&][\w-]*(?:token|key|secret|password|sig|signature)=([^&#\s]+)",
@@ -41,6 +42,22 @@ def pack(file: str, folder: Path, variables: Collection[str]) -> None:
         raise YetoError(code, what, file, hint if packer.has_read else "check the path") from None
     for name, lines in packer.lines.items():
         (folder / name).write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
+
+
+def _with_commit(match: re.Match[str]) -> str:
+    """A Git URL with the commit that its branch or tag has now, so that all islands get that."""
+    url, ref = match[1], os.path.expandvars(match[2] or "HEAD")
+    if re.fullmatch(r"[0-9a-f]{7,40}", ref):
+        return match[0]
+    names = (f"refs/tags/{ref}^{{}}", f"refs/tags/{ref}", f"refs/heads/{ref}", ref)
+    command = ["git", "ls-remote", os.path.expandvars(url), *names]
+    try:
+        lines = subprocess.check_output(command, text=True, timeout=60).splitlines()
+        commits = {name: commit for commit, name in map(str.split, lines)}
+        return f"git+{url}@{next(commits[name] for name in names if name in commits)}"
+    except (OSError, subprocess.SubprocessError, StopIteration):
+        what = f"--requirements: git cannot find the commit of {match[0]}"
+        raise YetoError("E_NOT_FOUND", what, hint="check the URL, or end it with @COMMIT") from None
 
 
 class _Packer:
@@ -96,9 +113,7 @@ class _Packer:
         elif option not in ("", "-e", "--editable"):
             self.lines[kind].append(line)
         elif is_remote:
-            if "git+" in value and not re.search(r"@[0-9a-f]{40}\b", value):
-                log.warning(f"{value} names no commit, so a later machine may get other code")
-            self.lines[kind].append(value)
+            self.lines[kind].append(_GIT_URL.sub(_with_commit, value))
         elif wheel := _LOCAL_WHEEL.fullmatch(value):
             path = _local_path(wheel[2], directory)
             self._copy(path)
