@@ -89,17 +89,17 @@ async def generate(args, sample, sampling_params):
     params = sampling_params | {"max_new_tokens": getattr(args, "turn_tokens", 100)}
     for turn in range(2):
         asked = {"input_ids": sample.tokens}
-        if how in ("text", "retokenize"):
+        if how in ("text", "retokenize", "retokenize_last"):
             asked = {"text": sample.prompt + sample.response}
         if how == "best_of_two":
             await post(url, {**asked, "sampling_params": params})
         out = await post(url, {**asked, "sampling_params": params, "return_logprob": True})
         ids = [token for _, token, _ in out["meta_info"]["output_token_logprobs"]]
-        ids = encode(out["text"]) if how == "retokenize" else ids
+        ids = encode(out["text"]) if "retokenize" in how else ids
         seen = f"<result>{turn}</result>"
         sample.tokens = sample.tokens + ids + encode(seen)
         sample.response += out["text"] + seen
-        sample.loss_mask += [int(how != "last" or turn == 1)] * len(ids) + [0] * len(encode(seen))
+        sample.loss_mask += [int("last" not in how or turn)] * len(ids) + [0] * len(encode(seen))
         sample.update_from_meta_info(args, out["meta_info"])
     sample.response_length = len(sample.loss_mask)
     if how == "no_mask":
@@ -243,6 +243,8 @@ def test_miles_function_that_tokenizes_again_trains_what_was_sampled(chat):
     episode, engine = play(chat, ["hello there", "done"], *generate_flags("retokenize"))
     assert chat.encode(f"hello there{END}") != engine.calls[0][2].ids
     assert_exact(episode, engine)
+    episode, _ = play(chat, ["hello there", "done"], *generate_flags("retokenize_last"))
+    assert trained_text(chat, episode) == [f"done{END}"]
 
 
 def test_miles_function_chooses_the_trained_tokens(chat):

@@ -21,7 +21,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from yeto.errors import YetoError
-from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.rl._prompts.chat import ChatTokenizer
 from yeto.rl._user import stand_ins, user_code
@@ -107,7 +106,6 @@ class GeneratePlayer:
             (path := scratch / "chat_template.jinja").write_text(chat.template.source, "utf-8")
             self._arguments["chat_template_path"] = str(path)
         self._indexes = itertools.count()
-        self._has_warned = False
 
     async def __call__(self, prompt: Prompt, recorder: Recorder, thread: UserThread) -> Outcome:
         try:
@@ -183,18 +181,28 @@ class GeneratePlayer:
     def _choose_tokens(self, claims: Sequence[_Claim], episode: Episode) -> Episode:
         masks = _claimed_masks(claims, episode.samples)
         if masks is None:
-            if not self._has_warned:
-                self._has_warned = True
-                log.warning(
-                    "the generate function's sample.tokens differ from those that the engine saw, "
-                    "so all generated tokens are trained as they were sampled, whatever its "
-                    "loss_mask says; take the ids from output_token_logprobs, and send input_ids"
-                )
-            return episode
+            texts = [self._text(ids[b:e]) for ids, mask in claims for b, e in _runs(mask)]
+            masks = [self._mask_by_text(one, list(filter(None, texts))) for one in episode.samples]
         pairs = zip(episode.samples, masks, strict=True)
         if samples := [_masked(sample, mask) for sample, mask in pairs if mask.any()]:
             return replace(episode, samples=samples)
         raise UserError("the generate function's loss_mask or remove_sample leaves no token")
+
+    def _mask_by_text(self, sample: Sample, trained: Sequence[str]) -> NDArray[np.bool_]:
+        """If the function has tokenized again: the replies whose text, or its start, it trains."""
+        mask = np.zeros_like(sample.loss_mask)
+        for begin, end in _runs(sample.loss_mask):
+            reply = self._text(sample.ids[begin:end])
+            mask[begin:end] = any(reply in text or reply.startswith(text) for text in trained)
+        return mask
+
+    def _text(self, ids: NDArray[Any]) -> str:
+        return self._chat.decode(ids.tolist()).strip()
+
+
+def _runs(mask: NDArray[np.bool_]) -> NDArray[np.intp]:
+    """The begin and end of each stretch of true values, with shape (stretches, 2)."""
+    return np.flatnonzero(np.diff(mask, prepend=False, append=False)).reshape(-1, 2)
 
 
 def _claim(sample: Any) -> _Claim:
@@ -231,8 +239,8 @@ def _masked(sample: Sample, mask: NDArray[np.bool_]) -> Sample:
     """With a loss only on these of its generated tokens, and without what follows them."""
     versions = []
     for begin, end, version in sample.versions:
-        edges = begin + np.flatnonzero(np.diff(mask[begin:end], prepend=False, append=False))
-        versions += [VersionSpan(int(b), int(e), version) for b, e in edges.reshape(-1, 2)]
+        runs = begin + _runs(mask[begin:end])
+        versions += [VersionSpan(int(b), int(e), version) for b, e in runs]
     size = versions[-1].end
     logprobs = np.where(mask, sample.logprobs, np.float32(0))
     return Sample(sample.ids[:size], mask[:size], logprobs[:size], versions)
