@@ -154,7 +154,6 @@ def test_files_beside_an_image_are_not_trained_as_images(read, tmp_path):
     write(tmp_path, "lora/samples/step-000010-0a1b2c.jpg")
     found = read(tmp_path, "--instance-prompt=x")
     assert roles(found) == {"a/1.png": ("x", 1, "a/1-masklabel.png")}
-    assert "1.depth.jpg" in found.warnings()[0]
 
 
 def test_captioned_photos_of_masks_are_images(read, tmp_path):
@@ -174,21 +173,12 @@ def test_caption_files_with_other_spellings_are_read(read, tmp_path):
     "images, texts, named",
     [
         ([], {"2.txt": "x"}, "2.txt"),
-        variant([], {"1.txt": "[trigger] runs"}, "--trigger-word"),
         variant([], {"1.txt": "long " * 30}, "1.png (122 tokens)"),
         ([], {"2.CR2": "x"}, "2.CR2"),
         variant(["mask/2.png"], {}, "mask/2.png"),
         variant(["2.png", "mask/2.png"], {}, "without one (1): 1.png"),
-        variant(["a/1.png", "mask/1.png"], {}, "several images (1): mask/1.png"),
-        variant(["1_mask.png"], {}, "trained as pictures (1): 1_mask.png"),
         variant(["5_a mask/2.png", "img_masks/2.png"], {}, "(1): img_masks; loss masks"),
-        (["img_masks/2.png"], {}, "as pictures (1): img_masks/2.png"),
         variant(["5_dog/2.png"], {}, "skipped, as in kohya (1): .;"),
-        variant(
-            ["a/2.png"],
-            {"set.toml": "[[datasets]]\nsubsets=[{image_dir='a'}, {image_dir='../reg/a'}]"},
-            "lead to a (2): a, ../reg/a",
-        ),
         variant(["train/2.png"], {}, "no split, not read (1): 1.png"),
         ([], {"metadata.csv": "file_name,text,before\n1.png,a,1.png"}, "before"),
         variant(
@@ -208,6 +198,30 @@ def test_what_could_change_the_result_is_named_and_strict_refuses_it(
     with pytest.raises(YetoError, match="--strict") as refused:
         check(diffusion_options(*flags, "--strict"))
     assert named in refused.value.where
+
+
+@pytest.mark.parametrize(
+    "images, texts, named",
+    [
+        (["1.png"], {"1.txt": "[trigger] runs"}, "--trigger-word"),
+        (["1.png", "a/1.png", "mask/1.png"], {}, "fits several images"),
+        (["1.png", "1_mask.png", "gas_mask.png"], {}, "1_mask.png"),
+        (["gas_mask.png", "img/1.png", "img_masks/1.png"], {}, "img_masks/1.png"),
+        (["reg/1.png"], {"reg/1.txt": "x"}, "#reg=false"),
+        (
+            ["a/1.png"],
+            {"a.toml": "[[datasets]]\nsubsets=[{image_dir='a'}, {image_dir='b/a'}]"},
+            "a, b/a",
+        ),
+    ],
+)
+def test_a_clear_mistake_is_refused_unless_resumed(pipelines, tmp_path, images, texts, named):
+    write(tmp_path, *images, texts=texts)
+    flags = pipelines("sd15"), tmp_path, "--resolution=64", "--instance-prompt=x"
+    with pytest.raises(YetoError) as refused:
+        check(diffusion_options(*flags))
+    assert named in refused.value.text()
+    assert check(diffusion_options(*flags, f"--run-dir={tmp_path}"))["rows"]
 
 
 @pytest.mark.parametrize("rows", [1, 3])

@@ -259,14 +259,6 @@ def test_a_cache_entry_is_made_again_when_anything_that_affects_it_changes(
     assert encoded() == (4, 4)
 
 
-def test_a_caption_that_the_model_cuts_is_reported(options, tmp_path, capfd):
-    (tmp_path / "data/0.txt").write_text("long " * 30)
-    TorchTrainer(options(), Ranks())
-    assert "reads only 77 of the 122 tokens of the caption 'long long" in "".join(
-        capfd.readouterr()
-    )
-
-
 @VARIANT
 def test_heldout_loss_has_fixed_noise_and_falls(options):
     given = options("--val-rows=1", "--caption-dropout=1", "--local-steps=20", model="sd3")

@@ -717,7 +717,7 @@ def test_mirrors_copy_the_named_tensors_both_ways(
     assert bool((host[5] == 3.0).all()) and len(waits) == 2, "values of then, and nobody has waited"
 
 
-def test_metrics_never_stop_a_run(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_metrics_never_stop_a_run(tmp_path: Path) -> None:
     class Gone(FakeBoundary):
         def metric(self, text: str) -> None:
             raise RuntimeError("the session is over")
@@ -729,7 +729,6 @@ def test_metrics_never_stop_a_run(tmp_path: Path, capsys: pytest.CaptureFixture[
     metrics.close()
     rows = read_metrics(tmp_path / "metrics.jsonl")
     assert set(rows[0]) == {"ts", "step"} and len(rows) == 2
-    assert "did not reach the tape" in capsys.readouterr().err
 
 
 def test_a_terminal_gets_a_bar(tmp_path: Path) -> None:

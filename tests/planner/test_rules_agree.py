@@ -195,16 +195,14 @@ def test_shape_refuses_a_model_that_mlx_would_refuse(lab):  # noqa: F811
     assert "to launch" not in plan and "hidden_act = gelu" in plan
 
 
-def test_shape_notes_what_it_cannot_check(lab, models):  # noqa: F811
+def test_shape_leaves_to_the_launch_what_it_cannot_check(lab, models):  # noqa: F811
     def plan(*flags):
         ran = lab("shape", "--offline", "--model=./qwen3", "--gpu=aws:8xh100", *flags)
         assert ran.returncode == 0 and "to launch" in ran.stdout, ran.stdout + ran.stderr
-        return ran.stdout
 
-    assert "not checked: the algorithm spec" in plan(*RL, "--rl-algorithm-spec=later.toml")
+    plan(*RL, "--rl-algorithm-spec=later.toml")
     lab.env["YETO_PYTHON"] = str(lab.folder / "no-python")
-    assert "not checked" in plan("--val-rows=4", "--early-stop=3")
-    assert "not checked" not in plan("--val-rows=4", "--island-backend=megatron")
+    plan("--val-rows=4", "--early-stop=3")
 
 
 def test_odd_config_values_do_not_crash_the_rules():

@@ -56,7 +56,20 @@ def test_earlier_runs_and_other_backends_keep_their_tensors_and_warn(tmp_path):
     for flag in ("--recipe-version=2", "--island-backend=mlx", "--island-backend=megatron"):
         rows = choose_stop_rows(make_options(base, flag), *known)
         assert not rows.ids and "--island-backend torch" in rows.notes[0]
+    with pytest.raises(YetoError, match="may not stop"):
+        choose_stop_rows(make_options(base, "--check", "--island-backend=mlx"), *known)
     assert not choose_stop_rows(make_options(base, "--train-modules=lm_head"), *known).notes
+
+
+@pytest.mark.slow(reason="each check imports PyTorch")
+@pytest.mark.parametrize("others", ["", "aws:1xl4,"])
+def test_a_launch_whose_backend_cannot_learn_to_stop_is_refused(tmp_path, others):
+    base, rows, _ = make_untrained(tmp_path / "base", False)
+    line = [YETO, "launch", f"--gpu={others}aws:1xl4[backend=megatron]", "--dry-run", "--offline"]
+    line += [f"--model={base}", f"--data={rows}"]
+    done = subprocess.run(line, capture_output=True, text=True)
+    assert done.returncode and "or pass --freeze-stop-tokens" in done.stderr
+    subprocess.run([*line, "--freeze-stop-tokens"], check=True)
 
 
 @pytest.mark.parametrize(

@@ -360,9 +360,6 @@ class Evaluation:
         report.models = self._sources
         report.data_kind = self._rows.kind
         report.notes += self._rows.notes
-        if copies := len(self.records) - len({one.key for one in self._rows.questions}):
-            what = "turns" if self._rows.turns else "rows"
-            report.notes.append(f"{what} that repeat another, and are averaged with it: {copies:,}")
         if any(one.sessions and one.sessions < SESSIONS_MIN for one in metrics.values()):
             report.notes.append(
                 f"an interval needs at least {SESSIONS_MIN} sessions, because the turns of a "

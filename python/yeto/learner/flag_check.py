@@ -2,41 +2,27 @@
 """The part of `--check` that `yeto shape` runs. It needs only the learner's flags and config.json:
 no data, weights, network or PyTorch. It imports none of the user's code."""
 
-import json
 import sys
 from collections.abc import Sequence
 from importlib import import_module
-from importlib.util import find_spec
 from pathlib import Path
 
 from yeto.errors import YetoError
-from yeto.learner._model.targets import PRESETS, follows_tool
+from yeto.learner._model.targets import follows_tool
 from yeto.learner.base import BaseFolder, read_json
 from yeto.learner.cli import exit_code_of
 from yeto.learner.options import Options, parse
 
 
-def check(options: Options) -> list[str]:
-    """Raises YetoError if a launch would be refused. Returns notes on what is left unchecked."""
-    backend = options.island_backend
-    base = _local_model(options) if options.is_rl or backend == "mlx" else None
-    unchecked = []
+def check(options: Options) -> None:
+    """Raises YetoError if a launch would be refused."""
     if options.is_rl:
-        import_module(options.kind.check).check_without_data(options, base)
-        if options.rl_backend_arg and base is None:
-            unchecked.append("--rl-backend-arg, which needs the model's config.json")
-    elif backend == "mlx" and base is None:
-        unchecked.append("whether MLX can train the model, which needs its config.json")
-    elif backend == "mlx":
+        import_module(options.kind.check).check_without_data(options, _local_model(options))
+    elif options.island_backend == "mlx" and (base := _local_model(options)):
         mlx = import_module("yeto.backends.mlx.config")
         mlx.choose_targets(
             mlx.read_config(options, base), options.lora_targets, follows_tool(options)
         )
-    elif "." in backend or not find_spec(f"yeto.backends.{backend}"):
-        unchecked.append(f"the backend {backend}, which is not built in")
-    if backend != "mlx" and options.tuning == "lora" and options.lora_targets not in PRESETS:
-        unchecked.append("whether the model has the layers of --lora-targets")
-    return [f"use yeto launch --dry-run to check {what}" for what in unchecked]
 
 
 def _local_model(options: Options) -> BaseFolder | None:
@@ -57,12 +43,12 @@ def _local_model(options: Options) -> BaseFolder | None:
 
 def _run(argv: Sequence[str]) -> int:
     try:
-        notes = check(parse(["--check", *argv]))
+        check(parse(["--check", *argv]))
     except YetoError as error:
         if isinstance(error.__context__, FileNotFoundError):  # It may exist by the launch.
             raise YetoError("E_NOT_FOUND", error.what) from error
         raise
-    print(json.dumps({"warnings": notes}))
+    print("{}")
     return 0
 
 

@@ -167,6 +167,11 @@ class Options(OptionValues):
         return bool(self.training_mode == "rl")
 
     @property
+    def is_new_run(self) -> bool:
+        """For the check before a launch: false if it continues earlier training."""
+        return not self.run_dir and not (self.resume_from and not self.allow_weights_only)
+
+    @property
     def is_multi_turn(self) -> bool:
         return bool(self.tool_config_path) or self._has_rewarding_agent
 

@@ -99,7 +99,6 @@ class TokenData:
         self._packing = packing
         self.training = plan_training(options, dataset, rows(), packing, size)
         self.heldout = self._heldout() if dataset.heldout_rows else {}
-        log.info(f"examples are {'' if packing else 'not '}packed, as before the snapshot")
 
     def feed(self, share: tuple[int, int], leases: Leases | None) -> Feed:
         options, dataset, size = self.training.options, self._dataset, self.training.size

@@ -281,8 +281,6 @@ class Encoder:
             return self._chat(row, result)
         prompt = row["prompt"] if row["kind"] == "completion" else ""
         text = prompt + (row["completion"] if row["kind"] == "completion" else row["text"])
-        if not self._conventions:
-            self._note_begin(text, result)
         if self.tokenizer.end_id is None:
             raise RowRefused("template", "the tokenizer has no EOS token to end the text with")
         if self._conventions:
@@ -300,13 +298,6 @@ class Encoder:
     def _end_spellings(self) -> list[tuple[int, str]]:
         added = self.tokenizer.added_tokens()
         return [(end, added[end]) for end in sorted(self.tokenizer.end_ids) if end in added]
-
-    def _note_begin(self, text: str, result: Result) -> None:
-        begin = self.tokenizer.begin_id
-        if begin is not None and text.startswith(self.tokenizer.named["bos_token"]):
-            result.notes.append(
-                ("bos-in-text", "the text already starts with the BOS token, so none is added")
-            )
 
     def _chat(self, row: dict[str, Any], result: Result) -> list[Rendered]:
         options = self.options

@@ -18,7 +18,6 @@ from yeto.backends.torch.model import TrainableModel
 from yeto.learner._checks.capabilities import expert_rank
 from yeto.learner._fast_paths import FastPath, is_on, kernels_key
 from yeto.learner._model.targets import quantizes_experts
-from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.text._image_limits import ImageLimits
 
@@ -145,12 +144,10 @@ class Memory:
             return None
         estimate = round(sum(self.bytes_by_use(positions).values()))
         line = {"key": found["key"], "estimate": estimate, "measured": measured}
-        try:
+        with suppress(OSError):  # The event has the same figures.
             self._file.parent.mkdir(parents=True, exist_ok=True)
             with self._file.open("a", encoding="utf-8") as file:
                 file.write(json.dumps(line) + "\n")
-        except OSError as error:
-            log.warning(f"cannot write {self._file}: {error.strerror}")
         low, high = _EXPECTED
         return {"event": "memory", **line, "far_off": not low <= measured / estimate <= high}
 

@@ -41,7 +41,8 @@ class StopRows:
 def choose_stop_rows(
     options: Options, base: BaseFolder, tokenizer: Any, stops: Sequence[int]
 ) -> StopRows:
-    """Raises YetoError as `inherited_rows` does."""
+    """Raises YetoError as `inherited_rows` does, and in the check of a new run whose backend cannot
+    train a row that it needs."""
     if inherited := inherited_rows(options):
         return StopRows(inherited, [])
     if (parent := find_parent(options)) and parent.changes_vocabulary:
@@ -57,10 +58,12 @@ def choose_stop_rows(
     cause = f"the base model never learned to write {tokens}"
     cause = f"{cause}, so" if base.tensors else f"if {cause}, which the islands check,"
     if obstacle := _obstacle(options):
-        remedy = (
-            "train a new run with the defaults of --island-backend torch, or use an instruct model"
-        )
-        return StopRows([], [f"{cause} the result may not stop: {obstacle}; {remedy}"])
+        what = f"{cause} the result may not stop: {obstacle}"
+        hint = "use an instruct model, or the defaults of --island-backend torch"
+        is_chosen = options.freeze_stop_tokens or not options.recipe_has("StopTokenRows")
+        if options.check and options.is_new_run and not is_chosen:
+            raise YetoError("E_MODEL", what, base.id, f"{hint}; or pass --freeze-stop-tokens")
+        return StopRows([], [f"{what}; {hint}"])
     merge = "merge the adapter for servers that load only plain LoRA"
     return StopRows(ids, [f"{cause} its row of the LM head is trained too; {merge}"])
 
@@ -137,7 +140,7 @@ def _obstacle(options: Options) -> str | None:
     if options.island_backend not in ("torch", "fsdp"):
         return f"the {options.island_backend} backend keeps the head frozen"
     if options.freeze_stop_tokens:
-        return "--freeze-stop-tokens, which mixed backends imply, keeps the head frozen"
+        return "--freeze-stop-tokens keeps the head frozen"
     if not options.recipe_has("StopTokenRows"):
         return f"--recipe-version {options.recipe_version} keeps the head frozen"
     return None

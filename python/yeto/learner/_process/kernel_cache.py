@@ -108,10 +108,7 @@ class KernelCache:
         for target, content in groups.items():
             with _only_warning(f"skipping the kernel {target}"):
                 _write_group(target, content)
-        if restored := self._take_new():
-            log.info(
-                f"restored {len(restored):,} files of compiled kernels from an earlier machine"
-            )
+        self._take_new()
 
     def save(self) -> None:
         """Writes archives of the files that are new."""

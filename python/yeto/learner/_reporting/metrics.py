@@ -82,10 +82,8 @@ class TapeSink:
         if self._boundary is None:
             self._waiting.append(line)
         elif len(line.encode()) <= METRIC_BYTES_MAX:
-            try:
+            with suppress(RuntimeError):  # The session may be over; the file has the object.
                 self._boundary.metric(line)
-            except RuntimeError as error:  # the session may be over; the file has the object
-                log.warning(f"a metric did not reach the tape: {error}")
 
     def report_progress(self) -> None:
         if (boundary := self._boundary) is not None:

@@ -185,10 +185,6 @@ class TrainerIsland:
         if sync.several:
             loop.report(OTHER_ISLANDS)
         else:
-            if counts.steps and not counts.optimizer_steps:
-                log.warning(
-                    "no round had different rewards for a prompt, so the weights are unchanged"
-                )
             self._close_worker()
         self._checkpointer.finish()  # From here on, a restart only repeats the delivery.
         stopped = self._ranks.share(sync.boundary.draining())

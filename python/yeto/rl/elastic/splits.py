@@ -2,6 +2,7 @@
 """The ways to divide an island's devices, and the file that says which one is in use."""
 
 import json
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
@@ -9,7 +10,6 @@ from typing import Any
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
 from yeto.learner._checks.capabilities import require
-from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.rl.engines.settings import device_of
 from yeto.rl.stores.folder import FolderStore
@@ -61,10 +61,8 @@ class SavedSplit:
     enabled: bool = True
 
     def save(self, folder: Path) -> None:
-        try:
+        with suppress(YetoError):  # Every split can load every cut.
             FolderStore(folder).put(_FILE, json.dumps({"schema": _SCHEMA, **asdict(self)}).encode())
-        except YetoError as error:  # Every split can load every cut.
-            log.warning(f"a restart will use an earlier split of the devices: {error.what}")
 
 
 def load_split(options: Options) -> SavedSplit:

@@ -318,8 +318,6 @@ class Pool:
     async def resize(self, count: int) -> None:
         """Returns when all but the first `count` servers have exited. Their responses continue on
         the others. Servers that are missing start in the background."""
-        if streams := sum(len(slot.streams) for slot in self._slots[count:]):
-            log.info(f"{streams} unfinished responses continue on the engines that stay")
         await self._flush(self._slots[count:])
         for index, slot in enumerate(self._slots):
             slot.added |= not slot.wanted

@@ -152,9 +152,7 @@ class Environment:
         if not found.has_module:
             raise YetoError("E_SETUP", f"{self.name} is not installed", python, hint)
         supported = dict.fromkeys(pin.partition("==")[2] for pin in package.pins)
-        if (version := package.version_in(found)) is None:
-            log.warning(f"the version of {self.name} in {python} is unknown")
-        elif version not in supported:
+        if (version := package.version_in(found)) not in (None, *supported):
             what = f"{self.name} {version} is not supported; Yeto needs {' or '.join(supported)}"
             raise YetoError("E_SETUP", what, python, hint)
         if package.trains:

@@ -10,7 +10,6 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from yeto.errors import YetoError
-from yeto.learner.log import log
 from yeto.rl.ports import Policy, Store
 from yeto.rl.releases.delta import apply_deltas
 from yeto.rl.releases.digests import THREADS, Content, hash_file
@@ -75,8 +74,6 @@ class Fetcher:
                     problems.append(error.what)
                     target.unlink(missing_ok=True)
                     continue
-                if problems:
-                    log.warning(f"release {key}: used a full release, because {problems[0]}")
                 return
         except YetoError as error:
             if error.code not in _DAMAGE:

@@ -316,9 +316,8 @@ def check_reasoning(options: Options, chat: ChatTokenizer | None) -> str:
     if chat is None or not chat.unknown_reasoning:
         return ""
     unknown = f"the chat template marks reasoning in an unknown format ({chat.unknown_reasoning})"
-    is_resumed = options.run_dir or (options.resume_from and not options.allow_weights_only)
     name = next(filter(reads_answer, options.reward_function or ()), None)
-    if name and options.recipe_has("RlReasoningCheck") and not is_resumed:
+    if name and options.recipe_has("RlReasoningCheck") and options.is_new_run:
         raise YetoError(
             "E_MODEL",
             f"{unknown}, so the reward {shown_name(name)} would read it as the answer",

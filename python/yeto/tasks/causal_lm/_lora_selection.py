@@ -43,10 +43,8 @@ def _expert_notes(model: Any, options: Options) -> list[str]:
     notes = []
     if ranks and options.lora_dropout and options.training_mode == "sft":
         notes.append("--lora-dropout is not applied to experts, for which PEFT has no dropout")
-    if isinstance(options.lora_expert_r, str):
-        if options.rslora and max(ranks.values(), default=0) > options.lora_r:
-            notes.append("with rsLoRA, PEFT scales the experts' gate_up_proj 1.41 times as much")
-    elif options.recipe.get("conventions") in ("trl", "axolotl") and targets.follows_tool(options):
+    is_peft = options.recipe.get("conventions") in ("trl", "axolotl")
+    if is_peft and targets.follows_tool(options) and not isinstance(options.lora_expert_r, str):
         theirs = experts.peft_parameters(model, options)
         if any(ranks.get(name) != rank for name, rank in theirs.items()):
             return [

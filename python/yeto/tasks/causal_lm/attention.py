@@ -366,8 +366,6 @@ def report(model: Any, device: torch.device) -> None:
             log.warning(f"{slow}, which is installed but has failed its check; {needs}")
         elif device.type == "cuda":
             log.warning(f"{slow}; to install it: {install_hint('linear-attention')}")
-        else:
-            log.info(f"{slow}, which needs CUDA")
 
 
 def _row_keywords(model: Any) -> Callable[..., Any]:

@@ -35,7 +35,7 @@ def check_tensors(options: Options, base: BaseFolder) -> list[str]:
         what = f"the model cannot be built: {first_line(error)}"
         raise YetoError("E_MODEL", what, str(base.path / "config.json"), _HINT) from error
     missing, unused = _match(model, base)
-    odd = SimpleNamespace(missing_keys=missing, unexpected_keys=set(unused))
+    odd = SimpleNamespace(missing_keys=missing, unexpected_keys=unused)
     model._adjust_missing_and_unexpected_keys(odd)
     if absent := sorted(filter(in_text_model(model), odd.missing_keys)):
         what = f"{len(absent)} weights are missing, starting with {absent[0]}"
@@ -44,8 +44,6 @@ def check_tensors(options: Options, base: BaseFolder) -> list[str]:
     notes = [unused_text(odd.unexpected_keys)] if odd.unexpected_keys else []
     if notes and "strict" in options.recipe and options.recipe_has("ExtendedStrict"):
         raise YetoError("E_MODEL", f"--strict: {notes[0]}", str(base.path), _HINT)
-    if usual := unused - odd.unexpected_keys:
-        notes.append(f"as usual for {config.model_type}, {unused_text(usual)}")
     return notes
 
 

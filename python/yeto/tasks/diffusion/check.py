@@ -59,6 +59,9 @@ def check(
         _check_parent(options, base)
     of_model = model_check.model_warnings(options, base, compare=tensors)
     examples = Examples(options, base)
+    for found in (*(source.findings for source in examples.sources), examples.findings):
+        if found.refusal and (options.is_new_run or not launches):
+            raise found.refusal
     entries = (one.entry for one in examples.training + examples.heldout)
     report_long_captions(options, base, entries, examples.findings)
     batches = {one.entry.subset.batch_size for one in examples.training}

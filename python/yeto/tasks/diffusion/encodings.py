@@ -26,7 +26,6 @@ T = TypeVar("T")
 Tensors = dict[str, torch.Tensor]
 CONDITION = "condition."  # The prefix of what `Family.encode_condition` gives.
 MASK = "mask"  # The loss weights, (1, 1, 1, height, width) at the size of the latents.
-_CUT_NAMED = 5
 
 
 def text_encoder(
@@ -35,20 +34,8 @@ def text_encoder(
     """Loads the text encoders, which stay in memory as long as the result does."""
     loaded, device = components.text_encoders()
     family, pipe = components.family, components.pipeline(loaded)
-    tokenizer: Any = loaded.get(family.tokenizer)
-    cut: set[str] = set()
     settings = clip or ClipSettings()
-    most = settings.limit(family)
-
-    def encode(caption: str) -> Tensors:
-        is_new = tokenizer is not None and len(cut) < _CUT_NAMED and caption not in cut
-        if is_new and (length := len(tokenizer(caption).input_ids)) > most:
-            cut.add(caption)
-            limit = f"the model reads only {most} of the {length} tokens"
-            log.warning(f"{limit} of the caption {caption[:60]!r}")
-        return settings.encode(family, pipe, caption, device)
-
-    return encode
+    return lambda caption: settings.encode(family, pipe, caption, device)
 
 
 def image_encoder(components: Components) -> Callable[[Example], Tensors]:

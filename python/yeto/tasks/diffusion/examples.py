@@ -331,7 +331,8 @@ class Examples:
         marked = [one for one in self.training if one.entry.is_regularization]
         if not wanted:
             what, hint = "all files are regularization images", "add #reg=false if they are not"
-            self.findings.warn(what, (one.entry.place for one in marked), hint)
+            if marked:
+                self.findings.refuse(what, marked[0].entry.place, hint)
             return
         sizes = Counter(
             one.entry

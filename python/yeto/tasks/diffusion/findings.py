@@ -3,12 +3,19 @@
 
 from collections.abc import Iterable
 
+from yeto.errors import YetoError
+
 
 class Findings:
     """Names, grouped by the sentence that applies to them. --strict refuses the warnings."""
 
     def __init__(self) -> None:
         self._groups: dict[tuple[str, str, bool], dict[str, None]] = {}
+        self.refusal: YetoError | None = None
+
+    def refuse(self, what: str, name: str, hint: str) -> None:
+        """For what would train something else than the user means. The check raises the first."""
+        self.refusal = self.refusal or YetoError("E_DATA", what, name, hint)
 
     def note(self, what: str, names: Iterable[str], hint: str = "") -> None:
         self._groups.setdefault((what, hint, False), {}).update(dict.fromkeys(names))

@@ -161,10 +161,6 @@ class Source:
         self._report_shortened_paths()
         if is_complete:
             self._report_unused()
-        else:
-            findings.note(
-                "sources that are cut short and not searched for unused files", [self.name]
-            )
 
     def _all_entries(self) -> Iterator[Entry | Problem]:
         """Of each subset the rows of its tables, and then the files that no table lists."""
@@ -271,9 +267,7 @@ class Source:
         is_project = any(re.match(r"(img|images?)/\d+_", name) for name in listing.paths)
         pattern = r"(^|/)(_controls/|__MACOSX/|samples/step-\d{6,}-[0-9a-f]{6}\.jpg$)"
         pattern += "|^(model|log|output)s?/" * (is_project and not listing.config)
-        names = [name for name in (*listing.paths, *listing.unread) if re.search(pattern, name)]
-        self.findings.note("files that a tool generated, not read", names)
-        return set(names)
+        return {name for name in (*listing.paths, *listing.unread) if re.search(pattern, name)}
 
     def _read_subsets(self, caption: str, regularization: bool | None) -> list[Subset]:
         listing, subsets = self._listing, [Subset()]
@@ -323,17 +317,13 @@ class Source:
         folders = {folder for one in self._subsets for folder in one.folders}
         has_split_tables = any(name.lower().endswith(TABLE_SUFFIXES) for name in self._other_splits)
         for name in (*self._digests, *listing.unread):
-            if name in self._used or name in self._generated:
+            if name in self._used or name in self._generated or _NO_DATA.search(name):
                 continue
             is_meant = not (listing.named or listing.config) or any(
                 name_within(folder, name)
                 for folder in folders.intersection(map(str, PurePosixPath(name).parents))
             )
-            if _NO_DATA.search(name):
-                findings.note("documents, settings and caches, not read", [name])
-            elif not is_meant or (
-                has_split_tables and name in self._unassigned and _is_media(name)
-            ):
+            if not is_meant or (has_split_tables and name in self._unassigned and _is_media(name)):
                 findings.note("files that the table or config does not name", [name])
             elif name in self._unassigned:
                 findings.warn(
@@ -480,16 +470,16 @@ class Source:
             raise MediaError("uncaptioned", f"it has no caption{more}")
         if not own:
             self.findings.note(f"files without a caption, trained as {caption!r}", [entry.place])
-        if self._is_named_like_mask(name, subset):
-            what = "files that are named like masks, but trained as pictures"
-            hint = "a loss mask lies at mask/NAME.png inside --data, and has no caption"
-            (self.findings.note if own else self.findings.warn)(what, [entry.place], hint)
+        if not own and self._is_named_like_mask(name, subset) and _stem(name) in self._stems:
+            what = "a file is named like another picture's mask, but would be trained as a picture"
+            hint = "move a loss mask to mask/NAME.png inside --data, or give a picture a caption"
+            self.findings.refuse(what, entry.place, hint)
         caption = " ".join(filter(None, (subset.text_before, caption, subset.text_after)))
         if is_class:
             caption = re.sub(r"\[trigger\],? ?", "", caption)
         elif "[trigger]" in (caption := with_trigger(caption, subset.trigger)):
-            what = "captions in which [trigger] is trained literally"
-            self.findings.warn(what, [entry.place], "add --trigger-word")
+            what = "a caption has [trigger], which would be trained literally"
+            self.findings.refuse(what, entry.place, "add --trigger-word")
         if len(caption) > CAPTION_BYTES_MAX or re.search("[\0\ud800-\udfff]", caption):
             raise MediaError("uncaptioned", "its caption is too long, or is not valid text")
         return replace(
@@ -509,10 +499,17 @@ class Source:
         by_folder = _MASK_WORD.fullmatch(self._top) or any(map(_MASK_WORD.search, folders))
         return bool(_MASK_WORD.search(leaf) or (by_folder and not subset.folder))
 
+    @cached_property
+    def _stems(self) -> set[str]:
+        """Of the pictures that could have a mask."""
+        names = (name for name in self._digests if _is_media(name) and not is_regularization(name))
+        return {_stem(name) for name in names if not _MASK_WORD.search(name)}
+
     def _side_images(self, found: list[str], name: str) -> tuple[MediaFile, ...]:
-        shared = [one for one in found if self._owners.setdefault(one, name) != name]
-        what = "masks or control images whose names fit several images"
-        self.findings.warn(what, shared, "give them the subfolders of their images")
+        for one in found:  # A config may give several folders the same masks on purpose.
+            if self._owners.setdefault(one, name) != name and not self._listing.config:
+                what = "the name of a mask or control image fits several images"
+                self.findings.refuse(what, one, "give it the subfolder of its image")
         return tuple(self._file(one) for one in found if one != name)
 
     def _caption_file(self, name: str | None) -> str:
@@ -597,6 +594,11 @@ def _caption_in(captions: dict[str, set[str]], name: str) -> str | None:
 
 def _is_metadata(table: str) -> bool:
     return Path(table).stem.lower() == "metadata"
+
+
+def _stem(name: str) -> str:
+    """A file's name without its folder, its extension and a word such as `mask`."""
+    return _MASK_WORD.sub("", PurePosixPath(name).stem).strip("-_. ")
 
 
 def _is_media(name: str) -> bool:

@@ -122,9 +122,10 @@ def _report_confused_paths(config: DatasetConfig, findings: Findings) -> None:
         for given in filter(None, map(values.get, sum(PATH_KEYS.values(), ()))):
             for text in given if isinstance(given, list) else [given]:
                 other = first.setdefault(place := config.locate(text), text)
-                if ntpath.normpath(other) != ntpath.normpath(text):
+                is_guess = place in config.found_by_end.values()
+                if is_guess and ntpath.normpath(other) != ntpath.normpath(text):
                     hint = "write them relative to the config's folder"
-                    findings.warn(f"different paths that all lead to {place}", [other, text], hint)
+                    findings.refuse(f"two paths lead to {place}", f"{other}, {text}", hint)
 
 
 def _subset(config: DatasetConfig, settings: _Settings) -> Subset:

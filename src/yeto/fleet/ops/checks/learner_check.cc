@@ -219,10 +219,6 @@ void add_group_flags(const RunRecord& record, const CheckedIslands& group,
 
 // The check of a new RL run packs the user's code. That of a resumed one loads the packed copy.
 Status add_code_folder(Launch& launch, std::vector<std::string>& argv) {
-  if (launch.kind != Launch::Kind::kNew) {
-    argv.push_back("--run-dir=" + launch.paths.root.string());
-    return Unit{};
-  }
   YETO_ASSIGN(auto scratch, exporting::TemporaryFolder::make());
   launch.code = std::make_shared<exporting::TemporaryFolder>(std::move(scratch));
   argv.push_back("--out-dir=" + launch.code->path().string());
@@ -291,10 +287,10 @@ Outcome<std::string> check_group(Launch& launch, const CheckedIslands& group,
   std::vector<std::string> argv = record.programs.learner;
   argv.emplace_back("--check");
   add_group_flags(record, group, argv);
-  YETO_TRY(config::is_rl(record.flags) ? add_code_folder(launch, argv) : Unit{});
-  if (!record.flags.has("recipe-version")) {
-    // By this the learner recognises a run of release 0.1.0, whose own learner lacks that flag.
+  if (launch.kind != Launch::Kind::kNew) {  // By this the learner recognises a stored run.
     argv.push_back("--run-dir=" + launch.paths.root.string());
+  } else if (config::is_rl(record.flags)) {
+    YETO_TRY(add_code_folder(launch, argv));
   }
   std::string pending;
   const Result<Captured> ran = run_captured(argv, [&](std::string_view piece) {
@@ -334,7 +330,7 @@ bool needs_learner(const FlagValues& flags) {
          });
 }
 
-Outcome<Notes> check_group_flags(const RunRecord& record, CheckedIslands group) {
+Checked check_group_flags(const RunRecord& record, CheckedIslands group) {
   FlagValues& flags = group.flags;
   const std::string model = flags.text("model");
   if (std::error_code problem; !std::filesystem::is_directory(model, problem)) {
@@ -345,25 +341,19 @@ Outcome<Notes> check_group_flags(const RunRecord& record, CheckedIslands group) 
   YETO_ASSIGN(const Programs programs, own_programs());
   std::vector<std::string> argv = {programs.learner.front(), "-m", "yeto.learner.flag_check"};
   add_group_flags(record, group, argv);
-  YETO_ASSIGN(const std::string report, printed_report(run_captured(argv), argv.front()));
-  return parse_learner_check(report).warnings;
+  YETO_TRY(printed_report(run_captured(argv), argv.front()));
+  return Unit{};
 }
 
 }  // namespace
 
-Checked check_learner_flags(const RunRecord& record, Notes& notes) {
+Checked check_learner_flags(const RunRecord& record) {
   for (const CheckedIslands& group : group_trainers(record)) {
-    Outcome<Notes> found = needs_learner(group.flags) ? check_group_flags(record, group) : Notes{};
-    if (!found) {
-      const FlagError error = found.error().errors.front();
-      if (error.code != ErrorCode::kSetup && error.code != ErrorCode::kNotFound) {
-        return fail(found.error());
-      }
-      found = Notes{"some flags were not checked: " + error.what.substr(0, error.what.find('\n'))};
+    const Checked found = needs_learner(group.flags) ? check_group_flags(record, group) : Unit{};
+    if (!found && found.error().errors.front().code != ErrorCode::kSetup &&
+        found.error().errors.front().code != ErrorCode::kNotFound) {
+      return found;
     }
-    std::ranges::copy_if(*found, std::back_inserter(notes), [&](const std::string& one) {
-      return std::ranges::count(notes, one) == 0;
-    });
   }
   return Unit{};
 }
@@ -444,7 +434,9 @@ LearnerCheck parse_learner_check(const std::string& text) {
 Checked run_learner_check(Launch& launch, const Context& context) {
   RunRecord& record = launch.record;
   if (launch.kind == Launch::Kind::kNew) {
-    freeze_stop_tokens_if_mixed(record);
+    if (launch.start) {  // The recipe that is compared with the parent's must have that flag.
+      freeze_stop_tokens_if_mixed(record);
+    }
     set_min_global_batch(launch);
   }
   std::vector<CheckedIslands> groups = group_trainers(record);
@@ -467,6 +459,9 @@ Checked run_learner_check(Launch& launch, const Context& context) {
       record.check_json = report;
       launch.check = check;
     }
+  }
+  if (launch.kind == Launch::Kind::kNew) {  // The check has refused a model that needs such a row.
+    freeze_stop_tokens_if_mixed(record);
   }
   launch.check.warnings = std::move(warnings);
   store_rl_backend(record, launch.check);

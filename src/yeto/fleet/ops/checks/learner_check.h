@@ -7,7 +7,7 @@
 namespace yeto::fleet::ops {
 
 // Fails if the learner refuses a flag with free text, or the model of an MLX island. Starts Python
-// only if the run has one of these. What cannot be checked on this machine becomes a note.
-Checked check_learner_flags(const RunRecord& record, Notes& notes);
+// only if the run has one of these. What cannot be checked on this machine is left to launch.
+Checked check_learner_flags(const RunRecord& record);
 
 }  // namespace yeto::fleet::ops

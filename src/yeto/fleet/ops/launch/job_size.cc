@@ -205,7 +205,7 @@ Checked try_launch(ShapeAnswer& answer, const Context& context) {
                                        arranged.error().what, arranged.error().hint));
   }
   settle_lone_island(launch);
-  YETO_TRY(check_learner_flags(launch.record, answer.chosen.notes));
+  YETO_TRY(check_learner_flags(launch.record));
   if (!(data_sets_length(flags) || needs_count(answer.asked)) ||
       !answer.plan.figures.egress_usd_h) {
     return Unit{};
