@@ -64,11 +64,15 @@ class Policy:
     probe_prompt: Prompt | None = None  # The one at the probe's `position`.
 
 
-class Engine(Protocol):
+class Generator(Protocol):
     """Generates tokens. Calls may run concurrently, and all belong to one event loop."""
 
     async def generate(self, ids: Sequence[int], sampling: Sampling) -> Generation:
         """Continues `ids`. The call survives an activation and the death of a server."""
+
+
+class Engine(Generator, Protocol):
+    """A generator whose weights can change."""
 
     async def activate(self, policy: Policy) -> None:
         """Serves these weights from now on. Their folder must stay until the next activation."""

@@ -21,7 +21,7 @@ from yeto.rl._rollouts.journal import Call, Journal
 from yeto.rl._rollouts.serving_clock import ServingClock
 from yeto.rl.agents import _messages as messages
 from yeto.rl.agents.players import open_multi_turn
-from yeto.rl.ports import Agent, Generation, Policy, Sampling
+from yeto.rl.ports import Agent, Generation, Sampling
 from yeto.rl.samples import Episode, plain_value
 
 _CALL_NUMBERS = itertools.count()
@@ -79,12 +79,6 @@ class _WorkersEngine:
     def close(self) -> None:
         for answer in self._waiting.values():
             answer.cancel()
-
-    async def activate(self, policy: Policy) -> None:
-        raise NotImplementedError("only the worker changes the policy")
-
-    async def sleep(self) -> None:
-        raise NotImplementedError("only the worker pauses the engines")
 
 
 async def _play(agent: Agent, asked: messages.Play) -> Episode | YetoError:

@@ -32,7 +32,7 @@ from yeto.rl.agents.replies import ReplyParser
 from yeto.rl.agents.server import ChatServer
 from yeto.rl.agents.tool_schema import tool_schema
 from yeto.rl.agents.user_threads import UserLoop
-from yeto.rl.ports import Agent, Engine
+from yeto.rl.ports import Agent, Generator
 
 _BODY_BYTES_MIN, _BODY_BYTES_PER_TOKEN = 1 << 20, 32
 
@@ -107,7 +107,7 @@ def _describe(options: Options, chat: ChatTokenizer | None) -> str:
 
 @asynccontextmanager
 async def open_multi_turn(
-    options: Options, engine: Engine, chat: ChatTokenizer
+    options: Options, engine: Generator, chat: ChatTokenizer
 ) -> AsyncIterator[Agent]:
     _describe(options, chat)
     parser = ReplyParser(chat)

@@ -23,7 +23,7 @@ from yeto.rl._prompts.chat import ChatTokenizer
 from yeto.rl._rollouts.journal import Call, Journal
 from yeto.rl._rollouts.serving_clock import ServingClock
 from yeto.rl.agents.replies import Reply, ReplyParser, Tools, reply_in, without_beginning
-from yeto.rl.ports import Engine, Generation, Sampling
+from yeto.rl.ports import Generation, Generator, Sampling
 from yeto.rl.samples import Episode, Message, Prompt, Sample, VersionSpan
 from yeto.text.conversation import THINK_CLOSE, THINK_OPEN
 
@@ -42,7 +42,7 @@ class LimitReached(Exception):
 class Model:
     """What the episodes of a run share."""
 
-    engine: Engine
+    engine: Generator
     chat: ChatTokenizer
     parser: ReplyParser
     max_prompt_tokens: int
@@ -106,7 +106,7 @@ class _Piece(Journal):
         self._sampling = sampling
         self.call: Call | None = None
 
-    async def generate(self, engine: Engine, context: Sequence[int]) -> Generation:
+    async def generate(self, engine: Generator, context: Sequence[int]) -> Generation:
         return await engine.generate(context, replace(self._sampling, journal=self))
 
     def begin_call(self, context: Sequence[int], max_tokens: int) -> Call:
