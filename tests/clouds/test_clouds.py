@@ -79,7 +79,7 @@ def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> 
     assert "must not exceed" in lab(*line, "--offer-timeout=5000").stderr, "K-9"
     assert "cannot log in to ssh: islands" in lab(*LAUNCH, "--gpu=aws:1xl4,ssh:1xcpu@box1").stderr
     beside = json.loads(lab(*line, f"--output=file://{lab.folder}/far/result", "--dry-run").stdout)
-    assert "control-store" not in beside["flags"]  # Rented machines do not have that folder.
+    assert beside["flags"]["control-store"]["text"].startswith("s3://yeto-tmp-")  # Not beside it.
     (lab.model / "token.txt").touch()
     assert "model/token.txt" in lab(*line, "-y").stderr, "S-6"
     (lab.model / ".yetoignore").write_text("# not for nodes\n*.txt\n!token.txt\n")

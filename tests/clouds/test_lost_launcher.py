@@ -198,11 +198,13 @@ def test_a_head_whose_store_has_everything_keeps_no_disk(lab, cloud, undisturbed
 def test_the_plan_says_what_an_uncollected_head_costs(lab, cloud):
     lab.env["LAMBDA_API_KEY"] = "key"
     line = (*JOB, "--gpu=aws:1xl4", "--head-cost=2", "--dry-run")
-    assert "48.00 $ per day" in succeed(lab, *line, "--syncer-region=lambda/us-east-1")
+    on_lambda = (*line, "--syncer-region=lambda/us-east-1")
+    assert "48.00 $ per day" in lab(*on_lambda).stderr
+    succeed(lab, *on_lambda, "--max-cost=none")
     assert "upload of each saved" not in succeed(lab, *line, "--save-steps=2")
     large = "shape", "--offline", "--model=llama31-8b", "--tuning=full", "--gpu=aws:8xh100"
     assert "saved or best version, of 16 GB" in succeed(lab, *large, "--save-steps=100")
-    assert "its disk is billed" in (plan := succeed(lab, *line)) and "per day" not in plan
+    assert "its disk is billed" in succeed(lab, *large, "--no-temporary-bucket")
 
 
 @pytest.mark.slow(reason="starts a head and an island")
