@@ -68,12 +68,15 @@ class Planted:
         run.expect_end("SUCCEEDED")
         assert self.listeners and [one for one in self.listeners if not one.is_loopback] == []
         self._expect_nothing_in_reach()
-        uploaded = self.hub.files["org/result"]
-        assert [name for name, content in uploaded.items() if self._is_marked(content)] == []
-        for name, content in uploaded.items():
+        self.expect_clean_upload()
+        for name, content in self.hub.files["org/result"].items():
             (run.output / name).parent.mkdir(parents=True, exist_ok=True)
             (run.output / name).write_bytes(content)
         return run.output
+
+    def expect_clean_upload(self):
+        uploaded = self.hub.files["org/result"]
+        assert [name for name, content in uploaded.items() if self._is_marked(content)] == []
 
     def _is_marked(self, content):
         return MARK.encode() in content or bytes(self.yeto.folder) in content
@@ -133,6 +136,21 @@ def test_supervised_training_on_two_ranks(planted, tuning):
     done = yeto("merge", str(result), "--out=elsewhere")
     assert done.returncode == 66 and "./base" in done.stderr and "--base" in done.stderr
     yeto.env["YETO_HOME"] = str(yeto.home)
+
+
+def test_a_local_adapter_finds_its_base_and_loses_the_path_when_it_is_uploaded(planted):
+    from peft import AutoPeftModelForCausalLM
+
+    yeto, model = planted.yeto, make_model(planted.inputs / "base")
+    yeto.use_torch()
+    data = write_rows(planted.inputs / "rows.jsonl", [talk(f"q{n}", "a") for n in range(16)])
+    job = "--gpu=local:1xcpu", f"--model={model}", f"--data={data}", "--max-steps=2"
+    assert yeto("launch", "--name=run", *job, "--output=adapter", "--wait").returncode == 0
+    AutoPeftModelForCausalLM.from_pretrained(yeto.folder / "adapter")
+    done = yeto("export", "run", "--out=copy", "--to=hf://org/result")
+    assert done.returncode == 0, done.stderr
+    planted.expect_clean_upload()
+    assert yeto("verify", "copy").returncode == 0
 
 
 def test_rl_with_an_agent_and_a_judge(planted, server):  # noqa: F811

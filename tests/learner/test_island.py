@@ -542,6 +542,7 @@ def test_the_manifest_has_all_keys_and_true_digests(
     assert set(manifest["base"]) == {
         "source",
         "id",
+        "path",
         "revision",
         "tree_sha256",
         "tokenizer_sha256",

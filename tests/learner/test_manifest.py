@@ -27,6 +27,8 @@ def sealed(folder, options, old):
         source=base["source"],
         id="/somewhere/model",
         name="model",
+        public_name="./model",
+        place="/somewhere/model",
         path=Path("/somewhere/model"),
         revision=base["revision"],
         tokenizer_digest=lambda: base["tokenizer_sha256"],
@@ -66,6 +68,7 @@ def released_island():
 def test_the_manifest_says_what_the_release_wrote(tmp_path):
     options, old = released_island()
     new = sealed(tmp_path, options, old)
+    assert new["base"].pop("path").startswith("sha256:")
     for key in old.keys() - {"created_utc", "code", "files", "tree_sha256", "recipe"}:
         assert new[key] == old[key], key
     kept = {name: value for name, value in old["recipe"].items() if not name.startswith("tls_")}

@@ -71,10 +71,15 @@ class BaseFolder:
         return self.id if self.source == "hub" else self.original.path.name
 
     @property
-    def reference(self) -> str:
-        """How an adapter names this base. An adapter may be published, so of a local folder this
-        is only the name, in a form that no library takes for a model of the Hub."""
+    def public_name(self) -> str:
+        """How a result names this base. A result may be published, so of a local folder this is
+        only the name, in a form that no library takes for a model of the Hub."""
         return self.id if self.source == "hub" else f"./{Path(self.place).name}"
+
+    @property
+    def reference(self) -> str:
+        """How an adapter names this base. PEFT loads it, so it is `place` unless it is uploaded."""
+        return self.public_name if os.environ.get("YETO_UPLOADS_RESULT") else self.place
 
     @property
     def place(self) -> str:

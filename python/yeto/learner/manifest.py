@@ -98,7 +98,7 @@ def seal(folder: Path, options: Options, provenance: Provenance, contents: Conte
         run_id=options.run_id or None,
         run_dir=options.run_dir,
         base_id=base.name,
-        base_path=keep_text(base.place) if base.reference.startswith("./") else None,
+        base_path=keep_text(base.place) if base.public_name.startswith("./") else None,
         weights_sha256=weights_sha256,
         text_sha256=text_sha256,
         tokenizer_sha256=base.tokenizer_digest(),

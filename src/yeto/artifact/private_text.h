@@ -9,6 +9,7 @@
 #include <string_view>
 
 #include "yeto/artifact/manifest.h"
+#include "yeto/artifact/signature.h"
 
 namespace yeto::artifact {
 
@@ -21,6 +22,10 @@ std::optional<std::string> kept_text(const std::string& recorded);
 JsonText public_value(std::string_view field, const JsonText& value);
 // Does that in the recipe, the differences from parents, and the names of rewards.
 void replace_private_texts(Manifest& manifest);
+
+// Before an upload: if an adapter names its base by an absolute path, it gets "./NAME" instead, and
+// is sealed again, with `key` unless that is null. Returns the manifest. Errors of seal().
+Result<Manifest> remove_base_path(const std::filesystem::path& folder, const SigningKey* key);
 
 // The folder of a local base model, if this machine has kept its path and it is still there.
 std::optional<std::string> local_base_folder(const BasePart& base);

@@ -2,7 +2,9 @@
 #include <algorithm>
 #include <cstdlib>
 
+#include "yeto/artifact/draft.h"
 #include "yeto/artifact/private_text.h"
+#include "yeto/artifact/usage.h"
 #include "yeto/base/files.h"
 #include "yeto/base/home.h"
 #include "yeto/base/json_impl.h"
@@ -102,6 +104,27 @@ void replace_private_texts(Manifest& manifest) {
   if (const auto rl = manifest.others.find("rl"); rl != manifest.others.end()) {
     rl->second = public_value("rl", rl->second);
   }
+}
+
+Result<Manifest> remove_base_path(const std::filesystem::path& folder, const SigningKey* key) {
+  constexpr const char* kBaseKey = "base_model_name_or_path";
+  YETO_ASSIGN(Manifest manifest, read_manifest(folder));
+  Json config = try_parse_json(read_text_file(folder / kAdapterConfig).value_or(""));
+  const std::filesystem::path base = text_in(config, kBaseKey);
+  if (!base.is_absolute()) {
+    return manifest;
+  }
+  config[kBaseKey] = "./" + base.filename().string();
+  YETO_TRY(write_file_atomic(folder / kAdapterConfig, config.dump(2)));
+  std::error_code absent;
+  std::filesystem::remove(folder / kModelCardName, absent);
+  SealOptions options;
+  options.key = key;
+  options.elsewhere = missing_weights(folder);
+  options.digested = manifest.files;
+  options.digested.erase(std::string(kAdapterConfig));
+  options.digested.erase(kModelCardName);
+  return seal(folder, std::move(manifest), options);
 }
 
 std::optional<std::string> local_base_folder(const BasePart& base) {

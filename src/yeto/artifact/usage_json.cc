@@ -270,7 +270,7 @@ std::string model_card(const fs::path& folder, const Manifest& manifest) {
     return step_note;
   }
   std::string text = card_header(*usage, manifest.base) + step_note;
-  if (usage->is_adapter && manifest.base.source == "local") {
+  if (usage->base.starts_with("./")) {
     text += strf("Replace `{}` with the path of the base model.\n\n", usage->base);
   }
   text += strf("## Load it\n\n```python\n{}```\n\n## Serve it\n\n", python_example(*usage));

@@ -5,6 +5,7 @@
 
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/gap.h"
+#include "yeto/artifact/private_text.h"
 #include "yeto/artifact/send.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
@@ -79,6 +80,7 @@ Result<Delivery> deliver(const DeliveryRequest& request) {
   }
   YETO_ASSIGN(delivery.manifest, export_as_requested(request, out, delivery));
   if (!request.remote.empty()) {
+    YETO_ASSIGN(delivery.manifest, artifact::remove_base_path(out, request.options.key));
     YETO_ASSIGN(delivery.sent, artifact::send(out, request.remote, request.hub));
   }
   if (const auto rl = delivery.manifest.others.find("rl");

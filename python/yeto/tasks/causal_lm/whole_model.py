@@ -164,7 +164,7 @@ class WholeModel:
                 "from": owner,
                 "first": view.storage_offset(),
             }
-        base = "@".join(filter(None, (self._base.reference, self._base.revision)))
+        base = "@".join(filter(None, (self._base.public_name, self._base.revision)))
         layout = {"base": base, "trained": entries, "frozen": self._untrained}
         (folder / "yeto_export_layout.json").write_text(json.dumps(layout), encoding="utf-8")
         if sum(self._empty(name).nbytes for name in self._untrained) <= FROZEN_BYTES_MAX:

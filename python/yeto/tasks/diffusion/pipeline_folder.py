@@ -70,8 +70,8 @@ class PipelineFolder(BaseFolder):
         return ", ".join(path.name for path in self.checkpoint.paths) or super().name
 
     @property
-    def reference(self) -> str:
-        return self.id if self.revision else super().reference
+    def public_name(self) -> str:
+        return self.id if self.revision else super().public_name
 
     def file_references(self) -> list[str]:
         """The digests of the paths of --model-file, on the machine that launched the run."""

@@ -136,7 +136,7 @@ class Diffusion(Task):
         options, base, size = self._options, self._base, self._size
         clip = ClipSettings.of(options, base.family)
         settings = adapter.Settings(
-            model=base.reference,
+            model=base.public_name,
             model_path=None if base.revision else keep_text(base.place),
             model_revision=base.revision,
             model_files=base.file_references(),

@@ -74,7 +74,7 @@ void remember(const fs::path& cache, const std::string& line) {
        ++i) {
     text += lines[i] + "\n";
   }
-  static_cast<void>(write_file_atomic(check_stamp(cache), text));
+  static_cast<void>(write_file_atomic(check_stamp(cache), text, 0600));
 }
 
 std::string span_fault(std::span<const Span> spans, const RowEntry& row) {

@@ -5,6 +5,7 @@
 #include <system_error>
 
 #include "yeto/artifact/draft.h"
+#include "yeto/artifact/send.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/run/bucket_places.h"
 #include "yeto/fleet/run/registry.h"
@@ -234,6 +235,9 @@ std::vector<std::string> island_env(const RunRecord& record, const Slot& slot,
   }
   append(out, {"PYTHONUNBUFFERED=1", "TOKENIZERS_PARALLELISM=false", "YETO_LOG_TIMES=1"});
   append(out, bucket_env(record));
+  if (artifact::is_remote(record.output)) {
+    out.emplace_back("YETO_UPLOADS_RESULT=1");
+  }
   out.push_back(strf("YETO_RECOVER_TIMEOUT={}", seconds(core_config(record).recover_timeout)));
   return out;
 }

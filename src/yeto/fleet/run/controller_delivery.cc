@@ -6,6 +6,7 @@
 
 #include "yeto/artifact/best.h"
 #include "yeto/artifact/draft.h"
+#include "yeto/artifact/private_text.h"
 #include "yeto/artifact/send.h"
 #include "yeto/base/log.h"
 #include "yeto/base/transfer_time.h"
@@ -130,6 +131,9 @@ Status Controller::stage(const std::vector<std::filesystem::path>& results) {
       apply(finding);
     }
     YETO_ASSIGN(found.steps, stage_best(found.steps));
+    if (artifact::is_remote(record_.output)) {  // It may be from before --output was changed.
+      YETO_TRY(artifact::remove_base_path(staged_, nullptr));
+    }
   }
   found.is_untrained = config::is_rl(record_.flags) &&
                        read_facts(paths_, record_.seats(), syncer_status()).stepped == false;

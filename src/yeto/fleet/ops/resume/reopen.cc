@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Writes what prepare_resume has decided: the folder of a run that has ended, wherever it is now,
 // becomes that of a run that starts.
+#include "yeto/artifact/private_text.h"
 #include "yeto/artifact/send.h"
 #include "yeto/fleet/control/boot.h"
 #include "yeto/fleet/control/control_store.h"
@@ -148,6 +149,11 @@ Status deliver_again(Launch& launch) {
   YETO_ASSIGN(const FileLock lock, lock_run(paths, 60 * kSecond));
   YETO_ASSIGN(StoredState state, read_state(paths));
   if (artifact::is_remote(output)) {
+    std::optional<artifact::SigningKey> key;
+    if (launch.record.flags.has("signing-key")) {
+      YETO_ASSIGN(key, artifact::SigningKey::read(launch.record.flags.text("signing-key")));
+    }
+    YETO_TRY(artifact::remove_base_path(paths.artifacts(), key ? &*key : nullptr));
     YETO_TRY(artifact::send(paths.artifacts(), output, send_options(launch.record.flags)));
   } else {
     YETO_ASSIGN(output, publish_artifact(paths, paths.artifacts(), output));
