@@ -230,6 +230,7 @@ def test_training_waits_while_nothing_can_be_saved(lab, cloud, account):
     run = RunOf(lab, "job", lab.folder / "job")
     run.until(lambda: run.json("status.json").get("durable_step"), "a checkpoint")
     head, island = machines(cloud)
+    (head / "boot/run/islands/0").mkdir(parents=True, exist_ok=True)
     (head / "boot/run/islands/0/snapshots").touch()  # The head cannot create that folder.
     account.expire("first")
     run.until(lambda: "training waits" in island_log(cloud), "the pause")
