@@ -8,9 +8,10 @@ import subprocess
 import pytest
 from shared.clouds.rented_fleet import cloud, machines, switch_off
 from shared.clouds.services import start_service
+from shared.models.chat_fixtures import make_model
 from shared.runs.faults import WEIGHTS
 from shared.runs.islands import RunOf
-from shared.runs.lab import lab
+from shared.runs.lab import kill_all, lab
 from shared.runs.resuming import succeed
 from shared.strict_s3 import REGION
 
@@ -65,8 +66,8 @@ def account(lab, cloud):
     return Account(lab)
 
 
-def launch_until_expiry(lab, account, *flags):
-    succeed(lab, "launch", *JOB, *lab.backend, *RENTED, *SHORT, *flags)
+def launch_until_expiry(lab, account, *flags, timeouts=SHORT):
+    succeed(lab, "launch", *JOB, *lab.backend, *RENTED, *timeouts, *flags)
     run = RunOf(lab, "job", lab.folder / "job")
     copy = lambda: run.json("status.json").get("checkpoint_copy") or {}  # noqa: E731
     run.until(lambda: copy().get("global_step"), "a checkpoint in the bucket")
@@ -126,6 +127,26 @@ def test_a_command_hands_a_newer_login_to_head_and_island(lab, cloud, account):
     run.until(lambda: not holders(), "the removal of the login")
 
 
+@slow
+def test_an_island_is_kept_while_its_only_copy_takes_longer_than_a_stall(lab, cloud, account):
+    make_model(lab.model, vocab_size=8000)  # Its state has 6 MB, which take 20 s to the relay.
+    flags = "--local-steps=40", "--lora-r=64"
+    timeouts = "--checkpoint-every=1", "--stall-timeout=24", *SHORT[2:]
+    run = launch_until_expiry(lab, account, *flags, OUTPUT, timeouts=timeouts)
+    lab.shell(
+        "hub",
+        "ip link set lo mtu 1500; tc qdisc add dev lo root handle 1: htb;"
+        "tc class add dev lo parent 1: classid 1:1 htb rate 300000bps quantum 1500;"
+        "tc qdisc add dev lo parent 1:1 pfifo limit 8;"
+        "tc filter add dev lo parent 1: prio 1 u32 match ip dport 29401 0xffff flowid 1:1",
+    )
+    assert run.wait_for_end()["exit"] == 2 and not machines(cloud)
+    weights = undisturbed(lab, *flags)
+    assert (run.folder / "artifacts" / WEIGHTS).read_bytes() == weights
+    succeed(lab, "export", "job", "--out=state")
+    assert (lab.folder / "state" / WEIGHTS).read_bytes() == weights
+
+
 def temporary_bucket(run):
     return re.search(r"s3://yeto-tmp-\w+", (run.folder / "run.json").read_text())[0]
 
@@ -153,6 +174,30 @@ def test_the_island_ends_itself_while_cloud_and_bucket_refuse(lab, cloud, accoun
     bucket = temporary_bucket(run)
     run.until(lambda: (run.output / WEIGHTS).exists(), "the result")
     run.until(lambda: not list(cloud.glob("*-l0-*/")), "the end of the island")
+
+    account.log_in("second")
+    run.expect_end("SUCCEEDED")
+    assert not machines(cloud) and not account.has_bucket(bucket)
+    assert (run.output / WEIGHTS).read_bytes() == undisturbed(lab, "--local-steps=100")
+
+
+@slow
+def test_a_new_login_completes_the_teardown_that_the_head_gave_up(lab, cloud, account):
+    account.guard_machines_too()
+    lab.shell("hub", "ip addr add 10.8.0.1/24 dev lan")  # Of the head, once it is woken.
+    run = launch_until_expiry(lab, account, "--local-steps=100", "--output=job")
+    bucket = temporary_bucket(run)
+    switch_off(lab)
+    run.until(lambda: not list(cloud.glob("*-l0-*/")), "the end of the island")
+    (head,) = machines(cloud)
+    state = head / "boot/run/state.json"
+    run.until(lambda: json.loads(state.read_text())["outcome"], "the end of the training")
+    # As the controller and the head's timer would after 20 minutes.
+    kill_all(f"YETO_NODE={head}\0")
+    gave_up = {"state": "TEARDOWN_INCOMPLETE", "exit": 5, "error": "not confirmed terminated"}
+    state.write_text(json.dumps(json.loads(state.read_text()) | gave_up))
+    (head / "stopped").touch()
+    lab.shell("hub", "ip addr del 10.7.0.1/24 dev lan")
 
     account.log_in("second")
     run.expect_end("SUCCEEDED")

@@ -50,6 +50,14 @@ Nanos time_stopped(const RunPaths& paths) {
   return head != nullptr ? head->stopped_for : 0;
 }
 
+// The state that the run would have had if its teardown had succeeded.
+void restore_outcome(StoredState& state) {
+  state.state = *std::exchange(state.outcome, std::nullopt);
+  state.exit = std::exchange(state.outcome_exit, std::nullopt);
+  state.phase.clear();
+  state.error = state.exit == 0 ? "" : "see yeto logs " + state.name;
+}
+
 fs::path end_not_stored_file(const RunPaths& paths) { return paths.root / "end-not-stored"; }
 
 Status push_known_end(const RunPaths& paths, const RunRecord& record) {
@@ -202,6 +210,11 @@ Status Follower::follow(ControlStore::Depth depth, AtEnd at_end) {
     return heard;
   }
   const bool ended = has_ended(paths_.far());
+  // The head's login may have expired, and this machine's may be able to end the islands.
+  const bool has_leftovers = submitter && ended && state->outcome && !clouds_of(record_).empty();
+  if (has_leftovers) {
+    restore_outcome(*state);
+  }
   if (submitter && (ended || state->phase == run_phase_name(RunPhase::kKept))) {
     if (at_end == AtEnd::kOnlyReport) {  // Storing the end would say that it has been delivered.
       return size_of(paths_.fetched()) > 0 && !ended
@@ -221,7 +234,12 @@ Status Follower::follow(ControlStore::Depth depth, AtEnd at_end) {
   }
   if (submitter && ended) {
     state->spent_usd += cost_since_end(*state);
-    YETO_ASSIGN(const std::vector<std::string> left, end_head(kHeadTeardown));
+    YETO_ASSIGN(std::vector<std::string> left, end_head(kHeadTeardown));
+    if (left.empty() && has_leftovers) {
+      RentConfig config = rent_config(record_);
+      config.teardown = kHeadTeardown;
+      YETO_ASSIGN(left, give_back(paths_, record_, config, paths_.journal()));
+    }
     if (!left.empty()) {
       state->state = RunState::kTeardownIncomplete;
       state->exit = error_exit_code(ErrorCode::kTeardown);
