@@ -25,7 +25,6 @@ from yeto.learner.base import (
     stored_format,
     stored_tensors,
 )
-from yeto.learner.log import log
 from yeto.learner.options import Options
 
 _FOLDER = "start-model"
@@ -39,8 +38,6 @@ def start_model(
     The processes of a machine share one folder. Raises YetoError."""
     if inherited is None or not inherited.merged:
         return base
-    for note in inherited.notes():
-        log.info(note)
     root = Path(options.out_dir, _FOLDER).absolute()
     dtype = "fp32" if float32 else "auto"
     folder = root / f"{base.path.name}-{inherited.digest[:16]}-{dtype}"

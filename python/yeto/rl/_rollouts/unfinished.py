@@ -109,7 +109,6 @@ class UnfinishedGroups:
     def _read(self, key: str) -> GroupProgress | None:
         progress = GroupProgress.decode(self._store.get(key, OBJECT_BYTES_MAX))
         if progress is None or len(progress.episodes) != self._episodes_per_group:
-            log.warning(f"{self._store.url}/{key} cannot be read; its prompt is generated again")
             return None
         return progress
 

@@ -64,11 +64,6 @@ def describe_model(base: PipelineFolder) -> list[str]:
         config = base.family.configs["scheduler"]
         zero = " with zero terminal SNR" if config.get("rescale_betas_zero_snr") else ""
         out.append(f"prediction type: {config.get('prediction_type', 'epsilon')}{zero}")
-    if checkpoint.redundant:
-        out.append(f"tensors that training does not need: {listed(checkpoint.redundant)}")
-    for part, tensors in base.stored.items():
-        if count := sum(one.scale is not None for one in tensors.values()):
-            out.append(f"the {part} is scaled FP8: {count:,} scales are applied while loading")
     return out
 
 
