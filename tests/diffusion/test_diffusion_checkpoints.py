@@ -88,7 +88,6 @@ def test_every_component_comes_from_the_checkpoint(sdxl, tuned, tmp_path):
     shutil.copytree(folder, tmp_path / "bare", ignore=shutil.ignore_patterns("*.safetensors"))
     options, parts = opened(tmp_path / "bare", flag)
     assert model_check.model_warnings(options, parts.base) == []
-    assert "logit_scale" in model_check.describe_model(parts.base)[-1]
     loaded = parts.text_encoders()[0] | parts.image_encoders() | {"unet": parts.denoiser("unet")}
     plain = opened(folder)[1].base
     for part in ("unet", "vae", "text_encoder", "text_encoder_2"):

@@ -22,8 +22,7 @@ UP = "model.layers.0.mlp.up_proj.weight"
 )
 def test_a_family_passes_the_check_and_is_exported_without_its_base(family, tmp_path):
     base = make_published(tmp_path / "base", family)
-    notes, unloaded = check_model(make_options(base)).warnings, PUBLISHED[family].unloaded
-    assert [note.rpartition(": ")[2] for note in notes] == [unloaded] * bool(unloaded)
+    assert not check_model(make_options(base)).warnings
     run = FullRun(base, tmp_path)
     base.rename(tmp_path / "gone")
     run.check()
