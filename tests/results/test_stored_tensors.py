@@ -22,7 +22,10 @@ UP = "model.layers.0.mlp.up_proj.weight"
 )
 def test_a_family_passes_the_check_and_is_exported_without_its_base(family, tmp_path):
     base = make_published(tmp_path / "base", family)
-    assert not check_model(make_options(base)).warnings
+    notes, unloaded = check_model(make_options(base)).warnings, PUBLISHED[family].unloaded
+    # Transformers expects a spare layer only under the number that it has in the published model.
+    is_named = bool(unloaded) and unloaded.startswith("model.layers.")
+    assert [note.rpartition(": ")[2] for note in notes] == [unloaded] * is_named
     run = FullRun(base, tmp_path)
     base.rename(tmp_path / "gone")
     run.check()
