@@ -325,3 +325,17 @@ def test_a_controller_on_this_machine_downloads_and_signs_the_result(lab, bucket
     succeed(lab, "verify", run.output, "--deep", "--signer=key")
     assert bucket.syncer_bytes() < STATE_BYTES / 12
     assert (run.output / WEIGHTS).read_bytes() == undisturbed(lab, "--local-steps=5")
+
+
+@slow
+def test_a_result_that_could_not_be_signed_is_exported_from_the_bucket(lab, bucket):
+    here = "--controller=local --syncer-region=local --syncer-public-addr=198.51.100.1:29400"
+    lab.shell("hub", "ip addr add 198.51.100.1/32 dev lo")
+    key = lab.folder / "key"
+    subprocess.run(["openssl", "genpkey", "-algorithm=ed25519", "-out", key], check=True)
+    run = launch(lab, "--local-steps=5", *here.split(), "--signing-key=key", "--output=job", STORE)
+    key.rename(lab.folder / "moved")
+    end = bucket.wait_for_end(run)
+    assert end["exit"] == 2 and "yeto export job --out DIR --signing-key FILE" in end["error"]
+    succeed(lab, "export", "job", "--out=signed", "--signing-key=moved")
+    succeed(lab, "verify", "signed", "--signer=moved")

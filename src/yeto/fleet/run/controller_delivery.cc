@@ -222,9 +222,11 @@ void Controller::finish_delivery() {
   } else if (std::error_code problem;
              !key_file.empty() &&
              !std::filesystem::exists(*place / artifact::kSignatureName, problem)) {
-    feed(event::Delivered{false, strf("cannot read --signing-key, so the result in {0} is not "
-                                      "signed: run yeto sign {0} --signing-key FILE",
-                                      place->string())});
+    const std::string command =
+        lacks_weights ? strf("export {} --out DIR", record_.name) : "sign " + place->string();
+    feed(event::Delivered{false, strf("cannot read --signing-key, so the result is not signed: "
+                                      "run yeto {} --signing-key FILE",
+                                      command)});
   } else if (!is_far && !is_fetching_weights_) {
     end_delivery(place->string());
   } else {
