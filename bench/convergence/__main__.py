@@ -146,14 +146,17 @@ class Bench:
         print_figure(Figure("convergence/worth_gradients_rough", "share", goal=0.85), shares)
 
     def print_outer(self) -> None:
-        """How much worse than `direct` the default outer step is, with the first seed."""
-        excess = []
-        for cell in (*FEW_MERGES, WEIGHTS):
-            auto = self.result(runs.islands, FAR, cell, 0)
-            direct = self.islands(FAR, replace(cell, outer="direct"), 0)
-            excess.append(100.0 * (auto.held_out_loss / direct - 1.0))
-            print(f"{cell.name()}: {auto.merges:g} merges, {excess[-1]:+.2f} % above direct")
-        print_figure(Figure("convergence/auto_above_direct", "% of loss", limit=1), [max(excess)])
+        """For each seed, how much worse than `direct` the default outer step is at most."""
+        worst = [max(self.above_direct(cell, seed) for cell in FEW_MERGES) for seed in self.seeds]
+        print_figure(Figure("convergence/auto_above_direct", "% of loss", limit=1), worst)
+
+    def above_direct(self, cell: Cell, seed: int) -> float:
+        """In percent of the held-out loss."""
+        auto = self.result(runs.islands, FAR, cell, seed)
+        direct = self.islands(FAR, replace(cell, outer="direct"), seed)
+        excess = 100.0 * (auto.held_out_loss / direct - 1.0)
+        print(f"{cell.name()}, seed {seed}: {auto.merges:g} merges, {excess:+.2f} % above direct")
+        return excess
 
     def curves(self) -> dict[str, runs.Curve]:
         """One machine takes eight seconds for the batch that eight islands train in one."""

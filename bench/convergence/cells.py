@@ -90,14 +90,17 @@ FULL = replace(EIGHT, lr=4.0, codec="q4")
 LORA = replace(FULL, lr=8.0, lora=8)
 # What `yeto launch` sets for eight islands that exchange weights.
 WEIGHTS = replace(EIGHT, lr=2.8, beta1=0.3, interval=6, codec="q4")
-# Runs of about one to six merges, for full fine-tuning and LoRA. Either the run is short, with a
+# Runs of one to 13 merges, for full fine-tuning and LoRA. Either the run is short, with a
 # high rate and the usual betas, or it has the launch's settings and one slow link.
 THREE = replace(CENTRE, islands=3)
 FEW_MERGES = [
     cell
     for lora, lr in ((0, 4.0), (8, 8.0))
     for cell in (
-        *(replace(THREE, lora=lora, lr=lr, interval=6, steps=n) for n in (2, 8, 14, 20, 26, 32)),
+        *(
+            replace(THREE, lora=lora, lr=lr, interval=6, steps=n)
+            for n in (2, 8, 14, 20, 26, 32, 44, 74)
+        ),
         *(
             replace(THREE, lora=lora, lr=lr, beta1=0.3, slow=24.0, steps=n)
             for n in (6, 32, 60, 84, 108, 132)

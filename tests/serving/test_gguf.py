@@ -7,7 +7,7 @@ import shutil
 import sys
 
 import pytest
-from shared.engine_envs import conda_programs, find_conda, llama_cpp_converter
+from shared.engine_envs import find_conda, llama_cpp_converter
 from shared.models.chat_fixtures import make_model, talk
 from shared.serving import tiny
 from shared.serving.calls import UNTIDY_TOOLS
@@ -18,6 +18,7 @@ from shared.serving.programs import (
     llama_cpp_variables,
     merge,
     ollama,
+    path_with_server_flags,
     sglang,
     transformers5,
     vllm,
@@ -42,15 +43,6 @@ def trained(tmp_path_factory):
 def converted(trained):
     out = trained.model.with_name("out")
     return Served(out, merge(trained.adapter, out, "--gguf=Q8_0")["gguf"])
-
-
-def path_with_server_flags(folder, flags):
-    """A PATH whose llama-server gets more flags."""
-    server = folder / "llama-server"
-    real = conda_programs("llama.cpp") / server.name
-    server.write_text(f'#!/bin/sh\nexec {real} "$@" {flags}\n')
-    server.chmod(0o755)
-    return f"{folder}:{llama_cpp_variables()['PATH']}"
 
 
 def test_llama_cpp_and_ollama_give_the_trained_answers(trained, converted):

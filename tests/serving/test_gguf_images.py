@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from shared.models.published import download
 from shared.serving import tiny
-from shared.serving.programs import merge
+from shared.serving.programs import merge, path_with_server_flags
 
 from yeto.text.processor import ImageProcessor
 
@@ -35,3 +35,11 @@ def test_qwen_keeps_its_limit(tmp_path):
     lengths = image_prompt(tiny.qwen_vision_model(tmp_path / "base"), 48, tmp_path)
     assert 48 < lengths["trained"] < 100
     assert lengths["served"] == lengths["trained"]
+
+
+def test_the_check_fails_if_llama_cpp_scales_an_image_differently(tmp_path):
+    base = tiny.qwen_vision_model(tmp_path / "base")
+    path = path_with_server_flags(tmp_path, "--image-min-tokens 4 --image-max-tokens 8")
+    error = merge(base, tmp_path / "out", "--gguf=f16", "--gguf-check=1", code=65, PATH=path)
+    assert "an image prompt has" in error["what"]
+    assert (tmp_path / "out-gguf/mmproj-f16.gguf").exists()

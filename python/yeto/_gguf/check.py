@@ -70,7 +70,7 @@ def check_model(request: Request, report: Report) -> Check:
     if image and image.differs():
         problem = f"an image prompt has {image.served} tokens, and {image.trained} in training"
     if problem:
-        hint = "text prompts passed the check; for others, update llama.cpp or use another server"
+        hint = "update llama.cpp or use another server; for text alone, pass --gguf-check 0"
         raise _failure(request, f"in llama.cpp {problem}", hint)
     return Check(len(prompts), stop_text, agreement, has_calls or None, image)
 

@@ -30,8 +30,7 @@ constexpr int kUnitExponentMax = 100;
 constexpr double kAutoMomentum = 0.9;
 constexpr double kAutoLeast = 0.3;
 constexpr double kAutoRange = 0.5;
-constexpr double kAutoSizeBound = 0.5;
-constexpr std::uint64_t kAutoPlainMerges = 4;
+constexpr double kInnerMomentumSteps = 10;  // 1/(1 − β1) at the usual β1 of 0.9
 
 // What the kernels read as numbers must begin at a multiple of their size; q4 images are bytes.
 bool aligned(CodecId codec, const void* pointer) {
@@ -179,16 +178,26 @@ PieceMean radial_pass(const PiecePushes& pushes, const std::vector<SeatWeight>& 
   return mean;
 }
 
+// The cosine of successive deltas above which they count as agreeing. Deltas of few steps agree
+// even in their noise, because the islands' own momentum carries it from one to the next.
+double least_agreement(const std::vector<Push>& pushes, const std::vector<SeatWeight>& weights) {
+  double steps = 0.0;
+  for (std::size_t m = 0; m < pushes.size(); ++m) {
+    steps += weights[m].weight * static_cast<double>(pushes[m].c_steps);
+  }
+  return std::max(kAutoLeast, kInnerMomentumSteps / (kInnerMomentumSteps + steps));
+}
+
 // μ of `auto`: how far the mean agrees with the momentum, in direction and in size. A small delta
 // must not repeat a large earlier one, and a large one must not be extrapolated from a small one.
-float agreed_momentum(const PieceMean& mean) {
+float agreed_momentum(const PieceMean& mean, double least) {
   const double c = cosine(mean.dot, mean.square, mean.momentum_square);
-  if (!(c > kAutoLeast)) {
+  if (!(c > least)) {
     return 0.0F;
   }
+  const double by_direction = kAutoMomentum * std::min((c - least) / kAutoRange, 1.0);
   const double ratio = mean.scale * std::sqrt(mean.square / mean.momentum_square);
-  return static_cast<float>(std::min(kAutoMomentum * (c - kAutoLeast) / kAutoRange,
-                                     kAutoSizeBound * std::min(ratio, 1.0 / ratio)));
+  return static_cast<float>(std::min({by_direction, ratio, 1.0 / ratio}));
 }
 
 }  // namespace
@@ -401,7 +410,7 @@ bool FragmentMerge::run_whole_piece(const Part& part) const {
     waiting.resize(std::max<std::size_t>(waiting.size(), piece.count));
     mean = std::span<float>(waiting).first(piece.count);
   }
-  const bool asks_agreement = in_.outer.kind == OuterKind::kAuto && in_.version > kAutoPlainMerges;
+  const bool asks_agreement = in_.outer.kind == OuterKind::kAuto && !in_.plain_step;
   Wanted wanted{asks_agreement, {}};
   if (asks_agreement) {
     wanted.agreement = momentum;
@@ -411,7 +420,7 @@ bool FragmentMerge::run_whole_piece(const Part& part) const {
                              : pass(pushes, rounded(weights_), wanted, mean);
   float mu = in_.outer.momentum;
   if (in_.outer.kind == OuterKind::kAuto) {
-    mu = asks_agreement ? agreed_momentum(made) : 0.0F;
+    mu = asks_agreement ? agreed_momentum(made, least_agreement(in_.pushes, weights_)) : 0.0F;
   }
   Step step = step_at(piece.offset, mu);
   // A line that was just read as the mean is in cache already.

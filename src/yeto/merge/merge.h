@@ -36,9 +36,10 @@ Result<WeightRule> weight_rule_from_name(std::string_view name);  // kType
 //   nesterov  b ← μb + Δ; Θ ← Θ − lr·(Δ + μb)
 //   sgd       Θ ← Θ − lr·Δ
 //   direct    the same with lr 1
-//   auto      nesterov with μ per tensor piece: 0 in a fragment's first four merges, and then
-//             max(0, min(0.9·(cos(Δ, b) − 0.3)/0.5, 0.5·‖Δ‖/‖b‖, 0.5·‖b‖/‖Δ‖)): momentum only
-//             where the deltas of successive rounds agree in direction and size
+//   auto      nesterov with μ per tensor piece, 0 with Inputs::plain_step, and otherwise
+//             min(0.9·clamp((cos(Δ, b) − c₀)/0.5, 0, 1), ‖Δ‖/‖b‖, ‖b‖/‖Δ‖): momentum only where the
+//             deltas of successive rounds agree in direction and size. c₀ = max(0.3, 10/(10 + H)),
+//             and H is the weighted mean of the pushes' steps
 enum class OuterKind : std::uint8_t { kNesterov = 0, kSgd = 1, kDirect = 2, kAuto = 3 };
 std::string_view outer_kind_name(OuterKind kind);               // "nesterov", …
 Result<OuterKind> outer_kind_from_name(std::string_view name);  // kType
@@ -96,7 +97,7 @@ Result<Measured> measure(const Fragment& fragment, CodecId codec, ByteView image
 struct Inputs {
   const Layout* layout = nullptr;
   std::uint32_t fragment = 0;
-  std::uint64_t version = 1;  // of this fragment after the merge: 1 for its first
+  bool plain_step = false;  // `auto` takes μ = 0
   WeightRule weights = WeightRule::kTokens2;
   OuterRule outer;
   std::span<const float> values;    // Θ

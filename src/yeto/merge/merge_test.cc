@@ -60,7 +60,7 @@ TEST(Merge, TheBitsAreThoseRecorded) {
       all.insert(all.end(), part.begin(), part.end());
     }
   }
-  EXPECT_EQ(hex(xxh3_128(all)), "7d91db7950c6f3d18cd5a9d24f451271") << kernels().name;
+  EXPECT_EQ(hex(xxh3_128(all)), "c2e347cf964fbac17a229cd6f3a54ab4") << kernels().name;
 }
 
 // Which values of `part` alone are written, over all parts: each exactly once, whatever the layout.
@@ -225,7 +225,7 @@ TEST(Merge, LargeFragmentsEqualTheReference) {
     fill(c.values, 1.0);
     simplify(c, codec, OuterKind::kAuto);
     fill(c.momentum, 0.02);
-    c.version = 5;
+    c.plain_step = false;
     c.weights = WeightRule::kEqual;
     c.deltas.resize(3);
     c.pushes.clear();

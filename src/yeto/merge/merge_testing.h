@@ -32,7 +32,7 @@ struct Case {
   WeightRule weights = WeightRule::kTokens2;
   CodecId codec = CodecId::kF32;  // of the broadcast
   Correction correction = Correction::kNone;
-  std::uint64_t version = 5;
+  bool plain_step = false;
   Values values;
   Values momentum;
   Bytes old_public;            // q4 only
@@ -68,7 +68,7 @@ inline Case random_case(std::uint64_t seed) {
   made.codec = static_cast<CodecId>(rng.below(3));
   made.correction = static_cast<Correction>(rng.below(2));
   const auto push_codec = static_cast<CodecId>(rng.below(3));
-  made.version = 4 + rng.below(4);
+  made.plain_step = rng.below(4) == 0;
   const std::size_t values = made.layout.fragments[0].values;
   for (std::size_t i = 0; i < values; ++i) {
     made.values.push_back(normal(rng, 0.5));
@@ -146,8 +146,8 @@ struct Outcome {
 };
 
 inline Inputs inputs_of(const Case& c) {
-  return {&c.layout, 0,          c.version, c.weights,   c.outer,
-          c.values,  c.momentum, c.pushes,  c.correction};
+  return {&c.layout, 0,          c.plain_step, c.weights,   c.outer,
+          c.values,  c.momentum, c.pushes,     c.correction};
 }
 
 inline Outcome outcome_room(const Case& c) {
@@ -220,8 +220,7 @@ inline std::vector<double> reference_push(const Case& c, const Piece& piece, std
   return out;
 }
 
-// The definition in f64, without lanes, tiles or order.
-inline std::vector<double> reference_delta(const Case& c, const Piece& piece) {
+inline std::vector<double> reference_shares(const Case& c) {
   std::vector<double> w;
   for (const Push& push : c.pushes) {
     const auto tokens = static_cast<double>(push.c_tokens);
@@ -231,11 +230,20 @@ inline std::vector<double> reference_delta(const Case& c, const Piece& piece) {
                                    : tokens * tokens / push.c_steps));
   }
   const double sum = std::accumulate(w.begin(), w.end(), 0.0);
+  for (double& share : w) {
+    share = sum > 0 ? share / sum : 1.0 / static_cast<double>(w.size());
+  }
+  return w;
+}
+
+// The definition in f64, without lanes, tiles or order.
+inline std::vector<double> reference_delta(const Case& c, const Piece& piece) {
+  const std::vector<double> w = reference_shares(c);
   std::vector<double> avg(piece.count);
   std::vector<double> direction(piece.count);
   double length = 0;
   for (std::size_t m = 0; m < w.size(); ++m) {
-    const double share = sum > 0 ? w[m] / sum : 1.0 / static_cast<double>(w.size());
+    const double share = w[m];
     const std::vector<double> x = reference_push(c, piece, m);
     const double norm = norm64(x);
     length += share * norm;
@@ -254,18 +262,29 @@ inline std::vector<double> reference_delta(const Case& c, const Piece& piece) {
   return direction;
 }
 
+// μ of `auto`.
+inline double reference_mu(const Case& c, const std::vector<double>& delta,
+                           std::span<const float> momentum) {
+  const std::vector<double> shares = reference_shares(c);
+  double steps = 0;
+  for (std::size_t m = 0; m < shares.size(); ++m) {
+    steps += shares[m] * static_cast<double>(c.pushes[m].c_steps);
+  }
+  const double excess = cosine64(delta, momentum) - std::max(0.3, 10 / (10 + steps));
+  if (c.plain_step || excess <= 0) {
+    return 0;
+  }
+  const double ratio =
+      norm64(delta) / norm64(std::vector<double>(momentum.begin(), momentum.end()));
+  return std::min({0.9, 0.9 * excess / 0.5, ratio, 1 / ratio});
+}
+
 inline void expect_near_reference(const Case& c, const Outcome& got) {
   for (const Piece& piece : c.layout.fragments[0].pieces) {
     const std::vector<double> delta = reference_delta(c, piece);
     double mu = c.outer.momentum;
     if (c.outer.kind == OuterKind::kAuto) {
-      const auto before = std::span<const float>(c.momentum).subspan(piece.offset, piece.count);
-      const double agree = cosine64(delta, before);
-      const double ratio =
-          norm64(delta) / norm64(std::vector<double>(before.begin(), before.end()));
-      mu = c.version <= 4 || agree <= 0.3
-               ? 0.0
-               : std::min({0.9 * (agree - 0.3) / 0.5, 0.5 * ratio, 0.5 / ratio});
+      mu = reference_mu(c, delta, std::span(c.momentum).subspan(piece.offset, piece.count));
     }
     for (std::size_t i = 0; i < piece.count; ++i) {
       const std::size_t at = piece.offset + i;

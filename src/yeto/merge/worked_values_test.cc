@@ -36,7 +36,8 @@ struct Server {
   Values values;
   Values momentum;
   WeightRule weights = WeightRule::kTokens;
-  std::uint64_t version = 1;
+  bool plain_step = false;
+  std::uint64_t steps = 24;  // of each push
   Correction correction = Correction::kNone;
 
   Server(MergeMode mode, OuterRule rule, Values start)
@@ -48,7 +49,7 @@ struct Server {
     in.layout = &layout;
     in.weights = weights;
     in.outer = outer;
-    in.version = version++;
+    in.plain_step = plain_step;
     in.values = values;
     in.momentum = momentum;
     in.correction = correction;
@@ -56,7 +57,7 @@ struct Server {
     for (const Learner& learner : learners) {
       Push push;
       push.seat = seat++;
-      push.c_steps = 1;
+      push.c_steps = steps;
       push.c_tokens = learner.tokens;
       push.image = as_bytes_view(std::span<const float>(learner.delta));
       in.pushes.push_back(push);
@@ -130,27 +131,32 @@ TEST(WorkedValues, SgdAndDirect) {
 
 TEST(WorkedValues, AutoFollowsTheAgreementWithItsMomentum) {
   Server server(MergeMode::kAvg, OuterRule::of(OuterKind::kAuto), {0.0F, 0.0F});
-  for (int merge = 0; merge < 4; ++merge) {
-    ASSERT_TRUE(server.merge({{{1, 0}, 1}}));
-  }
-  EXPECT_EQ(server.values[0], -4.0F) << "the first four merges have no momentum";
+  server.plain_step = true;
+  ASSERT_TRUE(server.merge({{{1, 0}, 1}}));
+  EXPECT_EQ(server.values[0], -1.0F) << "the first commit has no momentum";
   EXPECT_EQ(server.momentum, (Values{1, 0}));
+  server.plain_step = false;
 
-  // Same direction and size: μ = 0.5.
+  // Same direction: c = 1, μ = 0.9.
   Server agree = server;
   ASSERT_TRUE(agree.merge({{{1, 0}, 1}}));
-  EXPECT_EQ(agree.momentum[0], 0.5F + 1.0F);
-  // An eighth of the size, or eight times the size: μ = 0.5/8.
+  EXPECT_EQ(agree.momentum[0], 0.9F + 1.0F);
+  // Half way: c = 0.6, μ = 0.9·(0.6 − 0.3)/0.5.
+  Server half = server;
+  ASSERT_TRUE(half.merge({{{0.75F, 1}, 1}}));
+  EXPECT_FLOAT_EQ(half.momentum[0], 0.54F + 0.75F);
+  EXPECT_EQ(half.momentum[1], 1.0F);
+  // The same after only 10 steps: c₀ = 0.5, μ = 0.9·(0.6 − 0.5)/0.5.
+  Server soon = server;
+  soon.steps = 10;
+  ASSERT_TRUE(soon.merge({{{0.75F, 1}, 1}}));
+  EXPECT_FLOAT_EQ(soon.momentum[0], 0.18F + 0.75F);
+  // Same direction with an eighth of the size, or eight times the size: μ = 1/8.
   for (const float size : {0.125F, 8.0F}) {
     Server unequal = server;
     ASSERT_TRUE(unequal.merge({{{size, 0}, 1}}));
-    EXPECT_EQ(unequal.momentum[0], 0.0625F + size);
+    EXPECT_EQ(unequal.momentum[0], 0.125F + size);
   }
-  // Partly the same direction: c = 5/13, μ = 0.9·(c − 0.3)/0.5.
-  Server partly = server;
-  ASSERT_TRUE(partly.merge({{{0.5F, 1.2F}, 1}}));
-  EXPECT_NEAR(partly.momentum[0], 0.152308F + 0.5F, 1e-6);
-  EXPECT_EQ(partly.momentum[1], 1.2F);
   // At a right angle: c = 0, μ = 0.
   Server side = server;
   ASSERT_TRUE(side.merge({{{0, 1}, 1}}));
@@ -159,7 +165,7 @@ TEST(WorkedValues, AutoFollowsTheAgreementWithItsMomentum) {
   Server against = server;
   ASSERT_TRUE(against.merge({{{-1, 0}, 1}}));
   EXPECT_EQ(against.momentum, (Values{-1, 0}));
-  EXPECT_EQ(against.values[0], -4.0F + 1.0F);
+  EXPECT_EQ(against.values[0], -1.0F + 1.0F);
 }
 
 // What is left of one delta beside a momentum: without a share of the old momentum the new one is

@@ -59,6 +59,15 @@ def llama_cpp_variables() -> dict[str, str]:
     return {"PATH": path, "YETO_LLAMA_CPP": str(llama_cpp_converter())}
 
 
+def path_with_server_flags(folder, flags):
+    """A PATH whose llama-server gets more flags."""
+    server = folder / "llama-server"
+    real = conda_programs("llama.cpp") / server.name
+    server.write_text(f'#!/bin/sh\nexec {real} "$@" {flags}\n')
+    server.chmod(0o755)
+    return f"{folder}:{llama_cpp_variables()['PATH']}"
+
+
 def merge(source: Path, out: Path, *flags: str, code: int = 0, **variables: object) -> dict:
     """The report, or with `code` the error."""
     command = [os.environ["YETO_BIN"], "merge", source, f"--out={out}", *flags, "-o", "json"]

@@ -33,8 +33,8 @@ from yeto.learner.trainer import Score
 # For the worker's last score; well below the time that the syncer gives an island to finish.
 LAST_WAIT_S = 120
 HINT = (
-    "the held-out loss is rising while this island's training loss falls; the outer step may be "
-    "too large: try a smaller --outer-lr, --outer sgd, or fewer --sync-interval-steps"
+    "the held-out loss is rising while this island's training loss falls; the model may be "
+    "overfitting, or the outer step is too large if you have set --outer or --outer-lr"
 )
 
 

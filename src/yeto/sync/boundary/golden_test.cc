@@ -241,7 +241,7 @@ class Reference {
     merge::Inputs in;
     in.layout = &layout_;
     in.fragment = p;
-    in.version = state.version + 1;
+    in.plain_step = state.version == 0;
     in.weights = merge::WeightRule::kEqual;
     in.outer = merge::OuterRule::of(merge::OuterKind::kNesterov);
     in.values = state.values;

@@ -46,6 +46,9 @@ void Core::start_merge(OpenRound& round, const std::string& reason) {
   job.round = round.attempt.round;
   job.fragment = round.attempt.fragment;
   job.version = versions_[round.attempt.fragment] + 1;
+  // In lockstep, the result must not depend on when the islands' LIMIT arrives.
+  job.is_after_training =
+      !options_.merges_in_lockstep() && (round.attempt.sweep || !reason_to_end().empty());
   job.image = next_buffer_++;
   job.full = is_quantized(broadcast_codec_) ? next_buffer_++ : 0;
   std::uint64_t bytes = 0;

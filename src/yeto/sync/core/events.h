@@ -254,6 +254,7 @@ struct Merge {
   BufferId full = 0;
   std::uint64_t round = 0;  // which one commits it, for the checkpoint's manifest
   std::optional<OptimizerStep> step = {};
+  bool is_after_training = false;  // No later step would correct an overshoot.
 };
 struct MakeImages {
   JobId job = 0;

@@ -500,7 +500,7 @@ Status Jobs::run_merge(const Merge& job, const std::vector<Buffer>& buffers, con
   merge::Inputs in;
   in.layout = layout_.get();
   in.fragment = job.fragment;
-  in.version = job.version;
+  in.plain_step = job.version == 1 || job.is_after_training;
   in.weights = options_.weights;
   in.outer = options_.outer;
   in.correction = options_.correction;
