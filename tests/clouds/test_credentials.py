@@ -267,6 +267,15 @@ def test_a_shell_with_another_profile_or_token_gives_the_run_nothing(home, monke
     assert "hub" not in newer(with_saved_token, newer(run())["history"])["clouds"]
 
 
+def test_a_head_that_cannot_stop_needs_a_lasting_login_to_its_store(home):
+    home({".aws/credentials": WRITER, ".lambda_cloud/lambda_keys": "api_key = key\n"})
+    fields = run(OUTPUT, head="lambda", islands=["lambda"])
+    assert notes(fields) == ""
+    home({".aws/credentials": WRITER + "aws_session_token = session\n"})
+    assert "lambda cannot stop it" in refusal(methods.check, fields, False).what
+    assert notes(fields | {"has_cost_limit": False}) == ""
+
+
 RENEWAL = """
 import os, pathlib
 from yeto.bridge import store

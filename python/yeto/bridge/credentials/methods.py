@@ -48,6 +48,7 @@ class Run:
     # What the flags alone decide, by name: the Hub's token and the like.
     head_variables: dict[str, str] = field(repr=False)
     node_variables: dict[str, str] = field(repr=False)
+    has_cost_limit: bool = True
 
     @staticmethod
     def of(fields: dict[str, Any]) -> "Run":
@@ -238,6 +239,10 @@ def _check_lifetime(run: Run, use: Use) -> None:
         raise YetoError("E_CREDENTIALS", what, use.cloud, f"{found.advice}; or {remedy}")
     if found.expires is not None and found.expires <= now:
         raise YetoError("E_CREDENTIALS", when, use.cloud, f"log in again; {found.advice}")
+    if run.head == "lambda" and run.has_cost_limit and any(one.writes for one in use.stores):
+        what = f"{when}; after that the head node would keep the result, and lambda cannot stop it"
+        hint = f"{found.advice}; or move it with --syncer-region, or add --max-cost none"
+        raise YetoError("E_CREDENTIALS", what, use.cloud, hint.removeprefix("; "))
 
 
 def _stranded_note(use: Use, places: list[str], who: str) -> str:

@@ -62,7 +62,8 @@ Json run_for_bridge(const RunRecord& record) {
   Json out = {{"head", record.has_head() ? head_offer(record).slot.cloud : ""},
               {"islands", std::vector<std::string>(islands.begin(), islands.end())},
               {"stores", bucket_places(record)},
-              {"hours", nullptr}};
+              {"hours", nullptr},
+              {"has_cost_limit", flags.text("max-cost") != "none"}};
   if (flags.has("max-hours")) {
     out["hours"] = flags.number("max-hours");
   }
