@@ -269,10 +269,11 @@ std::string model_card(const fs::path& folder, const Manifest& manifest) {
   if (!usage) {
     return step_note;
   }
-  std::string text = card_header(*usage, manifest.base) + step_note;
+  std::string text = card_header(*usage, manifest.base);
   if (usage->base.starts_with("./")) {
     text += strf("Replace `{}` with the path of the base model.\n\n", usage->base);
   }
+  text += step_note;
   text += strf("## Load it\n\n```python\n{}```\n\n## Serve it\n\n", python_example(*usage));
   if (!usage->warning.empty()) {
     text += strf("**Warning:** {}.\n\n", usage->warning);
