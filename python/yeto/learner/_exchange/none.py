@@ -374,11 +374,9 @@ class NoExchange(WeightExchange):
         return final
 
     def _is_last_state_refused(self) -> bool:
-        """Waits until the bucket has it, or has failed, or the run has a later state."""
-        bucket, fallback, steps = self._bucket, self._fallback, self._state.counts.steps
+        """Waits until the bucket has it, or has failed."""
+        bucket, fallback = self._bucket, self._fallback
         while bucket and fallback and bucket.is_uploading() and not self._stop.requested:
-            if self._session.poll().global_step > steps:
-                break
             if fallback.is_needed():
                 return True
             time.sleep(POLL_S)

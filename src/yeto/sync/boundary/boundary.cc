@@ -184,7 +184,9 @@ Status Boundary::Impl::usable() {
   if (closed_) {
     return fail(ErrorCode::kClosed, "the boundary is closed: leave() or close() was called");
   }
-  const bool over = client_.finishing() && client_.acknowledged();
+  // A lone island acknowledges the end by itself, perhaps before its learner calls finalize().
+  const bool over =
+      (client_.finishing() || trains_alone(options_.exchange)) && client_.acknowledged();
   if (refused_ && !over) {
     return fail(*refused_);
   }
