@@ -10,7 +10,7 @@ import sys
 from itertools import product
 
 import pytest
-from shared.clouds.rented_fleet import DOUBLE, cloud, machines
+from shared.clouds.rented_fleet import DOUBLE, cloud, machines, plan_quick_starts
 from shared.models.chat_fixtures import make_model
 from shared.rl.rl_runs import numpy_rl
 from shared.runs.cli_fakes import until
@@ -291,6 +291,7 @@ def test_a_limit_reserves_the_measured_time_of_the_last_upload(lab, cloud, long_
 def test_a_cost_limit_delivers_the_last_step(lab, cloud, long_steps):
     """The limit pays for 680 s, of which 600 s are the fixed reserve."""
     let_uploads_take(lab, 15)
+    plan_quick_starts(lab)
     run = launch(lab, ENDLESS, "--head-cost=900", "--max-cost=170")
     status = expect_complete(run, cloud, ENDLESS, ("STOPPED", 8))
     assert status["delivered_step"] > 1 and status["spent_usd"] < 170

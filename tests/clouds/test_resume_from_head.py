@@ -9,7 +9,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from shared.clouds.rented_fleet import cloud, machines
+from shared.clouds.rented_fleet import cloud, machines, plan_quick_starts
 from shared.runs.cli_fakes import write_program
 from shared.runs.islands import RunOf
 from shared.runs.lab import ENDLESS_ROUNDS, Lab, kill_all, lab
@@ -147,6 +147,7 @@ def test_a_rented_run_that_has_reached_its_max_cost_is_resumed(lab: Lab, cloud: 
     (copy / f"term-{2:020}.claim").unlink()
 
     spent = run.status()["spent_usd"]
+    plan_quick_starts(lab)
     assert "already cost" in lab("launch", "--resume-run", "paid", "--max-cost", "150").stderr
     # The head costs 150 $ in the ten minutes of the reserve, and 30 $ in two minutes.
     resume(lab, run, "--max-cost", spent + 150 + 30, "-y")

@@ -51,6 +51,12 @@ def cloud(lab: Lab) -> Path:
     return lab.folder / "cloud"
 
 
+def plan_quick_starts(lab: Lab) -> None:
+    """The stand-in's machines start in seconds, so a --max-cost need not pay for more."""
+    lab.home.mkdir(exist_ok=True)
+    (lab.home / "efficiency.json").write_text('{"provision_s": 5, "setup_s": 5}')
+
+
 def machines(cloud: Path) -> list[Path]:
     return sorted(one for one in cloud.iterdir() if one.is_dir())
 
