@@ -79,6 +79,8 @@ def test_functions_constructors_methods_and_attributes_still_work(path):
     """The source is read first, because many modules need a framework that is not installed."""
     broken = []
     for module, old in released(path).items():
+        if module.startswith("yeto.bridge.credentials"):  # The manual shows none of its names.
+            continue
         now = public_names(SOURCES[module]) if module in SOURCES else {}
         abstract = [name for name in now.keys() - old.keys() if "!" in name]
         broken += [

@@ -44,7 +44,8 @@ def test_a_launch_has_the_planned_head_and_interval(dry_run, machines):
     assert flags["syncer-instance-type"] == plan["cost"]["head_instance_type"]
     assert flags["head-cost"] == plan["cost"]["head_usd_h"] < 0.2
     assert flags["checkpoint-every"] == checkpoint_every(plan)
-    assert flags["syncer-memory"] <= 16 and flags["disk-size"] < 220
+    assert flags["syncer-memory"] <= 16
+    assert flags["disk-size"] < 220 + 2 * 12 * 8  # Two snapshots, for when the bucket fails.
 
 
 def test_without_a_bucket_the_plan_says_what_one_would_save():
