@@ -53,8 +53,7 @@ void inherit_settings(const lineage::Parent& parent, Launch& launch) {
   if (told_by(parent, "betas") == strf("[{}]", kIslandBetas) && !flags.given("betas")) {
     set_by_rule(flags, "betas", kIslandBetas);
   }
-  if (told_by(parent, "outer") == "\"direct\"" &&
-      config::recipe_has(flags, Behavior::kDirectShortRuns) && !flags.given("outer") &&
+  if (told_by(parent, "outer") == "\"direct\"" && !flags.given("outer") &&
       !flags.given("outer-lr") && !flags.given("correction")) {
     set_by_rule(flags, "outer", "direct");
   }
