@@ -81,6 +81,15 @@ case "$*" in
   *) exit 1;;
 esac
 )sh";
+  // Answers a launch's question for its logins, and fails at any other.
+  static constexpr const char* kBridgeWithoutLogins = R"sh(
+while read -r line; do
+  case "$line" in *'"newer"'*) ;; *) exit 2;; esac
+  id=$(echo "$line" | sed 's/.*"id": *\([0-9]*\).*/\1/')
+  printf '{"jsonrpc":"2.0","id":%s,"result":%s}\n' "$id" \
+    '{"history":"","clouds":[],"head_files":{},"head_lines":"","own_lines":""}'
+done
+)sh";
   // Two rented islands, priced from the built-in catalogue. The address is never contacted.
   static constexpr const char* kRented =
       "--gpu 2*aws:8xh100 --model llama31-8b --offline --controller local "
@@ -91,6 +100,7 @@ esac
     ::setenv("YETO_PYTHON", put("python", kPython).c_str(), 1);
     std::filesystem::create_directory(home_ / "model");
     put("rows.jsonl", "{}\n");
+    put("bridge.sh", kBridgeWithoutLogins);
     put("hosts.yaml", "- {host: box1, gpu: 1xcpu, price: 3600}\n- {host: box2, gpu: 1xcpu}\n");
     learner_reports(R"({"rows": 12, "steps": 400, "cache": "aa"})");
     context_.say = [this](const std::string& text) { said_ += text; };
