@@ -26,7 +26,7 @@ Result<std::vector<Link>> trace(const VerbLine& line) {
     places.run = run->root;
   }
   places.package = lineage::installed_package();
-  places.reads_hub_cache = line.values.on("deep");
+  places.finds_base = line.values.on("deep");
   return lineage::trace(line.name, places);
 }
 

@@ -157,6 +157,7 @@ def test_a_run_without_a_step_fails(numpy_rl):
     end = run.wait_for_end()
     assert (end["state"], end["exit"], codes(end)) == ("FAILED", 7, ["no_step", "rl_responses"])
     assert "took no optimizer step" in (run.output / "reward.html").read_text()
+    assert "serve it" not in run.islands("status", "job").stdout
 
 
 @pytest.mark.slow(reason="waits until a speed is stale")

@@ -8,6 +8,7 @@
 
 #include "yeto/adapter/model_identity.h"
 #include "yeto/artifact/pipeline.h"
+#include "yeto/artifact/private_text.h"
 #include "yeto/artifact/trained.h"
 #include "yeto/base/format.h"
 #include "yeto/data/rows/media_files.h"
@@ -203,11 +204,13 @@ Link base_link(const Manifest& manifest, const Places& places) {
   fs::path folder = places.base.value_or("");
   if (!places.base && base.source == "hub") {
     folder = hub_folder(base.id.value_or("")) / "snapshots" / base.revision.value_or("");
+  } else if (!places.base) {
+    folder = artifact::local_base_folder(base).value_or("");
   }
   if (!places.base && !fs::is_directory(folder, problem)) {
     return {"base", Verdict::kUnknown, label + ": not available locally; pass --base to check it"};
   }
-  if (!places.base && !places.reads_hub_cache) {
+  if (!places.base && !places.finds_base) {
     return {"base", Verdict::kUnknown,
             strf("{}: pass --deep to compare the weights in {}", label, folder.string())};
   }

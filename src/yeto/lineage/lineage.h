@@ -33,7 +33,7 @@ struct Places {
   std::filesystem::path run;      // the folder of the artifact's run; empty: not here
   std::filesystem::path package;  // the Python sources of this installation; may be empty
   std::vector<artifact::PublicKey> signers;  // one of them must have signed it; none: anybody
-  bool reads_hub_cache = false;  // without `base`, hash the base model in the Hub's cache
+  bool finds_base = false;                   // without `base`, find the base model and hash it
 };
 
 // In the order of the chain. kNotFound, kDamaged, kNotInBuild if the artifact's own manifest cannot

@@ -106,8 +106,9 @@ def explain_no_variance(
         raise YetoError(
             "E_DATA",
             f"nothing can be learned: {same}",
-            hint="read some responses with yeto rl samples; check the reward function, raise "
-            "--rollout-max-response-len if they are cut off, or start with easier prompts",
+            hint="read some responses with --rl-keep-samples and yeto rl samples; check the reward "
+            "function, raise --rollout-max-response-len if they are cut off, or start with "
+            "easier prompts",
         )
     if not learned:
         return (

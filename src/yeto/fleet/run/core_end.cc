@@ -311,7 +311,7 @@ void FleetCore::handle(const event::ResultStaged& e, Nanos) {
     failure_ = error_exit_code(ErrorCode::kIncomplete);
     error_ =
         "nothing was trained, because no prompt's responses got different rewards; check the "
-        "reward function and the prompts with yeto rl samples";
+        "reward function and the prompts (--rl-keep-samples keeps the responses)";
   }
 }
 

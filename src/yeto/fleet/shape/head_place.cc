@@ -125,7 +125,8 @@ std::string controller_lines(const ShapeAnswer& answer) {
                               kept)
       : catalogue().cloud(name)->head_stops
           ? "stops, and its disk is billed until your next yeto command"
-          : "stays up, and is billed until your next yeto command";
+          : "stays up, and is billed until your next yeto command; so a launch needs "
+            "--control-store, or --max-cost none";
   return strf(
       "controller on the head node on {}, so the run continues while this machine is off\n"
       "           if this machine is off when the run ends, the head node {}\n",

@@ -554,7 +554,7 @@ std::string result_text(const RunStatus& run) {
     out += strf("  error: {}\n", run.error);
   }
   out += run.artifact.empty() ? "" : strf("  artifact: {}\n", run.artifact);
-  if (!run.artifact.empty() && !run.counts_images) {
+  if (!run.artifact.empty() && !run.counts_images && run.facts.stepped != false) {
     out += strf("  try it: yeto chat {0}, or yeto eval {0} --data FILE\n", run.name);
     // The run's folder has a copy of a result that was uploaded.
     std::error_code ignored;
