@@ -169,6 +169,14 @@ class Cloud:
         ec2_backends["123456789012"][instance.region].terminate_instances([id])
         self._follow_moto()
 
+    def buckets(self):
+        """Their regions, by name."""
+        from moto.core import DEFAULT_ACCOUNT_ID
+        from moto.s3.models import s3_backends
+
+        found = dict(s3_backends[DEFAULT_ACCOUNT_ID]["aws"].buckets)
+        return {name: bucket.region_name for name, bucket in found.items()}
+
     def objects(self, prefix):
         found = self._s3.list_objects_v2(Bucket=BUCKET, Prefix=prefix).get("Contents", [])
         read = {one["Key"]: self._s3.get_object(Bucket=BUCKET, Key=one["Key"]) for one in found}
@@ -252,10 +260,11 @@ class Cloud:
         request = Request(environ)
         environ["wsgi.input"] = io.BytesIO(request.get_data())
         action = request.form.get("Action", "")
+        region = self.buckets().get(request.path.split("/")[1])
         if request.path.startswith("/latest/"):
             answer = self._metadata(request)
-        elif request.path.startswith(f"/{BUCKET}"):
-            answer = _bucket_refusal(request)
+        elif region:
+            answer = _bucket_refusal(request, region)
         elif action == "DescribeRegions":
             items = "".join(f"<item><regionName>{name}</regionName></item>" for name in REGIONS)
             answer = (f"<R><regionInfo>{items}</regionInfo></R>", 200)
@@ -274,8 +283,8 @@ class Cloud:
             if action in ("RunInstances", "StopInstances", "StartInstances", "TerminateInstances"):
                 by_role = ROLE["AccessKeyId"] in request.headers.get("Authorization", "")
                 self._follow_moto("role" if by_role else "user")
-        if request.path.startswith(f"/{BUCKET}"):
-            response.headers["x-amz-bucket-region"] = BUCKET_REGION
+        if region:
+            response.headers["x-amz-bucket-region"] = region
         return response(environ, respond)
 
     def _metadata(self, request):
@@ -296,17 +305,17 @@ class Cloud:
         return (known[path], 200) if path in known else ("", 404)
 
 
-def _bucket_refusal(request):
+def _bucket_refusal(request, region):
     """Only the user may use the bucket, not the machines' role, and only in the bucket's region."""
     signed = request.headers.get("Authorization", "") + request.args.get("X-Amz-Credential", "")
     scope = re.search(r"(\w+)/\d{8}/([\w-]+)/s3/", signed)
-    if scope and scope[2] != BUCKET_REGION and "location" not in request.args:
+    if scope and scope[2] != region and "location" not in request.args:
         code, status = "PermanentRedirect", 301
     elif not scope or scope[1] != USER_KEY:
         code, status = "AccessDenied", 403
     else:
         return None
-    return f"<Error><Code>{code}</Code></Error>", status, {"x-amz-bucket-region": BUCKET_REGION}
+    return f"<Error><Code>{code}</Code></Error>", status, {"x-amz-bucket-region": region}
 
 
 class _Manager(BaseManager):

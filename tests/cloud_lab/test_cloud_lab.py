@@ -252,7 +252,7 @@ def test_a_preempted_lone_island_resumes_from_the_bucket(lab):
 def test_a_head_stops_without_the_laptop_and_status_collects_its_result(lab):
     lab.type(
         f"yeto launch --gpu aws:1xl4 {SMALL} --name night --local-steps 4 --output night "
-        "--orphan-timeout 60 --controller-poll 5"
+        "--orphan-timeout 60 --controller-poll 5 --no-temporary-bucket"
     )
     lab.cloud.power(lab.laptop, on=False)
     try:
@@ -265,6 +265,27 @@ def test_a_head_stops_without_the_laptop_and_status_collects_its_result(lab):
     shutil.copytree(lab.folder / "1/changes/yeto/night", lab.folder / "night")
     lab.expect_adapter("night")
     assert sorted(lab.machines("night")) == ["head-a0", "l0-a0"]
+
+
+def test_a_temporary_bucket_keeps_the_result_until_the_laptop_returns(lab):
+    shown = lab.type(
+        f"yeto launch --gpu aws:1xl4@us-west-2 {SMALL} --name kept --local-steps 4 --output kept"
+    )
+    (bucket,) = lab.cloud.buckets().keys() - {lab_cloud.BUCKET}
+    assert bucket in shown
+    lab.cloud.power(lab.laptop, on=False)
+    try:
+        head = lab.machines("kept")["head-a0"]
+        lab.until(
+            lambda: len(lab.machines("kept")) == 2 and lab.running() == [head.name], "the end"
+        )
+        lab.until(lambda: lab.cloud.run(head.address, AGE) and not lab.running(), "autodown")
+    finally:
+        lab.cloud.power(lab.laptop, on=True)
+    lab.ends("kept", "SUCCEEDED")
+    shutil.copytree(lab.folder / "1/changes/yeto/kept", lab.folder / "kept")
+    lab.expect_adapter("kept")
+    assert list(lab.cloud.buckets()) == [lab_cloud.BUCKET]
 
 
 def test_an_rl_run_ends_without_the_laptop_and_autodown_ends_its_head(lab):
