@@ -103,6 +103,7 @@ class Modal:
                 "began=$(date +%s)", f"began=$(($(date +%s) - {age.read_text()}))"
             )
         kept = ("PATH", "PYTHONPATH", "YETO_PYTHON", "CLOUD", "OMP_NUM_THREADS")
+        kept += ("OPENBLAS_CORETYPE", "OPENBLAS_NUM_THREADS")  # They change NumPy's rounding.
         env = {name: os.environ[name] for name in kept if name in os.environ}
         env |= {"HOME": str(box.home), "YETO_NODE": str(box.home), "MODAL_SERVER_URL": URL}
         box.home.mkdir()
