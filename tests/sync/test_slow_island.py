@@ -36,7 +36,9 @@ def test_a_frozen_island_is_shown_and_taken_back_and_changes_no_weight(islands):
 
     rounds = run.tape("round")
     assert [row["step"]["samples"] for row in rounds] == [BATCH] * STEPS, "none is repeated"
-    assert any(row["reason"].endswith(f"the rows of island {FROZEN}") for row in rounds)
+    # On a busy machine, another island may be late in the same step.
+    replaced = [row["reason"].partition("the rows of island ")[2].split(", ") for row in rounds]
+    assert any(str(FROZEN) in seats for seats in replaced)
     assert any(FROZEN in row["responded"] for row in rounds[thawed_at:])
     run.expect_honest_books()
 
