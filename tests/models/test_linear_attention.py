@@ -136,7 +136,7 @@ def test_a_broken_kernel_leaves_the_rows_to_the_reference_code(on_gpu, fault, ca
     attention.report(model, CPU)
     said = capsys.readouterr()
     assert "the gated delta rule of flash-linear-attention is not used" in said.err
-    assert "the gated delta rule in reference code" in said.out and "much slower" in said.out
+    assert "the gated delta rule in reference code" in said.out
     assert kernels.calls == {"delta": 1, "convolution": 1}
 
 

@@ -34,7 +34,7 @@ Result<std::string> with_plain_scheme(std::string_view text) {
   const std::string scheme = scheme_of_place(text);
   const std::string_view rest = text.substr(scheme.size());
   if (!scheme.empty() && !rest.starts_with("://")) {
-    return fail(ErrorCode::kConfig, "needs two slashes after its scheme", "",
+    return fail(ErrorCode::kConfig, "needs two slashes after its URL scheme", "",
                 strf("write {}://, or begin the name of a folder with ./", scheme));
   }
   if (!std::ranges::all_of(scheme, [](unsigned char c) { return std::isalnum(c) != 0; })) {
