@@ -11,7 +11,7 @@ import socket
 import sys
 import traceback
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 
 from yeto.errors import YetoError
@@ -61,7 +61,10 @@ class _WorkersEngine:
             result = await asyncio.shield(answer)
         except asyncio.CancelledError:
             self._connection.send(messages.CancelGenerate(call.episode, call.number))
-            if not isinstance(so_far := await answer, YetoError):
+            while not answer.done():  # The client's leaving and the episode's end may both cancel.
+                with suppress(asyncio.CancelledError):
+                    await asyncio.shield(answer)
+            if not isinstance(so_far := answer.result(), YetoError):
                 call.ids, call.logprobs = list(so_far.ids), list(so_far.logprobs)
                 call.versions = list(so_far.versions)
             raise
