@@ -67,8 +67,9 @@ struct RunPaths {
   std::filesystem::path fetched() const { return root / "far" / "fetched"; }  // the result's place
   // When the launching machine last renewed the lease of an SSH head; in far(), its own record.
   std::filesystem::path head_lease() const { return root / "head-lease"; }
-  // What the provider last said about a silent head.
+  // The URL of a temporary bucket that has been downloaded, until it is deleted.
   std::filesystem::path bucket_to_delete() const { return root / "far" / "bucket-to-delete"; }
+  // What the provider last said about a silent head.
   std::filesystem::path head_finding() const { return root / "far" / "finding"; }
   // On a head that replaces a lost one, until it has the newest state of the islands.
   std::filesystem::path replaces_head() const { return root / "replaces-head"; }
