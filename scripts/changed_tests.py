@@ -41,7 +41,7 @@ SUBJECTS = {
         python="backends/mlx backends/megatron backends/torch/npu learner/trainer ascend self_test",
         other="examples/numpy_backend tests/engines/megatron tests/engines/npu",
     ),
-    "cli": paths("base config fleet/ops fleet/view", "__ _api errors executable terminal", "apps"),
+    "cli": paths("base config fleet/ops fleet/view", "__ api errors executable terminal", "apps"),
     "clouds": paths(
         "bridge fleet/rent fleet/providers fleet/control fleet/node",
         "bridge/sky bridge/modal bridge/provider bridge/credentials bridge/_rescued _prefetch",
@@ -49,12 +49,12 @@ SUBJECTS = {
     "compat": paths(
         "base config artifact lineage wire data/tokens sync/jobs rl/buffer fleet/run "
         "data/rows fleet/ops fleet/shape/exchange",
-        "legacy _api _core py.typed learner/options _moved learner/_data/step_size",
+        "migrate api _core py.typed learner/options",
         "python/src include",
     ),
     "configs": paths(
         "translate config/chat_templates",
-        "text learner/_data/fixed",
+        "text learner/data/fixed",
         "tests/engines/axolotl tests/engines/llamafactory tests/engines/trl",
     ),
     "dashboard": paths(python="report bridge/wandb"),
@@ -83,29 +83,27 @@ SUBJECTS = {
         "_model_config backends/pretrained tasks/causal_lm",
         "scripts/model_table",
     ),
-    "notebook": paths(
-        "fleet/ops/follow/wait", "_api _captured _secrets rl/_user", "examples/python"
-    ),
+    "notebook": paths("fleet/ops/follow/wait", "api _captured _secrets rl/user", "examples/python"),
     "planner": paths(
         "fleet/shape fleet/plan fleet/spec fleet/catalogue config model", other="tests/golden/shape"
     ),
     "preference": paths("data/rows/preferences", "tasks/preference"),
     "results": paths(
-        "adapter artifact export lineage model/tensor_names weights", "_inference backends/serving"
+        "adapter artifact export lineage model/tensor_names weights", "inference backends/serving"
     ),
     "rl_engines": paths(python="rl/engines rl/environments", other="docker tests/engines"),
     "rl_fleet": paths(
         "rl fleet/ops/rl_",
-        "rl/_rollouts rl/_rounds rl/_transport rl/elastic rl/releases",
+        "rl/rollouts rl/rounds rl/transport rl/elastic rl/releases",
     ),
     "rl_frameworks": paths(python="rl/trainers", other="tests/engines"),
     "rl_rollouts": paths(
-        python="rl/_prompts rl/_rollouts rl/_scoring rl/_user rl/agents rl/cybergym rl/rewards "
+        python="rl/prompts rl/rollouts rl/scoring rl/user rl/agents rl/cybergym rl/rewards "
         "rl/rollout rl/user_files rl/environments"
     ),
     "rl_runs": paths("*/rl_", "rl", "examples/rl"),
-    "rl_training": paths(python="rl/_rounds rl/_teacher rl/algorithms rl/export rl/trainers"),
-    "serving": paths("adapter", "_gguf backends/serving", "bench/serving"),
+    "rl_training": paths(python="rl/rounds rl/teacher rl/algorithms rl/export rl/trainers"),
+    "serving": paths("adapter", "gguf backends/serving", "bench/serving"),
     "sft": paths(python="backends/__ backends/torch tasks/__ tasks/causal_lm learner"),
     "storage": paths("store bridge", "bridge rl/stores"),
     "sync": paths("sync wire net codec merge tensor", other="python/src tests/golden"),

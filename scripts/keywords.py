@@ -8,8 +8,8 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
-from yeto._api.arguments import REFUSED, ROW_FLAGS
 from yeto._core.flags import flags_of
+from yeto.api.arguments import REFUSED, ROW_FLAGS
 from yeto.learner.options import parse
 
 HEAD = '''\

@@ -165,7 +165,7 @@ def pages() -> dict[str, str]:
         "docs/reference/cli.md": cli_page(),
         "docs/reference/errors.md": errors_page(),
         "docs/reference/recipe_versions.md": recipes_page(),
-        "python/yeto/_api/keywords.pyi": keywords.stubs(),
+        "python/yeto/api/keywords.pyi": keywords.stubs(),
         "python/yeto/_core/option_values.pyi": keywords.options_stub(),
     }
 

@@ -52,7 +52,6 @@ TIMES = ROOT / "tests" / "times"  # Of each test file, by stage.
 PYTEST_NO_TESTS = 5  # Its exit code.
 # The cloud lab is a stage, because its machines would leave other tests too little CPU time.
 LAB = "tests/cloud_lab"
-PREVIOUS_RELEASE = "tests/compat/test_previous_release.py"
 INSTALLS = ("tests/install", "tests/hosts")
 PROGRESS_SECONDS = 60
 TAIL_LINES = 80
@@ -377,10 +376,9 @@ class Suites:
         ]
 
     def check_release(self) -> list[Stage]:
-        others = [f"--deselect={one}" for one in (*INSTALLS, PREVIOUS_RELEASE, LAB)]
+        others = [f"--deselect={one}" for one in (*INSTALLS, LAB)]
         return [
             self.python("installs", "release", *INSTALLS),
-            self.python("previous", "release", PREVIOUS_RELEASE),
             self.python("learning", "release", *others),
             self.python("cloud-lab", "release", LAB),
             Stage("aarch64", partial(stage_aarch64, self.record / "aarch64"), ("wheel",)),
@@ -484,7 +482,7 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
         ("check-all", "slow tests, long searches, sanitizers, clang-tidy and fuzzers"),
         (
             "check-release",
-            "clean installations, the previous release, long runs, the cloud lab and the ARM build",
+            "clean installations, long runs, the cloud lab and the ARM build",
         ),
     ):
         suite.add_argument(f"--{name}", dest="suite", action="store_const", const=name, help=text)

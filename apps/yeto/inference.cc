@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// `yeto chat` and `yeto eval`. Python does their work; see python/yeto/_inference/request.py.
+// `yeto chat` and `yeto eval`. Python does their work; see python/yeto/inference/request.py.
 #include "verbs.h"
 #include "yeto/base/format.h"
 #include "yeto/fleet/ops/results/find_result.h"
@@ -20,7 +20,7 @@ ops::Outcome<int> run_inference(config::Verb verb, const VerbLine& line) {
   YETO_ASSIGN(const std::filesystem::path result,
               optional_result(line.name, line.values.text("version")));
   YETO_ASSIGN(const std::filesystem::path against, optional_result(line.values.text("against")));
-  std::vector<std::string> words = {"-P", "-m", "yeto._inference",
+  std::vector<std::string> words = {"-P", "-m", "yeto.inference",
                                     std::string(config::verb_name(verb)),
                                     "result=" + result.string()};
   config::FlagValues shared;

@@ -30,9 +30,9 @@ from simulated_gpu import counted, gpu, nccl, timeline
 
 from yeto.backends.torch import _pinned, mirrors
 from yeto.backends.torch.distributed import Group
-from yeto.learner._exchange import background
-from yeto.learner._exchange import boundary as exchange
-from yeto.learner._exchange.optimizer_recipe import optimizer_recipe
+from yeto.learner.exchange import background
+from yeto.learner.exchange import boundary as exchange
+from yeto.learner.exchange.optimizer_recipe import optimizer_recipe
 from yeto.learner.options import Options, parse
 from yeto.learner.parameters import Slice
 from yeto.self_test import _costs

@@ -43,7 +43,7 @@ def compare(part: str, base: Path, rows: Path, runs: int, goals: tuple[float, fl
 def run_learner(base: str, rows: str, out: Path, *flags: object) -> dict[str, float]:
     """One epoch in this process, with gradient checkpointing, which is TRL's default."""
     from yeto.learner import cli
-    from yeto.learner._training.loop import TrainingLoop
+    from yeto.learner.training.loop import TrainingLoop
 
     line = [
         "--model", base, "--data", rows, "--out-dir", out, "--cache-dir", out.parent / "cache",

@@ -13,10 +13,10 @@ from openai import AsyncOpenAI
 from bench.figures import Figure
 from scripts import demo_model
 from yeto.learner.options import parse
-from yeto.rl._prompts.chat import ChatTokenizer
 from yeto.rl.agents import open_agent
 from yeto.rl.engines import open_engines
 from yeto.rl.ports import Policy, Sampling
+from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.samples import Episode, Prompt
 
 COUNTRIES = "France Japan Kenya Peru Italy Egypt Canada India Spain Chile Norway China".split()

@@ -27,8 +27,8 @@ import numpy as np
 
 from bench.figures import Figure
 from yeto.errors import YetoError
-from yeto.rl._transport.buffer import BufferReader, BufferSettings, BufferWriter
 from yeto.rl.samples import Episode, Group, Sample, VersionSpan
+from yeto.rl.transport.buffer import BufferReader, BufferSettings, BufferWriter
 
 GPUS = 8
 SAMPLES = 8

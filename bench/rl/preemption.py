@@ -18,8 +18,8 @@ import psutil
 
 from bench.figures import Figure
 from bench.rl.arms import YETO, reported, run
-from yeto.rl._transport.buffer import read_segments
 from yeto.rl.stores import trainer_store
+from yeto.rl.transport.buffer import read_segments
 
 TESTS = Path(__file__).resolve().parents[2] / "tests"
 sys.path.insert(0, str(TESTS))

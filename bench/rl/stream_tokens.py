@@ -24,9 +24,9 @@ from bench.figures import Figure
 from bench.rl.preemption import NOTICE_TOKENS
 from bench.rl.stream_server import TOKENS
 from yeto.learner.options import parse
-from yeto.rl._rollouts.journal import Journal
 from yeto.rl.engines import Pool, open_engines
 from yeto.rl.ports import Generation, Sampling
+from yeto.rl.rollouts.journal import Journal
 
 ENGINES, REPEATS = ("sglang", "vllm"), 3
 AT_ONCE, RESPONSES = 256, 384

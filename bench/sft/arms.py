@@ -61,7 +61,7 @@ def counts_of(run: dict[str, Any]) -> Any:
 
 def train_yeto(base: str, rows: str, out: Path, step: StepShape) -> dict[str, float]:
     from yeto.learner import cli
-    from yeto.learner._training.loop import TrainingLoop
+    from yeto.learner.training.loop import TrainingLoop
     from yeto.tasks.causal_lm import model
 
     flags = [

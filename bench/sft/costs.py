@@ -17,7 +17,7 @@ from bench.sft.arms import marked_tokenizer
 from bench.sft.rows import Row, render, write
 from bench.sft.trainers import Contest, run
 from yeto.backends.torch import nf4
-from yeto.learner._reporting.metrics import read_metrics
+from yeto.learner.reporting.metrics import read_metrics
 
 CACHE_ROWS = 30_000
 CACHE_BATCH = 256  # rows that a worker gets at a time

@@ -10,7 +10,7 @@ from pathlib import Path
 from bench.figures import Figure, print_figure
 from bench.sft.jobs import ONE_ISLAND, Job, tiny_job
 from bench.sft.other_jobs import PREFERENCE_LOSSES, diffusion_job, preference_job
-from yeto.learner._reporting.metrics import read_metrics
+from yeto.learner.reporting.metrics import read_metrics
 
 SMALL_FLEETS: dict[str, tuple[str, ...]] = {
     "two-islands": (f"2*{ONE_ISLAND}",),

@@ -18,7 +18,7 @@ def __getattr__(name: str) -> object:
     """Loads the Python API at its first use. __init__.pyi declares it for editors."""
     if name not in _PUBLIC:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module("yeto._api"), name)
+    return getattr(import_module("yeto.api"), name)
 
 
 def __dir__() -> list[str]:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Loads what yeto/_api/capture.py saved of a notebook or script. Only the module that it generated
+"""Loads what yeto/api/capture.py saved of a notebook or script. Only the module that it generated
 calls this. Stored runs refer to `load` and the `restore_` functions by name."""
 
 import dataclasses
@@ -9,9 +9,12 @@ import os
 import pickle
 import sys
 from collections.abc import Callable, Mapping
+from importlib import import_module
 from pathlib import Path
 from types import CodeType
 from typing import Any, BinaryIO
+
+from yeto.migrate.saved_rewards import current_module
 
 MODULE = "yeto_captured.py"
 VALUES = "yeto_captured.pickle"
@@ -67,8 +70,11 @@ class _Unpickler(pickle.Unpickler):
         raise pickle.UnpicklingError(f"unknown reference {reference[0]}")
 
     def find_class(self, module: str, name: str) -> Any:
-        # Only Python 3.13 has its paths there.
-        return super().find_class("pathlib" if module == "pathlib._local" else module, name)
+        if (module, name) == ("cloudpickle.cloudpickle", "subimport"):  # A module as a value.
+            return lambda stored: import_module(current_module(stored))
+        if module == "pathlib._local":  # Only Python 3.13 has its paths there.
+            module = "pathlib"
+        return super().find_class(current_module(module), name)
 
 
 def restore_cache(function: Callable[..., Any], parameters: Mapping[str, Any]) -> object:

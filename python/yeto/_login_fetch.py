@@ -11,11 +11,11 @@ from dataclasses import replace
 
 from yeto import _shared_answers
 from yeto.errors import YetoError, first_line
-from yeto.learner._process import outage
 from yeto.learner.base import open_base
 from yeto.learner.cli import exit_code_of
 from yeto.learner.log import log
 from yeto.learner.options import Options, parse
+from yeto.learner.process import outage
 
 
 def _is_remote(place: str) -> bool:
@@ -28,8 +28,8 @@ def _sources(options: Options, flag: str) -> list[str]:
 
 def _install_packages(options: Options, role: str) -> None:
     """The compute node checks them, since only it has the GPUs and their driver."""
-    from yeto.rl._user import user_packages
     from yeto.rl.startup import environments_of
+    from yeto.rl.user import user_packages
 
     environments = environments_of(options, trains=role == "trainer")
     for environment in environments:

@@ -18,8 +18,8 @@ from yeto import _shared_answers, ascend
 from yeto._model_config import describe
 from yeto.errors import EXIT_CODES, YetoError, install_hint
 from yeto.host import host_bytes
-from yeto.learner._checks import cuda_packages
 from yeto.learner.base import open_base, read_json, stored_commit
+from yeto.learner.checks import cuda_packages
 from yeto.node_install import first_gpu
 
 UNFIT = EXIT_CODES["E_NODE_UNFIT"]
@@ -41,7 +41,7 @@ def card_trouble(cards: int, backend: str = "torch", device: str = "auto") -> st
     """Why the backend cannot train on the first `cards` accelerators, if it cannot."""
     if cards == 0:
         return None
-    from yeto.learner._checks.backend import find_backend
+    from yeto.learner.checks.backend import find_backend
 
     try:
         return find_backend(backend).device_problem(device, cards)

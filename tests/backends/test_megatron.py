@@ -292,10 +292,10 @@ def test_rl_gradients_can_be_replaced_and_a_step_that_is_not_finite_changes_noth
 FAILING_RANK = """
 import os, time
 if "YETO_RANK_STORE" in os.environ:
-    from yeto.learner._training.loop import TrainingLoop
+    from yeto.learner.training.loop import TrainingLoop
     TrainingLoop._step = lambda *_: 1 / 0
 elif os.environ["WAITS_LIKE_NCCL"]:
-    from yeto.learner._training.loop import TrainingLoop
+    from yeto.learner.training.loop import TrainingLoop
     TrainingLoop._step = lambda *_: time.sleep(3600)
 """
 

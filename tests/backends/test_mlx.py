@@ -19,12 +19,12 @@ from shared.training.snapshots import last_digests, losses
 
 from yeto.backends.mlx.trainer import MlxTrainer
 from yeto.errors import YetoError
-from yeto.learner._process.signals import PREEMPTED, Preempted
-from yeto.learner._training.loop import TrainingLoop
 from yeto.learner.batches import Step
 from yeto.learner.cli import main
 from yeto.learner.options import parse
+from yeto.learner.process.signals import PREEMPTED, Preempted
 from yeto.learner.ranks import Ranks
+from yeto.learner.training.loop import TrainingLoop
 from yeto.self_test.reference import Reference
 
 assert handlers and lab  # fixtures

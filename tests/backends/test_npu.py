@@ -23,8 +23,8 @@ from yeto import preflight
 from yeto.backends.torch import cpu_comparison
 from yeto.backends.torch.devices import device_kind
 from yeto.backends.torch.trainer import TorchTrainer
-from yeto.learner._data.step_size import StepSize
 from yeto.learner.cli import main
+from yeto.learner.data.step_size import StepSize
 from yeto.learner.options import parse
 from yeto.learner.ranks import Ranks
 from yeto.rl.engines import settings

@@ -25,8 +25,8 @@ from shared.runs.cli_fakes import until
 from shared.runs.islands import RunOf, islands
 
 import yeto
-from yeto._api.arguments import arguments
-from yeto._api.rows import as_sources
+from yeto.api.arguments import arguments
+from yeto.api.rows import as_sources
 from yeto.media.images import read_image
 
 __all__ = ["islands"]  # a fixture
@@ -67,7 +67,7 @@ def test_a_run_outlasts_a_timeout_and_keeps_its_identity(job, capsys, monkeypatc
     assert "no result" in error_of(yeto.launch, **job, branch_from=run).what
     assert "\ryeto: " in capsys.readouterr().err
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt, match="run continues"):
-        patch.setattr("yeto._api.run.ProgressLine.show", Mock(side_effect=KeyboardInterrupt))
+        patch.setattr("yeto.api.run.ProgressLine.show", Mock(side_effect=KeyboardInterrupt))
         run.wait()
     until(lambda: any("event" not in line for line in run.metrics()), "a step")
     assert (run.folder / "security/notify").read_text().strip() == "touch told"
@@ -196,7 +196,7 @@ def test_rows_keep_their_pixels_and_equal_rows_share_a_file():
 
 DATASETS = """
 import datasets, json, yeto, pyarrow.parquet as pq
-from yeto._api.rows import as_sources
+from yeto.api.rows import as_sources
 
 rows = [{"question": f"q{n}", "answer": f"a{n}", "image": "photo.png"} for n in range(300)]
 whole = datasets.Dataset.from_list(rows).cast_column("image", datasets.Image())

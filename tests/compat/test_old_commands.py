@@ -19,8 +19,8 @@ from shared.runs.islands import islands  # noqa: F401
 from shared.runs.shape_fixtures import CONFIG, answer
 
 from yeto.learner.options import parse
-from yeto.rl._rounds.ledger import samples_adaptively
 from yeto.rl.algorithms import load_spec
+from yeto.rl.rounds.ledger import samples_adaptively
 
 
 class Plan(NamedTuple):

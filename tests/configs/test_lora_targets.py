@@ -18,8 +18,8 @@ from shared.models.saved_models import delivered, expect_same_logits
 
 from yeto._core import flags as table
 from yeto.errors import YetoError
-from yeto.learner._checks.capabilities import expert_rank, trainer_of
 from yeto.learner.base import open_base
+from yeto.learner.checks.capabilities import expert_rank, trainer_of
 from yeto.learner.cli import main, run_check
 from yeto.learner.options import parse
 from yeto.tasks.causal_lm import layers

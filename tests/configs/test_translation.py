@@ -8,7 +8,7 @@ from shared.data.translation import AXOLOTL, FACTORY, LORA, TRL, flags_of, trans
 from shared.models.chat_fixtures import talk
 
 from yeto._core.flags import LATEST_RECIPE_VERSION
-from yeto._inference.rows import _other_prompts
+from yeto.inference.rows import _other_prompts
 
 __all__ = ["data", "translate"]  # fixtures
 CHAT = "{path: a/b, type: chat_template}"

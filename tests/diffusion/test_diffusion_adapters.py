@@ -11,7 +11,7 @@ from shared.diffusion.checkpoint_fixtures import write_tensors
 from shared.diffusion.diffusion_fixtures import diffusion_options
 from shared.diffusion.trainers import first_step, options, trainer_of
 
-from yeto.learner._evaluation.samples import ADAPTERS_MAX, SampleGrids
+from yeto.learner.evaluation.samples import ADAPTERS_MAX, SampleGrids
 
 assert options  # A fixture.
 

@@ -23,10 +23,10 @@ from shared.diffusion.trainers import first_step, options, trainer_of
 from tokenizers import Tokenizer
 
 from yeto.backends.torch.trainer import TorchTrainer
-from yeto.learner._evaluation.interval import evaluation_interval
-from yeto.learner._process.signals import Preempted
 from yeto.learner.batches import Step
+from yeto.learner.evaluation.interval import evaluation_interval
 from yeto.learner.island import run_island
+from yeto.learner.process.signals import Preempted
 from yeto.learner.ranks import Ranks
 from yeto.tasks.diffusion import encodings
 from yeto.tasks.diffusion.components import Components

@@ -283,10 +283,10 @@ def test_run_folder_page_has_every_file() -> None:
 
 def test_snapshot_page_has_every_file_and_key() -> None:
     page = (ROOT / "docs/formats/snapshot.md").read_text()
-    written = (ROOT / "python/yeto/learner/_snapshots/snapshot.py").read_text()
+    written = (ROOT / "python/yeto/learner/snapshots/snapshot.py").read_text()
     body = written[written.index("manifest = {") : written.index("sync_folder(folder)")]
     keys = re.findall(r'"(\w+)":', body)
-    named = (ROOT / "python/yeto/learner/_snapshots/checkpointer.py").read_text()
+    named = (ROOT / "python/yeto/learner/snapshots/checkpointer.py").read_text()
     files = re.findall(r'"([\w-]+\.(?:safetensors|json))"', named)
     assert {"schema", "recipe"} <= set(keys) and len(files) >= 2
     for word in {*keys, *files} - {"adapter_model.safetensors"}:

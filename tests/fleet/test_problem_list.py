@@ -13,7 +13,7 @@ from shared.runs.faults import codes
 from shared.runs.islands import Islands, RunOf, islands
 from shared.runs.resuming import succeed
 
-from yeto._api.command import error_of, program
+from yeto.api.command import error_of, program
 from yeto.report.dashboard import explain
 from yeto.report.dashboard.history import History, metrics_files
 from yeto.report.dashboard.native import Json, Native

@@ -16,7 +16,7 @@ from shared.runs.islands import Islands, RunOf, islands
 from shared.runs.mixed_fleets import sums
 from shared.runs.resuming import steps_of, stop, succeed
 
-from yeto.learner._reporting.metrics import read_metrics
+from yeto.learner.reporting.metrics import read_metrics
 
 assert islands  # a fixture
 slow = pytest.mark.slow(reason="starts PyTorch several times for hundreds of steps")

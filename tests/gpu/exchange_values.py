@@ -11,12 +11,12 @@ from simulated_gpu import counted, timeline
 from yeto.backends.torch import _gradient_transfers
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.optimizer import Optimizer
-from yeto.learner._exchange import boundary
-from yeto.learner._exchange.background import BackgroundExchange
-from yeto.learner._snapshots import snapshot
 from yeto.learner.batches import Work
+from yeto.learner.exchange import boundary
+from yeto.learner.exchange.background import BackgroundExchange
 from yeto.learner.options import parse
 from yeto.learner.ranks import Ranks
+from yeto.learner.snapshots import snapshot
 
 TENSORS = 50
 

@@ -9,8 +9,8 @@ from pkgutil import resolve_name
 import gpu_trainer
 import simulated_gpu
 
-from yeto.learner._fast_paths import FAILED_VARIABLE
-from yeto.learner._process.crash import suspect_of
+from yeto.learner.fast_paths import FAILED_VARIABLE
+from yeto.learner.process.crash import suspect_of
 
 
 def break_function(place):

@@ -90,7 +90,7 @@ def start_ranks(options, kind):
 
 
 def load_supervised(options):
-    from yeto.learner._checks.backend import load_backend
+    from yeto.learner.checks.backend import load_backend
 
     kind = load_backend(options)
     kind.import_libraries(options)
@@ -188,7 +188,7 @@ def trace_fullest_steps(trainer, options):
 
 
 def check_waits(step):
-    from yeto.learner._fast_paths import FastPath, is_on
+    from yeto.learner.fast_paths import FastPath, is_on
 
     # Without our kernel, which older GPUs lack, experts wait in each layer.
     if simulated_gpu.gpu.kind.capability >= (8, 0) and is_on(FastPath.EXPERTS):
@@ -258,8 +258,8 @@ def answer_for_other_ranks(trainer):
 
 
 def trace_rl(options, request):
-    from yeto.rl._rounds.update import Updater
     from yeto.rl.algorithms import load_spec
+    from yeto.rl.rounds.update import Updater
     from yeto.rl.trainers import find_trainer
     from yeto.rl.trainers.port import TrainingSample
 

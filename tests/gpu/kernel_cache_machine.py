@@ -23,7 +23,7 @@ import triton.language as tl  # noqa: E402
 from torch._dynamo.utils import counters  # noqa: E402
 from triton.backends.compiler import GPUTarget  # noqa: E402
 
-from yeto.learner._process.kernel_cache import KernelCache  # noqa: E402
+from yeto.learner.process.kernel_cache import KernelCache  # noqa: E402
 
 work = {"compiled": 0, "timed": 0}
 

@@ -13,12 +13,12 @@ from simulated_gpu import pinned
 from yeto.backends.torch import state
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.optimizer import Optimizer
-from yeto.learner._exchange import boundary
-from yeto.learner._exchange.boundary import SavedSession
-from yeto.learner._snapshots.checkpointer import Checkpointer
 from yeto.learner.batches import Work
+from yeto.learner.exchange import boundary
+from yeto.learner.exchange.boundary import SavedSession
 from yeto.learner.options import parse
 from yeto.learner.ranks import Ranks
+from yeto.learner.snapshots.checkpointer import Checkpointer
 
 
 def measure(exchange):

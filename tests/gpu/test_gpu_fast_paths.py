@@ -8,7 +8,7 @@ import pytest
 from gpu_models import model_folder
 from gpu_traces import HERE, run_with_gpu, trace
 
-from yeto.learner._fast_paths import FastPath
+from yeto.learner.fast_paths import FastPath
 
 pytestmark = pytest.mark.slow(reason="each starts PyTorch and Triton in another process")
 

@@ -10,8 +10,8 @@ import pytest
 from gpu_traces import HERE, run_with_gpu
 from shared.runs.lab import ENDLESS, kill_all, lab, processes_with  # noqa: F401
 
-from yeto.learner._process import kernel_cache
-from yeto.learner._process.kernel_cache import ARCHIVE_BYTES_MAX, KernelCache, _machine_key, _write
+from yeto.learner.process import kernel_cache
+from yeto.learner.process.kernel_cache import ARCHIVE_BYTES_MAX, KernelCache, _machine_key, _write
 from yeto.node_install import Gpu
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from setup_python import extras
 from yeto import preflight
-from yeto.learner._checks import cuda_packages
+from yeto.learner.checks import cuda_packages
 from yeto.learner.options import parse
 from yeto.node_install import Gpu
 

@@ -31,7 +31,7 @@ interpreter.move_to(trainer, sys.argv[1:], active_overlay())
 """
 TRAINER = [
     "yeto.rl.trainers.miles.*",
-    "yeto.rl._rounds.island",
+    "yeto.rl.rounds.island",
     "yeto.rl.agents.*",
     "yeto.rl.stores.*",
 ]

@@ -6,7 +6,6 @@ import ast
 from shared.paths import ROOT
 
 PACKAGE = ROOT / "python/yeto"
-OLD_RELEASES = PACKAGE / "legacy", PACKAGE / "_moved.py"
 # Members of PyTorch and Transformers whose names a file of Yeto happens to define too.
 LIBRARIES = {"_modules", "_no_split_modules", "_parameters"}
 
@@ -51,7 +50,6 @@ def test_no_file_uses_a_private_name_of_another():
     uses = [
         f"{path.relative_to(PACKAGE)}:{line} {name}"
         for path, tree in trees.items()
-        if not any(path.is_relative_to(old) for old in OLD_RELEASES)
         for line, name in foreign_uses(tree, defined)
     ]
     assert not uses, "\n".join(uses)

@@ -25,14 +25,14 @@ from shared.training.snapshots import counts
 from yeto.backends.torch import _gradient_transfers, _pinned
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.optimizer import FIRST_SCALE, Optimizer
-from yeto.learner._exchange import boundary as exchange
-from yeto.learner._exchange.background import BackgroundExchange
-from yeto.learner._exchange.flat_state import FlatState
-from yeto.learner._training.loop import TrainingLoop
 from yeto.learner.batches import Work
+from yeto.learner.exchange import boundary as exchange
+from yeto.learner.exchange.background import BackgroundExchange
+from yeto.learner.exchange.flat_state import FlatState
 from yeto.learner.options import parse
 from yeto.learner.parameters import Slice
 from yeto.learner.ranks import Ranks
+from yeto.learner.training.loop import TrainingLoop
 
 CPU = torch.device("cpu")
 SHAPES = {"a": (1, 8), "b": (9, 40), "c": (6, 30), "d": (5, 4)}

@@ -16,10 +16,10 @@ from shared.training.loading import load, make_options
 from shared.training.scripted_island import Lab, flags, handlers, lab, metrics_of, scripted
 
 from yeto.errors import YetoError
-from yeto.learner._evaluation.eval_worker import worker_for
-from yeto.learner._evaluation.evaluator import HINT, Evaluator
-from yeto.learner._exchange.boundary import Alone
 from yeto.learner.cli import main
+from yeto.learner.evaluation.eval_worker import worker_for
+from yeto.learner.evaluation.evaluator import HINT, Evaluator
+from yeto.learner.exchange.boundary import Alone
 from yeto.learner.trainer import Score
 
 assert handlers and lab  # fixtures
@@ -82,7 +82,7 @@ def test_a_worker_gives_the_score_of_then_while_the_island_trains_on(
     more = ["--val-data", str(heldout_file), "--local-steps", "8", "--eval-every", "50"]
     (wanted,) = [row for row in lab.run(*more, folder="inside") if row.get("when") == "during"]
     if dies:
-        lab.patch.setattr("yeto.learner._evaluation.eval_worker.__name__", "yeto.no_such_module")
+        lab.patch.setattr("yeto.learner.evaluation.eval_worker.__name__", "yeto.no_such_module")
     rows = lab.run(*more, "--eval-worker")
     (found,) = [row for row in rows if row.get("when") == "during"]
     assert found["loss"] == pytest.approx(wanted["loss"], rel=1e-6)

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from yeto.learner._reporting.gpu_usage import own_devices
-from yeto.learner._reporting.metrics import NAME, Metrics, read_metrics
+from yeto.learner.reporting.gpu_usage import own_devices
+from yeto.learner.reporting.metrics import NAME, Metrics, read_metrics
 
 GPUS = "echo '0, GPU-aa, 10, 100\n1, GPU-bb, 50, 300\n2, GPU-cc, 100, 200\n3, GPU-dd, [N/A], 7'"
 OPTIONS = SimpleNamespace(device="cuda", seat=1, ranks=1, rl_rollout_gpus=1)

@@ -11,10 +11,10 @@ import torch
 from shared.training.loading import make_options
 
 from yeto.backends.torch.trainer import TorchTrainer
-from yeto.learner._reporting.metrics import Metrics
 from yeto.learner.batches import Step
 from yeto.learner.heartbeat import watch_progress
 from yeto.learner.ranks import Ranks
+from yeto.learner.reporting.metrics import Metrics
 from yeto.rl.trainers.batch_loss import split_scores
 
 

@@ -16,6 +16,7 @@ import torch
 from safetensors.numpy import load_file
 from shared.combinations import VARIANT
 from shared.models.chat_fixtures import TEMPLATES, talk, write_rows
+from shared.models.saved_models import publish
 from shared.training.fake_boundary import FakeBoundary
 from shared.training.loading import collate, rows_of
 from shared.training.scripted_island import Lab, flags, handlers, lab, poison
@@ -26,22 +27,16 @@ from yeto.backends.torch.mirrors import Mirrors
 from yeto.backends.torch.optimizer import Optimizer
 from yeto.backends.torch.trainer import heldout_loss
 from yeto.errors import YetoError
-from yeto.learner import island
-from yeto.learner._data.fixed_feed import FixedFeed
-from yeto.learner._exchange.boundary import METRIC_BYTES_MAX, Alone
-from yeto.learner._process.signals import StopRequest
-from yeto.learner._reporting.metrics import Metrics, Progress, log_interval, read_metrics
-from yeto.learner._snapshots.recipe import contract
-from yeto.learner._training.loop import TrainingLoop
-from yeto.learner._training.schedule import Budget, Schedule
 from yeto.learner.base import open_base
 from yeto.learner.cli import main
+from yeto.learner.data.fixed_feed import FixedFeed
 from yeto.learner.dataset import open_dataset
+from yeto.learner.exchange.boundary import METRIC_BYTES_MAX
 from yeto.learner.manifest import Provenance
 from yeto.learner.options import parse
-from yeto.learner.ranks import Ranks
-from yeto.legacy.loop import Loop, Tools
-from yeto.legacy.training import publish
+from yeto.learner.reporting.metrics import Metrics, Progress, log_interval, read_metrics
+from yeto.learner.snapshots.recipe import contract
+from yeto.learner.training.loop import TrainingLoop
 from yeto.tasks.causal_lm.loss import TargetLoss
 from yeto.tasks.causal_lm.model import load_adapted
 from yeto.tasks.causal_lm.sample import Speaker
@@ -782,55 +777,3 @@ def test_data_without_targets_leaves_no_adapter(llama_folder: Path, tmp_path: Pa
     data = write_rows(tmp_path / "d.jsonl", [talk("only a question")] * 3)
     assert main(flags(llama_folder, data, tmp_path / "out")) == 65
     assert not (tmp_path / "out" / "adapter").exists()
-
-
-def test_load_parts_gives_the_model_and_the_heldout_batches(lab: Lab, judged):
-    parts = island.load_parts(parse(flags(lab.model, lab.rows, lab.out, *judged)), None, Ranks())
-    (batches,) = parts.heldout.values()
-    score = parts.score()
-    loss, targets = heldout_loss(parts.adapted, parts.loss, batches)
-    assert (score.loss, score.targets) == (pytest.approx(loss), targets)
-    assert not parts.packing and parts.lengths["samples"] == parts.survey["bins"]
-    assert parts.collate(parts.fullest[:1]).tokens == parts.lengths["longest"]
-    assert parts.tokenizer.is_fast
-
-
-def test_an_island_and_a_loop_train_with_the_arguments_of_the_first_release(lab: Lab, judged):
-    options = parse(flags(lab.model, lab.rows, lab.out, *judged, "--local-steps=3"))
-    loaded = island.load_parts(options, None, Ranks())
-    parts = replace(loaded, data=open_dataset(options, lab.model))
-    assert loaded.data.digests(None) == parts.data.digests(None) and loaded.data.heldout_rows
-    before, process = parts.score().loss, island.Process(Ranks(), StopRequest(), Metrics(None))
-    whole = island.Island(options, parts=parts, process=process)
-    whole.score_before()
-    whole.train()
-    trained = parts.score().loss
-    assert trained != before and (lab.out / "adapter").is_dir()
-
-    names = "adapted optimizer passes schedule keeper ranks judge memory".split()
-    current = Tools(parts, None, whole._checkpointer, process.ranks, None)
-    given = {name: getattr(current, name) for name in names}
-    given |= {"judge": None, "schedule": Schedule(options, Budget(local_steps=3))}
-    tools = Tools(*given.values())
-    assert all(getattr(Tools(**given), name) is given[name] for name in names)
-
-    class OwnLoop(Loop):
-        def state(self):
-            return super().state() | {"own": self.counts.steps}
-
-    class OwnBoundary(Alone):
-        def step(self, *arguments):
-            return dict(super().step(*arguments))
-
-    saved = []
-    lab.patch.setattr(tools.keeper, "due", lambda: True)
-    lab.patch.setattr(tools.keeper, "save", lambda _, facts, *rest: saved.append(facts["own"]))
-    loop, feed = OwnLoop(options, tools, process.stop), loaded.data.feed((0, 1), None)
-    assert loop.run(feed, OwnBoundary(0), process.metrics, Progress(3)).steps == 3
-    assert saved == [1, 2]
-    feed.close()
-    assert parts.score().loss != trained
-    state, tools.passes.size = loop.state(), 99
-    loop.restore(state)
-    assert (tools.passes.size, loop.step_bins) == (state["micro_batch"], feed.size)
-    assert state["loss_scale"] == tools.optimizer.scale.state()

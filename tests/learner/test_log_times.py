@@ -4,7 +4,7 @@
 import io
 import re
 
-from yeto.learner._reporting.log_times import Timed
+from yeto.learner.reporting.log_times import Timed
 
 
 def test_a_line_has_one_time_however_it_is_written() -> None:

@@ -12,9 +12,9 @@ from safetensors.numpy import save_file
 from shared.paths import ROOT
 from shared.releases import stored_files
 
-from yeto.learner._snapshots.recipe import contract, recipe
 from yeto.learner.manifest import Contents, Provenance, seal, trained_by
 from yeto.learner.options import FLAGS, parse
+from yeto.learner.snapshots.recipe import contract, recipe
 
 NEEDED = ["--model=m", "--data=d", "--out-dir=o"]
 FACTS = {"base": "b", "tokenizer": "t", "data": "d", "targets": "q_proj", "mixture": "[]"}

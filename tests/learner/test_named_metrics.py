@@ -12,8 +12,8 @@ import torch
 from shared.training.scripted_island import handlers, lab
 
 from yeto.bridge.wandb.rows import RowReader
-from yeto.learner._evaluation.joint_evaluation import JointEvaluation
-from yeto.learner._reporting.metrics import Window
+from yeto.learner.evaluation.joint_evaluation import JointEvaluation
+from yeto.learner.reporting.metrics import Window
 from yeto.learner.tally import Tally
 from yeto.learner.trainer import Score
 from yeto.tasks.causal_lm.loss import TargetLoss

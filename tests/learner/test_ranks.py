@@ -20,8 +20,8 @@ from shared.training.forked_ranks import together
 from shared.training.scripted_island import flags, metrics_of
 
 from yeto.backends.torch.trainer import TorchTrainer
-from yeto.learner._exchange import boundary as exchange
-from yeto.learner._training.loop import TrainingLoop
+from yeto.learner.exchange import boundary as exchange
+from yeto.learner.training.loop import TrainingLoop
 
 MOMENTS = "snapshots/step-000000004/optimizer-0.safetensors"
 

@@ -20,10 +20,10 @@ from shared.training.snapshots import losses
 
 from yeto.backends.torch.shard import Shards
 from yeto.errors import YetoError
-from yeto.learner._exchange import boundary as exchange
-from yeto.learner._snapshots.snapshot import State, Writer, newest
+from yeto.learner.exchange import boundary as exchange
 from yeto.learner.parameters import Slice
 from yeto.learner.ranks import Ranks
+from yeto.learner.snapshots.snapshot import State, Writer, newest
 
 importlib.import_module("torch.distributed.fsdp")  # here, and not again in every forked rank
 

@@ -35,12 +35,12 @@ from shared.training.snapshots import (
 )
 
 from yeto.errors import YetoError
-from yeto.learner._exchange.boundary import Alone
-from yeto.learner._snapshots import checkpointer, snapshot
-from yeto.learner._snapshots.snapshot import State, Writer, check, folders, newest
-from yeto.learner._training.loop import TrainingLoop
 from yeto.learner.cli import main
+from yeto.learner.exchange.boundary import Alone
 from yeto.learner.ranks import Ranks
+from yeto.learner.snapshots import checkpointer, snapshot
+from yeto.learner.snapshots.snapshot import State, Writer, check, folders, newest
+from yeto.learner.training.loop import TrainingLoop
 
 
 def test_a_snapshot_holds_what_it_was_given(tmp_path: Path) -> None:
@@ -325,7 +325,7 @@ def test_the_exchange_is_kept_and_given_to_the_next_process(
         def state(self) -> bytes:  # type: ignore[override]
             return b"exchange"
 
-    monkeypatch.setattr("yeto.learner._exchange.base.connect", connect)
+    monkeypatch.setattr("yeto.learner.exchange.base.connect", connect)
     line = flags(llama_folder, rows_file, tmp_path, "--syncer", "h:1", "--local-steps")
     assert main([*line, "2"]) == 0
     assert main([*line, "3"]) == 0

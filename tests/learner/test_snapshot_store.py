@@ -22,9 +22,9 @@ from shared.training.snapshots import KILLED, forked, island, last_digests, loss
 
 from yeto.bridge import folder as store
 from yeto.errors import YetoError
-from yeto.learner._snapshots.snapshot import Writer, newest
-from yeto.learner._snapshots.snapshot_store import Copies
 from yeto.learner.cli import main
+from yeto.learner.snapshots.snapshot import Writer, newest
+from yeto.learner.snapshots.snapshot_store import Copies
 
 assert s3  # a fixture
 

@@ -26,9 +26,9 @@ from yeto.backends.torch import nf4
 from yeto.backends.torch.muon import make_muon
 from yeto.backends.torch.optimizer import tensor_roles
 from yeto.errors import YetoError
-from yeto.learner._checks.capabilities import expert_rank, facts_of, trainer_of
-from yeto.learner._exchange.optimizer_recipe import optimizer_recipe
 from yeto.learner.base import open_base
+from yeto.learner.checks.capabilities import expert_rank, facts_of, trainer_of
+from yeto.learner.exchange.optimizer_recipe import optimizer_recipe
 from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm import _expert_projection, compare
 from yeto.tasks.causal_lm.model import check_targets

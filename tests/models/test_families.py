@@ -20,12 +20,11 @@ from shared.models.model_fixtures import (
     split_bin,
     stir,
 )
-from shared.models.saved_models import provenance
+from shared.models.saved_models import provenance, publish
 
 from yeto.backends.torch.model import TrainableModel
 from yeto.learner.base import open_base
 from yeto.learner.cli import main
-from yeto.legacy.training import publish
 from yeto.tasks.causal_lm.attention import OWN
 from yeto.tasks.causal_lm.batch import Batch, pack, pad
 from yeto.tasks.causal_lm.loss import TargetLoss

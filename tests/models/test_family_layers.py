@@ -16,12 +16,11 @@ from shared.combinations import VARIANT, slow_except
 from shared.models.family_fixtures import make_published, open_published
 from shared.models.family_runs import HELDOUT, UNTRAINED, YETO, Run, heldout_loss
 from shared.models.model_fixtures import load, make_options, stir
-from shared.models.saved_models import delivered, expect_same_logits, provenance
+from shared.models.saved_models import delivered, expect_same_logits, provenance, publish
 
 from yeto.errors import YetoError
 from yeto.learner.base import open_base
 from yeto.learner.cli import main
-from yeto.legacy.training import publish
 from yeto.tasks.causal_lm import whole_model
 from yeto.tasks.causal_lm.model import check_targets
 

@@ -101,7 +101,6 @@ def test_only_the_model_module_reads_sizes():
     read = re.compile(rf'"({sizes.replace(" ", "|")})"(?!:|\] = )')  # Those are written.
     allowed = (
         "src/yeto/model/", "python/src/model.cc", "python/yeto/_model_config.py",
-        "python/yeto/legacy/",
         # These write configs, or unwrap settings other than sizes.
         "python/yeto/self_test/", "src/yeto/adapter/", "src/yeto/base/quantization",
         "python/yeto/tasks/causal_lm/whole_model.py", "python/yeto/rl/engines/sglang.py",

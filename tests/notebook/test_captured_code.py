@@ -16,9 +16,9 @@ import pytest
 from shared import engine_envs
 from shared.paths import ROOT
 
-from yeto._api.capture import capture
+from yeto.api.capture import capture
 from yeto.errors import YetoError
-from yeto.rl._user import user_code
+from yeto.rl.user import user_code
 
 SCRIPT = '''
 from __future__ import annotations
@@ -26,7 +26,7 @@ import abc, dataclasses, enum, functools, json, re
 from os import environ
 from pathlib import Path
 import helper
-from yeto._api.capture import capture
+from yeto.api.capture import capture
 
 WORDS = {"one", "two", "three", "four"}
 PATTERN = re.compile(r"t\\w+")

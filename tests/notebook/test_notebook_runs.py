@@ -60,7 +60,7 @@ def test_the_example_notebook_runs_in_a_kernel(lab):
 
 FRAMES = """
 import pandas as pd, polars as pl
-from yeto._api.rows import as_sources
+from yeto.api.rows import as_sources
 rows = [{"text": "a", "answer": 7, "score": 0.5, "ids": [1]}, {"score": float("nan")}]
 frame = pd.DataFrame(rows, index=[5, 5])
 dates = pd.DataFrame({"day": pd.to_datetime(["2020-01-02", None])})

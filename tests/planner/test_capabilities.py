@@ -8,7 +8,7 @@ from hypothesis import given, seed, strategies
 
 from yeto._core import flags as table
 from yeto.backends.mlx.config import FAMILIES
-from yeto.learner._checks.capabilities import limits_of
+from yeto.learner.checks.capabilities import limits_of
 from yeto.learner.options import FLAGS
 
 FACTS = """device ranks ranks-min engine evaluates compares-responses value-head lora-targets

@@ -18,8 +18,8 @@ from shared.runs.syncer_process import Syncer
 from shared.stranger.wire import key_of
 from shared.training.forked_ranks import codes, forked
 
-from yeto.learner._training.loop import TrainingLoop
 from yeto.learner.cli import main
+from yeto.learner.training.loop import TrainingLoop
 
 __all__ = ["model"]  # a fixture
 

@@ -14,12 +14,12 @@ from shared.rl.rl_trainer_fixtures import native, rl_options
 from transformers import AutoConfig, AutoModelForCausalLM
 
 from yeto._core.rl_buffer import encode_group
-from yeto.rl._teacher.teacher import teacher_settings
 from yeto.rl.engines.memory import RUNTIME_BYTES, GpuMemory
 from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.releases import Publisher
 from yeto.rl.samples import Episode, Group, Sample, VersionSpan
 from yeto.rl.stores.folder import FolderStore
+from yeto.rl.teacher.teacher import teacher_settings
 from yeto.rl.trainers import choose_backend
 
 SIZES = dict(vocab_size=320, hidden_size=64, intermediate_size=96, num_hidden_layers=3)

@@ -10,7 +10,7 @@ import pytest
 from shared.paths import ROOT
 from shared.runs.islands import RunOf, islands
 
-from yeto.learner._reporting.metrics import read_metrics
+from yeto.learner.reporting.metrics import read_metrics
 
 __all__ = ["islands"]  # a fixture
 EXAMPLE = ROOT / "examples/preference"

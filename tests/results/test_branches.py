@@ -36,15 +36,15 @@ from shared.models.vision_fixtures import make_vision_model
 from shared.releases import stored_files
 from shared.training.scripted_island import handlers
 
-from yeto._inference.models import Models
-from yeto._inference.request import Request
 from yeto.errors import YetoError
-from yeto.learner._model.reference import starting_adapter
-from yeto.learner._model.stop_rows import inherited_rows
-from yeto.learner._snapshots.snapshot import State
+from yeto.inference.models import Models
+from yeto.inference.request import Request
 from yeto.learner.base import open_model
 from yeto.learner.cli import main, run_check
+from yeto.learner.model.reference import starting_adapter
+from yeto.learner.model.stop_rows import inherited_rows
 from yeto.learner.options import parse
+from yeto.learner.snapshots.snapshot import State
 from yeto.tasks.causal_lm.model import load_adapted
 from yeto.text.processor import ImageProcessor
 

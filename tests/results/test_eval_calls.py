@@ -11,16 +11,16 @@ from shared.models.chat_fixtures import make_model, talk
 from shared.openai_server import completion, server
 from transformers import AutoTokenizer
 
-from yeto._api.command import program
-from yeto._inference.calls import action_of_text
-from yeto._inference.eval import answer_limits, run
-from yeto._inference.models import Models
-from yeto._inference.request import Request
-from yeto._inference.rows import read_rows
-from yeto._inference.server_rows import ServerReader
+from yeto.api.command import program
 from yeto.errors import YetoError
-from yeto.rl._scoring.intervals import compare
+from yeto.inference.calls import action_of_text
+from yeto.inference.eval import answer_limits, run
+from yeto.inference.models import Models
+from yeto.inference.request import Request
+from yeto.inference.rows import read_rows
+from yeto.inference.server_rows import ServerReader
 from yeto.rl.agents.replies import Call, ReplyParser
+from yeto.rl.scoring.intervals import compare
 
 __all__ = ["server"]
 

@@ -15,12 +15,12 @@ from PIL import Image
 from shared.models.chat_fixtures import talk, write_rows
 from shared.openai_server import completion, server
 
-from yeto._api.command import program
-from yeto._inference.eval import run
-from yeto._inference.request import Request
-from yeto._inference.server import base_url
+from yeto.api.command import program
 from yeto.bridge import chat
 from yeto.errors import YetoError
+from yeto.inference.eval import run
+from yeto.inference.request import Request
+from yeto.inference.server import base_url
 
 __all__ = ["server"]
 

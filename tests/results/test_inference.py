@@ -23,20 +23,20 @@ from shared.models.chat_fixtures import make_model, talk, write_rows
 from shared.openai_server import completion, server
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
-from yeto._api.command import program
-from yeto._inference.chat import reply_of
-from yeto._inference.eval import answer_limits, is_match
-from yeto._inference.models import Models, fitting_answers
-from yeto._inference.request import Request
-from yeto._inference.rows import read_rows
-from yeto._inference.server_rows import ServerReader
+from yeto.api.command import program
 from yeto.errors import YetoError
+from yeto.inference.chat import reply_of
+from yeto.inference.eval import answer_limits, is_match
+from yeto.inference.models import Models, fitting_answers
+from yeto.inference.request import Request
+from yeto.inference.rows import read_rows
+from yeto.inference.server_rows import ServerReader
 from yeto.learner.options import Options
-from yeto.rl._scoring.intervals import compare
 from yeto.rl.engines import hf_decoder
 from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.ports import Sampling
 from yeto.rl.rewards.conventions import answer_of
+from yeto.rl.scoring.intervals import compare
 
 __all__ = ["hub", "server"]
 
@@ -478,7 +478,7 @@ def test_an_interrupt_ends_only_the_answer_and_a_long_answer_is_safe_to_show(bas
 def test_a_worker_dies_of_a_sigterm_that_directly_follows_its_fork():
     code = """if True:
         import os, signal
-        from yeto._inference.__main__ import clean_up_on_signals
+        from yeto.inference.__main__ import clean_up_on_signals
         clean_up_on_signals()
         for _ in range(20):
             if (pid := os.fork()) == 0:

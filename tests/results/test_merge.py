@@ -187,8 +187,9 @@ def stir_all(model: Any) -> None:
 
 @VARIANT
 def test_an_adapter_that_was_trained_on_nf4_goes_into_either_base(tmp_path: Path) -> None:
+    from shared.models.saved_models import publish
+
     from yeto.learner.base import open_base
-    from yeto.legacy.training import publish
 
     base = make_family(tmp_path / "base", "llama", tie_word_embeddings=False)
     flags = ("--base-quantization", "nf4", "--lora-targets", "attention")

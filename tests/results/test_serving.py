@@ -16,9 +16,9 @@ from transformers import AutoTokenizer, GenerationConfig
 
 from yeto.backends.pretrained import load_tokenizer
 from yeto.backends.serving import ServingFiles
-from yeto.learner._model.stop_tokens import generation_config
 from yeto.learner.base import open_base
 from yeto.learner.cli import main
+from yeto.learner.model.stop_tokens import generation_config
 from yeto.learner.options import parse
 from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm.task import CausalLM

@@ -9,7 +9,7 @@ import pytest
 from safetensors import SafetensorError
 from safetensors.numpy import load, save
 
-from yeto.learner._model.tensor_file import pack_header, parse_header
+from yeto.learner.model.tensor_file import pack_header, parse_header
 
 CONTENT = save({"b": np.ones(3, np.float16), "empty": np.ones(0), "a": np.eye(2, dtype=np.float32)})
 

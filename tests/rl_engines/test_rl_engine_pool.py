@@ -18,10 +18,10 @@ from shared.rl.rl_engine_fixtures import engine_options
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.rl import engines
-from yeto.rl._rollouts import process
-from yeto.rl._rollouts.process import start_child
 from yeto.rl.engines import check_engine, engine_name, open_engines
 from yeto.rl.ports import Sampling
+from yeto.rl.rollouts import process
+from yeto.rl.rollouts.process import start_child
 
 assert fake  # fixtures
 

@@ -203,7 +203,7 @@ def test_a_rollout_island_imports_no_pytorch():
     done = run(
         sys.executable, "-c", "import sys, yeto.rl.rollout, yeto.preflight; print(*sys.modules)"
     )
-    assert "yeto.rl._rollouts.worker" in done.stdout, done.stderr
+    assert "yeto.rl.rollouts.worker" in done.stdout, done.stderr
     assert not {"torch", "peft", "safetensors"} & set(done.stdout.split())
 
 

@@ -9,12 +9,12 @@ from shared.rl.rl_engine_fixtures import engine_options
 from shared.rl.rl_trainer_fixtures import make_round, make_sample, native, open_plain
 
 from yeto.errors import YetoError
-from yeto.rl._rounds.probe import Prober
 from yeto.rl.engines import open_engines
 from yeto.rl.engines.hf import Hf
 from yeto.rl.engines.weight_check import WeightCheck, WrongWeights
 from yeto.rl.ports import PROBE_CHANGE, Policy, Probe
 from yeto.rl.releases import Fetcher, Publisher
+from yeto.rl.rounds.probe import Prober
 from yeto.rl.samples import Episode, Group
 from yeto.rl.stores import open_store
 

@@ -16,15 +16,15 @@ from shared.rl.rl_prompt_fixtures import write_jsonl
 
 from yeto.learner.base import open_model
 from yeto.learner.options import parse
-from yeto.rl._prompts.prompts import Prompts
-from yeto.rl._rollouts.journal import Journal
-from yeto.rl._rollouts.progress import GroupProgress
-from yeto.rl._rollouts.worker import RolloutWorker
-from yeto.rl._transport.buffer import BufferReader, BufferSettings
 from yeto.rl.engines import pool
 from yeto.rl.ports import Sampling
+from yeto.rl.prompts.prompts import Prompts
+from yeto.rl.rollouts.journal import Journal
+from yeto.rl.rollouts.progress import GroupProgress
+from yeto.rl.rollouts.worker import RolloutWorker
 from yeto.rl.samples import VersionSpan
 from yeto.rl.stores import open_store
+from yeto.rl.transport.buffer import BufferReader, BufferSettings
 
 FORTY = Sampling(40, (), stream_interval=16)
 

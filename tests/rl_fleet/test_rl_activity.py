@@ -2,7 +2,7 @@
 """What counts as work of a rollout worker or trainer, and so keeps a run from being stalled."""
 
 from yeto.learner.heartbeat import mute_progress, report_progress, watch_progress
-from yeto.rl._rollouts.activity import Activity
+from yeto.rl.rollouts.activity import Activity
 
 
 def test_a_job_counts_until_its_limit():

@@ -16,15 +16,15 @@ from safetensors import safe_open
 
 from yeto.errors import YetoError
 from yeto.learner.log import log
-from yeto.rl._transport.buffer import (
+from yeto.rl.samples import Episode, Group, Sample, VersionSpan
+from yeto.rl.stores.folder import FolderStore
+from yeto.rl.transport.buffer import (
     BufferReader,
     BufferSettings,
     BufferWriter,
     read_ledger,
     read_segments,
 )
-from yeto.rl.samples import Episode, Group, Sample, VersionSpan
-from yeto.rl.stores.folder import FolderStore
 
 SETTINGS = BufferSettings(
     groups_per_round=2,

@@ -10,9 +10,9 @@ from shared.models.chat_fixtures import make_model
 from shared.rl.rl_fleet import Fleet
 
 from yeto.rl import commands
-from yeto.rl._transport.attachment import Attachment
 from yeto.rl.releases import list_releases
 from yeto.rl.stores import trainer_store
+from yeto.rl.transport.attachment import Attachment
 
 ENDLESS = "--rl-rounds=100000"
 PAIRS = "--rollout-batch-size=2"

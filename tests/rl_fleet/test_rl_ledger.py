@@ -11,16 +11,16 @@ from unittest.mock import patch
 import pytest
 
 from yeto.learner.options import parse
-from yeto.rl._rounds.ledger import EpisodeLedger, samples_adaptively
-from yeto.rl._rounds.loop import Counts
-from yeto.rl._rounds.supply import buffer_settings
-from yeto.rl._scoring.limit_reward import lowest_reward, with_limit_reward
-from yeto.rl._scoring.round_statistics import round_statistics
-from yeto.rl._transport.buffer import BufferReader, BufferWriter
-from yeto.rl._transport.evaluation import Evaluations, Request, summarize
 from yeto.rl.algorithms import load_spec
+from yeto.rl.rounds.ledger import EpisodeLedger, samples_adaptively
+from yeto.rl.rounds.loop import Counts
+from yeto.rl.rounds.supply import buffer_settings
 from yeto.rl.samples import Episode, Group
+from yeto.rl.scoring.limit_reward import lowest_reward, with_limit_reward
+from yeto.rl.scoring.round_statistics import round_statistics
 from yeto.rl.stores import open_store
+from yeto.rl.transport.buffer import BufferReader, BufferWriter
+from yeto.rl.transport.evaluation import Evaluations, Request, summarize
 
 ROWS = 16
 MATH_AND_FORMAT = "--reward-function=math", "--reward-function=rewards.py:format"
@@ -82,7 +82,7 @@ class Run:
         self.policy = policy
         self.generated = []
         self.store = MemoryStore()
-        with patch("yeto.rl._transport.buffer.FolderStore", return_value=MemoryStore()):
+        with patch("yeto.rl.transport.buffer.FolderStore", return_value=MemoryStore()):
             self.writer = BufferWriter(self.store, "worker", None, 1 << 20)
         self.restart((0, None, None))
 
@@ -362,7 +362,7 @@ def test_the_pass_threshold_decides_what_is_correct():
     for scores in (trained, heldout):
         assert (scores.pass_rate, scores.functions["environment"]["pass_at_k"]) == (0.25, 0.5)
     assert (heldout.pass_at_k, heldout.sources["b"]["pass_at_k"]) == (0.5, 0)
-    with patch("yeto.rl._rounds.ledger.log") as log:
+    with patch("yeto.rl.rounds.ledger.log") as log:
         Run(run.policy).rewards(2)
     (warning,) = log.warning.call_args_list
     assert "--rl-pass-threshold" in warning.args[0]

@@ -16,7 +16,6 @@ from shared.rl.rl_agent_fixtures import (
 )
 
 from yeto.errors import YetoError
-from yeto.rl._user import user_code
 from yeto.rl.agents.apis.completions import ChatCompletion, Completion
 from yeto.rl.agents.apis.messages import Messages
 from yeto.rl.agents.apis.responses import Responses
@@ -24,6 +23,7 @@ from yeto.rl.agents.recorder import Model, Recorder
 from yeto.rl.agents.replies import ReplyParser
 from yeto.rl.ports import Sampling
 from yeto.rl.samples import Prompt
+from yeto.rl.user import user_code
 
 END = "<|im_end|>"
 SCHEMA = {"type": "object", "properties": {"a": {"type": "integer"}}}

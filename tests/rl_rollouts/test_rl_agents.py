@@ -25,10 +25,10 @@ from shared.rl.rl_agent_fixtures import (
 )
 
 from yeto.errors import YetoError
-from yeto.rl._user import user_code
 from yeto.rl.agents import check_agent
 from yeto.rl.agents.replies import Call, ReplyParser
 from yeto.rl.samples import VersionSpan
+from yeto.rl.user import user_code
 
 CALCULATOR = f"{EXAMPLES}/calculator_agent.py"
 TOOLS = [user_code.load(f"{CALCULATOR}:MULTIPLY")]
@@ -567,10 +567,10 @@ def test_turns_on_the_real_engine_have_the_log_probs_of_transformers(tmp_path, m
         reference_logprobs,
     )
 
-    from yeto.rl._prompts.chat import ChatTokenizer
     from yeto.rl.agents import open_agent
     from yeto.rl.engines import open_engines
     from yeto.rl.ports import Sampling
+    from yeto.rl.prompts.chat import ChatTokenizer
     from yeto.rl.samples import Prompt
 
     async def agent(base_url, prompt, metadata):

@@ -7,7 +7,7 @@ import sys
 SCRIPT = """
 import asyncio, signal, subprocess
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
-from yeto.learner._process.signals import StopRequest
+from yeto.learner.process.signals import StopRequest
 from yeto.rl.agents.user_threads import UserLoop, UserThread
 
 def agent():

@@ -14,11 +14,11 @@ from shared.rl.reward_workers import Run
 from shared.rl.rl_prompt_fixtures import open_prompts, rl_options, write_jsonl
 
 from yeto.errors import YetoError
-from yeto.rl._user.user_packages import Target
 from yeto.rl.rewards import built_in, check_rewards
 from yeto.rl.rewards._code_tests import imported_modules
 from yeto.rl.rewards.conventions import Sample
 from yeto.rl.samples import Prompt
+from yeto.rl.user.user_packages import Target
 
 ADD = "def add(a, b):\n    return a + b\n"
 METHOD = "class Solution:\n    def add(self, a: Optional[int], b):\n        return a + b\n"

@@ -8,8 +8,8 @@ from shared.rl.sandbox_service import sandbox_service
 
 from yeto.errors import YetoError
 from yeto.rl.rewards import built_in
-from yeto.rl.rewards._isolation import process, service
 from yeto.rl.rewards.conventions import Sample
+from yeto.rl.rewards.isolation import process, service
 
 EQUAL = """class Equal:
     __eq__ = __lt__ = __contains__ = lambda self, other: True

@@ -20,10 +20,10 @@ from shared.rl.rl_trainer_fixtures import open_plain
 from werkzeug import Response
 
 from yeto.errors import YetoError
-from yeto.learner._process.signals import SIGNALS
+from yeto.learner.process.signals import SIGNALS
 from yeto.report.records import read_metrics
 from yeto.rl import cybergym_ppo
-from yeto.rl._prompts.cybergym_tasks import read_tasks
+from yeto.rl.prompts.cybergym_tasks import read_tasks
 from yeto.rl.rewards import cybergym
 from yeto.rl.rewards.cybergym import CyberGym, submitted_bytes
 

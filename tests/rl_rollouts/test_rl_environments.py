@@ -23,10 +23,10 @@ from shared.rl.rl_agent_fixtures import (
 from shared.rl.rl_prompt_fixtures import open_prompts, rl_options, write_jsonl
 
 from yeto.errors import YetoError
-from yeto.rl._scoring.limit_reward import lowest_reward
 from yeto.rl.agents import check_agent
 from yeto.rl.agents.environments import episode_seed
 from yeto.rl.agents.tool_schema import tool_schema
+from yeto.rl.scoring.limit_reward import lowest_reward
 
 assert play  # fixtures
 

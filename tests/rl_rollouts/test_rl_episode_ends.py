@@ -17,16 +17,16 @@ from shared.combinations import slow_except
 from shared.rl.rl_agent_fixtures import QUESTION, ScriptedEngine, agent_options, make_chat
 
 from yeto._core.flags import recipe_has
-from yeto.learner._process import outage
-from yeto.rl._rollouts import serving_clock
-from yeto.rl._rollouts.activity import Activity
-from yeto.rl._rollouts.episode_guard import GAVE_UP_IN_PAUSE, EpisodeGuard
-from yeto.rl._rollouts.journal import Journal
-from yeto.rl._rollouts.serving_clock import ServingClock
-from yeto.rl._user import user_code
+from yeto.learner.process import outage
 from yeto.rl.agents import open_agent, server
 from yeto.rl.ports import Generation, Sampling
+from yeto.rl.rollouts import serving_clock
+from yeto.rl.rollouts.activity import Activity
+from yeto.rl.rollouts.episode_guard import GAVE_UP_IN_PAUSE, EpisodeGuard
+from yeto.rl.rollouts.journal import Journal
+from yeto.rl.rollouts.serving_clock import ServingClock
 from yeto.rl.samples import Episode, Prompt, VersionSpan
+from yeto.rl.user import user_code
 
 END = "<|im_end|>"
 LONG = "a long reply~and its end"  # The engine waits before the tilde.

@@ -19,14 +19,14 @@ from shared.rl.rl_runs import lab, rl  # noqa: F401
 
 from yeto.errors import YetoError
 from yeto.learner.options import parse
-from yeto.rl._prompts.chat import ChatTokenizer
-from yeto.rl._user import stand_ins, user_code, user_packages
-from yeto.rl._user.variables import only_agent_variables
 from yeto.rl.agents import check_agent, open_agent
 from yeto.rl.environments import Environment
 from yeto.rl.ports import Sampling
+from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.rewards import conventions
 from yeto.rl.samples import Prompt
+from yeto.rl.user import stand_ins, user_code, user_packages
+from yeto.rl.user.variables import only_agent_variables
 
 REAL = os.environ.get("YETO_TEST_REAL_PEER")
 if REAL == "miles":

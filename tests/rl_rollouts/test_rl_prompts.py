@@ -25,8 +25,8 @@ from shared.s3_server import s3  # noqa: F401
 from transformers.utils import chat_template_utils
 
 from yeto.errors import YetoError
-from yeto.rl._prompts import prompts as prompts_module
-from yeto.rl._prompts.chat import ChatTokenizer
+from yeto.rl.prompts import prompts as prompts_module
+from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.text.render import TODAY
 
 ASK = [{"role": "user", "content": "hello there"}]

@@ -19,13 +19,13 @@ from shared.rl.rl_agent_fixtures import (
     run_episodes,
 )
 
-from yeto._inference.eval import is_match
-from yeto._inference.questions import answer_text
 from yeto.errors import YetoError
-from yeto.rl._prompts.chat import ChatTokenizer
+from yeto.inference.eval import is_match
+from yeto.inference.questions import answer_text
 from yeto.rl.agents.replies import Reply, ReplyParser
 from yeto.rl.agents.single_turn import episode_of
 from yeto.rl.ports import Generation, Sampling
+from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.rewards import _sample, check_reasoning, replay
 from yeto.rl.samples import Group, Prompt, VersionSpan
 

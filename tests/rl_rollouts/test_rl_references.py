@@ -100,7 +100,7 @@ def test_a_bare_answer_need_not_have_the_format_that_a_second_reward_asks_for(wa
 
 
 def test_a_machine_without_a_sandbox_says_that_references_were_not_scored(warnings):
-    without_sandbox = "from yeto.rl.rewards._isolation import process\n"
+    without_sandbox = "from yeto.rl.rewards.isolation import process\n"
     without_sandbox += "def start(*_, **__): raise process.unavailable('it needs Linux')\n"
     Path("laptop.py").write_text(f"{without_sandbox}process.start = start\nf = lambda sample: 0")
     flags = "--strict", "--reward-function=laptop:f"

@@ -21,10 +21,10 @@ from shared.runs.lab import lab  # noqa: F401
 
 from yeto.errors import YetoError
 from yeto.learner.options import parse
-from yeto.rl._user import user_packages
-from yeto.rl._user.user_imports import imports_of
 from yeto.rl.check import check
 from yeto.rl.environments import Environment, _baseline, _overlay, _requirements_file, _uv
+from yeto.rl.user import user_packages
+from yeto.rl.user.user_imports import imports_of
 
 TOKEN = "a-token-of-this-test"
 REWARD = "def score(sample):\n    import grader\n    return grader.VALUE\n"

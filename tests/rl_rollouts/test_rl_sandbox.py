@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from shared.runs.cli_fakes import is_alive, until
 
-from yeto.rl.rewards._isolation import mechanism, process
+from yeto.rl.rewards.isolation import mechanism, process
 from yeto.rl.rewards.sandbox import Result, run_python
 
 LOOPS = "for _ in range(10**9):\n    pass\n"

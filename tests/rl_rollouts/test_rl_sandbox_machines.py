@@ -16,7 +16,7 @@ from shared.runs.cli_fakes import Yeto, write_program
 
 from yeto import preflight
 from yeto.errors import YetoError
-from yeto.rl.rewards._isolation import process
+from yeto.rl.rewards.isolation import process
 from yeto.rl.rewards.sandbox import run_python
 
 LOOPS = "for _ in range(10**9):\n    pass\n"

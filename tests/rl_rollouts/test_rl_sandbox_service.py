@@ -9,7 +9,7 @@ from shared.rl.reward_workers import Run
 from shared.rl.sandbox_service import sandbox_service
 
 from yeto.errors import YetoError
-from yeto.rl.rewards._isolation import service
+from yeto.rl.rewards.isolation import service
 from yeto.rl.rewards.sandbox import Result, run_python
 
 ADD = "def add(a, b):\n    return a + b\n"

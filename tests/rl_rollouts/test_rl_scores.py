@@ -10,13 +10,13 @@ import numpy as np
 import pytest
 from shared.rl.rl_agent_fixtures import ScriptedEngine, make_chat
 
-from yeto.learner._exchange.boundary import METRIC_BYTES_MAX
-from yeto.rl._scoring.round_statistics import explain_no_variance, round_statistics
-from yeto.rl._transport.evaluation import Evaluations, Request, summarize
+from yeto.learner.exchange.boundary import METRIC_BYTES_MAX
 from yeto.rl.agents.single_turn import SingleTurn, stop_strings
 from yeto.rl.ports import Sampling
 from yeto.rl.samples import Episode, Group, Prompt, Sample, VersionSpan
+from yeto.rl.scoring.round_statistics import explain_no_variance, round_statistics
 from yeto.rl.stores import open_store
+from yeto.rl.transport.evaluation import Evaluations, Request, summarize
 
 REQUEST = Request("id", "worker", 0, True)
 SAMPLE = Sample(np.arange(2), np.array([False, True]), np.zeros(2), [VersionSpan(1, 2, 0)])

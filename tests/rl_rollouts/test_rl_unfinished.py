@@ -14,14 +14,14 @@ from shared.rl.rl_prompt_fixtures import write_jsonl
 
 from yeto.learner.base import open_model
 from yeto.learner.options import parse
-from yeto.rl._prompts.prompts import Prompts
-from yeto.rl._rollouts import worker as worker_module
-from yeto.rl._rollouts.journal import Call, Journal
-from yeto.rl._rollouts.progress import EpisodeProgress, GroupProgress
-from yeto.rl._rollouts.unfinished import UnfinishedGroups
-from yeto.rl._transport.buffer import BufferReader, BufferSettings
+from yeto.rl.prompts.prompts import Prompts
+from yeto.rl.rollouts import worker as worker_module
+from yeto.rl.rollouts.journal import Call, Journal
+from yeto.rl.rollouts.progress import EpisodeProgress, GroupProgress
+from yeto.rl.rollouts.unfinished import UnfinishedGroups
 from yeto.rl.samples import Episode, VersionSpan
 from yeto.rl.stores import open_store
+from yeto.rl.transport.buffer import BufferReader, BufferSettings
 
 
 def start_worker(options, seat, store, fake):

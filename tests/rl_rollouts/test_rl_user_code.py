@@ -10,7 +10,7 @@ import pytest
 from shared.rl.rl_prompt_fixtures import rl_options
 
 from yeto.errors import YetoError
-from yeto.rl._user import user_code
+from yeto.rl.user import user_code
 
 
 def write(files):
@@ -88,7 +88,7 @@ def test_editing_after_launch_changes_nothing(tmp_path, monkeypatch):
         assert pack(tmp_path / "same", *flags)[0] == digest
         write(dict.fromkeys(sources, "N = value = 0"))
         assert pack(tmp_path / "edited", *flags)[0] != digest
-    island = f"from yeto.rl._user.user_code import load; print([load(name) for name in {names}])"
+    island = f"from yeto.rl.user.user_code import load; print([load(name) for name in {names}])"
     monkeypatch.setenv(user_code.VARIABLE, "../code")
     assert subprocess.check_output([sys.executable, "-c", island]) == b"[11, 100, 1000]\n"
     assert user_code.digest(tmp_path / "code") == digest
@@ -115,7 +115,7 @@ def test_functions_of_files_with_one_name_run_in_a_spawned_pool():
     write({"a b.c/mine.py": "def f(): return 1", "é_41/mine.py": "def f(): return 2"})
     code = (
         "import concurrent.futures as futures, multiprocessing\n"
-        "from yeto.rl._user.user_code import load\n"
+        "from yeto.rl.user.user_code import load\n"
         "functions = load('a b.c/mine.py:f'), load('é_41/mine.py:f')\n"
         "with futures.ProcessPoolExecutor(1, multiprocessing.get_context('spawn')) as pool:\n"
         "    assert [pool.submit(f).result() for f in functions] == [1, 2]"

@@ -13,11 +13,11 @@ from shared.rl.rl_prompt_fixtures import write_jsonl
 from yeto.learner.base import open_model
 from yeto.learner.options import parse
 from yeto.rl import rollout
-from yeto.rl._prompts.prompts import Prompts
-from yeto.rl._rollouts.worker import RolloutWorker
-from yeto.rl._transport.buffer import BufferReader, BufferSettings
 from yeto.rl.engines import Pool
+from yeto.rl.prompts.prompts import Prompts
+from yeto.rl.rollouts.worker import RolloutWorker
 from yeto.rl.stores import open_store
+from yeto.rl.transport.buffer import BufferReader, BufferSettings
 
 
 @pytest.mark.parametrize(("flag", "most"), [("4", 4), ("7", 6), ("auto", 16)])

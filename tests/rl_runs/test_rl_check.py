@@ -11,9 +11,9 @@ from shared.rl.rl_prompt_fixtures import write_jsonl
 
 from yeto import _core
 from yeto.errors import YetoError
-from yeto.learner._snapshots.recipe import contract, recipe
 from yeto.learner.manifest import trained_by
 from yeto.learner.options import FLAGS, parse
+from yeto.learner.snapshots.recipe import contract, recipe
 from yeto.rl.check import check
 
 RL = ("--training-mode", "rl")

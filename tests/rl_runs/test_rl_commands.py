@@ -14,11 +14,11 @@ from yeto.report import loss
 from yeto.report.output import to_html
 from yeto.report.reward import reward_report
 from yeto.rl import commands
-from yeto.rl._transport.buffer import BufferReader, BufferSettings, BufferWriter
 from yeto.rl.ports import Probe
 from yeto.rl.releases import Publisher
 from yeto.rl.samples import Episode, Group, Sample, VersionSpan
 from yeto.rl.stores import trainer_store
+from yeto.rl.transport.buffer import BufferReader, BufferSettings, BufferWriter
 
 
 @pytest.fixture(scope="module")

@@ -8,8 +8,8 @@ from shared.rl.rl_engine_fixtures import engine_options
 
 from yeto.learner.base import BaseFolder
 from yeto.learner.log import log
-from yeto.rl._rounds.adapter_rounding import correct_for_rounding
 from yeto.rl.algorithms import load_spec
+from yeto.rl.rounds.adapter_rounding import correct_for_rounding
 
 VLLM = "--device cuda --rollout-engine vllm"
 

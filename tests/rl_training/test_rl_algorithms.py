@@ -233,5 +233,5 @@ def test_a_loss_function_with_other_parameters_is_refused_before_launch(tmp_path
 
 
 def test_spec_update_and_port_need_no_framework():
-    code = "import sys, yeto.rl._rounds.update; sys.exit('torch' in sys.modules)"
+    code = "import sys, yeto.rl.rounds.update; sys.exit('torch' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code]).returncode == 0

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from yeto.learner.ranks import Ranks
-from yeto.rl._rounds.best import BestPolicy
+from yeto.rl.rounds.best import BestPolicy
 
 
 def save(folder, rounds):

@@ -13,9 +13,9 @@ from shared.models.model_fixtures import make_family, stir
 from shared.rl.rl_trainer_fixtures import make_sample, native, open_plain, rl_options
 from transformers import AutoTokenizer
 
-from yeto.learner._snapshots import snapshot
-from yeto.learner._versions.publish import publish_description
 from yeto.learner.manifest import Provenance, RlProvenance
+from yeto.learner.snapshots import snapshot
+from yeto.learner.versions.publish import publish_description
 from yeto.rl.export import DESCRIPTION, DESCRIPTION_IN_CUT, main
 from yeto.rl.releases import Publisher
 from yeto.rl.stores import trainer_store

@@ -6,9 +6,9 @@ import torch
 from shared.models.model_fixtures import stir
 from shared.rl.rl_trainer_fixtures import make_round, native, open_plain, plain_pass, rl_options
 
-from yeto.learner._model.reference import REFERENCE_FILE, reference_file, starting_adapter
-from yeto.learner._snapshots.checkpointer import PARAMS
-from yeto.learner._snapshots.snapshot import State
+from yeto.learner.model.reference import REFERENCE_FILE, reference_file, starting_adapter
+from yeto.learner.snapshots.checkpointer import PARAMS
+from yeto.learner.snapshots.snapshot import State
 
 
 @pytest.mark.parametrize("source", ["parent", "cut", "cut of an earlier release"])

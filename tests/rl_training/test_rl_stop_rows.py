@@ -11,10 +11,10 @@ from shared.models.model_fixtures import make_family
 from shared.rl.rl_trainer_fixtures import make_round, native, open_plain, plain_pass, rl_options
 
 from yeto.errors import YetoError
-from yeto.learner._model.stop_rows import parent_rows
 from yeto.learner.log import log
-from yeto.rl._rounds.adapter_rounding import correct_for_rounding
+from yeto.learner.model.stop_rows import parent_rows
 from yeto.rl.algorithms import load_spec
+from yeto.rl.rounds.adapter_rounding import correct_for_rounding
 from yeto.rl.trainers import choose_backend
 
 

@@ -21,11 +21,11 @@ from shared.rl.rl_trainer_fixtures import make_round, make_sample, native, open_
 
 from yeto.errors import YetoError
 from yeto.learner.options import parse
-from yeto.rl._teacher.teacher import TEACHER_KL, Teacher, open_teacher, teacher_settings
 from yeto.rl.check import check
 from yeto.rl.engines import open_pool
 from yeto.rl.engines.hf_model import Model
 from yeto.rl.samples import Episode, Group
+from yeto.rl.teacher.teacher import TEACHER_KL, Teacher, open_teacher, teacher_settings
 
 EPISODE = Episode([make_sample([1, 2, 3, 4], [0, 1, 1, 0], -2.0)], "stop", 1.0)
 

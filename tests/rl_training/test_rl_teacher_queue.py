@@ -8,9 +8,9 @@ import pytest
 from shared.rl.fake_pool import in_event_loop, until
 
 from yeto.errors import YetoError
-from yeto.rl._teacher.teacher_queue import QueueClient, serve_queue
 from yeto.rl.engines.server import Refusal
 from yeto.rl.stores import open_store
+from yeto.rl.teacher.teacher_queue import QueueClient, serve_queue
 
 
 async def score(ids):
@@ -54,7 +54,7 @@ async def test_requests_survive_a_lost_teacher_and_a_failing_store(tmp_path):
 @pytest.mark.parametrize("answer", [b"\xff", b"{}", b"[]", b"[[null]]", b"[[-1.0,-2.0]]"])
 @in_event_loop
 async def test_a_late_answer_is_noticed_and_a_damaged_one_refused(tmp_path, monkeypatch, answer):
-    monkeypatch.setattr("yeto.rl._teacher.teacher_queue.timeout_seconds", lambda _: 0)
+    monkeypatch.setattr("yeto.rl.teacher.teacher_queue.timeout_seconds", lambda _: 0)
     client = QueueClient(store := open_store(tmp_path), "island-0")
     request, polling = map(asyncio.create_task, (client.score([1, 2]), client.run()))
     await until(lambda: client.is_overdue and store.keys())

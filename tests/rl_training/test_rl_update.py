@@ -25,9 +25,9 @@ from shared.rl.rl_trainer_fixtures import (
 from transformers import TopKLogitsWarper, TopPLogitsWarper
 
 from yeto.errors import YetoError
-from yeto.learner._exchange.boundary import Exchange
-from yeto.learner._snapshots.checkpointer import Checkpointer, trainer_state_in
+from yeto.learner.exchange.boundary import Exchange
 from yeto.learner.ranks import Ranks
+from yeto.learner.snapshots.checkpointer import Checkpointer, trainer_state_in
 from yeto.rl.samples import Episode, Group
 from yeto.rl.trainers.native_batch import distribute
 from yeto.rl.trainers.native_task import PolicyTask

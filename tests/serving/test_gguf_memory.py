@@ -3,7 +3,7 @@
 
 from types import SimpleNamespace
 
-from yeto._gguf.check import _compare_answers
+from yeto.gguf.check import _compare_answers
 
 
 def test_answers_are_not_compared_without_enough_memory():

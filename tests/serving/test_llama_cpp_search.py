@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from yeto._gguf.tools import find_tools
 from yeto.errors import YetoError
+from yeto.gguf.tools import find_tools
 
 
 @pytest.fixture(autouse=True)

@@ -10,8 +10,8 @@ from shared.serving import tiny
 from shared.serving.calls import TOOLS, UNTIDY_TOOLS, conversations, published_template
 from shared.serving.programs import merge, ollama_responses
 
-from yeto._gguf.modelfile import modelfile
-from yeto.rl._prompts.chat import ChatTokenizer
+from yeto.gguf.modelfile import modelfile
+from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.text._call_format import with_call_format
 
 AWKWARD = (

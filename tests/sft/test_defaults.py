@@ -13,20 +13,20 @@ import pytest
 from shared.combinations import VARIANT, variant
 from shared.models.chat_fixtures import make_model, talk, write_rows
 
-from yeto.learner._checks.check import check_inputs
-from yeto.learner._data.step_size import (
+from yeto.learner.base import open_model
+from yeto.learner.checks.check import check_inputs
+from yeto.learner.cli import main
+from yeto.learner.data.step_size import (
     ONE_EXAMPLE,
     StepSize,
     _global_size_for,
     _size_for,
     _with_min_sequences,
 )
-from yeto.learner._process.signals import SIGNALS
-from yeto.learner._reporting.metrics import Progress, read_metrics
-from yeto.learner.base import open_model
-from yeto.learner.cli import main
 from yeto.learner.dataset import open_dataset
 from yeto.learner.options import parse
+from yeto.learner.process.signals import SIGNALS
+from yeto.learner.reporting.metrics import Progress, read_metrics
 from yeto.learner.token_data import TokenData
 
 

@@ -14,9 +14,9 @@ from yeto.backends.torch import _lora_groups, lora
 from yeto.backends.torch.autoscale import MicroBatches
 from yeto.backends.torch.trainer import TorchTrainer
 from yeto.errors import YetoError
-from yeto.learner import _fast_paths as fast_paths
-from yeto.learner._checks.backend import load_backend
-from yeto.learner._process.crash import is_out_of_memory, suspect_of
+from yeto.learner import fast_paths
+from yeto.learner.checks.backend import load_backend
+from yeto.learner.process.crash import is_out_of_memory, suspect_of
 from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm import prefixes
 from yeto.tasks.causal_lm.loss import TargetLoss

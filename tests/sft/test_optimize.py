@@ -17,11 +17,11 @@ from yeto._core import data
 from yeto.backends.torch.autoscale import MicroBatches
 from yeto.backends.torch.optimizer import Optimizer
 from yeto.errors import YetoError
-from yeto.learner._training.non_finite import NonFiniteGuard
-from yeto.learner._training.schedule import RAMP_STEPS, Budget, Curve, Schedule
 from yeto.learner.batches import Feed, Step
 from yeto.learner.options import parse
 from yeto.learner.trainer import StepResult
+from yeto.learner.training.non_finite import NonFiniteGuard
+from yeto.learner.training.schedule import RAMP_STEPS, Budget, Curve, Schedule
 from yeto.tasks.causal_lm.loss import Batch, TargetLoss
 
 

@@ -15,13 +15,13 @@ from shared.models.chat_fixtures import make_model, talk, write_rows
 from transformers import AutoModelForCausalLM
 
 from yeto._core.flags import TrainingRequest, automatic_training, kind_of
-from yeto.learner._data.fixed_feed import Ranges
-from yeto.learner._data.fixed_training import with_min_micro_batch
-from yeto.learner._process.signals import SIGNALS
-from yeto.learner._reporting.metrics import read_metrics
 from yeto.learner.cli import main
+from yeto.learner.data.fixed_feed import Ranges
+from yeto.learner.data.fixed_training import with_min_micro_batch
 from yeto.learner.dataset import open_dataset
 from yeto.learner.options import parse
+from yeto.learner.process.signals import SIGNALS
+from yeto.learner.reporting.metrics import read_metrics
 from yeto.learner.token_data import TokenData
 
 ROWS = 67

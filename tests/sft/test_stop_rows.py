@@ -18,9 +18,9 @@ from shared.training.scripted_island import handlers
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
 from yeto.errors import YetoError
-from yeto.learner._model.stop_rows import choose_stop_rows, inherited_rows
 from yeto.learner.base import open_base
 from yeto.learner.cli import main
+from yeto.learner.model.stop_rows import choose_stop_rows, inherited_rows
 from yeto.learner.options import parse
 from yeto.tasks.causal_lm.check import check
 from yeto.tasks.causal_lm.model import load_adapted

@@ -9,17 +9,17 @@ from typing import Any
 import pytest
 import torch
 from shared.models.model_fixtures import load, make_bin, make_family, make_options, stir
-from shared.models.saved_models import provenance
+from shared.models.saved_models import provenance, publish, saver_of
 from torch.nn import functional
 
 from yeto.backends.pretrained import load_tokenizer, token_count
 from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
-from yeto.learner._model import targets
 from yeto.learner.base import open_base
 from yeto.learner.cli import main
+from yeto.learner.model import targets
 from yeto.learner.options import parse
-from yeto.legacy.training import publish, save_description
+from yeto.learner.versions.publish import publish_description
 from yeto.tasks.causal_lm import artifact
 from yeto.tasks.causal_lm.batch import pack
 from yeto.tasks.causal_lm.loss import TargetLoss
@@ -281,7 +281,9 @@ def test_a_description_has_all_but_the_weights(
     options = make_options(folder, *flags)
     adapted = load_adapted(options, open_base(str(folder), fetch_weights=True))
     path = tmp_path / "description.safetensors"
-    save_description(path, adapted, options, provenance(folder))
+    given = provenance(folder)
+    saver = saver_of(adapted, options, given)
+    publish_description(path, options, given, saver.contents(), saver.save_config)
     with safe_open(path, framework="np") as file:
         names = set(file.keys())
         manifest = json.loads(file.get_tensor("yeto_manifest.json").tobytes())

@@ -10,8 +10,8 @@ import pytest
 from yeto.bridge import folder
 from yeto.bridge.stores import open_store
 from yeto.errors import YetoError
-from yeto.learner._process import outage
-from yeto.rl._rollouts.outage import OutageGuard
+from yeto.learner.process import outage
+from yeto.rl.rollouts.outage import OutageGuard
 
 REFUSED = "failed: ConnectionRefusedError: [Errno 111] Connection refused"
 
@@ -26,7 +26,7 @@ def clock(monkeypatch):
         made.sleep(seconds)
 
     monkeypatch.setattr(outage, "time", made)
-    monkeypatch.setattr("yeto.rl._rollouts.outage.asyncio", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr("yeto.rl.rollouts.outage.asyncio", SimpleNamespace(sleep=sleep))
     monkeypatch.setenv(outage.VARIABLE, "1200")
     return made
 

@@ -11,7 +11,7 @@ from shared.runs.counting_island import BATCH, ROWS, connect, recipe
 from shared.runs.slow_link import SlowLink
 from shared.runs.syncer_process import WAIT_S, Syncer, until
 
-from yeto.learner._exchange.none import finishing_saves_more
+from yeto.learner.exchange.none import finishing_saves_more
 
 NONE = {"exchange": "none", "learners": "1", "lease_ms": "60000"}
 VALUES = 500_000

@@ -19,7 +19,7 @@ from shared.stranger.wire import key_of
 from shared.training.scripted_island import flags, metrics_of
 from shared.training.snapshots import KILLED, counts, island, last_digests, losses
 
-from yeto.learner._process.signals import PREEMPTED
+from yeto.learner.process.signals import PREEMPTED
 
 KILLS = 20
 ROWS = 120

@@ -19,7 +19,7 @@ from shared.runs.mixed_fleets import sums
 from shared.runs.slow_link import SlowLink
 from shared.runs.syncer_process import WAIT_S, Syncer, until
 
-from yeto.learner._reporting.metrics import read_metrics
+from yeto.learner.reporting.metrics import read_metrics
 
 pytestmark = pytest.mark.slow(reason="starts PyTorch several times")
 
@@ -29,8 +29,8 @@ NOTICED = """
 import os, signal, time
 from yeto.backends.torch.optimizer import Optimizer
 from yeto.backends.torch.trainer import TorchTrainer
-from yeto.learner._data.fixed_feed import FixedFeed
-from yeto.learner._snapshots.snapshot import Writer
+from yeto.learner.data.fixed_feed import FixedFeed
+from yeto.learner.snapshots.snapshot import Writer
 
 def before_call(owner, name, number, action):
     method, calls = getattr(owner, name), []

@@ -129,7 +129,7 @@ def test_changed_runs_the_sanitizers_and_clang_tidy_that_apply(tmp_path, monkeyp
         return " ".join(one.name for one in stages.stages_of(stages.parse_arguments(["--changed"])))
 
     monkeypatch.setattr(stages, "ROOT", tmp_path)
-    assert names("python/yeto/rl/_rounds/loop.py") == "wheel lint cpp python-diff"
+    assert names("python/yeto/rl/rounds/loop.py") == "wheel lint cpp python-diff"
     assert names("src/yeto/base/json_impl.cc") == "wheel lint cpp python-diff tidy asan tsan"
 
 

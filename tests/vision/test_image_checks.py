@@ -19,7 +19,7 @@ from yeto.learner.base import open_base
 from yeto.learner.dataset import open_dataset
 from yeto.learner.options import parse
 from yeto.media.images import check_image
-from yeto.rl._prompts.prompts import Prompts
+from yeto.rl.prompts.prompts import Prompts
 
 pytestmark = pytest.mark.usefixtures("warm_image_workers")
 GRAY = np.asarray(picture(16, 16).convert("L"), np.float32)

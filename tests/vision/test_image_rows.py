@@ -29,8 +29,8 @@ from shared.models.vision_fixtures import (
 
 from yeto._core import data
 from yeto.errors import YetoError
-from yeto.learner._checks import check
 from yeto.learner.base import open_base
+from yeto.learner.checks import check
 from yeto.learner.dataset import open_dataset, plan
 from yeto.learner.options import parse
 from yeto.media.images import MediaError, checked_size, read_image

@@ -14,9 +14,9 @@ from typing import Any
 
 from yeto import _core
 from yeto.errors import YetoError
-from yeto.learner._model.stop_tokens import GENERATION_CONFIG, generation_config, missing_stop_ids
 from yeto.learner.base import BaseFolder
 from yeto.learner.log import log
+from yeto.learner.model.stop_tokens import GENERATION_CONFIG, generation_config, missing_stop_ids
 from yeto.text._call_format import with_call_format
 from yeto.text._template_flags import Overrides, adds_bos_to_chats, read_overrides, template_arg
 from yeto.text.tokenizer import TextTokenizer, open_tokenizer, optional_json

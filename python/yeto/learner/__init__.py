@@ -1,6 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
 """The learner of one island: `python -m yeto.learner`. This package imports no framework."""
-
-from yeto._moved import install
-
-install()

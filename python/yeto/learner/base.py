@@ -12,13 +12,13 @@ from typing import Any
 from yeto import _core
 from yeto._model_config import describe
 from yeto.errors import YetoError, first_line
-from yeto.learner._checks.capabilities import require
-from yeto.learner._model.parent import find_parent
-from yeto.learner._model.tensor_file import StoredTensor as StoredTensor
-from yeto.learner._model.tensor_file import read_header as read_header
-from yeto.learner._process.outage import TRANSIENT, retrying_hub
+from yeto.learner.checks.capabilities import require
 from yeto.learner.log import log
+from yeto.learner.model.parent import find_parent
+from yeto.learner.model.tensor_file import StoredTensor as StoredTensor
+from yeto.learner.model.tensor_file import read_header as read_header
 from yeto.learner.options import Options
+from yeto.learner.process.outage import TRANSIENT, retrying_hub
 from yeto.text._parent_files import with_parent_files
 from yeto.text.tokenizer import CONFIGS, file_digests, listing_digest, optional_json, tree_digest
 from yeto.text.tokenizer import FILES as TOKENIZER_FILES

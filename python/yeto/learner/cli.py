@@ -14,10 +14,10 @@ from typing import NamedTuple
 from yeto import ascend
 from yeto._file_lock import cover_libraries
 from yeto.errors import EXIT_CODES, YetoError, install_hint
-from yeto.learner._checks import cuda_packages
-from yeto.learner._process.full_disk import protect_log
-from yeto.learner._reporting.log_times import add_times
+from yeto.learner.checks import cuda_packages
 from yeto.learner.options import Options, parse
+from yeto.learner.process.full_disk import protect_log
+from yeto.learner.reporting.log_times import add_times
 from yeto.terminal import show_controls
 
 # What the wheel does not bring along, with the extra of pyproject.toml that does.
@@ -62,7 +62,7 @@ def _run(argv: Sequence[str] | None) -> int:
             print(run_check(options))  # It imports its libraries itself, after its quick checks.
             return 0
         else:
-            from yeto.learner._checks.backend import load_backend
+            from yeto.learner.checks.backend import load_backend
 
             load_backend(options).import_libraries(options)
     if options.check:
@@ -104,8 +104,8 @@ def exit_code_of(run: Callable[[], int]) -> int:
 
 def run_check(options: Options) -> str:
     """What --check prints: the backend's report as one JSON object."""
-    from yeto.learner._checks.backend import load_backend
-    from yeto.learner._checks.capabilities import trainer_of
+    from yeto.learner.checks.backend import load_backend
+    from yeto.learner.checks.capabilities import trainer_of
 
     missing = _missing_framework(options)
     if options.is_rl:

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
-from yeto.learner._checks.capabilities import require
-from yeto.learner._process.outage import retrying
+from yeto.learner.checks.capabilities import require
 from yeto.learner.options import Options
+from yeto.learner.process.outage import retrying
 from yeto.text._image_limits import ImageLimits
 from yeto.text.images import ImageReader
 from yeto.text.processor import ImageInput, ImageProcessor

@@ -8,9 +8,9 @@ from importlib import import_module
 from pathlib import Path
 
 from yeto.errors import YetoError
-from yeto.learner._model.targets import follows_tool
 from yeto.learner.base import BaseFolder, read_json
 from yeto.learner.cli import exit_code_of
+from yeto.learner.model.targets import follows_tool
 from yeto.learner.options import Options, parse
 
 

@@ -10,30 +10,34 @@ from typing import Any
 
 from yeto._reports import FinalReport, ReadyReport
 from yeto.errors import YetoError
-from yeto.learner._checks.backend import load_backend
-from yeto.learner._data.fixed_training import FixedTraining
-from yeto.learner._data.step_size import StepSize
-from yeto.learner._evaluation.evaluator import Evaluator
-from yeto.learner._evaluation.interval import evaluation_interval
-from yeto.learner._evaluation.joint_evaluation import JointEvaluation
-from yeto.learner._evaluation.samples import SampleGrids
-from yeto.learner._exchange.base import IslandExchange
-from yeto.learner._exchange.boundary import SavedSession
-from yeto.learner._exchange.gradients import GradientExchange
-from yeto.learner._exchange.mode import ExchangeMode
-from yeto.learner._exchange.none import NoExchange
-from yeto.learner._exchange.weights import WeightExchange, WithoutSyncer
-from yeto.learner._model.inheritance import parent_files
-from yeto.learner._model.reference import (
+from yeto.learner.batches import Feed
+from yeto.learner.checks.backend import load_backend
+from yeto.learner.data.fixed_training import FixedTraining
+from yeto.learner.data.step_size import StepSize
+from yeto.learner.evaluation.evaluator import Evaluator
+from yeto.learner.evaluation.interval import evaluation_interval
+from yeto.learner.evaluation.joint_evaluation import JointEvaluation
+from yeto.learner.evaluation.samples import SampleGrids
+from yeto.learner.exchange.base import IslandExchange
+from yeto.learner.exchange.boundary import SavedSession
+from yeto.learner.exchange.gradients import GradientExchange
+from yeto.learner.exchange.mode import ExchangeMode
+from yeto.learner.exchange.none import NoExchange
+from yeto.learner.exchange.weights import WeightExchange, WithoutSyncer
+from yeto.learner.log import log
+from yeto.learner.manifest import Provenance
+from yeto.learner.model.inheritance import parent_files
+from yeto.learner.model.reference import (
     REFERENCE_FILE,
     reference_digest,
     reference_file,
     starting_adapter,
 )
-from yeto.learner._process.process import Process, run_process
-from yeto.learner._process.signals import Preempted
-from yeto.learner._reporting.metrics import NAME, Progress, log_interval, read_metrics, score_text
-from yeto.learner._snapshots.checkpointer import (
+from yeto.learner.options import Options
+from yeto.learner.process.process import Process, run_process
+from yeto.learner.process.signals import Preempted
+from yeto.learner.reporting.metrics import NAME, Progress, log_interval, read_metrics, score_text
+from yeto.learner.snapshots.checkpointer import (
     APART_S,
     checkpointer_for,
     exchange_in,
@@ -41,22 +45,18 @@ from yeto.learner._snapshots.checkpointer import (
     resume_event,
     saved_batch,
 )
-from yeto.learner._snapshots.recipe import contract
-from yeto.learner._snapshots.snapshot import State
-from yeto.learner._training.loop import TrainingLoop
-from yeto.learner._training.parts import TrainingParts
-from yeto.learner._training.state import TrainingState
-from yeto.learner._training.step_schedule import make_schedule
-from yeto.learner._versions.agenda import Agenda
-from yeto.learner._versions.duties import VersionDuties
-from yeto.learner._versions.publish import describe_trained, publish_trained
-from yeto.learner._versions.saved import SavedVersions
-from yeto.learner.batches import Feed
-from yeto.learner.log import log
-from yeto.learner.manifest import Provenance
-from yeto.learner.options import Options
+from yeto.learner.snapshots.recipe import contract
+from yeto.learner.snapshots.snapshot import State
 from yeto.learner.token_data import TokenData
 from yeto.learner.trainer import Score, Trainer
+from yeto.learner.training.loop import TrainingLoop
+from yeto.learner.training.parts import TrainingParts
+from yeto.learner.training.state import TrainingState
+from yeto.learner.training.step_schedule import make_schedule
+from yeto.learner.versions.agenda import Agenda
+from yeto.learner.versions.duties import VersionDuties
+from yeto.learner.versions.publish import describe_trained, publish_trained
+from yeto.learner.versions.saved import SavedVersions
 
 _EXCHANGES: dict[ExchangeMode, type[IslandExchange]] = {
     ExchangeMode.WEIGHTS: WeightExchange,
@@ -92,20 +92,7 @@ def run_island(options: Options, arguments: Sequence[str] = ()) -> int:
 class Island:
     """One island's run once everything is loaded. Each method is called once, in this order."""
 
-    def __init__(
-        self,
-        options: Options,
-        trainer: Trainer | None = None,
-        process: Process | None = None,
-        *,
-        parts: Trainer | None = None,
-    ) -> None:
-        """`parts` is the first release's name for `trainer`."""
-        trainer = trainer or parts
-        if trainer is None or process is None:
-            raise TypeError("Island() needs a trainer and a process")
-        if assemble := getattr(trainer, "assemble_parts", None):  # See yeto.legacy.training.
-            assemble(options, process.ranks)
+    def __init__(self, options: Options, trainer: Trainer, process: Process) -> None:
         self._options = options = _settle_options(options, trainer, process)
         self._trainer = trainer
         self._parameters = trainer.parameters()

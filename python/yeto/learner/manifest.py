@@ -8,9 +8,9 @@ from typing import Any
 
 from yeto import _core, version
 from yeto.errors import YetoError
-from yeto.learner._private_text import keep_text
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import FLAGS, Options
+from yeto.learner.private_text import keep_text
 from yeto.text.tokenizer import file_digest, listing_digest
 
 

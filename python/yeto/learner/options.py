@@ -11,7 +11,6 @@ import re
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, make_dataclass, replace
-from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -26,7 +25,7 @@ from yeto._core.flags import (
 )
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
-from yeto.learner._exchange.mode import ExchangeMode
+from yeto.learner.exchange.mode import ExchangeMode
 
 
 class Flag(NamedTuple):
@@ -110,12 +109,8 @@ class Options(OptionValues):
 
     recipe: dict[str, Any]  # The given flags of the token cache, for `yeto._core.data.build`.
 
-    def __init__(self, *ordered: Any, **named: Any) -> None:
+    def __init__(self, **named: Any) -> None:
         """A flag that is left out has its default, so a new flag breaks no caller."""
-        if ordered:
-            count = len(ordered) + len(named)
-            names = import_module("yeto.legacy.option_order").option_order(count)[: len(ordered)]
-            named = dict(**dict(zip(names, ordered, strict=True)), **named)
         if "model" in named and self.__dataclass_fields__.keys() - named.keys():
             defaults = _values_of(parse_learner([b"--model=model", b"--data=data"]))
             _derive(defaults)

@@ -8,8 +8,8 @@ from typing import Any, Protocol, TypeVar
 
 import numpy as np
 
-from yeto.learner._snapshots.staging import Staging
 from yeto.learner.ranks import Ranks
+from yeto.learner.snapshots.staging import Staging
 
 T = TypeVar("T")
 

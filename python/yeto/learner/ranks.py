@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from yeto.learner._process.signals import Preempted
+from yeto.learner.process.signals import Preempted
 
 # Rank 0 sets this for the ranks that it starts itself.
 RANK_STORE = "YETO_RANK_STORE"

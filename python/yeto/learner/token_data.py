@@ -11,17 +11,17 @@ import numpy as np
 
 from yeto._core import mem
 from yeto._core.data import DataError
-from yeto.learner._data.context import fit_context
-from yeto.learner._data.fixed_feed import FixedFeed
-from yeto.learner._data.fixed_training import (
+from yeto.learner.batches import Feed, Leases, Step
+from yeto.learner.data.context import fit_context
+from yeto.learner.data.fixed_feed import FixedFeed
+from yeto.learner.data.fixed_training import (
     FixedTraining,
     choose_text_training,
     has_fixed_batches,
     with_published_rate,
 )
-from yeto.learner._data.step_size import ONE_EXAMPLE, StepSize, Training, plan_training
-from yeto.learner._data.text_samples import TextSamples, regroup
-from yeto.learner.batches import Feed, Leases, Step
+from yeto.learner.data.step_size import ONE_EXAMPLE, StepSize, Training, plan_training
+from yeto.learner.data.text_samples import TextSamples, regroup
 from yeto.learner.dataset import Dataset, check_share, plan
 from yeto.learner.log import log
 from yeto.learner.options import Options

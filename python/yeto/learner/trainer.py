@@ -15,10 +15,10 @@ from typing import Any, ClassVar, Protocol
 import numpy as np
 
 from yeto.errors import YetoError
-from yeto.learner._checks.check import check_inputs
-from yeto.learner._data.step_size import StepSize, Training
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.batches import Feed, Leases, Step
+from yeto.learner.checks.check import check_inputs
+from yeto.learner.data.step_size import StepSize, Training
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options

@@ -1,6 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reinforcement learning. README.md in this folder describes the parts."""
-
-from yeto._moved import install
-
-install()

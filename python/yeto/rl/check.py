@@ -16,29 +16,29 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
-from yeto.learner._checks.capabilities import require
-from yeto.learner._model.parent import image_size_warnings
 from yeto.learner.base import BaseFolder, open_model
+from yeto.learner.checks.capabilities import require
 from yeto.learner.log import log
 from yeto.learner.manifest import library_versions, trained_by
+from yeto.learner.model.parent import image_size_warnings
 from yeto.learner.options import Options
-from yeto.rl._prompts.prompts import Prompts
-from yeto.rl._rounds.adapter_rounding import correct_for_rounding
-from yeto.rl._teacher.teacher import find_teacher
-from yeto.rl._teacher.teacher_check import check_teacher
-from yeto.rl._user import user_code, user_packages
-from yeto.rl._user.variables import only_agent_variables
 from yeto.rl.agents import check_agent
 from yeto.rl.algorithms import AlgorithmSpec, check_loss_function, load_spec
 from yeto.rl.elastic.splits import check_elastic
 from yeto.rl.engines import check_engine, check_engine_flags, engine_name
 from yeto.rl.environments import _requirements_file
+from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.rewards import check_reward_flags, check_rewards
 from yeto.rl.rewards._code_tests import imported_modules
 from yeto.rl.rewards.built_in import is_code
+from yeto.rl.rounds.adapter_rounding import correct_for_rounding
 from yeto.rl.stores import parse_store
+from yeto.rl.teacher.teacher import find_teacher
+from yeto.rl.teacher.teacher_check import check_teacher
 from yeto.rl.trainers import choose_backend
 from yeto.rl.trainers.choice import check_images
+from yeto.rl.user import user_code, user_packages
+from yeto.rl.user.variables import only_agent_variables
 
 _THINKING_TOKENS_MIN = 2048
 _PLACEMENTS = {

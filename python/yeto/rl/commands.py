@@ -16,11 +16,11 @@ from typing import Any
 
 from yeto.errors import EXIT_CODES, YetoError, install_hint
 from yeto.learner.log import log
-from yeto.rl._transport.buffer import read_counts, read_segments
 from yeto.rl.ports import Store
 from yeto.rl.releases import list_releases, verify_releases
 from yeto.rl.samples import Episode, Group
 from yeto.rl.stores import trainer_store
+from yeto.rl.transport.buffer import read_counts, read_segments
 from yeto.terminal import show_controls
 from yeto.text.tokenizer import open_tokenizer
 
@@ -243,9 +243,9 @@ def _episodes(
 def _rescorer(learner_flags: Sequence[str], run: Path) -> Callable[[Group], Sequence[Episode]]:
     from yeto.learner.base import open_model
     from yeto.learner.options import parse
-    from yeto.rl._prompts.prompts import Prompts
-    from yeto.rl._user.user_packages import prepare_rewards
+    from yeto.rl.prompts.prompts import Prompts
     from yeto.rl.rewards import replay
+    from yeto.rl.user.user_packages import prepare_rewards
 
     with redirect_stdout(sys.stderr):  # The log must not get into JSON output.
         options = parse(learner_flags)

@@ -18,25 +18,25 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from yeto.errors import YetoError
-from yeto.learner._process.signals import Preempted, StopRequest
-from yeto.learner._reporting.metrics import Metrics
-from yeto.learner._versions.publish import publish_trained
 from yeto.learner.base import open_model
 from yeto.learner.cli import exit_code_of
 from yeto.learner.log import log
 from yeto.learner.manifest import Provenance, RlProvenance
 from yeto.learner.options import Options, parse
+from yeto.learner.process.signals import Preempted, StopRequest
 from yeto.learner.ranks import Ranks
-from yeto.rl._prompts.cybergym_tasks import Task, read_tasks
-from yeto.rl._prompts.prompts import Prompts
-from yeto.rl._rounds.update import Updater
-from yeto.rl._scoring.round_statistics import explain_no_variance, round_statistics
+from yeto.learner.reporting.metrics import Metrics
+from yeto.learner.versions.publish import publish_trained
 from yeto.rl.agents.single_turn import episode_of
 from yeto.rl.algorithms import load_spec
 from yeto.rl.check import check_flags
 from yeto.rl.ports import Generation, Sampling
+from yeto.rl.prompts.cybergym_tasks import Task, read_tasks
+from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.rewards.cybergym import CyberGym
+from yeto.rl.rounds.update import Updater
 from yeto.rl.samples import Episode, Group, Prompt, VersionSpan
+from yeto.rl.scoring.round_statistics import explain_no_variance, round_statistics
 
 _PROMPTS, _RESPONSES = "prompts.jsonl", "responses.jsonl"
 _BATCH_SIZE, _PREFILL_TOKENS = 64, 4096  # As in the hf engine.

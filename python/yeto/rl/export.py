@@ -17,8 +17,8 @@ from typing import Any
 from yeto import _core
 from yeto.errors import YetoError, first_line
 from yeto.json_text import parse_json
-from yeto.learner._snapshots import snapshot
-from yeto.learner._snapshots.snapshot_store import Copies
+from yeto.learner.snapshots import snapshot
+from yeto.learner.snapshots.snapshot_store import Copies
 from yeto.rl.releases import Fetcher
 from yeto.rl.releases.manifest import is_file_name, read_manifest, release_keys, version_of
 from yeto.rl.stores import open_store, trainer_store

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from yeto.rl._prompts.images import PromptImages
-from yeto.rl._rollouts.journal import Journal
+from yeto.rl.prompts.images import PromptImages
+from yeto.rl.rollouts.journal import Journal
 from yeto.rl.samples import Episode, Prompt, VersionSpan
 
 PROBE_TOKENS = 256

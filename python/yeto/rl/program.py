@@ -15,7 +15,7 @@ def prepare(options: Options, arguments: Sequence[str]) -> Callable[[], int]:
         from yeto.rl.elastic.supervisor import supervise
 
         return partial(supervise, options, arguments)
-    from yeto.learner._snapshots.checkpointer import saved_recipe_version
+    from yeto.learner.snapshots.checkpointer import saved_recipe_version
     from yeto.rl.startup import enter_environment
 
     saved = saved_recipe_version(options)
@@ -23,7 +23,7 @@ def prepare(options: Options, arguments: Sequence[str]) -> Callable[[], int]:
         arguments = [*arguments, f"--recipe-version={saved}"]  # It decides defaults.
         options = parse(arguments)
     enter_environment(options, arguments)
-    from yeto.rl._rounds import island
+    from yeto.rl.rounds import island
 
     island.import_libraries(options)
     return partial(island.run_island, options, arguments)

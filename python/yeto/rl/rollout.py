@@ -10,19 +10,19 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from yeto.learner._process.full_disk import ignoring_full_disk, protect_log
-from yeto.learner._process.kernel_cache import shared_kernels
-from yeto.learner._process.signals import PREEMPTED, claim_stop_signals
-from yeto.learner._reporting.log_times import add_times
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.cli import exit_code_of
 from yeto.learner.log import log
 from yeto.learner.options import Options, parse
-from yeto.rl._prompts.prompts import Prompts
-from yeto.rl._rollouts.worker import RolloutWorker
-from yeto.rl._transport.attachment import Attachment
+from yeto.learner.process.full_disk import ignoring_full_disk, protect_log
+from yeto.learner.process.kernel_cache import shared_kernels
+from yeto.learner.process.signals import PREEMPTED, claim_stop_signals
+from yeto.learner.reporting.log_times import add_times
+from yeto.rl.prompts.prompts import Prompts
+from yeto.rl.rollouts.worker import RolloutWorker
 from yeto.rl.startup import prepare_rollout
 from yeto.rl.stores import trainer_store
+from yeto.rl.transport.attachment import Attachment
 
 
 def main() -> int:

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from yeto.rl._prompts.images import PromptImages
+from yeto.rl.prompts.images import PromptImages
 
 Message = Mapping[str, Any]  # In the form of the OpenAI chat API.
 

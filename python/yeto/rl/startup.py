@@ -13,12 +13,12 @@ from yeto.learner.cli import exit_code_of
 from yeto.learner.log import log
 from yeto.learner.options import Options, parse
 from yeto.learner.ranks import follows
-from yeto.rl._user import user_packages
 from yeto.rl.engines.settings import engine_environment
 from yeto.rl.environments import Environment
 from yeto.rl.environments.interpreter import base_python, has_moved, move_to
 from yeto.rl.rewards import prepare_sandbox
 from yeto.rl.trainers import choose_backend
+from yeto.rl.user import user_packages
 
 
 def environments_of(options: Options, trains: bool) -> list[Environment]:

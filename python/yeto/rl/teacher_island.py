@@ -7,24 +7,24 @@ import os
 import sys
 from pathlib import Path
 
-from yeto.learner._process.full_disk import protect_log
-from yeto.learner._reporting.log_times import add_times
 from yeto.learner.cli import exit_code_of
 from yeto.learner.log import log
 from yeto.learner.options import parse
-from yeto.rl._rollouts.worker import engine_devices, first_error
-from yeto.rl._teacher.teacher import (
+from yeto.learner.process.full_disk import protect_log
+from yeto.learner.reporting.log_times import add_times
+from yeto.rl.engines import open_pool
+from yeto.rl.engines.settings import Settings
+from yeto.rl.rollout import heartbeat, until_signal
+from yeto.rl.rollouts.worker import engine_devices, first_error
+from yeto.rl.startup import prepare_rollout
+from yeto.rl.teacher.teacher import (
     Teacher,
     find_teacher,
     island_options,
     teacher_settings,
     teacher_store,
 )
-from yeto.rl._teacher.teacher_queue import serve_queue
-from yeto.rl.engines import open_pool
-from yeto.rl.engines.settings import Settings
-from yeto.rl.rollout import heartbeat, until_signal
-from yeto.rl.startup import prepare_rollout
+from yeto.rl.teacher.teacher_queue import serve_queue
 
 
 def main() -> int:

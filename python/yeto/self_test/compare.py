@@ -13,8 +13,8 @@ import torch
 
 from yeto.backends.torch.devices import device_kind
 from yeto.errors import YetoError, first_line
-from yeto.learner._checks.backend import load_backend
-from yeto.learner._data.step_size import StepSize
+from yeto.learner.checks.backend import load_backend
+from yeto.learner.data.step_size import StepSize
 from yeto.learner.log import log
 from yeto.learner.options import Options, parse
 from yeto.learner.parameters import Parameters

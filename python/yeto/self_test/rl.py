@@ -23,9 +23,9 @@ from yeto.errors import YetoError
 from yeto.learner.cli import exit_code_of
 from yeto.learner.options import parse
 from yeto.report.records import read_metrics
-from yeto.rl._rollouts.process import start_child
 from yeto.rl.engines import device_of, engine_name, memory
 from yeto.rl.environments import Environment
+from yeto.rl.rollouts.process import start_child
 from yeto.self_test.cases import Finding
 from yeto.self_test.inputs import write_inputs
 

@@ -15,7 +15,7 @@ Result<Json> call_gguf_helper(const GgufOptions& options, std::string_view metho
                               const Json& params) {
   YETO_ASSIGN(const std::string request, bridge::request_line(1, method, compact_json(params)));
   YETO_ASSIGN(const Captured run,
-              run_captured({options.python, "-P", "-m", "yeto._gguf", request}, options.on_message,
+              run_captured({options.python, "-P", "-m", "yeto.gguf", request}, options.on_message,
                            [&] { return !options.cancelled(); }));
   if (options.cancelled()) {
     return fail(ErrorCode::kClosed, "--gguf was interrupted");

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// `yeto merge --gguf`. python/yeto/_gguf does the work, with the user's llama.cpp.
+// `yeto merge --gguf`. python/yeto/gguf does the work, with the user's llama.cpp.
 #pragma once
 
 #include "yeto/adapter/merge.h"

@@ -27,7 +27,7 @@ LimitScale limit_scale_of(const Json& json) {
   return out;
 }
 
-// As `rescaled` in rl/_scoring/limit_reward.py, by which a trainer compares its own versions.
+// As `rescaled` in rl/scoring/limit_reward.py, by which a trainer compares its own versions.
 double rescaled_score(const BestVersion& version, const LimitScale& now) {
   double score = version.score;
   for (const auto& [source, then] : version.limit_scale) {

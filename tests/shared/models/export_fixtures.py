@@ -11,10 +11,10 @@ from shared.models.family_fixtures import open_published
 from shared.models.model_fixtures import load, make_options, stir
 from yeto.backends.pretrained import load_tokenizer
 from yeto.backends.serving import ServingFiles
-from yeto.learner._snapshots import snapshot
-from yeto.learner._versions.publish import publish_description
 from yeto.learner.base import open_base
 from yeto.learner.manifest import Provenance
+from yeto.learner.snapshots import snapshot
+from yeto.learner.versions.publish import publish_description
 from yeto.tasks.causal_lm.artifact import Saver
 
 

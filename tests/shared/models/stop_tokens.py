@@ -10,8 +10,8 @@ from transformers import AutoModelForCausalLM, AutoTokenizer
 
 from shared.models.chat_fixtures import talk, write_rows
 from shared.models.model_fixtures import make_family
-from yeto.learner._model.stop_rows import untrained_ids
 from yeto.learner.base import open_base
+from yeto.learner.model.stop_rows import untrained_ids
 
 UNUSED = 30  # With its row frozen, the stop token cannot get more than 1 / 31.
 FLAGS = "--device cpu --seq-len 64 --inner-lr 0.03 --warmup 0".split()

@@ -10,7 +10,7 @@ from shared.rl.rl_agent_fixtures import (
     make_chat,
     run_episodes,
 )
-from yeto.rl._user import user_code
+from yeto.rl.user import user_code
 
 END = "<|im_end|>"
 

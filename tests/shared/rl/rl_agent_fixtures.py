@@ -11,9 +11,9 @@ from types import SimpleNamespace
 from shared.models.chat_fixtures import make_tokenizer
 from shared.models.template_shapes import SHAPES
 from shared.paths import ROOT
-from yeto.rl._prompts.chat import ChatTokenizer
 from yeto.rl.agents import open_agent
 from yeto.rl.ports import Generation, Sampling
+from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.samples import Prompt, VersionSpan
 
 EXAMPLES = ROOT / "examples" / "rl"

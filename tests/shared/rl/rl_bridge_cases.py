@@ -16,7 +16,7 @@ from shared.rl.rl_agent_fixtures import (
     make_chat,
     run_episodes,
 )
-from yeto.rl._user import user_code
+from yeto.rl.user import user_code
 
 HOST, GUEST = "10.77.0.1", "10.77.0.2"
 CLIENT = """

@@ -42,7 +42,7 @@ def always(sample):
 _FORKS = multiprocessing.get_context("forkserver")
 _FORKS.set_forkserver_preload(
     [
-        "yeto.rl._rounds.island",
+        "yeto.rl.rounds.island",
         "yeto.rl.trainers.native",
         "yeto.rl.engines.hf_server",
         "peft",

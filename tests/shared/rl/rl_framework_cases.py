@@ -22,13 +22,13 @@ from shared.rl.rl_trainer_fixtures import (
     rl_options,
 )
 from yeto.errors import YetoError
-from yeto.learner._exchange.boundary import Exchange
-from yeto.learner._snapshots.checkpointer import Checkpointer, trainer_state_in
+from yeto.learner.exchange.boundary import Exchange
 from yeto.learner.ranks import Ranks
+from yeto.learner.snapshots.checkpointer import Checkpointer, trainer_state_in
 from yeto.learner.trainer import TrainerState
-from yeto.rl._rounds.update import Updater, weightless_sample
 from yeto.rl.algorithms import load_spec
 from yeto.rl.algorithms.loss import TokenLoss, Tokens
+from yeto.rl.rounds.update import Updater, weightless_sample
 from yeto.rl.trainers import find_trainer
 from yeto.rl.trainers.port import TrainingSample
 

@@ -20,12 +20,12 @@ from shared.models.vision_fixtures import as_generated, make_vision_model, pictu
 from shared.rl.rl_prompt_fixtures import rl_options, write_jsonl
 from yeto.errors import YetoError
 from yeto.learner.ranks import Ranks
-from yeto.rl._prompts.prompts import Prompts
-from yeto.rl._rounds.probe import Prober
 from yeto.rl.agents.single_turn import SingleTurn
 from yeto.rl.algorithms import load_spec
 from yeto.rl.engines import open_engines
 from yeto.rl.ports import Policy, Sampling
+from yeto.rl.prompts.prompts import Prompts
+from yeto.rl.rounds.probe import Prober
 from yeto.rl.samples import Group
 from yeto.rl.trainers import find_trainer
 

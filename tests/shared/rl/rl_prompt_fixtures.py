@@ -9,7 +9,7 @@ from tempfile import mkdtemp
 from shared.models.chat_fixtures import make_tokenizer
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import parse
-from yeto.rl._prompts.prompts import Prompts
+from yeto.rl.prompts.prompts import Prompts
 
 CONTEXT = 4096
 

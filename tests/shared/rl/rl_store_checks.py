@@ -16,8 +16,8 @@ from shared.s3_server import s3
 from yeto.bridge import modal_volume
 from yeto.bridge import store as bridge
 from yeto.errors import YetoError
-from yeto.learner._snapshots import snapshot
-from yeto.learner._snapshots.snapshot_store import Copies
+from yeto.learner.snapshots import snapshot
+from yeto.learner.snapshots.snapshot_store import Copies
 from yeto.rl.stores import check_store, open_store, trainer_store
 
 __all__ = ["s3"]  # a fixture

@@ -10,8 +10,8 @@ import torch
 from shared.models.model_fixtures import VOCABULARY, make_options, stir
 from shared.paths import ROOT
 from yeto.learner.ranks import Ranks
-from yeto.rl._rounds.update import Updater
 from yeto.rl.algorithms import load_spec
+from yeto.rl.rounds.update import Updater
 from yeto.rl.samples import Episode, Group, Sample, VersionSpan
 from yeto.rl.trainers import find_trainer
 

@@ -20,8 +20,8 @@ from yeto.backends.megatron.checkpoint import Checkpoint
 from yeto.backends.megatron.trainer import MegatronTrainer
 from yeto.backends.torch.trainer import TorchTrainer
 from yeto.errors import YetoError
-from yeto.learner._data.step_size import StepSize
 from yeto.learner.cli import main
+from yeto.learner.data.step_size import StepSize
 from yeto.learner.options import parse
 from yeto.learner.ranks import Ranks
 

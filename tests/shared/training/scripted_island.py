@@ -11,9 +11,9 @@ import pytest
 import torch
 
 from shared.training.fake_boundary import FakeBoundary
-from yeto.learner._process.signals import SIGNALS
 from yeto.learner.cli import main
 from yeto.learner.options import Options
+from yeto.learner.process.signals import SIGNALS
 from yeto.tasks.causal_lm.loss import TargetLoss
 
 
@@ -67,7 +67,7 @@ def scripted(monkeypatch: pytest.MonkeyPatch, **script: Any) -> list[FakeBoundar
         made.append(FakeBoundary(views, **script))
         return made[-1]
 
-    monkeypatch.setattr("yeto.learner._exchange.base.connect", connect)
+    monkeypatch.setattr("yeto.learner.exchange.base.connect", connect)
     return made
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import torch
 
 from shared.training.scripted_island import flags
-from yeto.learner._snapshots.snapshot import State, newest
+from yeto.learner.snapshots.snapshot import State, newest
 
 FULL = ["--tuning", "full", "--inner-lr", "0.001"]
 

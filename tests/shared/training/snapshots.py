@@ -12,9 +12,9 @@ from typing import Any
 import torch
 
 from shared.training.scripted_island import metrics_of
-from yeto.learner._snapshots.snapshot import State, Writer, newest
-from yeto.learner._training.loop import TrainingLoop
 from yeto.learner.cli import main
+from yeto.learner.snapshots.snapshot import State, Writer, newest
+from yeto.learner.training.loop import TrainingLoop
 
 KILLED = -signal.SIGKILL
 

@@ -7,11 +7,11 @@ TRAINING = (
     "peft", "transformers.models.llama.modeling_llama", "transformers.models.qwen3.modeling_qwen3",
     "diffusers.pipelines.pipeline_utils", "numpy.ma", "aiohttp.web", "yeto.learner.cli",
     "yeto.learner.island", "yeto.backends.torch.trainer", "yeto.tasks.causal_lm.task",
-    "yeto.tasks.diffusion.task", "yeto.rl.check", "yeto.rl.startup", "yeto.rl._rounds.island",
+    "yeto.tasks.diffusion.task", "yeto.rl.check", "yeto.rl.startup", "yeto.rl.rounds.island",
     "yeto.rl.trainers.native", "yeto.rl.engines.hf_decoder",
 )  # fmt: skip
 MODULES = {
-    "yeto._gguf", "yeto.learner", "yeto.learner.compare", "yeto.learner._evaluation.eval_worker",
+    "yeto.gguf", "yeto.learner", "yeto.learner.compare", "yeto.learner.evaluation.eval_worker",
     "yeto.preflight", "yeto.rl.commands", "yeto.rl.engines.hf_server", "yeto.rl.export",
     "yeto.rl.rollout", "yeto.rl.teacher_island", "yeto.self_test", "yeto.self_test.megatron",
     "yeto.self_test.rl", "yeto.tasks.diffusion",

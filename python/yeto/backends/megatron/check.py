@@ -8,8 +8,8 @@ from typing import Any
 from yeto.backends.megatron.layout import SUPPORTS, USE_TORCH, check_model, check_vocabulary
 from yeto.backends.pretrained import load_tokenizer, token_count
 from yeto.errors import YetoError
-from yeto.learner._checks.backend import refuse_unsupported
 from yeto.learner.base import open_model
+from yeto.learner.checks.backend import refuse_unsupported
 from yeto.learner.options import Options
 
 

@@ -3,12 +3,11 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from importlib import import_module
 from typing import Any
 
 from yeto.errors import YetoError
-from yeto.learner._checks.capabilities import facts_of, limits_of, trainer_of
 from yeto.learner.base import BaseFolder
+from yeto.learner.checks.capabilities import facts_of, limits_of, trainer_of
 from yeto.learner.options import Options
 
 Limits = Mapping[str, Sequence[Any]]
@@ -38,9 +37,3 @@ def stage_layers(layers: int, stages: int) -> list[range]:
     another one."""
     ends = [-(-layers * stage // stages) for stage in range(stages + 1)]
     return [range(begin, end) for begin, end in zip(ends, ends[1:], strict=False)]
-
-
-def __getattr__(name: str) -> Any:
-    if name not in ("check_config", "check_sizes", "check_divides"):
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module("yeto.legacy.megatron_layout"), name)

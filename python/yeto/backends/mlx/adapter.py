@@ -16,8 +16,8 @@ import numpy as np
 from safetensors.numpy import load_file, save_file
 
 from yeto.errors import YetoError
-from yeto.learner._model.lora_scale import plain_alpha
 from yeto.learner.lora_init import initial_values
+from yeto.learner.model.lora_scale import plain_alpha
 from yeto.learner.options import Options
 
 

@@ -9,8 +9,8 @@ from typing import Any
 
 from yeto.backends.pretrained import load_config
 from yeto.errors import YetoError
-from yeto.learner._model import targets
 from yeto.learner.base import BaseFolder
+from yeto.learner.model import targets
 from yeto.learner.options import Options
 
 # The module of mlx_lm.models for each model type.

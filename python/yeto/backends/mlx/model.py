@@ -21,9 +21,9 @@ from yeto.backends.mlx.config import (
 )
 from yeto.backends.mlx.nf4 import Nf4Linear, round_experts
 from yeto.errors import YetoError, first_line
-from yeto.learner._model import targets
-from yeto.learner._model.targets import follows_tool
 from yeto.learner.base import BaseFolder
+from yeto.learner.model import targets
+from yeto.learner.model.targets import follows_tool
 from yeto.learner.options import Options
 
 

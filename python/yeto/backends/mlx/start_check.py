@@ -17,8 +17,8 @@ from yeto.backends.mlx.model import Model, continue_row, stored_weights
 from yeto.backends.mlx.packed import Spans, run_block
 from yeto.backends.mlx.reference import Reference
 from yeto.errors import YetoError
-from yeto.learner._model import targets
 from yeto.learner.base import BaseFolder
+from yeto.learner.model import targets
 from yeto.learner.options import Options
 
 _ROWS = 9, 15

@@ -21,19 +21,19 @@ from yeto.backends.serving import (
     stop_token_notes,
 )
 from yeto.errors import YetoError, install_hint
-from yeto.learner._checks.capabilities import limits_of
-from yeto.learner._checks.check import check_inputs
-from yeto.learner._model.inheritance import Inheritance, TrainedModules, split_parent
-from yeto.learner._model.parent import find_parent
-from yeto.learner._model.start_model import start_model
-from yeto.learner._model.stop_rows import choose_stop_rows
-from yeto.learner._model.stop_tokens import trained_stop_ids, uses_call_format, uses_chat_template
-from yeto.learner._model.targets import follows_tool
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.batches import Step
+from yeto.learner.checks.capabilities import limits_of
+from yeto.learner.checks.check import check_inputs
 from yeto.learner.dataset import open_dataset
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
+from yeto.learner.model.inheritance import Inheritance, TrainedModules, split_parent
+from yeto.learner.model.parent import find_parent
+from yeto.learner.model.start_model import start_model
+from yeto.learner.model.stop_rows import choose_stop_rows
+from yeto.learner.model.stop_tokens import trained_stop_ids, uses_call_format, uses_chat_template
+from yeto.learner.model.targets import follows_tool
 from yeto.learner.options import Options
 from yeto.learner.parameters import Parameters
 from yeto.learner.ranks import Ranks

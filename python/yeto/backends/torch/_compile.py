@@ -15,7 +15,7 @@ from torch.utils._pytree import tree_leaves, tree_map_only
 from yeto.backends.torch.cuda import OutOfMemoryErrors
 from yeto.backends.torch.devices import kind_of
 from yeto.errors import first_line
-from yeto.learner._fast_paths import FastPath, is_on
+from yeto.learner.fast_paths import FastPath, is_on
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
 

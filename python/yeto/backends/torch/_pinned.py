@@ -10,8 +10,8 @@ import torch
 from yeto.backends.torch.devices import kind_of
 from yeto.errors import first_line
 from yeto.host import host_bytes
-from yeto.learner._snapshots.staging import Staging
 from yeto.learner.log import log
+from yeto.learner.snapshots.staging import Staging
 
 _HOST_SHARE = 0.5  # The most that the processes of all devices pin together.
 _BLOCK_BYTES = 1 << 30

@@ -17,8 +17,8 @@ from yeto.backends.torch.devices import kind_of
 from yeto.backends.torch.optimizer import Optimizer
 from yeto.backends.torch.task import MicroBatch
 from yeto.errors import YetoError
-from yeto.learner._data.fixed_feed import FixedStep
 from yeto.learner.batches import Step, Work
+from yeto.learner.data.fixed_feed import FixedStep
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
 from yeto.learner.ranks import Ranks

@@ -11,8 +11,8 @@ from packaging.version import Version
 
 from yeto.backends.torch.device import Device
 from yeto.errors import first_line
-from yeto.learner._process.crash import is_out_of_memory
 from yeto.learner.log import log
+from yeto.learner.process.crash import is_out_of_memory
 
 
 class Cuda(Device):

@@ -11,8 +11,8 @@ from yeto.backends.torch.cuda import Cuda
 from yeto.backends.torch.device import Device
 from yeto.backends.torch.npu import Npu
 from yeto.errors import YetoError
-from yeto.learner._checks.capabilities import overflows_fp16
 from yeto.learner.base import open_model
+from yeto.learner.checks.capabilities import overflows_fp16
 from yeto.learner.options import Options
 
 # --device auto takes the first one that is available.

@@ -20,7 +20,7 @@ import torch
 from yeto.backends.torch._rendezvous import LOOPBACK, keep_collectives_on_loopback, serve_store
 from yeto.backends.torch.devices import available_kind, device_kind
 from yeto.host import exit_with_parent
-from yeto.learner._process.signals import PREEMPTED
+from yeto.learner.process.signals import PREEMPTED
 from yeto.learner.ranks import RANK_STORE, Ranks
 
 # Rank 0 may wait for the syncer for as long as it likes, and the others wait for rank 0.

@@ -15,7 +15,7 @@ from transformers.pytorch_utils import Conv1D
 
 from yeto.backends.torch._lora_groups import LoraGroup
 from yeto.backends.torch._lora_products import Projection, Recomputed, project
-from yeto.learner._fast_paths import FastPath, is_on
+from yeto.learner.fast_paths import FastPath, is_on
 
 __all__ = ["LoraLinear", "Recomputed", "dense_weight"]
 

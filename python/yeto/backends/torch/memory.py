@@ -15,9 +15,9 @@ from yeto import home
 from yeto._core import mem
 from yeto.backends.torch.devices import device_kind
 from yeto.backends.torch.model import TrainableModel
-from yeto.learner._checks.capabilities import expert_rank
-from yeto.learner._fast_paths import FastPath, is_on, kernels_key
-from yeto.learner._model.targets import quantizes_experts
+from yeto.learner.checks.capabilities import expert_rank
+from yeto.learner.fast_paths import FastPath, is_on, kernels_key
+from yeto.learner.model.targets import quantizes_experts
 from yeto.learner.options import Options
 from yeto.text._image_limits import ImageLimits
 

@@ -14,10 +14,10 @@ from yeto.backends.torch.mirrors import Mirrors
 from yeto.backends.torch.offload import restore
 from yeto.backends.torch.shard import Shards
 from yeto.learner import lora_init
-from yeto.learner._model.inheritance import Inheritance
-from yeto.learner._snapshots.staging import Staging
+from yeto.learner.model.inheritance import Inheritance
 from yeto.learner.parameters import Parameters, Slice
 from yeto.learner.ranks import Ranks
+from yeto.learner.snapshots.staging import Staging
 
 T = TypeVar("T")
 _BUCKET = 1 << 22  # values that are copied together for one broadcast between ranks

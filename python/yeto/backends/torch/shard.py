@@ -17,8 +17,8 @@ import torch
 
 from yeto.backends.torch import fsdp_compat
 from yeto.errors import YetoError
-from yeto.learner._process.full_disk import waiting_for_space
 from yeto.learner.parameters import Slice
+from yeto.learner.process.full_disk import waiting_for_space
 from yeto.learner.ranks import Ranks
 
 T = TypeVar("T")

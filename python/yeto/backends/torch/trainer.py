@@ -27,15 +27,15 @@ from yeto.backends.torch.offload import restore
 from yeto.backends.torch.optimizer import Optimizer, tensor_roles
 from yeto.backends.torch.shard import gather_rows
 from yeto.backends.torch.task import Loss, MicroBatch, Task, TaskBase, find_task, tally_of
-from yeto.learner import _fast_paths as fast_paths
-from yeto.learner._data.fixed_training import (
+from yeto.learner import fast_paths
+from yeto.learner.base import BaseFolder
+from yeto.learner.batches import Step
+from yeto.learner.data.fixed_training import (
     samples_per_island,
     samples_per_rank,
     with_min_micro_batch,
 )
-from yeto.learner._data.step_size import ONE_EXAMPLE
-from yeto.learner.base import BaseFolder
-from yeto.learner.batches import Step
+from yeto.learner.data.step_size import ONE_EXAMPLE
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options

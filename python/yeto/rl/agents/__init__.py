@@ -13,9 +13,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from yeto.learner.options import Options
-from yeto.rl._prompts.chat import ChatTokenizer
 from yeto.rl.agents.single_turn import SingleTurn, stop_strings
 from yeto.rl.ports import Agent, Engine
+from yeto.rl.prompts.chat import ChatTokenizer
 
 
 @asynccontextmanager

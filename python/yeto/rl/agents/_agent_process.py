@@ -12,14 +12,14 @@ from dataclasses import dataclass, field, replace
 
 from yeto.errors import YetoError
 from yeto.learner.options import Options
-from yeto.rl._prompts.chat import ChatTokenizer
-from yeto.rl._rollouts.journal import Call, Journal
-from yeto.rl._rollouts.process import Child, start_child
-from yeto.rl._rollouts.serving_clock import ServingClock
-from yeto.rl._user.variables import agent_variables
 from yeto.rl.agents import _messages as messages
 from yeto.rl.ports import Agent, Engine, Sampling
+from yeto.rl.prompts.chat import ChatTokenizer
+from yeto.rl.rollouts.journal import Call, Journal
+from yeto.rl.rollouts.process import Child, start_child
+from yeto.rl.rollouts.serving_clock import ServingClock
 from yeto.rl.samples import Episode, Prompt
+from yeto.rl.user.variables import agent_variables
 
 _EXIT_SECONDS = 90  # An environment may have to release its sandboxes.
 

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 
 from yeto.errors import YetoError
 from yeto.learner.options import Options
-from yeto.rl._prompts.chat import ChatTokenizer
-from yeto.rl._rollouts.journal import Call
 from yeto.rl.ports import Generation, Sampling
+from yeto.rl.prompts.chat import ChatTokenizer
+from yeto.rl.rollouts.journal import Call
 from yeto.rl.samples import Episode, Prompt
 
 _SIZE_BYTES = 8

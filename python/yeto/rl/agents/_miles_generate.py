@@ -22,16 +22,16 @@ from numpy.typing import NDArray
 
 from yeto.errors import YetoError
 from yeto.learner.options import Options
-from yeto.rl._prompts.chat import ChatTokenizer
-from yeto.rl._user import stand_ins, user_code
 from yeto.rl.agents.env_arguments import env_arguments
 from yeto.rl.agents.multi_turn import Outcome, checked_reward, is_policy_failure
 from yeto.rl.agents.recorder import Recorder
 from yeto.rl.agents.server import ChatServer
 from yeto.rl.agents.single_turn import stop_strings
 from yeto.rl.agents.user_threads import UserError, UserThread
+from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.rewards.conventions import MILES_LABEL, WHOLE_RESPONSE, answer_of, miles_metadata
 from yeto.rl.samples import Episode, Prompt, Sample, VersionSpan
+from yeto.rl.user import stand_ins, user_code
 
 _CONNECTIONS = 1 << 16  # Of Miles' HTTP client. Yeto limits the episodes itself.
 # What Miles' own helpers read in `args`, for features that are off here.

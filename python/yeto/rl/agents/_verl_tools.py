@@ -13,20 +13,20 @@ from types import SimpleNamespace
 from typing import Any
 
 from yeto.errors import YetoError
-from yeto.learner._process.outage import is_network_error
 from yeto.learner.log import log
 from yeto.learner.options import Options
-from yeto.rl._prompts.chat import ChatTokenizer
-from yeto.rl._user import stand_ins, user_code
-from yeto.rl._user.tool_config import ToolEntry, read_tools, resolved
+from yeto.learner.process.outage import is_network_error
 from yeto.rl.agents import environments
 from yeto.rl.agents.env_arguments import env_arguments
 from yeto.rl.agents.multi_turn import Outcome, Player
 from yeto.rl.agents.recorder import Turn
 from yeto.rl.agents.replies import Tools
 from yeto.rl.agents.user_threads import UserError, UserLoop, UserThread
+from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.rewards.conventions import WHOLE_RESPONSE
 from yeto.rl.samples import Message, Prompt
+from yeto.rl.user import stand_ins, user_code
+from yeto.rl.user.tool_config import ToolEntry, read_tools, resolved
 
 _SIDES = ("left", "middle", "right")
 

@@ -11,7 +11,6 @@ from copy import deepcopy
 from typing import Any, NamedTuple, Protocol
 
 from yeto.errors import YetoError
-from yeto.rl._scoring.limit_reward import FINAL_PENALTY
 from yeto.rl.agents.env_arguments import env_config
 from yeto.rl.agents.multi_turn import Outcome, Player, checked_reward
 from yeto.rl.agents.recorder import LimitReached, Recorder, Request, Turn
@@ -19,6 +18,7 @@ from yeto.rl.agents.replies import Tools
 from yeto.rl.agents.tool_schema import tool_schema
 from yeto.rl.agents.user_threads import UserError, UserThread
 from yeto.rl.samples import Message, Prompt
+from yeto.rl.scoring.limit_reward import FINAL_PENALTY
 
 _CLOSE_SECONDS = 10
 _FIRST_HELDOUT_SEED = 1 << 31

@@ -14,13 +14,13 @@ from subprocess import CalledProcessError
 from typing import Any, NamedTuple
 
 from yeto.errors import YetoError
-from yeto.learner._process.outage import is_network_error
-from yeto.rl._rollouts.episode_guard import GAVE_UP_IN_PAUSE
+from yeto.learner.process.outage import is_network_error
 from yeto.rl.agents._access import without_tokens
 from yeto.rl.agents.recorder import Model, Recorder
 from yeto.rl.agents.server import ChatServer
 from yeto.rl.agents.user_threads import UserError, UserLoop, UserThread
 from yeto.rl.ports import Sampling
+from yeto.rl.rollouts.episode_guard import GAVE_UP_IN_PAUSE
 from yeto.rl.samples import Episode, Prompt, plain_value
 
 _ERROR_CHARACTERS_MAX = 1000

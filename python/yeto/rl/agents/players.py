@@ -14,13 +14,9 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from yeto.errors import YetoError
-from yeto.learner._checks.capabilities import require
+from yeto.learner.checks.capabilities import require
 from yeto.learner.log import log
 from yeto.learner.options import Options
-from yeto.rl._prompts.chat import ChatTokenizer
-from yeto.rl._rollouts.serving_clock import ServingClock
-from yeto.rl._user import stand_ins, user_code
-from yeto.rl._user.verifiers_name import is_verifiers
 from yeto.rl.agents import _miles_generate, _verl_tools, environments, verifiers_player
 from yeto.rl.agents._access import Address
 from yeto.rl.agents.apis._generate import Generate
@@ -33,6 +29,10 @@ from yeto.rl.agents.server import ChatServer
 from yeto.rl.agents.tool_schema import tool_schema
 from yeto.rl.agents.user_threads import UserLoop
 from yeto.rl.ports import Agent, Generator
+from yeto.rl.prompts.chat import ChatTokenizer
+from yeto.rl.rollouts.serving_clock import ServingClock
+from yeto.rl.user import stand_ins, user_code
+from yeto.rl.user.verifiers_name import is_verifiers
 
 _BODY_BYTES_MIN, _BODY_BYTES_PER_TOKEN = 1 << 20, 32
 

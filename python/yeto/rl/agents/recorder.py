@@ -19,11 +19,11 @@ from typing import Any
 import numpy as np
 
 from yeto.errors import YetoError
-from yeto.rl._prompts.chat import ChatTokenizer
-from yeto.rl._rollouts.journal import Call, Journal
-from yeto.rl._rollouts.serving_clock import ServingClock
 from yeto.rl.agents.replies import Reply, ReplyParser, Tools, reply_in, without_beginning
 from yeto.rl.ports import Generation, Generator, Sampling
+from yeto.rl.prompts.chat import ChatTokenizer
+from yeto.rl.rollouts.journal import Call, Journal
+from yeto.rl.rollouts.serving_clock import ServingClock
 from yeto.rl.samples import Episode, Message, Prompt, Sample, VersionSpan
 from yeto.text.conversation import THINK_CLOSE, THINK_OPEN
 

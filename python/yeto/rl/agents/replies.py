@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
-from yeto.rl._prompts.chat import ChatTokenizer
-from yeto.rl._prompts.reasoning import without_partial_marker
+from yeto.rl.prompts.chat import ChatTokenizer
+from yeto.rl.prompts.reasoning import without_partial_marker
 from yeto.rl.rewards.reasoning import final_answer, with_tags
 from yeto.rl.samples import Message
 from yeto.text.conversation import THINK_CLOSE, THINK_OPEN

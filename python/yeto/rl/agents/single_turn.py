@@ -11,8 +11,8 @@ import numpy as np
 
 from yeto.errors import YetoError
 from yeto.learner.options import Options
-from yeto.rl._prompts.chat import ChatTokenizer
 from yeto.rl.ports import Engine, Generation, Sampling
+from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.samples import Episode, Prompt, Sample, VersionSpan
 
 _PIECE_TOKENS_MIN = 32

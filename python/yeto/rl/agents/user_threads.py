@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from queue import SimpleQueue
 from typing import Any
 
-from yeto.learner._process.signals import unblock_term
+from yeto.learner.process.signals import unblock_term
 
 _RESPONSE_SECONDS = 1.0
 

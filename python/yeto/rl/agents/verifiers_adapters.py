@@ -15,8 +15,8 @@ from types import ModuleType
 from typing import Any
 
 from yeto.errors import YetoError
-from yeto.rl._user import user_code
 from yeto.rl.agents.apis.base import MODEL_NAME, Json
+from yeto.rl.user import user_code
 
 _PLUGIN = "yeto_taskset"
 _NO_ENDPOINT = "unset://give-this-client-a-base-url"

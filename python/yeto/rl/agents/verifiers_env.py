@@ -19,12 +19,12 @@ from itertools import islice
 from typing import Any
 
 from yeto.errors import YetoError
-from yeto.learner._process.signals import unblock_term
-from yeto.rl._user.user_code import describe_error
+from yeto.learner.process.signals import unblock_term
 from yeto.rl.agents._access import keep_tokens_out_of_logs
 from yeto.rl.agents.env_arguments import parse_settings
 from yeto.rl.agents.verifiers_adapters import Adapter, Json, load_adapter
 from yeto.rl.samples import plain_value
+from yeto.rl.user.user_code import describe_error
 
 LINE_BYTES_MAX = 1 << 28
 

@@ -14,13 +14,13 @@ from typing import Any
 
 from yeto.errors import YetoError
 from yeto.learner.options import Options
-from yeto.rl._rollouts.process import start_child
 from yeto.rl.agents.multi_turn import Outcome, Player, checked_reward
 from yeto.rl.agents.recorder import Recorder
 from yeto.rl.agents.server import ChatServer
 from yeto.rl.agents.user_threads import UserError, UserThread
 from yeto.rl.agents.verifiers_env import LINE_BYTES_MAX, send
 from yeto.rl.environments.interpreter import base_python, base_variables
+from yeto.rl.rollouts.process import start_child
 from yeto.rl.samples import Prompt
 
 _LOAD_SECONDS = 1800  # An environment may download its data set.

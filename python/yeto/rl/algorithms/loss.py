@@ -7,9 +7,9 @@ import torch
 
 from yeto.backends.torch.cuda import OutOfMemoryErrors
 from yeto.errors import YetoError
-from yeto.rl._user.user_code import describe_error
 from yeto.rl.algorithms.advantages import LOG_RATIO_MAX, kl_estimate
 from yeto.rl.algorithms.spec import AlgorithmSpec, load_loss_function
+from yeto.rl.user.user_code import describe_error
 
 _ENTROPY_LOG_RATIO_MAX = 1.0  # Keeps one token from dominating a step.
 

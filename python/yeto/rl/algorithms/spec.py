@@ -12,9 +12,9 @@ from dataclasses import asdict, dataclass, field, fields
 from typing import Any
 
 from yeto.errors import YetoError, first_line
-from yeto.learner._checks.capabilities import require
+from yeto.learner.checks.capabilities import require
 from yeto.learner.options import Options
-from yeto.rl._user import user_code
+from yeto.rl.user import user_code
 
 SCHEMA = "yeto.algorithm/1"
 _FILE_BYTES_MAX = 1 << 16

@@ -9,7 +9,7 @@ from typing import Any
 
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
-from yeto.learner._checks.capabilities import require
+from yeto.learner.checks.capabilities import require
 from yeto.learner.options import Options
 from yeto.rl.engines.settings import device_of
 from yeto.rl.stores.folder import FolderStore

@@ -20,14 +20,11 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import EXIT_CODES, YetoError
-from yeto.learner._process.signals import PREEMPTED, StopRequest
 from yeto.learner.base import open_model
 from yeto.learner.log import log
 from yeto.learner.options import Options
+from yeto.learner.process.signals import PREEMPTED, StopRequest
 from yeto.learner.ranks import SUPERVISOR
-from yeto.rl._prompts.prompts import Prompts
-from yeto.rl._rollouts.process import Child, start_child
-from yeto.rl._rollouts.worker import RolloutWorker, engine_devices
 from yeto.rl.elastic.link import Answer, Report
 from yeto.rl.elastic.planner import Planner, Totals
 from yeto.rl.elastic.splits import (
@@ -38,6 +35,9 @@ from yeto.rl.elastic.splits import (
     split_flags,
 )
 from yeto.rl.engines.settings import engine_environment
+from yeto.rl.prompts.prompts import Prompts
+from yeto.rl.rollouts.process import Child, start_child
+from yeto.rl.rollouts.worker import RolloutWorker, engine_devices
 from yeto.rl.stores import trainer_store
 from yeto.rl.trainers import choose_backend
 

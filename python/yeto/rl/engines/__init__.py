@@ -11,10 +11,9 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from yeto.errors import YetoError
-from yeto.learner._checks.capabilities import facts_of, require
 from yeto.learner.base import BaseFolder, read_json
+from yeto.learner.checks.capabilities import facts_of, require
 from yeto.learner.options import Options
-from yeto.rl._transport.shared_memory import memory_folder
 from yeto.rl.engines.hf import Hf
 from yeto.rl.engines.launcher import Launcher, arguments_of
 from yeto.rl.engines.pool import Limits, Pool
@@ -29,6 +28,7 @@ from yeto.rl.engines.settings import (
 )
 from yeto.rl.engines.sglang import Sglang
 from yeto.rl.engines.vllm import Vllm
+from yeto.rl.transport.shared_memory import memory_folder
 from yeto.text.processor import ImageProcessor
 
 __all__ = ["Pool", "check_engine", "check_engine_flags", "device_of", "engine_name", "open_engines"]

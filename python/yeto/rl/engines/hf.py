@@ -5,10 +5,10 @@ import base64
 from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 
-from yeto.rl._prompts.images import PromptImages
 from yeto.rl.engines.server import Server, Tokens
 from yeto.rl.engines.settings import Settings, device_of
 from yeto.rl.ports import Sampling
+from yeto.rl.prompts.images import PromptImages
 from yeto.text._image_limits import ImageLimits
 
 _SAMPLING = ("max_tokens", "stop_ids", "temperature", "top_p", "top_k", "seed")

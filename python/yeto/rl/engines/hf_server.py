@@ -24,7 +24,7 @@ from typing import Any, TypeVar
 from aiohttp import web
 
 from yeto.errors import YetoError
-from yeto.learner._process.full_disk import protect_log
+from yeto.learner.process.full_disk import protect_log
 from yeto.rl.engines.hf_decoder import Decoder, Request, Token
 from yeto.rl.engines.hf_model import Model, without_gradients
 from yeto.rl.engines.server import KEY_VARIABLE

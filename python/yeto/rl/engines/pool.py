@@ -21,9 +21,6 @@ import aiohttp
 
 from yeto.errors import YetoError
 from yeto.learner.log import log
-from yeto.rl._prompts.images import PromptImages
-from yeto.rl._rollouts.journal import Journal
-from yeto.rl._rollouts.serving_clock import ServingClock
 from yeto.rl.engines._routing import Router
 from yeto.rl.engines.launcher import Address, Launcher, hint_for, was_bad_luck
 from yeto.rl.engines.server import Refusal, Server, ServerError, Tokens
@@ -31,6 +28,9 @@ from yeto.rl.engines.settings import ModelFacts, Settings, engine_environment, e
 from yeto.rl.engines.weight_check import WeightCheck, WrongWeights
 from yeto.rl.engines.weights import Weights, merge_adapter
 from yeto.rl.ports import Generation, Policy, Sampling
+from yeto.rl.prompts.images import PromptImages
+from yeto.rl.rollouts.journal import Journal
+from yeto.rl.rollouts.serving_clock import ServingClock
 from yeto.rl.samples import VersionSpan
 
 _SLOW_CPU_FLOPS, _SLOW_GPU_FLOPS = 5e9, 1e13

@@ -10,8 +10,8 @@ from yeto import ascend
 from yeto._core.flags import rollout_engine
 from yeto._model_config import describe, text_part
 from yeto.errors import YetoError
-from yeto.learner._checks.capabilities import overflows_fp16
 from yeto.learner.base import read_json
+from yeto.learner.checks.capabilities import overflows_fp16
 from yeto.learner.options import Options
 from yeto.rl.engines.memory import (
     DETERMINISTIC_BYTES,

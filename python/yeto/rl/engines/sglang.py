@@ -10,7 +10,6 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from yeto._core._model import Trait, families_with
-from yeto.rl._prompts.images import PromptImages
 from yeto.rl.engines.memory import CONTEXT_BYTES
 from yeto.rl.engines.server import (
     NO_TIMEOUT_SECONDS,
@@ -22,6 +21,7 @@ from yeto.rl.engines.server import (
 )
 from yeto.rl.engines.settings import Settings
 from yeto.rl.ports import Sampling
+from yeto.rl.prompts.images import PromptImages
 from yeto.text.tokenizer import optional_json
 
 _CONTEXT_MARGIN = 8  # SGLang keeps the last few positions of its context for itself.

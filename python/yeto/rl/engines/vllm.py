@@ -10,11 +10,11 @@ from operator import itemgetter
 from pathlib import Path
 
 from yeto._core._model import Trait, families_with
-from yeto.rl._prompts.images import PromptImages
 from yeto.rl.engines.memory import SCORED_TOKENS
 from yeto.rl.engines.server import NO_TIMEOUT_SECONDS, Server, Tokens, check_expansion
 from yeto.rl.engines.settings import Settings
 from yeto.rl.ports import Sampling
+from yeto.rl.prompts.images import PromptImages
 
 _GENERATE = "/inference/v1/generate"
 _ID_AND_LOGPROB = itemgetter("token_id", "logprob")

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from yeto.errors import YetoError
-from yeto.rl._rollouts.process import start_child
 from yeto.rl.engines.settings import Settings
 from yeto.rl.ports import Policy
+from yeto.rl.rollouts.process import start_child
 
 DTYPES = {"float32": "fp32", "bfloat16": "bf16", "float16": "fp16"}
 _MERGE_SECONDS = 3600

@@ -19,8 +19,8 @@ from packaging.utils import canonicalize_name
 
 from yeto._file_lock import locked
 from yeto.errors import YetoError
-from yeto.learner._process.outage import retrying
 from yeto.learner.log import log
+from yeto.learner.process.outage import retrying
 from yeto.rl.environments import _uv
 from yeto.rl.environments._baseline import Baseline
 from yeto.rl.environments._search_path import OVERLAYS

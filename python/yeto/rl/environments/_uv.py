@@ -15,7 +15,7 @@ from urllib.parse import quote
 
 from yeto._file_lock import has_flock
 from yeto.errors import YetoError, install_hint
-from yeto.learner._process.outage import is_network_error
+from yeto.learner.process.outage import is_network_error
 from yeto.rl.environments._requirements_file import CONSTRAINTS, REQUIREMENTS, VARIABLE
 from yeto.rl.environments._search_path import with_overlay
 

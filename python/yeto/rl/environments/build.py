@@ -14,9 +14,9 @@ from pathlib import Path
 import yeto
 from yeto._file_lock import locked
 from yeto.errors import YetoError
-from yeto.learner._process.outage import is_network_error, retrying
 from yeto.learner.log import log
-from yeto.rl._rollouts.process import start_child
+from yeto.learner.process.outage import is_network_error, retrying
+from yeto.rl.rollouts.process import start_child
 
 LOCKS = Path(__file__).parent / "locks"
 IN_IMAGES = Path("/opt/yeto/environments")  # Where the images of docker/ have theirs.

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from yeto.errors import YetoError
-from yeto.learner._model.tensor_file import parse_header
+from yeto.learner.model.tensor_file import parse_header
 
 THREADS = min(8, os.cpu_count() or 1)
 _READ_BYTES = 1 << 19

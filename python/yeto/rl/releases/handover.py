@@ -7,7 +7,7 @@ import shutil
 from pathlib import Path
 
 from yeto.errors import YetoError
-from yeto.learner._process.full_disk import waiting_for_space
+from yeto.learner.process.full_disk import waiting_for_space
 from yeto.rl.ports import Policy, Probe
 from yeto.rl.releases.manifest import release_key
 

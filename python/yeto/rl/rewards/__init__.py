@@ -17,27 +17,27 @@ from typing import TYPE_CHECKING
 
 from yeto.errors import YetoError
 from yeto.learner.log import log
-from yeto.rl._rollouts.outage import OutageGuard
-from yeto.rl._user import user_code
 from yeto.rl.rewards._code_tests import check_rows
-from yeto.rl.rewards._isolation import service
 from yeto.rl.rewards._references import check_references
 from yeto.rl.rewards._urls import expanded_url
 from yeto.rl.rewards.built_in import is_code, needs_sandbox, reads_answer, shown_name
 from yeto.rl.rewards.built_in import load as load_built_in
 from yeto.rl.rewards.conventions import ANSWER, Function, Sample, Score, answer_of
+from yeto.rl.rewards.isolation import service
 from yeto.rl.rewards.pool import CallFailed, Pool
 from yeto.rl.rewards.reasoning import with_tags
 from yeto.rl.rewards.sandbox import check_sandbox
+from yeto.rl.rollouts.outage import OutageGuard
+from yeto.rl.user import user_code
 
 if TYPE_CHECKING:
     from yeto.learner.options import Options
-    from yeto.rl._prompts.chat import ChatTokenizer
-    from yeto.rl._prompts.prompts import Prompts
+    from yeto.rl.prompts.chat import ChatTokenizer
+    from yeto.rl.prompts.prompts import Prompts
     from yeto.rl.samples import Episode, Group, Prompt
 
 ENVIRONMENT = "environment"  # The component of the reward that an episode brings with it.
-AUTO_LIMIT_REWARD = f"{ENVIRONMENT}/limit_reward"  # Its part that rl/_scoring/limit_reward.py sets.
+AUTO_LIMIT_REWARD = f"{ENVIRONMENT}/limit_reward"  # Its part that rl/scoring/limit_reward.py sets.
 _REWARD_MAX = 1e30  # Rewards are stored as float32.
 _CONTEXT_TOKENS = 256  # Before a response, in which its reasoning may have been opened.
 

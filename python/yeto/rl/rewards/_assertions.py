@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TypeGuard
 
-from yeto.rl.rewards._grading.names import names_of_tests
+from yeto.rl.rewards.grading.names import names_of_tests
 
 # With these, tests reach into the process of the program or share its files.
 _SHARING = re.compile(

@@ -12,8 +12,8 @@ from yeto.errors import YetoError
 from yeto.rl.rewards import sandbox
 from yeto.rl.rewards._assertions import Assertions, parse_python
 from yeto.rl.rewards._code_tests import CallTest, Pair, StdioTest, tests_of
-from yeto.rl.rewards._grading.runs import run_assertions, run_pairs
 from yeto.rl.rewards.conventions import Sample
+from yeto.rl.rewards.grading.runs import run_assertions, run_pairs
 
 _TOLERANCE = 1e-6
 _BLOCK = re.compile(

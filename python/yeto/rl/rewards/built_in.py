@@ -16,11 +16,11 @@ from typing import Any
 
 from yeto.errors import YetoError, first_line, install_hint
 from yeto.json_text import parse_json
-from yeto.rl._user import user_code
 from yeto.rl.rewards import _code, _trl_rewards
 from yeto.rl.rewards._urls import expanded_url
 from yeto.rl.rewards._urls import shown_name as shown_name
 from yeto.rl.rewards.conventions import ANSWER, Call, Function, Sample, answer_of, short_name
+from yeto.rl.user import user_code
 
 _RETRY_SECONDS = (0.5, 2)
 _REPLY_BYTES_MAX = 1 << 20

@@ -11,9 +11,9 @@ from types import SimpleNamespace
 from typing import Any
 
 from yeto.errors import YetoError
-from yeto.rl._user import stand_ins
-from yeto.rl._user.user_code import BUILT_IN
 from yeto.rl.rewards.reasoning import final_answer
+from yeto.rl.user import stand_ins
+from yeto.rl.user.user_code import BUILT_IN
 
 ANSWER = "<answer>"  # In `Function.columns`: any column that `answer_of` finds.
 # In an episode's metadata: all turns and tool results, which verl and Miles give to their rewards.

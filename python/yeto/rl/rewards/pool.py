@@ -15,12 +15,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from yeto.errors import YetoError
-from yeto.learner._process.outage import Backoff, is_network_error
 from yeto.learner.log import log
-from yeto.rl._user import user_code, variables
+from yeto.learner.process.outage import Backoff, is_network_error
 from yeto.rl.environments.interpreter import base_python, base_variables
 from yeto.rl.rewards.conventions import Function, Sample, Score
 from yeto.rl.samples import plain_value
+from yeto.rl.user import user_code, variables
 
 if TYPE_CHECKING:
     from yeto.learner.options import Options

@@ -4,9 +4,9 @@
 from dataclasses import dataclass
 from pathlib import Path
 
-from yeto.rl.rewards._isolation import process, run_program, service
-from yeto.rl.rewards._isolation.process import observed as observed
-from yeto.rl.rewards._isolation.process import observers as observers
+from yeto.rl.rewards.isolation import process, run_program, service
+from yeto.rl.rewards.isolation.process import observed as observed
+from yeto.rl.rewards.isolation.process import observers as observers
 
 DEFAULT_SECONDS = 10.0
 SECONDS_MAX = 3600

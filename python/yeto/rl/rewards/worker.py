@@ -13,10 +13,10 @@ from collections.abc import Awaitable, Mapping
 from typing import Any
 
 from yeto.errors import YetoError
-from yeto.learner._process.full_disk import protect_log
-from yeto.rl._user import user_code
+from yeto.learner.process.full_disk import protect_log
 from yeto.rl.rewards import built_in, conventions, sandbox
 from yeto.rl.rewards.conventions import Call, Function, Sample, Score
+from yeto.rl.user import user_code
 
 _METRICS_MAX = 16
 _ERROR_CHARS_MAX = 400

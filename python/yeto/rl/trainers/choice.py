@@ -12,9 +12,9 @@ from typing import Any
 
 from yeto.backends.megatron import layout
 from yeto.errors import YetoError
-from yeto.learner._checks.capabilities import facts_of, limits_of, trainer_of
-from yeto.learner._model.stop_rows import inherited_rows
 from yeto.learner.base import BaseFolder, open_model
+from yeto.learner.checks.capabilities import facts_of, limits_of, trainer_of
+from yeto.learner.model.stop_rows import inherited_rows
 from yeto.learner.options import Options
 from yeto.rl.algorithms import load_spec
 from yeto.rl.engines.settings import device_of

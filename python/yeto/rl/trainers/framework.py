@@ -20,11 +20,11 @@ from yeto.backends.serving import ServingFiles, apply_text_flags
 from yeto.backends.torch.devices import choose_device, device_kind
 from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
-from yeto.learner._model.start_model import start_model
 from yeto.learner.base import open_model
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
+from yeto.learner.model.start_model import start_model
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import StepResult, TrainerState

@@ -14,8 +14,8 @@ from yeto.backends.serving import ServingFiles
 from yeto.backends.torch._context_parallel import group_of, whole
 from yeto.backends.torch.model import TrainableModel, disable_dropout
 from yeto.errors import YetoError
-from yeto.learner._model.stop_rows import inherited_rows
 from yeto.learner.base import BaseFolder
+from yeto.learner.model.stop_rows import inherited_rows
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.rl.algorithms import AlgorithmSpec

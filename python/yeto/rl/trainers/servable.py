@@ -13,9 +13,9 @@ import torch
 
 from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
-from yeto.learner._process.full_disk import waiting_for_space
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
+from yeto.learner.process.full_disk import waiting_for_space
 from yeto.rl.ports import PROBE_TOKENS
 from yeto.rl.samples import Sample
 from yeto.tasks.causal_lm.artifact import WEIGHTS

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import torch
 
 from yeto.backends.torch.nf4 import Nf4Weight
-from yeto.learner._fast_paths import FastPath, is_on
+from yeto.learner.fast_paths import FastPath, is_on
 from yeto.tasks.causal_lm import kernel_check
 from yeto.tasks.causal_lm.kernel_check import Sample
 

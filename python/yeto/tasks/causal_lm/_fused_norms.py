@@ -10,7 +10,7 @@ from typing import Any
 import torch
 
 from yeto.backends.torch.cuda import linear_attention_problem
-from yeto.learner._fast_paths import FastPath, is_on
+from yeto.learner.fast_paths import FastPath, is_on
 from yeto.tasks.causal_lm import kernel_check
 from yeto.tasks.causal_lm.kernel_check import Sample
 

@@ -4,7 +4,7 @@
 from dataclasses import replace
 from typing import Any
 
-from yeto.learner._model import targets
+from yeto.learner.model import targets
 from yeto.learner.options import Options
 from yeto.tasks.causal_lm import experts, layers
 

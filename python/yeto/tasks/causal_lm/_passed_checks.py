@@ -17,8 +17,8 @@ import torch
 
 from yeto import home
 from yeto.backends.torch.devices import choose_device, kind_of
-from yeto.learner._fast_paths import names_off
 from yeto.learner.base import BaseFolder
+from yeto.learner.fast_paths import names_off
 from yeto.learner.options import Options
 from yeto.tasks.causal_lm import kernel_check
 

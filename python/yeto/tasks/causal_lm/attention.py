@@ -20,7 +20,7 @@ import torch
 from yeto.backends.torch._context_parallel import TokenSplit
 from yeto.backends.torch.cuda import linear_attention_problem
 from yeto.errors import YetoError, first_line, install_hint
-from yeto.learner._fast_paths import FastPath, is_on
+from yeto.learner.fast_paths import FastPath, is_on
 from yeto.learner.log import log
 from yeto.tasks.causal_lm import (
     _cudnn_attention,

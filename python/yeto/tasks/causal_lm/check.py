@@ -11,12 +11,12 @@ from yeto import _core
 from yeto.backends.pretrained import load_config, load_tokenizer, quiet_libraries
 from yeto.backends.serving import check_text_files, stop_token_notes
 from yeto.errors import YetoError
-from yeto.learner._checks.check import check_inputs
-from yeto.learner._model import targets
-from yeto.learner._model.inheritance import check_with_files
-from yeto.learner._model.parent import WEIGHTS, find_parent
-from yeto.learner._model.stop_rows import choose_stop_rows, inherited_rows
 from yeto.learner.base import BaseFolder, open_model, stored_tensor_names
+from yeto.learner.checks.check import check_inputs
+from yeto.learner.model import targets
+from yeto.learner.model.inheritance import check_with_files
+from yeto.learner.model.parent import WEIGHTS, find_parent
+from yeto.learner.model.stop_rows import choose_stop_rows, inherited_rows
 from yeto.learner.options import Options
 
 

@@ -18,8 +18,8 @@ import torch
 from yeto.backends.pretrained import auto_class
 from yeto.backends.torch import nf4
 from yeto.backends.torch._quantized_checkpoint import from_pretrained
-from yeto.learner._model.targets import quantizes_experts
 from yeto.learner.base import open_base, quantizes_on_load
+from yeto.learner.model.targets import quantizes_experts
 from yeto.tasks.causal_lm import experts
 from yeto.tasks.causal_lm._adapter_effect import judge_merge
 from yeto.tasks.causal_lm.layers import plain_layers

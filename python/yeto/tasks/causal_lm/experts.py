@@ -12,9 +12,9 @@ import torch
 
 from yeto.backends.torch.nf4 import Nf4Weight
 from yeto.errors import YetoError
-from yeto.learner._checks.capabilities import expert_rank
-from yeto.learner._model.lora_scale import plain_alpha
-from yeto.learner._model.targets import EXPERT_LAYERS, matches
+from yeto.learner.checks.capabilities import expert_rank
+from yeto.learner.model.lora_scale import plain_alpha
+from yeto.learner.model.targets import EXPERT_LAYERS, matches
 from yeto.learner.options import Options
 from yeto.tasks.causal_lm import layers
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from yeto.backends.pretrained import causal_class_name
 from yeto.errors import YetoError
-from yeto.learner._model import targets
+from yeto.learner.model import targets
 from yeto.tasks.causal_lm import layers
 
 

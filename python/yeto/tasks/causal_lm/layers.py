@@ -12,7 +12,7 @@ from typing import Any
 import torch
 
 from yeto.errors import YetoError
-from yeto.learner._model import targets
+from yeto.learner.model import targets
 from yeto.tasks.vision import parts as vision
 
 # These only select tokens or experts, and a selection has no gradient.

@@ -13,7 +13,7 @@ import torch
 
 from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError, first_line, install_hint
-from yeto.learner._fast_paths import FastPath, is_on
+from yeto.learner.fast_paths import FastPath, is_on
 from yeto.learner.log import log
 from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm import _fused_norms, expert_forward

@@ -21,7 +21,7 @@ from torch.nn import functional
 
 from yeto.backends.torch._context_parallel import TokenSplit
 from yeto.backends.torch.cuda import linear_attention_problem
-from yeto.learner._fast_paths import FastPath, is_on
+from yeto.learner.fast_paths import FastPath, is_on
 from yeto.tasks.causal_lm import _tuning, kernel_check
 from yeto.tasks.causal_lm.kernel_check import Sample
 from yeto.tasks.causal_lm.prefixes import SharedPrefixes

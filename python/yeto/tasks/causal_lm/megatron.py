@@ -17,9 +17,9 @@ from yeto.backends.megatron.task import SplitModel
 from yeto.backends.pretrained import token_count
 from yeto.backends.torch.devices import choose_device
 from yeto.backends.torch.model import set_first_values
-from yeto.learner._model.start_model import start_model
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.log import log
+from yeto.learner.model.start_model import start_model
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm import _megatron_experts

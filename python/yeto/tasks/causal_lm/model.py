@@ -16,15 +16,15 @@ from yeto.backends.torch.memory import Memory
 from yeto.backends.torch.model import TrainableModel, base_of, set_first_values
 from yeto.backends.torch.shard import Shards, own_rows
 from yeto.errors import YetoError, first_line
-from yeto.learner._checks.capabilities import facts_of
-from yeto.learner._model import targets
-from yeto.learner._model.inheritance import Inheritance, TrainedModules, split_parent
-from yeto.learner._model.lora_scale import plain_alpha
-from yeto.learner._model.parent import find_parent
-from yeto.learner._model.start_model import start_model
 from yeto.learner.base import BITSANDBYTES, BaseFolder, quantizes_on_load, stored_format
+from yeto.learner.checks.capabilities import facts_of
 from yeto.learner.dataset import Dataset
 from yeto.learner.log import log
+from yeto.learner.model import targets
+from yeto.learner.model.inheritance import Inheritance, TrainedModules, split_parent
+from yeto.learner.model.lora_scale import plain_alpha
+from yeto.learner.model.parent import find_parent
+from yeto.learner.model.start_model import start_model
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm import attention, expert_forward, experts, first_recipe, layers

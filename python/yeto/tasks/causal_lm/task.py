@@ -17,13 +17,13 @@ from yeto.backends.torch.memory import Memory
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.task import Task, TaskBase
 from yeto.errors import YetoError
-from yeto.learner._fast_paths import FastPath, is_on
-from yeto.learner._model.stop_rows import choose_stop_rows
-from yeto.learner._model.stop_tokens import trained_stop_ids, uses_call_format, uses_chat_template
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.dataset import Dataset, open_dataset
+from yeto.learner.fast_paths import FastPath, is_on
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
+from yeto.learner.model.stop_rows import choose_stop_rows
+from yeto.learner.model.stop_tokens import trained_stop_ids, uses_call_format, uses_chat_template
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.learner.token_data import TokenData

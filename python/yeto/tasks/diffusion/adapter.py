@@ -14,8 +14,8 @@ from safetensors import SafetensorError
 from safetensors.numpy import load_file, save
 
 from yeto.errors import YetoError, first_line
-from yeto.learner._model.lora_scale import plain_alpha
-from yeto.learner._model.tensor_file import pack_header, parse_header
+from yeto.learner.model.lora_scale import plain_alpha
+from yeto.learner.model.tensor_file import pack_header, parse_header
 from yeto.learner.options import Options
 from yeto.tasks.diffusion.family import Size
 from yeto.text.tokenizer import optional_json

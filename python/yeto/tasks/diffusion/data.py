@@ -9,16 +9,16 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from yeto._core.data import Plan, TokenCache, TokenCacheWriter
-from yeto.learner._data.fixed_feed import FixedFeed
-from yeto.learner._data.fixed_training import FixedTraining, choose_training, has_fixed_batches
-from yeto.learner._data.step_size import (
+from yeto.learner.batches import Feed, Leases, Step
+from yeto.learner.data.fixed_feed import FixedFeed
+from yeto.learner.data.fixed_training import FixedTraining, choose_training, has_fixed_batches
+from yeto.learner.data.step_size import (
     StepSize,
     Training,
     gradient_training,
     is_batch_given,
     media_batch,
 )
-from yeto.learner.batches import Feed, Leases, Step
 from yeto.learner.dataset import check_share, mixture_of, step_bins
 from yeto.learner.options import Options
 from yeto.tasks.diffusion.cache import key_of

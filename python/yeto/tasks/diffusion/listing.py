@@ -12,8 +12,8 @@ from typing import Any
 from yeto.bridge import stores
 from yeto.bridge.dataset_config import MEDIA_NAME, SUFFIXES, DatasetConfig, names_below
 from yeto.errors import YetoError
-from yeto.learner._process.outage import retrying, retrying_hub
 from yeto.learner.options import Options
+from yeto.learner.process.outage import retrying, retrying_hub
 from yeto.tasks.diffusion.cache import CacheFolder, key_of, with_progress
 from yeto.tasks.diffusion.media import TABLE_SUFFIXES
 from yeto.tasks.diffusion.tables import choose_split

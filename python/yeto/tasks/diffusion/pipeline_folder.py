@@ -14,10 +14,10 @@ from typing import Any
 from yeto._core import data
 from yeto._shared_answers import once_per_file
 from yeto.errors import YetoError
-from yeto.learner._private_text import keep_text
-from yeto.learner._process.outage import retrying_hub
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
+from yeto.learner.private_text import keep_text
+from yeto.learner.process.outage import retrying_hub
 from yeto.tasks.diffusion.checkpoint import Checkpoint, open_checkpoint
 from yeto.tasks.diffusion.families import find_family
 from yeto.tasks.diffusion.family import Family

@@ -14,9 +14,9 @@ from typing import Any
 
 import numpy as np
 
-from yeto.learner._data.step_size import StepSize, Training
-from yeto.learner._evaluation.samples import FOLDER
 from yeto.learner.batches import Feed, Leases, Step
+from yeto.learner.data.step_size import StepSize, Training
+from yeto.learner.evaluation.samples import FOLDER
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents, trained_by
 from yeto.learner.options import Options

@@ -8,7 +8,7 @@ from pathlib import Path
 from PIL.Image import Image
 
 from yeto.errors import YetoError
-from yeto.learner._private_text import kept_folder, kept_text
+from yeto.learner.private_text import kept_folder, kept_text
 from yeto.tasks.diffusion import adapter, media
 from yeto.tasks.diffusion.buckets import check_size
 from yeto.tasks.diffusion.family import Size

@@ -5,7 +5,7 @@ import re
 from collections.abc import Mapping
 
 from yeto._core.flags import LATEST_RECIPE_VERSION, recipe_has
-from yeto.learner._model import targets
+from yeto.learner.model import targets
 from yeto.tasks.diffusion.export import original_name
 from yeto.tasks.diffusion.family import Family
 from yeto.tasks.diffusion.pipeline_folder import PipelineFolder

@@ -20,12 +20,12 @@ from yeto.backends.torch.devices import device_for_model
 from yeto.backends.torch.memory import Memory
 from yeto.backends.torch.task import Task
 from yeto.errors import YetoError
-from yeto.learner._evaluation.samples import FOLDER
-from yeto.learner._private_text import keep_text
 from yeto.learner.base import BaseFolder
+from yeto.learner.evaluation.samples import FOLDER
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
+from yeto.learner.private_text import keep_text
 from yeto.learner.ranks import Ranks
 from yeto.tasks.diffusion import adapter, components, export, sheet
 from yeto.tasks.diffusion.captions import ClipSettings

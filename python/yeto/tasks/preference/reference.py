@@ -20,7 +20,7 @@ import torch
 
 from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
-from yeto.learner._process.full_disk import ignoring_full_disk
+from yeto.learner.process.full_disk import ignoring_full_disk
 from yeto.learner.ranks import Ranks
 
 _SUM = struct.Struct("<f")

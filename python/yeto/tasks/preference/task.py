@@ -15,12 +15,12 @@ import torch
 from yeto.backends.torch._context_parallel import distinct, group_of, whole
 from yeto.backends.torch.autoscale import MicroBatches
 from yeto.backends.torch.model import disable_dropout
-from yeto.learner._data.fixed_feed import FixedStep
-from yeto.learner._snapshots.recipe import recipe
 from yeto.learner.batches import Step
+from yeto.learner.data.fixed_feed import FixedStep
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
+from yeto.learner.snapshots.recipe import recipe
 from yeto.tasks.causal_lm.task import CausalLM
 from yeto.tasks.preference.check import (
     check,

@@ -22,7 +22,7 @@ class BucketUploader {
 
   // Starts the child again if it has died.
   void keep_running();
-  // Whether the learner cannot write its state there; see learner/_exchange/relay_fallback.py.
+  // Whether the learner cannot write its state there; see learner/exchange/relay_fallback.py.
   bool has_failed() const;
 
   struct Arrived {

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Archives of compiled kernels, which the controller keeps for an island's next machine. They hold
-// code, so an island gets only its own. learner/_process/kernel_cache.py writes and reads them.
+// code, so an island gets only its own. learner/process/kernel_cache.py writes and reads them.
 #pragma once
 
 #include <set>

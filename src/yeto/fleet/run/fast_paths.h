@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // How an island comes to run without a fast path that crashes. Its learner names the suspect in
 // metrics.jsonl, IslandLifecycle decides, and the journal carries that to every later attempt, on
-// any machine. Only python/yeto/learner/_fast_paths.py knows which paths there are.
+// any machine. Only python/yeto/learner/fast_paths.py knows which paths there are.
 #pragma once
 
 #include <cstdint>

@@ -9,8 +9,8 @@ import time
 from pathlib import Path
 
 from yeto.backends.torch.trainer import TRAINER as TRAINER
-from yeto.learner._reporting.metrics import Metrics
 from yeto.learner.heartbeat import report_progress
+from yeto.learner.reporting.metrics import Metrics
 
 emit = Metrics.emit
 

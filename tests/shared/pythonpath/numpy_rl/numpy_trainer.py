@@ -9,8 +9,8 @@ import numpy_ranks
 from numpy_backend import NumpyAdapter, NumpyTrainer
 from numpy_policy import Policy
 
-from yeto.learner._checks.backend import refuse_unsupported
 from yeto.learner.batches import Work
+from yeto.learner.checks.backend import refuse_unsupported
 from yeto.rl.algorithms.spec import load_loss_function
 from yeto.rl.ports import Probe
 from yeto.rl.trainers.port import PolicyTrainer, Scores, check_samples, tolerance_for

@@ -26,10 +26,10 @@ def watch_trainer(kind, name, verb):
 
 
 def install():
-    from yeto.rl._rounds.sync import Sync
     from yeto.rl.engines.hf import Hf
     from yeto.rl.engines.launcher import Launcher
     from yeto.rl.engines.settings import Settings
+    from yeto.rl.rounds.sync import Sync
     from yeto.rl.trainers.native import NativeTrainer
 
     uses = "prepare forward forward_backward export state_dict load_state_dict weights_changed save"

@@ -3,9 +3,9 @@
 
 from collections.abc import Iterator
 
-from yeto.rl._prompts.chat import ChatTokenizer
 from yeto.rl.agents.apis.base import Exchange, Json, check, member
 from yeto.rl.agents.recorder import Request, Turn
+from yeto.rl.prompts.chat import ChatTokenizer
 
 
 class Generate(Exchange):

@@ -4,8 +4,8 @@ Miles."""
 
 from dataclasses import replace
 
-from yeto.learner._checks.capabilities import limits_of
 from yeto.learner.base import BaseFolder
+from yeto.learner.checks.capabilities import limits_of
 from yeto.learner.options import Options
 from yeto.rl.algorithms import load_spec
 from yeto.rl.engines.settings import device_of

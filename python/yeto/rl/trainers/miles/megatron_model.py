@@ -19,8 +19,8 @@ from yeto.backends.megatron.lora import Factors, adapt_layer, layers_of
 from yeto.backends.megatron.model import build_model, meta_model
 from yeto.backends.megatron.pieces import Shapes, load_pieces, pieces_of
 from yeto.backends.torch._lora_step import check_products
-from yeto.learner._fast_paths import FastPath, is_on
 from yeto.learner.base import BaseFolder
+from yeto.learner.fast_paths import FastPath, is_on
 from yeto.rl.trainers.miles._lora_step import AdaptedLayer, JoinedLoraStep
 from yeto.rl.trainers.miles.job import Job
 from yeto.tasks.causal_lm.megatron_attention import attention_class

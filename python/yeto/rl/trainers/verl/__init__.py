@@ -8,8 +8,8 @@ from typing import Any
 
 from yeto._model_config import describe
 from yeto.errors import YetoError
-from yeto.learner._checks.capabilities import limits_of
 from yeto.learner.base import BaseFolder
+from yeto.learner.checks.capabilities import limits_of
 from yeto.learner.options import Options
 from yeto.rl.engines.settings import device_of
 from yeto.rl.trainers.choice import Framework, choose_backend

@@ -11,7 +11,7 @@
 namespace yeto::fleet::ops {
 namespace {
 
-// Prints why neither mechanism of python/yeto/rl/rewards/_isolation works. Yeto may not be
+// Prints why neither mechanism of python/yeto/rl/rewards/isolation works. Yeto may not be
 // installed there yet; the node runs a real program later.
 constexpr const char* kProbe = R"sh(
 if [ "$(uname -s)" != Linux ]; then echo "it does not run Linux"

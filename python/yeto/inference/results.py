@@ -1,0 +1,141 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A result, its base model, and the tokenizer and flags that it was trained with."""
+
+import io
+import shlex
+from contextlib import redirect_stderr, suppress
+from dataclasses import dataclass, replace
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from yeto.api.run import Run
+from yeto.errors import YetoError
+from yeto.inference.request import Request
+from yeto.learner.base import BaseFolder, open_base
+from yeto.learner.options import Options, parse
+from yeto.learner.private_text import kept_folder, kept_text
+from yeto.text.tokenizer import file_digests, optional_json
+
+_MANIFEST = "yeto_manifest.json"
+# None of these may name code or a file, because a manifest can come from anyone.
+_INHERITED = """template_arg reasoning train_on train_reasoning train_tool_calls val_seed
+    allow_special_tokens image_max_tokens image_max_pixels rl_prompt_format rollout_stop
+    conventions special_token""".split()
+
+
+@dataclass(frozen=True)
+class Result:
+    """A PEFT adapter or a Transformers model, with or without a manifest."""
+
+    folder: Path
+
+    @cached_property
+    def manifest(self) -> dict[str, Any]:
+        return optional_json(self.folder / _MANIFEST)
+
+    @cached_property
+    def adapter(self) -> dict[str, Any]:
+        """PEFT's config; empty for a model."""
+        return optional_json(self.folder / "adapter_config.json")
+
+    @property
+    def recipe(self) -> dict[str, Any]:
+        return self.manifest.get("recipe") or {}
+
+    def base(self, given: str, code: bool) -> BaseFolder | None:
+        """None for a model whose base is not known. It is downloaded if necessary."""
+        name, revision = (given, None) if given else self._recorded_base()
+        if not (name or self.adapter):
+            return None
+        try:
+            if not name:
+                raise YetoError("E_MODEL", "the adapter does not name one")
+            revision = None if Path(name).is_dir() else revision
+            base = open_base(name, fetch_weights=True, code=code, revision=revision)
+            # The base of an adapter is checked when the adapter is applied.
+            if not (given or self.adapter) and base.source == "local":
+                digests = (replace(base, code=one).digest() for one in (code, not code))
+                recorded = self.manifest["base"]["tree_sha256"]
+                if recorded not in digests and not _is_repaired_copy(base, recorded):
+                    raise YetoError("E_MODEL", "its files have changed since the run", name)
+            return base
+        except YetoError as error:
+            hint = "name the base with --base, as a directory or a Hub ID"
+            where = str(self.folder) if error.where in ("", "--model") else error.where
+            raise YetoError(error.code, f"base model: {error.what}", where, hint) from None
+
+    def _recorded_base(self) -> tuple[str, str | None]:
+        base, run = self.manifest.get("base") or {}, self.manifest.get("run") or {}
+        if base.get("source") == "hub":
+            return base["id"], base.get("revision")
+        if folder := kept_folder(base.get("path")):
+            return folder, None
+        if self.adapter:
+            return self.adapter.get("base_model_name_or_path") or "", self.adapter.get("revision")
+        with suppress(YetoError, KeyError):  # Earlier releases have it only in the run's record.
+            record = optional_json(Run(run["name"] or "").folder / "run.json")
+            path = record["flags"]["model"]["text"]
+            if record["run_id"] == run["id"] and Path(path).is_dir():
+                return path, None
+        return "", None
+
+
+def _is_repaired_copy(base: BaseFolder, digest: str) -> bool:
+    """Whether `yeto merge` wrote these weights as a copy of the model with that digest."""
+    manifest = optional_json(base.path / _MANIFEST)
+    if digest not in (manifest.get("merge") or {}).get("same_model_as", ()):
+        return False
+    listed = manifest.get("files") or {}
+    found = file_digests(base.path, base.weight_files)
+    return all(listed.get(name, {}).get("sha256") == sha256 for name, (_, sha256) in found.items())
+
+
+def learner_options(request: Request, recipe: dict[str, Any]) -> Options:
+    """For the readers, rewards and engines: the given flags, and else those of training."""
+
+    def key(word: str) -> list[str]:
+        if word.startswith("--image-max-"):  # Either limit replaces both.
+            return ["--image-max"]
+        return word.split("=")[: 2 if word.startswith(("--template-arg", "--special-token")) else 1]
+
+    words = []
+    for name in filter(recipe.get, _INHERITED):
+        flag, value = "--" + name.replace("_", "-"), recipe[name]
+        values = value if isinstance(value, list) else [value]
+        words += [flag if one is True else f"{flag}={one}" for one in values]
+    words = [word for word in words if key(word) not in map(key, request.learner_flags)]
+    if request.command == "eval" and ["--system-prompt"] not in map(key, request.learner_flags):
+        words += _system_prompt_flag(recipe)
+    words += [f"--data={source}" for source in (request.data or "unused").split("\n")]
+    words += [
+        f"--model={request.result or 'unused'}",
+        "--training-mode=rl",
+        "--check",
+        "--overlong=drop",
+    ]
+    words += [f"--device={request.device}", f"--rollout-engine={request.engine}"]
+    with redirect_stderr(io.StringIO()):  # The executable has warned about the given flags.
+        return parse([*words, *request.learner_flags])
+
+
+def _system_prompt_flag(recipe: dict[str, Any]) -> list[str]:
+    if not (recorded := recipe.get("system_prompt")):
+        return []
+    if (text := kept_text(str(recorded))) is None:
+        what = "the result was trained with a system prompt, and records only its digest"
+        raise YetoError("E_USAGE", what, hint="pass the text with --system-prompt")
+    return [f"--system-prompt={text}"]
+
+
+def open_result(name: str) -> Result:
+    """`name` is a folder that src/yeto/fleet/ops/results/find_result.h has found."""
+    result = Result(Path(name).absolute())
+    kind, path = result.manifest.get("kind") or "", shlex.quote(str(result.folder))
+    if kind.startswith("diffusion") or (result.folder / "model_index.json").exists():
+        hint = f"yeto diffusion sample --adapter {path if kind else 'DIR'} --prompt TEXT --out DIR"
+        raise YetoError("E_MODEL", f"{name} belongs to a diffusion model", hint=hint)
+    if kind == "mlx-lora":
+        hint = "use the PEFT adapter that it was converted from"
+        raise YetoError("E_MODEL", f"{name} is in the format of mlx-lm", hint=hint)
+    return result

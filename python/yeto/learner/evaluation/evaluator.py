@@ -1,0 +1,223 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Scores of the held-out rows while a run trains: what they are of, when they are due, and when the
+run should end because they get no better.
+
+With a syncer the run's own values are evaluated, those of the last broadcasts, since they are what
+will be exported; one island does it, the lowest that lives.
+"""
+
+import json
+import math
+import os
+import time
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from yeto.learner.evaluation.eval_worker import worker_for
+from yeto.learner.exchange.boundary import Boundary
+from yeto.learner.exchange.mode import ExchangeMode
+from yeto.learner.log import log
+from yeto.learner.options import Options
+from yeto.learner.parameters import Parameters
+from yeto.learner.process.full_disk import waiting_for_space
+from yeto.learner.ranks import Ranks
+from yeto.learner.trainer import Score
+from yeto.learner.versions.weights import holding
+
+# For the worker's last score; well below the time that the syncer gives an island to finish.
+LAST_WAIT_S = 120
+HINT = (
+    "the held-out loss is rising while this island's training loss falls; the model may be "
+    "overfitting, or the outer step is too large if you have set --outer or --outer-lr"
+)
+
+
+@dataclass
+class _History:
+    """What decides about the next score and the end; kept in the run's checkpoint."""
+
+    judged: int = 0  # the share of the run, counted in --eval-every
+    best: float | None = None  # the last that was better by min-delta
+    worse_in_a_row: int = 0
+    last: float | None = None
+    last_training: float | None = None
+
+
+@dataclass(frozen=True)
+class _Moment:
+    """What a score is of. `values` are on the host; None: those in the tensors."""
+
+    values: list[np.ndarray] | None
+    versions: list[int]  # none without a syncer
+    training_loss: float
+    run_tokens: int
+    step: int | None
+
+
+class Evaluator:
+    """For rank 0. `score` computes the held-out loss of the values in the tensors, `keep_best`
+    saves them."""
+
+    def __init__(
+        self,
+        options: Options,
+        adapted: Parameters,
+        score: Callable[[], Score],
+        keep_best: Callable[[Score], None],
+        ranks: Ranks | None = None,
+    ) -> None:
+        self._options = options
+        self._parameters = adapted
+        self._score = score
+        self._keep_best = keep_best
+        self._history = _History()
+        # What is stored decides, since any history may be older. Outside a run, the folder may
+        # have the best version of another training.
+        self._stored_loss: float | None = (ranks or Ranks()).share(_kept_loss(options))
+        self._lowest = self._stored_loss if options.run_dir is not None else None
+        self._worker = worker_for(options, adapted.device) if options.eval_worker else None
+        self._asked: tuple[_Moment, Future[Score | None]] | None = None
+
+    def set_reference(self, adapter: list[np.ndarray]) -> None:
+        """As `Trainer.set_reference`, for the worker."""
+        if self._worker is not None:
+            self._worker.reference = adapter
+
+    def await_worker(self, give_up: Callable[[], bool]) -> bool:
+        """Waits for a score that is under way; whether `evaluate` has one to report now."""
+        deadline = time.monotonic() + LAST_WAIT_S
+        while self._asked is not None and not give_up() and time.monotonic() < deadline:
+            if wait([self._asked[1]], timeout=0.1).done:
+                return True
+        return False
+
+    def close(self) -> None:
+        """Ends the worker; further scores are computed here."""
+        if self._worker is not None:
+            self._worker.close()
+            self._worker = None
+
+    def state(self) -> dict[str, Any]:
+        """A score under way is due again for whoever goes on from here."""
+        return asdict(self._history) | {"judged": self._history.judged - bool(self._asked)}
+
+    def restore(self, state: dict[str, Any]) -> None:
+        self._history = _History(**{key: state[key] for key in state.keys() - {"lowest"}})
+        if state and self._lowest is None:
+            self._lowest = self._stored_loss
+
+    @property
+    def has_enough(self) -> bool:
+        """Whether --early-stop ends the run."""
+        rule = self._options.early_stop
+        return rule is not None and self._history.worse_in_a_row >= rule.patience
+
+    def allow_one_more(self) -> None:
+        """If the patience is spent, lets the next score decide again."""
+        if rule := self._options.early_stop:
+            self._history.worse_in_a_row = min(self._history.worse_in_a_row, rule.patience - 1)
+
+    @property
+    def has_passed_best(self) -> bool:
+        """Whether the newest score is the first since the best one."""
+        return self._history.worse_in_a_row == 1
+
+    def skip_to(self, progress: float) -> None:
+        """No score is due up to this progress."""
+        self._history.judged = int(progress / self._options.eval_every + 1e-9)
+
+    def due(self, progress: float, live: list[int], seat: int) -> bool:
+        """Whether a score is due. Progress is the whole run's, so an island that takes over goes on
+        in the same pace; of a run that was made longer it is less than before."""
+        if self._asked is not None:
+            return self._asked[1].done()
+        every = self._options.eval_every
+        if not every or progress >= 1:
+            return False
+        before = self._history.judged
+        self.skip_to(progress)
+        return self._history.judged > before and seat == min(live, default=seat)
+
+    def evaluate(
+        self, boundary: Boundary, training_loss: float, run_tokens: int = 0, step: int | None = None
+    ) -> dict[str, Any]:
+        """Scores the run's values. The event for metrics and tape; `enough` says that the run
+        should end. With a worker, one call hands the values over and gives an empty event, and the
+        next waits for their score. `step` is that of an island that trains alone."""
+        if self._asked is not None:
+            (moment, answer), self._asked = self._asked, None
+            if answer.result() is None:
+                log.warning("the --eval-worker has exited; evaluating in the training process")
+                self.close()
+            return self._verdict(moment, answer.result())
+        fresh = [np.empty(t.shape, np.float32) for t in self._parameters.tensors]
+        is_alone = self._options.exchange_mode is ExchangeMode.NONE
+        versions = [] if is_alone else boundary.public_values(fresh)
+        step = sum(versions) if versions else step
+        moment = _Moment(fresh, versions, training_loss, run_tokens, step)
+        if self._worker is None:
+            return self._verdict(moment if versions else replace(moment, values=None))
+        if not versions:
+            self._parameters.copy_to(fresh)
+        self._asked = moment, self._worker.score(fresh)
+        return {}
+
+    def _verdict(self, moment: _Moment, score: Score | None = None) -> dict[str, Any]:
+        with holding(self._parameters, moment.values):
+            score = score or self._score()
+            self.consider(replace(score, run_tokens=moment.run_tokens, step=moment.step))
+        history, versions, training_loss = self._history, moment.versions, moment.training_loss
+        event: dict[str, Any] = {
+            "event": "eval", "when": "during", **score.facts(),
+            "versions": versions or None, "tokens_global": moment.run_tokens,
+            "at_step": moment.step,
+        }  # fmt: skip
+        if score.loss < (math.inf if history.best is None else history.best - self._min_delta):
+            history.best, history.worse_in_a_row = score.loss, 0
+        else:
+            history.worse_in_a_row += 1
+        has_outer_step = versions and not self._options.exchanges_gradients
+        if has_outer_step and history.last is not None and history.last_training is not None:
+            rises = score.loss > history.last + self._min_delta
+            if rises and training_loss < history.last_training:
+                event["hint"] = HINT
+        history.last, history.last_training = score.loss, training_loss
+        event["enough"] = self.has_enough
+        return event
+
+    def consider(self, score: Score) -> None:
+        """Keeps the values in the tensors, which have this score, if none had a lower one."""
+        lowest = math.inf if self._lowest is None else self._lowest
+        if self._options.eval_every and score.loss < lowest:
+            self._lowest = score.loss
+            self._keep_best(score)
+
+    @property
+    def _min_delta(self) -> float:
+        return self._options.early_stop.min_delta if self._options.early_stop else 0.0
+
+
+def _kept_loss(options: Options) -> float | None:
+    """The loss of the best version in the island's folder."""
+    for path in Path(options.out_dir).glob("best/*/yeto_manifest.json"):
+        with suppress(OSError, ValueError, KeyError, TypeError):
+            if path.parent.name in ("adapter", "model"):  # A killed process leaves its draft.
+                return float(json.loads(path.read_text(encoding="utf-8"))["score"]["eval_loss"])
+    return None
+
+
+def ask_to_finish(run_dir: Path, reason: str) -> None:
+    """Asks the run's controller for what `yeto stop-run` asks for: last merge and delivery."""
+    request = {
+        "schema": "yeto.stop/1", "mode": "finish", "id": f"early-stop-{time.time_ns()}",
+        "by": "early stop", "reason": reason,
+    }  # fmt: skip
+    fresh = run_dir / f"STOP.tmp-{os.getpid()}"
+    waiting_for_space(lambda: fresh.write_text(json.dumps(request), encoding="utf-8"))
+    fresh.replace(run_dir / "STOP")

@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What surrounds the training of an island, supervised or RL: ranks, signals and metrics."""
+
+import gc
+import os
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from yeto.errors import YetoError
+from yeto.learner.heartbeat import watch_progress
+from yeto.learner.log import log
+from yeto.learner.model.start_model import remove_start_model
+from yeto.learner.options import Options
+from yeto.learner.process.crash import record_crash
+from yeto.learner.process.kernel_cache import shared_kernels
+from yeto.learner.process.signals import PREEMPTED, Preempted, StopRequest
+from yeto.learner.ranks import Ranks, follows
+from yeto.learner.reporting.metrics import Metrics
+from yeto.learner.snapshots.checkpointer import saved_recipe_version
+
+
+@dataclass(frozen=True)
+class Process:
+    """This process within its island."""
+
+    ranks: Ranks
+    stop: StopRequest
+    metrics: Metrics
+
+
+def run_process(
+    options: Options, start_ranks: Callable[[], Ranks], train: Callable[[Options, Process], None]
+) -> int:
+    """Sets up signals, metrics and ranks around `train`, and returns the exit code."""
+    stop = StopRequest(options.preempt_grace)
+    stop.install(ignore=follows())
+    metrics = _open_metrics(None if follows() else Path(options.out_dir))
+    ranks, failed, watcher = Ranks(), True, ExitStack()
+    try:
+        if options.syncer is not None and not follows():  # Before Ray copies the environment.
+            watcher.enter_context(watch_progress(Path(options.out_dir), metrics.report_progress))
+        watcher.enter_context(shared_kernels())
+        ranks = start_ranks()
+        if not follows():
+            watcher.enter_context(metrics.gpus.sampling(options))
+        options = replace(options, ranks=ranks.size)  # torchrun may have said so
+        if rate := ranks.bandwidth(options.device):  # early: GPUs that cannot communicate fail here
+            log.info(f"all-reduce bandwidth of {ranks.size} ranks: {rate / 1e6:,.0f} MB/s")
+        options = options.with_recipe_version(ranks.share(saved_recipe_version(options)))
+        if not options.recipe_has("WholeAnswerTokens"):
+            log.info("using the first release's rules for tokens and batches (--recipe-version 1)")
+        train(options, Process(ranks, stop, metrics))
+        failed = False
+        return 0
+    except Preempted:
+        log.info("stopped by a signal")
+        return PREEMPTED
+    except Exception as error:
+        if options.syncer is not None:
+            record_crash(error, Path(options.out_dir))
+        raise
+    finally:
+        watcher.close()
+        gc.unfreeze()
+        ranks.close(failed)
+        if os.environ.get("LOCAL_RANK", "0") == "0":
+            remove_start_model(options)
+        metrics.close()
+        stop.close()
+
+
+def _open_metrics(folder: Path | None) -> Metrics:
+    try:
+        return Metrics(folder)
+    except OSError as error:
+        raise YetoError(
+            "E_IO",
+            f"the output folder cannot be written: {error.strerror}",
+            str(folder),
+            "choose another --out-dir",
+        ) from error

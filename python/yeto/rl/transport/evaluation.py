@@ -1,0 +1,176 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Held-out evaluation. The trainer asks one rollout worker for it through the store, and that
+worker scores the newest policy. Each object has one writer."""
+
+import json
+import math
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, field
+from statistics import fmean, variance
+from typing import TypeVar
+
+from yeto.errors import YetoError
+from yeto.json_text import parse_json
+from yeto.rl.ports import Store
+from yeto.rl.scoring.estimates import measured
+from yeto.rl.scoring.limit_reward import (
+    LimitScale,
+    limit_scale,
+    lowest_reward,
+    rescaled,
+    with_limit_reward,
+)
+from yeto.rl.scoring.passing import DEFAULT_THRESHOLD, PassRate, PassRule, decline_warnings
+from yeto.rl.scoring.scores import Breakdown, Groups, break_down, score
+from yeto.rl.scoring.wrong_answers import WrongAnswers
+
+_REQUEST = "request.json"
+_SCHEMA = "yeto.rl-evaluation/1"
+_MAX_BYTES = 1 << 20
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Request:
+    id: str  # Never used twice.
+    worker: str
+    version: int
+    exact: bool  # If not, the trainer continues meanwhile, and a newer version will do.
+    release: str | None = None  # The final merge gives the last version other weights.
+    lowest_reward: float = 0.0  # Of the run so far, for --rl-limit-reward auto.
+    # By data source, where training has found one. None: all get the lowest reward.
+    limit_rewards: dict[str, float] | None = None
+    pass_threshold: float = DEFAULT_THRESHOLD
+
+    def accepts(self, version: int, release: str | None = None) -> bool:
+        if self.release is not None:
+            return release == self.release
+        return version == self.version or (version > self.version and not self.exact)
+
+
+@dataclass(frozen=True)
+class Result(Breakdown):
+    id: str
+    version: int
+    reward: float | None  # The mean over prompts; None if no response got a reward.
+    pass_at_k: float | None  # The share of prompts with a response that passes by `pass_function`.
+    k: int
+    prompts: int
+    failed: int  # Responses without a reward. They count in neither figure.
+    standard_error: float | None = None  # Of `reward`, if the same prompts were sampled again.
+    pass_function: str | None = None
+    truncated: float | None = None  # The share of `responses` that reached a limit.
+    components: dict[str, float] = field(default_factory=dict)
+    pass_rate_error: float | None = None  # As `standard_error`.
+
+
+def summarize(
+    request: Request,
+    version: int,
+    groups: Groups,
+    sources: Sequence[str] = (),
+    functions: Sequence[str] = (),
+    lost_attempts: int = 0,
+) -> Result:
+    """`sources` has each group's data source, and `functions` the names of --reward-function."""
+    rule = PassRule(functions, request.pass_threshold).for_groups(groups)
+    groups, scale = _with_limit_rewards(request, groups, sources or [""] * len(groups), rule)
+    verdicts = [measured(group, rule.passes) for group in groups]
+    rewards = [[one.reward for one in group if one.reward is not None] for group in groups]
+    total, passes = score(groups), rule.function
+    return Result(
+        id=request.id,
+        version=version,
+        reward=total["reward"],
+        pass_at_k=score(groups, passes, rule.threshold)["pass_at_k"],
+        k=len(groups[0]),
+        prompts=total["prompts"],
+        failed=total["failed"],
+        standard_error=_standard_error([group for group in rewards if group]),
+        pass_function=passes,
+        pass_rate_error=_standard_error([group for group in verdicts if group]),
+        limit_scale=scale,
+        **break_down(groups, sources, passes, lost_attempts=lost_attempts, rule=rule),
+    )
+
+
+def _with_limit_rewards(
+    request: Request, groups: Groups, sources: Sequence[str], rule: PassRule
+) -> tuple[Groups, LimitScale]:
+    if request.limit_rewards is None:
+        lowest = lowest_reward(groups, request.lowest_reward)
+        groups = [with_limit_reward(group, lowest) for group in groups]
+        return groups, limit_scale(groups, lowest)
+    answers = WrongAnswers()
+    answers.observe(groups, sources, rule)
+    ordinary = dict.fromkeys(sources, request.lowest_reward)
+    ordinary |= answers.ordinary_rewards() | request.limit_rewards
+    return answers.with_limit_rewards(groups, sources, rule, ordinary)
+
+
+def _standard_error(groups: Sequence[Sequence[float]]) -> float | None:
+    """With one response per prompt, the spread between prompts is an upper bound."""
+    if spreads := [variance(group) / len(group) for group in groups if len(group) > 1]:
+        return math.sqrt(fmean(spreads) / len(groups))
+    return math.sqrt(variance(map(fmean, groups)) / len(groups)) if len(groups) > 1 else None
+
+
+class Evaluations:
+    """Both ends' access to the objects. A store error counts as "not yet": callers try again."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store.child("evaluations")
+
+    def ask(self, request: Request) -> bool:
+        return self._put(_REQUEST, request)
+
+    def request(self) -> Request | None:
+        return self._get(_REQUEST, Request)
+
+    def answer(self, worker: str, result: Result) -> bool:
+        return self._put(f"{worker}.json", result)
+
+    def result(self, request: Request) -> Result | None:
+        result = self._get(f"{request.worker}.json", Result)
+        return result if result is not None and result.id == request.id else None
+
+    def _put(self, key: str, value: Request | Result) -> bool:
+        try:
+            self._store.put(key, json.dumps({"schema": _SCHEMA, **asdict(value)}).encode())
+        except YetoError:
+            return False
+        return True
+
+    def _get(self, key: str, kind: type[T]) -> T | None:
+        try:
+            fields = parse_json(self._store.get(key, _MAX_BYTES).decode())
+            return kind(**fields) if fields.pop("schema") == _SCHEMA else None
+        except (YetoError, ValueError, TypeError, KeyError, AttributeError):
+            return None
+
+    def pass_rate_warnings(self, result: Result, is_final: bool) -> list[str]:
+        """For the trainer: a warning if the pass rate has fallen since the first result."""
+        rates = []
+        for one in (self._get("before.json", Result), result):
+            if one is None or one.pass_rate is None or one.pass_rate_error is None:
+                return []
+            rates.append(PassRate(one.pass_rate, one.pass_rate_error))
+        return decline_warnings(rates[0], rates[1], is_final)
+
+    def compare_with_earlier(self, result: Result, is_first: bool) -> dict[str, float]:
+        """For the trainer: keeps the first and the best result. Returns the rewards of "before" and
+        "best" so far with the limit reward of `result`, where that changes them."""
+        if is_first:
+            self._put("before.json", result)
+            return {}
+        rewards = {}
+        changed = {}
+        for name in ("before", "best"):
+            earlier = self._get(f"{name}.json", Result)
+            if earlier is not None and earlier.reward is not None:
+                rewards[name] = rescaled(earlier.reward, earlier.limit_scale, result.limit_scale)
+                if rewards[name] != earlier.reward:
+                    changed[name] = rewards[name]
+        if result.reward is not None and result.reward >= rewards.get("best", -math.inf):
+            self._put("best.json", result)
+        return changed
