@@ -53,10 +53,9 @@ BackupFigures backup_figures(const Job& job, const std::vector<const Island*>& i
     const double changing_gb = (merges ? gb : 0) + load.rl_trainers * cut_gb;
     out.launcher_every_s = backup_interval_s(copies.backup_every_s, changing_gb * usd_gb,
                                              load.fleet_usd_h, kLauncherBackupShare);
-    if (job.counts_all_costs) {  // One download must end before the next begins.
-      const double bytes_s = job.priors.link_used * job.priors.link_own_bit_s / 8;
-      out.launcher_every_s = std::max(out.launcher_every_s, changing_gb * kGb / bytes_s);
-    }
+    // One download must end before the next begins.
+    const double bytes_s = job.priors.link_used * job.priors.link_own_bit_s / 8;
+    out.launcher_every_s = std::max(out.launcher_every_s, changing_gb * kGb / bytes_s);
     add_checkpoints(usd_gb, out.launcher_every_s);
     if (gb * usd_gb <= kFirstBackupUsdMax) {
       out.first_usd += gb * usd_gb;

@@ -42,16 +42,15 @@ Rated rated(Purchase purchase, const JobSize& size) {
   const Plan& plan = out.purchase.plan;
   const Figures& figures = plan.figures;
   const Together together = figures.together.value_or(Together{});
-  const double usd_h =
-      total_usd_h(request, figures) - (request.job.counts_all_costs ? 0 : figures.storage.usd_h());
+  const double usd_h = total_usd_h(request, figures);
   if (const std::optional<JobTotal> total = job_total(request, plan, size)) {
     const double more = figures.rl ? 0 : together.tokens_per_s / together.worth_tokens_per_s - 1;
     const double more_h = more * (total->hours - total->start_hours);
     out.hours = total->hours + more_h;
-    out.usd = total->compared_usd + more_h * usd_h;
+    out.usd = total->usd.value_or(0) + more_h * usd_h;
     out.has_length = true;
     out.is_last_resort = total->hours > request.hours_max.value_or(HUGE_VAL) ||
-                         total->compared_usd > request.usd_max.value_or(HUGE_VAL);
+                         total->usd.value_or(0) > request.usd_max.value_or(HUGE_VAL);
   } else {
     out.hours = 1 / (figures.rl ? figures.rl->rounds_h : together.worth_tokens_per_s * kHour);
     out.usd = out.hours * usd_h;
@@ -343,7 +342,6 @@ void add_costs(const PlanRequest& request, const Plan& plan, JobTotal& out) {
   parts.delivery = delivery_usd(request, figures, run_usd);
   out.training_usd = parts.islands + parts.head + traffic_usd;
   out.usd = run_usd + parts.storage + parts.delivery;
-  out.compared_usd = request.job.counts_all_costs ? *out.usd : run_usd;
 }
 
 }  // namespace
@@ -418,10 +416,10 @@ std::optional<std::array<JobTotal, 2>> job_range(const PlanRequest& request, con
   double fast = 1;
   double slow = 1;
   for (const Island& island : plan.islands) {
-    const std::array<double, 2> ratios =
-        island.times && island.times->sets_speed ? island.times->kernel_ratios : std::array{1., 1.};
-    fast = std::min(fast, ratios[0] * request.job.priors.time_ratio_low);
-    slow = std::max(slow, ratios[1] * request.job.priors.time_ratio_high);
+    const double ratio =
+        island.times && island.times->sets_speed ? island.times->slow_kernel_ratio : 1;
+    fast = std::min(fast, request.job.priors.time_ratio_low);
+    slow = std::max(slow, ratio * request.job.priors.time_ratio_high);
   }
   const std::optional<JobTotal> low = job_total(request, plan, size, fast);
   const std::optional<JobTotal> high = job_total(request, plan, size, slow);

@@ -44,7 +44,6 @@ struct JobTotal {
   double training_usd = 0;  // Without backups, storage and delivery.
   double training_hours = 0;
   CostParts parts = {};
-  double compared_usd = 0;  // What counts in the choice of a plan; see Workload::counts_all_costs.
 };
 // Nothing if its length or the fleet's speed is unknown. Training takes `time_ratio` times as long
 // as estimated.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// How often a lone island uploads its state, from recipe 5 on. Pure.
+// How often a lone island uploads its state. Pure.
 #pragma once
 
 #include <optional>

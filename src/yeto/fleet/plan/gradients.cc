@@ -97,7 +97,8 @@ Purchase with_gradients(const PlanRequest& asked, const TrafficFreedom& freedom,
   }
   request.job.exchange.bytes_up = request.job.exchange.bytes_down = kQ2Bytes;
   Purchase coarse = purchase();
-  return coarse.beats(usual, freedom.q2_gain_min) ? coarse : usual;
+  constexpr double kQ2GainMin = 1.1;  // Of the worth per dollar.
+  return coarse.beats(usual, kQ2GainMin) ? coarse : usual;
 }
 
 std::vector<Plan> gradient_fleets(const PlanRequest& asked) {
@@ -136,7 +137,7 @@ bool prefers_gradients(const Purchase& gradients, const Purchase& weights, const
   const JobTotal theirs = job_total(weights.request, weights.plan, size).value_or(JobTotal{});
   const auto is_cut_short = [&](const JobTotal& total) {
     return total.hours > limits.hours_max.value_or(HUGE_VAL) ||
-           total.compared_usd > limits.usd_max.value_or(HUGE_VAL);
+           total.usd.value_or(0) > limits.usd_max.value_or(HUGE_VAL);
   };
   if (is_cut_short(ours) && !is_cut_short(theirs)) {
     return false;

@@ -14,38 +14,21 @@ bool can_split(const ModelShape& model) {
          model.family != "glm_moe_dsa";
 }
 
-bool counts_on_long_rows(const FlagValues& flags) {
-  return plans_long_rows(flags) || flags.has("gpu");
-}
-
 const Card& card_of(const Slot& slot) { return *catalogue().card(slot.gpu); }
 
-GpuRates rates_with(const Job& job, const Priors& priors, const Slot& slot,
-                    const TrainShape& train) {
-  GpuRates out = gpu_rates(card_of(slot), train, priors);
-  out.link_bytes = collective_bytes_s(slot, card_of(slot), priors);
+}  // namespace
+
+Savings savings_on(const Job& job, const Card& card) {
+  return card.device == "cuda" || card.device == "npu" ? job.train.savings : Savings{};
+}
+
+GpuRates island_rates(const Job& job, const Slot& slot, const TrainShape& train) {
+  GpuRates out = gpu_rates(card_of(slot), train, job.priors);
+  out.link_bytes = collective_bytes_s(slot, card_of(slot), job.priors);
   if (job.rules.flags().text("fast-paths") == "off") {
     out.long_attention_flops = out.attention_flops;
   }
   return out;
-}
-
-}  // namespace
-
-bool plans_long_rows(const FlagValues& flags) {
-  return config::recipe_has(flags, Behavior::kLengthFromData);
-}
-
-Savings savings_on(const Job& job, const Card& card) {
-  Savings out = card.device == "cuda" || card.device == "npu" ? job.train.savings : Savings{};
-  if (!counts_on_long_rows(job.rules.flags())) {
-    out.may_tile = out.may_offload = false;
-  }
-  return out;
-}
-
-GpuRates island_rates(const Job& job, const Slot& slot, const TrainShape& train) {
-  return rates_with(job, job.priors, slot, train);
 }
 
 std::optional<SplitPlan> split_rows(const Job& job, const Slot& slot, const TrainShape& train,
@@ -56,11 +39,10 @@ std::optional<SplitPlan> split_rows(const Job& job, const Slot& slot, const Trai
   split.weighs_time = !job.rl;  // An RL trainer does not know how long its samples will be.
   const bool is_compiled = flags.on("torch-compile") && !train.sharded &&
                            job.model.linear_layers == 0 && !job.model.has_experts();
-  if (is_compiled || !can_split(job.model) || (split.given == 0 && !counts_on_long_rows(flags))) {
+  if (is_compiled || !can_split(job.model)) {
     split.given = 1;
   }
-  const bool is_uneven =
-      plans_long_rows(flags) && !job.rl && step.max_tokens > kShortRowTokens * train.sequences;
+  const bool is_uneven = !job.rl && step.max_tokens > kShortRowTokens * train.sequences;
   const auto fits_whole = [&] {
     TrainShape longest = train;
     longest.pass_tokens = step.max_tokens;
@@ -83,13 +65,11 @@ LongRows long_rows_of(const ModelShape& model, const TrainShape& fullest,
           .offloaded_bytes = offloaded_bytes(model, fullest)};
 }
 
-std::array<double, 2> kernel_ratios(const Job& job, const Slot& slot, const TrainShape& pass) {
-  const double planned_s = pass_seconds(job.model, pass, island_rates(job, slot, pass));
-  GpuRates rates =
-      rates_with(job, plans_long_rows(job.rules.flags()) ? job.priors : Priors{}, slot, pass);
-  const double fast_s = pass_seconds(job.model, pass, rates);
+double slow_kernel_ratio(const Job& job, const Slot& slot, const TrainShape& pass) {
+  GpuRates rates = island_rates(job, slot, pass);
+  const double planned_s = pass_seconds(job.model, pass, rates);
   rates.long_attention_flops = rates.attention_flops;
-  return {fast_s / planned_s, pass_seconds(job.model, pass, rates) / planned_s};
+  return pass_seconds(job.model, pass, rates) / planned_s;
 }
 
 }  // namespace yeto::fleet

@@ -10,11 +10,6 @@
 
 namespace yeto::fleet {
 
-// The planner's choices of machines, exchange and batch change what is trained. Recipe versions
-// before 5 therefore keep their estimates of speed, and count on the techniques for long rows only
-// if named machines need them.
-bool plans_long_rows(const FlagValues& flags);
-
 // Those that the plan may count on.
 Savings savings_on(const Job& job, const Card& card);
 
@@ -28,7 +23,7 @@ std::optional<SplitPlan> split_rows(const Job& job, const Slot& slot, const Trai
 LongRows long_rows_of(const ModelShape& model, const TrainShape& fullest,
                       const std::optional<SplitPlan>& split);
 
-// See PassTimes::kernel_ratios.
-std::array<double, 2> kernel_ratios(const Job& job, const Slot& slot, const TrainShape& pass);
+// See PassTimes::slow_kernel_ratio.
+double slow_kernel_ratio(const Job& job, const Slot& slot, const TrainShape& pass);
 
 }  // namespace yeto::fleet

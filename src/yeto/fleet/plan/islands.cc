@@ -100,8 +100,7 @@ void add_traffic(const Job& job, const Slot& pinned, std::optional<Reach> reach,
   }
   const StorePath path = store_path(job, pinned, job.copies.snapshot);
   out.snapshot_upload_s = 8 * job.snapshot_bytes() / (job.priors.link_used * path.link.up_bit_s);
-  const double every_s =
-      std::max(job.copies.snapshot_every_s, job.counts_all_costs ? out.snapshot_upload_s : 0);
+  const double every_s = std::max(job.copies.snapshot_every_s, out.snapshot_upload_s);
   out.snapshots_usd_h = job.snapshot_bytes() / kGb * kHour / every_s * path.up_usd_gb.value_or(0);
 }
 
@@ -239,7 +238,7 @@ void add_passes(const Job& job, const Card& card, Freedom freedom, Island& out) 
   const double update_s = update_seconds(job.model, train, rates);
   PassTimes& times = out.times.emplace(split ? uneven_times(*split, whole_step, update_s)
                                              : even_times(job, train, step, plan, plan_for));
-  times.kernel_ratios = kernel_ratios(job, out.slot, times.usual);
+  times.slow_kernel_ratio = slow_kernel_ratio(job, out.slot, times.usual);
   train.pass_tokens = 1;
   times.shortest_step_s = pass_seconds(job.model, train, rates) + update_s;
 }
@@ -277,9 +276,7 @@ void add_memory(const Job& job, const Card& card, Island& out) {
 // Whether the GPUs of an SFT island keep training while fragments are gathered and applied.
 bool merges_in_background(const Job& job, const Card& card) {
   return merges_weights(job.exchange.mode) && !job.exchange.lockstep &&
-         (card.device == "cuda" || card.device == "npu") &&
-         !job.rules.flags().on("deterministic") &&
-         config::recipe_has(job.rules.flags(), Behavior::kBackgroundExchange);
+         (card.device == "cuda" || card.device == "npu") && !job.rules.flags().on("deterministic");
 }
 
 // These two are for an SFT island whose backend is chosen.

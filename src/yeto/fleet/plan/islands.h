@@ -58,9 +58,9 @@ struct PassTimes {
   double full_token_s = 0;  // In steps that keep the GPU busy.
   double shortest_step_s = 0;
   double busy = 1;  // The share of the full speed that the job's steps reach.
-  // The time of a pass over the estimate, with the fastest attention kernel and with
-  // FlashAttention-2, which remains if that one fails its start-up check.
-  std::array<double, 2> kernel_ratios = {1, 1};
+  // The time of a pass with FlashAttention-2 over the estimate. That kernel remains if the fastest
+  // one fails its start-up check.
+  double slow_kernel_ratio = 1;
   bool sets_speed = false;  // No MFU was measured or given.
 };
 

@@ -10,27 +10,7 @@
 namespace yeto::fleet {
 namespace {
 
-constexpr double kStateIntervalsS[] = {60, 120, 300, 600, 1200, 1800, 3600, 7200};
-constexpr double kRiskGainMin = 1.005;   // For less, no more work is put at risk.
 constexpr double kLargestHeadGb = 1024;  // Of the usual instance families.
-
-// Before recipe 5.
-Purchase with_legacy_interval(PlanRequest request, const TrafficFreedom& freedom,
-                              const Plan& fleet) {
-  request.job.guesses_egress = true;  // An unknown price must not make uploads look free.
-  Purchase best = with_best_head(request, freedom, fleet);
-  for (const double every_s : kStateIntervalsS) {
-    if (!freedom.state_interval) {
-      break;
-    }
-    request.job.copies.checkpoint_every_s = every_s;
-    Purchase other = with_best_head(request, freedom, fleet);
-    if (other.beats(best, kRiskGainMin)) {
-      best = std::move(other);
-    }
-  }
-  return best;
-}
 
 // The head's network and the interval depend on each other, so they are chosen in turn.
 Purchase with_interval_by_cost(PlanRequest request, const TrafficFreedom& freedom,
@@ -48,7 +28,7 @@ Purchase with_interval_by_cost(PlanRequest request, const TrafficFreedom& freedo
 double state_copy_s(const Job& job, const Island& island) {
   const Card* const card = catalogue().card(island.slot.gpu);
   // A GPU copies straight to pinned memory, and another thread does the rest.
-  const bool is_pinned = job.counts_all_costs && card != nullptr && card->device == "cuda";
+  const bool is_pinned = card != nullptr && card->device == "cuda";
   return job.exchange.bytes_both() /
          (is_pinned ? job.priors.pcie_bytes_s : job.priors.state_copy_bytes_s);
 }
@@ -67,9 +47,9 @@ Together train_alone(const Job& job, const Island& island) {
   if (const double upload_s = island.snapshot_upload_s; upload_s > 0) {
     const double every_s = std::max({job.copies.snapshot_every_s, upload_s, pace.step_s});
     out.at_risk_s = std::min(out.at_risk_s, every_s + upload_s);
-    lost_s = job.counts_all_costs ? std::min(lost_s, every_s / 2 + upload_s) : lost_s;
+    lost_s = std::min(lost_s, every_s / 2 + upload_s);
   }
-  lost_s += job.counts_all_costs ? out.upload_s : 0;  // The replacement downloads it.
+  lost_s += out.upload_s;  // The replacement downloads it.
   const double working =
       pace.busy * (1 - pause_s / out.interval_s) / (1 + island.reclaims.rate_h * (lost_s / kHour));
   out.shares = {{out.interval_s / pace.step_s, working, working, kHour / out.interval_s, "steps"}};
@@ -88,8 +68,7 @@ Purchase without_exchange(const PlanRequest& asked, const TrafficFreedom& freedo
     // An unknown link must not make uploads rare.
     request.job.up_bit_s = asked.job.priors.link_region_bit_s;
   }
-  Purchase best = asked.job.counts_all_costs ? with_interval_by_cost(request, freedom, size, fleet)
-                                             : with_legacy_interval(request, freedom, fleet);
+  Purchase best = with_interval_by_cost(request, freedom, size, fleet);
   best.request.job.guesses_egress = asked.job.guesses_egress;
   best.request.job.up_bit_s = asked.job.up_bit_s;
   best.plan = replanned(best.request, fleet);

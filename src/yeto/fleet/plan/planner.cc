@@ -279,10 +279,8 @@ void add_speed(const PlanRequest& request, const std::vector<const Island*>& isl
   if (trains_alone(job.exchange.mode)) {
     const Island& island = *islands.front();
     out.first_upload_usd = island.egress_usd;
-    if (job.counts_all_costs) {  // Each replacement downloads the state.
-      egress_usd_h +=
-          island.reclaims.rate_h * job.checkpoint_bytes() / kGb * island.download_usd_gb;
-    }
+    // Each replacement downloads the state.
+    egress_usd_h += island.reclaims.rate_h * job.checkpoint_bytes() / kGb * island.download_usd_gb;
   }
   out.egress_usd_h = egress_usd_h;
   out.ending = ending_of(job, islands, out);
@@ -292,7 +290,7 @@ void add_speed(const PlanRequest& request, const std::vector<const Island*>& isl
   if (out.hours && out.usd_h) {
     const double usd = *out.hours * request.budgeted(out) + out.first_upload_usd +
                        out.ending.upload_usd + out.backups.first_usd;
-    out.usd = usd + (job.counts_all_costs ? delivery_usd(request, out, usd) : 0);
+    out.usd = usd + delivery_usd(request, out, usd);
   }
 }
 
@@ -653,8 +651,7 @@ std::vector<std::string> ways_out(const PlanRequest& request) {
 
 double PlanRequest::budgeted(const Figures& figures) const {
   const double usd_h = figures.usd_h.value_or(0);
-  const double extras =
-      figures.backups.usd_h + (job.counts_all_costs ? figures.storage.usd_h() : 0);
+  const double extras = figures.backups.usd_h + figures.storage.usd_h();
   return budgeted(usd_h) + figures.training_traffic_usd_h() +
          std::max(0.0, extras - margin * usd_h);
 }

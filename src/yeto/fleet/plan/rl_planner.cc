@@ -395,8 +395,7 @@ Plan rl_plan_of(const PlanRequest& request, const Layout& layout, std::vector<Is
     if (out.figures.usd_h) {
       const double usd = *out.figures.hours * request.budgeted(*out.figures.usd_h) +
                          training_h * out.figures.traffic_usd_h() + out.figures.backups.first_usd;
-      out.figures.usd =
-          usd + (request.job.counts_all_costs ? delivery_usd(request, out.figures, usd) : 0);
+      out.figures.usd = usd + delivery_usd(request, out.figures, usd);
     }
   }
   return out;

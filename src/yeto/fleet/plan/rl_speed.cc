@@ -328,7 +328,7 @@ enum class Merger : std::uint8_t { kNobody, kTrainer, kEngines };
 
 Merger merger_of(const Job& job, const RoundBytes& bytes) {
   const FlagValues& flags = job.rules.flags();
-  if (job.train.full || !config::recipe_has(flags, Behavior::kRlEngineForAdapter)) {
+  if (job.train.full) {
     return Merger::kNobody;
   }
   if (bytes.release != "adapter") {
@@ -344,7 +344,7 @@ RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trai
   const Priors& p = job.priors;
   const RoundBytes& bytes = plan.bytes;
   const bool takes_turns = plan.placement == "colocated";
-  const double age = job.rl->policy_age(takes_turns);
+  const double age = job.rl->policy_age;
   // Rounds that are being generated. With separate devices, one more is being trained meanwhile.
   const double at_once = takes_turns ? 1 + age : std::max(1.0, age);
   const auto transfer = [&](double size, double bit_s) { return 8 * size / (p.link_used * bit_s); };
@@ -490,7 +490,7 @@ void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& isla
         cpu ? usable - trainer_bytes
             : std::min(fraction * kGb * island.memory_gb.value_or(0), usable - left);
     asked.reserved_bytes = reserved;
-    use.engines = size_engines(job, island, asked, 1 + job.rl->policy_age(shared));
+    use.engines = size_engines(job, island, asked, 1 + job.rl->policy_age);
     add_engine_speed(job, card, use.engines);
     const double engine_bytes = use.engines.memory.total_bytes();
     const double claimed = std::max(reserved, engine_bytes);
@@ -548,8 +548,8 @@ RlFigures rl_figures(const Job& job, const Layout& layout, std::span<const Islan
                 .trainers = static_cast<int>(trainers),
                 .bytes = round_bytes(job, *islands.front())};
   const RlWork& rl = *job.rl;
-  if (rl.common_age != rl.default_age(out.placement == "colocated")) {
-    out.layout.policy_age = rl.common_age;
+  if (rl.policy_age != rl.default_age(out.placement == "colocated")) {
+    out.layout.policy_age = rl.policy_age;
   }
   std::vector<std::vector<const Island*>> servers(trainers);
   for (std::size_t seat = decoupled ? trainers : 0; seat < islands.size(); ++seat) {

@@ -47,12 +47,11 @@ struct RlWork {
   double response_tokens = 512;
   double mini_batches = 1;
   double update_epochs = 1;
-  bool reference = false;         // A KL penalty scores the samples with the base model too.
-  std::optional<int> common_age;  // From recipe 4 on, all placements are compared at this age.
-  int colocated_age = 2;          // The age that the flags give a colocated run,
-  int separate_age = 2;           // and a run whose engines have their own devices.
+  bool reference = false;  // A KL penalty scores the samples with the base model too.
+  int policy_age = 2;      // All placements are compared at this age.
+  int colocated_age = 2;   // The age that the flags give a colocated run,
+  int separate_age = 2;    // and a run whose engines have their own devices.
   int default_age(bool colocated) const { return colocated ? colocated_age : separate_age; }
-  int policy_age(bool colocated) const { return common_age.value_or(default_age(colocated)); }
   std::optional<double> rounds, concurrency, memory_fraction;
   std::string release = "auto";  // auto, adapter, delta or full
   double full_release_every = 16;

@@ -235,9 +235,7 @@ double choose_layout(const Job& job, const Card& card, double assumed_mfu, Islan
   if (card.device == "cuda" && island.refusal.empty() && (is_asked || may_switch)) {
     MegatronFit found = best_megatron_fit(job, island, times, assumed_mfu);
     const double rival_s = is_estimated ? island.times->token_s : torch_s;
-    const bool needs_it =
-        !island.fitted.fits || (island.long_rows.any() && !plans_long_rows(job.rules.flags()));
-    const bool is_better = needs_it || kMegatronGainMin * found.token_s < rival_s;
+    const bool is_better = !island.fitted.fits || kMegatronGainMin * found.token_s < rival_s;
     if (is_asked || (found.fitted.fits && train.cards > 1 && is_better)) {
       const double busy = times.compute_s(found.fitted.train, assumed_mfu) / found.token_s;
       take_megatron(job, std::move(found), island);

@@ -170,13 +170,6 @@ GpuRates gpu_rates(const Card& card, const TrainShape& train, const Priors& prio
           .call_s = priors.operator_call_s};
 }
 
-Priors with_uniform_kernels(Priors p) {
-  p.kernel_flops_used = p.kernel_flops_used_hopper = p.attention_flops_used =
-      p.attention_flops_used_hopper = p.attention_flops_used_blackwell =
-          p.long_attention_flops_used = 0.7;
-  return p;
-}
-
 double pass_seconds(const ModelShape& m, const TrainShape& t, const GpuRates& rates) {
   const double calls = operator_calls(m, t);
   const double bytes = t.value_bytes * t.tokens() * moved_values(m, t) + copied_bytes(m, t);

@@ -24,9 +24,6 @@ double gpu_link_bytes_s(const Card& card, const Priors& priors);
 // Within one machine. A figure that the catalogue lacks is taken from the A100.
 GpuRates gpu_rates(const Card& card, const TrainShape& train, const Priors& priors);
 
-// The constants by which recipe versions before 5 choose their machines and their exchange.
-Priors with_uniform_kernels(Priors priors);
-
 // Seconds for forward and backward of `train.tokens()`. The model's shape must be known.
 double pass_seconds(const ModelShape& model, const TrainShape& train, const GpuRates& rates);
 

@@ -41,9 +41,8 @@ struct TrafficFreedom {
   bool head = false;                               // Its instance type.
   bool state_interval = false;                     // How often one island uploads its state.
   bool lone_merges_in_f32 = false;
-  double q2_gain_min = 1;        // By how much two bits must raise the worth per dollar.
-  bool avoids_weights = false;   // They alone train differently from one machine.
-  bool float_gradients = false;  // Gradients may be more exact than q4.
+  bool avoids_weights = false;                 // They alone train differently from one machine.
+  bool float_gradients = false;                // Gradients may be more exact than q4.
   std::optional<Bucket> snapshot_bucket = {};  // Islands may copy their snapshots there.
 };
 

@@ -71,9 +71,7 @@ struct Workload {
   Exchange exchange;
   Copies copies;
   DiskNeeds disks;
-  std::optional<RlWork> rl;  // Nothing for supervised training.
-  // From recipe 5 on, disks and the delivery also count in the planner's choices and limits.
-  bool counts_all_costs = false;
+  std::optional<RlWork> rl;             // Nothing for supervised training.
   double small_head_gb = kSmallHeadGb;  // 0 if the run may turn out to need merges.
 
   bool has_small_head() const { return exchange.to_bucket && small_head_gb > 0; }

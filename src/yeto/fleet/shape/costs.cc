@@ -55,8 +55,7 @@ JobSize job_size(const ShapeAnswer& answer) {
   if (data.examples) {
     const double samples = in_work_units(answer.model, out.tokens.value_or(HUGE_VAL));
     const double gpus = std::min(*data.examples / kExamplesPerGpuMin, samples / kDiffusionStepsMin);
-    const bool is_batch_fixed = config::recipe_has(answer.asked, Behavior::kFixedBatches) &&
-                                !is_batch_per_island(answer.asked);
+    const bool is_batch_fixed = !is_batch_per_island(answer.asked);
     out.gpus_max =
         static_cast<int>(std::clamp(is_batch_fixed ? data.batch.value_or(gpus) : gpus, 1.0, 1e6));
     out.encoding_s = *data.examples * answer.model.shape.encoding_s;

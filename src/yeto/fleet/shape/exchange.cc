@@ -45,10 +45,6 @@ std::string need_for_weights(const FlagValues& flags) {
   if (const std::string name = flags.text("optimizer"); name != "adamw" && name != "muon") {
     return "gradient exchange has no --optimizer " + name;
   }
-  if (!config::recipe_has(flags, Behavior::kAutoGradientExchange)) {
-    return strf("--recipe-version {} trains as release 0.1.0 did",
-                config::recipe_version_of(flags).text());
-  }
   if (flags.integer("external-learners") > 0) {
     return "the links and programs of --external-learners are unknown";
   }
@@ -70,8 +66,7 @@ std::string worth_and_price(const SizedModel& model, const PlanRequest& request,
 }  // namespace
 
 bool chooses_gradient_codec(const FlagValues& flags) {
-  return config::recipe_has(flags, Behavior::kCompressByLink) && !flags.given("wire-dtype") &&
-         !flags.has("push-dtype") && !flags.has("bcast-dtype") &&
+  return !flags.given("wire-dtype") && !flags.has("push-dtype") && !flags.has("bcast-dtype") &&
          flags.integer("external-learners") == 0;
 }
 
@@ -108,19 +103,13 @@ std::optional<ExchangeChoice> exchange_by_flags(const FlagValues& flags) {
 
 ExchangeChoice exchange_on_own_machines(const FlagValues& flags) {
   const std::vector<Slot> slots = possible_slots(flags);
-  const bool has_links = has_other_machines(flags);
-  if (has_links && !config::recipe_has(flags, Behavior::kMeasuredLinks)) {
-    return {ExchangeMode::kWeights,
-            "the speed of your links is unknown; yeto shape with --uplink and --downlink compares "
-            "both exchanges"};
-  }
   if (flags.text("tuning") == "full" &&
       std::ranges::count(slots, "cpu", &Slot::gpu) < std::ssize(slots)) {
     return {ExchangeMode::kWeights,
             "with gradients a CPU runs the optimizer, and it cannot update a whole model as fast "
             "as GPUs train it"};
   }
-  if (has_links) {
+  if (has_other_machines(flags)) {
     return {ExchangeMode::kGradients,
             "the islands measure their links before training, and take weights if one is slow",
             true};
@@ -133,8 +122,7 @@ bool batch_follows_micro_batch(const FlagValues& flags) {
   const bool is_batch_given = flags.has("global-batch-size") || flags.has("batch-examples") ||
                               flags.has("min-global-batch-size") || flags.has("batch-tokens") ||
                               flags.text("grad-accum") != "auto";
-  return !is_batch_given && !config::is_rl(flags) && !config::is_diffusion(flags) &&
-         config::recipe_has(flags, Behavior::kMicroBatchMinimum);
+  return !is_batch_given && !config::is_rl(flags) && !config::is_diffusion(flags);
 }
 
 void allow_exchanges(const FlagValues& flags, ShapeAnswer& answer, TrafficFreedom& freedom) {
@@ -168,10 +156,7 @@ void allow_exchanges(const FlagValues& flags, ShapeAnswer& answer, TrafficFreedo
       !default_store(flags, StoreKind::kSnapshots).empty()) {
     freedom.snapshot_bucket = answer.request.job.copies.checkpoint;
   }
-  if (config::recipe_has(flags, Behavior::kFixedBatches)) {
-    freedom.avoids_weights = !choice;
-    freedom.q2_gain_min = 1.1;
-  }
+  freedom.avoids_weights = !choice;
   answer.request = settings_with(flags, ExchangeMode::kWeights, answer, answer.request.job)
                        .applied_to(answer.request);
   if (choice && choice->needs_fast_links) {

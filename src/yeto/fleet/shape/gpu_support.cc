@@ -46,8 +46,7 @@ void choose_engine_for_adapter(FlagValues& flags, std::vector<std::string>& note
   // These flags are written for SGLang, unless the engine is named.
   const FlagNames for_one_engine = {"rollout-url", "rollout-python", "rollout-engine-arg",
                                     "teacher-url"};
-  if (!config::recipe_has(flags, Behavior::kRlEngineForAdapter) ||
-      flags.text("rollout-engine") != "auto" || flags.text("device") == "cpu" ||
+  if (flags.text("rollout-engine") != "auto" || flags.text("device") == "cpu" ||
       std::ranges::any_of(for_one_engine, is_set) || !serves_adapter("hf", flags, {}) ||
       !has_only_cuda(flags.text("rl-rollout-fleet", flags.text("gpu"))) ||
       !has_only_cuda(flags.text("teacher-island"))) {

@@ -24,7 +24,6 @@ const char* kept_files(const std::string& cloud) {
   return found == std::end(kKeptFiles) ? nullptr : found->place;
 }
 
-// All recipes put a head there.
 bool is_usual_host(const std::string& cloud) { return kept_files(cloud) == nullptr; }
 
 // A head on Modal lasts for a day, and one on Lambda is a GPU machine, dear and often sold out.
@@ -32,40 +31,20 @@ int drawbacks(const std::string& cloud) {
   return cloud == "lambda" ? 3 : cloud == "modal" ? 2 : is_usual_host(cloud) ? 0 : 1;
 }
 
-// aws if it is enabled; else the first usual host, of the fleet or with credentials.
-std::string usual_head_cloud(const Names& of_fleet, MarketData& clouds) {
-  if (const auto first = std::ranges::find_if(of_fleet, is_usual_host); first != of_fleet.end()) {
-    return clouds.is_enabled("aws") ? "aws" : *first;
-  }
-  for (const std::string& cloud : all_rented_clouds()) {
-    if (is_usual_host(cloud) && clouds.is_enabled(cloud)) {
-      return cloud;
-    }
-  }
-  return "aws";
-}
-
-std::string head_cloud(const FlagValues& flags, Names of_fleet, MarketData& clouds) {
+std::string head_cloud(Names of_fleet, MarketData& clouds) {
   const auto is_enabled = [&](const std::string& cloud) { return clouds.is_enabled(cloud); };
   const bool has_login = std::ranges::any_of(of_fleet, is_enabled);
-  if (!config::recipe_has(flags, Behavior::kControllerOnOwnCloud)) {
-    if (std::string usual = usual_head_cloud(of_fleet, clouds); is_enabled(usual) || !has_login) {
-      return usual;
-    }
-  }
   std::erase_if(of_fleet,
                 [&](const std::string& cloud) { return has_login && !is_enabled(cloud); });
   const std::string best = *std::ranges::min_element(of_fleet, {}, drawbacks);
   return is_usual_host(best) && is_enabled("aws") ? "aws" : best;
 }
 
-bool may_move_head(const FlagValues& flags, const std::string& from, const std::string& to,
-                   MarketData& clouds) {
+bool may_move_head(const std::string& from, const std::string& to, MarketData& clouds) {
   if (drawbacks(to) == 0) {
     return clouds.is_enabled(to) || !clouds.is_enabled(from);
   }
-  return drawbacks(to) == 1 && clouds.is_enabled(to) &&
-         config::recipe_has(flags, Behavior::kControllerOnOwnCloud);
+  return drawbacks(to) == 1 && clouds.is_enabled(to);
 }
 
 }  // namespace
@@ -86,10 +65,10 @@ Names place_syncer(FlagValues& flags, const Names& of_fleet, MarketData& clouds,
   const bool has_head = !of_fleet.empty() && flags.text("controller") != "local";
   Names out;
   if (job.syncer_cloud.empty()) {
-    job.syncer_cloud = has_head ? head_cloud(flags, of_fleet, clouds) : "local";
+    job.syncer_cloud = has_head ? head_cloud(of_fleet, clouds) : "local";
     job.syncer_region = job.syncer_cloud == "aws" ? "us-west-2" : "";
     std::ranges::copy_if(of_fleet, std::back_inserter(out), [&](const std::string& cloud) {
-      return has_head && may_move_head(flags, job.syncer_cloud, cloud, clouds);
+      return has_head && may_move_head(job.syncer_cloud, cloud, clouds);
     });
     if (has_head && job.syncer_cloud != "modal") {  // There a named region costs more.
       out.push_back(job.syncer_cloud);

@@ -92,9 +92,7 @@ std::optional<IdleAdvice> advise_on_idle_gpus(const PlanRequest& asked,
   }
   IdleAdvice out;
   out.fewer_gpus = fewer_gpus(asked, freedom, answer);
-  const bool has_batch_flag = answer.asked.has("global-batch-size") ||
-                              config::recipe_has(answer.asked, Behavior::kFixedBatches);
-  if (exchange.batch > 0 && has_batch_flag) {
+  if (exchange.batch > 0) {
     out.larger_batch = larger_batch(asked, freedom, answer);
   }
   return out;

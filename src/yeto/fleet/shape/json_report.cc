@@ -243,7 +243,7 @@ Json rl_plan_json(const PlanRequest& request, const Plan& plan) {
     flags[flag] = value;
   }
   return {{"placement", rl.placement},
-          {"max_policy_age", request.job.rl->policy_age(rl.placement == "colocated")},
+          {"max_policy_age", request.job.rl->policy_age},
           {"backend", plan.islands.front().rl.backend},
           {"backend_reason", or_null(rl_backend_reason(request.job, plan))},
           {"layout_flags", flags},

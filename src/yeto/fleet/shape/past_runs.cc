@@ -5,7 +5,6 @@
 
 #include "yeto/base/json_impl.h"
 #include "yeto/data/build/cache_folder.h"
-#include "yeto/fleet/plan/island_split.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/rent/ledger.h"
 #include "yeto/fleet/run/registry.h"
@@ -203,9 +202,6 @@ Status add_experience(const FlagValues& flags, ShapeAnswer& answer) {
   answer.calibration =
       runs.calibration + read_text_file(yeto_home() / "calibration.jsonl").value_or("");
   job.calibration = Calibration(answer.calibration);
-  if (!plans_long_rows(flags)) {
-    job.priors = with_uniform_kernels(job.priors);
-  }
   return read_priors(job.priors);
 }
 

@@ -56,7 +56,6 @@ TrainShape train_shape(const FlagValues& flags) {
   out.trains_tower = flags.text("train-vision") == "all";
   out.lora_r = flags.number("lora-r");
   out.expert_r = fleet_expert_rank(flags);
-  out.nf4_experts = config::recipe_has(flags, Behavior::kQuantizedExperts);
   const bool has_dropout =
       flags.number("lora-dropout") > 0 && config::value_or_default(flags, "training-mode") == "sft";
   out.f32_adapter = has_dropout || flags.text("fast-paths") == "off";
@@ -79,7 +78,6 @@ bool expects_images(const FlagValues& flags) {
   rows.columns = data::parse_columns(flags.list("data-columns")).value_or(rows.columns);
   const auto has_images = [&](const std::string& text) {
     data::Source source;
-    source.version = config::recipe_version_of(flags);
     source.word = data::parse_source(text).value_or(data::SourceWord{});
     return !source.word.place.empty() && data::find_here(source).value_or(false) &&
            data::add_digests(source, false) &&
@@ -280,9 +278,7 @@ RlWork rl_work(const FlagValues& flags) {
   out.reference = flags.number("rl-kl-coef") > 0;
   out.colocated_age = config::max_policy_age(flags, true);
   out.separate_age = config::max_policy_age(flags, false);
-  if (config::recipe_has(flags, Behavior::kRlCarryOver)) {
-    out.common_age = out.default_age(config::is_colocated(flags));
-  }
+  out.policy_age = out.default_age(config::is_colocated(flags));
   out.rounds = number(flags, "total-steps");
   out.concurrency = unless_auto("rollout-concurrency");
   out.memory_fraction = unless_auto("rollout-memory-fraction");
@@ -441,7 +437,6 @@ void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job) 
   job.exchange.to_bucket = trains_alone(job.exchange.mode) && state_goes_to_bucket(flags, 1);
   job.copies = copies_of(flags, values);
   job.disks = disk_needs(flags, sized);
-  job.counts_all_costs = config::recipe_has(flags, Behavior::kCheckpointByCost);
   job.small_head_gb = small_head_gb(flags);
 }
 

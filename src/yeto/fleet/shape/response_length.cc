@@ -49,7 +49,7 @@ bool has_template_arg(const FlagValues& flags, const std::string& setting) {
                             [](const std::string& one) { return plain_name(one); }) > 0;
 }
 
-// The rule of recipes 3 and 4, and the last resort if no template can be had.
+// The last resort if no template can be had.
 bool is_named_as_thinking(const std::string& id) {
   const std::string name = plain_name(id.substr(id.find('/') + 1));
   return model::contains_any(name, {"think", "reasoning", "deepseek-r1", "qwq", "gpt-oss"}) ||
@@ -58,21 +58,17 @@ bool is_named_as_thinking(const std::string& id) {
 }
 
 bool is_thinking_model(const FlagValues& flags) {
-  if (has_template_arg(flags, "enable-thinking=false")) {
-    return false;
-  }
-  std::optional<std::string> source = local_chat_template(flags);
-  const std::string id = model_id(flags, flags.text("model")).value_or(flags.text("model"));
-  if (!config::recipe_has(flags, Behavior::kRlThinkingTemplate)) {
-    return source ? model::contains_any(*source, {"<think>"}) : is_named_as_thinking(id);
-  }
-  if (has_template_arg(flags, "thinking=false")) {  // The switch of Granite and DeepSeek.
+  // Granite and DeepSeek call their switch `thinking`.
+  if (has_template_arg(flags, "enable-thinking=false") ||
+      has_template_arg(flags, "thinking=false")) {
     return false;
   }
   if (has_template_arg(flags, "enable-thinking=true") || has_template_arg(flags, "thinking=true")) {
     return true;
   }
+  std::optional<std::string> source = local_chat_template(flags);
   if (!source) {
+    const std::string id = model_id(flags, flags.text("model")).value_or(flags.text("model"));
     for (const KnownModel& known : catalogue().models) {
       if (known.hub_id == id && known.thinks) {
         return *known.thinks;
@@ -119,9 +115,8 @@ void choose_response_length(FlagValues& flags, std::vector<std::string>& notes) 
   if (!config::is_rl(flags)) {
     return;
   }
-  const bool thinks =
-      config::recipe_has(flags, Behavior::kRlThinkingLength) && is_thinking_model(flags);
-  if (config::is_multi_turn(flags) && config::recipe_has(flags, Behavior::kRlAgentLength)) {
+  const bool thinks = is_thinking_model(flags);
+  if (config::is_multi_turn(flags)) {
     const std::int64_t tokens = agent_tokens(flags, thinks);
     if (tokens >= flags.integer("rollout-max-response-len") &&
         set_default_response_length(std::to_string(tokens), flags)) {

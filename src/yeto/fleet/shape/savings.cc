@@ -63,8 +63,7 @@ std::string long_interval_warning(const ShapeAnswer& answer) {
   }
   // The advice has a margin, because a run that loses less work is shorter.
   const double advised_s = std::floor(std::max(0.8 * *quarter_s - saving_s, kCheckpointEveryMinS));
-  const bool is_by_cost = job.counts_all_costs && !answer.asked.given("checkpoint-every") &&
-                          every_s > kCheckpointEveryMinS;
+  const bool is_by_cost = !answer.asked.given("checkpoint-every") && every_s > kCheckpointEveryMinS;
   return strf("checkpoints are {} apart, which is more than a quarter of the {} of training{}; {}",
               human_seconds(every_s + saving_s), human_seconds(4 * *quarter_s),
               is_by_cost ? ", because more uploads would cost too much" : "",

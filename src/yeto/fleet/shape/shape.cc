@@ -43,9 +43,7 @@ constexpr int kAsksMax = 24;
 constexpr int kRoundsMax = 3;
 
 // RunPod is removing spot pods from its API.
-bool avoids_runpod_spot(const FlagValues& flags) {
-  return config::recipe_has(flags, Behavior::kRunpodOnDemand) && !flags.on("spot");
-}
+bool avoids_runpod_spot(const FlagValues& flags) { return !flags.on("spot"); }
 
 // Those of kFleetFlags, with what flags say where their options leave it open.
 std::vector<Slot> named_slots(const FlagValues& flags) {
@@ -148,8 +146,7 @@ TrafficFreedom traffic_freedom(const FlagValues& flags, bool rents, Names syncer
           .head = flags.text("controller") != "local" && !flags.has("syncer-instance-type") &&
                   !flags.given("head-cost") && flags.text("syncer-memory") == "auto",
           .state_interval = any_checkpoints,
-          .lone_merges_in_f32 = any_codec && !config::is_rl(flags) &&
-                                config::recipe_has(flags, Behavior::kPlainSingleIsland)};
+          .lone_merges_in_f32 = any_codec && !config::is_rl(flags)};
 }
 
 // The flags that make `asked` the planned job.

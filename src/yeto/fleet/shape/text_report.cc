@@ -220,20 +220,19 @@ std::string gpu_text(const Plan& plan) {
 std::string rl_round_text(const ShapeAnswer& answer) {
   const PlanRequest& request = answer.request;
   const RlFigures& rl = *answer.plan.figures.rl;
-  std::string out = strf("placement  {}, policy age {}\n", rl.placement,
-                         request.job.rl->policy_age(rl.placement == "colocated"));
+  std::string out =
+      strf("placement  {}, policy age {}\n", rl.placement, request.job.rl->policy_age);
   if (const std::string layout = layout_text({}, rl.layout); !layout.empty()) {
     out += strf("layout     {}\n", layout);
   }
   out += model_text(answer);
   out += strf("round      {:.0f} responses per trainer", request.job.rl->samples());
   if (rl.rounds_h > 0) {
-    out += strf(": generation {}, training {}, release {}{}{}", human_seconds(rl.generate_s),
-                human_seconds(rl.train_s), human_seconds(rl.release_s),
-                rl.sync_s > 0 ? ", synchronization " + human_seconds(rl.sync_s) : "",
-                rl.placement != "colocated" && request.job.rl->policy_age(false) > 0
-                    ? ", which overlap"
-                    : "");
+    out += strf(
+        ": generation {}, training {}, release {}{}{}", human_seconds(rl.generate_s),
+        human_seconds(rl.train_s), human_seconds(rl.release_s),
+        rl.sync_s > 0 ? ", synchronization " + human_seconds(rl.sync_s) : "",
+        rl.placement != "colocated" && request.job.rl->policy_age > 0 ? ", which overlap" : "");
   }
   return out + "\n";
 }

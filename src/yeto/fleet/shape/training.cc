@@ -24,9 +24,8 @@ config::TrainingRequest training_request(const FlagValues& flags, const ModelSha
   out.is_muon = flags.text("optimizer") == "muon";
   out.is_orpo = flags.text("training-mode") == "dpo" &&
                 flags.text("loss-type").find("orpo") != std::string::npos;
-  out.hidden_size =
-      config::recipe_has(flags, Behavior::kDefaultWidth) ? model.hidden : model.stated_hidden;
-  out.follows_published_recipes = config::recipe_has(flags, Behavior::kPublishedRates);
+  out.hidden_size = model.hidden;
+  out.follows_published_recipes = true;
   out.parameters = model.parameters;
   out.beta = flags.number("beta", out.beta);
   out.examples = at_least_one(examples);
@@ -58,10 +57,9 @@ std::optional<double> planned_rate(const ShapeAnswer& answer, const Exchange& ex
   if (merges_weights(exchange.mode)) {  // The launch chooses it by the number of islands.
     return std::nullopt;
   }
-  const bool follows_batch = config::recipe_has(flags, Behavior::kRateFromBatch);
   const bool was_checked =
       answer.data.learning_rate && exchange.batch == answer.request.job.exchange.batch;
-  if (was_checked || !follows_batch || !batch_examples) {
+  if (was_checked || !batch_examples) {
     return answer.data.learning_rate;
   }
   config::TrainingRequest request = training_request(
@@ -116,9 +114,7 @@ void add_batch(const FlagValues& flags, const DataSize& data, Workload& job) {
     TrainShape& train = job.train;
     train.longest_row = data.longest_row.value_or(0);
     train.example_tokens = std::min(data.example_tokens.value_or(0), train.longest_example());
-    if (config::recipe_has(flags, Behavior::kLengthFromData)) {
-      train.attended_tokens = data.attended_tokens.value_or(0);
-    }
+    train.attended_tokens = data.attended_tokens.value_or(0);
     train.target_share = data.target_share.value_or(train.target_share);
   }
   if (job.rl || is_batch_per_island(flags)) {

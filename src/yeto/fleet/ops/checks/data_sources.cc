@@ -43,14 +43,6 @@ Result<std::string> settled(const data::SourceWord& word, const FlagValues& valu
   const bool is_media = config::is_diffusion(values);
   data::Source source;
   source.word = word;
-  source.version = config::recipe_version_of(values);
-  // The parent's recipe version is not known yet. The learner's check will apply it.
-  for (int number = RecipeVersion::kLatest; values.has("resume-from") && number > 0; --number) {
-    if (data::Source trial = source; data::find_here(trial)) {
-      break;
-    }
-    source.version = RecipeVersion(number);
-  }
   YETO_ASSIGN(const bool here, is_media ? data::find_media(source) : data::find_here(source));
   for (const data::SourceFile& file : source.files) {
     if (::access(file.path.c_str(), R_OK) != 0) {

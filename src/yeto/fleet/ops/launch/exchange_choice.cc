@@ -84,9 +84,6 @@ void settle_lone_island(Launch& launch) {
   const bool parent_merged =
       launch.start && launch.start->mode == "resume" &&
       !trains_alone(recorded_exchange(launch.start->parent).value_or(ExchangeMode::kNone));
-  if (!config::recipe_has(flags, Behavior::kPlainSingleIsland)) {
-    return;
-  }
   if (parent_merged || !would_train_alone(flags)) {
     make_merges_lossless(launch);
   } else if (!config::trains_alone(flags)) {

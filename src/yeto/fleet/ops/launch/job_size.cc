@@ -50,9 +50,7 @@ DataSize data_size_of(const Launch& launch, const ModelShape& model) {
     out.attended_tokens = number_in(found, "attended_tokens");
     out.trained_share = number_in(member(found, "at_seq_len"), "trained_share");
     out.length_lines = check.length_lines;
-    if (config::recipe_has(launch.record.flags, Behavior::kLengthFromData)) {
-      out.seq_len = launch.record.flags.integer("seq-len");
-    }
+    out.seq_len = launch.record.flags.integer("seq-len");
   }
   if (epoch_tokens && out.epoch_examples) {
     out.example_tokens = *epoch_tokens / *out.epoch_examples;
@@ -105,7 +103,6 @@ DataSize estimate_text(const FlagValues& flags, const ModelShape& model) {
   for (const std::string& text : flags.list("data")) {
     data::Source source;
     source.word = data::parse_source(text).value_or(data::SourceWord{});
-    source.version = config::recipe_version_of(flags);
     if (source.word.place.empty() || !data::find_here(source).value_or(false) ||
         !data::add_digests(source, false)) {
       return {};

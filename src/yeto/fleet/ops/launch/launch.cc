@@ -134,17 +134,6 @@ double count_ranks(const RunRecord& record) {
   return ranks;
 }
 
-// On this machine the exchange is chosen before the batch is known. Older recipes then take weights
-// if devices would idle, except for small language models on CPUs.
-bool chose_idle_devices(const Launch& launch) {
-  const RunRecord& record = launch.record;
-  const auto is_cpu = [](const Slot& slot) { return slot.gpu == "cpu"; };
-  return config::exchanges_gradients(record.flags) && !costs_money(record) &&
-         !config::recipe_has(record.flags, Behavior::kFixedBatches) &&
-         (config::is_diffusion(record.flags) || !std::ranges::all_of(record.islands, is_cpu)) &&
-         launch.check.gradient_batch && launch.check.gradient_batch < count_ranks(record);
-}
-
 // An estimate has this warning already.
 void warn_of_small_batch(Launch& launch) {
   // A lone island has no round trip to fill.
@@ -345,7 +334,7 @@ std::string head_text(const RunRecord& record) {
 Checked settle_training(Launch& launch, const Context& context) {
   RunRecord& record = launch.record;
   if (!config::has_one_optimizer(record.flags)) {
-    record.flags.forget("exchange");  // A record without it means weights, as in older releases.
+    record.flags.forget("exchange");  // A record without it means weights.
     tune_weight_exchange(launch);
   }
   const bool has_no_limit = record.flags.has("epochs") && !record.flags.given("epochs");
@@ -410,7 +399,6 @@ Outcome<Launch> prepare_run(config::ParsedLine line, const Context& context) {
     return resumed;
   }
   Launch launch;
-  launch.is_translated = !line.notes.empty();
   RunRecord& record = launch.record;
   YETO_TRY(check_line(std::move(line), launch, context.registry));
   YETO_TRY(place_islands(launch, context));
@@ -447,13 +435,6 @@ Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) 
   const bool waits = line.values.on("wait");
   line.values.forget("wait");
   YETO_ASSIGN(Launch launch, prepare_run(line, context));
-  if (!config::chosen_exchange(line.values) && !line.values.has("resume-run") &&
-      !line.values.has("resume-from") && chose_idle_devices(launch)) {
-    config::set_exchange(line.values, ExchangeMode::kWeights);
-    YETO_ASSIGN(launch, prepare_run(std::move(line), context));
-    launch.notes.emplace_back(
-        "--exchange auto -> weights: the global batch is too small to give every device a sample");
-  }
   launch.waits = waits;
   YETO_TRY(check_notify_target(context.notify, launch.record.has_head()));
   if (launch.record.has_head() && !context.notify.empty() && context.notify != "off") {

@@ -69,7 +69,6 @@ struct Launch {
   std::vector<std::string> secret_names;             // Of the variables that other machines get.
   std::shared_ptr<const ShapeAnswer> estimate;       // The plan of a rented fleet or an RL dry run.
   std::shared_ptr<exporting::TemporaryFolder> code;  // The check of an RL run packs code/ into it.
-  bool is_translated = false;                        // It has a config of another trainer.
   bool fleet_changed = false;                        // A resumed run was placed again.
   bool resized = false;  // It has another number of islands than before.
   bool waits = false;    // --wait, which belongs to this command and not to the run.

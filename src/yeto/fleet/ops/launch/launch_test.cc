@@ -55,12 +55,8 @@ TEST_F(LaunchTest, OneIslandHasNoExchange) {
   for (const std::string more : {"", " --exchange weights", " --optimizer sgd"}) {
     EXPECT_EQ(prepared("--gpu local:1xcpu" + more).record.flags.text("exchange"), "none") << more;
   }
-  const FlagValues old = prepared("--gpu local:1xcpu --recipe-version 3").record.flags;
-  EXPECT_FALSE(old.has("exchange"));
-  EXPECT_EQ(old.text("outer"), "auto");
   EXPECT_TRUE(has(refusal("--gpu 2*local:1xcpu --exchange none"), "needs a single island"));
   EXPECT_TRUE(has(refusal("--gpu local:1xcpu --exchange none --total-steps 9"), "--local-steps"));
-  EXPECT_TRUE(has(refusal("--gpu local:1xcpu --exchange none --recipe-version 3"), "exclude"));
 }
 
 TEST_F(LaunchTest, AFlagAboutMergesGivesOneIslandLosslessMerges) {
@@ -76,9 +72,8 @@ TEST_F(LaunchTest, AFlagAboutMergesGivesOneIslandLosslessMerges) {
   EXPECT_EQ(gradients.text("wire-dtype") + " " + gradients.text("max-lag"), "f32 0");
 }
 
-TEST_F(LaunchTest, ABatchInExamplesExcludesOtherBatchesAndOldRecipes) {
-  for (const std::string flag :
-       {"--global-batch-size 4", "--grad-accum 2", "--batch-tokens 99", "--recipe-version 3"}) {
+TEST_F(LaunchTest, ABatchInExamplesExcludesOtherBatches) {
+  for (const std::string flag : {"--global-batch-size 4", "--grad-accum 2", "--batch-tokens 99"}) {
     EXPECT_TRUE(has(refusal("--gpu local:1xcpu --batch-examples 8 " + flag), "exclude each other"))
         << flag;
   }

@@ -10,8 +10,7 @@ namespace {
 
 bool follows_data(const FlagValues& flags, FlagName name) {
   const config::Setting* const setting = flags.find(name);
-  return setting != nullptr && setting->origin == "default" && !config::is_rl(flags) &&
-         config::recipe_has(flags, Behavior::kLengthFromData);
+  return setting != nullptr && setting->origin == "default" && !config::is_rl(flags);
 }
 
 }  // namespace

@@ -506,8 +506,7 @@ void allow_for_images(RunRecord& record) {
 
 Status allow_for_parent(RunRecord& record) {
   const FlagValues& flags = record.flags;
-  if (!flags.has("resume-from") || !costs_money(record) || config::is_diffusion(flags) ||
-      !config::recipe_has(flags, Behavior::kWholeParent)) {
+  if (!flags.has("resume-from") || !costs_money(record) || config::is_diffusion(flags)) {
     return Unit{};
   }
   // An adapter may be stored in 16 bits. The snapshot of a branch has its parent in fp32.

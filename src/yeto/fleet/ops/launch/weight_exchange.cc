@@ -72,7 +72,7 @@ void tune_weight_exchange(Launch& launch) {
     return inherit_settings(launch.start->parent, launch);
   }
   if (launch.record.seats() < 2 || config::is_rl(flags) || config::is_diffusion(flags) ||
-      flags.on("lockstep") || !config::recipe_has(flags, Behavior::kTunedWeightExchange)) {
+      flags.on("lockstep")) {
     return;
   }
   if (flags.text("optimizer") != "sgd" && config::kind_of(flags).bit == config::kSft) {

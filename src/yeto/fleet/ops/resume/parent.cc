@@ -10,14 +10,12 @@
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
-#include "yeto/config/agents.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/trainer_choice.h"
 #include "yeto/data/build/build_recipe.h"
 #include "yeto/fleet/ops/launch/launch_steps.h"
 #include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/ops/results/find_result.h"
-#include "yeto/fleet/shape/response_length.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/backends.h"
 #include "yeto/lineage/branch.h"
@@ -143,16 +141,6 @@ std::vector<FlagError> refusals_of(const StartingPoint& begin, const RunRecord& 
   return out;
 }
 
-// A config is translated before the recipe version of its parent is known.
-void forget_save_keys(FlagValues& flags) {
-  for (const FlagName flag : {FlagName("save-steps"), FlagName("save-epochs"),
-                              FlagName("save-total-limit"), FlagName("load-best-model-at-end")}) {
-    if (flags.given(flag) && flags.find(flag)->origin == "config") {
-      flags.forget(flag);
-    }
-  }
-}
-
 // Leaves the digests of the model's files out of the comparison. Those of the template and the
 // tokens still show whether the rows are read as before.
 void accept_repaired_base(const StartingPoint& begin, lineage::Recipe& now, FlagValues& flags) {
@@ -169,7 +157,7 @@ void accept_repaired_base(const StartingPoint& begin, lineage::Recipe& now, Flag
   }
 }
 
-// The parent's automatic length may have been that of other machines, or of an older recipe.
+// The parent's automatic length may have been that of other machines.
 void take_length(const lineage::Parent& parent, FlagValues& flags) {
   const config::Setting* const now = flags.find("seq-len");
   if (now == nullptr || flags.given("seq-len") || config::is_rl(flags)) {
@@ -177,9 +165,7 @@ void take_length(const lineage::Parent& parent, FlagValues& flags) {
   }
   const bool was_planned = now->origin == "rule";
   const double before = number_of(told_by(parent, "seq_len").value_or("")).value_or(0);
-  if (!config::recipe_has(flags, Behavior::kLengthFromData)) {
-    flags.set("seq-len", {std::to_string(data::kDefaultSeqLen), "", "default"});
-  } else if (before >= data::kDefaultSeqLen && (!was_planned || before < flags.number("seq-len"))) {
+  if (before >= data::kDefaultSeqLen && (!was_planned || before < flags.number("seq-len"))) {
     set_by_rule(flags, "seq-len", strf("{:.0f}", before));
   }
 }
@@ -195,28 +181,6 @@ std::optional<ExchangeMode> recorded_exchange(const lineage::Parent& parent) {
   std::string name = told_by(parent, "exchange").value_or("");
   std::erase(name, '"');
   return parse_exchange(name);
-}
-
-// A resumed run keeps the defaults that its parent started with.
-void take_recipe_version(const lineage::Parent& parent, FlagValues& flags, Notes& notes) {
-  const auto version = RecipeVersion::recorded(told_by(parent, "recipe_version").value_or(""));
-  set_by_rule(flags, "recipe-version", version.text());
-  if (!config::is_rl(flags)) {
-    return;
-  }
-  if (!version.has(Behavior::kRlWarmup) && !flags.given("warmup-steps")) {
-    flags.forget("warmup-steps");
-  }
-  if (!version.has(Behavior::kRlThinkingLength) ||
-      (!version.has(Behavior::kRlAgentLength) && config::is_multi_turn(flags))) {
-    const config::FlagSpec* const length =
-        config::find_flag(config::kLaunch, "rollout-max-response-len");
-    set_default_response_length(std::string(length->preset), flags);
-    std::erase_if(notes, [](const std::string& note) {
-      return note.starts_with("--rollout-max-response-len ");
-    });
-    choose_response_length(flags, notes);
-  }
 }
 
 Result<adapter::ModelIdentity> identity_of_model(const FlagValues& flags) {
@@ -283,12 +247,6 @@ Status find_parent(Launch& launch, const Context& context) {
     const fs::path root = out.parent.folder.parent_path().parent_path().parent_path().parent_path();
     if (const Result<RunRecord> run = read_run_record({root})) {
       add_merges(run->flags, out.parent.recipe);
-    }
-  }
-  if (!branch && !out.parent.recipe.fields.empty() && !flags.given("recipe-version")) {
-    take_recipe_version(out.parent, flags, launch.notes);
-    if (launch.is_translated && !config::recipe_has(flags, Behavior::kSaveKeys)) {
-      forget_save_keys(flags);
     }
   }
   if (!branch) {

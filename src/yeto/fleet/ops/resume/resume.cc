@@ -460,8 +460,7 @@ Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launc
               is_in_bucket ? "FOLDER" : result)},
         ErrorCode::kNotFound));
   }
-  store_rl_backend(record, launch.check);  // Earlier releases stored it only in the check.
-  record.link_check.reset();               // It was made for the first machines and limits.
+  record.link_check.reset();  // It was made for the first machines and limits.
   take_places(given, run.paths, record);
   copy_checkpoints_to_store(record);
   YETO_TRY(check_store(run, record));
