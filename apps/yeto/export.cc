@@ -6,6 +6,7 @@
 #include "verbs.h"
 #include "yeto/artifact/send.h"
 #include "yeto/base/format.h"
+#include "yeto/base/place.h"
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/export/deliver.h"
 #include "yeto/fleet/ops/follow/follow.h"
@@ -30,7 +31,7 @@ Status check_flags(const config::FlagValues& values) {
                 "remove --style; mlx-lm loads a merged model as it is");
   }
   for (const config::FlagName flag : config::FlagNames{"hf-public", "hf-replace"}) {
-    if (values.on(flag) && !artifact::is_on_hub(values.text("to"))) {
+    if (values.on(flag) && !Place(values.text("to")).is_hub()) {
       return fail(ErrorCode::kConflict,
                   strf("--{} requires --to with a Hugging Face repository", flag), "",
                   "add --to hf://org/name");

@@ -14,10 +14,6 @@
 
 namespace yeto::artifact {
 
-// "hf://org/name", "hub:org/name", or a URL of a store.
-bool is_remote(std::string_view place);
-bool is_on_hub(std::string_view place);
-
 // These concern only the Hub.
 struct SendOptions {
   bool is_public = false;    // The repository may be public, and a new one is.

@@ -11,6 +11,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/log.h"
+#include "yeto/base/place.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/store/remote_store.h"
 
@@ -20,7 +21,6 @@ namespace {
 namespace fs = std::filesystem;
 using Sizes = std::map<std::string, std::uint64_t>;
 
-constexpr std::string_view kHubForms[] = {"hf://", "hub:"};
 constexpr Nanos kCallTimeout = 4 * (3600 * kSecond);  // of the largest upload
 // Stands below a URL from the first object to the last: who finds it finds an unfinished upload.
 constexpr std::string_view kUnfinishedName = "yeto_manifest.json.part";
@@ -34,15 +34,12 @@ struct Repository {
 
 // Nothing for a place that is not on the Hub.
 std::optional<Repository> repository_of(std::string_view place) {
-  for (const std::string_view form : kHubForms) {
-    if (place.starts_with(form)) {
-      const std::string_view name = place.substr(form.size());
-      const std::size_t at = std::min(name.find('@'), name.size());
-      return Repository{std::string(name.substr(0, at)),
-                        std::string(name.substr(std::min(at + 1, name.size())))};
-    }
+  if (!Place(place).is_hub()) {
+    return std::nullopt;
   }
-  return std::nullopt;
+  const std::string name = Place(place).name();
+  const std::size_t at = std::min(name.find('@'), name.size());
+  return Repository{name.substr(0, at), name.substr(std::min(at + 1, name.size()))};
 }
 
 Result<Json> ask(bridge::Bridge& bridge, const char* method, const Json& params) {
@@ -107,11 +104,8 @@ Result<std::string> send_to_hub(const fs::path& folder, const Repository& reposi
 // The objects of a store below one URL.
 class Prefix {
  public:
-  explicit Prefix(std::string url) : url_(std::move(url)), bridge_({"store", {}}) {
-    while (url_.ends_with('/') && !url_.ends_with("://")) {
-      url_.pop_back();
-    }
-  }
+  explicit Prefix(const std::string& url)
+      : url_(Place(url).without_last_slashes().text()), bridge_({"store", {}}) {}
   const std::string& url() const { return url_; }
 
   struct Listing {
@@ -320,9 +314,6 @@ Status check_repository(const Repository& repository, const SendOptions& options
 
 }  // namespace
 
-bool is_on_hub(std::string_view place) { return repository_of(place).has_value(); }
-bool is_remote(std::string_view place) { return is_on_hub(place) || store::is_store_url(place); }
-
 Status check_remote(const std::string& place, const SendOptions& options,
                     const std::string& run_id) {
   if (const std::optional<Repository> repository = repository_of(place)) {
@@ -353,7 +344,7 @@ Result<std::string> send(const fs::path& artifact, const std::string& place,
 
 Status claim_prefix(const std::string& place, const std::string& run_id,
                     const std::function<bool(const std::string& run_id)>& has_ended) {
-  if (!is_remote(place) || is_on_hub(place)) {
+  if (!Place(place).is_remote() || Place(place).is_hub()) {
     return Unit{};
   }
   Prefix prefix(place);
@@ -369,7 +360,7 @@ Status claim_prefix(const std::string& place, const std::string& run_id,
 }
 
 void release_prefix(const std::string& place, const std::string& run_id) {
-  if (!is_remote(place) || is_on_hub(place)) {
+  if (!Place(place).is_remote() || Place(place).is_hub()) {
     return;
   }
   if (const Status released = Prefix(place).release(run_id); !released) {

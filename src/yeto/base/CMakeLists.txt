@@ -7,11 +7,11 @@ else()
 endif()
 yeto_room(base
   SOURCES capture.cc child_process.cc file_lock.cc files.cc home.cc json_impl.cc
-    non_finite_json.cc output_file.cc process.cc quantization_json.cc recipe_version.cc words.cc ${own_program_source}
+    non_finite_json.cc output_file.cc place.cc process.cc quantization_json.cc recipe_version.cc words.cc ${own_program_source}
   WARM clock.cc log.cc result.cc terminal.cc
   HOT bytes.cc digest.cc json_text.cc rng.cc
   # fmt is compiled here, with a macro that must come before its first include.
   SEPARATE format.cc
   LIBS yeto::dep::expected yeto::dep::fmt yeto::dep::threads
   PRIVATE_LIBS yeto::dep::json yeto::dep::ssl yeto::dep::xxhash
-  TESTS base_test.cc child_process_test.cc json_text_test.cc terminal_test.cc whole_json_test.cc)
+  TESTS base_test.cc child_process_test.cc json_text_test.cc place_test.cc terminal_test.cc whole_json_test.cc)

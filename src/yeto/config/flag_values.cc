@@ -6,13 +6,27 @@
 #include <cstdlib>
 
 #include "yeto/base/format.h"
+#include "yeto/base/place.h"
 #include "yeto/base/words.h"
 #include "yeto/config/flags.h"
 #include "yeto/config/nearest.h"
-#include "yeto/config/place.h"
 
 namespace yeto::config {
 namespace {
+
+// A store keeps its file:// URL, which says that every machine has that folder.
+Result<std::string> check_place(std::string_view flag, std::string_view text) {
+  constexpr std::string_view kStores =
+      "control-store checkpoint-copy checkpoint snapshot-store rl-store cache-store";
+  YETO_ASSIGN(const Place place, is_among("output to out", flag) ? Place::parse_output(text)
+                                 : is_among(kStores, flag)       ? Place::parse(text)
+                                                                 : Place(text));
+  if (flag == "out" && place.is_url()) {
+    return fail(ErrorCode::kConfig, "takes a path on this machine, not a URL", "",
+                "yeto export uploads with --to");
+  }
+  return place.text();
+}
 
 std::optional<std::int64_t> as_int(std::string_view text) {
   std::int64_t value = 0;
@@ -171,7 +185,7 @@ Result<std::string> check_value(const FlagSpec& spec, std::string_view text) {
       if (spec.repeats && text.find('\n') != std::string_view::npos) {
         return fail(ErrorCode::kType, "contains a line break");
       }
-      return normalize_place(spec.name, text);
+      return check_place(spec.name, text);
     case FlagType::kInt:
     case FlagType::kIntOr:
       return check_int(spec, text);

@@ -5,6 +5,7 @@
 
 #include "yeto/base/digest.h"
 #include "yeto/base/format.h"
+#include "yeto/base/place.h"
 #include "yeto/export/temporary_folder.h"
 #include "yeto/store/remote_store.h"
 #include "yeto/tensor/values.h"
@@ -95,7 +96,7 @@ void Cut::read(std::string_view name, std::uint64_t first, std::span<float> out)
 }
 
 Result<Cut> open_cut(const std::string& place) {
-  if (!store::is_store_url(place)) {
+  if (!Place(place).is_url()) {
     return open_cut_folder(place);
   }
   YETO_ASSIGN(const auto objects, store::open_store(place.substr(0, place.rfind('/'))));

@@ -18,6 +18,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/log.h"
+#include "yeto/base/place.h"
 #include "yeto/base/process.h"
 #include "yeto/export/cut.h"
 #include "yeto/export/source.h"
@@ -391,7 +392,7 @@ Result<artifact::Manifest> export_checkpoint(const ExportOptions& options, const
   if (options.version != "best") {
     return export_last(options, out);
   }
-  if (store::is_store_url(options.checkpoint)) {
+  if (Place(options.checkpoint).is_url()) {
     return fail(ErrorCode::kConflict, "the best version is stored only in the run folder",
                 options.checkpoint, "pass the run folder, or remove --version");
   }

@@ -8,6 +8,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_text.h"
+#include "yeto/base/place.h"
 #include "yeto/export/temporary_folder.h"
 #include "yeto/store/object_store.h"
 #include "yeto/store/remote_store.h"
@@ -141,7 +142,7 @@ Status check_fragment(Source& source, std::size_t fragment) {
 }  // namespace
 
 Result<Source> open_source(const std::string& place) {
-  const bool is_far = store::is_store_url(place);
+  const bool is_far = Place(place).is_url();
   std::optional<TemporaryFolder> copy;  // its files stay as long as they are open
   fs::path folder;
   if (is_far) {

@@ -10,6 +10,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/place.h"
 #include "yeto/base/words.h"
 #include "yeto/config/chat_templates.h"
 #include "yeto/config/conditions.h"
@@ -368,7 +369,7 @@ void inherit_data_flags(const Parent& parent, FlagValues& flags) {
 }
 
 Result<Parent> open_local_parent(const std::string& place) {
-  if (is_remote_parent(place)) {
+  if (Place(place).is_remote()) {
     return fail(ErrorCode::kUsage, "only yeto launch downloads the adapter of --branch-from", place,
                 "download it, and pass its folder");
   }

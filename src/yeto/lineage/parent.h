@@ -14,9 +14,6 @@
 
 namespace yeto::lineage {
 
-// A URL of an object store, or a model of the Hub.
-bool is_remote_parent(std::string_view place);
-
 // By what its bytes are trusted. What comes from elsewhere needs one of the two.
 struct ParentTrust {
   std::optional<Sha256> tree_sha256;          // of its files

@@ -10,6 +10,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
+#include "yeto/base/place.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/lineage/expert_rank.h"
 #include "yeto/store/remote_store.h"
@@ -20,7 +21,6 @@ namespace {
 namespace fs = std::filesystem;
 using artifact::Manifest;
 
-constexpr std::string_view kHubForms[] = {"hf://", "hub:"};
 constexpr std::string_view kPickled[] = {"adapter_model.bin", "adapter_model.pt"};
 constexpr std::string_view kSnapshotManifest = "MANIFEST.json";
 constexpr std::size_t kCommitDigits = 40;
@@ -28,15 +28,6 @@ constexpr std::uint64_t kMaxFileBytes = std::uint64_t{64} << 30;
 constexpr Nanos kHubTimeout = 24 * (3600 * kSecond);  // for a large model on a slow line
 
 // --- where it is
-
-std::string_view hub_name(std::string_view place) {
-  for (const std::string_view form : kHubForms) {
-    if (place.starts_with(form)) {
-      return place.substr(form.size());
-    }
-  }
-  return {};
-}
 
 // The Hub's branches move; a commit does not.
 Status fetch_from_hub(std::string_view name, const fs::path& into) {
@@ -72,7 +63,7 @@ Status fetch_from_store(const std::string& url, const fs::path& into) {
 Result<fs::path> bring_here(const std::string& place, const ParentTrust& trust,
                             const fs::path& scratch) {
   std::error_code problem;
-  if (!is_remote_parent(place)) {
+  if (!Place(place).is_remote()) {
     if (!fs::is_directory(place, problem)) {
       return fail(ErrorCode::kNotFound, "there is no such folder", place,
                   "pass the folder of an adapter or a snapshot; yeto status NAME shows a run's");
@@ -85,7 +76,7 @@ Result<fs::path> bring_here(const std::string& place, const ParentTrust& trust,
                 "pass --adapter-sha256 (the tree_sha256 in its manifest) or --adapter-signer (the "
                 "public key that signed it)");
   }
-  const std::string_view name = hub_name(place);
+  const std::string name = Place(place).is_hub() ? Place(place).name() : "";
   YETO_TRY(name.empty() ? fetch_from_store(place, scratch) : fetch_from_hub(name, scratch));
   return scratch;
 }
@@ -286,10 +277,6 @@ Result<Parent> open_adapter(const fs::path& folder, const ParentTrust& trust) {
 }
 
 }  // namespace
-
-bool is_remote_parent(std::string_view place) {
-  return !hub_name(place).empty() || store::is_store_url(place);
-}
 
 Result<Manifest> read_parent_manifest(const fs::path& folder) {
   if (!is_snapshot(folder)) {

@@ -112,9 +112,6 @@ TEST_F(ParentTest, TheDigestMustBeTheOneThatWasGiven) {
 }
 
 TEST_F(ParentTest, WhatComesFromElsewhereIsPinnedAndProven) {
-  EXPECT_TRUE(is_remote_parent("hf://a/b@c") && is_remote_parent("hub:a/b") &&
-              is_remote_parent("s3://a/b"));
-  EXPECT_FALSE(is_remote_parent("./hf") || is_remote_parent("a/b"));
   const std::string commit(40, 'a');
   EXPECT_EQ(open("s3://bucket/adapter").error().code, ErrorCode::kPermission);
   EXPECT_EQ(open("hf://org/name@" + commit).error().code, ErrorCode::kPermission);

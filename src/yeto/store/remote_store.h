@@ -68,8 +68,6 @@ class RemoteStore final : public ObjectStore {
 Status download_file(const ObjectStore& store, std::string_view key,
                      const std::filesystem::path& path, std::uint64_t max_bytes);
 
-// "s3://…" and the like, not a path.
-bool is_store_url(std::string_view text);
 // What a store flag names: a folder, made if missing, or a URL. Every call has a deadline. Errors
 // of SharedFolder::open and RemoteStore::open.
 Result<std::shared_ptr<ObjectStore>> open_store(std::string_view place);

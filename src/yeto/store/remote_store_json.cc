@@ -11,6 +11,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/place.h"
 #include "yeto/base/rng.h"
 #include "yeto/store/key.h"
 #include "yeto/store/remote_store.h"
@@ -56,8 +57,7 @@ class ScratchFile {
 
 // scheme://user:password@…; an account alone (abfss://container@account…) is none.
 bool holds_password(const std::string& url) {
-  const std::size_t begin = url.find("://") == std::string::npos ? 0 : url.find("://") + 3;
-  const std::string host = url.substr(begin, url.find('/', begin) - begin);
+  const std::string host = Place(url).root().name();
   const std::size_t at = host.find('@');
   return at != std::string::npos && host.substr(0, at).find(':') != std::string::npos;
 }
@@ -75,12 +75,10 @@ RemoteStore::RemoteStore(std::string url, RemoteOptions options)
     : url_(std::move(url)), options_(std::move(options)), bridge_(options_.bridge) {}
 
 Result<std::shared_ptr<RemoteStore>> RemoteStore::open(std::string url, RemoteOptions options) {
-  while (url.ends_with('/') && !url.ends_with("://")) {
-    url.pop_back();
-  }
+  url = Place(url).without_last_slashes().text();
   if (holds_password(url)) {
     return fail(ErrorCode::kConfig, "a store URL must not contain credentials",
-                url.substr(0, url.find("://")) + "://…",
+                url.substr(0, url.size() - Place(url).name().size()) + "…",
                 "use the cloud's environment variables or credential files");
   }
   if (options.scratch.empty()) {
@@ -209,22 +207,15 @@ Status download_file(const ObjectStore& store, std::string_view key, const fs::p
   return store.download(key, path, max_bytes);
 }
 
-bool is_store_url(std::string_view text) {
-  const std::size_t at = text.find("://");
-  return at != std::string_view::npos && at > 0 &&
-         std::all_of(text.begin(), text.begin() + static_cast<std::ptrdiff_t>(at),
-                     [](char c) { return (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9'); });
-}
-
 Result<std::shared_ptr<ObjectStore>> open_store(std::string_view place) {
-  if (is_store_url(place)) {
+  if (Place(place).is_url()) {
     return RemoteStore::open(std::string(place));
   }
   return SharedFolder::open(fs::path(place));
 }
 
 Result<std::shared_ptr<ObjectStore>> open_checkpoint_store(std::string_view text) {
-  if (is_store_url(text)) {
+  if (Place(text).is_url()) {
     return open_store(text);
   }
   return LocalFolder::open(fs::path(text));

@@ -119,11 +119,6 @@ TEST_F(RemoteStoreTest, StoppedItRefuses) {
 }
 
 TEST(CheckpointStore, AFolderOrAUrl) {
-  EXPECT_TRUE(is_store_url("s3://bucket/x"));
-  EXPECT_TRUE(is_store_url("file:///x"));
-  EXPECT_FALSE(is_store_url("runs/a"));
-  EXPECT_FALSE(is_store_url("://x"));
-  EXPECT_FALSE(is_store_url("C:/x"));
   const fs::path path = fs::temp_directory_path() / strf("yeto-open-{:x}", random_u64());
   const auto folder = open_checkpoint_store(path.string());
   ASSERT_TRUE(folder);

@@ -2,6 +2,7 @@
 // Any text as the key of a blob: a key that is taken names a file of the folder itself, never one
 // elsewhere.
 #include "yeto/base/fuzz_testing.h"
+#include "yeto/base/place.h"
 #include "yeto/store/key.h"
 #include "yeto/store/remote_store.h"
 
@@ -28,8 +29,8 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
     YETO_CHECK(path.filename() == path && text[0] != '.', "a key that leads out of its folder");
     YETO_CHECK(text.find('\0') == std::string_view::npos, "a key that the system would cut");
   }
-  if (store::is_store_url(text)) {
-    YETO_CHECK(text.find("://") != std::string_view::npos, "a URL without a scheme");
+  if (const Place place(text); place.is_url()) {
+    YETO_CHECK(text.ends_with("://" + place.name()), "a URL without a scheme");
   }
   return 0;
 }

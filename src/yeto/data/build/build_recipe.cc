@@ -8,6 +8,7 @@
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/place.h"
 #include "yeto/config/chat_templates.h"
 #include "yeto/data/build/cache_folder.h"
 
@@ -271,7 +272,7 @@ Result<BuildSettings> settings_of(const FlagTexts& texts) {
                  "the URL must not contain credentials; use the cloud's environment variables or "
                  "credential files");
   }
-  if (!out.store.empty() && out.store.find("://") == std::string::npos) {
+  if (Place(out.store).kind() == Place::Kind::kPath) {
     out.store = std::filesystem::absolute(out.store).string();
   }
   out.strict = flags.on("strict");

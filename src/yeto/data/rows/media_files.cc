@@ -4,6 +4,7 @@
 #include <algorithm>
 
 #include "yeto/base/files.h"
+#include "yeto/base/place.h"
 #include "yeto/base/words.h"
 #include "yeto/data/rows/glob.h"
 #include "yeto/data/rows/remote.h"
@@ -55,14 +56,14 @@ Result<bool> find_media(Source& source) {
   const std::string& word = source.word.place;
   const fs::path place = absolute_place(word);
   std::error_code problem;
-  if (word.starts_with("http://") || word.starts_with("https://")) {
+  if (Place(word).kind() == Place::Kind::kWeb) {
     return fail(ErrorCode::kConfig, "images and clips cannot be read from a web address",
                 source.word.text, "use a folder, a bucket, or a Hub dataset as org/name");
   }
   if (is_object_url(word)) {
     return false;
   }
-  if (word.starts_with("hub:") || !fs::exists(place, problem)) {
+  if (Place(word).is_hub() || !fs::exists(place, problem)) {
     if (is_hub_id(word) && word.find_first_of("./~") != 0) {
       return false;
     }

@@ -271,8 +271,8 @@ Result<SourceWord> parse_source(std::string_view text) {
   word.text = text;
   const std::size_t hash = std::min(text.find('#'), text.size());
   word.place = with_hashes(text.substr(0, hash));
-  if (word.place.starts_with("file:///")) {
-    word.place.erase(0, std::string_view("file://").size());
+  if (const Place place(word.place); place.is_folder() && place.name().starts_with('/')) {
+    word.place = place.name();
   }
   if (word.place.empty()) {
     return fail(

@@ -14,6 +14,7 @@
 #include "yeto/base/home.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/log.h"
+#include "yeto/base/place.h"
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/data/rows/glob.h"
 #include "yeto/data/rows/local_files.h"
@@ -89,12 +90,13 @@ bool take_hub_files(const Json& listing, Source& source) {
 
 bool is_object_url(std::string_view place) {
   // The bridge knows the schemes. Local files are named by path, so that nodes get a copy.
-  return place.find("://") != std::string_view::npos && !place.starts_with("file://");
+  return Place(place).is_url() && !Place(place).is_folder();
 }
 
 bool is_hub_id(std::string_view place) {
-  const bool named = place.starts_with("hub:");
-  place.remove_prefix(named ? 4 : 0);
+  const Place source(place);
+  const bool named = source.is_hub() && !source.is_url();
+  place.remove_prefix(named ? place.size() - source.name().size() : 0);
   const std::string_view id = place.substr(0, place.find('@'));
   const auto slashes = std::count(id.begin(), id.end(), '/');
   const auto known = [](char c) {
@@ -129,8 +131,7 @@ Result<std::string> Remote::call(bridge::Bridge& bridge, const char* method,
 // -----------------------------------------------------------------------------------------
 
 Status Remote::find_hub(Source& source, const std::string& revision) {
-  std::string id = source.word.place;
-  id.erase(0, id.starts_with("hub:") ? 4 : 0);
+  std::string id = Place(source.word.place).name();
   const std::size_t at = id.find('@');
   std::string wanted = at == std::string::npos ? revision : id.substr(at + 1);
   if (at != std::string::npos && !revision.empty() && revision != wanted) {
@@ -185,7 +186,7 @@ Status Remote::find_hub(Source& source, const std::string& revision) {
 Status Remote::find_objects(Source& source) {
   std::string url = source.word.place;
   source.kind = SourceKind::kObject;
-  if (url.starts_with("modal-volume://")) {
+  if (Place(url).cloud() == "modal-volume") {
     return fail(ErrorCode::kNotInBuild, "this build does not read Modal volumes", source.word.text,
                 "copy the files to this machine or to an object store");
   }
@@ -248,17 +249,14 @@ Result<Remote::Object> Remote::look_at(const std::string& url) {
 
 Result<std::vector<Remote::Object>> Remote::list_objects(Source& source) {
   const std::string& url = source.word.place;
-  if (url.starts_with("https://")) {
+  if (Place(url).kind() == Place::Kind::kWeb) {
     return fail(ErrorCode::kConfig, "the files of an https:// URL cannot be listed", url,
                 strf("pass the URL of one file with a supported extension: {}", kSuffixes));
   }
   // What is asked for is the folder above the first pattern.
   std::string folder = url.substr(0, url.rfind('/', url.find_first_of("*?[")));
   const std::string pattern = has_glob(url) ? url.substr(folder.size() + 1) : "**";
-  folder = has_glob(url) ? folder : url;
-  while (folder.ends_with('/') && !folder.ends_with("://")) {
-    folder.pop_back();
-  }
+  folder = Place(has_glob(url) ? folder : url).without_last_slashes().text();
   YETO_ASSIGN(const std::string text, call(store_, "list_below", Json{{"url", folder}}.dump()));
   std::vector<Object> found;
   std::vector<std::string> names;

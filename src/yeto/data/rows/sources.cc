@@ -6,6 +6,7 @@
 #include <memory>
 
 #include "yeto/base/format.h"
+#include "yeto/base/place.h"
 #include "yeto/data/rows/local_files.h"
 #include "yeto/data/rows/parsed_rows.h"
 #include "yeto/data/rows/remote.h"
@@ -144,11 +145,11 @@ Result<bool> find_here(Source& source) {
   if (is_object_url(place)) {
     return false;
   }
-  if (place.find("://") != std::string::npos) {
+  if (Place(place).is_url()) {
     return fail(ErrorCode::kConfig, "a file:// URL needs an absolute path", source.word.text,
                 "remove file://");
   }
-  if (!place.starts_with("hub:")) {
+  if (!Place(place).is_hub()) {
     YETO_ASSIGN(const bool local, find_local(source));
     if (local) {
       return true;

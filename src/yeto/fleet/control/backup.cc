@@ -4,7 +4,6 @@
 #include "yeto/artifact/best.h"
 #include "yeto/base/file_lock.h"
 #include "yeto/base/log.h"
-#include "yeto/config/conditions.h"
 #include "yeto/fleet/control/island_backups.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
@@ -31,8 +30,7 @@ fs::path backup_failures_file(const RunPaths& paths) {
 }
 
 SavedFolder saved_cuts(const RunPaths& paths, const RunRecord& record, int seat) {
-  return {FolderKind::kCut, paths, seat,
-          static_cast<std::size_t>(record.flags.integer("snapshot-keep", 2))};
+  return {FolderKind::kCut, paths, seat, record.run_spec().saving.snapshots_kept};
 }
 
 // A syncer may have begun a term without saving a checkpoint in it.
@@ -150,7 +148,7 @@ Status copy_if_newer(const RunPaths& from, const SavedFolder& to) {
 }  // namespace
 
 Status back_up_run(const RunPaths& paths, const RunRecord& record, const RelayCall& call) {
-  if (record.flags.has("control-store")) {
+  if (record.has_control_store()) {
     return Unit{};
   }
   YETO_ASSIGN(const auto lock, lock_backup(paths));
@@ -184,7 +182,7 @@ Nanos launcher_backup_interval(const RunPaths& paths, const RunRecord& record) {
   const double usd = static_cast<double>(bytes) / 1e9 * egress_between(head_offer(record).slot, {});
   const double fleet_usd_h =
       std::max(read_state(paths).value_or(StoredState{}).usd_h, head_offer(record).usd_h);
-  const double interval_s = backup_interval_s(record.flags.number("snapshot-every", 300), usd,
+  const double interval_s = backup_interval_s(record.run_spec().saving.snapshot_every_s, usd,
                                               fleet_usd_h, kLauncherBackupShare);
   return from_seconds(next_backup_s(interval_s, checkpoint > 0 || !needs_backups(record.flags),
                                     static_cast<int>(size_of(backup_failures_file(paths)))));
@@ -195,7 +193,7 @@ Status fetch_final_state(const RunPaths& paths, const RunRecord& record, const R
   YETO_ASSIGN(const auto lock, lock_backup(paths));
   if (const Result<Reply> reached = call({"list", paths.checkpoint().filename()}); !reached) {
     const bool is_expected =
-        reached.error().code == ErrorCode::kNotFound || record.flags.has("control-store");
+        reached.error().code == ErrorCode::kNotFound || record.has_control_store();
     return is_expected ? drop_outdated_checkpoint(paths, record) : fail(reached.error());
   }
   YETO_TRY(fetch_best(paths, record, call, {}));
@@ -215,7 +213,7 @@ Status fetch_final_state(const RunPaths& paths, const RunRecord& record, const R
   for (int seat = 0; seat < seats_with_cuts(record); ++seat) {
     YETO_TRY(fetch_cut(call, saved_cuts(paths, record, seat), stored_cut(record, seat)));
   }
-  if (config::trains_alone(record.flags)) {
+  if (record.run_spec().trains_alone()) {
     YETO_TRY(fetch_lone_snapshot(paths, record, call));
   }
   return drop_outdated_checkpoint(paths, record);

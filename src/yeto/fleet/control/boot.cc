@@ -9,7 +9,6 @@
 #include "yeto/base/digest.h"
 #include "yeto/base/process.h"
 #include "yeto/config/agents.h"
-#include "yeto/config/conditions.h"
 #include "yeto/fleet/control/handover.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/rescued.h"
@@ -212,18 +211,10 @@ std::string export_script(const std::vector<std::string>& variables) {
 Status add_early_spec(const RunRecord& record, int seat, const Slot& slot, const fs::path& folder) {
   Reply early{.spec = node_spec(record, seat, slot)};
   early.spec.orphan_s = NodeSpec{}.orphan_s;  // A short --orphan-timeout is not for a head's boot.
-  if (record.flags.has("max-hours")) {
-    early.spec.orphan_s = std::min(early.spec.orphan_s, 3600 * record.flags.number("max-hours"));
+  if (const std::optional<double> hours = record.run_spec().limits.hours) {
+    early.spec.orphan_s = std::min(early.spec.orphan_s, 3600 * *hours);
   }
   return put_file(folder / kEarlySpec, encode(Result<Reply>(early)), 0600);
-}
-
-// The `code` reward uses the sandbox, and any code of the user's may call it.
-bool may_need_sandbox(const FlagValues& flags) {
-  return !flags.has("sandbox-url") &&
-         (config::is_multi_turn(flags) ||
-          std::ranges::any_of(flags.list("reward-function"),
-                              [](const std::string& name) { return name != "math"; }));
 }
 
 // Runs `python -m yeto.wheel` and returns its output.
@@ -285,7 +276,7 @@ Status fill_for_island(const RunPaths& paths, const RunRecord& record, const Mac
     YETO_TRY(add_early_spec(record, name.seat, machine.slot, folder));
   }
   const bool on_npus = slot_device(machine.slot).name == "npu";
-  const bool sandbox = machine.slot.is_rented() && may_need_sandbox(record.flags);
+  const bool sandbox = machine.slot.is_rented() && record.run_spec().job.needs_sandbox;
   const std::string script = strf("{}{}{}exec yeto _node $install\n", kTakeTicket,
                                   sandbox ? kBubblewrap : "", on_npus ? kCann : "");
   if (machine.slot.is_slurm() && !record.has_head() && size_of(paths.notify_target()) > 0) {
@@ -303,9 +294,8 @@ Status fill_for_install(const RunPaths& paths, const RunRecord& record, int seat
   const Slot& slot = record.islands.at(static_cast<std::size_t>(seat));
   const NodeSpec spec = node_spec(record, seat, slot);
   YETO_TRY(link_files(paths.root, paths.code(), folder));
-  // A package index or a sandbox service may need a variable of --reward-env.
-  const bool needs_secrets = record.flags.has("requirements") || record.flags.has("sandbox-url");
-  const std::string secrets = needs_secrets ? export_script(spec.secrets) : "";
+  const std::string secrets =
+      record.run_spec().job.install_needs_secrets ? export_script(spec.secrets) : "";
   YETO_TRY(put_file(folder / "secrets", secrets, 0600));
   std::string script = strf("extras={}\n{}", shell_word(spec.extras), export_script(spec.env));
   script += spec.island.trains() ? "set -- trainer" : "set -- rollout";
@@ -359,9 +349,9 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
   // The launch has reported a failure, and a lost head must be replaced even then.
   const WandbLogin wandb = find_wandb_login(record, false).value_or(WandbLogin{});
   variables.insert(variables.end(), wandb.variables.begin(), wandb.variables.end());
-  const std::string_view own = config::kind_of(record.flags).head_extra;
+  const std::string_view own = record.run_spec().job.kind.head_extra;
   std::string extras = strf("plot,data,object-store{}{}", own.empty() ? "" : ",", own);
-  extras += record.flags.on("wandb") ? ",wandb" : "";
+  extras += record.run_spec().wandb != WandbMode::kOff ? ",wandb" : "";
   std::string sdks;
   for (const std::string& cloud : clouds_of(record)) {
     extras += cloud == "modal" ? ",modal" : "";

@@ -6,6 +6,7 @@
 #include "yeto/base/digest.h"
 #include "yeto/base/words.h"
 #include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/run/bucket_places.h"
 #include "yeto/fleet/run/ulid.h"
 #include "yeto/store/remote_store.h"
 
@@ -80,7 +81,7 @@ struct Claims {
 };
 Result<Claims> claims_of(const std::string& place, const std::string& name) {
   if (std::error_code problem;
-      !store::is_store_url(place) && !std::filesystem::exists(place + "/" + name, problem)) {
+      !Place(place).is_url() && !std::filesystem::exists(place + "/" + name, problem)) {
     return Claims{};  // opening would make it
   }
   YETO_ASSIGN(const auto store, open(place, name));
@@ -131,10 +132,10 @@ Status put_start_files(const RunPaths& paths, ObjectStore& run) {
 
 Result<std::unique_ptr<ControlStore>> ControlStore::of(const RunPaths& paths,
                                                        const RunRecord& record) {
-  if (!record.flags.has("control-store")) {
+  if (!record.has_control_store()) {
     return nullptr;
   }
-  YETO_ASSIGN(auto store, open(record.flags.text("control-store"), folder_of(record)));
+  YETO_ASSIGN(auto store, open(record.run_spec().places.control.text(), folder_of(record)));
   return std::make_unique<ControlStore>(std::move(store), paths, record.resumed);
 }
 
@@ -265,8 +266,7 @@ Status ControlStore::put_stop(const std::string& request) {
 Result<std::string> ControlStore::get_stop() const { return text_of(*store_, stop_key_); }
 
 std::string checkpoint_url(const RunRecord& record) {
-  const std::filesystem::path place = record.flags.text("control-store");
-  return (place.is_absolute() ? "file://" : "") + (place / folder_of(record) / "syncer").string();
+  return (control_folder(record) / "syncer").url();
 }
 
 Status check_name(const std::string& place, const std::string& name) {
@@ -275,7 +275,7 @@ Status check_name(const std::string& place, const std::string& name) {
 }
 
 Status claim_name(const RunPaths& paths, const RunRecord& record) {
-  const std::string place = record.flags.text("control-store");
+  const std::string place = record.run_spec().places.control.text();
   YETO_ASSIGN(const Claims claims, claims_of(place, record.name));
   if (claims.newest == folder_of(record)) {  // It is resumed.
     return Unit{};

@@ -45,7 +45,7 @@ Status EarlyIslands::start() {
   }
   YETO_ASSIGN(journal_, Journal::open(paths_.journal()));
   const RentHooks hooks{.fill = std::bind_front(&EarlyIslands::fill, this),
-                        .secrets = secrets_for(Holder::kHead, record_.flags)};
+                        .secrets = secrets_for(Holder::kHead, record_.run_spec())};
   renter_.emplace(paths_, Rentals(rent_config(record_), {}, steady_wall_now()), *journal_,
                   providers_, hooks);
   for (const auto& [seat, offers] : record_.offers) {

@@ -61,7 +61,7 @@ void restore_outcome(StoredState& state) {
 fs::path end_not_stored_file(const RunPaths& paths) { return paths.root / "end-not-stored"; }
 
 Status push_known_end(const RunPaths& paths, const RunRecord& record) {
-  if (check_name(record.flags.text("control-store"), record.name)) {
+  if (check_name(record.run_spec().places.control.text(), record.name)) {
     return Unit{};
   }
   YETO_ASSIGN(const auto store, ControlStore::of(paths, record));
@@ -73,7 +73,7 @@ Status push_known_end(const RunPaths& paths, const RunRecord& record) {
 }  // namespace
 
 void store_known_end(const RunPaths& paths, const RunRecord& record) {
-  if (!record.flags.has("control-store") || push_known_end(paths, record)) {
+  if (!record.has_control_store() || push_known_end(paths, record)) {
     discard(end_not_stored_file(paths));
   } else {
     static_cast<void>(put_file(end_not_stored_file(paths), record.run_id));
@@ -202,7 +202,7 @@ Status Follower::follow(ControlStore::Depth depth, AtEnd at_end) {
     YETO_TRY(end_head(kHeadTeardown));
     return Unit{};
   }
-  if (!heard && record_.flags.has("control-store")) {
+  if (!heard && record_.has_control_store()) {
     heard = from_store(depth);
   }
   Result<StoredState> state = read_state(paths_.far());
@@ -365,8 +365,7 @@ Status Follower::fetch_artifact() {
 
 // A head whose store has all of them terminates itself, so one that has stopped has more.
 Status Follower::fetch_checkpoints(const StoredState& state) {
-  if (!head_answered_ && record_.flags.has("control-store") &&
-      head_offer(record_).slot.is_rented() &&
+  if (!head_answered_ && record_.has_control_store() && head_offer(record_).slot.is_rented() &&
       LostHead(paths_, record_).examine().fate == HeadFate::kIdle) {
     return fail(ErrorCode::kUnreachable, "it has stopped");
   }
@@ -409,7 +408,7 @@ Status Follower::fetch_result(StoredState& state, bool last) {
   if (!last && size_of(paths_.fetched()) > 0) {
     return publish_result(state);
   }
-  const bool stored = record_.flags.has("control-store");
+  const bool stored = record_.has_control_store();
   const bool sent = !state.artifact.empty() && !state.artifact.starts_with('/');
   const Result<Reply> there = call({"list"});
   if (there) {
@@ -417,7 +416,7 @@ Status Follower::fetch_result(StoredState& state, bool last) {
         !verify_artifact(paths_.artifacts(), weights_of(record_))) {
       YETO_TRY(fetch_artifact());
     }
-    if (last && record_.flags.on("wandb") && record_.flags.text("wandb-mode") == "offline") {
+    if (last && record_.run_spec().wandb == WandbMode::kOffline) {
       discard(paths_.wandb());  // The head has written the whole run again.
       YETO_TRY(fetch_folder(paths_.wandb(), ".wandb"));
     }

@@ -1,5 +1,4 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/artifact/send.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/data/rows/sources.h"
@@ -8,7 +7,6 @@
 #include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/run/bucket_places.h"
-#include "yeto/store/remote_store.h"
 
 namespace yeto::fleet {
 namespace {
@@ -17,33 +15,32 @@ constexpr Nanos kCredentialsLimit = 300 * kSecond;
 
 Json bucket_places(const RunRecord& record) {
   Json out = Json::array();
-  const auto add = [&](FlagName flag, bool writes, bool on_nodes) {
-    for (const std::string& text : record.flags.list(flag)) {
-      const std::string url =
-          writes ? text : data::parse_source(text).value_or(data::SourceWord{}).place;
-      const std::string scheme = url.substr(0, url.find(':'));
-      if (store::is_store_url(url) && scheme != "file" && scheme != "hf" && scheme != "https") {
-        out.push_back({{"url", url}, {"writes", writes}, {"on_nodes", on_nodes}});
-      }
+  const RunSpec spec = record.run_spec();
+  const RunSpec::Places& places = spec.places;
+  const auto add = [&](const Place& place, bool writes, bool on_nodes) {
+    if (place.is_bucket() || place.kind() == Place::Kind::kVolume) {
+      out.push_back({{"url", place.text()}, {"writes", writes}, {"on_nodes", on_nodes}});
     }
   };
-  for (const FlagName flag : FlagNames{"data", "val-data", "cache-store"}) {
-    add(flag, false, true);
-  }
-  for (const FlagName flag : FlagNames{"snapshot-store", "rl-store"}) {
-    add(flag, true, true);
-  }
-  for (const FlagName flag : FlagNames{"output", "control-store", "checkpoint-copy"}) {
-    if (const bool on_nodes = bucket_places_of(record).has_value(); on_nodes || record.has_head()) {
-      add(flag, true, on_nodes);
+  for (const auto& sources : {spec.inputs.data, spec.inputs.val_data}) {
+    for (const std::string& text : sources) {
+      add(Place(data::parse_source(text).value_or(data::SourceWord{}).place), false, true);
     }
   }
-  if (rescues_to_output(record) && !artifact::is_on_hub(record.output)) {
+  add(places.cache, false, true);
+  add(places.snapshots, true, true);
+  add(places.rl, true, true);
+  if (const bool on_nodes = bucket_places_of(record).has_value(); on_nodes || record.has_head()) {
+    add(places.output, true, on_nodes);
+    add(places.control, true, on_nodes);
+    add(places.checkpoint_copy, true, on_nodes);
+  }
+  if (rescues_to_output(record) && !Place(record.output).is_hub()) {
     if (!record.has_head()) {
-      add("output", true, false);
+      add(places.output, true, false);
     }
     for (Json& place : out) {
-      place["for_rescue"] = place.at("url") == record.flags.text("output");
+      place["for_rescue"] = place.at("url") == places.output.text();
     }
   }
   return out;
@@ -58,19 +55,16 @@ Json run_for_bridge(const RunRecord& record) {
       }
     }
   }
-  const FlagValues& flags = record.flags;
+  const RunSpec spec = record.run_spec();
   Json out = {{"head", record.has_head() ? head_offer(record).slot.cloud : ""},
               {"islands", std::vector<std::string>(islands.begin(), islands.end())},
               {"stores", bucket_places(record)},
-              {"hours", nullptr},
-              {"has_cost_limit", flags.text("max-cost") != "none"}};
-  if (flags.has("max-hours")) {
-    out["hours"] = flags.number("max-hours");
-  }
+              {"hours", or_null(spec.limits.hours)},
+              {"has_cost_limit", !spec.limits.waives_cost}};
   for (const auto& [key, holder] :
        {std::pair("head_variables", Holder::kHead), {"node_variables", Holder::kNode}}) {
     out[key] = Json::object();
-    for (const std::string& one : secrets_for(holder, flags)) {
+    for (const std::string& one : secrets_for(holder, spec)) {
       out[key][one.substr(0, one.find('='))] = one.substr(one.find('=') + 1);
     }
   }
@@ -109,7 +103,7 @@ Result<Handover> handover_of(const Json& answer) {
 
 Result<Handover> handover_for_head(const RunRecord& record, const std::filesystem::path& home) {
   if (!needs_bridge(record)) {
-    return Handover{secrets_for(Holder::kHead, record.flags)};
+    return Handover{secrets_for(Holder::kHead, record.run_spec())};
   }
   return ask_credentials("for_head", record, {{"home", home.string()}}).and_then(handover_of);
 }
@@ -118,7 +112,7 @@ Result<Handover> handover_for_nodes(const RunRecord& record) {
   const auto on_nodes = [](const Json& place) { return place.at("on_nodes") == true; };
   const Json places = bucket_places(record);
   if (!needs_bridge(record) || std::none_of(places.begin(), places.end(), on_nodes)) {
-    return Handover{secrets_for(Holder::kNode, record.flags)};
+    return Handover{secrets_for(Holder::kNode, record.run_spec())};
   }
   return ask_credentials("for_nodes", record).and_then(handover_of);
 }
@@ -127,15 +121,15 @@ Result<Handover> handover_for_rescue(const RunRecord& record) {
   if (!rescues_to_output(record)) {
     return Handover{};
   }
-  if (artifact::is_on_hub(record.output)) {
-    return Handover{secrets_for(Holder::kHead, record.flags)};
+  if (Place(record.output).is_hub()) {
+    return Handover{secrets_for(Holder::kHead, record.run_spec())};
   }
   return ask_credentials("for_rescue", record).and_then(handover_of);
 }
 
 Result<NewerLogin> find_newer_login(const RunRecord& record, const std::string& history) {
   const bool has_hub_token =
-      std::ranges::any_of(secrets_for(Holder::kHead, record.flags),
+      std::ranges::any_of(secrets_for(Holder::kHead, record.run_spec()),
                           [](const std::string& one) { return one.starts_with("HF_TOKEN="); });
   if (!record.has_nodes() || !(needs_bridge(record) || has_hub_token)) {
     return NewerLogin{};
@@ -162,7 +156,7 @@ Result<HandoverCheck> check_handover(const RunRecord& record) {
     return HandoverCheck{};
   }
   YETO_ASSIGN(const Json answer,
-              ask_credentials("check", record, {{"dry_run", record.flags.on("dry-run")}}));
+              ask_credentials("check", record, {{"dry_run", record.run_spec().is_dry_run}}));
   try {
     return HandoverCheck{answer.at("notes").get<std::vector<std::string>>(),
                          answer.at("names").get<std::vector<std::string>>()};

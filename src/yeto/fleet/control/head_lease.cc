@@ -43,8 +43,8 @@ Machine head_at(const std::string& head, const std::string& host) {
 
 std::vector<std::string> lease_hosts(const RunRecord& record) {
   const std::string head = head_host(record);
-  if (head.empty() || record.flags.has("syncer-public-addr") || !record.slurm_offers().empty() ||
-      record.flags.integer("external-learners") > 0) {
+  if (head.empty() || !record.run_spec().head.public_address.empty() ||
+      !record.slurm_offers().empty() || record.run_spec().fleet.external_islands > 0) {
     return {};
   }
   std::set<std::string> hosts;

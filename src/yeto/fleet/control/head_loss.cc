@@ -75,7 +75,7 @@ std::optional<StoredState> delivered_end(const RunPaths& paths) {
   StoredState state = read_state(paths.far()).value_or(StoredState{});
   if (const Result<std::string> place = read_text_file(paths.fetched())) {
     state.artifact = *place;
-  } else if (!artifact::is_remote(state.artifact)) {
+  } else if (!Place(state.artifact).is_remote()) {
     return std::nullopt;
   }
   if (state.outcome) {
@@ -130,7 +130,7 @@ HeadFinding LostHead::find_fate() {
   if (!has_islands) {
     return {HeadFate::kUnknown, has_islands.error().what};
   }
-  if (head->slot.is_rented() && !*has_islands && !record_.flags.has("control-store") &&
+  if (head->slot.is_rented() && !*has_islands && !record_.has_control_store() &&
       last_heard(paths_) > 0) {
     return {HeadFate::kUnknown, "its machine still exists, and may have the only result"};
   }
@@ -144,8 +144,7 @@ HeadFinding LostHead::examine_host(const Machine& head, const Error& unreachable
   if (const Status expired = check_lease_expired(paths_, record_, head.name); !expired) {
     return unknown(expired.error().what);
   }
-  if (!record_.flags.has("control-store") &&
-      list_islands().value_or(std::vector<Machine>()).empty()) {
+  if (!record_.has_control_store() && list_islands().value_or(std::vector<Machine>()).empty()) {
     return unknown("it has released its islands, and may have the only result");
   }
   const std::vector<std::string> hosts = lease_hosts(record_);
@@ -214,7 +213,7 @@ bool LostHead::can_continue_without_head() {
                         island.state == island_state_name(IslandState::kRunning);
                });
   };
-  const bool has_store = record_.flags.has("control-store");
+  const bool has_store = record_.has_control_store();
   return std::ranges::any_of(
       list_islands().value_or(std::vector<Machine>()), [&](const Machine& island) {
         const std::optional<MachineName> name = MachineName::parse(island.name);
@@ -234,12 +233,11 @@ std::string LostHead::progress_text() const {
 Result<HeadLoss> LostHead::describe_loss() {
   HeadLoss out;
   out.silence = from_seconds(wall_now() - last_heard(paths_));
-  out.orphan_timeout = from_seconds(record_.flags.number("orphan-timeout"));
+  out.orphan_timeout = record_.run_spec().timeouts.orphan;
   YETO_ASSIGN(out.islands_alive, has_live_island());
   const std::string place = read_state(paths_.far()).value_or(StoredState{}).artifact;
   out.delivered = size_of(paths_.fetched()) > 0 || (!place.empty() && !place.starts_with('/'));
-  out.may_deliver_unseen =
-      artifact::is_remote(record_.output) && !record_.flags.has("control-store");
+  out.may_deliver_unseen = record_.uploads_result() && !record_.has_control_store();
   YETO_ASSIGN(const std::vector<JournalEntry> entries, read_journal(paths_.far().journal()));
   const auto since = std::ranges::find(entries, progress_text(), &JournalEntry::token);
   out.failed_heads =
@@ -261,8 +259,7 @@ Status LostHead::retire(const HeadFinding& finding, Nanos limit) {
     YETO_TRY(note({.kind = "ending", .token = head->name, .reason = "its lease is revoked"}));
     YETO_TRY(note({.kind = "gone", .token = head->name}));
     RunRecord moved = record_;
-    const std::string place = "ssh:" + finding.next_host;
-    moved.flags.set("syncer-region", {place, place, "argv"});
+    move_head(moved, finding.next_host);
     return write_resumed_record(paths_, moved);
   }
   if (finding.fate == HeadFate::kIdle) {
@@ -345,7 +342,7 @@ Result<RunRecord> LostHead::prepare_successor(const HeadFinding& finding) {
   for (const std::string& sentence : rescues) {
     log(LogLevel::kInfo, "rescue", "{}", sentence);
   }
-  YETO_TRY(record_.flags.has("checkpoint-copy") ? Unit{} : skip_terms(paths_));
+  YETO_TRY(record_.run_spec().places.checkpoint_copy ? Unit{} : skip_terms(paths_));
   const JournalEntry decision{.kind = "decision",
                               .token = progress_text(),
                               .what = kHeadReplaced,

@@ -8,10 +8,7 @@
 #include "yeto/artifact/pipeline.h"
 #include "yeto/base/files.h"
 #include "yeto/base/words.h"
-#include "yeto/config/chat_templates.h"
-#include "yeto/config/conditions.h"
 #include "yeto/config/secrets.h"
-#include "yeto/config/versions.h"
 #include "yeto/data/build/build_recipe.h"
 #include "yeto/data/rows/image_files.h"
 #include "yeto/data/rows/media_files.h"
@@ -26,17 +23,11 @@
 #include "yeto/fleet/run/input_stamps.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/spec/slurm_options.h"
-#include "yeto/fleet/spec/state_in_bucket.h"
 
 namespace yeto::fleet {
 namespace {
 
 namespace fs = std::filesystem;
-
-bool has_template_file(const FlagValues& flags) {
-  return flags.has("chat-template") &&
-         !config::is_inline_template(flags.text("chat-template"), flags.text("conventions"));
-}
 
 constexpr std::size_t kDigestDigits = 64;
 
@@ -109,11 +100,8 @@ Status add_model_files(const fs::path& model, std::set<fs::path>& out) {
   return Unit{};
 }
 
-Status add_rows(const std::string& text, bool held_out, const FlagValues& flags,
-                std::set<fs::path>& out) {
-  const bool is_media = config::is_diffusion(flags);
+Status add_rows(const std::string& text, bool held_out, bool is_media, std::set<fs::path>& out) {
   data::Source source;
-  source.version = config::recipe_version_of(flags);
   YETO_ASSIGN(source.word, data::parse_source(text));
   source.word.held_out = held_out;
   YETO_TRY(is_media ? data::find_media(source) : data::find_here(source));
@@ -136,22 +124,16 @@ Status add_rows(const std::string& text, bool held_out, const FlagValues& flags,
 }
 
 // The image files that rows name. Remote rows can name only those in an --image-folder.
-Status add_images(const FlagValues& flags, std::set<fs::path>& out) {
-  const std::string config = read_text_file(flags.text("model") + "/config.json").value_or("");
+Status add_images(const RunSpec& spec, const data::FlagTexts& texts, std::set<fs::path>& out) {
+  const std::string config = read_text_file(spec.inputs.model + "/config.json").value_or("");
   const bool is_text_model = !config.empty() && config.find("vision_config") == std::string::npos;
-  if (is_text_model || !config::recipe_has(flags, Behavior::kImageRows) || !flags.has("data")) {
+  if (is_text_model || spec.inputs.data.empty()) {
     return Unit{};
-  }
-  data::FlagTexts texts;
-  for (const FlagName name :
-       FlagNames{"data", "val-data", "data-revision", "data-columns", "max-rows", "max-row-bytes",
-                 "lossy", "cache-dir", "image-folder", "recipe-version"}) {
-    texts[std::string(name)] = flags.list(name);
   }
   YETO_ASSIGN(data::BuildRecipe recipe, data::recipe_of(texts));
   data::RowsRecipe& rows = recipe.rows;
   rows.digests = false;
-  if (rows.images.folders.empty() || (flags.on("offline") && flags.on("dry-run"))) {
+  if (rows.images.folders.empty() || (spec.is_offline && spec.is_dry_run)) {
     rows.revision.clear();
     std::erase_if(rows.sources, [](const auto& word) { return !word.place.starts_with('/'); });
   }
@@ -173,22 +155,24 @@ std::string hub_token() {
   return text.substr(0, text.find_first_of("\r\n"));
 }
 
-// Of the places that the holder reads or writes: "s3", "hf" …
-std::set<std::string> schemes_for(Holder holder, const FlagValues& flags) {
-  std::vector<FlagName> names = {"model",       "data",     "val-data", "snapshot-store",
-                                 "cache-store", "rl-store", "teacher"};
-  const std::size_t islands = parse_fleet(flags.text("gpu")).fleet.slots.size();
-  if (holder == Holder::kHead ||
-      (config::trains_alone(flags) && state_goes_to_bucket(flags, islands))) {
-    names.insert(names.end(), {"output", "control-store", "checkpoint-copy"});
+// Of the places that the holder reads or writes.
+std::set<Place::Service> services_for(Holder holder, const RunSpec& spec) {
+  const RunSpec::Places& places = spec.places;
+  std::vector<Place> used = {Place(spec.inputs.model), Place(spec.inputs.teacher), places.snapshots,
+                             places.cache, places.rl};
+  for (const auto& sources : {spec.inputs.data, spec.inputs.val_data}) {
+    std::ranges::transform(sources, std::back_inserter(used), [](auto& one) { return Place(one); });
   }
-  std::set<std::string> out;
-  for (const FlagName name : names) {
-    for (const std::string& place : flags.list(name)) {
-      if (const std::size_t end = place.find("://"); !place.starts_with('/')) {
-        out.insert(end == place.npos ? "hf" : place.substr(0, end));
-      }
-    }
+  if (holder == Holder::kHead || places.state_goes_to_bucket) {
+    used.insert(used.end(), {places.output, places.control, places.checkpoint_copy});
+  }
+  std::set<Place::Service> out;
+  for (const Place& place : used) {
+    const bool is_hub_id = place.kind() == Place::Kind::kPath && !place.is_absolute();
+    out.insert(is_hub_id ? Place::Service::kHub : place.service());
+  }
+  if (out.contains(Place::Service::kOss)) {
+    out.insert(Place::Service::kS3);
   }
   return out;
 }
@@ -197,31 +181,25 @@ std::set<std::string> schemes_for(Holder holder, const FlagValues& flags) {
 
 Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
   std::set<fs::path> out;
-  YETO_TRY(add_model_files(flags.text("model"), out));
-  if (flags.has("model-file")) {  // It replaces the denoisers' weights.
+  const RunSpec spec = run_spec_of(flags);
+  const RunSpec::Inputs& inputs = spec.inputs;
+  YETO_TRY(add_model_files(inputs.model, out));
+  if (!inputs.model_files.empty()) {  // It replaces the denoisers' weights.
     std::erase_if(out, [](const fs::path& file) {
       const std::string part = file.parent_path().filename();
       return file.extension() == ".safetensors" &&
              (part == "unet" || part.starts_with("transformer"));
     });
   }
-  if (flags.has("teacher")) {
-    YETO_TRY(add_model_files(flags.text("teacher"), out));
-  }
-  if (has_template_file(flags)) {
-    out.insert(flags.text("chat-template"));
-  }
-  for (const FlagName flag : FlagNames{"diffusion-adapter", "model-file", "training-adapter"}) {
-    for (const std::string& file : flags.list(flag)) {
-      out.insert(file);
+  YETO_TRY(inputs.teacher.empty() ? Unit{} : add_model_files(inputs.teacher, out));
+  out.insert(inputs.model_files.begin(), inputs.model_files.end());
+  out.insert(inputs.other_files.begin(), inputs.other_files.end());
+  for (const bool held_out : {false, true}) {
+    for (const std::string& text : held_out ? inputs.val_data : inputs.data) {
+      YETO_TRY(add_rows(text, held_out, spec.is_diffusion(), out));
     }
   }
-  for (const FlagName flag : FlagNames{"data", "val-data"}) {
-    for (const std::string& text : flags.list(flag)) {
-      YETO_TRY(add_rows(text, flag == "val-data", flags, out));
-    }
-  }
-  YETO_TRY(config::is_diffusion(flags) ? Unit{} : add_images(flags, out));
+  YETO_TRY(spec.is_diffusion() ? Unit{} : add_images(spec, row_flags(flags), out));
   return std::vector<fs::path>(out.begin(), out.end());
 }
 
@@ -267,36 +245,31 @@ Result<std::vector<FileEntry>> read_inputs(const RunPaths& paths) {
   return out;
 }
 
-std::vector<std::string> secrets_for(Holder holder, const FlagValues& flags) {
-  static constexpr std::pair<const char*, const char*> kByScheme[] = {
-      {"s3 s3a r2 oss",
+std::vector<std::string> secrets_for(Holder holder, const RunSpec& spec) {
+  using enum Place::Service;
+  static constexpr std::pair<Place::Service, const char*> kByService[] = {
+      {kS3,
        "AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY AWS_SESSION_TOKEN AWS_REGION AWS_DEFAULT_REGION "
        "AWS_ENDPOINT_URL AWS_ENDPOINT_URL_S3"},
-      {"oss",
+      {kOss,
        "OSS_ENDPOINT OSS_REGION OSS_ACCESS_KEY_ID OSS_ACCESS_KEY_SECRET OSS_SESSION_TOKEN "
        "ALIBABA_CLOUD_ACCESS_KEY_ID ALIBABA_CLOUD_ACCESS_KEY_SECRET ALIBABA_CLOUD_SECURITY_TOKEN"},
-      {"gs", "GOOGLE_SERVICE_ACCOUNT_KEY"},
-      {"az abfs abfss",
-       "AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_ACCOUNT_KEY AZURE_STORAGE_SAS_KEY"},
-      {"modal", "MODAL_TOKEN_ID MODAL_TOKEN_SECRET MODAL_ENVIRONMENT"},
-      {"hf", "HF_TOKEN HF_ENDPOINT"}};
-  const std::set<std::string> used = schemes_for(holder, flags);
+      {kGoogle, "GOOGLE_SERVICE_ACCOUNT_KEY"},
+      {kAzure, "AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_ACCOUNT_KEY AZURE_STORAGE_SAS_KEY"},
+      {kModal, "MODAL_TOKEN_ID MODAL_TOKEN_SECRET MODAL_ENVIRONMENT"},
+      {kHub, "HF_TOKEN HF_ENDPOINT"}};
+  const std::set<Place::Service> used = services_for(holder, spec);
   std::vector<std::string> out;
-  for (const auto& [schemes, names] : kByScheme) {
-    const bool needed = std::ranges::any_of(
-        split(schemes, ' '), [&](const std::string& one) { return used.contains(one); });
-    for (const std::string& name : needed ? split(names, ' ') : std::vector<std::string>()) {
+  for (const auto& [service, names] : kByService) {
+    for (const std::string& name :
+         used.contains(service) ? split(names, ' ') : std::vector<std::string>()) {
       if (const std::string value = name == "HF_TOKEN" ? hub_token() : renewed_variable(name);
           !value.empty()) {
         out.push_back(strf("{}={}", name, value));
       }
     }
   }
-  std::vector<std::string> named = flags.list("reward-env");
-  if (flags.has("rollout-url") || flags.has("teacher-url")) {
-    named.emplace_back("YETO_ENGINE_KEY");
-  }
-  for (const std::string& name : named) {
+  for (const std::string& name : spec.job.secret_names) {
     if (const std::string value = variable(name); !value.empty()) {
       out.push_back(strf("{}={}", name, value));
     }
@@ -304,100 +277,41 @@ std::vector<std::string> secrets_for(Holder holder, const FlagValues& flags) {
   return out;
 }
 
-namespace {
-
-// The extras of the yeto package that the island's program needs on machines like `slot`.
-std::string extras_for(const FlagValues& flags, const Slot& slot, const IslandSpec& island) {
-  const DeviceKind& device = island.device_on(slot);
-  const std::string backend = backend_of(flags, slot);
-  if (backend == "mlx") {
-    return "mlx,object-store";
-  }
-  // Of a rollout island's programs, only the hf engine and torchrun need Yeto's PyTorch.
-  const std::string engine = flags.text("rollout-engine");
-  const bool on_cuda = device.name == "cuda" && flags.text("device") != "cpu";
-  if (config::is_rl(flags) && !island.trains() && slot.nodes == 1 &&
-      (engine == "auto" ? on_cuda : engine != "hf")) {
-    return "object-store,rl-rollout";
-  }
-  const bool may_use_liger = on_cuda && backend != "megatron" && !config::is_diffusion(flags) &&
-                             flags.text("kernel-backend") != "native";
-  std::string out = strf("train,data,object-store{}{}{}", device.extras.empty() ? "" : ",",
-                         device.extras, may_use_liger ? ",a100-liger" : "");
-  const std::string_view own = config::kind_of(flags).extra;
-  out += own.empty() ? "" : strf(",{}", own);
-  // Miles and verl have Megatron-Core in their own environments.
-  const std::string framework = flags.text("rl-backend", "native");
-  const bool may_be_native = framework == "native" || framework == "auto";
-  return out + (backend == "megatron" && island.trains() && may_be_native ? ",megatron" : "");
-}
-
-}  // namespace
-
 NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   const RunPaths there{"."};
-  RunRecord copy = record;
-  FlagValues& flags = copy.flags;
-  for (const FlagName flag :
-       FlagNames{"model", "teacher", "chat-template", "diffusion-adapter", "model-file",
-                 "training-adapter", "data", "val-data", "image-folder"}) {
-    if (flag == "chat-template" && !has_template_file(flags)) {
-      continue;
-    }
-    std::string text;
-    for (const std::string& place : flags.list(flag)) {
-      text += strf("{}{}{}", text.empty() ? "" : "\n",
-                   place.starts_with('/') ? there.inputs().string() : "", place);
-    }
-    if (!text.empty()) {
-      flags.set(flag, {text, "", "rule"});
-    }
-  }
-  if (flags.has("resume-from")) {
-    flags.set("resume-from", {there.parent().string(), "", "rule"});
-  }
-  // A node has no run.json by which to recognise a run of the first release. The learners of
-  // version 0.1.0 need no telling, and some lack the flag.
-  if (!flags.has("recipe-version") && record.version != "0.1.0") {
-    flags.set("recipe-version", {"1", "", "rule"});
-  }
-  flags.set("cache-dir", {"./cache", "", "rule"});  // no rows stay on a host
+  const RunSpec spec = record.run_spec();
   const IslandSpec island = record.spec(seat);
   NodeSpec out{.seat = seat,
-               .ranks = ranks_per_node(flags, slot, island),
+               .ranks = ranks_per_node(record.flags, slot, island),
                .slot = slot.text(),
                .version = record.version,
                .island = island};
-  out.extras = extras_for(flags, slot, island);
-  out.extras += schemes_for(Holder::kNode, record.flags).contains("modal") ? ",modal" : "";
-  out.flags = island_flags(copy, there, seat, slot);
+  out.extras = extras_for(record.flags, slot, island);
+  out.extras += services_for(Holder::kNode, spec).contains(Place::Service::kModal) ? ",modal" : "";
+  out.flags =
+      island_flags(with_node_paths(record, there.inputs(), there.parent()), there, seat, slot);
   out.env = island_env(record, slot, island);
   std::ranges::move(seat_env(record, there, seat), std::back_inserter(out.env));
-  out.env.push_back("YETO_BASE_FOLDER=" + record.flags.text("model"));
+  out.env.push_back("YETO_BASE_FOLDER=" + spec.inputs.model);
   int number = 0;
-  for (const std::string& file : record.flags.list("model-file")) {
+  for (const std::string& file : spec.inputs.model_files) {
     out.env.push_back(strf("YETO_MODEL_FILE_{}={}", number++, file));
   }
   out.env.emplace_back("YETO_FIRST_CARD=0");
-  if (const std::string store = flags.text("model-store"); !store.empty()) {
-    out.env.push_back("YETO_MODEL_STORE=" + (store.starts_with('/') ? store : kModelStoreMount));
+  if (const Place& store = spec.places.model_store) {
+    out.env.push_back("YETO_MODEL_STORE=" +
+                      (store.is_absolute() ? store.text() : kModelStoreMount));
   }
   if (const std::optional<BucketPlaces> places = bucket_places_of(record)) {
-    out.bucket = {places->versions,
-                  places->result,
-                  config::versions_kept(flags),
-                  config::delivers_best(flags),
-                  flags.on("hf-public"),
-                  flags.on("hf-replace")};
+    out.bucket = {places->versions,          places->result,         spec.saving.versions_kept,
+                  spec.saving.delivers_best, spec.places.hub_public, spec.places.hub_replace};
   }
   out.cuts = seat < seats_with_cuts(record);
-  out.stays = record.offers.contains(seat) &&
-              (flags.on("keep") || flags.on("keep-abandoned") || can_hold_result(record, slot));
-  out.secrets = secrets_for(Holder::kNode, record.flags);
-  out.orphan_s = flags.number("orphan-timeout", out.orphan_s);
-  if (slot.is_slurm() && !flags.given("orphan-timeout")) {
-    out.orphan_s = kJobOrphanS;
-  }
+  out.stays =
+      record.offers.contains(seat) && (spec.fleet.keeps_failed || can_hold_result(record, slot));
+  out.secrets = secrets_for(Holder::kNode, spec);
+  out.orphan_s = slot.is_slurm() && !spec.timeouts.orphan_is_given ? kJobOrphanS
+                                                                   : seconds(spec.timeouts.orphan);
   return out;
 }
 

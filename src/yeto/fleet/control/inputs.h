@@ -17,7 +17,7 @@ Result<std::vector<FileEntry>> read_inputs(const RunPaths& paths);
 enum class Holder { kNode, kHead };
 // NAME=VALUE of this environment, for the Hub and the stores that the run's flags name, and those
 // of --reward-env and --rollout-url.
-std::vector<std::string> secrets_for(Holder holder, const FlagValues& flags);
+std::vector<std::string> secrets_for(Holder holder, const RunSpec& spec);
 
 // Without inputs and rank. Thread-safe.
 NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot);

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/control/island_backups.h"
 
-#include "yeto/config/conditions.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/relay/files.h"
@@ -54,7 +53,7 @@ void IslandBackups::assign(Board& board, const Slot& head, double fleet_usd_h) {
       const SavedFolder checkpoint{SavedFolder::Kind::kCheckpoint, paths_};
       usd += static_cast<double>(checkpoint.newest_bytes()) / 1e9 * usd_gb(seat);
     }
-    interval_s_ = backup_interval_s(record_.flags.number("snapshot-every", 300), usd, fleet_usd_h,
+    interval_s_ = backup_interval_s(record_.run_spec().saving.snapshot_every_s, usd, fleet_usd_h,
                                     kIslandBackupShare);
     report_problems();
   }
@@ -92,7 +91,7 @@ std::vector<int> IslandBackups::awaited(const Rentals& rentals, std::uint64_t co
 Witnesses IslandBackups::witnesses() const {
   Witnesses out;
   out.is_only_trainer =
-      config::trains_alone(record_.flags) || core_config(record_).merges_only_at_end;
+      record_.run_spec().trains_alone() || core_config(record_).merges_only_at_end;
   for (const auto& [seat, heard] : heard_) {
     if (record_.spec(seat).trains()) {
       out.knows_end |= heard.beat.exit == 0;

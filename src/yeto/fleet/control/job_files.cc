@@ -10,7 +10,7 @@
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/relay/files.h"
-#include "yeto/fleet/spec/backends.h"
+#include "yeto/fleet/spec/child_flags.h"
 
 namespace yeto::fleet {
 namespace {
@@ -24,14 +24,11 @@ bool has_images(const RunRecord& record) {  // Rows may name them by URL.
 }
 
 bool has_downloads(const RunRecord& record) {
-  for (const FlagName flag : FlagNames{"model", "data", "val-data"}) {
-    for (const std::string& place : record.flags.list(flag)) {
-      if (!place.starts_with('/')) {
-        return true;
-      }
-    }
-  }
-  return config::is_rl(record.flags) || has_images(record);
+  const RunSpec spec = record.run_spec();
+  const auto is_elsewhere = [](const std::string& input) { return !Place(input).is_absolute(); };
+  return is_elsewhere(spec.inputs.model) || std::ranges::any_of(spec.inputs.data, is_elsewhere) ||
+         std::ranges::any_of(spec.inputs.val_data, is_elsewhere) || spec.is_rl() ||
+         has_images(record);
 }
 
 Status fill_for_login(const RunPaths& paths, const RunRecord& record, const NodeSpec& spec,
@@ -116,17 +113,11 @@ Status fetch_for_jobs(const RunPaths& paths, const RunRecord& record,
 }
 
 bool keeps_job_snapshots(const RunRecord& record) {
-  const FlagValues& flags = record.flags;
-  if (config::is_rl(flags) || config::exchanges_gradients(flags) || flags.has("snapshot-store")) {
-    return false;
-  }
-  // An island that trains alone uploads the state of these optimizers and backends to the syncer.
-  const std::set<std::string> optimizers = {"adamw", "muon"};
-  const std::set<std::string> backends = {"torch", "fsdp", "megatron"};
-  return std::ranges::any_of(record.slurm_offers(), [&](const Slot& slot) {
-    return !config::trains_alone(flags) || !optimizers.contains(flags.text("optimizer")) ||
-           !backends.contains(backend_of(flags, slot));
-  });
+  const RunSpec spec = record.run_spec();
+  return !spec.is_rl() && !exchanges_gradients(spec.exchange) && !spec.places.snapshots &&
+         std::ranges::any_of(record.slurm_offers(), [&](const Slot& slot) {
+           return !uploads_whole_state(record.flags, slot);
+         });
 }
 
 void remove_job_files(const SlurmProvider& slurm, const RunRecord& record, bool is_down) {

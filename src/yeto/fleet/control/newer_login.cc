@@ -48,7 +48,7 @@ Status check_newer_login(const RunPaths& paths, const RunRecord& record, const N
   for (const std::string& cloud : login.clouds) {
     YETO_TRY(check_sees_machines(paths, record, cloud));
   }
-  if (artifact::is_on_hub(record.output)) {
+  if (Place(record.output).is_hub()) {
     YETO_TRY(artifact::check_remote(record.output, send_options(record.flags), record.run_id));
   }
   return Unit{};

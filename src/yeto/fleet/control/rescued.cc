@@ -12,7 +12,6 @@
 #include "yeto/base/log.h"
 #include "yeto/base/process.h"
 #include "yeto/base/words.h"
-#include "yeto/config/conditions.h"
 #include "yeto/fleet/control/backup.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/providers/hosts.h"
@@ -32,7 +31,7 @@ class RescuePlace {
   RescuePlace(const RunPaths& paths, const RunRecord& record, std::string name)
       : name_(std::move(name)),
         run_id_(record.run_id),
-        is_host_(!artifact::is_remote(name_)),
+        is_host_(!Place(name_).is_remote()),
         hosts_(paths.known_hosts()) {}
 
   // The relative names of all files.
@@ -132,7 +131,7 @@ Status take_rescued_state(const RescuePlace& place, const std::string& rescue,
   const RunPaths copy{paths.incoming() / strf("rescued-{}", ::getpid())};
   std::error_code problem;
   fs::create_directories(copy.root, problem);
-  const char* kind = record.flags.text("tuning") == "full" ? "model" : "adapter";
+  const char* kind = record.run_spec().job.is_full_tuning ? "model" : "adapter";
   for (const auto& [part, folder] : {std::pair("/best", copy.island(0) / "best" / kind),
                                      {"/versions", artifact::versions_folder(copy.root)}}) {
     fs::create_directories(folder, problem);
@@ -141,7 +140,7 @@ Status take_rescued_state(const RescuePlace& place, const std::string& rescue,
   Status taken = place.download(rescue + "/state", copy.root).and_then([&](Unit) {
     return take_newer_state(copy, paths, record);
   });
-  if (taken && config::trains_alone(record.flags)) {
+  if (taken && record.run_spec().trains_alone()) {
     taken = take_lone_snapshot(copy, paths);
   }
   fs::remove_all(copy.root, problem);
@@ -161,7 +160,7 @@ Status remove_outdated(const RunPaths& paths, const RunRecord& record, const std
     int seat = 0;
     long long step = 0;
     if (std::sscanf(file.c_str(), "island-%d-step-%lld", &seat, &step) == 2 &&
-        step > status.weights_step(config::exchange_of(record.flags)) &&
+        step > status.weights_step(record.run_spec().exchange) &&
         step > store::newest_snapshot_step(cuts_folder(paths, seat))) {
       return fail(ErrorCode::kConflict, "it is newer than the delivered result");
     }
@@ -178,8 +177,8 @@ RescueSpec rescue_spec(const RunPaths& paths, const RunRecord& record, int seat,
   const LastingPlace place = lasting_place(record.flags, slot);
   return {.enabled = place == LastingPlace::kHostDisk || place == LastingPlace::kOutput,
           .output = place == LastingPlace::kOutput ? record.output : "",
-          .is_public = record.flags.on("hf-public"),
-          .snapshots = config::is_rl(record.flags) || config::trains_alone(record.flags),
+          .is_public = record.run_spec().places.hub_public,
+          .snapshots = record.run_spec().is_rl() || record.run_spec().trains_alone(),
           .restores = rescued_snapshot(paths, record).has_value()};
 }
 
@@ -220,7 +219,7 @@ Result<std::vector<std::string>> fetch_rescued(const RunPaths& paths, const RunR
 
 std::optional<fs::path> rescued_snapshot(const RunPaths& paths, const RunRecord& record) {
   const std::int64_t step = store::newest_snapshot_step(cuts_folder(paths, 0));
-  if (step == 0 || !config::trains_alone(record.flags) || !record.offers.contains(0)) {
+  if (step == 0 || !record.run_spec().trains_alone() || !record.offers.contains(0)) {
     return std::nullopt;
   }
   const CheckpointManifest checkpoint = local_checkpoint(paths).value_or(std::nullopt);

@@ -10,7 +10,6 @@
 #include "yeto/base/log.h"
 #include "yeto/base/rng.h"
 #include "yeto/bridge/cancel_scope.h"
-#include "yeto/config/conditions.h"
 #include "yeto/fleet/control/boot.h"
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/control/handover.h"
@@ -137,7 +136,7 @@ Result<event::Restored> RunMachines::open(Journal& journal, std::span<const Jour
   std::error_code problem;
   collects_state_ = std::filesystem::exists(paths_.replaces_head(), problem);
   config.no_cut_off_before = collects_state_ ? steady_wall_now() + kSuccessorGrace : 0;
-  if (config::trains_alone(record_.flags)) {  // The next measurement may be hours away.
+  if (record_.run_spec().trains_alone()) {  // The next measurement may be hours away.
     state_upload_s_ = read_state(paths_).value_or(StoredState{}).state_upload_s;
   }
   if (record_.has_nodes()) {
@@ -149,7 +148,7 @@ Result<event::Restored> RunMachines::open(Journal& journal, std::span<const Jour
       [this](const Machine& machine, const std::filesystem::path& folder) {
         return fill_for_island(paths_, record_, machine, folder);
       },
-      secrets_for(Holder::kHead, record_.flags)};
+      secrets_for(Holder::kHead, record_.run_spec())};
   renter_.emplace(paths_, Rentals(std::move(config), entries, steady_wall_now()), journal,
                   provider_, hooks);
   post_board();  // before any node can ask
@@ -272,7 +271,7 @@ StopCost RunMachines::stop_cost(const SyncerStatus& status) const {
   }
   // A final merge sends the weights up and down. With gradients, the syncer has them already.
   const std::uint64_t bytes =
-      config::has_one_optimizer(record_.flags) ? status.state_bytes : 2 * status.weight_bytes;
+      has_one_optimizer(record_.run_spec().exchange) ? status.state_bytes : 2 * status.weight_bytes;
   double upload_s = state_upload_s_.value_or(static_cast<double>(bytes) / kAssumedBytesPerS);
   if (bytes > 0 && bucket_places_of(record_)) {  // The island also uploads the result.
     upload_s *= 1 + static_cast<double>(status.weight_bytes) / static_cast<double>(bytes);
@@ -294,7 +293,7 @@ void RunMachines::check_result_holder(const SyncerStatus& status) {
   const Nanos silence_max = std::max(kLauncherSilenceMin, 4 * rent_config(record_).poll);
   rentals.note_result(
       {.in_store = is_stored,
-       .has_arrived = artifact::is_remote(state.artifact) || desk_.result_is_fetched(),
+       .has_arrived = Place(state.artifact).is_remote() || desk_.result_is_fetched(),
        .launcher_is_off = state.outcome && desk_.launcher_silence() > silence_max});
 }
 
@@ -383,7 +382,7 @@ std::map<int, SavedCut> RunMachines::cuts() const {
     out[seat] = {mirror.newest(), mirror.problem()};
   }
   // A lone island sends its snapshot after the loss of a head or a controller.
-  if (record_.offers.contains(0) && config::trains_alone(record_.flags)) {
+  if (record_.offers.contains(0) && record_.run_spec().trains_alone()) {
     out[0].rounds = store::newest_snapshot_step(cuts_folder(paths_, 0));
   }
   return out;
@@ -399,6 +398,7 @@ void RunMachines::describe(StoredState& state) const {
   state.usd_h = is_terminal(state.state) ? 0 : rentals.usd_h();
   state.spent_usd = rentals.spent_usd();
   state.max_cost_usd = rentals.limit_usd();
+  state.stop_at_usd = rentals.stop_at_usd();
   state.state_upload_s = state_upload_s_;
   if (closing_since_ && rentals.keeps_any()) {
     state.phase = run_phase_name(RunPhase::kKept);

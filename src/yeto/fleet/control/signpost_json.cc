@@ -2,13 +2,13 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/fleet/control/control_store.h"
+#include "yeto/fleet/run/bucket_places.h"
 
 namespace yeto::fleet {
 
 Result<std::string> signpost_url(const RunRecord& record) {
-  const std::string beside = checkpoint_url(record);
-  const std::string folder = beside.substr(0, beside.rfind('/'));
-  if (folder.starts_with("file://")) {
+  const std::string folder = control_folder(record).url();
+  if (Place(folder).is_folder()) {
     return folder + "/relay";
   }
   const Json params = {{"url", folder}, {"key", "relay"}, {"seconds", 2 * 86400}};

@@ -4,7 +4,6 @@
 #include "yeto/base/log.h"
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/fleet/control/stored_cuts.h"
-#include "yeto/fleet/spec/run_place.h"
 #include "yeto/store/remote_store.h"
 #include "yeto/store/snapshots.h"
 
@@ -31,27 +30,27 @@ Status keep_newest_snapshot(const std::string& url) {
 }
 
 Status remove_unneeded(const RunRecord& record) {
-  const FlagValues& flags = record.flags;
-  const bool discards = flags.on("discard-checkpoint");
-  if (has_default_store(flags, StoreKind::kCache)) {
-    YETO_TRY(remove_folder(flags.text("cache-store")));
+  const RunSpec spec = record.run_spec();
+  const bool discards = spec.saving.discards_checkpoint;
+  if (spec.places.cache.is_own) {
+    YETO_TRY(remove_folder(spec.places.cache.text()));
   }
-  if (discards && has_default_store(flags, StoreKind::kRl) && !flags.on("rl-keep-samples")) {
-    YETO_TRY(remove_folder(strf("{}/{}", flags.text("rl-store"), record.run_id)));
+  if (discards && spec.places.rl.is_own && !spec.saving.keeps_rl_samples) {
+    YETO_TRY(remove_folder((spec.places.rl / record.run_id).text()));
   }
   std::vector<std::string> snapshots;
   for (int seat = 0; seat < record.trainer_seats(); ++seat) {
-    if (has_default_store(flags, StoreKind::kSnapshots)) {
+    if (spec.places.snapshots.is_own) {
       snapshots.push_back(trainer_store_url(record, seat));
     }
-    if (seat < seats_with_cuts(record) && is_bucket(cuts_url(record, seat))) {
+    if (seat < seats_with_cuts(record) && spec.places.control.is_bucket()) {
       snapshots.push_back(cuts_url(record, seat));
     }
   }
   for (const std::string& url : snapshots) {
-    YETO_TRY(discards                       ? remove_folder(url)
-             : flags.given("snapshot-keep") ? Status(Unit{})
-                                            : keep_newest_snapshot(url));
+    YETO_TRY(discards                              ? remove_folder(url)
+             : spec.saving.snapshots_kept_is_given ? Status(Unit{})
+                                                   : keep_newest_snapshot(url));
   }
   return Unit{};
 }
@@ -59,9 +58,6 @@ Status remove_unneeded(const RunRecord& record) {
 }  // namespace
 
 void clean_up_stores(const RunRecord& record) {
-  if (!config::recipe_has(record.flags, Behavior::kOnePlace)) {
-    return;
-  }
   const bridge::CancelScope scope(
       [end = monotonic_now() + kCleanupTimeout] { return monotonic_now() > end; });
   if (const Status removed = remove_unneeded(record); !removed) {

@@ -17,10 +17,10 @@ Result<CheckpointManifest> local_checkpoint(const RunPaths& paths) {
 }
 
 Result<CheckpointManifest> stored_checkpoint(const RunRecord& record) {
-  if (!record.flags.has("checkpoint-copy")) {
+  if (!record.run_spec().places.checkpoint_copy) {
     return CheckpointManifest();
   }
-  YETO_ASSIGN(const auto copy, store::open_store(record.flags.text("checkpoint-copy")));
+  YETO_ASSIGN(const auto copy, store::open_store(record.run_spec().places.checkpoint_copy.text()));
   YETO_ASSIGN(const sync::checkpoint::CopyFound found, sync::checkpoint::look_at_copy(*copy));
   if (found.newest_manifest.empty()) {
     return CheckpointManifest();
@@ -40,11 +40,11 @@ bool is_only_local(const RunPaths& paths, const RunRecord& record) {
 
 Status store_checkpoint(const RunPaths& paths, const RunRecord& record) {
   YETO_ASSIGN(const CheckpointManifest here, local_checkpoint(paths));
-  if (!here || !record.flags.has("checkpoint-copy") || !is_only_local(paths, record)) {
+  if (!here || !record.run_spec().places.checkpoint_copy || !is_only_local(paths, record)) {
     return Unit{};
   }
   YETO_ASSIGN(auto source, store::LocalFolder::open(paths.checkpoint()));
-  YETO_ASSIGN(auto target, store::open_store(record.flags.text("checkpoint-copy")));
+  YETO_ASSIGN(auto target, store::open_store(record.run_spec().places.checkpoint_copy.text()));
   return sync::CheckpointCopy({.source = std::move(source),
                                .target = std::move(target),
                                .run_id = record.run_id,
@@ -69,7 +69,7 @@ Status drop_outdated_checkpoint(const RunPaths& paths, const RunRecord& record) 
 }
 
 bool discards_checkpoint(const RunRecord& record, const StoredState& state) {
-  return record.flags.on("discard-checkpoint") && state.state == RunState::kSucceeded;
+  return record.run_spec().saving.discards_checkpoint && state.state == RunState::kSucceeded;
 }
 
 void discard_checkpoint(const RunPaths& paths, const RunRecord& record, const StoredState& state) {
@@ -81,16 +81,15 @@ void discard_checkpoint(const RunPaths& paths, const RunRecord& record, const St
   for (int seat = 0; seat < paths.island_folders(0); ++seat) {
     std::filesystem::remove_all(cuts_folder(paths, seat), problem);
   }
-  if (!record.flags.has("checkpoint-copy")) {
+  if (!record.run_spec().places.checkpoint_copy) {
     return;
   }
   const Status removed =
-      store::open_store(record.flags.text("checkpoint-copy")).and_then([](const auto& copy) {
-        return sync::checkpoint::remove_copy(*copy);
-      });
+      store::open_store(record.run_spec().places.checkpoint_copy.text())
+          .and_then([](const auto& copy) { return sync::checkpoint::remove_copy(*copy); });
   if (!removed) {
     log(LogLevel::kWarn, "controller", "cannot remove the checkpoint in {}: {}",
-        record.flags.text("checkpoint-copy"), removed.error().what);
+        record.run_spec().places.checkpoint_copy.text(), removed.error().what);
   }
 }
 

@@ -5,9 +5,8 @@
 
 #include "yeto/base/log.h"
 #include "yeto/bridge/cancel_scope.h"
-#include "yeto/config/conditions.h"
-#include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
+#include "yeto/fleet/run/bucket_places.h"
 #include "yeto/store/remote_store.h"
 
 namespace yeto::fleet {
@@ -73,26 +72,21 @@ Status add_cuts(const RunPaths& paths, const RunRecord& record, FoundCuts& out) 
 }  // namespace
 
 int seats_with_cuts(const RunRecord& record) {
-  return config::is_rl(record.flags)
+  return record.run_spec().is_rl()
              ? std::min(record.trainer_seats(), static_cast<int>(record.islands.size()))
              : 0;
 }
 
 std::string trainer_store_url(const RunRecord& record, int seat) {
-  const std::string place = record.flags.text("snapshot-store");
-  const std::string url = fs::path(place) / record.run_id / strf("seat-{}", seat);
-  const std::string folder = url.starts_with("file://") ? url.substr(url.find("//") + 2) : url;
+  const Place store = record.run_spec().places.snapshots / strf("{}/seat-{}", record.run_id, seat);
   std::error_code problem;
-  return store::is_store_url(folder)                     ? url
-         : !place.empty() && fs::exists(folder, problem) ? "file://" + fs::absolute(folder).string()
-                                                         : "";
+  return !store.is_folder()                  ? store.text()
+         : fs::exists(store.name(), problem) ? Place(fs::absolute(store.name()).string()).url()
+                                             : "";
 }
 
 std::string cuts_url(const RunRecord& record, int seat) {
-  const std::string beside = checkpoint_url(record);
-  return record.flags.has("control-store")
-             ? strf("{}/cuts/seat-{}", beside.substr(0, beside.rfind('/')), seat)
-             : "";
+  return (control_folder(record) / strf("cuts/seat-{}", seat)).url();
 }
 
 std::int64_t stored_cut(const RunRecord& record, int seat) {
@@ -109,7 +103,7 @@ Result<NewestWeights> newest_weights(const RunPaths& paths, const RunRecord& rec
   CheckpointManifest checkpoint = local.value_or(std::nullopt);
   if (stored && is_newer(*stored, checkpoint)) {
     checkpoint = *stored;
-    out.checkpoint = record.flags.text("checkpoint-copy");
+    out.checkpoint = record.run_spec().places.checkpoint_copy.text();
   }
   const auto all_merged_since = [&](std::uint64_t step) {
     return checkpoint && std::ranges::count(checkpoint->state.versions, 0U) == 0 &&
@@ -144,7 +138,7 @@ CutMirror::CutMirror(const RunPaths& paths, const RunRecord& record, int seat,
     : root_(cuts_folder(paths, seat)),
       url_(cuts_url(record, seat)),
       trainers_url_(trainer_store_url(record, seat)),
-      keep_(static_cast<std::size_t>(record.flags.integer("snapshot-keep", 2))),
+      keep_(record.run_spec().saving.snapshots_kept),
       fenced_(std::move(fenced)) {}
 
 Status CutMirror::start() {

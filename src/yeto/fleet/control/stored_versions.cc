@@ -7,8 +7,6 @@
 
 #include "yeto/base/log.h"
 #include "yeto/bridge/cancel_scope.h"
-#include "yeto/config/versions.h"
-#include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/bucket_places.h"
 
@@ -18,20 +16,15 @@ namespace {
 constexpr Nanos kVersionRetry = 15 * kSecond;
 
 VersionStore version_store(const RunPaths& paths, const RunRecord& record) {
-  VersionStore out{paths, "", config::versions_kept(record.flags), record.seats()};
-  if (const std::optional<BucketPlaces> places = bucket_places_of(record)) {
-    out.url = places->versions;
-  } else if (record.flags.has("control-store")) {
-    const std::string beside = checkpoint_url(record);
-    out.url = beside.substr(0, beside.rfind('/')) + "/versions";
-  }
-  return out;
+  const std::optional<BucketPlaces> places = bucket_places_of(record);
+  return {paths, places ? places->versions : (control_folder(record) / "versions").url(),
+          record.run_spec().saving.versions_kept, record.seats()};
 }
 
 }  // namespace
 
 SavedFolder saved_versions(const RunPaths& paths, const RunRecord& record) {
-  return {SavedFolder::Kind::kVersion, paths, 0, config::versions_kept(record.flags)};
+  return {SavedFolder::Kind::kVersion, paths, 0, record.run_spec().saving.versions_kept};
 }
 
 std::vector<RunVersion> local_versions(const RunPaths& paths, const RunRecord& record) {

@@ -50,7 +50,7 @@ Status download_checkpoint(const RunPaths& paths, const RunRecord& record,
   if (!is_newer(stored, here)) {
     return Unit{};
   }
-  YETO_ASSIGN(const auto copy, store::open_store(record.flags.text("checkpoint-copy")));
+  YETO_ASSIGN(const auto copy, store::open_store(record.run_spec().places.checkpoint_copy.text()));
   YETO_ASSIGN(const auto found, sync::checkpoint::look_at_copy(*copy));
   YETO_ASSIGN(const auto folder, store::LocalFolder::open(scratch.checkpoint()));
   YETO_TRY(sync::checkpoint::fetch_copy(*copy, found, record.run_id, *folder));
@@ -101,9 +101,8 @@ Status detach_bucket(const RunPaths& paths, RunRecord record, BucketContents con
       return Unit{};
     }
   }
-  YETO_TRY(put_file(paths.bucket_to_delete(), record.flags.text("control-store")));
-  record.flags.forget("control-store");
-  record.flags.forget("checkpoint-copy");
+  YETO_TRY(put_file(paths.bucket_to_delete(), record.run_spec().places.control.text()));
+  detach_control_store(record);
   return write_resumed_record(paths, record);
 }
 
@@ -115,7 +114,7 @@ Error bucket_stays(const std::string& url, const std::string& run, const Error& 
 }  // namespace
 
 Status create_temporary_bucket(const RunRecord& record) {
-  const std::string url = record.flags.text("control-store");
+  const std::string url = record.run_spec().places.control.text();
   YETO_ASSIGN(const auto bucket, store::RemoteStore::open(url));
   const Status created = bucket->create_bucket(head_offer(record).slot.region);
   if (created) {
@@ -133,10 +132,12 @@ Status release_temporary_bucket(const RunPaths& paths, BucketContents contents) 
   if (!record || size_of(paths.run_token()) == 0) {
     return Unit{};
   }
-  if (const Status detached =
-          has_temporary_bucket(record->flags) ? detach_bucket(paths, *record, contents) : Unit{};
+  if (const Status detached = record->run_spec().places.control.is_own
+                                  ? detach_bucket(paths, *record, contents)
+                                  : Unit{};
       !detached) {
-    return fail(bucket_stays(record->flags.text("control-store"), record->name, detached.error()));
+    return fail(
+        bucket_stays(record->run_spec().places.control.text(), record->name, detached.error()));
   }
   const std::string url = read_text_file(paths.bucket_to_delete()).value_or("");
   if (!is_temporary_bucket(url)) {

@@ -31,14 +31,14 @@ Result<std::string> call_wandb(bridge::Bridge& client, const char* method, const
 }  // namespace
 
 Result<WandbLogin> find_wandb_login(const RunRecord& record, bool verify) {
-  const FlagValues& flags = record.flags;
-  if (!flags.on("wandb")) {
+  const RunSpec spec = record.run_spec();
+  if (spec.wandb == WandbMode::kOff) {
     return WandbLogin{};
   }
   bridge::Bridge client({"wandb", {}});
   YETO_ASSIGN(const std::string text, call_wandb(client, "check",
-                                                 {{"project", flags.text("wandb-project")},
-                                                  {"online", flags.text("wandb-mode") != "offline"},
+                                                 {{"project", spec.wandb_project},
+                                                  {"online", spec.wandb == WandbMode::kOnline},
                                                   {"on_head", record.has_head()},
                                                   {"ask_server", verify}}));
   try {
@@ -51,7 +51,7 @@ Result<WandbLogin> find_wandb_login(const RunRecord& record, bool verify) {
 }
 
 WandbUploader::WandbUploader(RunPaths paths, const RunRecord& record)
-    : paths_(std::move(paths)), done_(!record.flags.on("wandb")) {}
+    : paths_(std::move(paths)), done_(record.run_spec().wandb == WandbMode::kOff) {}
 
 WandbUploader::~WandbUploader() { deadline_ = 0; }
 

@@ -5,7 +5,7 @@
 #include <string>
 #include <vector>
 
-#include "yeto/fleet/run/island_spec.h"
+#include "yeto/fleet/spec/island_spec.h"
 
 namespace yeto::fleet {
 

@@ -147,7 +147,7 @@ Result<Machine> CloudProvider::create(const Machine& wanted) {
       {"yeto-expires", options_.expires_at ? strf("{:.0f}", *options_.expires_at) : "never"}};
   Json offer = offer_json(wanted.slot);
   if (const std::string& store = options_.model_store;
-      !head && store.starts_with(wanted.slot.cloud)) {
+      !head && Place(store).mounted_on() == wanted.slot.cloud) {
     offer["volumes"][kModelStoreMount] = store.substr(store.rfind('/') + 1);
   }
   Json params = {{"name", wanted.name},

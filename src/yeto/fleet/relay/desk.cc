@@ -9,7 +9,6 @@
 #include "yeto/base/log.h"
 #include "yeto/base/rng.h"
 #include "yeto/base/words.h"
-#include "yeto/config/versions.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/relay/kernel_transfer.h"
 #include "yeto/fleet/relay/renewed_login.h"
@@ -73,9 +72,8 @@ Desk::Desk(RunPaths paths, const RunRecord& record, SpecOf spec_of)
       slots_(static_cast<int>(record.islands.size())),
       seats_(record.seats()),
       // The head of a run with a bucket has a small disk.
-      cuts_kept_(static_cast<std::size_t>(
-          bucket_places_of(record) ? 1 : record.flags.integer("snapshot-keep", 2))),
-      versions_kept_(config::versions_kept(record.flags)),
+      cuts_kept_(bucket_places_of(record) ? 1 : record.run_spec().saving.snapshots_kept),
+      versions_kept_(record.run_spec().saving.versions_kept),
       id_((random_u64() >> 12) + 1),
       spec_of_(std::move(spec_of)) {}
 

@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "yeto/base/result.h"
-#include "yeto/fleet/run/island_spec.h"
+#include "yeto/fleet/spec/island_spec.h"
 
 namespace yeto::fleet {
 

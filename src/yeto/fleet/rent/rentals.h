@@ -19,6 +19,7 @@
 #include "yeto/fleet/rent/provider.h"
 #include "yeto/fleet/rent/upload_meter.h"
 #include "yeto/fleet/run/run_record.h"
+#include "yeto/fleet/spec/cost_limit.h"
 
 namespace yeto::fleet {
 
@@ -56,10 +57,13 @@ struct RentConfig {
   Nanos drain = 120 * kSecond;
   Nanos teardown = 900 * kSecond;
   // Kept back of usd_max and time_max: half for the last merge, half for delivery and teardown.
-  Nanos reserve = 600 * kSecond;
+  Nanos reserve = from_seconds(kStopReserveS);
   // What a cloud says it must say again so much later: status and lists lag.
   Nanos second_look = 15 * kSecond;
 };
+
+// If each island gets its first offer.
+StopCosts stop_costs(const RentConfig& config);
 
 // The line by which a boot script announces that it compiles Yeto.
 inline constexpr const char* kSourceBuildNotice =
@@ -145,6 +149,8 @@ class Rentals {
   double spent_usd() const;
   // --max-cost, with what the most expensive machine of each seat so far adds to a default one.
   std::optional<double> limit_usd() const;
+  // The spending at which that limit asks the run to finish, at the current price.
+  std::optional<double> stop_at_usd() const;
   // Until --max-hours, or --max-cost at the current price. Nothing without such a limit.
   std::optional<double> seconds_to_limit() const;
   // The job of a seat and why it waits; empty unless it is in a queue.
@@ -249,7 +255,7 @@ class Rentals {
   // rentals_audit.cc
   double machines_usd_h() const { return ledger_.usd_h() + config_.head_usd_h; }
   double extra_limit_usd(int seat) const;
-  std::optional<double> spendable_usd() const;
+  StopCosts stop_costs(double price, StopMode mode) const;
   double planned_traffic_usd_h() const;
   double measured_traffic_usd_h() const;
   bool is_over_budget(const PricedSlot& offer);

@@ -30,6 +30,14 @@ std::string console_of(const std::string& offer) {
 
 }  // namespace
 
+StopCosts stop_costs(const RentConfig& config) {
+  double usd_h = config.head_usd_h + config.head_disk_usd_h;
+  for (const auto& [seat, offers] : config.offers) {
+    usd_h += offers.front().usd_h + disks_usd_h(offers.front().slot);
+  }
+  return {usd_h, config.last_download_usd};
+}
+
 double Rentals::spent_usd() const {
   return ledger_.spent_usd(now_) + config_.earlier_heads_usd +
          usd_of(config_.head_usd_h + config_.head_disk_usd_h, now_ - config_.began);
@@ -61,13 +69,17 @@ std::optional<double> Rentals::limit_usd() const {
   return out;
 }
 
-// What --max-cost leaves for the training.
-std::optional<double> Rentals::spendable_usd() const {
+// A run that is cut off saves nothing more, and needs only the reserve for delivery and teardown.
+StopCosts Rentals::stop_costs(double price, StopMode mode) const {
+  const bool saves = mode == StopMode::kFinish;
+  return {price, has_finished_ ? 0 : config_.last_download_usd,
+          saves ? usd_of(price, time_to_save()) + stop_cost_.traffic_usd : 0,
+          seconds(config_.reserve) / (saves ? 1 : 2)};
+}
+
+std::optional<double> Rentals::stop_at_usd() const {
   const std::optional<double> limit = limit_usd();
-  if (!limit || has_finished_) {
-    return limit;
-  }
-  return *limit - std::min(config_.last_download_usd, *limit / 2);
+  return limit ? fleet::stop_at_usd(*limit, stop_costs(usd_h(), StopMode::kFinish)) : limit;
 }
 
 void Rentals::add_traffic(double usd) {
@@ -134,8 +146,9 @@ std::optional<double> Rentals::seconds_to_limit() const {
   if (config_.time_max) {
     left = seconds(*config_.time_max - (now_ - config_.began));
   }
-  if (const std::optional<double> usd_max = spendable_usd(); usd_max && usd_h() > 0) {
-    const double affordable = 3600 * (*usd_max - spent_usd()) / usd_h();
+  if (const std::optional<double> limit = limit_usd(); limit && usd_h() > 0) {
+    const double spendable = fleet::stop_at_usd(*limit, stop_costs(0, StopMode::kNow));
+    const double affordable = 3600 * (spendable - spent_usd()) / usd_h();
     left = std::min(left.value_or(affordable), affordable);
   }
   return left ? std::optional(std::max(0.0, *left)) : std::nullopt;
@@ -144,24 +157,17 @@ std::optional<double> Rentals::seconds_to_limit() const {
 // The run is asked to finish while there is time to save, and is cut off when that is over. Saving
 // gets at most half of a limit: the weights, which are sent first, need a third of its time.
 void Rentals::check_limits(double more_usd_h, double more_limit_usd) {
-  const double price = usd_h() + more_usd_h;
-  std::optional<double> usd_max = spendable_usd();
-  if (usd_max) {
-    *usd_max += more_limit_usd;
-  }
+  const std::optional<double> limit = limit_usd();
   for (const StopMode mode : {StopMode::kFinish, StopMode::kNow}) {
     const int part = mode == StopMode::kNow ? 2 : 1;
-    const StopCost save =
-        mode == StopMode::kNow ? StopCost{} : StopCost{time_to_save(), stop_cost_.traffic_usd};
-    const double save_usd = usd_of(price, save.time) + save.traffic_usd;
-    if (usd_max &&
-        spent_usd() + usd_of(price, config_.reserve / part) + std::min(save_usd, *usd_max / 2) >=
-            *usd_max) {
-      reach_limit(mode, strf("--max-cost {:g} is reached", limit_usd().value_or(0)));
+    const Nanos save_time = mode == StopMode::kNow ? 0 : time_to_save();
+    if (limit && spent_usd() >= fleet::stop_at_usd(*limit + more_limit_usd,
+                                                   stop_costs(usd_h() + more_usd_h, mode))) {
+      reach_limit(mode, strf("--max-cost {:g} is reached", *limit));
     }
     if (config_.time_max && now_ - config_.began +
                                     std::min(config_.reserve, *config_.time_max / 4) / part +
-                                    std::min(save.time, *config_.time_max / 2) >=
+                                    std::min(save_time, *config_.time_max / 2) >=
                                 *config_.time_max) {
       reach_limit(mode, strf("--max-hours {:g} is reached", seconds(*config_.time_max) / 3600));
     }

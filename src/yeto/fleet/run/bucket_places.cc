@@ -1,26 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/run/bucket_places.h"
 
-#include "yeto/artifact/send.h"
+#include "yeto/base/format.h"
 #include "yeto/fleet/run/ulid.h"
-#include "yeto/fleet/spec/state_in_bucket.h"
 
 namespace yeto::fleet {
 
+Place control_folder(const RunRecord& record) {
+  return record.run_spec().places.control / strf("{}.{}", record.name, run6(record.run_id));
+}
+
 std::optional<BucketPlaces> bucket_places_of(const RunRecord& record) {
-  const FlagValues& flags = record.flags;
-  if (!config::trains_alone(flags) || !record.offers.contains(0) ||
-      !state_goes_to_bucket(flags, record.islands.size())) {
+  const RunSpec::Places places = record.run_spec().places;
+  if (!places.state_goes_to_bucket || record.islands.size() != 1 || !record.offers.contains(0)) {
     return std::nullopt;
   }
-  const std::filesystem::path control = flags.text("control-store");
-  const std::filesystem::path run =
-      artifact::is_remote(control.string()) && !control.string().starts_with("file:")
-          ? control / strf("{}.{}", record.name, run6(record.run_id))
-          : std::filesystem::path(flags.text("checkpoint-copy"));
-  return BucketPlaces{
-      flags.text("checkpoint-copy"), run / "versions",
-      artifact::is_remote(record.output) ? record.output : (run / "result").string()};
+  const Place run = places.control && !places.control.is_folder() ? control_folder(record)
+                                                                  : places.checkpoint_copy;
+  return BucketPlaces{places.checkpoint_copy.text(), (run / "versions").text(),
+                      record.uploads_result() ? record.output : (run / "result").text()};
 }
 
 std::vector<std::string> bucket_env(const RunRecord& record) {
@@ -29,7 +27,7 @@ std::vector<std::string> bucket_env(const RunRecord& record) {
     return {};
   }
   return {"YETO_STATE_BUCKET=" + places->state,
-          "YETO_CHECKPOINT_EVERY=" + record.flags.text("checkpoint-every", "30")};
+          strf("YETO_CHECKPOINT_EVERY={}", record.run_spec().saving.checkpoint_every_s)};
 }
 
 }  // namespace yeto::fleet

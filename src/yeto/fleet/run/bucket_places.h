@@ -9,6 +9,9 @@
 
 namespace yeto::fleet {
 
+// The run's own folder in its control store. None without that store.
+Place control_folder(const RunRecord& record);
+
 struct BucketPlaces {
   std::string state;     // The checkpoint's copy.
   std::string versions;  // The best and the saved ones.

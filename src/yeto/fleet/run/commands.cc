@@ -5,12 +5,9 @@
 #include <system_error>
 
 #include "yeto/artifact/draft.h"
-#include "yeto/artifact/send.h"
-#include "yeto/config/conditions.h"
 #include "yeto/fleet/run/bucket_places.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/run/ulid.h"
-#include "yeto/fleet/spec/preemption.h"
 
 namespace yeto::fleet {
 namespace {
@@ -35,7 +32,7 @@ std::vector<std::string> proof_of(const RunRecord& record, const RunPaths& paths
 std::vector<std::string> local_accelerator_env(const RunRecord& record, int seat) {
   const Slot& own = record.islands[static_cast<std::size_t>(seat)];
   const DeviceKind& device = slot_device(own);
-  if (!device.accelerator && !config::is_rl(record.flags)) {
+  if (!device.accelerator && !record.run_spec().is_rl()) {
     return {};
   }
   int first = 0;
@@ -48,7 +45,7 @@ std::vector<std::string> local_accelerator_env(const RunRecord& record, int seat
   const std::string name(device.visible_variable);
   const auto sets_it = [&](const std::string& one) { return one.starts_with(name + "="); };
   if (name.empty() || !variable(name).empty() ||
-      std::ranges::any_of(record.flags.list("env"), sets_it)) {
+      std::ranges::any_of(record.run_spec().job.env, sets_it)) {
     return {strf("YETO_FIRST_CARD={}", first)};
   }
   std::string visible = strf("{}={}", name, first);
@@ -58,32 +55,17 @@ std::vector<std::string> local_accelerator_env(const RunRecord& record, int seat
   return {visible, "YETO_FIRST_CARD=0"};
 }
 
-// The teacher's island is not divided between a trainer and engines.
-FlagValues flags_of_role(FlagValues flags, const IslandSpec& spec) {
-  if (spec.teaches()) {
-    flags.forget("rl-rollout-gpus");
-    flags.forget("rl-elastic");
-  }
-  return flags;
-}
-
 }  // namespace
 
-// In lockstep a run is the same each time, so what an island trains must not depend on its speed.
-bool leases_rows(const FlagValues& flags) {
-  const std::string how = flags.text("data-sharding", "static");
-  return config::trains_alone(flags) || how == "lease" || (how == "auto" && !flags.on("lockstep"));
-}
-
 net::Address listen_address(const RunRecord& record) {
-  if (const auto named = net::parse_address(record.flags.text("syncer-public-addr"))) {
+  if (const auto named = net::parse_address(record.run_spec().head.public_address)) {
     const bool v6 = named->host.find(':') != std::string::npos;
     return {net::is_loopback(*named) ? named->host : v6 ? "::" : "0.0.0.0", named->port};
   }
   if (record.has_head()) {
     return {"0.0.0.0", 29400};
   }
-  bool far = record.flags.integer("external-learners") > 0;
+  bool far = record.run_spec().fleet.external_islands > 0;
   for (const auto& [seat, offers] : record.offers) {
     far = far || std::ranges::any_of(
                      offers, [](const PricedSlot& one) { return one.slot.cloud != "local"; });
@@ -103,13 +85,9 @@ std::vector<std::string> syncer_argv(const RunRecord& record, const RunPaths& pa
                "--endpoint=" + paths.endpoint_json().string(),
                "--status=" + paths.status_json().string(), "--tape=" + paths.tape().string(),
                "--description=" + paths.description().string()});
-  FlagValues flags = record.flags;
-  if (config::is_rl(flags)) {
-    flags.forget("total-steps");  // The trainer counts them.
-  }
-  append(out, config::forward_argv(flags, config::kToSyncer));
+  append(out, syncer_flags(record.flags));
   // A fixed roster waits for a lost island as long as the controller tries to bring it back.
-  if (record.flags.text("roster") == "fixed") {
+  if (record.run_spec().fleet.fixed_roster) {
     // A new machine also loads the model. That much longer wait needs a controller that ends the
     // run by itself when it gives an island up.
     const CoreConfig core = core_config(record);
@@ -117,13 +95,6 @@ std::vector<std::string> syncer_argv(const RunRecord& record, const RunPaths& pa
     const double wait_s = seconds(core.recover_timeout + (loads ? core.setup_timeout : 0));
     out.push_back(
         strf("--recover-timeout={}", record.slurm_offers().empty() ? std::min(wait_s, 1e6) : 1e6));
-  }
-  if (leases_rows(record.flags)) {
-    out.emplace_back("--data-leases");
-    // Who hands the rows out counts the passes over them.
-    if (record.flags.has("epochs")) {
-      out.push_back("--data-epochs=" + record.flags.text("epochs"));
-    }
   }
   if (resume && record.ended_term > 0) {
     out.push_back(strf("--ended-term={}", record.ended_term));
@@ -148,65 +119,10 @@ std::vector<std::string> island_argv(const RunRecord& record, const RunPaths& pa
   return out;
 }
 
-int ranks_per_node(const FlagValues& flags, const Slot& slot, const IslandSpec& spec) {
-  const DeviceKind& device = spec.device_on(slot);
-  if (spec.teaches() && device.accelerator) {
-    return slot.count;
-  }
-  return spec.trains() || device.accelerator ? trainer_ranks(flags, slot, device) : 1;
-}
-
-std::vector<std::string> learner_flags(const FlagValues& flags) {
-  std::vector<std::string> out = config::forward_argv(flags, config::kToLearner);
-  if (config::is_rl(flags) && flags.has("total-steps")) {
-    out.push_back("--rl-rounds=" + flags.text("total-steps"));
-  }
-  return out;
-}
-
-FlagValues flags_on(const RunRecord& record, int seat, const Slot& slot) {
-  const IslandSpec spec = record.spec(seat);
-  const DeviceKind& device = spec.device_on(slot);
-  FlagValues flags = flags_of_role(record.flags, spec);
-  const auto set = [&](FlagName flag, std::string text) {
-    flags.set(flag, {std::move(text), "", "rule"});
-  };
-  const bool joins = seat >= std::ssize(record.islands);
-  for (const FlagName flag : FlagNames{"ranks", "shard", "snapshot-store", "cache-store"}) {
-    if (joins) {  // they are about other machines, and need credentials
-      flags.forget(flag);
-    }
-  }
-  const bool is_placed = joins || slot.nodes > 1 || device.accelerator || !spec.device.empty() ||
-                         !spec.trains() || flags.on("rl-elastic");
-  if (is_placed || slot.has("ranks")) {
-    set("ranks", std::to_string(slot.nodes * ranks_per_node(flags, slot, spec)));
-  }
-  // The choice of an RL engine depends on the device, and a CPU island must not take the
-  // accelerator of another island, or the GPU of a Mac.
-  const bool must_know = config::is_rl(flags) || backend_of(flags, slot) == "mlx" ||
-                         std::ranges::any_of(record.islands, [](const Slot& one) {
-                           return one.cloud == "local" && slot_device(one).accelerator;
-                         });
-  if (is_placed || (must_know && flags.text("device") == "auto")) {
-    set("device", device.backend.empty() ? std::string(device.name) : "auto");
-  }
-  if (const double grace_s = preemption_grace_s(slot, config::is_rl(flags));
-      !flags.given("preempt-grace") && grace_s > flags.number("preempt-grace")) {
-    set("preempt-grace", strf("{:.0f}", grace_s));
-  }
-  apply_backend(flags, slot);
-  if (slot.has("micro-batch")) {
-    set("micro-batch-size", slot.option("micro-batch"));
-  }
-  return flags;
-}
-
 std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& paths, int seat,
                                       const Slot& slot) {
   const IslandSpec spec = record.spec(seat);
-  const FlagValues flags = flags_on(record, seat, slot);
-  std::vector<std::string> out = learner_flags(flags);
+  std::vector<std::string> out = learner_flags(flags_on(record, seat, slot));
   if (spec.trains()) {
     out.push_back("--syncer=@" + paths.endpoint_json().string());
   }
@@ -214,7 +130,7 @@ std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& p
                strf("--seats={}", record.trainer_seats())});
   if (spec.trains()) {
     append(out, proof_of(record, paths, strf("seat-{}", seat), paths.seat_key(seat)));
-  } else if (config::is_rl(flags) && record.trainer_seats() > 1 && !spec.teaches()) {
+  } else if (record.run_spec().is_rl() && record.trainer_seats() > 1 && !spec.teaches()) {
     const auto groups = rollout_groups(record);
     const auto own = std::ranges::find_if(
         groups, [&](const auto& group) { return std::ranges::count(group, seat) > 0; });
@@ -222,20 +138,20 @@ std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& p
   }
   append(out, {"--run-dir=" + paths.root.string(), "--out-dir=" + paths.island(seat).string()});
   if (!spec.device_on(slot).accelerator) {
-    out.push_back(strf("--threads={}", slot.nodes * threads_of(flags, slot)));
+    out.push_back(strf("--threads={}", slot.nodes * island_threads(record, slot, spec)));
   }
   return out;
 }
 
 std::vector<std::string> island_env(const RunRecord& record, const Slot& slot,
                                     const IslandSpec& spec) {
-  std::vector<std::string> out = record.flags.list("env");
+  std::vector<std::string> out = record.run_spec().job.env;
   if (!spec.device_on(slot).accelerator) {
-    out.push_back(strf("OMP_NUM_THREADS={}", threads_of(flags_of_role(record.flags, spec), slot)));
+    out.push_back(strf("OMP_NUM_THREADS={}", island_threads(record, slot, spec)));
   }
   append(out, {"PYTHONUNBUFFERED=1", "TOKENIZERS_PARALLELISM=false", "YETO_LOG_TIMES=1"});
   append(out, bucket_env(record));
-  if (artifact::is_remote(record.output)) {
+  if (record.uploads_result()) {
     out.emplace_back("YETO_UPLOADS_RESULT=1");
   }
   out.push_back(strf("YETO_RECOVER_TIMEOUT={}", seconds(core_config(record).recover_timeout)));
@@ -244,7 +160,7 @@ std::vector<std::string> island_env(const RunRecord& record, const Slot& slot,
 
 std::vector<std::string> seat_env(const RunRecord& record, const RunPaths& paths, int seat) {
   std::vector<std::string> out;
-  if (config::is_rl(record.flags)) {
+  if (record.run_spec().is_rl()) {
     out.push_back("YETO_RL_CODE=" + paths.code().string());
   }
   if (seat < std::ssize(record.islands) && !record.offers.contains(seat)) {
@@ -257,11 +173,10 @@ std::vector<std::string> export_argv(const RunRecord& record, const RunPaths& pa
   // A head that has come after the syncer's end has no checkpoint of its own. For RL and for a
   // run with a bucket, the export itself searches the run's stores.
   std::error_code problem;
-  const std::string here = paths.root.string();
-  const std::string from = !bucket_places_of(record) && !config::is_rl(record.flags) &&
-                                   std::filesystem::is_empty(paths.checkpoint(), problem)
-                               ? record.flags.text("checkpoint-copy", here)
-                               : here;
+  const RunSpec spec = record.run_spec();
+  const bool uses_copy = spec.places.checkpoint_copy && !bucket_places_of(record) &&
+                         !spec.is_rl() && std::filesystem::is_empty(paths.checkpoint(), problem);
+  const std::string from = uses_copy ? spec.places.checkpoint_copy.text() : paths.root.string();
   std::vector<std::string> out = record.programs.exporter;
   append(out, {"--checkpoint=" + from, "--out=" + paths.exported().string()});
   return out;
@@ -301,10 +216,10 @@ std::vector<std::string> send_argv(const RunRecord& record, const RunPaths& path
     return out;
   }
   append(out, {paths.artifacts().string(), record.output});
-  if (record.flags.on("hf-public")) {
+  if (record.run_spec().places.hub_public) {
     out.emplace_back("--hf-public");
   }
-  if (record.flags.on("hf-replace")) {
+  if (record.run_spec().places.hub_replace) {
     out.emplace_back("--hf-replace");
   }
   return out;

@@ -8,7 +8,6 @@
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
 #include "yeto/base/log.h"
-#include "yeto/config/conditions.h"
 #include "yeto/fleet/run/anomalies.h"
 #include "yeto/fleet/run/bucket_places.h"
 #include "yeto/fleet/run/commands.h"
@@ -500,13 +499,13 @@ void Controller::watch_status() {
   if (status && status->updated_at > status_seen_) {
     status_seen_ = status->updated_at;
     event::Report report = report_of(*status);
-    if (config::trains_alone(record_.flags)) {
+    if (record_.run_spec().trains_alone()) {
       report.weight_bytes *= 3;  // Its state also has the optimizer's two moments.
     }
     feed(report);
     feed(read_trained_step(paths_, record_, resumed_at_));
     watch_skipped_rows();
-    const int rl_trainers = config::is_rl(record_.flags) ? record_.trainer_seats() : 0;
+    const int rl_trainers = record_.run_spec().is_rl() ? record_.trainer_seats() : 0;
     for (int seat = 0; seat < std::min(rl_trainers, static_cast<int>(record_.islands.size()));
          ++seat) {
       feed(event::RoundTrained{seat, read_last_metrics(paths_.metrics(seat)).step.value_or(0)});
@@ -523,7 +522,7 @@ void Controller::watch_links() {
     links_awaited_since_ = monotonic_now();
   }
   const double wait_s =
-      std::clamp(record_.flags.number("start-timeout"), kLinkWaitMinS, kLinkWaitMaxS);
+      std::clamp(seconds(record_.run_spec().timeouts.start), kLinkWaitMinS, kLinkWaitMaxS);
   const bool is_overdue = seconds(monotonic_now() - links_awaited_since_) > wait_s;
   const bool may_wait = view.phase == RunPhase::kProvisioning && !is_overdue;
   if (const auto verdict = judge_links(record_, read_links(paths_), view, may_wait)) {
@@ -695,7 +694,7 @@ void Controller::log_result(const CoreView& view) const {
         record_.name);
   } else {
     say(LogLevel::kInfo, "{}, so there is no result",
-        nothing_saved_text(config::is_rl(record_.flags), config::exchange_of(record_.flags)));
+        nothing_saved_text(record_.run_spec().is_rl(), record_.run_spec().exchange));
   }
 }
 

@@ -10,8 +10,6 @@
 #include "yeto/artifact/send.h"
 #include "yeto/base/log.h"
 #include "yeto/base/transfer_time.h"
-#include "yeto/config/conditions.h"
-#include "yeto/config/versions.h"
 #include "yeto/fleet/run/bucket_places.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/controller.h"
@@ -56,7 +54,7 @@ Status Controller::prepare_from_bucket() {
       exports ? has_cut() && newest_cut() >= hooks_.checkpoint_step()
               : has_artifact(0) && artifact::missing_weights(paths_.result(0)).empty();
   const Status read =
-      machines_.read_bucket((exports || has_weights) && config::delivers_best(record_.flags));
+      machines_.read_bucket((exports || has_weights) && record_.run_spec().saving.delivers_best);
   if (read || has_weights) {
     return Unit{};
   }
@@ -66,7 +64,7 @@ Status Controller::prepare_from_bucket() {
 // `yeto export` takes the newer of cut and checkpoint. A checkpoint without a merge has the initial
 // weights, whatever an island has trained.
 bool Controller::start_export() {
-  const bool merged = syncer_status().weights_step(config::exchange_of(record_.flags)) != 0;
+  const bool merged = syncer_status().weights_step(record_.run_spec().exchange) != 0;
   std::error_code problem;
   bool has_weights = merged || has_cut();
   for (int seat = 0; seat < record_.trainer_seats(); ++seat) {
@@ -85,7 +83,7 @@ Status Controller::check_room_for_export() const {
   if (artifact::check_room(paths_.exported(), 3 * syncer_status().weight_bytes)) {
     return Unit{};
   }
-  const bool is_far = artifact::is_remote(record_.output);
+  const bool is_far = record_.uploads_result();
   return fail(ErrorCode::kDelivery,
               strf("the island left no result, and the controller's disk is too small to make one; "
                    "the weights are safe in the bucket: yeto export {} {}",
@@ -131,11 +129,11 @@ Status Controller::stage(const std::vector<std::filesystem::path>& results) {
       apply(finding);
     }
     YETO_ASSIGN(found.steps, stage_best(found.steps));
-    if (artifact::is_remote(record_.output)) {  // It may be from before --output was changed.
+    if (record_.uploads_result()) {  // It may be from before --output was changed.
       YETO_TRY(artifact::remove_base_path(staged_, nullptr));
     }
   }
-  found.is_untrained = config::is_rl(record_.flags) &&
+  found.is_untrained = record_.run_spec().is_rl() &&
                        read_facts(paths_, record_.seats(), syncer_status()).stepped == false;
   FleetCore ended = core_;  // The summary says how the run ends once it has delivered.
   ended.on(found, monotonic_now());
@@ -163,7 +161,7 @@ Status Controller::stage(const std::vector<std::filesystem::path>& results) {
 // stays a gap, since the lost steps may have had a better version.
 Result<StepCheck> Controller::stage_best(const StepCheck& last) {
   const std::optional<artifact::BestVersion> best = best_of_run(paths_);
-  if (!best || !config::delivers_best(record_.flags)) {
+  if (!best || !record_.run_spec().saving.delivers_best) {
     return last;
   }
   if (!verify_artifact(best->folder, weights_of(record_))) {
@@ -197,7 +195,7 @@ bool Controller::retrain_from(std::int64_t step) {
 }
 
 void Controller::finish_delivery() {
-  const std::string key_file = record_.flags.text("signing-key");
+  const std::string key_file = record_.run_spec().saving.signing_key;
   std::optional<artifact::SigningKey> key;
   if (!key_file.empty()) {
     Result<artifact::SigningKey> read = artifact::SigningKey::read(key_file);
@@ -207,7 +205,7 @@ void Controller::finish_delivery() {
       log(LogLevel::kError, "controller", "{}: {}", key_file, read.error().what);
     }
   }
-  const bool is_far = artifact::is_remote(record_.output);
+  const bool is_far = record_.uploads_result();
   // A head node leaves that download to the launching machine.
   const std::optional<BucketPlaces> bucket = bucket_places_of(record_);
   const bool lacks_weights = !artifact::missing_weights(staged_).empty();

@@ -362,10 +362,7 @@ void FleetCore::end_run() {
 
 // A run that has failed keeps the exit code that names the cause.
 void FleetCore::report_gap_in_exit() {
-  const bool is_clean_end =
-      final_exit_ == kExitLimit ||
-      (final_exit_ == 0 && (final_state_ == RunState::kSucceeded || config_->gap_fails_stop));
-  if (steps_.has_gap() && is_clean_end) {
+  if (steps_.has_gap() && (final_exit_ == 0 || final_exit_ == kExitLimit)) {
     final_exit_ = error_exit_code(ErrorCode::kIncomplete);
     final_state_ = stop_.has_begun() ? RunState::kStopped : RunState::kFailed;
   }

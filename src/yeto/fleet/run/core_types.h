@@ -12,9 +12,9 @@
 #include <vector>
 
 #include "yeto/base/clock.h"
-#include "yeto/fleet/run/island_spec.h"
 #include "yeto/fleet/run/states.h"
 #include "yeto/fleet/run/step_check.h"
+#include "yeto/fleet/spec/island_spec.h"
 
 namespace yeto::fleet {
 
@@ -65,8 +65,7 @@ struct CoreConfig {
   Nanos snapshot_grace = 0;  // What a trainer may need after TERM for its last snapshot.
   // Training the same data again may take fewer steps, as with merges, which depend on timing.
   bool step_count_varies = false;
-  bool has_unmerged_steps = false;  // Islands train between two steps of the run.
-  bool gap_fails_stop = true;       // Whether lost steps change the exit code of a requested stop.
+  bool has_unmerged_steps = false;    // Islands train between two steps of the run.
   std::set<int> has_fast_paths = {};  // Islands that can be restarted without them.
 };
 

@@ -6,7 +6,6 @@
 
 #include "yeto/artifact/versions.h"
 #include "yeto/base/json_impl.h"
-#include "yeto/config/conditions.h"
 
 namespace yeto::fleet {
 namespace {
@@ -47,7 +46,7 @@ event::StepTrained read_trained_step(const RunPaths& paths, const RunRecord& rec
   event::StepTrained out{.current = syncer_step(paths)};
   for (int seat = 0; seat < record.trainer_seats(); ++seat) {
     const IslandMetrics last = read_last_metrics(paths.metrics(seat));
-    const auto step = config::trains_alone(record.flags) ? last.step : last.global_step;
+    const auto step = record.run_spec().trains_alone() ? last.step : last.global_step;
     if (step && last.logged_at >= resumed_at) {
       out.logged = std::max(out.logged, *step);
     }

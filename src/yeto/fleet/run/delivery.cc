@@ -16,6 +16,7 @@
 #include "yeto/base/words.h"
 #include "yeto/fleet/run/bucket_places.h"
 #include "yeto/fleet/run/observed.h"
+#include "yeto/fleet/spec/child_flags.h"
 
 namespace yeto::fleet {
 namespace {

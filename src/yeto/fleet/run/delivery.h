@@ -13,6 +13,7 @@
 #include "yeto/artifact/signature.h"
 #include "yeto/base/result.h"
 #include "yeto/fleet/run/run_record.h"
+#include "yeto/fleet/spec/run_spec.h"
 
 namespace yeto::fleet {
 
@@ -58,7 +59,8 @@ bool is_own_delivery(const RunPaths& paths, const std::filesystem::path& folder)
 
 // --hf-public and --hf-replace.
 inline artifact::SendOptions send_options(const config::FlagValues& flags) {
-  return {flags.on("hf-public"), flags.on("hf-replace")};
+  const RunSpec::Places places = run_spec_of(flags).places;
+  return {places.hub_public, places.hub_replace};
 }
 
 // The run was resumed for the n-th time: its results so far become artifacts.<n>, and what else its

@@ -12,9 +12,6 @@
 
 namespace yeto::fleet {
 
-// Whether the island's trainer uses fast paths, and can do without them.
-bool has_fast_paths(const RunRecord& record, int seat);
-
 // Exited::suspect from the crash events after `offset`, which moves to the end of the file.
 std::optional<std::string> read_crash_suspect(const std::filesystem::path& metrics,
                                               std::int64_t& offset);

@@ -4,7 +4,6 @@
 #include <set>
 
 #include "yeto/base/json_impl.h"
-#include "yeto/config/conditions.h"
 #include "yeto/fleet/run/fast_paths.h"
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/spec/backends.h"
@@ -15,15 +14,6 @@ namespace {
 constexpr std::int64_t kCrashEventsBytesMax = 64 << 10;  // They are the last lines of an attempt.
 
 }  // namespace
-
-bool has_fast_paths(const RunRecord& record, int seat) {
-  const FlagValues& flags = record.flags;
-  const std::string backend = backend_of(flags, record.islands[static_cast<std::size_t>(seat)]);
-  const std::string framework = config::is_rl(flags) ? flags.text("rl-backend") : "";
-  return record.spec(seat).trains() && flags.text("fast-paths") != "off" &&
-         (backend == "torch" || backend == "megatron") && framework != "miles" &&
-         framework != "verl";
-}
 
 std::optional<std::string> read_crash_suspect(const std::filesystem::path& metrics,
                                               std::int64_t& offset) {

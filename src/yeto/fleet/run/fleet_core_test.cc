@@ -1299,16 +1299,14 @@ TEST(StepCheck, OlderWeightsAreTrainedAgainOnceAndThenFailTheRun) {
   EXPECT_EQ(end.artifact, "out");
 }
 
-TEST(StepCheck, AStopIsNotTrainedAgainAndOldRecipesKeepItsExitCode) {
-  for (const bool is_new : {true, false}) {
-    for (const std::string limit : {"", "--max-cost 5 is reached"}) {
-      Harness h(2, {.gap_fails_stop = is_new});
-      h.feed(event::Restored{});
-      const CoreView end = deliver_step(h, 1, event::Stop{StopMode::kFinish, limit});
-      EXPECT_EQ(end.state, RunState::kStopped);
-      EXPECT_TRUE(end.steps.has_gap());
-      EXPECT_EQ(end.exit, is_new || !limit.empty() ? 7 : 0);
-    }
+TEST(StepCheck, AStopIsNotTrainedAgain) {
+  for (const std::string limit : {"", "--max-cost 5 is reached"}) {
+    Harness h(2);
+    h.feed(event::Restored{});
+    const CoreView end = deliver_step(h, 1, event::Stop{StopMode::kFinish, limit});
+    EXPECT_EQ(end.state, RunState::kStopped);
+    EXPECT_TRUE(end.steps.has_gap());
+    EXPECT_EQ(end.exit, 7);
   }
 }
 

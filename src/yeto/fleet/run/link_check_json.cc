@@ -105,21 +105,13 @@ void apply_exchange_choice(const RunPaths& paths, RunRecord& record) {
     return;
   }
   // The codec is written first. A controller that died in between has left one that does not count.
-  for (auto entry = entries.begin(); entry <= choice && choice->what != kChoseWeights; ++entry) {
-    if (entry->what == kChoseCodec) {
-      record.flags.set("wire-dtype", {entry->reason, "", "rule"});
-    }
+  std::string codec;
+  for (auto entry = entries.begin(); entry <= choice; ++entry) {
+    codec = entry->what == kChoseCodec ? entry->reason : codec;
   }
-  if (choice->what == kChoseWeights) {
-    for (const std::string& name : record.link_check->removed_flags) {
-      record.flags.forget(FlagName::unchecked(name));
-    }
-    for (const auto& [name, setting] : record.link_check->flags.all()) {
-      record.flags.set(FlagName::unchecked(name), setting);
-    }
-    record.check_json = record.link_check->check_json;
-  }
-  record.link_check.reset();
+  take_exchange(record,
+                choice->what == kChoseWeights ? ExchangeMode::kWeights : ExchangeMode::kGradients,
+                codec);
 }
 
 }  // namespace yeto::fleet

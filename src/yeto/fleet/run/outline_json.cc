@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
-#include <cstdlib>
 #include <map>
 
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
 #include "yeto/fleet/run/outline.h"
-#include "yeto/fleet/spec/gpu.h"
+#include "yeto/fleet/spec/flags_json.h"
+#include "yeto/fleet/spec/run_spec.h"
 
 namespace yeto::fleet {
 namespace {
@@ -46,13 +46,16 @@ std::map<std::string, std::string_view> members_of(std::string_view object) {
   return out;
 }
 
-// The value of a flag in the text of a record's flags. Throws if its entry is damaged.
-std::string stored_flag(std::string_view flags, std::string_view name, const char* fallback) {
-  const std::string key = strf(R"("{}":)", name);  // Inside a text its quotes would be escaped.
-  const std::size_t at = flags.find(key);
-  return at == std::string_view::npos
-             ? fallback
-             : parse_json(value_at(flags, at + key.size())).at("text").get<std::string>();
+// Decodes only what an outline needs of the text of a record's flags. Throws if that is damaged.
+RunSpec outline_spec(std::string_view text) {
+  Json needed = Json::object();
+  for (const char* name : kOutlineFlags) {
+    const std::string key = strf(R"("{}":)", name);  // Inside a text its quotes would be escaped.
+    if (const std::size_t at = text.find(key); at != std::string_view::npos) {
+      needed[name] = parse_json(value_at(text, at + key.size()));
+    }
+  }
+  return run_spec_of(flags_from(needed));
 }
 
 }  // namespace
@@ -73,13 +76,11 @@ Result<RunOutline> read_outline(const RunPaths& paths) {
       }
       out.names.push_back(fleet.slots.empty() ? "" : fleet.slots.front().option("name"));
     }
-    const auto seats = parse_json(stored_flag(members["flags"], "external-learners", "0"));
-    out.external_seats = static_cast<int>(std::clamp<double>(seats.get<double>(), 0, kSlotsMax));
-    out.exchange =
-        parse_exchange(stored_flag(members["flags"], "exchange", "")).value_or(out.exchange);
-    out.max_cost_usd = std::strtod(stored_flag(members["flags"], "max-cost", "0").c_str(), nullptr);
-    out.kind = config::kind_of(stored_flag(members["flags"], "training-mode", ""),
-                               stored_flag(members["flags"], "model-kind", ""));
+    const RunSpec spec = outline_spec(members["flags"]);
+    out.external_seats = std::min(spec.fleet.external_islands, kSlotsMax);
+    out.exchange = spec.exchange;
+    out.max_cost_usd = spec.limits.usd.value_or(0);
+    out.kind = spec.job.kind;
   } catch (const Json::exception& problem) {
     return fail(ErrorCode::kDamaged, problem.what(), path.string(),
                 "the file is corrupt or truncated; restore it from a backup");

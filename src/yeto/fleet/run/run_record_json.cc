@@ -9,11 +9,11 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
 #include "yeto/base/process.h"
-#include "yeto/config/conditions.h"
-#include "yeto/config/place.h"
 #include "yeto/fleet/run/fast_paths.h"
 #include "yeto/fleet/run/link_check.h"
 #include "yeto/fleet/run/run_record.h"
+#include "yeto/fleet/spec/child_flags.h"
+#include "yeto/fleet/spec/flags_json.h"
 
 namespace yeto::fleet {
 namespace {
@@ -56,41 +56,6 @@ std::optional<int> int_of(const Json& json, const char* key) {
 // Seconds from a file, kept to 126 years: Nanos hold the sum of two such.
 double bounded(double time_s) { return std::fmin(std::fmax(time_s, 0), 4e9); }
 
-// The stored form of a value follows its type, so that readers of run.json need no table.
-Json typed(const FlagValues& flags, FlagName name, const config::Setting& setting) {
-  const config::FlagSpec* spec = config::find_flag(config::kLaunch, name);
-  if (spec != nullptr && spec->repeats) {
-    return flags.list(name);
-  }
-  if (spec != nullptr) {
-    const bool number =
-        spec->type == config::FlagType::kInt || spec->type == config::FlagType::kCount ||
-        spec->type == config::FlagType::kFloat || spec->type == config::FlagType::kIntOr ||
-        spec->type == config::FlagType::kFloatOr || spec->type == config::FlagType::kPercent;
-    if (spec->type == config::FlagType::kBool) {
-      return setting.text == "true";
-    }
-    const Json parsed = number ? try_parse_json(setting.text) : Json();
-    if (parsed.is_number()) {
-      return parsed;
-    }
-  }
-  return setting.text;
-}
-
-Json flags_json(const FlagValues& flags) {
-  Json out = Json::object();
-  for (const config::FlagSpec& spec : config::flag_table()) {
-    const config::Setting* setting = flags.find(spec.name);
-    if (setting != nullptr && (spec.verbs & config::kLaunch) != 0 && spec.to != 0) {
-      out[std::string(spec.name)] = {{"value", typed(flags, spec.name, *setting)},
-                                     {"text", setting->text},
-                                     {"origin", setting->origin}};
-    }
-  }
-  return out;
-}
-
 void handle_into(Json& out, const std::optional<Handle>& handle) {
   out["pid"] = handle ? Json(handle->pid) : Json(nullptr);
   out["start_time"] = handle ? Json(handle->start_time) : Json(nullptr);
@@ -107,15 +72,6 @@ Slot slot_from(const Json& json) {
   const FleetParse parsed = parse_fleet(json.at("slot").get<std::string>());
   return parsed.errors.empty() && parsed.fleet.slots.size() == 1 ? parsed.fleet.slots.front()
                                                                  : Slot{};
-}
-
-FlagValues flags_from(const Json& json) {
-  FlagValues out;
-  for (const auto& [name, entry] : json.items()) {
-    out.set(FlagName::unchecked(name),
-            config::Setting{entry.at("text").get<std::string>(), "", entry.value("origin", "")});
-  }
-  return out;
 }
 
 void fill_record(const Json& json, RunRecord& out) {
@@ -143,7 +99,8 @@ void fill_record(const Json& json, RunRecord& out) {
   out.programs.send = programs.value("send", out.programs.send);
   out.programs.exporter = programs.value("export", out.programs.exporter);
   out.output = text_of(json, "output");
-  out.output = config::normalize_output(out.output).value_or(out.output);  // It was a file:// URL.
+  out.output =
+      Place::parse_output(out.output).value_or(Place(out.output)).text();  // It was a file:// URL.
   if (const config::Setting* given = out.flags.find("output"); given && !out.output.empty()) {
     out.flags.set("output", {out.output, given->given, given->origin, given->typed});
   }
@@ -282,78 +239,32 @@ Result<RunRecord> read_run_record(const RunPaths& paths) {
   return out;
 }
 
-std::vector<std::vector<int>> rollout_groups(const RunRecord& record) {
-  const auto trainers = static_cast<std::size_t>(record.trainer_seats());
-  std::vector<std::vector<int>> out(trainers);
-  std::vector<std::size_t> open;
-  for (std::size_t seat = trainers; seat < record.islands.size(); ++seat) {
-    if (!record.spec(static_cast<int>(seat)).teaches()) {
-      open.push_back(seat);
-    }
-  }
-  for (std::size_t each = 1; !open.empty() && trainers > 0; ++each) {
-    for (const bool anywhere : {false, true}) {
-      for (std::size_t trainer = 0; trainer < trainers; ++trainer) {
-        const Slot& own = record.islands[trainer];
-        const auto found = std::ranges::find_if(open, [&](std::size_t seat) {
-          const Slot& slot = record.islands[seat];
-          return anywhere || (slot.cloud == own.cloud && slot.region == own.region);
-        });
-        if (out[trainer].size() < each && found != open.end()) {
-          out[trainer].push_back(static_cast<int>(*found));
-          open.erase(found);
-        }
-      }
-    }
-  }
-  return out;
-}
-
-std::vector<Slot> RunRecord::slurm_offers() const {
-  std::vector<Slot> out;
-  for (const auto& [seat, of_seat] : offers) {
-    for (const PricedSlot& offer : of_seat) {
-      if (offer.slot.is_slurm() && std::ranges::count(out, offer.slot) == 0) {
-        out.push_back(offer.slot);
-      }
-    }
-  }
-  return out;
-}
-
 CoreConfig core_config(const RunRecord& record) {
   CoreConfig out;
-  const FlagValues& flags = record.flags;
+  const RunSpec spec = record.run_spec();
+  const bool merges = merges_weights(spec.exchange);
   out.islands = static_cast<int>(record.islands.size());
-  const auto external = flags.integer("external-learners");
-  out.islands_min = static_cast<int>(flags.integer("min-islands", 1));
-  out.start_quorum = static_cast<int>(flags.integer("start-quorum", 1) - external);
+  out.islands_min = spec.fleet.islands_min;
+  out.start_quorum = spec.fleet.start_quorum.value_or(1) - spec.fleet.external_islands;
   out.specs = record.specs;
   out.exports = record.has_nodes();
   out.exports_on_stop = !record.programs.exporter.empty();
-  out.lockstep = flags.on("lockstep") &&
-                 !config::exchanges_gradients(flags);  // Gradient runs can be rejoined.
-  out.trains_alone = config::trains_alone(flags);
-  out.fixed_roster = flags.text("roster") == "fixed";
-  out.merges_only_at_end = flags.text("training-mode") == "rl" && record.trainer_seats() == 1;
-  // Islands count their own steps, tokens and rounds, and do not repeat those of lost merges.
-  const bool islands_count =
-      config::is_rl(flags) || flags.has("local-steps") || flags.has("tokens");
-  out.step_count_varies =
-      out.merges_only_at_end || (!config::has_one_optimizer(flags) && !islands_count);
-  out.has_unmerged_steps = !config::has_one_optimizer(flags) && !out.merges_only_at_end;
-  out.gap_fails_stop = config::recipe_has(flags, Behavior::kIncompleteStop);
-  out.relaunch = flags.text("island-relaunch", "true") == "true";
-  out.max_recoveries = static_cast<int>(flags.integer("max-recoveries", out.max_recoveries));
-  const auto timeout = [&](FlagName name, Nanos usual) {
-    return from_seconds(bounded(flags.number(name, seconds(usual))));
-  };
-  out.recover_timeout = timeout("recover-timeout", out.recover_timeout);
+  // Gradient runs can be rejoined.
+  out.lockstep = spec.fleet.lockstep && !exchanges_gradients(spec.exchange);
+  out.trains_alone = spec.trains_alone();
+  out.fixed_roster = spec.fleet.fixed_roster;
+  out.merges_only_at_end = spec.is_rl() && record.trainer_seats() == 1;
+  // Islands that count their own steps do not repeat those of lost merges.
+  out.step_count_varies = out.merges_only_at_end || (merges && !spec.job.counts_own_steps);
+  out.has_unmerged_steps = merges && !out.merges_only_at_end;
+  out.relaunch = spec.fleet.relaunches;
+  out.max_recoveries = spec.fleet.max_recoveries;
+  out.recover_timeout = spec.timeouts.recover;
   for (const auto& [seat, offers] : record.offers) {
     const auto has_stock = [](const PricedSlot& offer) {
       return offer.slot.is_rented() || offer.slot.is_slurm();
     };
-    if (!flags.given("recover-timeout") && std::ranges::any_of(offers, has_stock)) {
+    if (!spec.timeouts.recover_is_given && std::ranges::any_of(offers, has_stock)) {
       out.waits_for_stock.insert(seat);
     }
   }
@@ -362,29 +273,16 @@ CoreConfig core_config(const RunRecord& record) {
       out.has_fast_paths.insert(seat);
     }
   }
-  out.snapshot_grace = timeout("preempt-grace", 0);
-  out.stall_timeout = timeout("stall-timeout", out.stall_timeout);
-  out.setup_timeout = timeout("setup-timeout", out.setup_timeout);
-  out.final_timeout = timeout("final-timeout", out.final_timeout);
-  if (flags.text("training-mode") == "rl" && record.trainer_seats() > 1) {
+  out.snapshot_grace = spec.timeouts.preempt_grace;
+  out.stall_timeout = spec.timeouts.stall;
+  out.setup_timeout = spec.timeouts.setup.value_or(out.setup_timeout);
+  out.final_timeout = spec.timeouts.final;
+  if (spec.is_rl() && record.trainer_seats() > 1) {
     out.scores_at_end = true;
     out.save_timeout += 1800 * kSecond;  // The trainers' limit for that evaluation.
-    if (flags.text("rl-sync-mode") == "strict") {
+    if (spec.job.strict_rl_sync) {
       out.islands_min = record.trainer_seats();
       out.rollout_groups = rollout_groups(record);
-    }
-  }
-  return out;
-}
-
-std::map<std::string, std::string> merge_recipe(const FlagValues& flags) {
-  std::map<std::string, std::string> out;
-  for (const config::FlagSpec& spec : config::flag_table()) {
-    if ((spec.to & config::kToSyncer) != 0 && spec.in_recipe()) {
-      const config::Setting* setting = flags.find(spec.name);
-      // What a preset has filled is said by its name.
-      const bool own = setting != nullptr && setting->origin != "preset";
-      out[spec.field()] = own ? typed(flags, spec.name, *setting).dump() : "null";
     }
   }
   return out;
@@ -428,6 +326,7 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
                   {"usd_per_h", state.usd_h},
                   {"spent_usd", state.spent_usd},
                   {"max_cost_usd", or_null(state.max_cost_usd)},
+                  {"stop_at_usd", or_null(state.stop_at_usd)},
                   {"updated_at", state.updated_at},
                   {"seq", state.seq},
                   {"disk_shortage", or_null(state.disk_shortage)},
@@ -472,6 +371,7 @@ Result<StoredState> read_state(const RunPaths& paths) {
     out.usd_h = json.value("usd_per_h", 0.0);
     out.spent_usd = json.value("spent_usd", 0.0);
     out.max_cost_usd = number_in(json, "max_cost_usd");
+    out.stop_at_usd = number_in(json, "stop_at_usd");
     out.updated_at = bounded(json.value("updated_at", 0.0));
     out.seq = json.value("seq", std::uint64_t{0});
   }));
@@ -498,6 +398,17 @@ Result<Handle> read_controller(const RunPaths& paths) {
     out.start_time = json.at("start_time").get<std::uint64_t>();
   }));
   return out;
+}
+
+std::string heartbeat_variable(const std::filesystem::path& file) {
+  std::error_code problem;
+  return "YETO_HEARTBEAT_FILE=" + std::filesystem::absolute(file, problem).string();
+}
+
+std::int64_t heartbeat_stamp(const std::filesystem::path& file) {
+  std::error_code problem;
+  const auto written = std::filesystem::last_write_time(file, problem);
+  return problem ? 0 : static_cast<std::int64_t>(written.time_since_epoch().count());
 }
 
 std::string_view stop_mode_name(StopMode mode) {

@@ -5,7 +5,6 @@
 
 #include "yeto/artifact/best.h"
 #include "yeto/base/json_impl.h"
-#include "yeto/config/conditions.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/run/observed.h"
@@ -217,7 +216,7 @@ std::string summary_json(const RunPaths& paths, const RunRecord& record, const C
       out["heldout_metrics_" + when] = figures.metrics[when];
     }
   }
-  if (record.flags.text("training-mode") == "rl") {
+  if (record.run_spec().is_rl()) {
     out["rounds"] = most_rounds;
     out["trainers"] = trainers;
     out["heldout_reward_before"] = or_null(figures.reward_before);
@@ -227,7 +226,7 @@ std::string summary_json(const RunPaths& paths, const RunRecord& record, const C
     out["heldout_before"] = figures.heldout_before;
     out["heldout_after"] = figures.heldout_after;
   }
-  out["exchange"] = exchange_name(config::exchange_of(record.flags));
+  out["exchange"] = exchange_name(record.run_spec().exchange);
   out["trained_step"] = or_null(view.steps.trained);
   out["delivered_step"] = or_null(view.steps.delivered);
   out["delivered_best"] = view.steps.is_best;

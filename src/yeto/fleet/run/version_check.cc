@@ -10,7 +10,6 @@
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
-#include "yeto/config/versions.h"
 #include "yeto/fleet/run/delivery.h"
 
 namespace yeto::fleet {
@@ -68,9 +67,9 @@ ReportedVersions read_reported(const RunPaths& paths, const RunRecord& record,
 }
 
 std::string lost_best_text(const ReportedVersions& reported, const RunPaths& paths,
-                           const config::FlagValues& flags) {
+                           const RunSpec::Saving& saving) {
   const std::optional<artifact::BestVersion> best = best_of_run(paths);
-  if (!best && config::delivers_best(flags)) {
+  if (!best && saving.delivers_best) {
     return "no best version is saved, so the result has the last weights";
   }
   if (const std::optional<artifact::BestVersion>& policy = reported.best_policy;
@@ -80,9 +79,7 @@ std::string lost_best_text(const ReportedVersions& reported, const RunPaths& pat
   }
   const auto lowest =
       std::ranges::min_element(reported.losses, {}, [](auto one) { return one.second; });
-  const bool keeps_best =
-      flags.integer("keep-best", 1) != 0 && number_of(flags.text("eval-every")) != 0;
-  if (!keeps_best || lowest == reported.losses.end() ||
+  if (!saving.keeps_best || lowest == reported.losses.end() ||
       (best && best->score * (1 - kSameLossShare) <= lowest->second)) {
     return "";
   }
@@ -97,7 +94,7 @@ std::string lost_saved_text(const ReportedVersions& reported, const RunPaths& pa
   std::size_t newer = 0;
   for (const auto& [step, saved_at] : reported.saved_at) {
     std::error_code problem;
-    if (newer++ < config::versions_kept(record.flags) && saved_at >= since &&
+    if (newer++ < record.run_spec().saving.versions_kept && saved_at >= since &&
         std::ranges::count(elsewhere, std::to_string(step)) == 0 &&
         !std::filesystem::exists(artifact::version_folder(paths.root, step), problem)) {
       steps = strf(" {}{}{}", step, steps.empty() ? "" : ",", steps);
@@ -116,7 +113,7 @@ std::vector<action::Decide> check_versions(const RunPaths& paths, const RunRecor
                                            std::optional<std::int64_t> last_step, double since) {
   const ReportedVersions reported = read_reported(paths, record, last_step);
   std::vector<action::Decide> out;
-  for (const std::string& text : {lost_best_text(reported, paths, record.flags),
+  for (const std::string& text : {lost_best_text(reported, paths, record.run_spec().saving),
                                   lost_saved_text(reported, paths, record, since)}) {
     if (!text.empty()) {
       out.push_back({kWholeRun, kVersionLost, text});

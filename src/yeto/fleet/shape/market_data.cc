@@ -168,10 +168,10 @@ std::shared_ptr<Market> MarketData::open_market(const std::vector<std::string>& 
 }
 
 std::string MarketData::bucket_region(const std::string& url) {
-  if (!url.starts_with("s3://") || !is_enabled("aws")) {
+  if (Place(url).cloud() != "aws" || !is_enabled("aws")) {
     return "";
   }
-  const Json params{{"url", url.substr(0, url.find('/', 5))}};
+  const Json params{{"url", Place(url).root().text()}};
   const std::string text = canonical_json(params);
   const Result<CloudAnswer> told = call({"s3", "region", text}, kAccountFreshS);
   return told ? text_in(try_parse_json(told->text), "region") : "";

@@ -216,12 +216,6 @@ Goal goal_of(const FlagValues& flags) {
                                : Goal::kCheapest;
 }
 
-std::string store_cloud(const std::string& url) {
-  const std::size_t end = url.find("://");
-  const std::string scheme = end == url.npos || url.starts_with("file:") ? "" : url.substr(0, end);
-  return scheme == "s3" ? "aws" : scheme == "gs" ? "gcp" : scheme == "az" ? "azure" : scheme;
-}
-
 Copies copies_of(const FlagValues& flags, double values) {
   constexpr double kCommitBytesMax = 256 << 20;  // The rule of the syncer's --durability auto.
   const std::string durability = flags.text("durability");
@@ -230,19 +224,18 @@ Copies copies_of(const FlagValues& flags, double values) {
                                  !config::exchanges_gradients(flags));
   const std::string outer = flags.text("outer");
   const bool rl = config::is_rl(flags);
-  return {.checkpoint = {store_cloud(checkpoint_store(flags))},
+  return {.checkpoint = {Place(checkpoint_store(flags)).cloud()},
           .checkpoint_every_s =
               each_merge && !config::trains_alone(flags) ? 0 : flags.number("checkpoint-every"),
           .momentum = !rl && outer != "sgd" && outer != "direct",
-          .snapshot = {rl ? "" : store_cloud(flags.text("snapshot-store"))},
+          .snapshot = {rl ? "" : Place(flags.text("snapshot-store")).cloud()},
           .snapshot_every_s = std::max(30.0, flags.number("snapshot-every")),
           .backups = needs_backups(flags),
           .wants_temporary_bucket = wants_temporary_bucket(flags),
           .backup_every_s = flags.number("snapshot-every"),
           .head_host = named_head_host(flags),
           .snapshots_kept = flags.number("snapshot-keep"),
-          .output = {flags.text("output").starts_with("hub:") ? "hf"
-                                                              : store_cloud(flags.text("output"))},
+          .output = {Place(flags.text("output")).cloud()},
           .discards_checkpoint = flags.on("discard-checkpoint")};
 }
 
@@ -285,7 +278,7 @@ RlWork rl_work(const FlagValues& flags) {
   out.release = flags.text("rl-release-format");
   out.full_release_every = flags.number("rl-full-release-every");
   out.cut_every_rounds = number(flags, "rl-cut-every");
-  out.store.cloud = store_cloud(flags.text("rl-store"));
+  out.store.cloud = Place(flags.text("rl-store")).cloud();
   out.role = !flags.has("gpu")               ? RlRole::kUndecided
              : flags.has("rl-rollout-fleet") ? RlRole::kTrainer
                                              : RlRole::kBoth;

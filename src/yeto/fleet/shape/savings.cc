@@ -21,9 +21,8 @@ Bucket bucket_near(const Island& island) {
 }
 
 std::string url_of(const Bucket& bucket) {
-  return bucket.cloud == "gcp"     ? "gs://BUCKET/runs"
-         : bucket.cloud == "azure" ? "az://CONTAINER/runs"
-                                   : "s3://BUCKET/runs";
+  return Place::bucket_on(bucket.cloud, bucket.cloud == "azure" ? "CONTAINER/runs" : "BUCKET/runs")
+      .text();
 }
 
 std::string bucket_line(const ShapeAnswer& answer) {

@@ -9,12 +9,10 @@ namespace yeto::fleet::sim {
 namespace {
 
 // A place without a cloud is the launching machine.
-using Place = Bucket;
-
 struct Network {
   const Priors& priors;
 
-  Transfer send(double bytes, const Place& from, const Place& to, bool has_bucket) const {
+  Transfer send(double bytes, const Bucket& from, const Bucket& to, bool has_bucket) const {
     const Reach reach = reach_of_bucket(to, from.cloud, from.region);
     const double bit_s = to.cloud.empty()          ? priors.link_own_bit_s
                          : reach == Reach::kRegion ? priors.link_region_bit_s
@@ -30,8 +28,8 @@ void add_transfers(const fleet::Job& job, const Island& island, Scenario& out) {
   const Network network{job.priors};
   const fleet::Copies& copies = job.copies;
   const bool is_direct = out.writes_to_bucket();
-  const Place machine{island.offer->cloud, island.offer->region};
-  const Place keeper = is_direct ? copies.checkpoint : Place{job.syncer_cloud, job.syncer_region};
+  const Bucket machine{island.offer->cloud, island.offer->region};
+  const Bucket keeper = is_direct ? copies.checkpoint : Bucket{job.syncer_cloud, job.syncer_region};
   const double state = 3 * static_cast<double>(out.weight_bytes);
   Billing& billing = out.billing.value();
   const Transfer upload = network.send(state, machine, keeper, is_direct);

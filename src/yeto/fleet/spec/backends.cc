@@ -61,7 +61,6 @@ int trainer_ranks(const FlagValues& flags, const Slot& slot, const DeviceKind& d
 }
 
 void apply_backend(FlagValues& flags, const Slot& slot) {
-  // A flag that keeps its value is not set, because an older learner may not know it.
   const auto change = [&](FlagName flag, const std::string& text, const char* preset) {
     if (text != flags.text(flag, preset)) {
       flags.set(flag, {text, "", "rule"});

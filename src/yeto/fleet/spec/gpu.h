@@ -18,6 +18,7 @@
 #include <string_view>
 #include <vector>
 
+#include "yeto/base/place.h"
 #include "yeto/config/flags.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 

@@ -1,9 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/spec/lasting_place.h"
 
-#include <algorithm>
-
-#include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 
@@ -18,9 +15,7 @@ LastingPlace lasting_place(const FlagValues& flags, const Slot& island) {
   if (island.cloud == "ssh") {
     return LastingPlace::kHostDisk;
   }
-  const std::string output = flags.text("output");
-  const bool is_url = output.find("://") != std::string::npos && !output.starts_with('/');
-  const bool is_remote = output.starts_with("hub:") || is_url;
+  const bool is_remote = Place(flags.text("output")).is_remote();
   return island.is_rented() && is_remote ? LastingPlace::kOutput : LastingPlace::kNone;
 }
 
@@ -32,12 +27,13 @@ bool wants_temporary_bucket(const FlagValues& flags) {
 bool can_create_bucket(std::string_view cloud) { return cloud == "aws" || cloud == "gcp"; }
 
 std::string temporary_bucket_url(std::string_view cloud, const std::string& unique_id) {
-  return strf("{}://yeto-tmp-{}", cloud == "gcp" ? "gs" : "s3", plain_name(unique_id));
+  return Place::bucket_on(cloud, "yeto-tmp-" + plain_name(unique_id)).text();
 }
 
 bool is_temporary_bucket(std::string_view url) {
-  return (url.starts_with("s3://yeto-tmp-") || url.starts_with("gs://yeto-tmp-")) &&
-         std::ranges::count(url, '/') == 2;
+  const Place place(url);
+  return can_create_bucket(place.cloud()) && place.name().starts_with("yeto-tmp-") &&
+         place == place.root();
 }
 
 bool has_temporary_bucket(const FlagValues& flags) {

@@ -45,8 +45,7 @@ bool would_train_alone(const config::FlagValues& flags) {
   if (flags.given("exchange") && config::exchanges_gradients(flags)) {
     return false;  // That flag puts the optimizer at the syncer.
   }
-  return config::recipe_has(flags, Behavior::kPlainSingleIsland) && !config::is_rl(flags) &&
-         given_merge_flag(flags).empty() && !needs_syncer_optimizer(flags);
+  return !config::is_rl(flags) && given_merge_flag(flags).empty() && !needs_syncer_optimizer(flags);
 }
 
 }  // namespace yeto::fleet

@@ -82,9 +82,7 @@ class RlRules {
     for (const FlagName flag : FlagNames{"reward-function", "rl-env", "rollout-url", "teacher-url",
                                          "rl-store", "sandbox-url"}) {
       for (const std::string& value : values_.list(flag)) {
-        const bool is_url = value.starts_with("http") || value.starts_with("ws") ||
-                            value.starts_with("s3:") || value.starts_with("oss:");
-        if (is_url && config::looks_secret("URL=" + value)) {
+        if (Place(value).is_url() && config::looks_secret("URL=" + value)) {
           refuse(flag, strf("the URL of --{} contains a password or key", flag),
                  "flags are stored in the run's folder, and other users can read command lines",
                  "remove it from the URL, and pass credentials in environment variables",
@@ -242,7 +240,7 @@ class RlRules {
                        : "a teacher on another machine than the trainer needs --rl-store",
              kWhy,
              "add --rl-store with an s3://, oss:// or modal:// URL, or a folder that all mount");
-    } else if (rented && (store.find("://") == store.npos || store.starts_with("file:"))) {
+    } else if (rented && (store.empty() || Place(store).is_folder())) {
       refuse("rl-store", "rented machines cannot share a folder as --rl-store", kWhy,
              "use an s3://, oss:// or modal:// URL");
     }

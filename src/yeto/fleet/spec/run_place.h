@@ -15,19 +15,16 @@ namespace yeto::fleet {
 
 enum class StoreKind { kCache, kSnapshots, kRl };
 
-// Whether the URL is in an object store, and not a folder, a Modal Volume or the Hub.
-bool is_bucket(const std::string& url);
-
 // The control store of a rented run without that flag: beside --output, or else below another
 // store. Empty if no flag names such a place.
 std::string default_control_store(const FlagValues& flags);
 
-// Whether the run rents machines, and has a recipe in which it then gets default stores.
+// Whether the run may rent machines.
 bool gets_default_stores(const FlagValues& flags);
 
 // Where a store without its flag belongs. Empty if the run has no place for it.
 std::string default_store(const FlagValues& flags, StoreKind kind);
-// Whether the run has that store there, so that all in it is Yeto's own.
+// Whether Yeto has placed that store there by itself, so that all in it is Yeto's own.
 bool has_default_store(const FlagValues& flags, StoreKind kind);
 // Sets the store's flag to default_store(), unless it has a value.
 void use_default_store(FlagValues& flags, StoreKind kind);

@@ -19,8 +19,7 @@ namespace yeto::fleet {
 // the control store that a launch chooses by itself. Without --gpu, the island counts as rented.
 inline bool state_goes_to_bucket(const FlagValues& flags, std::size_t islands) {
   const std::string place = flags.text("checkpoint-copy", flags.text("control-store"));
-  if (islands != 1 || !is_bucket(place) || has_temporary_bucket(flags) ||
-      !config::recipe_has(flags, Behavior::kStateToBucket) ||
+  if (islands != 1 || !Place(place).is_bucket() || has_temporary_bucket(flags) ||
       !(config::trains_alone(flags) || would_train_alone(flags))) {
     return false;
   }

@@ -25,8 +25,8 @@ std::optional<bool> has_copy_of_training(const RunPaths& paths) {
     return std::nullopt;
   }
   const Result<RunRecord> record = read_run_record(paths);
-  if (!record || record->flags.has("checkpoint-copy") ||
-      (seats_with_cuts(*record) > 0 && record->flags.has("snapshot-store"))) {
+  if (!record || record->run_spec().places.checkpoint_copy ||
+      (seats_with_cuts(*record) > 0 && record->run_spec().places.snapshots)) {
     return std::nullopt;
   }
   const CheckpointManifest checkpoint = local_checkpoint(paths).value_or(std::nullopt);

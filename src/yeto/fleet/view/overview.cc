@@ -68,11 +68,15 @@ std::string overview_json(const RunPaths& paths) {
   const auto syncer = try_parse_json(read_text_file(paths.status_json()).value_or(""));
   out["syncer"] = syncer.is_object() ? syncer : Json();
   // A run stops so much below --max-cost, to pay for saving its result.
-  out["reserved_usd"] = usd_of(status.usd_h.value_or(0), RentConfig{}.reserve);
+  out["reserved_usd"] = status.max_cost_usd - status.stop_at_usd;
   out["flags"] = Json::object();
-  for (const FlagName name : FlagNames{"model", "model-kind", "training-mode", "rl-store"}) {
-    if (look.record && look.record->flags.has(name)) {
-      out["flags"][std::string(name)] = look.record->flags.text(name);
+  if (look.record) {
+    const RunSpec spec = look.record->run_spec();
+    out["flags"] = {{"model", spec.inputs.model},
+                    {"model-kind", spec.is_diffusion() ? spec.job.kind.name : "causal-lm"},
+                    {"training-mode", spec.is_diffusion() ? "sft" : spec.job.kind.name}};
+    if (spec.places.rl) {
+      out["flags"]["rl-store"] = spec.places.rl.text();
     }
   }
   if (status.max_cost_usd > 0) {

@@ -127,7 +127,7 @@ void add_budget(const RunStatus& run, Problems& out) {
     return;
   }
   const double spent = *run.spent_usd;
-  const double usable = run.max_cost_usd - usd_of(*run.usd_h, RentConfig{}.reserve);
+  const double usable = run.stop_at_usd;
   const bool nearly_used = spent >= kBudgetNearlyUsed * usable;
   const bool will_stop = run.eta_s ? spent + *run.usd_h * *run.eta_s / 3600 > usable : nearly_used;
   if (!will_stop) {

@@ -18,6 +18,7 @@
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/outline.h"
 #include "yeto/fleet/run/problems_json.h"
+#include "yeto/fleet/spec/cost_limit.h"
 #include "yeto/fleet/view/problems.h"
 
 namespace yeto::fleet {
@@ -48,6 +49,7 @@ void fill_from_state(const RunLook& look, RunStatus& out) {
     }
     out.usd_h = look.state->usd_h;
     out.max_cost_usd = look.state->max_cost_usd.value_or(0);
+    out.stop_at_usd = look.state->stop_at_usd.value_or(0);
     out.spent_usd =
         look.state->spent_usd +
         usd_of(look.state->usd_h, from_seconds(out.checked_at - look.state->updated_at));
@@ -116,6 +118,9 @@ void fill_from_record(const RunPaths& paths, RunStatus& out) {
   }
   out.exchange = run->exchange;
   out.max_cost_usd = std::max(out.max_cost_usd, run->max_cost_usd);
+  if (out.max_cost_usd > 0 && out.stop_at_usd == 0) {  // The controller has not reported it.
+    out.stop_at_usd = stop_at_usd(out.max_cost_usd, {out.usd_h.value_or(0)});
+  }
   out.counts_images = run->kind.unit == "images";
   for (const std::string& name : split(run->kind.headline, ' ')) {
     out.headline.try_emplace(name);

@@ -47,6 +47,7 @@ struct RunStatus {
   std::optional<std::int64_t> checkpoint_step;  // Only then: the step that the syncer has saved.
   std::optional<double> loss, tokens_per_s, usd_h, spent_usd;
   double max_cost_usd = 0;  // 0 without --max-cost.
+  double stop_at_usd = 0;   // See spec/cost_limit.h.
   bool counts_images = false;
   // The headline metrics of the kind of job, except the loss; held-out ones where it has any.
   std::map<std::string, std::optional<double>> headline;

@@ -74,7 +74,7 @@ class EarlyChecks {
         ++source;
         if (const auto word = data::parse_source(text); word && !commit.empty()) {
           const std::string id = word->place.substr(0, word->place.find('@'));
-          ask_hub(flag, id.substr(id.starts_with("hub:") ? 4 : 0), commit, true);
+          ask_hub(flag, Place(id).name(), commit, true);
         }
       }
     }
@@ -89,8 +89,8 @@ class EarlyChecks {
         check_private(flag, place);
         continue;
       }
-      const bool is_url = store::is_store_url(place);
-      if (place.empty() || (flag == "output" && (!is_url || place.starts_with("hf:")))) {
+      const bool is_url = Place(place).is_url();
+      if (place.empty() || (flag == "output" && (!is_url || Place(place).is_hub()))) {
         continue;  // artifact::check_target and check_remote know these.
       }
       const ConditionalWrites conditional = flag == "control-store" ? ConditionalWrites::kEnforced
@@ -116,7 +116,7 @@ class EarlyChecks {
          FlagNames{"output", "control-store", "checkpoint-copy", "snapshot-store", "rl-store",
                    "cache-store", "data", "val-data"}) {
       for (const std::string& place : flags_.list(flag)) {
-        if (!store::is_store_url(place) || (flag == "output" && place.starts_with("hf:"))) {
+        if (!Place(place).is_url() || (flag == "output" && Place(place).is_hub())) {
           continue;
         }
         const Json params = {{"url", place}};
@@ -157,7 +157,7 @@ class EarlyChecks {
  private:
   // A store that cannot be written from here cannot be tested.
   void check_private(FlagName flag, const std::string& place) {
-    if (!store::is_store_url(place)) {
+    if (!Place(place).is_url()) {
       return;
     }
     const auto answer = stores_.call("is_public", Json{{"url", place}}.dump(), 300 * kSecond);

@@ -128,7 +128,7 @@ Status check_model(const FlagValues& values, std::string& text) {
 }
 
 Status check_output(std::string& place, const FlagValues& values) {
-  if (artifact::is_remote(place)) {
+  if (Place(place).is_remote()) {
     return is_kept_offline() ? Status() : artifact::check_remote(place, send_options(values));
   }
   make_absolute(place);
@@ -139,8 +139,8 @@ Status check_output(std::string& place, const FlagValues& values) {
 // The result can be delivered only to an empty folder.
 Status check_outside_output(const std::string& place, const FlagValues& values) {
   const std::string output = values.text("output");
-  const std::string folder = place.substr(place.starts_with("file:///") ? 7 : 0);
-  if (output.empty() || artifact::is_remote(output) || store::is_store_url(folder)) {
+  const std::string folder = Place(place).name();
+  if (output.empty() || Place(output).is_remote() || !Place(place).is_folder()) {
     return Unit{};
   }
   const auto resolved = [](std::string path) {
@@ -245,7 +245,7 @@ std::vector<FlagError> check_places(FlagValues& values, const Registry& registry
       // Each island looks a program up in its own PATH or home.
       const bool is_name = flag == std::string_view("rollout-python") &&
                            (place.find('/') == place.npos || place.starts_with('~'));
-      if (place.find("://") == place.npos && !is_name) {
+      if (!Place(place).is_url() && !is_name) {
         make_absolute(place);
       }
       return Unit{};
@@ -253,7 +253,7 @@ std::vector<FlagError> check_places(FlagValues& values, const Registry& registry
   }
   for (const FlagName flag : FlagNames{"hf-public", "hf-replace"}) {
     check(flag, [&](const std::string& on) {
-      return on != "true" || artifact::is_on_hub(values.text("output"))
+      return on != "true" || Place(values.text("output")).is_hub()
                  ? Status()
                  : fail(ErrorCode::kConflict, "it applies only to an --output on the Hub", "",
                         "add --output hf://org/name, or remove the flag");

@@ -74,7 +74,7 @@ Result<RunRecord> controller_record(const RunPaths& paths) {
   }
   if (record.has_head()) {  // A head has its own programs, and not the submitter's folders.
     YETO_ASSIGN(record.programs, own_programs());
-    record.output = record.output.starts_with('/') ? "" : record.output;
+    record.output = record.uploads_result() ? record.output : "";
   } else {  // The installation that launched the run may be gone.
     static_cast<void>(use_own_programs(record.programs));
   }

@@ -46,7 +46,7 @@ fs::path job_variables_file(const RunPaths& paths, const RunRecord& record) {
 }
 
 Status store_job_variables(const RunPaths& paths, const RunRecord& record) {
-  std::vector<std::string> all = secrets_for(Holder::kHead, record.flags);
+  std::vector<std::string> all = secrets_for(Holder::kHead, record.run_spec());
   std::ranges::copy(find_wandb_login(record, false).value_or(WandbLogin{}).variables,
                     std::back_inserter(all));
   for (const char* name : {"AWS_PROFILE", "AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE",
@@ -239,7 +239,7 @@ Status plan_controller_job(RunRecord& record, const std::vector<Slot>& islands, 
   }
   set_by_rule(flags, "controller-job", job.text());
   notes.push_back("the controller and the syncer run in the job " + job.text());
-  if (artifact::is_remote(flags.text("output"))) {
+  if (Place(flags.text("output")).is_remote()) {
     notes.emplace_back(
         "if that job cannot reach --output, --resume-run uploads the result from here");
   }
@@ -247,7 +247,7 @@ Status plan_controller_job(RunRecord& record, const std::vector<Slot>& islands, 
 }
 
 Slot controller_slot(const RunRecord& record) {
-  return parse_controller_job(record.flags.text("controller-job")).value_or(Slot{.cloud = "slurm"});
+  return parse_controller_job(record.run_spec().head.slurm_job).value_or(Slot{.cloud = "slurm"});
 }
 
 Status submit_controller_job(const RunPaths& paths, const RunRecord& record,

@@ -16,11 +16,11 @@ constexpr double kCloudTimerS = 120;  // From the end of the boot script to that
 
 // A limit shortens the wait, but a launching machine that is on always gets its turn.
 Nanos collection_wait(const RunRecord& record, std::optional<double> limit_s) {
-  double wait_s = std::min(kCollectionWaitS, record.flags.number("orphan-timeout"));
+  double wait_s = std::min(kCollectionWaitS, seconds(record.run_spec().timeouts.orphan));
   if (limit_s) {
     wait_s = std::min(wait_s, *limit_s - kCloudTimerS);
   }
-  const double poll_s = std::min(kLeaseRenewS, record.flags.number("controller-poll"));
+  const double poll_s = std::min(kLeaseRenewS, seconds(record.run_spec().timeouts.poll));
   return from_seconds(std::max(wait_s, 3 * poll_s));
 }
 

@@ -32,7 +32,7 @@ HeadFinding examine_briefly(const RunPaths& paths, const RunRecord& record) {
 
 std::string control_store_of(const FlagValues& flags) {
   const std::string place = flags.text("control-store");
-  return place.empty() || store::is_store_url(place)
+  return place.empty() || Place(place).is_url()
              ? place
              : std::filesystem::absolute(place).lexically_normal().string();
 }

@@ -78,7 +78,7 @@ class HeadWatch {
   // A resumed run may have another head and another output.
   bool follows(const RunRecord& record) const {
     return record.resumed == record_.resumed &&
-           record.flags.text("syncer-region") == record_.flags.text("syncer-region");
+           record.run_spec().head.slot.place() == record_.run_spec().head.slot.place();
   }
 
   // The head then stops by itself, and the next command starts another follower.
@@ -117,7 +117,7 @@ class HeadWatch {
       return Succession::kWait;
     }
     // A head leaves by itself once its store has the end, so the store must have been read.
-    YETO_TRY(record_.flags.has("control-store") ? followed : Unit{});
+    YETO_TRY(record_.has_control_store() ? followed : Unit{});
     // A cloud must say it twice, because its answers lag.
     if (!std::exchange(was_stopped_, finding.has_stopped()) || !was_stopped_ ||
         is_going_down(paths_)) {
@@ -160,7 +160,7 @@ void end_leftover_head(const RunPaths& paths, const RunRecord& record, const Con
       break;
     }
     // An outage of the provider may take long to end.
-    context.sleep(10 * record.flags.number("controller-poll"));
+    context.sleep(10 * seconds(record.run_spec().timeouts.poll));
   }
 }
 
@@ -199,7 +199,7 @@ Status follow_head(const RunPaths& paths, const Context& context) {
     if (!decision && std::exchange(trouble, decision.error().what) != decision.error().what) {
       log(LogLevel::kWarn, "follower", "{}", trouble);
     }
-    context.sleep(std::min(kLeaseRenewS, record.flags.number("controller-poll")));
+    context.sleep(std::min(kLeaseRenewS, seconds(record.run_spec().timeouts.poll)));
   }
   watch.reset();
   end_leftover_head(paths, record, context);

@@ -78,7 +78,7 @@ Status stop_for_signal(const RunPaths& paths) {
 Result<int> wait_for_run(Launch launch, double since, const Context& context,
                          const std::function<void(const std::string&)>& show_progress) {
   const RunPaths& paths = launch.paths;
-  const Nanos patience = from_seconds(launch.record.flags.number("stall-timeout"));
+  const Nanos patience = launch.record.run_spec().timeouts.stall;
   LogReader logs(paths, {.since = utc_text(since)});
   std::set<std::string> problems;
   std::string warning;

@@ -140,7 +140,7 @@ DataSize estimate_data(FlagValues flags, const ModelShape& model) {
 // Whether the learner's check needs no network. The paths are absolute by now.
 Status check_inputs_are_here(const FlagValues& flags) {
   const auto is_here = [](const std::string& place) {
-    return place.starts_with('/') || place.starts_with("file:");
+    return Place(place).is_absolute() || Place(place).kind() == Place::Kind::kMount;
   };
   for (const FlagName flag : FlagNames{"model", "teacher", "data", "val-data", "cache-store"}) {
     for (const std::string& place : flags.list(flag)) {

@@ -123,7 +123,7 @@ std::string plan_json(const Launch& launch, const Context& context) {
   }
   if (!record.offers.empty()) {
     for (const std::string& one :
-         secrets_for(record.has_head() ? Holder::kHead : Holder::kNode, record.flags)) {
+         secrets_for(record.has_head() ? Holder::kHead : Holder::kNode, record.run_spec())) {
       const std::string name = one.substr(0, one.find('='));
       if (std::ranges::count(launch.secret_names, name) == 0) {
         secrets.push_back(name);

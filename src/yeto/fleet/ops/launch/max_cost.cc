@@ -18,21 +18,14 @@ void estimate_resumed_run(Launch& launch) {
   }
 }
 
-// The controller keeps back a reserve and the last download; see Rentals::check_limits.
 double least_useful_limit(const Launch& launch, double spent_usd) {
-  const RentConfig rent = rent_config(launch.record);
-  double usd_h = rent.head_usd_h + rent.head_disk_usd_h;
-  for (const auto& [seat, offers] : rent.offers) {
-    usd_h += offers.front().usd_h + disks_usd_h(offers.front().slot);
-  }
   double start_s = 0;
   if (launch.estimate && costs_money(launch.record)) {
     for (const Island& island : launch.estimate->plan.islands) {
       start_s = std::max(start_s, island.start_s());
     }
   }
-  const double needed = spent_usd + usd_of(usd_h, rent.reserve + from_seconds(start_s));
-  return needed + std::min(needed, rent.last_download_usd);
+  return least_to_train_usd(spent_usd, stop_costs(rent_config(launch.record)), start_s);
 }
 
 Checked check_limit_allows_training(const Launch& launch, double spent_usd) {

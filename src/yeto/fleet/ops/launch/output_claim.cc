@@ -10,13 +10,11 @@ namespace {
 
 // Links are followed, and it ends with a slash.
 std::string comparable_output(std::string place) {
-  if (place.starts_with("hub:")) {
-    place.replace(0, 4, "hf://");
-  } else if (std::error_code problem; !artifact::is_remote(place)) {
+  if (std::error_code problem; !Place(place).is_remote()) {
     const std::filesystem::path real = std::filesystem::weakly_canonical(place, problem);
     place = problem ? place : real.string();
   }
-  return place.substr(0, place.find_last_not_of('/') + 1) + "/";
+  return Place(Place(place).url()).without_last_slashes().text() + "/";
 }
 
 }  // namespace

@@ -221,7 +221,7 @@ Status fit_flags(RunRecord& record, Notes& notes) {
                   "remove --ranks and --device; ranks= in --gpu sets the ranks of one CPU island");
     }
     YETO_TRY(check_island_options(flags, slot));
-    if (slot.is_rented() && flags.text("snapshot-store", "://").find("://") == std::string::npos) {
+    if (const Place store(flags.text("snapshot-store")); store && !store.outlives(slot)) {
       return fail(
           ErrorCode::kConflict,
           strf("a folder as --{} would be lost with its rented machine",
@@ -408,10 +408,8 @@ Status check_node_flags(const RunRecord& record) {
     }
   }
   const std::string store = record.flags.text("model-store");
-  const std::set<std::string> clouds = clouds_of(record);
   const bool mounted =
-      !store.ends_with('/') && ((store.starts_with("nebius-fs://") && clouds.contains("nebius")) ||
-                                (store.starts_with("modal://") && clouds.contains("modal")));
+      !store.ends_with('/') && clouds_of(record).contains(Place(store).mounted_on());
   if (!store.empty() && !mounted && !store.starts_with('/')) {
     return fail(ErrorCode::kCloudRule, "no island can mount --model-store " + store, "",
                 "use nebius-fs://ID with islands on nebius, modal://VOLUME with islands on modal, "

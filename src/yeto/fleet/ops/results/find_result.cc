@@ -27,7 +27,7 @@ bool holds_result(const fs::path& folder) {
 }
 
 Result<fs::path> download_result(std::string id) {
-  if (artifact::is_on_hub(id)) {
+  if (Place(id).is_hub()) {
     id.erase(0, id.find_first_not_of(":/", id.find(':')));
   }
   YETO_ASSIGN(fs::path folder, adapter::fetch_result(id));
@@ -51,8 +51,8 @@ Result<fs::path> result_of_run(const std::string& name, const RunPaths& paths,
   return fail(
       ErrorCode::kNotFound,
       strf("run {} is {} and has no result on this machine", name, run.state_text()), "",
-      artifact::is_on_hub(delivered) ? strf("pass {} instead", delivered)
-      : artifact::is_remote(delivered)
+      Place(delivered).is_hub() ? strf("pass {} instead", delivered)
+      : Place(delivered).is_remote()
           ? strf("download it from {}", delivered)
           : strf("save its newest weights with yeto export {} --out DIR, and use that directory",
                  name));
@@ -104,9 +104,9 @@ Result<fs::path> find_result(const std::string& source, const Context& context,
   if (const auto found = find_in_runs(source, context)) {
     return *found;
   }
-  if (artifact::is_on_hub(source) || adapter::is_hub_id(source)) {
+  if (Place(source).is_hub() || adapter::is_hub_id(source)) {
     Result<fs::path> folder = download_result(source);
-    if (!folder && !artifact::is_on_hub(source)) {  // It may be a mistyped path.
+    if (!folder && !Place(source).is_hub()) {  // It may be a mistyped path.
       folder.error().what += strf("; there is no directory or run {} either", source);
     }
     return folder;

@@ -30,7 +30,7 @@ ListedVersion describe_version(const std::string& manifest, const RunRecord& rec
   const auto parsed = artifact::manifest_from_json(manifest, "").value_or(artifact::Manifest());
   ListedVersion out{"", artifact::step_of(parsed)};
   const auto epoch_tokens = number_in(try_parse_json(record.check_json), "epoch_tokens");
-  if (parsed.run.tokens && epoch_tokens > 0 && !config::is_rl(record.flags)) {
+  if (parsed.run.tokens && epoch_tokens > 0 && !record.run_spec().is_rl()) {
     out.epoch = static_cast<double>(*parsed.run.tokens) / *epoch_tokens;
   }
   if (const auto scored = artifact::parse_scored(manifest)) {
@@ -55,7 +55,7 @@ std::int64_t newest_checkpoint_step(const RunPaths& paths, const RunRecord& reco
 
 // 0 if no step is saved.
 std::int64_t newest_saved_step(const RunPaths& paths, const RunRecord& record) {
-  if (config::is_rl(record.flags)) {
+  if (record.run_spec().is_rl()) {
     return std::max(store::newest_snapshot_step(cuts_folder(paths, 0)), stored_cut(record, 0));
   }
   return newest_checkpoint_step(paths, record);
@@ -65,7 +65,7 @@ std::int64_t newest_saved_step(const RunPaths& paths, const RunRecord& record) {
 void mark_if_behind(const RunPaths& paths, const RunRecord& record, artifact::Manifest& exported) {
   const StoredState state = read_state(paths).value_or(StoredState{});
   const bool counts_rounds_of_best =
-      state.steps.is_best && config::is_rl(record.flags) && record.trainer_seats() > 1;
+      state.steps.is_best && record.run_spec().is_rl() && record.trainer_seats() > 1;
   // Releases up to 0.3.0 recorded neither step.
   const bool is_unchecked =
       !state.steps.trained && !state.steps.delivered && !state.artifact.empty();
@@ -142,13 +142,13 @@ Status locate_version(exporting::ExportOptions& options) {
     const std::int64_t snapshot_step = store::newest_snapshot_step(cuts_folder(paths, 0));
     options.checkpoint = snapshot_step > 0 && snapshot_step > newest_checkpoint_step(paths, *record)
                              ? paths.root.string()  // The bucket has failed since.
-                             : record->flags.text("checkpoint-copy");
+                             : record->run_spec().places.checkpoint_copy.text();
   } else if (seats_with_cuts(*record) > 0 || record->has_head()) {
     YETO_ASSIGN(NewestWeights newest, newest_weights(paths, *record));
     options.checkpoint = std::move(newest.checkpoint);
     options.cuts = std::move(newest.cuts);
   }
-  if (config::is_rl(record->flags)) {
+  if (record->run_spec().is_rl()) {
     options.version = "last";  // Its checkpoint counts merges, and not rounds.
   }
   // A snapshot may be newer than the whole state, and yet older than the weights of a cut upload.

@@ -18,6 +18,7 @@
 #include "yeto/fleet/ops/results/find_result.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/backends.h"
+#include "yeto/fleet/spec/child_flags.h"
 #include "yeto/lineage/branch.h"
 
 namespace yeto::fleet::ops {
@@ -216,8 +217,8 @@ Status find_parent(Launch& launch, const Context& context) {
     return fail(ErrorCode::kNotFound, strf("--resume-from takes a folder, and {} is a run", place),
                 "", "yeto launch --resume-run " + place);
   }
-  if (std::error_code problem;
-      contacts_nothing(flags) && !fs::exists(place, problem) && !place.starts_with("file:")) {
+  if (std::error_code problem; contacts_nothing(flags) && !fs::exists(place, problem) &&
+                               Place(place).kind() != Place::Kind::kMount) {
     return fail(ErrorCode::kNotFound, "with --offline, the run can start only from a local folder",
                 place, "download it first, or remove --offline");
   }

@@ -148,7 +148,7 @@ Status deliver_again(Launch& launch) {
   std::string& output = launch.record.output;
   YETO_ASSIGN(const FileLock lock, lock_run(paths, 60 * kSecond));
   YETO_ASSIGN(StoredState state, read_state(paths));
-  if (artifact::is_remote(output)) {
+  if (Place(output).is_remote()) {
     std::optional<artifact::SigningKey> key;
     if (launch.record.flags.has("signing-key")) {
       YETO_ASSIGN(key, artifact::SigningKey::read(launch.record.flags.text("signing-key")));

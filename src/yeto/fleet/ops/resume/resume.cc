@@ -231,7 +231,7 @@ std::vector<FlagError> take_output(const FlagValues& given, Launch& launch,
   if (output != record.output && !given.on("hf-replace")) {
     record.flags.forget("hf-replace");  // It was given for another repository.
   }
-  if (artifact::is_on_hub(output)) {
+  if (Place(output).is_hub()) {
     record.flags.set("output", {output, output, "argv"});
     record.output = output;
     const Status free = is_kept_offline() ? Status()
@@ -243,7 +243,7 @@ std::vector<FlagError> take_output(const FlagValues& given, Launch& launch,
   FlagValues places;
   if (given.given("output")) {
     places.set("output", *given.find("output"));
-  } else if (record.output.empty() || artifact::is_remote(record.output)) {
+  } else if (record.output.empty() || record.uploads_result()) {
     return {};  // Sending replaces only what is of this run.
   } else if (launch.moved) {
     launch.notes.push_back(
@@ -450,7 +450,7 @@ Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launc
   RunRecord& record = launch.record;
   if (discards_checkpoint(record, *run.state)) {
     const std::string& result = run.state->artifact;
-    const bool is_in_bucket = artifact::is_remote(result) && !artifact::is_on_hub(result);
+    const bool is_in_bucket = Place(result).is_remote() && !Place(result).is_hub();
     return fail(cannot_resume(
         strf("run {} has no checkpoint to resume from", run.name),
         strf("it was started with --discard-checkpoint, so only its result is kept, in {}", result),

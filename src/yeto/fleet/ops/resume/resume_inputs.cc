@@ -221,7 +221,7 @@ Result<std::set<std::string>> packed_files(const std::filesystem::path& folder) 
 std::string without_folders(const Notes& names) {
   Notes out;
   for (const std::string& name : names) {
-    out.push_back(name.find("://") == name.npos ? name.substr(name.rfind('/') + 1) : name);
+    out.push_back(!Place(name).is_url() ? name.substr(name.rfind('/') + 1) : name);
   }
   return joined(out);
 }

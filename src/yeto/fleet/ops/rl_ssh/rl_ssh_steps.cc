@@ -169,7 +169,7 @@ class HostSteps {
 
   void prepare() {
     const std::string store = flags_.text("rl-store");
-    const bool in_folder = !store.empty() && store.find("://") == store.npos;
+    const bool in_folder = Place(store).kind() == Place::Kind::kPath;
     for (const char* step : {"reach", "hardware", "store", "plan", "install"}) {
       if (step == std::string_view("plan")) {
         add_row(kThisMachine, step);

@@ -240,7 +240,7 @@ class Teardown {
 
   bool has_working_store() const {
     const auto status = read_syncer_status(look_.paths.status_json()).value_or(SyncerStatus{});
-    return look_.record->flags.has("control-store") && status.copy_error.empty() &&
+    return look_.record->has_control_store() && status.copy_error.empty() &&
            stored_checkpoint(*look_.record).has_value();
   }
 
@@ -391,7 +391,7 @@ class Teardown {
         state.state = RunState::kFailed;
         state.exit = error_exit_code(ErrorCode::kUnreachable);
         state.error = "the head node was lost, and the islands have ended";
-        if (artifact::is_remote(look_.record->output)) {
+        if (look_.record->uploads_result()) {
           state.error += "; check whether it had delivered to " + look_.record->output;
         }
         state = delivered_end(look_.paths).value_or(state);
@@ -428,14 +428,13 @@ Status check_dispensable(const RunLook& run, int seat) {
     return fail(ErrorCode::kNotFound, strf("run {} has no island {} to terminate", run.name, seat),
                 "--only", "yeto status " + run.name);
   }
-  const FlagValues& flags = run.record->flags;
+  const RunSpec::Fleet fleet = run.record->run_spec().fleet;
   const auto others = std::ranges::count_if(run.state->islands, [&](const StoredIsland& one) {
     return one.id != seat && one.state != "ABANDONED" && !one.state.ends_with("FAILED");
   });
   const bool waits = run.state->state == RunState::kPending;
-  if (others < flags.integer("min-islands", 1) ||
-      (waits && others < flags.integer("start-quorum")) || flags.on("lockstep") ||
-      flags.text("roster") == "fixed") {
+  if (others < fleet.islands_min || (waits && others < fleet.start_quorum) || fleet.lockstep ||
+      fleet.fixed_roster) {
     return fail(ErrorCode::kConflict,
                 strf("run {} cannot continue without island {} (--min-islands, --start-quorum, "
                      "--roster or --lockstep)",

@@ -1,7 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/fleet/run/island_spec.h"
-
-#include <system_error>
+#include "yeto/fleet/spec/island_spec.h"
 
 #include "yeto/base/format.h"
 
@@ -21,17 +19,6 @@ std::string IslandSpec::problem() const {
   }
   const bool unheard = !trains() && heartbeat == HeartbeatSource::kSyncer;
   return unheard ? "only a trainer can send its heartbeat through the syncer" : "";
-}
-
-std::string heartbeat_variable(const std::filesystem::path& file) {
-  std::error_code problem;
-  return "YETO_HEARTBEAT_FILE=" + std::filesystem::absolute(file, problem).string();
-}
-
-std::int64_t heartbeat_stamp(const std::filesystem::path& file) {
-  std::error_code problem;
-  const auto written = std::filesystem::last_write_time(file, problem);
-  return problem ? 0 : static_cast<std::int64_t>(written.time_since_epoch().count());
 }
 
 }  // namespace yeto::fleet

@@ -3,8 +3,6 @@
 // defaults describe a trainer, which is what a run.json or relay message without a spec means.
 #pragma once
 
-#include <cstdint>
-#include <filesystem>
 #include <string>
 #include <vector>
 
@@ -43,11 +41,6 @@ struct IslandSpec {
   // Says why no island can be run from this spec; empty if it can.
   std::string problem() const;
 };
-
-// "YETO_HEARTBEAT_FILE=<absolute path>".
-std::string heartbeat_variable(const std::filesystem::path& file);
-// A number that changes with every heartbeat; 0 before the first.
-std::int64_t heartbeat_stamp(const std::filesystem::path& file);
 
 // The JSON form, for run.json and the relay. Templates keep the JSON library out of this header.
 template <class Json>

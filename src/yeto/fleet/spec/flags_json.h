@@ -1,0 +1,17 @@
+// SPDX-License-Identifier: Apache-2.0
+// The flags of a record as JSON. For .cc files only, like base/json_impl.h.
+#pragma once
+
+#include "yeto/base/json_impl.h"
+#include "yeto/fleet/spec/gpu.h"
+
+namespace yeto::fleet {
+
+Json flags_json(const FlagValues& flags);
+FlagValues flags_from(const Json& json);  // Throws for a damaged entry.
+
+// All that run/outline.h needs of them.
+inline constexpr const char* kOutlineFlags[] = {"external-learners", "exchange", "max-cost",
+                                                "training-mode", "model-kind"};
+
+}  // namespace yeto::fleet
