@@ -40,7 +40,9 @@ DERIVED = {
     "betas": "tuple[float, float]",
     "device": "str",
     "early_stop": "EarlyStop | None",
-    "epochs": "Any",
+    "epochs": "Any",  # These three are numbers once the data is loaded.
+    "eval_every": "Any",
+    "inner_lr": "Any",
     "exchange": "str | None",
     "fragment_pattern": "str",
     "keep_best": "bool",

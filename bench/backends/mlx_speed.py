@@ -87,7 +87,7 @@ def measure(folder: Path) -> tuple[np.ndarray, np.ndarray]:
 
     flags = {
         "island-backend": "mlx", "model": folder / "model", "data": folder / "rows.jsonl",
-        "out-dir": folder / "out", "seq-len": ROW_TOKENS * ROWS_PER_STEP, "grad-accum": 1,
+        "out-dir": folder / "out", "seq-len": ROW_TOKENS * ROWS_PER_STEP, "global-batch-size": 1,
         "epochs": 1, "lora-r": RANK, "lora-alpha": ALPHA, "inner-lr": RATE,
     }  # fmt: skip
     with patch.object(MlxTrainer, "step", both_steps), redirect_stdout(sys.stderr):

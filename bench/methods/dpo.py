@@ -67,7 +67,7 @@ def train_yeto(base: str, rows: str, out: Path) -> dict[str, float]:
     tokenizer = marked_tokenizer(base)
     tokens = sum(sum(lengths(tokenizer, row)[1:]) for row in read_rows(rows))
     del tokenizer
-    size = "--seq-len", round(SLACK * tokens / STEPS), "--micro-batch-size", 1, "--grad-accum", 1
+    size = "--seq-len", round(SLACK * tokens / STEPS), "--batch-examples", STEP_PAIRS
     return run_learner(base, rows, out, "--training-mode", "dpo", "--lr", RATE, *size)
 
 

@@ -42,7 +42,7 @@ def measure(folder: Path, runs: int) -> None:
 
 
 def train_yeto(base: str, rows: str, out: Path) -> dict[str, float]:
-    size = "--seq-len", 2048, "--micro-batch-size", 1, "--grad-accum", 1
+    size = "--seq-len", 2048, "--global-batch-size", 1
     return run_learner(base, rows, out, "--image-max-tokens", 64, "--lr", RATE, *size)
 
 

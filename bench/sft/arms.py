@@ -66,8 +66,7 @@ def train_yeto(base: str, rows: str, out: Path, step: StepShape) -> dict[str, fl
 
     flags = [
         "--model", base, "--data", rows, "--out-dir", out, "--cache-dir", out.parent / "cache",
-        "--seq-len", step.seq_len, "--micro-batch-size", step.sequences, "--grad-accum", 1,
-        "--epochs", 1,
+        "--seq-len", step.seq_len, "--global-batch-size", step.sequences, "--epochs", 1,
         "--inner-lr", RATE, "--schedule", "constant", "--warmup-steps", WARMUP_STEPS,
         "--gradient-checkpointing", "on", "--device", "cpu", "--threads", 1,
     ]  # fmt: skip

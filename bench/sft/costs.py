@@ -74,7 +74,7 @@ def boundary_and_snapshots(base: Path, rows: list[Row], folder: Path) -> None:
     os.environ["YETO_RUNS_DIR"] = str(runs)
     run(yeto, "launch", "--gpu", "local:1xcpu", "--cluster-prefix", "bench", "--model", base,
         "--data", write(folder / "island.jsonl", rows[:400]), "--cache-dir", folder / "cache",
-        "--seq-len", 256, "--grad-accum", 1, "--log-every", 1, "--sync-interval-steps", 24,
+        "--seq-len", 256, "--batch-tokens", 256, "--log-every", 1, "--sync-interval-steps", 24,
         "--total-steps", 32, "--snapshot-every", 30, "--snapshot-keep", 100)  # fmt: skip
     try:
         run(yeto, "logs", "bench", "--follow")

@@ -27,7 +27,7 @@ def compare(base: Path, rows: list[Row], folder: Path) -> None:
         # With static sharding, every run gives an island the same rows.
         adapter = launch(
             base, file, ISLANDS, folder / f"{optimizer}-{rate}", "--optimizer", optimizer,
-            "--inner-lr", rate, "--epochs", 1, "--seq-len", SEQ_LEN, "--grad-accum", 1,
+            "--inner-lr", rate, "--epochs", 1, "--seq-len", SEQ_LEN, "--batch-tokens", SEQ_LEN,
             "--data-sharding", "static", "--exchange", "weights",
         )  # fmt: skip
         loss = held_out_loss(base, adapter, held_out)

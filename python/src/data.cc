@@ -2,7 +2,7 @@
 // data/tokens and data/plan as yeto._core.data.
 //
 // Bins make their arrays at the first look, without the GIL, so that loader threads can read ahead.
-// Planning itself is fast and keeps the GIL; it calls back for leased positions.
+// Planning itself is fast and keeps the GIL.
 #include <nanobind/nanobind.h>
 #include <nanobind/ndarray.h>
 #include <nanobind/stl/optional.h>
@@ -23,7 +23,6 @@
 #include "arrays.h"
 #include "bindings.h"
 #include "yeto/base/format.h"
-#include "yeto/data/plan/fixed_order.h"
 #include "yeto/data/plan/plan.h"
 #include "yeto/data/rows/local_files.h"
 #include "yeto/data/rows/records.h"
@@ -169,7 +168,6 @@ class PyBin {
   PyBin(std::shared_ptr<const Samples> samples, Bin bin)
       : samples_(std::move(samples)), bin_(std::move(bin)) {}
 
-  const Samples& samples() const { return *samples_; }
   const Bin& bin() const { return bin_; }
 
   void load() {
@@ -249,36 +247,6 @@ auto bin_array(std::vector<T> PyBin::* values) {
   };
 }
 
-nb::dict padded(const std::vector<PyBin*>& bins, std::uint32_t multiple) {
-  if (bins.empty() || multiple == 0) {
-    throw nb::value_error("padded() needs at least one packed sequence, and a multiple above 0");
-  }
-  std::vector<const Bin*> list;
-  std::vector<std::uint32_t> lengths;
-  for (const PyBin* it : bins) {
-    if (&it->samples() != &bins.front()->samples()) {
-      throw nb::value_error("padded() needs packed sequences from the same plan");
-    }
-    list.push_back(&it->bin());
-    lengths.push_back(it->bin().tokens);
-  }
-  const std::uint32_t longest = *std::max_element(lengths.begin(), lengths.end());
-  const std::uint32_t width = (longest + multiple - 1) / multiple * multiple;
-  std::vector<std::int32_t> ids(list.size() * width);
-  std::vector<float> weights(ids.size());
-  std::vector<std::int32_t> positions(ids.size());
-  {
-    const nb::gil_scoped_release released;
-    materialise_padded(bins.front()->samples(), list, width, {ids, weights, positions, {}});
-  }
-  nb::dict out;
-  out["ids"] = array_of(std::move(ids), {list.size(), width});
-  out["weights"] = array_of(std::move(weights), {list.size(), width});
-  out["position_ids"] = array_of(std::move(positions), {list.size(), width});
-  out["lengths"] = lengths;
-  return out;
-}
-
 void bind_bin(nb::module_& module) {
   nb::class_<PyBin>(module, "Bin", nb::dynamic_attr())
       .def_prop_ro("rows", &PyBin::rows)
@@ -298,73 +266,27 @@ void bind_bin(nb::module_& module) {
       .def_prop_ro("weights", bin_array(&PyBin::weights_))
       .def_prop_ro("position_ids", bin_array(&PyBin::positions_))
       .def_prop_ro("cu_seqlens", bin_array(&PyBin::ends_));
-  module.def("padded", &padded, nb::arg("bins"), nb::arg("multiple") = 8);
 }
 
 // ---- the plan
 
-using RowTuple = std::tuple<std::uint64_t, std::uint64_t, std::uint64_t, std::uint64_t>;
-
 class PyPlan {
  public:
-  PyPlan(const PyCache& cache, const SampleOptions& sample_options, PlanOptions options,
-         nb::object next_rows)
-      : samples_(or_data_error(Samples::make(cache.cache, sample_options))), options_(options) {
-    NextPositions leases;
-    if (!next_rows.is_none()) {
-      leases = [this, next_rows = std::move(next_rows)](std::uint64_t rows,
-                                                        std::uint64_t most) -> Result<Positions> {
-        try {
-          const auto [epoch, first, count, stride] = nb::cast<RowTuple>(next_rows(rows, most));
-          return Positions{epoch, first, count, stride};
-        } catch (nb::python_error& error) {
-          raised_.emplace(std::move(error));
-          return fail(ErrorCode::kInternal, "next_rows raised an exception");
-        }
-      };
-    }
-    plan_ = or_data_error(Plan::make(samples_, std::move(options), std::move(leases)));
-  }
-
-  nb::list next(std::size_t bins) {
-    Result<std::vector<Bin>> made = plan_->next(bins);
-    if (raised_) {
-      nb::python_error error = std::move(*raised_);
-      raised_.reset();
-      throw error;
-    }
-    return to_list(samples_, or_data_error(std::move(made)));
-  }
+  PyPlan(const PyCache& cache, const SampleOptions& sample_options, const OrderOptions& options,
+         std::uint32_t batch)
+      : samples_(or_data_error(Samples::make(cache.cache, sample_options))),
+        plan_(or_data_error(Plan::make(samples_, options, batch))) {}
 
   nb::list at(const std::vector<std::uint64_t>& positions) {
-    if (!fixed_) {
-      fixed_ = or_data_error(FixedOrder::make(samples_, options_));
-    }
     std::vector<Bin> bins;
     bins.reserve(positions.size());
     for (const std::uint64_t position : positions) {
-      const auto epoch = static_cast<std::uint32_t>(position / fixed_->size());
-      bins.push_back(fixed_->at(epoch, position % fixed_->size()));
+      bins.push_back(plan_.at(position));
     }
     return to_list(samples_, std::move(bins));
   }
 
-  std::vector<RowTuple> done(std::size_t bins, bool skipped) {
-    std::vector<RowTuple> out;
-    for (const Positions& it : or_data_error(plan_->done(bins, skipped))) {
-      out.emplace_back(it.epoch, it.first, it.count, it.stride);
-    }
-    return out;
-  }
-
-  nb::bytes state() const {
-    const Bytes bytes = plan_->state();
-    return nb::bytes(bytes.data(), bytes.size());
-  }
-  void restore(const nb::bytes& state, bool positions) {
-    or_data_error(
-        plan_->restore({static_cast<const std::uint8_t*>(state.data()), state.size()}, positions));
-  }
+  nb::list packed(std::uint32_t lookahead) { return to_list(samples_, plan_.packed(lookahead)); }
 
   std::vector<std::uint64_t> sources() const {
     std::vector<std::uint64_t> out;
@@ -374,36 +296,13 @@ class PyPlan {
     return out;
   }
 
-  nb::dict survey(std::uint64_t epoch) const;
   nb::dict lengths() const;
-  const Plan& plan() const { return *plan_; }
+  Plan& plan() { return plan_; }
 
  private:
   const std::shared_ptr<const Samples> samples_;
-  const PlanOptions options_;
-  std::optional<FixedOrder> fixed_;
-  std::optional<nb::python_error> raised_;
-  std::unique_ptr<Plan> plan_;
+  Plan plan_;
 };
-
-nb::dict PyPlan::survey(std::uint64_t epoch) const {
-  const PlanStatistics it = [&] {
-    const nb::gil_scoped_release released;
-    return plan_->survey(epoch);
-  }();
-  nb::dict out;
-  out["bins"] = it.bins;
-  out["samples"] = it.samples;
-  out["tokens"] = it.tokens;
-  out["targets"] = it.targets;
-  out["fill"] = it.fill;
-  out["padding_share"] = it.padding_share;
-  out["samples_min"] = it.samples_min;
-  out["samples_median"] = it.samples_median;
-  out["samples_max"] = it.samples_max;
-  out["bins_least"] = it.bins_least;
-  return out;
-}
 
 nb::dict PyPlan::lengths() const {
   const LengthReport& it = samples_->report();
@@ -430,58 +329,34 @@ nb::dict PyPlan::lengths() const {
 }
 
 void construct_plan(PyPlan* self, const PyCache& cache, std::uint64_t seed, std::uint32_t seq_len,
-                    const std::string& overlong, bool packing, std::uint32_t lookahead,
-                    std::uint32_t batch, std::optional<std::vector<double>> weights,
-                    std::optional<std::vector<std::uint32_t>> repeats, std::uint64_t epoch_rows,
-                    std::uint32_t seat, std::uint32_t seats, double epochs, bool validation,
-                    std::optional<std::uint32_t> source, bool strict, nb::object next_rows,
-                    std::uint32_t bin_tokens) {
+                    const std::string& overlong, std::uint32_t batch, std::vector<double> weights,
+                    std::vector<std::uint32_t> repeats, std::uint64_t epoch_rows, bool validation,
+                    std::optional<std::uint32_t> source, bool strict) {
   const std::optional<Overlong> policy = overlong_of(overlong);
   if (!policy) {
     raise_error(data_error_type,
                 {ErrorCode::kUsage, strf("unknown overlong policy \"{}\"", overlong), "--overlong",
                  "drop, parts, left, right, turns, split or error"});
   }
-  PlanOptions options;
-  options.seed = seed;
-  options.packing = packing;
-  options.lookahead = lookahead;
-  options.batch = batch;
-  options.weights = std::move(weights).value_or(std::vector<double>());
-  options.repeats = std::move(repeats).value_or(std::vector<std::uint32_t>());
-  options.epoch_rows = epoch_rows;
-  options.seat = seat;
-  options.seats = seats;
-  options.epochs = epochs;
-  options.bin_tokens = bin_tokens;
-  new (self) PyPlan(cache, {seq_len, *policy, validation, source, strict}, std::move(options),
-                    std::move(next_rows));
+  new (self) PyPlan(cache, {seq_len, *policy, validation, source, strict},
+                    {seed, std::move(weights), std::move(repeats), epoch_rows}, batch);
 }
 
 void bind_plan(nb::module_& module) {
   nb::class_<PyPlan>(module, "Plan")
       .def("__init__", &construct_plan, nb::arg("cache"), nb::kw_only(), nb::arg("seed"),
-           nb::arg("seq_len"), nb::arg("overlong") = "drop", nb::arg("packing") = true,
-           nb::arg("lookahead") = 64, nb::arg("batch") = 1, nb::arg("weights").none() = nb::none(),
-           nb::arg("repeats").none() = nb::none(), nb::arg("epoch_rows") = 0, nb::arg("seat") = 0,
-           nb::arg("seats") = 1, nb::arg("epochs") = 1, nb::arg("validation") = false,
-           nb::arg("source").none() = nb::none(), nb::arg("strict") = false,
-           nb::arg("next_rows").none() = nb::none(), nb::arg("bin_tokens") = 0)
-      .def_prop_ro("rows", [](const PyPlan& self) { return self.plan().rows(); })
+           nb::arg("seq_len"), nb::arg("overlong") = "drop", nb::arg("batch") = 1,
+           nb::arg("weights") = nb::list(), nb::arg("repeats") = nb::list(),
+           nb::arg("epoch_rows") = 0, nb::arg("validation") = false,
+           nb::arg("source").none() = nb::none(), nb::arg("strict") = false)
+      .def_prop_ro("rows", [](PyPlan& self) { return self.plan().rows(); })
+      .def_prop_ro("tokens", [](PyPlan& self) { return self.plan().tokens(); })
       .def_prop_ro("lengths", &PyPlan::lengths)
       .def_prop_ro("sources", &PyPlan::sources)
-      .def("survey", &PyPlan::survey, nb::arg("epoch") = 0)
-      .def("next", &PyPlan::next, nb::arg("bins"))
       .def("at", &PyPlan::at, nb::arg("positions"))
+      .def("packed", &PyPlan::packed, nb::arg("lookahead") = 64)
       .def_static("regroup", &regrouped, nb::arg("bins"), nb::arg("capacity"), nb::arg("packing"),
-                  nb::arg("multiple"))
-      .def("done", &PyPlan::done, nb::arg("bins"), nb::arg("skipped") = false)
-      .def_prop_ro("steps", [](const PyPlan& self) { return self.plan().progress().steps; })
-      .def_prop_ro("bins", [](const PyPlan& self) { return self.plan().progress().bins; })
-      .def_prop_ro("tokens", [](const PyPlan& self) { return self.plan().progress().tokens; })
-      .def_prop_ro("targets", [](const PyPlan& self) { return self.plan().progress().targets; })
-      .def("state", &PyPlan::state)
-      .def("restore", &PyPlan::restore, nb::arg("state"), nb::arg("positions") = true);
+                  nb::arg("multiple"));
 }
 
 // ---- the bytes of a file

@@ -293,30 +293,23 @@ nb::dict parse_learner(const std::vector<nb::bytes>& words) {
 
 void bind_auto_training(nb::module_& flags) {
   using config::TrainingChoice;
-  using config::TrainingRequest;
-  nb::class_<TrainingRequest>(flags, "TrainingRequest")
-      .def(nb::init<>())
-      .def_rw("is_full_tuning", &TrainingRequest::is_full_tuning)
-      .def_rw("is_muon", &TrainingRequest::is_muon)
-      .def_rw("is_orpo", &TrainingRequest::is_orpo)
-      .def_rw("hidden_size", &TrainingRequest::hidden_size)
-      .def_rw("examples", &TrainingRequest::examples)
-      .def_rw("sequences", &TrainingRequest::sequences)
-      .def_rw("batch", &TrainingRequest::batch)
-      .def_rw("min_batch", &TrainingRequest::min_batch)
-      .def_rw("epochs", &TrainingRequest::epochs)
-      .def_rw("conventions", &TrainingRequest::conventions)
-      .def_rw("follows_published_recipes", &TrainingRequest::follows_published_recipes)
-      .def_rw("parameters", &TrainingRequest::parameters)
-      .def_rw("beta", &TrainingRequest::beta)
-      .def_rw("lr", &TrainingRequest::lr);
+  using config::TrainingFacts;
+  nb::class_<TrainingFacts>(flags, "TrainingFacts")
+      .def(nb::init<double, double, double, double, double, double, double, double, bool>(),
+           nb::arg("examples") = 1, nb::arg("tokens") = 1, nb::arg("seq_len") = 1,
+           nb::arg("sequences") = 1, nb::arg("hidden_size") = 0, nb::arg("parameters") = 0,
+           nb::arg("islands") = 1, nb::arg("ranks") = 1, nb::arg("merges_weights") = false);
   nb::class_<TrainingChoice>(flags, "TrainingChoice")
       .def_ro("batch", &TrainingChoice::batch)
       .def_ro("epochs", &TrainingChoice::epochs)
       .def_ro("lr", &TrainingChoice::lr)
-      .def_ro("samples", &TrainingChoice::samples)
-      .def_ro("steps", &TrainingChoice::steps);
-  flags.def("automatic_training", &config::choose_training, nb::arg("kind"), nb::arg("request"));
+      .def_ro("weight_decay", &TrainingChoice::weight_decay);
+  flags.def(
+      "automatic_training",
+      [](const config::Facts& texts, const TrainingFacts& facts) {
+        return config::choose_training(launch_values(texts), facts);
+      },
+      nb::arg("flags"), nb::arg("facts"));
 }
 
 }  // namespace
@@ -335,8 +328,6 @@ void bind_flags(nb::module_& module) {
       .def_ro("objective", &JobKind::objective)
       .def_ro("scoring_passes", &JobKind::scoring_passes)
       .def_ro("sequences", &JobKind::sequences)
-      .def_ro("lora_lr", &JobKind::lora_lr)
-      .def_ro("full_lr", &JobKind::full_lr)
       .def(
           "has",
           [](const JobKind& kind, std::string field) {

@@ -3,6 +3,7 @@
 
 import os
 from contextlib import closing
+from dataclasses import replace
 
 import peft  # noqa: F401  here, and not again in each fork
 import pytest
@@ -24,7 +25,6 @@ from yeto.backends.torch import cpu_comparison
 from yeto.backends.torch.devices import device_kind
 from yeto.backends.torch.trainer import TorchTrainer
 from yeto.learner.cli import main
-from yeto.learner.data.step_size import StepSize
 from yeto.learner.options import parse
 from yeto.learner.ranks import Ranks
 from yeto.rl.engines import settings
@@ -41,7 +41,7 @@ SAME_OPERATORS = "sd15 sd2-v flux flux2-klein wan21 wan22 cogvideox cogvideox15"
 
 def first_steps(options, count=3):
     """The loss, gradients and trained values of each step."""
-    trainer = TorchTrainer(options, Ranks())
+    trainer = TorchTrainer(replace(options, global_batch_size=2), Ranks())
     trainer.prepare(lambda _: None)
     tensors, steps, gradients = trainer.parameters().tensors, [], []
     assert {tensor.device.type for tensor in tensors} == {options.device}
@@ -53,7 +53,6 @@ def first_steps(options, count=3):
     trainer._optimizer.inner.register_step_pre_hook(
         lambda *_: gradients.append(flat(tensor.grad for tensor in tensors))
     )
-    trainer.data.keep_step_size(StepSize(2))
     before = flat(tensors)
     with closing(trainer.data.feed((0, 1), None)) as feed:
         for _ in range(count):
@@ -168,12 +167,11 @@ def test_a_cpu_island_leaves_the_npus_of_its_machine_alone(llama_folder, rows_fi
 @on_npu
 def test_the_micro_batch_size_follows_the_npus_memory(inputs, tmp_path):
     line = [f"--model={inputs}/llama", f"--data={inputs}/rows.jsonl", f"--out-dir={tmp_path}"]
-    trainer = TorchTrainer(parse([*line, *NPU, "--seq-len=128", "--grad-accum=4"]), Ranks())
+    trainer = TorchTrainer(parse([*line, *NPU, "--seq-len=128", "--global-batch-size=4"]), Ranks())
     events, memory = [], torch.npu.memory
     trainer.prepare(events.append)
     assert trainer.step_metrics(1)["micro_batch"] >= 4 and events[0]["measured"] == memory.peak
     memory.total = (memory.used + memory.peak) * 0.55
-    trainer.data.keep_step_size(StepSize(4))
     with closing(trainer.data.feed((0, 1), None)) as feed:
         assert trainer.step(feed.next(), 1e-3).applied
     assert trainer.step_metrics(1)["micro_batch"] < 4 and torch.npu.calls["empty_cache"]

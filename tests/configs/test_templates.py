@@ -46,7 +46,7 @@ def planned(data, model, row, *flags):
     """Each sequence as the trainer gets it: its text, and its trained text."""
     places = [f"--model={model}", f"--data={data.rows(row)}", f"--cache-dir={data.folder}/cache"]
     options = parse([*places, "--check", *flags])
-    (batch,) = plan(options, open_dataset(options), packing=False).next(1)
+    (batch,) = plan(options, open_dataset(options)).at([0])
     backend = open_tokenizer(str(model)).backend
     sequences = []
     for begin, end in zip(batch.cu_seqlens, batch.cu_seqlens[1:], strict=False):

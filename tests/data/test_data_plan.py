@@ -53,8 +53,7 @@ def test_what_cannot_be_used_is_refused_with_a_code(tmp_path: Path) -> None:
 def test_bins_hold_whole_rows_that_can_be_told_apart(tmp_path: Path) -> None:
     cache = write(tmp_path / "a.ytc", [5, 4, 7])
     plan = data.Plan(cache, seed=1, seq_len=16)
-    (packed,) = plan.next(4)
-    assert plan.next(4) == []
+    (packed,) = plan.packed()
     assert (packed.tokens, packed.targets, packed.weight_sum, packed.max_seqlen) == (16, 9, 9.0, 7)
     ends = packed.cu_seqlens.tolist()
     for row, begin, end in zip(packed.rows, ends, ends[1:], strict=False):
@@ -69,7 +68,7 @@ def test_bins_hold_whole_rows_that_can_be_told_apart(tmp_path: Path) -> None:
 
 def test_arrays_outlive_their_bin_and_are_made_by_any_thread(tmp_path: Path) -> None:
     plan = data.Plan(write(tmp_path / "a.ytc", [50] * 64), seed=1, seq_len=64)
-    bins = plan.next(64)
+    bins = plan.packed()
     sums: list[int] = []
 
     def look(at: list[data.Bin]) -> None:
@@ -88,59 +87,8 @@ def test_arrays_outlive_their_bin_and_are_made_by_any_thread(tmp_path: Path) -> 
     assert len(set(sums)) == 1
 
 
-def test_padded_rows_are_a_multiple_long(tmp_path: Path) -> None:
-    plan = data.Plan(write(tmp_path / "a.ytc", [5, 11]), seed=1, seq_len=64, packing=False, batch=2)
-    batch = data.padded(plan.next(2))
-    assert batch["lengths"] == [5, 11]
-    assert batch["ids"].shape == (2, 16)
-    assert batch["ids"][0].tolist() == [0, 1, 2, 3, 4, *([0] * 11)]
-    assert batch["weights"].sum() == 3 + 6
-    assert batch["position_ids"][1].tolist() == [*range(11), 0, 0, 0, 0, 0]
-
-
-def test_a_plan_goes_on_from_its_cursor(tmp_path: Path) -> None:
-    cache = write(tmp_path / "a.ytc", [10 + row for row in range(60)])
-    first = data.Plan(cache, seed=3, seq_len=100, epochs=2)
-    first.next(5)
-    first.done(2)
-    first.done(1, skipped=True)
-    assert (first.steps, first.bins) == (2, 3)
-    second = data.Plan(cache, seed=3, seq_len=100, epochs=2)
-    second.restore(first.state())
-    assert (second.steps, second.tokens) == (first.steps, first.tokens)
-    with pytest.raises(data.DataError, match="different data"):
-        data.Plan(cache, seed=4, seq_len=100).restore(first.state())
-    whole = [b.rows for b in data.Plan(cache, seed=3, seq_len=100, epochs=2).next(999)]
-    assert [b.rows for b in second.next(999)] == whole[3:]
-
-
-def test_leased_positions_come_from_a_call_and_are_named_when_done(tmp_path: Path) -> None:
-    cache = write(tmp_path / "a.ytc", [10] * 60)
-    asked: list[tuple[int, int]] = []
-
-    def next_rows(rows: int, most: int) -> tuple[int, int, int, int]:
-        asked.append((rows, most))
-        first = 7 * (len(asked) - 1)
-        return (0, first, max(0, min(7, most, rows - first)), 1)
-
-    plan = data.Plan(cache, seed=0, seq_len=40, next_rows=next_rows)
-    named = 0
-    while bins := plan.next(3):
-        named += sum(count for _, _, count, _ in plan.done(len(bins)))
-    assert named == sum(max(0, min(7, most, 60 - 7 * i)) for i, (_, most) in enumerate(asked))
-    assert {rows for rows, _ in asked} == {60}
-
-    def broken(rows: int, most: int) -> tuple[int, int, int, int]:
-        raise KeyboardInterrupt
-
-    with pytest.raises(KeyboardInterrupt):
-        data.Plan(cache, seed=0, seq_len=40, next_rows=broken).next(1)
-
-
-def test_lengths_and_survey_say_what_will_be_trained(tmp_path: Path) -> None:
+def test_the_lengths_say_what_will_be_trained(tmp_path: Path) -> None:
     plan = data.Plan(write(tmp_path / "a.ytc", [10, 20, 30, 200]), seed=0, seq_len=64)
     assert plan.lengths["above"] == 1
     assert plan.lengths["lost"]["too-long"] == (1, ["rows.jsonl:4"])
-    survey = plan.survey()
-    assert (survey["bins"], survey["samples"], survey["tokens"]) == (1, 3, 60)
-    assert survey["fill"] == 60 / 64
+    assert (len(plan.packed()), plan.rows, plan.tokens) == (1, 3, 60)

@@ -12,7 +12,9 @@ import pytest
 from shared.models.chat_fixtures import make_tokenizer, talk, write_rows
 
 from yeto.errors import YetoError
-from yeto.learner.dataset import open_dataset, plan, planned_steps, step_bins
+from yeto.learner.automatic import choose_training
+from yeto.learner.data.training import Epoch
+from yeto.learner.dataset import open_dataset, plan
 from yeto.learner.options import Options, parse
 
 FEW, MANY = 10, 30
@@ -35,7 +37,7 @@ def options(folder: Path, few: str, many: str, *flags: str) -> Options:
 def drawn(given: Options) -> tuple[int, int]:
     """Rows of an epoch from the two files."""
     data = open_dataset(given)
-    bins = plan(given, data, True).next(10_000)
+    bins = plan(given, data).packed()
     places = [data.cache.place(row) for one in bins for row in one.rows]
     files = Counter(Path(place.rpartition(":")[0]).stem for place in places)
     return files["few"], files["many"]
@@ -58,16 +60,14 @@ def test_held_out_sources_take_no_part_in_the_mixture(folder: Path) -> None:
     held = write_rows(folder / "held.jsonl", [talk("held?", "yes")] * 3)
     given = options(folder, "#weight=3", "#weight=1", "--val-data", str(held))
     assert drawn(given) == (30, 10)
-    rows = plan(given, open_dataset(given), True, validation=True).next(100)
+    rows = plan(given, open_dataset(given), validation=True).packed()
     assert sum(len(one.rows) for one in rows) == 3
 
 
 def test_the_first_limit_decides_the_planned_steps(folder: Path) -> None:
-    survey = {"bins": 40, "tokens": 4000, "fill": 1.0}
-
     def steps(*flags: str, epochs: int | None = 1) -> int | None:
         given = options(folder, "", "", "--grad-accum", "2", "--seats", "2", *flags)
-        return planned_steps(replace(given, epochs=epochs), survey, step_bins(given, survey))
+        return choose_training(replace(given, epochs=epochs), Epoch(40, 4000)).steps
 
     assert steps() == 10
     assert steps("--tokens", "2k") == 5

@@ -79,7 +79,7 @@ def test_long_plain_text_is_cut_into_windows_that_lose_no_target(data):
     length = found["at_seq_len"]
     assert (length["overlong"], length["samples"], length["trained_share"]) == ("parts", 3, 1)
     plan = Plan(TokenCache(found["cache"]), seed=0, seq_len=4096, overlong="parts")
-    assert sum(one.weights.sum() for one in plan.next(10)) == found["targets"]
+    assert sum(one.weights.sum() for one in plan.packed()) == found["targets"]
 
 
 def held_out_places(found):
@@ -87,7 +87,7 @@ def held_out_places(found):
     places = []
     for validation in (False, True):
         plan = Plan(cache, seed=0, seq_len=1 << 20, validation=validation)
-        places.append({str(cache.place(row)) for one in plan.next(1000) for row in one.rows})
+        places.append({str(cache.place(row)) for one in plan.packed() for row in one.rows})
     return [{int(place.rpartition(":")[2]) - 1 for place in side} for side in places]
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 from gpu_models import LANGUAGE_MODELS, model_folder
-from gpu_traces import RANKS, data_flags, engine_envs, flag_value, trace
+from gpu_traces import RANKS, data_flags, engine_envs, flag_value, full_steps, trace
 
 RATIO_MIN, RATIO_MAX = 1.0, 1.2  # Planned over traced tensor memory.
 GPUS = {24: "l4", 40: "a100", 80: "a100-80gb"}
@@ -58,7 +58,7 @@ def _cases():
         ("qwen3-vl-8b", 80, "--train-vision=all"),
         ("qwen3-vl-8b", 40, f"{FULL} --train-vision=all"),
     ):
-        yield Case(model, gb, f"{flags} --grad-accum=4".strip(), images=True)
+        yield Case(model, gb, f"{flags} {full_steps()}".strip(), images=True)
     split = f"{FULL} --island-backend=megatron --tensor-parallel=2"
     for backend in ("native", "miles"):
         yield Case("qwen3-8b", 80, f"{LONG_RL} {split} --rl-backend={backend}")
@@ -161,7 +161,7 @@ def run(case, folder, second_rank=True):
     is_counted = case.model in LANGUAGE_MODELS and LONG_RL not in case.flags
     if is_counted and not data:
         rows = "long" if flag_value(flags, "--global-batch-size") else "full"
-        data = data_flags(flags, rows, Path(mkdtemp(dir=folder)))
+        data = data_flags(flags, rows, Path(mkdtemp(dir=folder)), case.ranks)
     plan = yeto(
         folder,
         "shape",

@@ -86,7 +86,14 @@ def write_rows(path, pairs=False, rows="full"):
     return path
 
 
-def data_flags(flags, rows, folder):
+def full_steps(flags=(), ranks=RANKS):
+    """The flag for steps of four full sequences on each rank."""
+    if flag_value(flags, "--training-mode") == "dpo":
+        return "--grad-accum=4"
+    return f"--batch-tokens={4 * int(flag_value(flags, '--seq-len') or 2048) * ranks}"
+
+
+def data_flags(flags, rows, folder, ranks=RANKS):
     if flag_value(flags, "--data"):
         return []
     if flag_value(flags, "--model-kind") == "diffusion":
@@ -95,7 +102,7 @@ def data_flags(flags, rows, folder):
         return ["--data", write_pictures(folder / "pictures", 1, (1024, 1024))]
     mode = flag_value(flags, "--training-mode")
     data = ["--data", write_rows(folder / "rows.jsonl", mode == "dpo", rows)]
-    return [*data, "--grad-accum=4"] if rows == "full" and mode != "rl" else data
+    return [*data, full_steps(flags, ranks)] if rows == "full" and mode != "rl" else data
 
 
 def flag_value(flags, name):
@@ -135,7 +142,7 @@ def trace(
     megatron = flag_value(flags, "--island-backend") == "megatron" and backend != "miles"
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        data = data_flags(flags, rows, folder)
+        data = data_flags(flags, rows, folder, ranks)
         flags = ["--model", model, *data, "--out-dir=out", "--device=cuda", *flags]
         request = {"bytes": (gb or GPU_KINDS[gpu].gb) * 1e9, "groups": groups, "setup": setup}
         request["host_bytes"] = host_bytes

@@ -3,7 +3,6 @@
 
 import gc
 import json
-import math
 import os
 import pickle
 import sys
@@ -145,10 +144,8 @@ def real_steps(trainer, options, count):
     """Of the feed's first steps, `count` at evenly spaced quantiles of their tokens."""
     steps = []
     with closing(trainer.data.feed((0, options.seats), None)) as feed:
-        share = feed.size
-        if options.exchanges_gradients:
-            share = math.ceil(trainer.data.training.batch / options.seats)
-        sizes = [min(feed.size, share - done) for done in range(0, share, feed.size)]
+        share, at_once = trainer.data.training.island_batch, trainer.data.training.at_once
+        sizes = [min(at_once, share - done) for done in range(0, share, at_once)]
         while len(steps) < SURVEYED_STEPS and all(parts := list(map(feed.take, sizes))):
             steps.append(parts)
     steps.sort(key=tokens_of)

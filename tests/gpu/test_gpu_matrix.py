@@ -19,7 +19,7 @@ from gpu_matrix import (
     yeto,
 )
 from gpu_models import LANGUAGE_MODELS, model_folder
-from gpu_traces import ROOT, trace
+from gpu_traces import ROOT, full_steps, trace
 from shared.combinations import VARIANT, slow_except
 from shared.engine_sizing import Case as EngineCase
 from shared.engine_sizing import size_engines
@@ -37,7 +37,7 @@ TRACED = [
     Case("qwen3-8b", 40, "--kernel-backend=native"),
     Case("qwen3-8b", 40, "--training-mode=dpo"),
     Case("qwen3-8b", 80, "--seq-len=32768"),
-    Case("qwen3-vl-8b", 40, f"{FULL} --train-vision=all --grad-accum=4", images=True),
+    Case("qwen3-vl-8b", 40, f"{FULL} --train-vision=all {full_steps()}", images=True),
     Case("qwen3-30b-a3b", 24, NF4, ranks=1),
     Case("llama-70b", 40, NF4, ranks=2),
     Case("flux", 24, f"{DIFFUSION} {NF4}"),

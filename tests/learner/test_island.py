@@ -29,7 +29,7 @@ from yeto.backends.torch.trainer import heldout_loss
 from yeto.errors import YetoError
 from yeto.learner.base import open_base
 from yeto.learner.cli import main
-from yeto.learner.data.fixed_feed import FixedFeed
+from yeto.learner.data.feed import Feed
 from yeto.learner.dataset import open_dataset
 from yeto.learner.exchange.boundary import METRIC_BYTES_MAX
 from yeto.learner.manifest import Provenance
@@ -416,14 +416,14 @@ def test_a_signal_finishes_the_step_and_leaves(lab: Lab) -> None:
 
 
 def test_no_step_begins_after_a_signal_that_came_while_its_rows_were_read(lab: Lab) -> None:
-    honest, calls = FixedFeed.next, count(1)
+    honest, calls = Feed.next, count(1)
 
-    def read(self: FixedFeed) -> Any:
+    def read(self: Feed) -> Any:
         if next(calls) == 3:
             signal.raise_signal(signal.SIGTERM)
         return honest(self)
 
-    lab.patch.setattr(FixedFeed, "next", read)
+    lab.patch.setattr(Feed, "next", read)
     assert lab.run(code=81)[-1]["step"] == 2
 
 

@@ -11,7 +11,9 @@ import pytest
 from shared.paths import PYTHON_SOURCES
 
 from yeto.errors import YetoError
+from yeto.learner.automatic import choose_training
 from yeto.learner.cli import main
+from yeto.learner.data.training import Epoch
 from yeto.learner.options import Options, parse
 
 NEEDED = ["--model", "m", "--data", "d", "--out-dir", "o"]
@@ -138,7 +140,7 @@ def test_tokens_may_have_a_unit(text: str, tokens: int) -> None:
 def test_defaults() -> None:
     got = options()
     assert (got.seq_len, got.micro_batch_size, got.grad_accum, got.lora_r) == (2048, None, None, 16)
-    assert (got.lora_alpha, got.inner_lr, got.clip, got.warmup) == (32.0, 3e-4, 1.0, 0.03)
+    assert (got.lora_alpha, got.inner_lr, got.clip, got.warmup) == (32.0, None, 1.0, 0.03)
     assert (got.fragments, got.matrix_merge, got.nan_policy, got.seats) == (8, "rda", "skip", 1)
 
 
@@ -150,11 +152,11 @@ def test_defaults() -> None:
         ("--tuning full", 1e-5),
         ("--model-kind diffusion", 1e-4),
         ("--training-mode rl --reward-function math", 1e-5),
-        ("--training-mode rl --reward-function math --recipe-version 2", 3e-4),
     ],
 )
 def test_muon_gets_a_higher_rate_only_for_lora_sft_of_a_language_model(flags, rate) -> None:
-    assert options("--optimizer", "muon", *flags.split()).inner_lr == rate
+    given = options("--optimizer", "muon", "--seats", "2", *flags.split())
+    assert choose_training(given, Epoch(10**6, 10**8)).options.inner_lr == rate
 
 
 def test_the_run_folder_gives_the_output_folder() -> None:

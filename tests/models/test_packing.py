@@ -16,12 +16,9 @@ from shared.paths import ROOT
 from torch.nn import functional
 
 from yeto.learner.cli import main
-from yeto.learner.options import parse
-from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm import attention
 from yeto.tasks.causal_lm.batch import pack, pad
 from yeto.tasks.causal_lm.loss import TargetLoss
-from yeto.tasks.causal_lm.task import CausalLM
 
 CPU = torch.device("cpu")
 UNPACKED = {"llama4", "deepseek_v4"}
@@ -92,7 +89,7 @@ def test_a_resumed_island_keeps_its_steps_whatever_the_check_decides(
     def train(out, steps, packs):
         monkeypatch.setattr(attention, "choose", lambda *a: choose(*a) and packs)
         line = ["--model", llama_folder, "--data", rows_file, "--out-dir", out, "--seq-len", 256]
-        line += ["--grad-accum", 1, "--micro-batch-size", 1, "--local-steps", steps]
+        line += ["--global-batch-size", 1, "--local-steps", steps]
         assert main([str(word) for word in [*line, "--device", "cpu"]]) == 0
         newest = max((out / "snapshots").glob("step-*/MANIFEST.json"))
         return json.loads(newest.read_text())["tokens"]
@@ -100,18 +97,3 @@ def test_a_resumed_island_keeps_its_steps_whatever_the_check_decides(
     choose = attention.choose
     train(tmp_path / "resumed", 1, before)
     assert train(tmp_path / "resumed", 3, after) == train(tmp_path / "whole", 3, before)
-
-
-@pytest.mark.parametrize(
-    ("family", "packing", "packed"),
-    [("qwen3_next", "auto", False), ("llama4", "auto", True), ("llama4", "on", True)],
-)
-def test_a_run_of_the_first_release_keeps_its_kind_of_steps(
-    family, packing, packed, rows_file, tmp_path, capsys
-):
-    line = ["--model", make_published(tmp_path, family), "--data", rows_file, "--out-dir", "unused"]
-    options = parse([*map(str, line), "--recipe-version", "1", "--packing", packing])
-    task = CausalLM(options, CausalLM.fetch(options), Ranks())
-    assert "attention: yeto_rows (" in capsys.readouterr().out
-    assert (len(task.longest[0].rows) > 1) == packed
-    assert (task.collate(task.longest).cu_seqlens is None) == packed

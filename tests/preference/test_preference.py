@@ -404,19 +404,16 @@ def test_a_pair_is_one_sample_whatever_is_cut(line):
         "left": {"answer-too-long": "34"},
         "right": {"no-target": "2", "equal-answers": "3"},
     }.items():
-        planned, resumed = (plan(replace(options, overlong=overlong), dataset, True) for _ in "ab")
+        planned = plan(replace(options, overlong=overlong), dataset)
         lost = planned.lengths["lost"].items()
         assert {rule: "".join(p[-1] for p in places) for rule, (n, places) in lost if n} == expected
-        sequences = planned.next(10)
-        resumed.restore(planned.state())
-        assert [one.rows for one in resumed.next(10)] == [one.rows for one in sequences]
-        for one in sequences:
+        for one in planned.packed():
             chosen, rejected = np.split(one.ids, one.cu_seqlens[1:-1])
             prompt = slice(one.weights.argmax())
             assert one.weight_sum == len(one.positions) == 1 and one.max_seqlen <= 48
             assert list(chosen[prompt]) == list(rejected[prompt])
     with pytest.raises(DataError, match="cannot be split"):
-        plan(replace(options, overlong="split"), dataset, True)
+        plan(replace(options, overlong="split"), dataset)
 
 
 @pytest.mark.parametrize("packed", [True, False])
@@ -426,7 +423,7 @@ def test_short_rows_with_long_neighbours_stay_within_memory(line, packed):
     ]
     options = parse(line(rows, "--epochs 1"))
     dataset = open_dataset(options)
-    sequences = plan(options, dataset, True).next(100)
+    sequences = plan(options, dataset).packed()
     found = LabelledExamples(options, dataset).mismatched(sequences, packed)
     assert sorted(row for one in found for row in one.rows) == list(range(40, 80))
     assert len(found) > len(sequences)

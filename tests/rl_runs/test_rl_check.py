@@ -44,7 +44,6 @@ def test_defaults_follow_from_mode_and_placement():
         assert (apart.rl_placement, apart.rl_max_policy_age) == (name, 2)
     assert options_of(*RL, "--rl-rollout-gpus=1", "--rl-max-policy-age=0").rl_max_policy_age == 0
     assert options_of(*RL, "--tuning=full").inner_lr == 1e-6
-    assert options_of("--tuning=full").inner_lr == 1e-5
 
 
 def test_only_the_default_rate_of_a_new_run_has_a_warmup():

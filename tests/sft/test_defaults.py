@@ -7,22 +7,16 @@ import random
 import re
 import signal
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from shared.combinations import VARIANT, variant
 from shared.models.chat_fixtures import make_model, talk, write_rows
 
+from yeto.learner.automatic import choose_training
 from yeto.learner.base import open_model
 from yeto.learner.checks.check import check_inputs
 from yeto.learner.cli import main
-from yeto.learner.data.step_size import (
-    ONE_EXAMPLE,
-    StepSize,
-    _global_size_for,
-    _size_for,
-    _with_min_sequences,
-)
+from yeto.learner.data.training import Epoch
 from yeto.learner.dataset import open_dataset
 from yeto.learner.options import parse
 from yeto.learner.process.signals import SIGNALS
@@ -89,36 +83,29 @@ def test_each_island_makes_as_many_steps_as_announced_and_as_trl(inputs, islands
 
 
 def test_a_model_that_cannot_pack_gets_steps_of_as_many_tokens(inputs):
-    flags = "--epochs 1 --grad-accum 2 --seq-len 512"
-    steps = steps_of(inputs, flags, packing=False)
-    assert len(steps) == pytest.approx(check(inputs, flags)["steps"], abs=3)
+    flags = "--epochs 1 --global-batch-size 2 --seq-len 512"
+    assert len(steps_of(inputs, flags, packing=False)) == check(inputs, flags)["steps"]
 
 
 @pytest.mark.parametrize(
-    ("rows", "length", "flags", "size"),
+    ("rows", "length", "flags", "examples"),
     [
-        (6, 40, "--seats 2", StepSize(1, 60)),
-        (200, 100, "", StepSize(1, 450)),
-        (200, 100, "--seats 2", StepSize(1, 250)),
-        (200, 100, "--ranks 8", StepSize(4, 150)),
-        (200, 1900, "", StepSize(4, 2048)),
-        (200, 100, "--micro-batch-size 8", StepSize(8, 100)),
-        (10_000, 100, "", StepSize(1, 2048)),
-        (20_000, 100, "--ranks 2", StepSize(2, 2048)),
-        (1_000_000, 100, "--ranks 8", StepSize(32)),
+        (6, 40, "", 1),
+        (200, 100, "", 2),
+        (200, 100, "--micro-batch-size 8", 8),
+        (20_000, 100, "", 20),
+        (1_000_000, 128, "--ranks 8", 4 * 8 * 2048 // 128),
     ],
 )
-def test_steps_grow_with_the_data_up_to_four_sequences_per_device(rows, length, flags, size):
-    options = parse(["--model", "m", "--data", "d", "--check", *flags.split()])
-    plan = SimpleNamespace(rows=rows, lengths={"samples": rows, "sample_tokens": rows * length})
-    assert _size_for(options, plan, packing=True) == size
+def test_with_weights_steps_grow_up_to_four_sequences_per_device(rows, length, flags, examples):
+    options = parse(["--model", "m", "--data", "d", "--check", "--seats", "2", *flags.split()])
+    assert choose_training(options, Epoch(rows, rows * length)).at_once == examples
 
 
-def test_given_batch_flags_are_obeyed(inputs):
-    steps = steps_of(inputs, "--epochs auto --packing off --grad-accum 5", packing=False)
+@pytest.mark.parametrize("packing", [True, False])
+def test_given_batch_flags_are_obeyed(inputs, packing):
+    steps = steps_of(inputs, "--epochs 1 --grad-accum 5", packing)
     assert [rows_in([step]) for step in steps] == [5] * 40
-    tokens = [step.work.tokens for step in steps_of(inputs, "--epochs 1 --grad-accum 2")]
-    assert all(3900 < count <= 4096 for count in tokens[:-1]) and len(tokens) > 1
 
 
 @pytest.mark.parametrize(("epochs", "rows"), [("0.25", 50), ("1.5", 300), ("2.0", 400)])
@@ -129,7 +116,7 @@ def test_a_fraction_of_an_epoch_is_that_share_of_the_rows(inputs, epochs, rows):
 @pytest.mark.parametrize(
     ("flags", "advice"),
     [
-        ("--epochs 1 --grad-accum 4", "raise --epochs, or remove --grad-accum"),
+        ("--epochs 1 --grad-accum 40", "raise --epochs, or use a smaller batch"),
         ("--epochs 0.1", "raise --epochs"),
         ("--max-steps 3", "about 3 optimizer steps; raise --local-steps"),
         ("--max-steps 30 --warmup-steps 100", "never reaches its peak"),
@@ -160,21 +147,6 @@ def test_progress_is_the_runs_whatever_share_an_island_gets(made, total):
     assert "eta 01:15" in screen.getvalue()
 
 
-def test_a_snapshot_of_the_first_release_keeps_its_batches_and_its_ramp(inputs, tmp_path):
-    flags = "--seq-len 128 --schedule constant --warmup 0 --lr 0.02"
-    whole = train(inputs, tmp_path / "whole", f"{flags} --recipe-version 1 --max-steps 5")
-    assert [row["lr"] for row in whole] == pytest.approx([0.001, 0.002, 0.003, 0.004, 0.005])
-    assert whole[0]["tokens"] > 3 * 128
-    train(inputs, tmp_path, f"{flags} --recipe-version 1 --max-steps 2")
-    (file,) = tmp_path.glob("snapshots/step-*/MANIFEST.json")
-    manifest = json.loads(file.read_text())
-    del manifest["flags"]["recipe_version"]
-    file.write_text(json.dumps(manifest))
-    resumed = train(inputs, tmp_path, f"{flags} --max-steps 5")
-    for key in ("tokens", "lr", "loss"):
-        assert [row[key] for row in resumed] == [row[key] for row in whole]
-
-
 @VARIANT
 def test_short_steps_resume_exactly_and_with_other_ranks(inputs, tmp_path):
     flags = "--schedule constant --warmup 0"
@@ -185,26 +157,7 @@ def test_short_steps_resume_exactly_and_with_other_ranks(inputs, tmp_path):
 
     one, two = (parse([*inputs, "--check", "--epochs", "1", "--ranks", n]) for n in "12")
     before, after = (TokenData(options, open_dataset(options), True) for options in (one, two))
-    assert before.training.size != after.training.size
-    after.keep_step_size(before.training.size)
-    after.feed((0, 1), None).go_on(before.feed((0, 1), None).cursor(), positions=True)
-
-
-@pytest.mark.parametrize(
-    ("rows", "length", "size"),
-    [
-        (6, 40, StepSize(1, ONE_EXAMPLE)),
-        (200, 100, StepSize(4, ONE_EXAMPLE)),
-        (10_000, 100, StepSize(10, 250)),
-        (10_000, 1900, StepSize(20, ONE_EXAMPLE)),
-        (110_000, 100, StepSize(20, 1150)),
-        (10_000_000, 100, StepSize(128, 2048)),
-    ],
-)
-def test_the_global_batch_grows_with_the_data(rows, length, size):
-    options = parse(["--model", "m", "--data", "d", "--check"])
-    plan = SimpleNamespace(rows=rows, lengths={"samples": rows, "sample_tokens": rows * length})
-    assert _global_size_for(options, plan, packing=True) == size
+    after.feed((0, 1), None).restore(before.feed((0, 1), None).cursor())
 
 
 @pytest.mark.parametrize(
@@ -212,7 +165,7 @@ def test_the_global_batch_grows_with_the_data(rows, length, size):
     [
         ("", "gradients"),
         ("--seats 8 --ranks 2", "weights"),
-        ("--seats 3 --micro-batch-size 8", "gradients"),
+        ("--seats 3 --ranks 2", "gradients"),
     ],
 )
 def test_the_global_batch_and_epochs_do_not_depend_on_the_fleet(inputs, fleet, exchange):
@@ -221,15 +174,15 @@ def test_the_global_batch_and_epochs_do_not_depend_on_the_fleet(inputs, fleet, e
     assert found["gradient_batch_samples"] == 4
     if exchange == "gradients":
         assert (found["epochs"], found["steps"]) == (2, 100)
-    assert check(inputs, f"{flags} --global-batch-size 7")["gradient_batch_samples"] == 7
+    assert check(inputs, f"{flags} --batch-examples 7")["gradient_batch_samples"] == 7
 
 
 def test_batch_flags_count_one_island_or_all(inputs):
     found = check(inputs, "--seq-len 128 --seats 3 --ranks 2 --grad-accum 2")
-    assert found["gradient_batch_samples"] == 12 and found["gradient_batch_is_per_island"]
+    assert found["gradient_batch_samples"] == 12
     for seats, size in (1, 6), (3, 2):
-        flags = f"--epochs 1 --seq-len 128 --global-batch-size 6 --seats {seats}"
-        assert len(steps_of(inputs, flags, share=(0, seats))[0].bins) == size
+        flags = f"--epochs 1 --packing off --global-batch-size 6 --seats {seats}"
+        assert rows_in(steps_of(inputs, flags, share=(0, seats))[:1]) == size
 
 
 @VARIANT
@@ -268,16 +221,10 @@ def test_a_scaled_learning_rate_sees_each_example_once(inputs):
     [
         ("--exchange gradients --min-global-batch-size 2", 4),
         ("--exchange gradients --min-global-batch-size 16", 16),
+        ("--exchange gradients --micro-batch-size 8", 16),
         ("--exchange gradients --min-global-batch-size 999", 200),
         ("--exchange weights --min-global-batch-size 16", 8),
     ],
 )
 def test_the_automatic_batch_has_a_lower_limit(inputs, flags, examples):
     assert f"about {examples} examples" in check(inputs, f"--seats 2 {flags}")["training"]
-
-
-def test_a_step_with_enough_examples_is_only_divided_into_more_sequences():
-    rows = SimpleNamespace(lengths={"samples": 32_000, "sample_tokens": 3_200_000})
-    # 64 examples of 100 tokens; each sequence has space for half an example more.
-    assert _with_min_sequences(StepSize(8, 850), 16, rows) == StepSize(16, 450)
-    assert _with_min_sequences(StepSize(8, 850), 128, rows) == StepSize(128, ONE_EXAMPLE)

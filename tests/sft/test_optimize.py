@@ -13,15 +13,14 @@ import torch
 from shared.training.loading import collate, load, make_options, random_adapter
 from shared.training.updates import train
 
-from yeto._core import data
 from yeto.backends.torch.autoscale import MicroBatches
 from yeto.backends.torch.optimizer import Optimizer
 from yeto.errors import YetoError
-from yeto.learner.batches import Feed, Step
+from yeto.learner.batches import Step
 from yeto.learner.options import parse
 from yeto.learner.trainer import StepResult
 from yeto.learner.training.non_finite import NonFiniteGuard
-from yeto.learner.training.schedule import RAMP_STEPS, Budget, Curve, Schedule
+from yeto.learner.training.schedule import Budget, Curve, Schedule
 from yeto.tasks.causal_lm.loss import Batch, TargetLoss
 
 
@@ -142,7 +141,7 @@ def test_curves_rise_and_fall(kind: str, shares: list[float]) -> None:
 def schedule(budget: Budget, *flags: str) -> Schedule:
     line = ["--model", "m", "--data", "d", "--out-dir", "o", "--inner-lr", "1", "--warmup", "0"]
     made = Schedule(parse([*line, "--schedule", "linear", "--min-lr-ratio", "0", *flags]), budget)
-    made.restore({**made.state(), "fresh_steps": RAMP_STEPS})
+    made.restore({**made.state(), "fresh_steps": 20})
     return made
 
 
@@ -176,15 +175,9 @@ def test_a_run_that_counts_rounds_learns_before_its_first_merge(rounds, rate):
     assert rates_of(Schedule(options, Budget(rounds=rounds)), 2) == pytest.approx([rate] * 2)
 
 
-def test_only_runs_of_the_first_release_get_a_ramp_on_top_of_the_schedule() -> None:
+def test_a_run_without_an_end_trains_at_the_peak_rate() -> None:
     line = ["--model", "m", "--data", "d", "--out-dir", "o", "--inner-lr", "1"]
     assert rates_of(Schedule(parse(line), Budget()), 2) == [1, 1]
-    fresh = Schedule(parse([*line, "--recipe-version", "1"]), Budget())
-    rates = []
-    for _ in range(RAMP_STEPS + 2):
-        rates.append(fresh.rate(1))
-        fresh.trained(1)
-    assert rates == pytest.approx([min(1.0, (i + 1) / RAMP_STEPS) for i in range(RAMP_STEPS + 2)])
 
 
 def rates_of(made: Schedule, steps: int) -> list[float]:
@@ -319,66 +312,6 @@ def test_policy_stop_ends_at_once() -> None:
     with pytest.raises(YetoError) as caught:
         NonFiniteGuard("stop").bad(bad_step(), ("f:9",))
     assert caught.value.exit_code == 80 and "f:9" in caught.value.where
-
-
-# ---- which rows
-
-
-@pytest.fixture
-def cache(tmp_path: Path) -> Any:
-    """Twenty rows of 3 to 22 tokens, all trained."""
-    path = str(tmp_path / "rows.ytc")
-    writer = data.TokenCacheWriter.create(path, 320)
-    for row in range(20):
-        writer.add(list(range(3 + row)), [(1, 3 + row, 1.0)], row=row)
-    writer.publish()
-    return data.TokenCache(path)
-
-
-def feed_of(cache: Any, threads: int = 0, **more: Any) -> Feed:
-    options = {"seed": 3, "seq_len": 32, "epochs": 3, **more}
-    return Feed(cache, data.Plan(cache, **options), 4, threads)
-
-
-def train_all(feed: Feed, steps: int = 10**6) -> list[tuple[str, ...]]:
-    """The rows of each step, each counted when it is done."""
-    seen = []
-    while len(seen) < steps and (step := feed.next()) is not None:
-        seen.append(feed.places(step))
-        feed.done(step, skipped=False)
-    feed.close()
-    return seen
-
-
-@pytest.mark.parametrize("packing", [True, False])
-def test_reading_ahead_and_going_on_change_no_row(cache: Any, packing: bool) -> None:
-    whole = train_all(feed_of(cache, packing=packing))
-    assert sorted(place for step in whole for place in step) == sorted(
-        cache.place(row) for row in range(20) for _ in range(3)
-    )
-    for threads in (0, 2, 4):
-        first = feed_of(cache, threads, packing=packing)
-        begun = train_all(first, 3)
-        rest = feed_of(cache, threads, packing=packing)
-        rest.go_on(first.cursor(), positions=True)
-        assert begun + train_all(rest) == whole
-
-
-def test_leased_rows_are_asked_for_again_when_all_are_trained(cache: Any) -> None:
-    """What another island has lost comes when this one has nothing left."""
-    left = [(0, 0, 12, 1), (0, 0, 0, 1), (0, 12, 8, 1)]
-
-    def lease(rows: int, most: int) -> tuple[int, int, int, int]:
-        assert rows == 20
-        if not left:
-            return (0, 0, 0, 1)
-        epoch, first, count, stride = left.pop(0)
-        if count > most:
-            left.insert(0, (epoch, first + most, count - most, stride))
-        return (epoch, first, min(count, most), stride)
-
-    seen = train_all(feed_of(cache, next_rows=lease, epochs=1))
-    assert sorted(place for step in seen for place in step) == sorted(map(cache.place, range(20)))
 
 
 # ---- memory

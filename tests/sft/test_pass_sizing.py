@@ -7,6 +7,8 @@ from types import SimpleNamespace
 import pytest
 import torch
 
+from yeto.backends.torch._context_parallel import SplitSequence
+from yeto.backends.torch.autoscale import MicroBatches
 from yeto.backends.torch.cpu import Cpu
 from yeto.backends.torch.trainer import TorchTrainer
 from yeto.errors import YetoError
@@ -95,3 +97,11 @@ def test_a_memory_limit_gives_a_cpu_an_estimate(make_trainer):
     weights, passes = train(make_trainer("--memory-limit=1MB", gpu=None))
     torch.testing.assert_close(weights, train(unlimited)[0])
     assert len(passes) > 1 and max(layers for _, layers in passes) > 0
+
+
+def test_a_split_pass_counts_towards_the_passes_that_ranks_must_share():
+    group, row = SimpleNamespace(size=2), SimpleNamespace(tokens=8)
+    split, filler = SplitSequence(row, group, 0), SimpleNamespace(without_targets=lambda: "empty")
+    passes = MicroBatches(1, lambda rows: filler, together=True)
+    assert list(passes.batches([row, split], most=[row, split])) == [filler, filler]
+    assert list(passes.batches([split], most=[row, split])) == ["empty", filler]

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from shared.models.chat_fixtures import make_model, talk, write_rows
 
-from yeto._core.flags import TrainingRequest, automatic_training, kind_of
-from yeto.learner.dataset import open_dataset
+from yeto._core.flags import TrainingFacts, automatic_training
+from yeto.learner.dataset import open_dataset, plan
 from yeto.learner.options import parse
-from yeto.learner.token_data import choose_step_plan
+from yeto.learner.token_data import text_training
 
 DOCS = Path(__file__).parents[2] / "docs"
 LLAMA_70B = {
@@ -56,16 +56,11 @@ RECIPES = [
 ]
 
 
-def choose(job, tuning, billions, hidden_size, examples=10**5, **facts):
-    request = TrainingRequest()
-    request.follows_published_recipes = True
-    request.is_full_tuning = tuning == "full"
-    request.parameters = billions * 1e9
-    request.hidden_size = hidden_size
-    request.examples = examples
-    for name, value in facts.items():
-        setattr(request, name, value)
-    return automatic_training(kind_of(job, ""), request)
+def choose(job, tuning, billions, hidden_size, examples=10**5, batch=None, beta=0.1):
+    flags = {"training_mode": job, "tuning": tuning.lower(), "beta": str(beta)}
+    flags |= {"batch_examples": str(batch)} if batch else {}
+    facts = TrainingFacts(examples, hidden_size=hidden_size, parameters=billions * 1e9)
+    return automatic_training(flags, facts)
 
 
 def test_the_table_covers_each_job_and_tuning_from_1b_to_70b():
@@ -124,37 +119,19 @@ def inputs(tmp_path_factory):
 def training_of(folder, model, flags):
     paths = "--model", folder / model, "--data", folder / "rows.jsonl", "--cache-dir", folder / "c"
     options = parse([*map(str, paths), "--check", *flags.split()])
-    return choose_step_plan(options, open_dataset(options), options.packing != "off")
+    dataset = open_dataset(options)
+    return text_training(options, dataset, plan(options, dataset))
 
 
 @pytest.mark.parametrize(
     "fleet", ["", "--seats 2 --exchange gradients", "--seats 2 --exchange weights"]
 )
-def test_full_tuning_of_a_large_model_gets_the_low_rate_on_any_fleet_since_recipe_5(inputs, fleet):
+def test_full_tuning_of_a_large_model_gets_the_low_rate_on_any_fleet(inputs, fleet):
     def rate(flags):
         return training_of(inputs, "large", f"--tuning full {fleet} {flags}").options.inner_lr
 
     assert rate("") == pytest.approx(1e-6, rel=0.15)
-    assert rate("--recipe-version 4") >= 1e-5
     assert rate("--lr 3e-5") == 3e-5
-
-
-@pytest.mark.parametrize(
-    ("flags", "advice"),
-    [
-        ("", "--batch-examples 8"),
-        ("--ranks 2", "--batch-examples 16"),
-        ("--packing off", None),
-        ("--batch-examples 8", None),
-    ],
-)
-def test_trls_batch_flags_get_a_warning_if_packing_changes_their_meaning(inputs, flags, advice):
-    typed = "--micro-batch-size 2"
-    if "--batch-examples" not in flags:
-        typed += " --gradient-accumulation-steps 4"
-    training = training_of(inputs, "small", f"--seq-len 256 {typed} {flags}")
-    found = [line for line in training.warnings() if "In TRL" in line]
-    assert [line[-len(advice or "") :] for line in found] == ([advice] if advice else [])
 
 
 def test_the_plan_names_the_warmup_that_axolotl_would_take(inputs):

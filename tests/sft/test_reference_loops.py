@@ -43,6 +43,7 @@ class Case(NamedTuple):
     resumed: bool = False
     batch: int | None = None
     lr: float | None = None
+    micro_batch: int | None = None  # Then the batch is given as in TRL.
 
     def flags(self):
         values = {
@@ -51,7 +52,9 @@ class Case(NamedTuple):
             "warmup-steps": self.warmup_steps,
             "lora-dropout": self.dropout,
             "epochs": self.epochs,
-            "batch-examples": self.batch,
+            "batch-examples": not self.micro_batch and self.batch,
+            "micro-batch-size": self.micro_batch,
+            "gradient-accumulation-steps": self.micro_batch and self.batch // self.micro_batch,
             "lr": self.lr,
         }
         return [f"--{name}={value}" for name, value in values.items() if value]
@@ -64,7 +67,7 @@ def cases(precisions, schedules):
 
 
 SCHEDULES = [("cosine", None), ("linear", 2), ("wsd", None), ("constant", 3)]
-QUICK = cases(("fp32", "fp16"), SCHEDULES[:2])
+QUICK = [*cases(("fp32", "fp16"), SCHEDULES[:2]), Case(batch=6, micro_batch=2)]
 WIDE = cases(("fp32", "fp16", "bf16"), SCHEDULES)
 
 

@@ -8,16 +8,17 @@ import shutil
 import signal
 from collections import Counter
 from contextlib import closing
+from statistics import fmean
 
 import pytest
 import torch
 from shared.models.chat_fixtures import make_model, talk, write_rows
 from transformers import AutoModelForCausalLM
 
-from yeto._core.flags import TrainingRequest, automatic_training, kind_of
+from yeto._core.flags import TrainingFacts, automatic_training
+from yeto.errors import YetoError
 from yeto.learner.cli import main
-from yeto.learner.data.fixed_feed import Ranges
-from yeto.learner.data.fixed_training import with_min_micro_batch
+from yeto.learner.data.feed import Ranges
 from yeto.learner.dataset import open_dataset
 from yeto.learner.options import parse
 from yeto.learner.process.signals import SIGNALS
@@ -58,11 +59,10 @@ def rows_of(step):
     return sorted(row for one in step.bins for row in one.rows)
 
 
-def choose(mode="sft", **facts):
-    request = TrainingRequest()
-    for name, value in facts.items():
-        setattr(request, name, value)
-    return automatic_training(kind_of(mode, ""), request)
+def choose(mode="sft", examples=100_000, hidden_size=0, **flags):
+    flags["model_kind" if mode == "diffusion" else "training_mode"] = mode
+    facts = TrainingFacts(examples, hidden_size=hidden_size, sequences=examples / 4)
+    return automatic_training({name: str(value) for name, value in flags.items()}, facts)
 
 
 @pytest.mark.parametrize(
@@ -81,32 +81,29 @@ def choose(mode="sft", **facts):
 def test_the_data_decides_batch_and_epochs(mode, examples, batch, epochs):
     choice = choose(mode, examples=examples)
     assert (choice.batch, choice.epochs) == (batch, epochs)
-    assert choice.steps == math.ceil(examples * epochs / batch)
 
 
 def test_the_rate_is_the_published_one_at_its_batch():
     assert choose(examples=100_000, hidden_size=2000).lr == 5e-4
-    assert choose(examples=100_000, hidden_size=2000, is_full_tuning=True).lr == 5e-5
-    assert choose(examples=100_000, hidden_size=2000, sequences=25_000, batch=32).lr == 5e-4
+    assert choose(examples=100_000, hidden_size=2000, tuning="full").lr == 5e-5
+    assert choose(examples=100_000, hidden_size=2000, global_batch_size=32).lr == 5e-4
 
 
-def test_a_width_that_the_config_leaves_out_sets_the_rate_since_recipe_5(inputs, tmp_path):
+def test_a_width_that_the_config_leaves_out_sets_the_rate(inputs, tmp_path):
     model = shutil.copytree(inputs[1], tmp_path / "model")
 
-    def rate(version, **config):
+    def rate(**config):
         (model / "config.json").write_text(json.dumps({"model_type": "gpt2", **config}))
-        flags = f"--recipe-version {version}"
-        return data_of(["--model", str(model), *inputs[2:]], flags).training.options.inner_lr
+        return data_of(["--model", str(model), *inputs[2:]], "").training.options.inner_lr
 
-    assert rate(5) == rate(5, n_embd=768) == rate(4, n_embd=768)
-    assert rate(4) == rate(4, n_embd=4096) < rate(5)
+    assert rate() == rate(n_embd=768) > rate(n_embd=4096)
 
 
 @pytest.mark.parametrize("mode", ["sft", "dpo", "kto", "diffusion"])
 def test_the_automatic_rate_follows_the_batch_and_a_given_one_does_not(mode):
-    small, large = (choose(mode, examples=10**5, batch=batch).lr for batch in (8, 128))
+    small, large = (choose(mode, batch_examples=batch).lr for batch in (8, 128))
     assert large / small == pytest.approx(2, rel=0.05)
-    assert choose(mode, examples=10**5, batch=8, lr=0.125).lr == 0.125
+    assert choose(mode, batch_examples=8, inner_lr=0.125).lr == 0.125
 
 
 @pytest.mark.parametrize("batch", ["", "--batch-examples 13", "--global-batch-size 3"])
@@ -129,15 +126,63 @@ def test_a_batch_in_examples_has_that_many_whatever_the_packing(inputs, packing)
     assert max(one.tokens for step in steps for one in step.bins) <= 128
 
 
-def test_packed_epochs_have_each_row_once_and_equally_many_positions(inputs):
-    for seed in range(8):
-        flags = f"--epochs 12 --seq-len 128 --grad-accum 1 --pack-lookahead 1 --seed {seed}"
-        data = data_of(inputs, flags)
-        steps, size = steps_of(data), data.training.survey["bins"]
-        assert all(0 < one.tokens <= 128 for step in steps for one in step.bins)
-        for epoch in range(12):
-            rows = [row for step in steps[epoch * size :][:size] for row in rows_of(step)]
-            assert Counter(rows) == Counter(range(ROWS))
+@pytest.mark.parametrize("flag", ["--global-batch-size 3", "--batch-tokens 700"])
+def test_a_batch_in_sequences_or_tokens_gets_as_many_tokens_in_examples(inputs, flag):
+    steps = steps_of(data_of(inputs, f"--epochs 8 --seq-len 256 {flag}"))[:-1]
+    assert len({len(rows_of(step)) for step in steps}) == 1
+    assert fmean(step.work.tokens for step in steps) == pytest.approx(730, rel=0.1)
+
+
+@pytest.mark.parametrize(
+    ("fleet", "devices"),
+    [("", 1), ("--ranks 2", 2), ("--ranks 2 --seats 3 --exchange gradients", 6), ("--seats 2", 2)],
+)
+def test_micro_batch_and_accumulation_count_examples_as_in_trl(inputs, fleet, devices):
+    data = data_of(inputs, f"--micro-batch-size 2 --gradient-accumulation-steps 4 {fleet}")
+    assert data.training.batch == 2 * 4 * devices
+    with closing(data.feed((0, 1), None)) as feed:  # A pass takes --micro-batch-size of these.
+        assert {len(one.rows) for one in feed.next().bins} == {1}
+
+
+def train_all(feed, steps=10**6):
+    """The rows of each step, and what the syncer is told of them."""
+    rows, told = [], []
+    with closing(feed):
+        while len(rows) < steps and (step := feed.next()):
+            rows.append(rows_of(step))
+            told += feed.done(step, skipped=False) or []
+    return rows, told
+
+
+@pytest.mark.parametrize("threads", [0, 2])
+def test_islands_that_merge_weights_share_the_rows_and_resume(inputs, threads):
+    data, trained = data_of(inputs, f"--epochs 3 --seats 3 --loader-threads {threads}"), Counter()
+    for seat in range(3):
+        whole, _ = train_all(data.feed((seat, 3), None))
+        first, rest = (data.feed((seat, 3), None) for _ in range(2))
+        begun, _ = train_all(first, steps=5)
+        rest.restore(first.cursor())
+        assert begun + train_all(rest)[0] == whole and len(whole) == data.training.steps
+        trained.update(row for step in whole for row in step)
+    assert trained == dict.fromkeys(range(ROWS), 3)
+    with pytest.raises(YetoError, match="different data order"):
+        data.feed((0, 3), None).restore(first.cursor())
+
+
+def test_leased_rows_are_asked_for_again_when_all_are_trained(inputs):
+    """What another island has lost comes when this one has nothing left."""
+    grants = [(0, 30), (0, 0), (30, ROWS - 30)]
+
+    def lease(rows, most):
+        assert rows == ROWS
+        first, count = grants.pop(0) if grants else (0, 0)
+        if count > most:
+            grants.insert(0, (first + most, count - most))
+        return 0, first, min(count, most), 1
+
+    rows, told = train_all(data_of(inputs, "--seats 2 --batch-examples 6").feed((0, 2), lease))
+    assert sorted(row for step in rows for row in step) == list(range(ROWS))
+    assert Ranges((first, first + count) for _, first, count, _ in told).pairs == [(0, ROWS)]
 
 
 def test_ranks_get_similar_shares_of_a_step(inputs):
@@ -149,10 +194,10 @@ def test_ranks_get_similar_shares_of_a_step(inputs):
 def test_an_island_takes_a_part_of_its_share_at_once_and_more_if_its_gpus_need_it(inputs):
     flags = "--batch-examples 64 --exchange gradients --seats 2 --ranks 2 --micro-batch-size 1"
     training = data_of(inputs, f"--epochs 1 {flags}").training
-    assert training.samples_at_once == 4
+    assert training.at_once == 4
     # A rank's share of 16 is never exceeded, and 7 at a time would make it 21.
-    raised = [with_min_micro_batch(training, per_rank) for per_rank in (1, 7, 100)]
-    assert [one.samples_at_once for one in raised] == [4, 16, 32]
+    raised = [training.with_min_micro_batch(per_rank) for per_rank in (1, 7, 100)]
+    assert [one.at_once for one in raised] == [4, 16, 32]
 
 
 def test_an_island_continues_with_the_positions_that_a_fleet_left(inputs):
@@ -161,7 +206,7 @@ def test_an_island_continues_with_the_positions_that_a_fleet_left(inputs):
         trained = dice.sample(range(2 * ROWS), dice.randrange(2 * ROWS))
         with closing(data.feed((0, 1), None)) as feed:
             rows = Ranges((at, at + 1) for at in trained).by_epoch(ROWS)
-            feed.go_on(feed.cursor_after(rows), positions=True)
+            feed.restore(feed.cursor_after(rows))
             while step := feed.next():
                 trained += step.positions
                 feed.done(step, skipped=False)

@@ -54,7 +54,7 @@ def train_reference(islands, full, muon):
     """Transformers, PEFT and PyTorch's optimizers on Yeto's tokens, order and first values.
     Returns the weights before and after, and the gradient norms."""
     options = parse([*text_inputs(islands), "--check", f"--cache-dir={islands.folder}/cache"])
-    order = plan(options, open_dataset(options), packing=False)
+    order = plan(options, open_dataset(options))
     model = AutoModelForCausalLM.from_pretrained(islands.model, dtype=torch.float32)
     if not full:
         model = get_peft_model(model, LoraConfig(r=16, lora_alpha=32, target_modules="all-linear"))
@@ -73,7 +73,7 @@ def train_reference(islands, full, muon):
     norms = []
     for step in range(STEPS):
         model.zero_grad()
-        batch = order.next(BATCH)
+        batch = order.at(range(step * BATCH, (step + 1) * BATCH))
         for row in batch:
             ids = torch.tensor(row.ids[None]).long()
             labels = ids.masked_fill(torch.tensor(row.weights == 0), -100)

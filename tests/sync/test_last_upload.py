@@ -29,7 +29,7 @@ NOTICED = """
 import os, signal, time
 from yeto.backends.torch.optimizer import Optimizer
 from yeto.backends.torch.trainer import TorchTrainer
-from yeto.learner.data.fixed_feed import FixedFeed
+from yeto.learner.data.feed import Feed
 from yeto.learner.snapshots.snapshot import Writer
 
 def before_call(owner, name, number, action):
@@ -52,7 +52,7 @@ if os.environ["FAULT"] == "endless step":
     before_call(TorchTrainer, "step", 6, notice)
     before_call(TorchTrainer, "step", 6, lambda: before_call(Optimizer, "apply", 1, hang))
 else:
-    before_call(FixedFeed, "next", 6, notice)
+    before_call(Feed, "next", 6, notice)
     before_call(Writer, "_write", 1, hang)
 TRAINER = TorchTrainer
 """

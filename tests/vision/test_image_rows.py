@@ -193,7 +193,7 @@ def test_packed_rows_keep_whole_images_when_they_are_cut(model, flags, dataset, 
     mixed = cut = False
     chosen = options(model, *flags, f"--overlong={overlong}")
     for length in range(19 if overlong == "left" else 60, 250, 7):
-        for one in plan(replace(chosen, seq_len=length), dataset, packing=True).next(100):
+        for one in dataset.with_images(plan(replace(chosen, seq_len=length), dataset).packed()):
             is_image = one.ids == dataset.processor.token_id
             counts = np.add.reduceat(is_image, one.cu_seqlens[:-1], dtype=int).tolist()
             assert counts == [sum(image.tokens for image in row) for row in one.images]

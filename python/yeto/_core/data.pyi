@@ -105,7 +105,7 @@ class Bin:
         """Rows of the cache, in the order of the sequence. A pair has two, the chosen first."""
     @property
     def positions(self) -> list[tuple[int, int]]:
-        """Of each sample: its epoch, and its position in that epoch's order over all islands."""
+        """Of each sample: its epoch, and its position in that epoch's shuffled examples."""
     @property
     def tokens(self) -> int: ...
     @property
@@ -126,14 +126,8 @@ class Bin:
     def cu_seqlens(self) -> NDArray[np.int32]:
         """Where samples begin, and the end."""
 
-def padded(bins: Sequence[Bin], multiple: int = 8) -> dict[str, Any]:
-    """Bins of one plan as rows of equal length, a multiple of `multiple`, with 0 after their ends.
-
-    {"ids", "weights", "position_ids": arrays [bins, length], "lengths": [tokens]}
-    """
-
 class Plan:
-    """The bins an island trains, one after the other; the same for equal arguments everywhere."""
+    """The order of the examples, which is the same everywhere for equal arguments."""
 
     def __init__(
         self,
@@ -142,33 +136,24 @@ class Plan:
         seed: int,
         seq_len: int,
         overlong: str = "drop",
-        packing: bool = True,
-        lookahead: int = 64,
         batch: int = 1,
-        weights: Sequence[float] | None = None,
-        repeats: Sequence[int] | None = None,
+        weights: Sequence[float] = (),
+        repeats: Sequence[int] = (),
         epoch_rows: int = 0,
-        seat: int = 0,
-        seats: int = 1,
-        epochs: float = 1,
         validation: bool = False,
         source: int | None = None,
         strict: bool = False,
-        next_rows: Callable[[int, int], tuple[int, int, int, int]] | None = None,
-        bin_tokens: int = 0,
     ) -> None:
         """Applies the length policy and prepares the order. Raises `DataError`.
 
-        `overlong` is a value of that flag. `batch`: bins of a step, over all ranks of
-        the island; only without `packing`, where these get similar lengths. Per source `weights`
-        are shares of the samples drawn, `epoch_rows` of them an epoch; or `repeats` its visits per
-        epoch. `epochs` 0: without end. `validation`: the held-out rows instead of the others;
-        `source`: only one. `strict` refuses data of which a row has to leave. `next_rows` is
-        `Boundary.request_rows` where the syncer leases positions; without it the island has those
-        that leave `seat` when divided by `seats`. With several ranks each must return the same.
-        With `bin_tokens` a bin is filled only up to so many tokens; without `packing` it then holds
-        samples of similar lengths, whose padding counts too.
+        `overlong` is a value of that flag. Each `batch` consecutive positions get similar lengths.
+        Per source `weights` are shares of the samples drawn, `epoch_rows` of them an epoch; or
+        `repeats` its visits per epoch. `validation`: the held-out rows instead of the others;
+        `source`: only one. `strict` refuses data of which a row has to leave.
         """
+    @property
+    def tokens(self) -> int:
+        """Of the first epoch."""
     @property
     def rows(self) -> int:
         """Positions of an epoch, over all islands."""
@@ -184,46 +169,13 @@ class Plan:
         20 as FILE:ROW])}} with the rules too-long, answer-too-long, prompt-too-long, no-target
         and equal-answers.
         """
-    def survey(self, epoch: int = 0) -> dict[str, Any]:
-        """What one whole epoch gives if a single island trains it.
-
-        {"bins", "samples", "tokens", "targets", "fill": tokens over places, "padding_share",
-        "samples_min", "samples_median", "samples_max": in a bin, "bins_least": no packing has less}
-        """
-    def next(self, bins: int) -> list[Bin]:
-        """The next bins; fewer only at the end, none after it.
-
-        May run ahead of the training. Calls `next_rows`, so it belongs to the thread that trains.
-        With `next_rows` there may be more after an end, when another island has lost rows: it is
-        over when this gives none and every bin is done.
-        """
     def at(self, positions: Sequence[int]) -> list[Bin]:
-        """What `FixedOrder` has at these positions, which count through all epochs."""
+        """The example at each of these positions, which count through all epochs."""
+    def packed(self, lookahead: int = 64) -> list[Bin]:
+        """The first epoch in packed sequences of `seq_len` tokens."""
     @staticmethod
     def regroup(bins: Sequence[Bin], capacity: int, packing: bool, multiple: int) -> list[Bin]:
-        """The same examples in other sequences; see data/plan/fixed_order.h."""
-    def done(self, bins: int, skipped: bool = False) -> list[tuple[int, int, int, int]]:
-        """A step on the oldest `bins` bins that are not done has ended.
-
-        Returns their positions (epoch, first, count, stride), for `Boundary.step`. A step that was
-        `skipped` adds no tokens.
-        """
-    @property
-    def steps(self) -> int:
-        """Done so far, also before the last restore(); so are `bins`, `tokens` and `targets`."""
-    @property
-    def bins(self) -> int: ...
-    @property
-    def tokens(self) -> int: ...
-    @property
-    def targets(self) -> int: ...
-    def state(self) -> bytes:
-        """The cursor. Bins that were given and are not done come first after a restore."""
-    def restore(self, state: bytes, positions: bool = True) -> None:
-        """Continues from a cursor; before the first next(). Raises `DataError` for another plan's.
-
-        `positions` False: only the counters, for an island whose positions are leased anew.
-        """
+        """The same examples in other sequences; see data/plan/plan.h."""
 
 def read_table(path: bytes, known: list[str]) -> tuple[list[tuple[int, str, str]], list[str]]:
     """Each row's number, JSON and problem, and notes about the file. Raises `DataError`."""

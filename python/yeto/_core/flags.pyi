@@ -35,37 +35,32 @@ class JobKind:
     objective: str
     scoring_passes: int
     sequences: int
-    lora_lr: float
-    full_lr: float
     def has(self, field: str) -> bool:
         """Whether its runs have a value for this flag: one of its own, or one of SFT."""
 
-class TrainingRequest:
+class TrainingFacts:
     """See src/yeto/config/auto_training.h."""
 
-    is_full_tuning: bool
-    is_muon: bool
-    is_orpo: bool
-    hidden_size: float
-    examples: int
-    sequences: int
-    batch: int | None
-    min_batch: int
-    conventions: str
-    epochs: float | None
-    lr: float | None
-    follows_published_recipes: bool
-    parameters: float
-    beta: float
+    def __init__(
+        self,
+        examples: float = 1,
+        tokens: float = 1,
+        seq_len: float = 1,
+        sequences: float = 1,
+        hidden_size: float = 0,
+        parameters: float = 0,
+        islands: float = 1,
+        ranks: float = 1,
+        merges_weights: bool = False,
+    ) -> None: ...
 
 class TrainingChoice:
     batch: int
     epochs: float
     lr: float
-    samples: int
-    steps: int
+    weight_decay: float
 
-def automatic_training(kind: JobKind, request: TrainingRequest) -> TrainingChoice: ...
+def automatic_training(flags: dict[str, str], facts: TrainingFacts) -> TrainingChoice: ...
 def kind_of(training_mode: str, model_kind: str) -> JobKind: ...
 def learner_flags() -> list[tuple[str, str, bool, bool]]:
     """The fields of `yeto.learner.options.Flag` for each row."""

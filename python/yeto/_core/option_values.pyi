@@ -42,7 +42,7 @@ class OptionValues:
     min_global_batch_size: int | None
     loader_threads: int
     optimizer: Literal["adamw", "adamw-8bit", "sgd", "muon"]
-    inner_lr: float
+    inner_lr: Any
     lr_scale: float | None
     weight_decay: float
     betas: tuple[float, float]
@@ -80,7 +80,7 @@ class OptionValues:
     tokens: int | None
     local_steps: int | None
     eval_rows: int
-    eval_every: float
+    eval_every: Any
     early_stop: EarlyStop | None
     eval_worker: bool
     keep_best: bool

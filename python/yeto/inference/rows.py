@@ -299,8 +299,8 @@ class _ModelReader(Reader):
         indices: list[int] = list(range(data.cache.rows))
         if self._held_out:
             options = replace(self._options, seq_len=max(8, data.cache.longest))
-            bins = plan(options, data, False, validation=True).next(data.cache.rows)
-            indices = sorted(index for one in bins for index in one.rows)
+            heldout = plan(options, data, validation=True)
+            indices = sorted(row for one in heldout.at(range(heldout.rows)) for row in one.rows)
         examples = (Example(data, index, *data.cache.row(index)) for index in indices)
         return [list(row) for _, row in groupby(examples, lambda one: one.place)]
 

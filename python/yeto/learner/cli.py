@@ -104,9 +104,13 @@ def exit_code_of(run: Callable[[], int]) -> int:
 
 def run_check(options: Options) -> str:
     """What --check prints: the backend's report as one JSON object."""
+    from yeto.learner.automatic import with_saved_values
     from yeto.learner.checks.backend import load_backend
     from yeto.learner.checks.capabilities import trainer_of
+    from yeto.learner.snapshots.checkpointer import saved_flags
 
+    if not (options.is_rl or options.is_new_run):
+        options = with_saved_values(options, saved_flags(options))
     missing = _missing_framework(options)
     if options.is_rl:
         report = import_module(options.kind.check).check(options)

@@ -1,16 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The rows of a run: their token cache, made or found, and the plans over it."""
+"""The rows of a run: their token cache, made or found, and the order of its examples."""
 
 import json
-import math
 import os
 import sys
-from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from yeto._core.data import Plan
 from yeto.errors import YetoError
 from yeto.learner.checks.capabilities import require
 from yeto.learner.options import Options
@@ -21,7 +20,6 @@ from yeto.text.processor import ImageInput, ImageProcessor
 from yeto.text.tokenizer import optional_json
 
 _LISTED = 3
-FULL_GRAD_ACCUM = 4  # What --grad-accum auto is for a large data set.
 
 
 @dataclass(frozen=True)
@@ -61,6 +59,13 @@ class Dataset:
             self.images.stored_input(key, size, partial(self.cache.image_file, row, number))
             for number, (key, size) in enumerate(self.cache.row_images(row))
         ]
+
+    def with_images(self, sequences: list[Any]) -> list[Any]:
+        """Gives each sequence the `images` of each of its rows, if the data has any."""
+        if self.images:
+            for one in sequences:
+                one.images = [self.row_images(row) for row in one.rows]
+        return sequences
 
     @property
     def heldout_rows(self) -> int:
@@ -174,87 +179,22 @@ def open_dataset(options: Options, model_folder: Path | None = None) -> Dataset:
     )
 
 
-class _PlanWithImages:
-    """A `Plan` whose bins have `images`: those of each of their rows. No cut loses one."""
-
-    def __init__(self, rows: Any, data: Dataset) -> None:
-        self._rows, self._data = rows, data
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._rows, name)
-
-    def next(self, bins: int) -> list[Any]:
-        made: list[Any] = self._rows.next(bins)
-        for one in made:
-            one.images = [self._data.row_images(row) for row in one.rows]
-        return made
-
-
 def plan(
-    options: Options,
-    data: Dataset,
-    packing: bool,
-    *,
-    batch: int = 1,
-    share: tuple[int, int] = (0, 1),
-    leases: Callable[[int, int], tuple[int, int, int, int]] | None = None,
-    validation: bool = False,
-    source: int | None = None,
-    sequence_tokens: int = 0,
-) -> Any:
-    """What is trained, in order: the rows of (seat, seats), or those that are leased. With
-    `validation` the held-out rows, all of them once; with `source` those of one source only."""
-    from yeto._core.data import Plan
-
-    seat, seats = share
+    options: Options, data: Dataset, *, validation: bool = False, source: int | None = None
+) -> Plan:
+    """The order of the training examples. With `validation` that of the held-out ones, each once;
+    with `source` those of one source only."""
     options = data.with_length(options)
-    rows = Plan(
+    return Plan(
         data.cache,
         seed=0 if validation else options.seed,
         seq_len=options.seq_len,
         overlong=options.overlong,
-        packing=packing,
-        lookahead=options.pack_lookahead,
-        batch=batch,
-        bin_tokens=sequence_tokens,
-        seat=seat,
-        seats=seats,
-        epochs=1 if validation or options.epochs == "auto" else options.epochs or 0,
         validation=validation,
         strict=not validation and "strict" in options.recipe,
         source=source,
-        next_rows=leases,
         **({} if validation else data.mixture(options.epoch_rows)),
     )
-    return _PlanWithImages(rows, data) if data.images else rows
-
-
-def step_bins(options: Options, survey: dict[str, Any]) -> int:
-    """Bins of a step on all ranks; what has fewer than that trains with what there is. `survey` is
-    that of a plan."""
-    wanted = (
-        (options.micro_batch_size or 1) * (options.grad_accum or FULL_GRAD_ACCUM) * options.ranks
-    )
-    if options.batch_tokens is not None:
-        wanted = -(-options.batch_tokens * survey["bins"] // survey["tokens"])
-    if options.global_batch_size is not None:
-        wanted = -(-options.global_batch_size // options.seats)
-    return int(max(1, min(wanted, survey["bins"] // options.seats)))
-
-
-def planned_steps(options: Options, survey: dict[str, Any], size: int) -> int | None:
-    """Steps of `size` bins that an island will make, nearly; None where only the syncer ends the
-    run."""
-    limits = []
-    if options.local_steps is not None:
-        limits.append(options.local_steps)
-    if options.epochs is not None:
-        bins = math.ceil(options.epochs * max(1, survey["bins"] / options.seats))
-        limits.append(-(-bins // size))
-    if options.tokens is not None:
-        of_step = survey["tokens"] / survey["bins"] * size * options.seats
-        limits.append(math.ceil(options.tokens / of_step))
-    return min(limits, default=None)
 
 
 def check_share(options: Options, rows: int) -> None:

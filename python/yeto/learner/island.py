@@ -10,12 +10,10 @@ from typing import Any
 
 from yeto._reports import FinalReport, ReadyReport
 from yeto.errors import YetoError
-from yeto.learner.batches import Feed
+from yeto.learner.automatic import with_chosen_values, with_saved_values
 from yeto.learner.checks.backend import load_backend
-from yeto.learner.data.fixed_training import FixedTraining
-from yeto.learner.data.step_size import StepSize
+from yeto.learner.data.feed import Feed
 from yeto.learner.evaluation.evaluator import Evaluator
-from yeto.learner.evaluation.interval import evaluation_interval
 from yeto.learner.evaluation.joint_evaluation import JointEvaluation
 from yeto.learner.evaluation.samples import SampleGrids
 from yeto.learner.exchange.base import IslandExchange
@@ -43,11 +41,10 @@ from yeto.learner.snapshots.checkpointer import (
     exchange_in,
     load_trainer,
     resume_event,
-    saved_batch,
+    saved_flags,
 )
 from yeto.learner.snapshots.recipe import contract
 from yeto.learner.snapshots.snapshot import State
-from yeto.learner.token_data import TokenData
 from yeto.learner.trainer import Score, Trainer
 from yeto.learner.training.loop import TrainingLoop
 from yeto.learner.training.parts import TrainingParts
@@ -57,6 +54,7 @@ from yeto.learner.versions.agenda import Agenda
 from yeto.learner.versions.duties import VersionDuties
 from yeto.learner.versions.publish import describe_trained, publish_trained
 from yeto.learner.versions.saved import SavedVersions
+from yeto.migrate.batches import upgrade_cursor
 
 _EXCHANGES: dict[ExchangeMode, type[IslandExchange]] = {
     ExchangeMode.WEIGHTS: WeightExchange,
@@ -79,6 +77,7 @@ def run_island(options: Options, arguments: Sequence[str] = ()) -> int:
         options = replace(options, epochs="auto")  # alone nobody else would end the run
 
     def train(options: Options, process: Process) -> None:
+        options = with_saved_values(options, process.ranks.share(saved_flags(options)))
         log.info(f"loading model {options.model} and the data")
         island = Island(options, backend(options, process.ranks), process)
         gc.freeze()  # libraries and model stay: looking through them would hold up a step
@@ -93,7 +92,7 @@ class Island:
     """One island's run once everything is loaded. Each method is called once, in this order."""
 
     def __init__(self, options: Options, trainer: Trainer, process: Process) -> None:
-        self._options = options = _settle_options(options, trainer, process)
+        self._options = options = with_chosen_values(options, trainer.data.training)
         self._trainer = trainer
         self._parameters = trainer.parameters()
         self._ranks, self._stop, self._metrics = process.ranks, process.stop, process.metrics
@@ -108,7 +107,7 @@ class Island:
         self._checkpointer = checkpointer_for(options, self._ranks, self._digests, self._parameters)
         self._evaluator = self._make_evaluator() if trainer.data.heldout else None
         self._grids = self._make_grids() if options.is_diffusion and options.sample_prompt else None
-        # The schedule counts the samples of the feed, which opens only after the join.
+        # The schedule counts the examples of the feed, which opens only after the join.
         schedule = make_schedule(options, trainer, lambda: self._state.feed)
         agenda = Agenda(options, self._evaluator, self._make_versions())
         self._state: TrainingState = TrainingState(options, trainer, schedule, agenda)
@@ -135,9 +134,6 @@ class Island:
         if facts := snapshot.facts:  # Otherwise it has only weights.
             self._state.restore(facts)
             self._saved_session = exchange_in(snapshot)
-            sequences = facts.get("bins_per_step")
-            if sequences and not isinstance(trainer.data.training, FixedTraining):
-                trainer.data.keep_step_size(StepSize(sequences, facts.get("sequence_tokens", 0)))
 
     def _set_reference(self, snapshot: State | None) -> None:
         adapter = starting_adapter(self._options, self._parameters, snapshot)
@@ -229,12 +225,11 @@ class Island:
         options, data, state = self._options, self._trainer.data, self._state
         leases = self._exchange.leases(ready)
         share = (ready.seat % options.seats, options.seats)
-        if state.cursor is not None and isinstance(data, TokenData) and options.packing == "auto":
-            data.keep_packing(state.cursor, share)
         feed = data.feed(share, leases)
         self._exchange.catch_up(ready, feed)
-        if state.cursor is not None:
-            feed.go_on(state.cursor, positions=leases is None)
+        if state.cursor is not None and leases is None:
+            trained = state.counts.tokens / data.training.epoch.example_tokens
+            feed.restore(upgrade_cursor(state.cursor, feed.cursor(), trained))
         if state.counts.steps > 0:
             counts = state.counts
             self._metrics.emit(resume_event(counts.steps, counts.tokens, self._checkpointer.lost))
@@ -250,7 +245,7 @@ class Island:
         try:
             progress.say(
                 f"island {ready.seat} starts training at global step {ready.global_step}, "
-                f"{exchange.describe_batch(feed)}"
+                f"{exchange.describe_batch()}"
             )
             # In a launched run, both get the same number of epochs.
             if exchange.leases(ready) and options.epochs and options.run_dir is None:
@@ -388,20 +383,6 @@ class Island:
             self._metrics.emit(event)
             log.info(f"sample {when} training: {text}")
         return score
-
-
-def _settle_options(options: Options, trainer: Trainer, process: Process) -> Options:
-    """The options with the automatic values that follow from the data."""
-    if isinstance(trainer.data.training, FixedTraining):
-        # The automatic rate follows the batch, and a resumed run keeps its batch.
-        if batch := process.ranks.share(saved_batch(options)):
-            trainer.data.keep_step_size(batch)
-        options = replace(options, inner_lr=trainer.data.training.options.inner_lr)
-    options = replace(options, eval_every=evaluation_interval(options, trainer.data))
-    planned = trainer.data.training.options
-    return replace(
-        options, epochs=planned.epochs, seq_len=planned.seq_len, overlong=planned.overlong
-    )
 
 
 def _check_exchange(options: Options, state: State) -> None:

@@ -17,6 +17,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from yeto._core.flags import (
     LATEST_RECIPE_VERSION,
     JobKind,
+    TrainingFacts,
+    automatic_training,
     kind_of,
     learner_flags,
     max_policy_age,
@@ -69,14 +71,6 @@ class EarlyStop:
     min_delta: float
 
 
-class AutomaticRate(float):
-    """A value of --inner-lr auto, which is chosen again once the batch is known."""
-
-
-class AutomaticInterval(float):
-    """A value of --eval-every auto, which may be raised once the data is known."""
-
-
 class _DefaultLength(int):
     """A --seq-len that was not given, and so follows the data."""
 
@@ -103,7 +97,8 @@ class Options(OptionValues):
     """A frozen dataclass with one attribute per flag, such as `lora_r` for --lora-r.
 
     None means that the flag was not given, or is `auto` in place of a number. Percentages are
-    fractions. `epochs` may be "auto" until the data is known. `_derive` sets the few values that
+    fractions. `epochs` may be "auto". yeto/learner/automatic.py decides those that depend on the
+    data. `_derive` sets the few values that
     are more than the row's type.
     """
 
@@ -129,8 +124,6 @@ class Options(OptionValues):
 
     def with_recipe_version(self, version: int) -> "Options":
         """These options under the rules of `version`, with its defaults."""
-        if not recipe_has(version, "StepSizeFromData") and self.grad_accum is None:
-            return replace(self, grad_accum=4).with_recipe_version(version)
         if not recipe_has(version, "RlLowestLimitReward") and self.rl_limit_reward is None:
             return replace(self, rl_limit_reward=0.0).with_recipe_version(version)
         if not recipe_has(version, "ToolLoraTargets") and isinstance(self.lora_expert_r, str):
@@ -199,6 +192,11 @@ class Options(OptionValues):
     @property
     def exchanges_gradients(self) -> bool:
         return self.exchange_mode is ExchangeMode.GRADIENTS
+
+    @property
+    def merges_weights(self) -> bool:
+        """Whether several islands each have an optimizer of their own."""
+        return self.seats > 1 and not self.exchanges_gradients
 
     @property
     def task(self) -> str:
@@ -314,10 +312,6 @@ def _automatic_age(values: dict[str, Any], has_importance_sampling: bool) -> _Au
 
 
 def _resolve_rl_auto(values: dict[str, Any]) -> None:
-    version = int(values["recipe"].get("recipe_version", LATEST_RECIPE_VERSION))
-    is_old = not recipe_has(version, "RlLowRate")
-    if values["inner_lr"] is None and values["tuning"] == "lora" and is_old:
-        values["inner_lr"] = 3e-4
     if values["rl_max_policy_age"] is None:
         values["rl_max_policy_age"] = _automatic_age(values, has_importance_sampling=True)
     if values["epochs"] == "auto" or (values["epochs"] is None and values["rl_rounds"] is None):
@@ -325,22 +319,16 @@ def _resolve_rl_auto(values: dict[str, Any]) -> None:
 
 
 def _resolve_auto(values: dict[str, Any]) -> None:
-    """Defaults that depend on what is trained."""
-    full = values.get("tuning") == "full"
+    """The automatic values that depend only on other flags."""
     kind = kind_of(values["training_mode"], values["model_kind"])
     if kind.name == "rl":
         _resolve_rl_auto(values)
     elif values["training_mode"] != "sft":  # The mode decides what a row of the token cache is.
         values["recipe"] = values["recipe"] | {"training_mode": kind.name}
-    if values["inner_lr"] is None:
-        # Muon learns more slowly than AdamW at LoRA's usual rate.
-        is_muon = kind.name == "sft" and values["optimizer"] == "muon"
-        rate = kind.full_lr if full else 1e-3 if is_muon else kind.lora_lr
-        values["inner_lr"] = rate if kind.name == "rl" else AutomaticRate(rate)
-    if values["eval_every"] is None:
-        values["eval_every"] = AutomaticInterval(0.05)
-    if values["weight_decay"] is None:
-        values["weight_decay"] = 0.01 if full else 0.0
+    choice = automatic_training(flag_texts(values), TrainingFacts())
+    values["weight_decay"] = choice.weight_decay
+    if kind.name == "rl":
+        values["inner_lr"] = choice.lr
     if values["syncer"] is None and not values["check"]:
         values["exchange"] = None
     if values["eval_worker"]:
@@ -425,9 +413,8 @@ def parse(argv: Sequence[str] | None = None) -> Options:
         _check_syncer(values["syncer"])
     _check_seat(values)
     _resolve_auto(values)
-    rate = values["inner_lr"] * (values["lr_scale"] or 1)
-    is_automatic = isinstance(values["inner_lr"], AutomaticRate)
-    values["inner_lr"] = AutomaticRate(rate) if is_automatic else rate
+    if values["inner_lr"] is not None:
+        values["inner_lr"] *= values["lr_scale"] or 1
     if values["out_dir"] is None and values["run_dir"]:
         values["out_dir"] = f"{values['run_dir']}/islands/{values['seat'] or 0}"
     if values["out_dir"] is None:

@@ -1,27 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
 """Text as a trainer's `Data`: the token cache with the length policy and packing applied."""
 
-import base64
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 import numpy as np
 
 from yeto._core import mem
-from yeto._core.data import DataError
-from yeto.learner.batches import Feed, Leases, Step
+from yeto._core.data import Plan
+from yeto._model_config import describe
+from yeto.learner.automatic import choose_training
+from yeto.learner.batches import Leases, Step
 from yeto.learner.data.context import fit_context
-from yeto.learner.data.fixed_feed import FixedFeed
-from yeto.learner.data.fixed_training import (
-    FixedTraining,
-    choose_text_training,
-    has_fixed_batches,
-    with_published_rate,
-)
-from yeto.learner.data.step_size import ONE_EXAMPLE, StepSize, Training, plan_training
-from yeto.learner.data.text_samples import TextSamples, regroup
+from yeto.learner.data.feed import Feed
+from yeto.learner.data.text_order import TextOrder
+from yeto.learner.data.training import ONE_EXAMPLE, Epoch, Training
 from yeto.learner.dataset import Dataset, check_share, plan
 from yeto.learner.log import log
 from yeto.learner.options import Options
@@ -30,14 +25,14 @@ _SEEN = 64  # sequences that are searched for the longest ones
 _PADDED_HELDOUT_ROWS = 4  # In one batch.
 
 
-def choose_step_plan(
-    options: Options, dataset: Dataset, packing: bool, saved: StepSize | None = None
+def text_training(
+    options: Options, dataset: Dataset, rows: Plan, heldout_tokens: int = 0
 ) -> Training:
-    if has_fixed_batches(options):
-        training: Training = choose_text_training(options, dataset, packing, saved)
-    else:
-        training = plan_training(options, dataset, plan(options, dataset, packing), packing, saved)
-    return with_published_rate(training, dataset)
+    """`rows` is the `plan` of the data. Whether this island can pack changes nothing here."""
+    counts_sequences = options.global_batch_size and options.packing != "off"
+    sequences = len(rows.packed(options.pack_lookahead)) if counts_sequences else None
+    epoch, model = Epoch(rows.rows, rows.tokens), describe(dataset.model_config)
+    return choose_training(options, epoch, model, heldout_tokens, sequences).in_sequences()
 
 
 @dataclass(frozen=True)
@@ -60,66 +55,35 @@ class TokenData:
     YetoError if an island would get no example."""
 
     def __init__(self, options: Options, dataset: Dataset, packing: bool) -> None:
-        options, warnings = fit_context(options, dataset)
-        for warning in warnings:
+        options, self.length_warnings = fit_context(options, dataset)
+        for warning in () if options.check else self.length_warnings:
             log.warning(warning)
         self._options = options
         self._dataset = dataset
         self._packing = packing
-        rows = plan(options, dataset, packing)
-        self.lengths = rows.lengths
+        self.plan = plan(options, dataset)
+        self.lengths = self.plan.lengths
         check_share(options, self.lengths["samples"])
-        self.training = choose_step_plan(options, dataset, packing)
-        if tokens := self.training.size.sequence_tokens:
-            rows = plan(options, dataset, packing, sequence_tokens=tokens)
-        # Longest first, for probing how much fits into memory. A group of padded examples takes a
-        # pass of its own: with another group it would be padded to the longer one.
-        self.longest = sorted(rows.next(_SEEN), key=lambda one: one.tokens, reverse=True)
-        if tokens and not packing:
-            del self.longest[1:]
         self.heldout = self._heldout() if dataset.heldout_rows else {}
+        heldout_tokens = sum(one.work.tokens for some in self.heldout.values() for one in some)
+        self.training = text_training(options, dataset, self.plan, heldout_tokens)
+        self.longest = self._longest()
 
-    def keep_step_size(self, size: StepSize) -> None:
-        if size != self.training.size:
-            self.training = choose_step_plan(self._options, self._dataset, self._packing, size)
-
-    def keep_packing(self, cursor: str, share: tuple[int, int]) -> None:
-        """Packs exactly if the island that saved `cursor` did. The check behind `--packing auto`
-        may decide otherwise in another release or on another device."""
-        if isinstance(self.training, FixedTraining):  # Its batches are the same either way.
-            return
-        options, dataset, size = self.training.options, self._dataset, self.training.size
-        packing = not self._packing
-        rows = partial(plan, options, dataset, packing)
-        other = rows(batch=size.sequences, sequence_tokens=size.sequence_tokens, share=share)
-        try:
-            other.restore(base64.b64decode(cursor), True)
-        except DataError:  # The cursor is not one of the other kind.
-            return
-        self._packing = packing
-        self.training = plan_training(options, dataset, rows(), packing, size)
-        self.heldout = self._heldout() if dataset.heldout_rows else {}
+    def _longest(self) -> list[Any]:
+        """Some sequences, the longest first, for probing how much fits into memory. A group of
+        padded examples takes a pass of its own: with another it would be padded to the longer."""
+        epoch, tokens = self.training.epoch, self.training.sequence_tokens
+        count = min(epoch.examples, _SEEN * max(1, math.ceil(tokens / epoch.example_tokens)))
+        groups = Plan.regroup(self.plan.at(range(count)), tokens or ONE_EXAMPLE, self._packing, 1)
+        return self._dataset.with_images(groups[: 1 if tokens and not self._packing else _SEEN])
 
     def feed(self, share: tuple[int, int], leases: Leases | None) -> Feed:
-        options, dataset, size = self.training.options, self._dataset, self.training.size
-        if isinstance(self.training, FixedTraining):
-            samples = TextSamples(self.training, dataset, self._packing)
-            return FixedFeed(samples, self.training, options.loader_threads, share, leases)
-        rows = plan(
-            options,
-            dataset,
-            self._packing,
-            batch=size.sequences,
-            sequence_tokens=size.sequence_tokens,
-            share=share,
-            leases=leases,
-        )
-        threads = options.loader_threads
-        return Feed(dataset.cache, rows, size.sequences, threads, leased=leases is not None)
+        order = TextOrder(self.plan, self._dataset, self.training, self._packing)
+        return Feed(order, self.training, share, leases)
 
     def in_passes(self, sequences: Sequence[Any], tokens: int, ranks: int = 1) -> list[Any]:
         """The same examples in packed sequences of up to `tokens`, equally many for each rank."""
-        return regroup(self._dataset, sequences, tokens, True, ranks)
+        return self._dataset.with_images(Plan.regroup(sequences, tokens, True, ranks))
 
     def fullest_pass(self, tokens: int) -> list[Any]:
         """One packed sequence of long examples, with nearly so many tokens."""
@@ -142,12 +106,11 @@ class TokenData:
         return Excerpt(one.rows[:1], one.positions, *arrays, np.array([0, end]), end)
 
     def describe_memory(self, train: mem.TrainShape) -> None:
-        lengths, survey = self.lengths, self.training.survey
+        lengths = self.lengths
         train.seq_len = self._options.seq_len
-        if self._options.recipe_has("LengthFromData"):
-            train.attended_tokens = lengths["attended_tokens"]
+        train.attended_tokens = lengths["attended_tokens"]
         train.longest_row = min(lengths["longest"], self._options.seq_len)
-        train.example_tokens = survey["tokens"] / survey["samples"]
+        train.example_tokens = self.training.epoch.example_tokens
         train.target_share = lengths["sample_targets"] / lengths["sample_tokens"]
         train.image_share = (
             self._dataset.summary.get("image_tokens", 0) / self._dataset.cache.tokens
@@ -180,24 +143,16 @@ class TokenData:
         ]
 
     def _describe_sequences(self) -> str:
-        survey, tokens = self.training.survey, self.training.size.sequence_tokens
-        count, each = f"{survey['bins']:,}", f"median {survey['samples_median']} examples each"
-        if tokens == ONE_EXAMPLE:
-            return f"{count} sequences per epoch, one example each"
-        if tokens:
+        if (tokens := self.training.sequence_tokens) > ONE_EXAMPLE:
             kind = "packed sequences" if self._packing else "groups of padded examples"
-            if isinstance(self.training, FixedTraining):
-                return f"each step is computed in {kind} of up to {tokens:,} tokens"
-            return f"{count} {kind} per epoch, filled up to {tokens:,} tokens, {each}"
-        if self._packing:
-            return f"{count} packed sequences per epoch, {100 * survey['fill']:.1f} % full, {each}"
-        return f"{count} sequences per epoch, not packed"
+            return f"each step is computed in {kind} of up to {tokens:,} tokens"
+        return f"the examples of a pass are {'packed' if self._packing else 'padded'}"
 
     def _heldout(self) -> dict[str, list[Step]]:
         """At most --eval-rows held-out rows, of each source by its share; always the same ones in
         the same batches."""
         options, dataset, packing = self._options, self._dataset, self._packing
-        whole = plan(options, dataset, packing, validation=True)
+        whole = plan(options, dataset, validation=True)
         wanted, before = min(options.eval_rows, whole.rows), 0
         out: dict[str, list[Step]] = {}
         for source, count in enumerate(whole.sources):
@@ -208,10 +163,13 @@ class TokenData:
                 continue
             rows = whole
             if count < whole.rows:
-                rows = plan(options, dataset, packing, validation=True, source=source)
+                rows = plan(options, dataset, validation=True, source=source)
             bins: list[Any] = []
-            while sum(len(one.positions) for one in bins) < most and (more := rows.next(1)):
-                bins += more
+            for one in rows.packed(options.pack_lookahead) if packing else rows.at(range(most)):
+                if most > 0:
+                    bins.append(one)
+                    most -= len(one.positions)
+            bins = dataset.with_images(bins)
             size = 1 if packing else _PADDED_HELDOUT_ROWS
             batches = [Step(bins[begin : begin + size]) for begin in range(0, len(bins), size)]
             out[dataset.source_name(source)] = batches

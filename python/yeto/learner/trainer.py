@@ -16,9 +16,10 @@ import numpy as np
 
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder, open_model
-from yeto.learner.batches import Feed, Leases, Step
+from yeto.learner.batches import Leases, Step
 from yeto.learner.checks.check import check_inputs
-from yeto.learner.data.step_size import StepSize, Training
+from yeto.learner.data.feed import Feed
+from yeto.learner.data.training import Training
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
@@ -101,10 +102,7 @@ class Data(Protocol):
     """The training and held-out data of an island. `TokenData` implements it for text."""
 
     heldout: dict[str, list[Step]]  # evaluation micro-batches by source; empty if there are none
-    training: Training  # the step size, the epochs and the expected number of steps
-
-    def keep_step_size(self, size: StepSize) -> None:
-        """Makes `training` use the step size of a snapshot."""
+    training: Training  # the batch, the rate, the epochs and the expected number of steps
 
     def feed(self, share: tuple[int, int], leases: Leases | None) -> Feed:
         """The steps of island `share[0]` out of `share[1]`, or those of the leased rows."""

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.learner.automatic import resolved_flags
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.checks.capabilities import require
 from yeto.learner.log import log
@@ -162,6 +163,7 @@ def _findings(options: Options) -> dict[str, Any]:
     findings = {
         "schema": "yeto.check/1",
         **model,
+        "resolved": resolved_flags(options) | model.get("resolved", {}),
         "rows": len(prompts) + len(prompts.heldout),
         "trainable_rows": len(prompts),
         "heldout_rows": len(prompts.heldout),

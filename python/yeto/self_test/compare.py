@@ -14,7 +14,6 @@ import torch
 from yeto.backends.torch.devices import device_kind
 from yeto.errors import YetoError, first_line
 from yeto.learner.checks.backend import load_backend
-from yeto.learner.data.step_size import StepSize
 from yeto.learner.log import log
 from yeto.learner.options import Options, parse
 from yeto.learner.parameters import Parameters
@@ -23,11 +22,10 @@ from yeto.self_test.cases import SHOW_LOG, Case, Finding
 from yeto.self_test.reference import Reference
 
 _STEPS = 3
-_SEQUENCES = 4  # in a step, on all ranks together
 # With SGD an update is proportional to the gradients. AdamW would hide a wrong scale, and magnify
 # the rounding of small gradients, so it has cases of its own.
 _OPTIMIZER = "--optimizer=sgd"
-_FLAGS = ["--weight-decay=0", "--seq-len=128", "--micro-batch-size=2", "--grad-accum=4"]
+_FLAGS = ["--weight-decay=0", "--seq-len=128", "--micro-batch-size=2", "--global-batch-size=4"]
 _RATES = {"sgd": 0.1, "adamw": 1e-3, "adamw-8bit": 1e-3}
 
 
@@ -113,7 +111,6 @@ def _train(options: Options, ranks: Ranks) -> Errors:
         raise ValueError("the reference trains other tensors")
     before = _values(model, reference)[1]
     rate, found, expected = _RATES[options.optimizer], [], []
-    trainer.data.keep_step_size(StepSize(_SEQUENCES))
     with closing(trainer.data.feed((0, 1), None)) as feed:
         for _ in range(_STEPS):
             batch = feed.next()

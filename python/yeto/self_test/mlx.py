@@ -62,7 +62,7 @@ CASES = {
     "MLX NF4, bf16": ("qwen3", "--dtype bf16 --base-quantization nf4"),
 }
 # A step of SGD at rate 1 without clipping moves the values by exactly the gradient.
-_FLAGS = "--island-backend=mlx --optimizer=sgd --clip=1e9 --seq-len=128 --lora-r=8 --grad-accum=1"
+_FLAGS = "--island-backend=mlx --optimizer=sgd --clip=1e9 --seq-len=128 --lora-r=8"
 _LIMITS = {"fp32": (1e-5, 1e-3), "bf16": (5e-3, 1e-1)}  # of loss and gradient, relative
 _DIRECTIONS = 4
 _DISTANCE = 1e-7
@@ -80,7 +80,7 @@ def run_case(name: str, folder: Path) -> dict[str, str]:
     model, flags = CASES[name]
     rows = folder / ("long.jsonl" if name == _LONG else "rows.jsonl")
     line = [f"--model={folder / model}", f"--data={rows}", f"--out-dir={folder}"]
-    options = parse([*line, "--micro-batch-size=2", *_FLAGS.split(), *flags.split()])
+    options = parse([*line, "--global-batch-size=2", *_FLAGS.split(), *flags.split()])
     try:
         errors = _errors(options)
     except YetoError as error:

@@ -83,7 +83,7 @@ constexpr Hint kFlagHints[] = {
     {"full-determinism", "deterministic"},
     // Optimization.
     {"per-device-train-batch-size|batch-size|train-batch-size", "micro-batch-size",
-     "use --batch-examples, the examples of a whole step; --micro-batch-size counts packed sequences"},
+     "use --micro-batch-size for the examples of a device's pass, or --batch-examples for those of a step"},
     {"total-batch-size|total-train-batch-size|effective-batch-size", "batch-examples",
      "use --batch-examples, the number of examples in an optimizer step over all devices"},
     {"auto-find-batch-size", "micro-batch-size", "use --micro-batch-size auto (the default)"},

@@ -24,7 +24,7 @@ struct JobKind {
   std::string_view headline = "loss";                // Metrics, separated by spaces.
   std::string_view objective = {};  // What islands compare as their loss; empty: its own flags.
   double lora_lr = 1e-5, full_lr = 1e-6;  // --inner-lr auto
-  int grad_accum = 4;      // The planner's --grad-accum auto, which a large data set gets.
+  int grad_accum = 4;                     // So many full sequences in a step keep a device busy.
   int scoring_passes = 0;  // Forward passes without gradients, per token of the first epoch.
   int sequences = 1;       // Of up to --seq-len tokens each, in the longest example.
 };

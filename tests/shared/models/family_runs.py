@@ -43,7 +43,7 @@ class Run:
         line += ["--out-dir", self.out, "--device", "cpu", "--tuning", self.tuning]
         line += ["--dtype", self.dtype, "--local-steps", "3", "--warmup", "0", "--seq-len", "64"]
         line += ["--inner-lr", "0.03" if self.tuning == "lora" else "0.005"]
-        line += ["--grad-accum", "1", "--micro-batch-size", "1"]
+        line += ["--global-batch-size", "1"]
         return [*map(str, line), *more]
 
     @property

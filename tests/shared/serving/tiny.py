@@ -191,7 +191,5 @@ def memorize(base: Path, rows: list[list[dict]], *flags: str) -> Path:
         for messages in rows:
             tools = UNTIDY_TOOLS if any(one["role"] == "tool" for one in messages) else None
             print(json.dumps({"messages": messages, "tools": tools}), file=file)
-    full_batches = (
-        "--epochs=60 --lr=5e-3 --seq-len=1024 --micro-batch-size=1 --grad-accum=1".split()
-    )
+    full_batches = "--epochs=60 --lr=5e-3 --seq-len=1024 --global-batch-size=1".split()
     return train(base, data, base.parent / "adapter", *full_batches, *flags)

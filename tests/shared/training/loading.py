@@ -2,7 +2,6 @@
 """Loads a tiny model with its adapter and batches."""
 
 from collections.abc import Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -37,7 +36,9 @@ def make_options(model: Path, data: Path, *flags: str) -> Options:
 
 def rows_of(options: Options) -> list[Any]:
     """All training rows, each a bin of its own."""
-    return list(plan(replace(options, epochs=1), open_dataset(options), False).next(10_000))
+    dataset = open_dataset(options)
+    order = plan(options, dataset)
+    return dataset.with_images(order.at(range(order.rows)))
 
 
 def collate(rows: Sequence[Any]) -> Batch:

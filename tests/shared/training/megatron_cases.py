@@ -5,6 +5,7 @@ this is that process."""
 import gc
 import sys
 from contextlib import closing
+from dataclasses import replace
 from functools import cache
 from importlib import import_module
 from types import SimpleNamespace
@@ -21,7 +22,7 @@ from yeto.backends.megatron.trainer import MegatronTrainer
 from yeto.backends.torch.trainer import TorchTrainer
 from yeto.errors import YetoError
 from yeto.learner.cli import main
-from yeto.learner.data.step_size import StepSize
+from yeto.learner.data.training import Training
 from yeto.learner.options import parse
 from yeto.learner.ranks import Ranks
 
@@ -66,7 +67,12 @@ def three_steps(trainer, first):
     model = trainer.parameters()
     model.assign(list(own_rows(model, first).values()))
     found = SimpleNamespace(score=trainer.score().loss, results=[])
-    trainer.data.keep_step_size(StepSize(3))
+    options, epoch = trainer.data.training.options, trainer.data.training.epoch
+    options = replace(
+        options, batch_examples=max(3, int(2 * options.seq_len / epoch.example_tokens))
+    )
+    tokens = 0 if options.micro_batch_size else options.seq_len
+    trainer.data.training = Training(options, epoch, sequence_tokens=tokens, sequence_multiple=3)
     with closing(trainer.data.feed((0, 1), None)) as feed:
         for step in range(3):
             found.results.append(trainer.step(feed.next(), 2e-3))

@@ -144,7 +144,7 @@ class MlxTrainer(Trainer):
         self._parameters.inherited = inherited
 
     def prepare(self, emit: Callable[[dict[str, Any]], None]) -> None:
-        self.engine.fit_to_memory(self.data.longest[: self.data.training.size.sequences])
+        self.engine.fit_to_memory(self.data.longest[: self.data.training.sequences])
 
     def parameters(self) -> Parameters:
         return self._parameters

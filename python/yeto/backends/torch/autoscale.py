@@ -18,7 +18,6 @@ from yeto.backends.torch.optimizer import Optimizer
 from yeto.backends.torch.task import MicroBatch
 from yeto.errors import YetoError
 from yeto.learner.batches import Step, Work
-from yeto.learner.data.fixed_feed import FixedStep
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
 from yeto.learner.ranks import Ranks
@@ -58,7 +57,7 @@ class MicroBatches:
         """An optimizer step of all ranks, and what this one has computed, as `run` says it."""
         own = step.bins[ranks.rank :: ranks.size]
         most = step.bins[:: ranks.size] if self._together else ()
-        if isinstance(step, FixedStep):
+        if step.seed is not None:
             torch.manual_seed(step.seed + ranks.rank)
         device = kind_of(optimizer.device)
         generator = device.rng_state()

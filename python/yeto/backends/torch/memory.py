@@ -114,7 +114,7 @@ class Memory:
         return {name: size for name, size in found["terms"].items() if name != "evaluation"}
 
     def given_tokens(self) -> float:
-        """The most in a pass of --micro-batch-size sequences, or of one."""
+        """The most in a pass of --micro-batch-size examples, or of one."""
         longest = max(self.train.seq_len, self.train.longest_example)
         return float((self._options.micro_batch_size or 1) * longest)
 

@@ -30,12 +30,7 @@ from yeto.backends.torch.task import Loss, MicroBatch, Task, TaskBase, find_task
 from yeto.learner import fast_paths
 from yeto.learner.base import BaseFolder
 from yeto.learner.batches import Step
-from yeto.learner.data.fixed_training import (
-    samples_per_island,
-    samples_per_rank,
-    with_min_micro_batch,
-)
-from yeto.learner.data.step_size import ONE_EXAMPLE
+from yeto.learner.data.training import ONE_EXAMPLE
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
@@ -386,10 +381,8 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
     def _island_step(self) -> "mem.IslandStep | None":
         if not isinstance(self.data, TokenData):
             return None
-        training, train = self.data.training, self._memory.train
-        per_sample = training.survey["samples"] / training.survey["bins"]
-        examples = samples_per_island(training) * per_sample
-        return mem.IslandStep(max(1, examples), train.example_tokens, train.longest_example)
+        examples, train = self.data.training.island_batch, self._memory.train
+        return mem.IslandStep(examples, train.example_tokens, train.longest_example)
 
     def _find_micro_batch_size(self, emit: Callable[[dict[str, Any]], None]) -> int:
         sizing, passes = self._sizing, self._passes
@@ -426,32 +419,29 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
             if self._packs and self._memory.shape:  # The plan may have no space for more.
                 self._pack_passes(self._memory.train.longest_example)
             return 1
-        own = -(-self.data.training.size.sequences // self._ranks.size)
-        most = own if self._options.exchanges_gradients else self._options.grad_accum or own
-        size = self._passes.find_size(self._optimizer, self._task.longest[:most])
+        own = math.ceil(self.data.training.sequences / self._ranks.size)
+        size = self._passes.find_size(self._optimizer, self._task.longest[:own])
         return int(min(self._ranks.gather(size)))
 
     def _rank_step(self) -> RankStep:
         """In examples if they are packed, and otherwise in the longest possible sequences."""
         training, train = self.data.training, self._memory.train
-        samples, longest = samples_per_rank(training), self._rank_tokens(train.longest_example)
+        samples, longest = training.rank_batch, self._rank_tokens(train.longest_example)
         if self._packs:
-            examples = round(samples * training.survey["samples"] / training.survey["bins"])
-            return RankStep(max(1, examples), min(train.example_tokens, longest), longest)
-        group = training.size.sequence_tokens  # A group of padded examples takes a whole pass.
+            return RankStep(samples, min(train.example_tokens, longest), longest)
+        group = training.sequence_tokens  # A group of padded examples takes a whole pass.
         tokens = max(longest, self._rank_tokens(group))
         return RankStep(1 if group else samples, tokens, tokens)
 
     def _plan_passes(self) -> None:
         step, training = self._rank_step(), self.data.training
         plan = self._sizing.plan(step)
-        efficient = plan.efficient_samples
         if self._packs:
             self._pack_passes(plan.capacity)
-            efficient = efficient * samples_per_rank(training) / step.samples
         else:
             self._passes.size = max(1, int(plan.capacity / step.max_tokens))
-        self.data.training = with_min_micro_batch(training, self._ranks.share(math.ceil(efficient)))
+        efficient = self._ranks.share(math.ceil(plan.efficient_samples))
+        self.data.training = training.with_min_micro_batch(efficient)
 
     def _pack_passes(self, tokens: float) -> None:
         self._sizing.pass_tokens = int(tokens)

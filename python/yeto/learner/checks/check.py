@@ -5,15 +5,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from yeto.learner.automatic import resolved_flags
 from yeto.learner.base import BaseFolder
-from yeto.learner.data.context import fit_context
-from yeto.learner.data.fixed_training import FixedTraining
-from yeto.learner.dataset import check_share, open_dataset, plan
+from yeto.learner.dataset import open_dataset
 from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.model.parent import image_size_warnings
 from yeto.learner.model.stop_tokens import trained_stop_ids
 from yeto.learner.options import Options
-from yeto.learner.token_data import choose_step_plan
+from yeto.learner.token_data import TokenData, text_training
 from yeto.text.tokenizer import context_length
 
 LISTED = 20
@@ -25,17 +24,11 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
     refused. The token cache that it builds is the one that the islands will train from."""
     data = open_dataset(options, base.path)
     asked = options.seq_len
-    options, too_long = fit_context(options, data)
-    packing = options.packing != "off"
-    trained = plan(options, data, packing)
-    lengths = trained.lengths
-    check_share(options, lengths["samples"])
-    training = choose_step_plan(options, data, packing)
-    with_gradients = training
-    if not options.exchanges_gradients:
-        with_gradients = choose_step_plan(replace(options, exchange="gradients"), data, packing)
+    text = TokenData(options, data, packing=options.packing != "off")
+    training, lengths = text.training, text.lengths
+    with_gradients = replace(data.with_length(options), exchange="gradients")
+    gradient_facts = text_training(with_gradients, data, text.plan).gradient_facts()
     options = training.options
-    survey = trained.survey() if isinstance(training, FixedTraining) else training.survey
     without, listed = _without_target(data.summary, lengths)
     findings = {
         "schema": "yeto.check/1",
@@ -51,10 +44,9 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
         "targets": lengths["sample_targets"],
         **{name: data.summary[name] for name in ("images", "image_tokens_max")},
         "image_share": data.summary["image_tokens"] / data.cache.tokens,
-        "bins": survey["bins"],
-        "fill": survey["fill"],
         **training.check_facts(),
-        **with_gradients.gradient_facts(),
+        **gradient_facts,
+        "resolved": resolved_flags(options, has_heldout=bool(text.heldout)),
         "mask_method": data.summary["mask_method"],
         "stop_ids": trained_stop_ids(options, base, data),
         "seq_len": options.seq_len,
@@ -74,7 +66,7 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
         "model_parameters": base.parameters,
         "vocabulary": base.vocabulary,
         "max_length": context_length(base.config),
-        "warnings": [*data.summary["warnings"], *too_long, *training.warnings()],
+        "warnings": [*data.summary["warnings"], *text.length_warnings, *training.warnings()],
     }
     if data.images:
         findings["image_cache_bytes"] = size = Path(data.summary["cache"]).stat().st_size

@@ -23,6 +23,6 @@ def fit_context(options: Options, dataset: Dataset) -> tuple[Options, list[str]]
         return fitted, [f"--seq-len {context}: {what}", *warnings]
     hint = f"pass --seq-len {context}; --overlong says what happens to longer rows"
     crashes = dataset.model_config.get("model_type") in families_with(Trait.POSITION_TABLE)
-    if options.recipe_has("ContextLimit") and (crashes or "strict" in options.recipe):
+    if crashes or "strict" in options.recipe:
         raise YetoError("E_RANGE", what, f"--seq-len {options.seq_len}", hint)
     return fitted, [f"{what}; unless you mean to extend it, {hint}", *warnings]

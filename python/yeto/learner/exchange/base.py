@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from yeto._reports import FinalReport, ReadyReport, StepReport
-from yeto.learner.batches import Feed, Leases, Step
-from yeto.learner.data.fixed_training import FixedTraining
+from yeto.learner.batches import Leases, Step
+from yeto.learner.data.feed import Feed
 from yeto.learner.evaluation.evaluator import ask_to_finish
 from yeto.learner.exchange.boundary import (
     Alone,
@@ -79,8 +79,8 @@ class IslandExchange(ABC):
         """For a step's line in metrics.jsonl."""
         return {}
 
-    def describe_batch(self, feed: Feed) -> str:
-        return f"batch size {feed.size}"
+    def describe_batch(self) -> str:
+        return f"batch size {self._trainer.data.training.at_once}"
 
     # A turn of the loop.
 
@@ -109,10 +109,10 @@ class IslandExchange(ABC):
     def position(self) -> Position:
         """That of the run's weights, as this island has them."""
         state, training = self._state, self._trainer.data.training
-        if isinstance(training, FixedTraining) and not self.merges:
-            epochs = position_at(state.counts.steps, training, 0).epochs
+        if self.merges:
+            epochs = state.run_tokens / training.epoch.tokens
         else:
-            epochs = state.run_tokens / training.survey["tokens"]
+            epochs = position_at(state.counts.steps, training, 0).epochs
         return Position(state.counts.steps, state.schedule.progress, epochs)
 
     def is_short_of_time(self) -> bool:

@@ -547,8 +547,7 @@ def _exchanges_in_background(options: Options, adapted: Parameters) -> bool:
         return False
     if options.deterministic or not adapted.is_on_accelerator:
         return False
-    is_large = adapted.trainable >= options.fragments * _BACKGROUND_FRAGMENT_VALUES
-    return bool(is_large and options.recipe_has("BackgroundExchange"))
+    return bool(adapted.trainable >= options.fragments * _BACKGROUND_FRAGMENT_VALUES)
 
 
 def _layout(options: Options) -> dict[str, Any]:

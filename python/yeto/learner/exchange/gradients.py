@@ -3,13 +3,10 @@
 syncer takes the optimizer steps and ends the run."""
 
 import weakref
-from collections.abc import Callable
-from functools import partial
 
 from yeto._reports import ReadyReport, StepReport
-from yeto.learner.batches import Feed, Step
-from yeto.learner.data.fixed_feed import FixedStep
-from yeto.learner.data.fixed_training import FixedTraining
+from yeto.learner.batches import Step
+from yeto.learner.data.feed import Feed
 from yeto.learner.exchange.base import IslandExchange
 from yeto.learner.exchange.boundary import Boundary, GradientBoundary, GradientSource, SavedSession
 from yeto.learner.exchange.optimizer_recipe import optimizer_recipe
@@ -26,8 +23,8 @@ class GradientExchange(IslandExchange):
     """
 
     boundary: GradientBoundary
-    _position_at: Callable[[int], Position] | None = None
-    _quota = 0  # The samples that may be trained in this turn.
+    _step_limit = 0
+    _quota = 0  # The examples that may be trained in this turn.
     _has_trained = False  # In the last turn.
     _has_data = True
 
@@ -44,18 +41,18 @@ class GradientExchange(IslandExchange):
 
     def _begin(self, ready: ReadyReport) -> None:
         training = self._trainer.data.training
-        limits = [ready.total_steps, self._options.local_steps]  # A round is an optimizer step.
-        if isinstance(training, FixedTraining):
-            limits.append(training.data_steps)
-        step_limit = min(filter(None, limits), default=0)
-        if isinstance(training, FixedTraining):
-            self._position_at = partial(position_at, training=training, step_limit=step_limit)
-        self._state.schedule.join(ready.run_tokens, ready.global_step, step_limit)
+        # A round is an optimizer step.
+        limits = ready.total_steps, self._options.local_steps, training.data_steps
+        self._step_limit = min(filter(None, limits), default=0)
+        self._state.schedule.join(ready.run_tokens, ready.global_step, self._step_limit)
         self._state.agenda.join(ready.seat, self._position_at)
 
-    def describe_batch(self, feed: Feed) -> str:
-        batch = self._trainer.data.training.batch
-        return f"global batch size {batch}, up to {feed.size} at a time here"
+    def _position_at(self, step: int) -> Position:
+        return position_at(step, self._trainer.data.training, self._step_limit)
+
+    def describe_batch(self) -> str:
+        training = self._trainer.data.training
+        return f"global batch size {training.batch}, up to {training.at_once} at a time here"
 
     def await_turn(self) -> bool:
         if self._has_trained:
@@ -78,8 +75,6 @@ class GradientExchange(IslandExchange):
         super().pause(phase)
 
     def position(self) -> Position:
-        if self._position_at is None:
-            return super().position()
         # Unlike `counts.steps`, the version falls if the syncer loses steps.
         return self._position_at(self.report.versions[0])
 
@@ -98,12 +93,8 @@ class GradientExchange(IslandExchange):
         return result
 
     def after_step(self, batch: Step, result: StepResult, feed: Feed, seconds: float) -> None:
-        # A fixed step needs all its positions, also those whose loss was not finite.
-        is_counted = result.applied or isinstance(batch, FixedStep)
-        rows = feed.done(batch, skipped=not is_counted)
-        if not is_counted:
-            return
-        samples = len(batch.positions if isinstance(batch, FixedStep) else batch.bins)
+        # A step needs all its positions, also those whose loss was not finite.
+        rows, samples = feed.done(batch, skipped=False), len(batch.positions)
         tokens, weight = (result.tokens, batch.work.weight) if result.applied else (0, 0)
         self._state.window.seconds += seconds
         self._ask_syncer(lambda: self.boundary.step(tokens, rows, samples, weight))

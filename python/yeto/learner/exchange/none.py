@@ -15,8 +15,8 @@ import numpy as np
 from yeto._core import Boundary as NativeBoundary
 from yeto._reports import FinalReport, ReadyReport, StepReport, StoredState
 from yeto.errors import YetoError
-from yeto.learner.batches import Feed, Step
-from yeto.learner.data.fixed_feed import FixedFeed
+from yeto.learner.batches import Step
+from yeto.learner.data.feed import Feed
 from yeto.learner.exchange.base import POLL_S
 from yeto.learner.exchange.boundary import Boundary, GradientSource, SavedSession, Shared
 from yeto.learner.exchange.bucket_state import BucketState, state_bucket
@@ -146,16 +146,13 @@ class NoExchange(WeightExchange):
             "agenda": note,
             **note.get("step_settings", self._trainer.step_settings()),
         }
-        if not (isinstance(feed, FixedFeed) and self._options.seats == 1):
-            log.warning("without a snapshot, this backend reads its data from the start again")
-            return saved
         schedule = {"steps": stored.step, "heard_tokens": 0, "own_tokens": stored.tokens}
         return saved | {"schedule": schedule, "cursor": feed.cursor_after(stored.rows)}
 
     def _as_stored(self) -> StoredState:
         """Without the values."""
         state, counts = self._state, self._state.counts
-        rows = state.feed.rows_done() if isinstance(state.feed, FixedFeed) else []
+        rows = state.feed.rows_done() if state.feed else []
         note = {
             "targets": counts.targets,
             "step_settings": self._trainer.step_settings(),

@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """What an island with --exchange gradients tells the syncer's optimizer."""
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from yeto.learner.checks.capabilities import expert_rank
-from yeto.learner.data.fixed_training import FixedTraining
 from yeto.learner.options import Options
 from yeto.learner.trainer import TensorRole, Trainer
 from yeto.learner.training.schedule import Curve
@@ -33,12 +32,12 @@ class OptimizerRecipe:
     warmup_steps: int
     max_steps: int
     max_tokens: int
-    data_tokens: int
     tensors: list[int]  # For each tensor, the bits of `wire::Training`.
-    expert_rank: int = 0
-    epoch_samples: int = 0  # With fixed batches, these two replace `data_tokens`.
-    data_samples: int = 0
-    conventions: _Conventions | None = None
+    expert_rank: int
+    epoch_samples: int  # The examples of an epoch, and of all epochs.
+    data_samples: int
+    conventions: _Conventions | None
+    data_tokens: int = 0
 
 
 def _bits(role: TensorRole, muon: bool) -> int:
@@ -50,8 +49,9 @@ def optimizer_recipe(options: Options, trainer: Trainer) -> OptimizerRecipe:
     training, muon = trainer.data.training, options.optimizer == "muon"
     roles = trainer.tensor_roles()
     has_experts = any(role.expert_axis is not None for role in roles)
-    recipe = OptimizerRecipe(
-        micro_batch=training.size.sequences,
+    conventions = _Conventions(options.optimizer_epsilon, int(bool(training.conventions)))
+    return OptimizerRecipe(
+        micro_batch=training.at_once,
         batch=training.batch,
         lr=options.inner_lr,
         beta1=options.betas[0],
@@ -59,23 +59,12 @@ def optimizer_recipe(options: Options, trainer: Trainer) -> OptimizerRecipe:
         weight_decay=options.weight_decay,
         clip=options.clip,
         schedule=Curve.of(options),
-        warmup_steps=options.warmup_steps or 0,
+        warmup_steps=training.warmup_steps or 0,
         max_steps=options.local_steps or 0,
         max_tokens=options.tokens or 0,
-        data_tokens=training.data_tokens or 0,
         tensors=[_bits(role, muon) for role in roles],
         expert_rank=expert_rank(options) if has_experts else 0,
-        conventions=_Conventions(options.optimizer_epsilon) if options.adam_epsilon else None,
-    )
-    if not isinstance(training, FixedTraining):
-        return recipe
-    if training.trainer_warmup is not None:
-        conventions = _Conventions(options.optimizer_epsilon, trainer_steps=1)
-        recipe = replace(recipe, warmup_steps=training.trainer_warmup, conventions=conventions)
-    return replace(
-        recipe,
-        micro_batch=training.samples_at_once,
-        data_tokens=0,
-        epoch_samples=training.survey["bins"],
-        data_samples=training.total_samples,
+        epoch_samples=training.epoch.examples,
+        data_samples=training.total_examples,
+        conventions=conventions if options.adam_epsilon or training.conventions else None,
     )

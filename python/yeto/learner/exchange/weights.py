@@ -3,7 +3,8 @@
 The boundary then pushes what the syncer has pulled, and applies what it has broadcast."""
 
 from yeto._reports import ReadyReport
-from yeto.learner.batches import Feed, Step
+from yeto.learner.batches import Step
+from yeto.learner.data.feed import Feed
 from yeto.learner.exchange.base import IslandExchange
 from yeto.learner.exchange.boundary import Alone, Boundary, GradientSource, SavedSession
 from yeto.learner.trainer import StepResult

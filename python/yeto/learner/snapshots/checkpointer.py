@@ -14,8 +14,6 @@ from typing import Any
 from yeto import _shared_answers
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
-from yeto.learner.data.fixed_training import has_fixed_batches
-from yeto.learner.data.step_size import StepSize, is_batch_given
 from yeto.learner.exchange.background import run_in_thread
 from yeto.learner.exchange.boundary import SavedSession
 from yeto.learner.log import log
@@ -33,6 +31,7 @@ from yeto.learner.snapshots.snapshot_nodes import on_every_node
 from yeto.learner.snapshots.snapshot_store import Copies
 from yeto.learner.snapshots.staging import Staging
 from yeto.learner.trainer import TrainerBase, TrainerState
+from yeto.migrate.batches import upgrade_batch, upgrade_recipe
 
 FOLDER = "snapshots"
 PARAMS = "params-0.safetensors"
@@ -100,7 +99,7 @@ class Checkpointer:
             what = "the snapshot belongs to a branch, but the model was loaded without its parent"
             hint = "start the learner again: it now finds the parent's files in this snapshot"
             raise YetoError("E_CONFLICT", what, str(found.path), hint)
-        self._check_recipe(found.manifest["recipe"], found.path)
+        _compare(found.manifest["recipe"], self._common, found.path)
         state = self._load(found)
         lost = "the number of later steps is unknown"
         self.lost = self.steps_after(state.step, state.tokens)
@@ -138,22 +137,10 @@ class Checkpointer:
         if manifest["kind"] != "full":
             _refuse_weights(path, allowed)
         else:
-            self._check_recipe(manifest["recipe"], path)
+            _compare(manifest["recipe"], self._common, path)
         state = Found(path, manifest, []).load(self._slices, self._ranks, self._framework)
         log.info(f"resuming from {path}: {state.step} steps, {state.tokens:,} tokens")
         return state
-
-    def _check_recipe(self, saved: dict[str, Any], path: Path) -> None:
-        """`yeto launch` derives a global batch from flags that count per device. A learner that is
-        started with only those flags takes its batch from the snapshot."""
-        options = self._options
-        derived = {}
-        if has_fixed_batches(options) and not options.exchanges_gradients:
-            if is_batch_given(options) and not options.global_batch_size:
-                derived["global_batch_size"] = saved.get("global_batch_size")
-            if options.micro_batch_size and not options.min_global_batch_size:
-                derived["min_global_batch_size"] = saved.get("min_global_batch_size")
-        _compare(saved, self._common | derived, path)
 
     def _has_own(self) -> bool:
         """An island of a run that is started again has snapshots of its own by then."""
@@ -349,15 +336,15 @@ def _resumable_folders(options: Options) -> list[Path]:
     return own
 
 
-def saved_batch(options: Options) -> StepSize | None:
-    """The samples per step in the snapshot that the island will resume from."""
+def saved_flags(options: Options) -> dict[str, Any]:
+    """Those of the snapshot that the island will resume from, if this machine has one."""
     for path in _resumable_folders(options):
         # `Checkpointer.find` reports what is wrong with a snapshot.
-        with suppress(OSError, ValueError, TypeError, KeyError):
-            facts = json.loads((path / "state.json").read_text(encoding="utf-8"))
-            samples = max(1, int(facts["bins_per_step"]))
-            return StepSize(samples, 0, facts.get("packs_samples"))
-    return None
+        with suppress(OSError, ValueError, TypeError, KeyError, AttributeError):
+            manifest = parse_json((path / snapshot.MANIFEST).read_text(encoding="utf-8"))
+            state = json.loads((path / "state.json").read_text(encoding="utf-8"))
+            return upgrade_batch(manifest["recipe"] | manifest.get("flags", {}), state)
+    return {}
 
 
 def saved_recipe_version(options: Options) -> int:
@@ -397,10 +384,8 @@ def _compare(before: dict[str, Any], now: dict[str, Any], path: Path) -> None:
     """Refuses to go on with another recipe, and names each difference with its reason."""
     from yeto._core import recipe_changes
 
-    # These are recorded only when given.
-    unset = dict.fromkeys(
-        ("batch_examples", "global_batch_size", "min_global_batch_size", "lora_expert_r")
-    )
+    unset = {"lora_expert_r": None}  # It is recorded only when given.
+    before = upgrade_recipe(before, now)
     changed = recipe_changes(json.dumps(unset | before), json.dumps(unset | now))
     if changed:
         raise YetoError(

@@ -3,7 +3,8 @@
 
 import time
 
-from yeto.learner.batches import Feed, Step
+from yeto.learner.batches import Step
+from yeto.learner.data.feed import Feed
 from yeto.learner.evaluation.samples import SampleGrids
 from yeto.learner.exchange.base import IslandExchange
 from yeto.learner.process.signals import Preempted

@@ -8,7 +8,6 @@ from typing import Any
 
 from yeto.errors import YetoError
 from yeto.learner.batches import Step
-from yeto.learner.data.fixed_feed import FixedStep
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import StepResult, Trainer
@@ -27,11 +26,10 @@ class _Parts:
 def split_finite(step: Step, trainer: Trainer, ranks: Ranks) -> _Parts | None:
     """Scores each example alone. None if that singles out no minority of them: then the model is
     more likely at fault than the rows. All ranks call it."""
-    if not isinstance(step, FixedStep):
-        return None
+    assert step.order is not None
     finite, others = [], []
-    for example in step.samples.examples(step.bins):
-        alone = Step([example])
+    for example in step.order.at(step.positions):
+        alone = Step(step.order.sequences([example]))
         loss = trainer.evaluate([trainer.split_heldout(alone) or alone])
         if all(ranks.gather(math.isfinite(loss))):
             finite.append(example)
@@ -41,7 +39,7 @@ def split_finite(step: Step, trainer: Trainer, ranks: Ranks) -> _Parts | None:
     trainer.take_tally()
     if not 0 < len(others) <= len(finite):
         return None
-    return _Parts(replace(step, bins=step.samples.sequences(finite)), Step(others))
+    return _Parts(replace(step, bins=step.order.sequences(finite)), Step(others))
 
 
 class NonFiniteGuard:

@@ -12,10 +12,6 @@ from typing import Any
 from yeto._core import rate_share
 from yeto.learner.options import Options
 
-# With --recipe-version 1 and without --warmup-steps, each island ramps the rate up over so many
-# steps, on top of the schedule.
-RAMP_STEPS = 20
-
 
 @dataclass(frozen=True)
 class Curve:
@@ -54,8 +50,6 @@ class Schedule:
 
     def __init__(self, options: Options, budget: Budget) -> None:
         self._warmup_steps: int = options.warmup_steps or 0
-        ramps = not options.recipe_has("NoInitialRamp") and options.warmup_steps is None
-        self._ramp_steps = RAMP_STEPS if ramps else self._warmup_steps or 1
         self._curve = Curve.of(options)
         # The share of the run that --warmup-steps took, after which the decay begins. It is
         # measured from the island's first step, so that a late island gets the others' curve.
@@ -80,7 +74,7 @@ class Schedule:
     def rate(self, tokens: int) -> float:
         """The rate of the next step, which has this many tokens: that of the step's middle, so
         neither the first nor the last step of a run is for nothing."""
-        ramp = min(1.0, (self._fresh_steps + 1) / self._ramp_steps)
+        ramp = min(1.0, (self._fresh_steps + 1) / (self._warmup_steps or 1))
         curve, progress = self._curve, self._at(tokens / 2, 0.5)
         if progress == 0 and self._budget.rounds:
             # The warmup would keep the rate at 0 for all steps before the first merge.

@@ -6,7 +6,8 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from yeto._reports import StepReport
-from yeto.learner.batches import Feed, Step
+from yeto.learner.batches import Step
+from yeto.learner.data.feed import Feed
 from yeto.learner.exchange.mode import ExchangeMode
 from yeto.learner.options import Options
 from yeto.learner.reporting.metrics import Window
@@ -57,7 +58,6 @@ class TrainingState(Stateful):
         self.stops_early = False  # --early-stop has ended this island's steps.
 
     def state(self) -> dict[str, Any]:
-        training = self._trainer.data.training
         saved = {
             **asdict(self.counts),
             **self._trainer.step_settings(),
@@ -65,9 +65,6 @@ class TrainingState(Stateful):
             "window": self.window.state(),
             "loss": self.loss,
             "cursor": self.feed.cursor() if self.feed else None,
-            "bins_per_step": self.feed.size if self.feed else None,
-            "sequence_tokens": training.size.sequence_tokens,
-            "packs_samples": getattr(training, "packs_samples", None),
         }
         if self._options.exchanges_gradients:
             saved["exchange"] = ExchangeMode.GRADIENTS.value

@@ -6,9 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from yeto import _core
-from yeto.learner.batches import Feed
-from yeto.learner.data.fixed_feed import FixedFeed
-from yeto.learner.data.fixed_training import FixedTraining
+from yeto.learner.data.feed import Feed
 from yeto.learner.exchange.mode import ExchangeMode
 from yeto.learner.exchange.optimizer_recipe import OptimizerRecipe, optimizer_recipe
 from yeto.learner.options import Options
@@ -37,7 +35,7 @@ class StepSchedule(Schedule):
 
     def rate(self, tokens: int) -> float:
         middle = self._own_tokens + tokens / 2
-        return _core.learning_rate(self._recipe, self._steps + 1, middle, self._samples_done())
+        return _core.learning_rate(self._recipe, self._steps + 1, middle, self._examples_done())
 
     def heard(self, run_tokens: int, rounds: int) -> None:
         pass
@@ -45,7 +43,7 @@ class StepSchedule(Schedule):
     @property
     def progress(self) -> float:
         total = self._recipe.data_samples
-        return min(1.0, max(self._progress, self._samples_done() / total if total else 0))
+        return min(1.0, max(self._progress, self._examples_done() / total if total else 0))
 
     @property
     def has_end(self) -> bool:
@@ -57,9 +55,9 @@ class StepSchedule(Schedule):
         self._progress = 0.0  # The run may have been made longer.
         self._progress = self._at(0, 0)
 
-    def _samples_done(self) -> int:
+    def _examples_done(self) -> int:
         feed = self._feed()
-        return feed.samples_done if isinstance(feed, FixedFeed) else 0
+        return feed.examples_done if feed else 0
 
 
 def make_schedule(options: Options, trainer: Trainer, feed: Callable[[], Feed | None]) -> Schedule:
@@ -68,6 +66,6 @@ def make_schedule(options: Options, trainer: Trainer, feed: Callable[[], Feed | 
     tokens = min(filter(None, (options.tokens, training.data_tokens)), default=None)
     budget = Budget(tokens, None if options.exchanges_gradients else options.local_steps)
     has_own_weights = options.syncer is None or options.exchange_mode is ExchangeMode.NONE
-    if options.seats == 1 and has_own_weights and isinstance(training, FixedTraining):
+    if options.seats == 1 and has_own_weights:
         return StepSchedule(options, budget, optimizer_recipe(options, trainer), feed)
     return Schedule(options, budget)

@@ -11,9 +11,9 @@ from functools import cache
 
 import torch
 
-from yeto.learner.dataset import Dataset
+from yeto.learner.dataset import Dataset, plan
 from yeto.learner.options import Options
-from yeto.learner.token_data import choose_step_plan
+from yeto.learner.token_data import text_training
 from yeto.tasks.causal_lm.kernel_check import ENDS, Sample, draw_inputs, outside_pass
 from yeto.tasks.causal_lm.rows import Ends
 
@@ -57,9 +57,8 @@ def _pass_rows() -> Ends:
     options, dataset = _job
     if dataset is None:
         return 0, min(options.seq_len, _TOKENS_MAX)
-    training = choose_step_plan(options, dataset, packing=True)
-    survey = training.survey
-    at_once = getattr(training, "samples_at_once", training.size.sequences)
-    tokens = min(_TOKENS_MAX, at_once * survey["tokens"] / survey["bins"] / options.ranks)
-    length = min(_TOKENS_MAX, round(survey["tokens"] / survey["samples"]))
+    training = text_training(options, dataset, plan(options, dataset))
+    mean = training.epoch.example_tokens
+    tokens = min(_TOKENS_MAX, training.at_once * mean / options.ranks)
+    length = min(_TOKENS_MAX, round(mean))
     return tuple(length * row for row in range(1 + max(1, round(tokens / length))))

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto import _core
+from yeto._model_config import describe
 from yeto.backends.pretrained import load_config, load_tokenizer, quiet_libraries
 from yeto.backends.serving import check_text_files, stop_token_notes
 from yeto.errors import YetoError
@@ -27,6 +28,7 @@ class CheckedModel:
     tokenizer: Any
     targets: list[str]  # As `check_targets` gives them.
     warnings: list[str]
+    resolved: dict[str, str]  # As the key of yeto.check/1.
 
 
 def check(options: Options) -> dict[str, Any]:
@@ -36,6 +38,7 @@ def check(options: Options) -> dict[str, Any]:
     findings["warnings"] += stop_token_notes(model.base, model.tokenizer, findings["stop_ids"])
     rows = choose_stop_rows(options, model.base, model.tokenizer, findings["stop_ids"])
     findings["warnings"] += rows.notes + model.warnings
+    findings["resolved"] |= model.resolved
     if model.targets and "recipe" in findings:
         findings["recipe"]["targets"] = ",".join(model.targets)
     return findings | {"model_type": model.config.model_type}
@@ -53,6 +56,7 @@ def check_policy(options: Options) -> dict[str, Any]:
         "vocabulary": model.base.vocabulary,
         "max_length": getattr(model.config.get_text_config(), "max_position_embeddings", None),
         "targets": model.targets,
+        "resolved": model.resolved,
         "warnings": [dropout] * bool(options.lora_dropout) + model.warnings,
     }
 
@@ -76,7 +80,25 @@ def check_model(options: Options) -> CheckedModel:
         notes.append(warning)
     tokenizer = load_tokenizer(base, options.trains_vocabulary, config)
     check_text_files(base)
-    return CheckedModel(base, config, tokenizer, chosen, notes + _tensor_notes(options, base))
+    notes += _tensor_notes(options, base)
+    return CheckedModel(base, config, tokenizer, chosen, notes, _resolved_lora(options, base))
+
+
+def _resolved_lora(options: Options, base: BaseFolder) -> dict[str, str]:
+    """The values of `auto`. For a mixture of experts, only the built model tells them."""
+    if options.tuning == "full" or not options.is_new_run:
+        return {}
+    shape = describe(base.config)
+    if shape.layers and not shape.experts:
+        chosen, rank = "all-linear", 0
+    elif find_spec("torch"):
+        from yeto.tasks.causal_lm.model import automatic_lora
+
+        chosen, rank = automatic_lora(options, base)
+    else:
+        return {}
+    resolved = {"lora-targets": chosen} if options.lora_targets == "auto" else {}
+    return resolved | ({"lora-expert-r": str(rank)} if options.lora_expert_r is None else {})
 
 
 def _parent_notes(options: Options, base: BaseFolder) -> list[str]:

@@ -2,6 +2,7 @@
 """The model with what is trained of it, and the trained tensors by canonical name."""
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -170,6 +171,19 @@ def check_targets(options: Options, base: BaseFolder) -> list[str]:
     model = _meta_model(base)
     experts.lora_settings(model, options)
     return sorted(_choose_targets(model, options).modules)
+
+
+def automatic_lora(options: Options, base: BaseFolder) -> tuple[str, int]:
+    """The preset that selects what --lora-targets auto does (in hybrid models only `auto` itself),
+    and the experts' rank."""
+    model = _meta_model(base)
+    rank = max(experts.adapted_parameters(model, options).values(), default=0)
+    if options.lora_targets == "auto":
+        for preset in "all-linear", "attention":
+            with suppress(YetoError):
+                if layers.choose_targets(model, preset) == layers.choose_targets(model, "auto"):
+                    return preset, rank
+    return options.lora_targets, rank
 
 
 def target_notes(options: Options, base: BaseFolder) -> list[str]:

@@ -32,7 +32,6 @@ from yeto.tasks.causal_lm._compiled_layers import compile_layers
 from yeto.tasks.causal_lm._passed_checks import PassedChecks
 from yeto.tasks.causal_lm.batch import Batch, pack, pad, row_images
 from yeto.tasks.causal_lm.check import check, quiet_libraries
-from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.loss import TargetLoss
 from yeto.tasks.causal_lm.model import describe, load_adapted
 from yeto.tasks.causal_lm.sample import Speaker
@@ -152,15 +151,10 @@ class CausalModel(TaskBase):
         reason = "packed examples would attend to each other in this model"
         if attention.scales_by_place(self.model.base):
             reason = "this model's attention depends on a token's place in the packed sequence"
-        if self._options.packing == "on" and not self._was_packed_by_mistake():
+        if self._options.packing == "on":
             raise YetoError("E_MODEL", reason, "--packing on", "use --packing off")
         log.info(f"packing is disabled: {reason}")
         return False
-
-    def _was_packed_by_mistake(self) -> bool:
-        return not self._options.recipe_has("PackingByModel") and attention.scales_by_place(
-            self.model.base
-        )
 
 
 class CausalLM(CausalModel, Task):
@@ -195,7 +189,7 @@ class CausalLM(CausalModel, Task):
             uses_call_format(dataset),
         )
         self._saver = artifact.Saver(model, options, base, serving)
-        data = TokenData(options, dataset, self._plans_packed())
+        data = TokenData(options, dataset, self.packing)
         self.data, self.longest = data, data.longest
         self._set_loss()
         loss: Any = getattr(self.loss, "logprobs", self.loss)
@@ -225,18 +219,6 @@ class CausalLM(CausalModel, Task):
         model = self.model
         self.loss = TargetLoss(model.model, self._options.loss_chunk, model.compute, model.run)
         self._choose_kernels(model, self.loss, self.collate(self.longest[-1:]))
-
-    def _plans_packed(self) -> bool:
-        """Whether the steps are made of packed sequences. A run of release 0.1.0 keeps the steps
-        that it had; `collate` computes either kind correctly."""
-        if self._options.recipe_has("PackingByModel") or self._options.packing == "off":
-            return self.packing
-        # That release did not pack recurrent layers, which all have a convolution, nor GLM-5.
-        decoder = decoder_of(self.model.base)
-        recurrent = any(isinstance(layer, torch.nn.Conv1d) for layer in decoder.modules())
-        if (recurrent or hasattr(decoder.config, "index_topk")) and self._options.packing == "auto":
-            return False
-        return self.packing or self._was_packed_by_mistake()
 
 
 TASK = CausalLM

@@ -6,12 +6,13 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.learner.automatic import choose_training, resolved_flags
 from yeto.learner.base import weight_shapes
 from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
 from yeto.tasks.diffusion import model_check
 from yeto.tasks.diffusion.captions import report_long_captions
-from yeto.tasks.diffusion.data import MediaData, plan_media_training
+from yeto.tasks.diffusion.data import MediaData
 from yeto.tasks.diffusion.examples import LISTED, Examples
 from yeto.tasks.diffusion.pipeline_folder import Choice, PipelineFolder, open_pipeline
 from yeto.tasks.diffusion.targets import choose_targets
@@ -45,6 +46,23 @@ def _check_parent(options: Options, base: PipelineFolder) -> None:
             raise YetoError("E_MODEL", what, options.resume_from, hint)
 
 
+def _resolved_model_flags(
+    options: Options, base: PipelineFolder, examples: Examples
+) -> dict[str, str]:
+    """A dataset config and some video models have sizes that --resolution cannot express."""
+    if not options.is_new_run:
+        return {}
+    family, resolved = base.family, {}
+    if options.lora_targets == "auto":
+        resolved["lora-targets"] = "all-linear"
+    has_sizes = any(one.entry.subset.sizes for one in examples.training + examples.heldout)
+    if not (
+        options.resolution or options.width or has_sizes or family.default_size or family.fixed_size
+    ):
+        resolved["resolution"] = str(family.trained_resolution)
+    return resolved
+
+
 def check(
     options: Options, listed: int = LISTED, tensors: bool = True, launches: bool = True
 ) -> dict[str, Any]:
@@ -73,17 +91,19 @@ def check(
     examples.refuse_warnings_if_strict()
     data = MediaData(options, base, examples)
     training, digests = data.training, data.digests()
-    with_gradients = replace(training.options, exchange="gradients")
+    with_gradients = choose_training(replace(options, exchange="gradients"), training.epoch)
     findings: dict[str, Any] = {
         "schema": "yeto.check/1",
         "rows": sum(examples.rows),
         "trainable_rows": len({one.entry for one in examples.training}),
         "heldout_rows": len({one.entry for one in examples.heldout}),
         "left_out": [vars(problem) for problem in examples.problems[:listed]],
-        "tokens": training.survey["tokens"],
-        "samples": training.survey["samples"],
+        "tokens": training.epoch.tokens,
+        "samples": training.epoch.examples,
         **training.check_facts(),
-        **plan_media_training(with_gradients, training.survey).gradient_facts(),
+        **with_gradients.gradient_facts(),
+        "resolved": resolved_flags(training.options, has_heldout=bool(data.heldout))
+        | _resolved_model_flags(options, base, examples),
         "media": model_check.describe_model(base) + examples.describe(),
         "other_weights": model_check.other_weights(options, base),
         "cache": digests["data"],

@@ -5,21 +5,15 @@ those of text: each example is a row of a token cache that exists only for the p
 import json
 import tempfile
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 from yeto._core.data import Plan, TokenCache, TokenCacheWriter
-from yeto.learner.batches import Feed, Leases, Step
-from yeto.learner.data.fixed_feed import FixedFeed
-from yeto.learner.data.fixed_training import FixedTraining, choose_training, has_fixed_batches
-from yeto.learner.data.step_size import (
-    StepSize,
-    Training,
-    gradient_training,
-    is_batch_given,
-    media_batch,
-)
-from yeto.learner.dataset import check_share, mixture_of, step_bins
+from yeto.learner.automatic import choose_training
+from yeto.learner.batches import Leases, Step
+from yeto.learner.data.feed import Feed
+from yeto.learner.data.training import Epoch
+from yeto.learner.dataset import check_share, mixture_of
 from yeto.learner.options import Options
 from yeto.tasks.diffusion.cache import key_of
 from yeto.tasks.diffusion.examples import Example, Examples
@@ -50,48 +44,8 @@ def _seed(*values: Any) -> int:
     return int(key_of(*values)[:15], 16)
 
 
-class _SamplePlan(Plan):
-    sample: Callable[[int, int, int], Sample]  # From row, epoch and position.
-
-    def next(self, bins: int) -> list[Any]:
-        return [self.sample(one.rows[0], *one.positions[0]) for one in super().next(bins)]
-
-
-class _MediaSamples:
-    """The `Samples` of a `FixedFeed`."""
-
-    def __init__(self, plan: _SamplePlan, rows: list[Example]) -> None:
-        self._plan = plan
-        self._rows = rows
-
-    def at(self, positions: Sequence[int]) -> list[Any]:
-        plan = self._plan
-        return [plan.sample(one.rows[0], *one.positions[0]) for one in plan.at(positions)]
-
-    def sequences(self, samples: Sequence[Any]) -> list[Any]:
-        return list(samples)
-
-    def examples(self, samples: Sequence[Any]) -> list[Any]:
-        return list(samples)
-
-    def place(self, row: int) -> str:
-        return self._rows[row].entry.place
-
-
-def plan_media_training(options: Options, survey: dict[str, Any]) -> Training:
-    training = choose_training(options, survey)
-    if has_fixed_batches(options):
-        return training
-    options = replace(options, epochs=training.options.epochs)
-    size = step_bins(replace(options, grad_accum=options.grad_accum or 1), survey)
-    if not options.exchanges_gradients:
-        return Training(options, StepSize(size), survey)
-    batch = size * options.seats if is_batch_given(options) else media_batch(survey["samples"])
-    return gradient_training(options, StepSize(batch), survey)
-
-
 class MediaData:
-    """Raises YetoError if an island would get no example."""
+    """It is also the `Order` of its feed. Raises YetoError if an island would get no example."""
 
     def __init__(self, options: Options, base: PipelineFolder, examples: Examples) -> None:
         self.examples, self._base = examples, base
@@ -100,11 +54,8 @@ class MediaData:
         self._cache = _order_cache(self._rows)
         trained = examples.sources[: examples.trained_sources]
         self._mixture = mixture_of([(s.weight, s.repeat) for s in trained], options.epoch_rows)
-        samples = self._plan(options, 1, (0, 1), None).rows
-        check_share(options, samples)
-        mean = sum(base.family.tokens(one.size) for one in self._rows) / len(self._rows)
-        survey = {"bins": samples, "samples": samples, "tokens": round(mean * samples)}
-        self.training = plan_media_training(options, survey)
+        count = self._plan(options, 1).rows
+        check_share(options, count)
         self.heldout: dict[str, list[Step]] = {}
         self.scored = sorted(examples.heldout, key=lambda one: one.pixels_key)[: options.eval_rows]
         for one in self.scored:
@@ -112,13 +63,18 @@ class MediaData:
             for quantile in _HELDOUT_QUANTILES:
                 seed = _seed(one.pixels_key, quantile)
                 steps.append(Step([Sample(one, base.family.tokens(one.size), seed, quantile)]))
+        mean = sum(base.family.tokens(one.size) for one in self._rows) / len(self._rows)
+        heldout_tokens = sum(one.work.tokens for some in self.heldout.values() for one in some)
+        epoch = Epoch(count, round(mean * count))
+        self.training = choose_training(options, epoch, heldout_tokens=heldout_tokens)
+        self._order = self._plan(options, self.training.batch)
 
     def largest(self) -> list[Sample]:
         """A step of the example with the most tokens, for probing what fits into memory."""
         family = self._base.family
         tokens = [family.tokens(one.size) * (1 + len(one.entry.controls)) for one in self._rows]
         row = tokens.index(max(tokens))
-        return [self._sample(row, 0, position) for position in range(self.training.size.sequences)]
+        return [self._sample(row, 0, position) for position in range(self.training.at_once)]
 
     def to_encode(self) -> tuple[list[Example], list[str]]:
         """Every picture and caption that training or evaluation can ask for."""
@@ -129,21 +85,14 @@ class MediaData:
         captions += [""] if drops or self.training.options.caption_dropout else []
         return [each for one in training for each in one.variants()] + self.scored, captions
 
-    def keep_step_size(self, size: StepSize) -> None:
-        if isinstance(self.training, FixedTraining):
-            self.training = choose_training(self.training.options, self.training.survey, saved=size)
-        else:
-            self.training = replace(self.training, size=size)
-
     def feed(self, share: tuple[int, int], leases: Leases | None) -> Feed:
-        options, size = self.training.options, self.training.size.sequences
-        threads = options.loader_threads if self.load else 0
-        if isinstance(self.training, FixedTraining):
-            order = self._plan(options, self.training.batch, (0, 1), None)
-            samples = _MediaSamples(order, self._rows)
-            return FixedFeed(samples, self.training, threads, share, leases, self._prepare)
-        plan = self._plan(options, size, share, leases)
-        return Feed(self, plan, size, threads, leased=leases is not None, prepare=self._prepare)
+        return Feed(self, self.training, share, leases, self._prepare if self.load else None)
+
+    def at(self, positions: Sequence[int]) -> list[Sample]:
+        return [self._sample(one.rows[0], *one.positions[0]) for one in self._order.at(positions)]
+
+    def sequences(self, examples: Sequence[Any]) -> list[Any]:
+        return list(examples)
 
     def place(self, row: int) -> str:
         return self._rows[row].entry.place
@@ -170,23 +119,9 @@ class MediaData:
         assert self.load is not None
         sample.loaded = self.load(sample)
 
-    def _plan(
-        self, options: Options, batch: int, share: tuple[int, int], leases: Leases | None
-    ) -> _SamplePlan:
-        plan = _SamplePlan(
-            self._cache,
-            seed=options.seed,
-            seq_len=max(8, self._cache.longest),
-            packing=False,
-            batch=batch,
-            seat=share[0],
-            seats=share[1],
-            epochs=1 if options.epochs == "auto" else options.epochs or 0,
-            next_rows=leases,
-            **self._mixture,
-        )
-        plan.sample = self._sample
-        return plan
+    def _plan(self, options: Options, batch: int) -> Plan:
+        seq_len = max(8, self._cache.longest)
+        return Plan(self._cache, seed=options.seed, seq_len=seq_len, batch=batch, **self._mixture)
 
 
 def _order_cache(rows: list[Example]) -> TokenCache:

@@ -8,7 +8,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from yeto.errors import YetoError
-from yeto.learner.data.step_size import Training
+from yeto.learner.data.training import Training
 from yeto.learner.options import Options
 from yeto.tasks.diffusion.lora_file import read_lora
 from yeto.tasks.diffusion.pipeline_folder import PipelineFolder, denoiser_shapes

@@ -14,8 +14,10 @@ from typing import Any
 
 import numpy as np
 
-from yeto.learner.batches import Feed, Leases, Step
-from yeto.learner.data.step_size import StepSize, Training
+from yeto.learner.automatic import choose_training
+from yeto.learner.batches import Leases, Step
+from yeto.learner.data.feed import Feed
+from yeto.learner.data.training import Epoch
 from yeto.learner.evaluation.samples import FOLDER
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents, trained_by
@@ -75,20 +77,15 @@ def _read_request(options: Options) -> Request:
 
 
 class _NoData:
-    """A `Data`, and the plan of its `Feed`, without a single step."""
+    """A `Data` without a single step."""
 
     def __init__(self, options: Options) -> None:
         self.heldout: dict[str, list[Step]] = {}
-        self.training = Training(options, StepSize(1), {"bins": 1, "samples": 0, "tokens": 0})
-
-    def keep_step_size(self, size: StepSize) -> None:
-        pass
+        self.training = choose_training(options, Epoch(1, 1))
 
     def feed(self, share: tuple[int, int], leases: Leases | None) -> Feed:
-        return Feed(None, self, 1, 0)
-
-    def next(self, bins: int) -> list[Any]:
-        return []
+        no_order: Any = None  # It is never asked, because the lease is empty.
+        return Feed(no_order, self.training, share, lambda rows, most: (0, 0, 0, 1))
 
     def digests(self) -> dict[str, str]:
         return {"tokenizer": "", "template_sha256": "", "data": key_of(), "mixture": ""}

@@ -6,7 +6,7 @@ so the reference scores a mismatched example once, and a step may hold a single 
 """
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import accumulate, pairwise
 from typing import Any
 
@@ -16,7 +16,7 @@ from yeto.errors import YetoError
 from yeto.learner.dataset import Dataset, plan
 from yeto.learner.options import Options
 
-_SEQUENCES_AT_ONCE = 1024
+_EXAMPLES_AT_ONCE = 1024
 _GROWTH_MAX = 2  # A pass without gradients has room for this many times the tokens.
 
 
@@ -40,12 +40,11 @@ class LabelledExamples:
     def __init__(self, options: Options, dataset: Dataset) -> None:
         """Raises YetoError if there are not two training examples."""
         self._cache, self._seq_len = dataset.cache, options.seq_len
-        epoch = plan(replace(options, epochs=1), dataset, packing=True)
+        epoch = plan(options, dataset)
         rows = np.empty(epoch.rows, np.int64)
-        while sequences := epoch.next(_SEQUENCES_AT_ONCE):
-            for one in sequences:
-                rows[[position for _, position in one.positions]] = one.rows
-            epoch.done(len(sequences))
+        for first in range(0, epoch.rows, _EXAMPLES_AT_ONCE):
+            for one in epoch.at(range(first, min(first + _EXAMPLES_AT_ONCE, epoch.rows))):
+                rows[one.positions[0][1]] = one.rows[0]
         self.bad = sum(map(self._cache.is_rejected, rows.tolist()))
         self.good = len(rows) - self.bad
         order = rows[np.sort(np.unique(rows, return_index=True)[1])]

@@ -16,7 +16,6 @@ from yeto.backends.torch._context_parallel import distinct, group_of, whole
 from yeto.backends.torch.autoscale import MicroBatches
 from yeto.backends.torch.model import disable_dropout
 from yeto.learner.batches import Step
-from yeto.learner.data.fixed_feed import FixedStep
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
@@ -42,7 +41,7 @@ class PreferenceTask(CausalLM):
     has_reference = True
     _constant_weights: Callable[[], AbstractContextManager[None]] = nullcontext
     _examples: LabelledExamples | None = None
-    _kl_positions: range | None = None  # The global batch whose estimate the loss has.
+    _kl_positions: Sequence[int] | None = None  # The global batch whose estimate the loss has.
 
     @classmethod
     def check(cls, options: Options) -> dict[str, Any]:
@@ -89,7 +88,7 @@ class PreferenceTask(CausalLM):
                 self.loss.chosen_length = fmean(_lengths(_global_batch(step))[::2])
             return
         assert self._examples is not None
-        is_known = isinstance(step, FixedStep) and step.global_positions == self._kl_positions
+        is_known = step.step_positions == self._kl_positions
         if all(ranks.gather(is_known)):
             self._find_reference([own], size)
             return
@@ -100,9 +99,8 @@ class PreferenceTask(CausalLM):
         ratios = np.concatenate(ranks.gather(own_ratios))
         finite = ratios[np.isfinite(ratios)]  # A bad row must not spoil the loss of the others.
         self.loss.kl = max(0.0, float(finite.mean())) if finite.size else 0.0
-        self._kl_positions = None
-        if isinstance(step, FixedStep) and self._options.exchanges_gradients:
-            self._kl_positions = step.global_positions
+        is_part = step.order is not None and self._options.exchanges_gradients
+        self._kl_positions = step.step_positions if is_part else None
 
     def _mismatched(self, examples: LabelledExamples, step: Step, ranks: Ranks) -> list[Any]:
         """This rank's sequences for the estimate of the KL divergence."""
@@ -169,10 +167,10 @@ class PreferenceTask(CausalLM):
 
 
 def _global_batch(step: Step, most: int | None = None) -> list[Any]:
-    """The sequences of the whole optimizer step, or of its first `most` samples."""
-    if not isinstance(step, FixedStep):
+    """The sequences of the whole optimizer step, or of its first `most` examples."""
+    if step.order is None:
         return distinct(step.bins)
-    return step.samples.sequences(step.samples.at(step.global_positions[:most]))
+    return step.order.sequences(step.order.at(step.step_positions[:most]))
 
 
 def _rows(sequences: Sequence[Any]) -> list[int]:

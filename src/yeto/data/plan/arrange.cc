@@ -2,6 +2,11 @@
 #include "yeto/data/plan/arrange.h"
 
 #include <algorithm>
+#include <functional>
+#include <map>
+#include <numeric>
+#include <queue>
+#include <span>
 #include <utility>
 
 #include "yeto/base/result.h"
@@ -10,254 +15,85 @@
 namespace yeto::data {
 namespace {
 
-template <class T>
-void shuffle_with(std::vector<T>& items, std::uint64_t seed) {
+// The shortest examples complete the step that `out` has left open, and the next ones begin the
+// last step if that is not full. The whole steps go between them.
+void append_steps(std::span<Item> items, std::uint64_t batch, std::uint64_t head,
+                  std::uint64_t seed, ItemList& out) {
+  std::ranges::stable_sort(items, {}, &Item::tokens);
+  const std::uint64_t tail = (items.size() - head) % batch;
+  std::vector<std::uint64_t> steps((items.size() - head) / batch);
+  std::iota(steps.begin(), steps.end(), 0);
   Rng rng(seed);
-  for (std::size_t i = items.size(); i > 1; --i) {
-    std::swap(items[i - 1], items[rng.below(i)]);
+  for (std::size_t i = steps.size(); i > 1; --i) {
+    std::swap(steps[i - 1], steps[rng.below(i)]);
   }
+  const auto append = [&](std::uint64_t first, std::uint64_t count) {
+    std::ranges::copy(items.subspan(first, count), std::back_inserter(out));
+  };
+  append(0, head);
+  for (const std::uint64_t step : steps) {
+    append(head + tail + step * batch, batch);
+  }
+  append(head, tail);
 }
 
-class BestFit final : public Arranger {
- public:
-  BestFit(std::uint32_t seq_len, std::uint32_t lookahead)
-      : seq_len_(seq_len), lookahead_(lookahead), bins_(lookahead) {
-    keys_.reserve(lookahead);
-    slots_.reserve(lookahead);
+// Gives each example, the longest first, to the shortest of `count` sequences. Returns nothing if
+// they do not fit.
+std::vector<ItemList> balance(const ItemList& items, std::size_t count, std::uint32_t capacity) {
+  using Entry = std::pair<std::uint64_t, std::size_t>;  // Tokens and index of a sequence.
+  std::priority_queue<Entry, std::vector<Entry>, std::greater<>> shortest;
+  for (std::size_t i = 0; i < count; ++i) {
+    shortest.emplace(0, i);
   }
-
-  void add(const Item& item, std::vector<ItemList>& out) override;
-  void flush(std::vector<ItemList>& out) override;
-  Held held() const override;
-  void restore(Held held) override;
-
- private:
-  void open(std::uint32_t tokens, std::size_t slot);
-  std::vector<std::size_t> by_age() const;
-
-  const std::uint32_t seq_len_;
-  const std::size_t lookahead_;
-  std::vector<ItemList> bins_;  // by slot
-  // Of each open bin its space and age in one number, so that the ascending order is that of the
-  // choice: least space first, the oldest of equals first.
-  std::vector<std::uint64_t> keys_;
-  std::vector<std::uint32_t> slots_;  // of the same bins
-  std::uint32_t opened_ = 0;
-};
-
-void BestFit::open(std::uint32_t tokens, std::size_t slot) {
-  const std::uint64_t key = (std::uint64_t{seq_len_ - tokens} << 32U) | opened_++;
-  const auto at = std::lower_bound(keys_.begin(), keys_.end(), key);
-  slots_.insert(slots_.begin() + (at - keys_.begin()), static_cast<std::uint32_t>(slot));
-  keys_.insert(at, key);
-}
-
-void BestFit::add(const Item& item, std::vector<ItemList>& out) {
-  if (item.tokens > seq_len_) {
-    out.push_back({item});
-    return;
-  }
-  const std::uint64_t need = std::uint64_t{item.tokens} << 32U;
-  const auto at = std::lower_bound(keys_.begin(), keys_.end(), need);
-  if (at == keys_.end()) {
-    std::size_t slot = keys_.size();
-    if (slot == lookahead_) {
-      slot = slots_.front();
-      out.push_back(std::exchange(bins_[slot], {}));
-      keys_.erase(keys_.begin());
-      slots_.erase(slots_.begin());
+  std::vector<ItemList> lists(count);
+  for (const Item& item : items) {
+    const auto [tokens, index] = shortest.top();
+    if (tokens > 0 && tokens + item.tokens > capacity) {
+      return {};
     }
-    bins_[slot].push_back(item);
-    return open(item.tokens, slot);
+    shortest.pop();
+    shortest.emplace(tokens + item.tokens, index);
+    lists[index].push_back(item);
   }
-  // Its space shrinks, so it moves towards the front.
-  const std::uint64_t key = *at - need;
-  const std::uint32_t slot = slots_[static_cast<std::size_t>(at - keys_.begin())];
-  const auto to = std::lower_bound(keys_.begin(), at, key);
-  std::move_backward(to, at, at + 1);
-  *to = key;
-  const auto from_slot = slots_.begin() + (at - keys_.begin());
-  const auto to_slot = slots_.begin() + (to - keys_.begin());
-  std::move_backward(to_slot, from_slot, from_slot + 1);
-  *to_slot = slot;
-  bins_[slot].push_back(item);
+  return lists;
 }
 
-// Slots of the open bins, oldest first.
-std::vector<std::size_t> BestFit::by_age() const {
-  std::vector<std::pair<std::uint32_t, std::size_t>> ages;
-  for (std::size_t i = 0; i < keys_.size(); ++i) {
-    ages.emplace_back(static_cast<std::uint32_t>(keys_[i]), slots_[i]);
-  }
-  std::sort(ages.begin(), ages.end());
-  std::vector<std::size_t> out;
-  for (const auto& [age, slot] : ages) {
-    out.push_back(slot);
-  }
-  return out;
-}
-
-void BestFit::flush(std::vector<ItemList>& out) {
-  ItemList items;
-  for (const std::size_t slot : by_age()) {
-    items.insert(items.end(), bins_[slot].begin(), bins_[slot].end());
-    bins_[slot].clear();
-  }
-  std::stable_sort(items.begin(), items.end(),
-                   [](const Item& a, const Item& b) { return a.tokens > b.tokens; });
+void append_first_fit(ItemList items, std::uint32_t seq_len, std::vector<ItemList>& out) {
+  std::ranges::stable_sort(items, std::greater<>(), &Item::tokens);
   std::vector<std::uint32_t> spaces;
   const std::size_t first = out.size();
   for (const Item& item : items) {
-    const auto fits = std::find_if(spaces.begin(), spaces.end(),
-                                   [&](std::uint32_t space) { return space >= item.tokens; });
-    const auto bin = static_cast<std::size_t>(fits - spaces.begin());
+    const auto fits =
+        std::ranges::find_if(spaces, [&](std::uint32_t space) { return space >= item.tokens; });
+    const auto index = static_cast<std::size_t>(fits - spaces.begin());
     if (fits == spaces.end()) {
-      spaces.push_back(seq_len_);
+      spaces.push_back(seq_len);
       out.emplace_back();
     }
-    spaces[bin] -= item.tokens;
-    out[first + bin].push_back(item);
+    spaces[index] -= item.tokens;
+    out[first + index].push_back(item);
   }
-  keys_.clear();
-  slots_.clear();
-  opened_ = 0;
-}
-
-Held BestFit::held() const {
-  Held held;
-  for (const std::size_t slot : by_age()) {
-    held.lists.push_back(bins_[slot]);
-  }
-  return held;
-}
-
-void BestFit::restore(Held held) {
-  YETO_CHECK(keys_.empty() && held.lists.size() <= lookahead_, "more open bins than there can be");
-  for (std::size_t slot = 0; slot < held.lists.size(); ++slot) {
-    bins_[slot] = std::move(held.lists[slot]);
-    std::uint32_t tokens = 0;
-    for (const Item& item : bins_[slot]) {
-      tokens += item.tokens;
-    }
-    open(tokens, slot);
-  }
-}
-
-class ByLength final : public Arranger {
- public:
-  ByLength(std::uint32_t batch, std::uint64_t steps, std::uint64_t seed)
-      : batch_(batch), steps_(steps), seed_(seed) {}
-
-  void add(const Item& item, std::vector<ItemList>& out) override {
-    waiting_.push_back(item);
-    if (waiting_.size() + emitted_ % batch_ == steps_ * batch_) {
-      flush(out);
-    }
-  }
-  void flush(std::vector<ItemList>& out) override;
-  Held held() const override { return {{waiting_}, emitted_}; }
-  void restore(Held held) override {
-    waiting_ = held.lists.empty() ? ItemList{} : std::move(held.lists.front());
-    emitted_ = held.emitted;
-  }
-
- private:
-  const std::uint64_t batch_;
-  const std::uint64_t steps_;
-  const std::uint64_t seed_;
-  ItemList waiting_;
-  std::uint64_t emitted_ = 0;
-};
-
-// The shortest samples complete the step that an epoch's end left open, the next ones begin the
-// last step if it is not full; whole steps are between them.
-void ByLength::flush(std::vector<ItemList>& out) {
-  std::stable_sort(waiting_.begin(), waiting_.end(),
-                   [](const Item& a, const Item& b) { return a.tokens < b.tokens; });
-  const std::uint64_t count = waiting_.size();
-  const std::uint64_t head = std::min(count, (batch_ - emitted_ % batch_) % batch_);
-  const std::uint64_t steps = (count - head) / batch_;
-  const std::uint64_t tail = count - head - steps * batch_;
-  std::vector<std::uint64_t> order(steps);
-  for (std::uint64_t i = 0; i < steps; ++i) {
-    order[i] = head + tail + i * batch_;
-  }
-  shuffle_with(order, seed_ ^ mix64(emitted_));
-  const auto emit = [&](std::uint64_t first, std::uint64_t bins) {
-    for (std::uint64_t i = first; i < first + bins; ++i) {
-      out.push_back({waiting_[i]});
-    }
-  };
-  emit(0, head);
-  for (const std::uint64_t first : order) {
-    emit(first, batch_);
-  }
-  emit(head, tail);
-  emitted_ += count;
-  waiting_.clear();
-}
-
-class PaddedGroups final : public Arranger {
- public:
-  PaddedGroups(std::uint32_t capacity, std::uint32_t lookahead, std::uint64_t seed)
-      : capacity_(capacity), lookahead_(lookahead), seed_(seed) {}
-
-  void add(const Item& item, std::vector<ItemList>& out) override {
-    hold(item);
-    if (tokens_ > capacity_ * lookahead_) {
-      std::vector<ItemList> bins = cut();
-      hold_all(bins.back());  // It may have room left.
-      bins.pop_back();
-      emit(std::move(bins), out);
-    }
-  }
-  void flush(std::vector<ItemList>& out) override { emit(cut(), out); }
-  Held held() const override { return {{waiting_}, emitted_}; }
-  void restore(Held held) override {
-    for (const ItemList& items : held.lists) {
-      hold_all(items);
-    }
-    emitted_ = held.emitted;
-  }
-
- private:
-  void hold(const Item& item) {
-    waiting_.push_back(item);
-    tokens_ += item.tokens;
-  }
-  void hold_all(const ItemList& items) {
-    for (const Item& item : items) {
-      hold(item);
-    }
-  }
-  std::vector<ItemList> cut();
-  void emit(std::vector<ItemList> bins, std::vector<ItemList>& out);
-
-  const std::uint64_t capacity_;
-  const std::uint64_t lookahead_;
-  const std::uint64_t seed_;
-  ItemList waiting_;
-  std::uint64_t tokens_ = 0;  // of the waiting samples
-  std::uint64_t emitted_ = 0;
-};
-
-// Takes all waiting samples as bins, the longest first.
-std::vector<ItemList> PaddedGroups::cut() {
-  tokens_ = 0;
-  return group_by_length(std::exchange(waiting_, {}), capacity_);
-}
-
-void PaddedGroups::emit(std::vector<ItemList> bins, std::vector<ItemList>& out) {
-  shuffle_with(bins, seed_ ^ mix64(emitted_));
-  emitted_ += bins.size();
-  out.insert(out.end(), bins.begin(), bins.end());
 }
 
 }  // namespace
 
+ItemList in_similar_lengths(ItemList items, std::uint32_t batch, std::uint64_t before,
+                            std::uint64_t seed) {
+  constexpr std::uint64_t kStepsSorted = 64;
+  ItemList out;
+  out.reserve(items.size());
+  while (out.size() < items.size()) {
+    const std::uint64_t done = before + out.size();
+    const std::uint64_t count =
+        std::min<std::uint64_t>(items.size() - out.size(), kStepsSorted * batch - done % batch);
+    const std::uint64_t head = std::min(count, (batch - done % batch) % batch);
+    append_steps(std::span(items).subspan(out.size(), count), batch, head, seed ^ mix64(done), out);
+  }
+  return out;
+}
+
 std::vector<ItemList> group_by_length(ItemList items, std::uint64_t capacity) {
-  std::stable_sort(items.begin(), items.end(),
-                   [](const Item& a, const Item& b) { return a.tokens > b.tokens; });
+  std::ranges::stable_sort(items, std::greater<>(), &Item::tokens);
   std::vector<ItemList> bins;
   for (const Item& item : items) {
     if (bins.empty() || (bins.back().size() + 1) * bins.back().front().tokens > capacity) {
@@ -268,17 +104,51 @@ std::vector<ItemList> group_by_length(ItemList items, std::uint64_t capacity) {
   return bins;
 }
 
-std::unique_ptr<Arranger> best_fit(std::uint32_t seq_len, std::uint32_t lookahead) {
-  return std::make_unique<BestFit>(seq_len, lookahead);
+std::vector<ItemList> pack_evenly(ItemList items, std::uint32_t capacity, std::uint32_t multiple) {
+  std::ranges::stable_sort(items, std::greater<>(), &Item::tokens);
+  std::size_t tokens = 0;
+  for (const Item& item : items) {
+    tokens += std::min(item.tokens, capacity);
+  }
+  const std::size_t full = std::size_t{capacity} * multiple;
+  std::vector<ItemList> lists;
+  for (std::size_t each = (tokens + full - 1) / full; lists.empty(); each += 1 + each / 32) {
+    lists = balance(items, std::min(items.size(), each * multiple), capacity);
+  }
+  return lists;
 }
 
-std::unique_ptr<Arranger> by_length(std::uint32_t batch, std::uint64_t steps, std::uint64_t seed) {
-  return std::make_unique<ByLength>(batch, steps, seed);
-}
-
-std::unique_ptr<Arranger> padded_groups(std::uint32_t capacity, std::uint32_t lookahead,
-                                        std::uint64_t seed) {
-  return std::make_unique<PaddedGroups>(capacity, lookahead, seed);
+std::vector<ItemList> best_fit(const ItemList& items, std::uint32_t seq_len,
+                               std::uint32_t lookahead) {
+  YETO_CHECK(lookahead > 0, "no sequence may be open");
+  // By their free space, and then by the position of their first example.
+  std::map<std::pair<std::uint32_t, std::uint64_t>, ItemList> open;
+  std::vector<ItemList> out;
+  for (const Item& item : items) {
+    if (item.tokens > seq_len) {
+      out.push_back({item});
+    } else if (const auto fits = open.lower_bound({item.tokens, 0}); fits != open.end()) {
+      auto sequence = open.extract(fits);
+      sequence.key().first -= item.tokens;
+      sequence.mapped().push_back(item);
+      open.insert(std::move(sequence));
+    } else {
+      if (open.size() == lookahead) {
+        out.push_back(std::move(open.extract(open.begin()).mapped()));
+      }
+      open[{seq_len - item.tokens, item.piece.position}] = {item};
+    }
+  }
+  std::map<std::uint64_t, ItemList> by_age;
+  for (auto& [key, sequence] : open) {
+    by_age[key.second] = std::move(sequence);
+  }
+  ItemList rest;
+  for (const auto& [age, sequence] : by_age) {
+    std::ranges::copy(sequence, std::back_inserter(rest));
+  }
+  append_first_fit(std::move(rest), seq_len, out);
+  return out;
 }
 
 }  // namespace yeto::data

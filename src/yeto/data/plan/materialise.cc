@@ -46,22 +46,4 @@ void materialise(const Samples& samples, const Bin& bin, const BinArrays& out) {
   out.cu_seqlens[piece] = static_cast<std::int32_t>(at);
 }
 
-void materialise_padded(const Samples& samples, std::span<const Bin* const> bins,
-                        std::uint32_t width, const BinArrays& out) {
-  std::vector<std::int32_t> ends;
-  std::size_t at = 0;
-  for (const Bin* bin : bins) {
-    YETO_CHECK(bin->tokens <= width, "a bin that is longer than its row");
-    ends.resize(bin->pieces.size() * samples.sequences_per_sample() + 1);
-    materialise(samples, *bin,
-                {out.ids.subspan(at, bin->tokens), out.weights.subspan(at, bin->tokens),
-                 out.position_ids.subspan(at, bin->tokens), ends});
-    const std::size_t end = at + bin->tokens;
-    at += width;
-    std::fill(out.ids.begin() + end, out.ids.begin() + at, 0);
-    std::fill(out.weights.begin() + end, out.weights.begin() + at, 0.0F);
-    std::fill(out.position_ids.begin() + end, out.position_ids.begin() + at, 0);
-  }
-}
-
 }  // namespace yeto::data

@@ -18,7 +18,7 @@ Error bad_mixture(std::string what, std::string hint) {
 }  // namespace
 
 Result<SampleOrder> SampleOrder::make(std::shared_ptr<const Samples> samples,
-                                      const PlanOptions& options) {
+                                      const OrderOptions& options) {
   SampleOrder order(std::move(samples), options.seed);
   const Samples& all = *order.samples_;
   const bool is_weighted = !options.weights.empty();
@@ -75,23 +75,23 @@ std::uint32_t SampleOrder::sample_of(std::uint64_t visit) const {
   return static_cast<std::uint32_t>(source.begin + (visit - source.block) % source.count);
 }
 
-void SampleOrder::fill(const Positions& positions, std::span<std::uint32_t> out) {
-  YETO_CHECK(out.size() == positions.count, "places for another number of positions");
+std::vector<std::uint32_t> SampleOrder::of_epoch(std::uint64_t epoch) {
+  std::vector<std::uint32_t> out(rows_);
   if (mixing_) {
     for (std::uint64_t i = 0; i < out.size(); ++i) {
-      const std::uint64_t number = positions.epoch * rows_ + positions.first + i * positions.stride;
-      const Mixing::Draw draw = mixing_->draw(number);
+      const Mixing::Draw draw = mixing_->draw(epoch * rows_ + i);
       const Source& source = sources_[draw.source];
       const Permutation& order = permutation(source.count, draw.source, draw.before / source.count);
       out[i] = static_cast<std::uint32_t>(source.begin + order[draw.before % source.count]);
     }
-    return;
+    return out;
   }
-  visits_.resize(out.size());
-  permutation(rows_, 0, positions.epoch).fill(positions.first, positions.stride, visits_);
+  std::vector<std::uint64_t> visits(rows_);
+  permutation(rows_, 0, epoch).fill(0, 1, visits);
   for (std::size_t i = 0; i < out.size(); ++i) {
-    out[i] = is_plain_ ? static_cast<std::uint32_t>(visits_[i]) : sample_of(visits_[i]);
+    out[i] = is_plain_ ? static_cast<std::uint32_t>(visits[i]) : sample_of(visits[i]);
   }
+  return out;
 }
 
 }  // namespace yeto::data

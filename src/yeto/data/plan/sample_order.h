@@ -7,26 +7,34 @@
 #include <cstdint>
 #include <memory>
 #include <optional>
-#include <span>
 #include <vector>
 
 #include "yeto/base/result.h"
 #include "yeto/data/plan/mixing.h"
 #include "yeto/data/plan/order.h"
-#include "yeto/data/plan/plan.h"
 #include "yeto/data/plan/samples.h"
 
 namespace yeto::data {
+
+struct OrderOptions {
+  std::uint64_t seed = 0;
+  // Per source: its share of the samples drawn (at most 6 decimals); empty: every sample of every
+  // source is visited once per epoch, or `repeats` times.
+  std::vector<double> weights = {};
+  std::vector<std::uint32_t> repeats = {};
+  std::uint64_t epoch_rows = 0;  // with weights: draws of an epoch; 0: as many as there are samples
+};
 
 class SampleOrder {
  public:
   // kRange, kData for weights and repeats that do not fit the sources.
   static Result<SampleOrder> make(std::shared_ptr<const Samples> samples,
-                                  const PlanOptions& options);
+                                  const OrderOptions& options);
   // Positions of an epoch.
   std::uint64_t rows() const { return rows_; }
-  // out[i]: the sample at positions.first + i · positions.stride; `out` has positions.count places.
-  void fill(const Positions& positions, std::span<std::uint32_t> out);
+  std::uint64_t seed() const { return seed_; }
+  // The sample at each position.
+  std::vector<std::uint32_t> of_epoch(std::uint64_t epoch);
 
  private:
   SampleOrder(std::shared_ptr<const Samples> samples, std::uint64_t seed)
@@ -50,7 +58,6 @@ class SampleOrder {
     std::optional<Permutation> permutation;
   };
   std::vector<Kept> kept_;  // by source
-  std::vector<std::uint64_t> visits_;
 };
 
 }  // namespace yeto::data

@@ -139,8 +139,7 @@ double share_of_peak(const Priors& priors, const Slot& slot, const Card& card) {
 // The part of the GPU that gets most of a step.
 GpuStep step_of_gpu(const Job& job, const TrainShape& train) {
   const Batch step = job.step_on(train.cards);
-  const double tokens =
-      std::ceil(step.samples / train.cards) * job.row_tokens.value_or(step.sample_tokens);
+  const double tokens = std::ceil(step.samples / train.cards) * step.sample_tokens;
   const double longest = train.longest_example();
   double mean = train.example_tokens;
   if (mean == 0) {
@@ -155,7 +154,7 @@ GpuStep step_of_gpu(const Job& job, const TrainShape& train) {
 
 IslandStep step_of_island(const Job& job, const TrainShape& train, const GpuStep& of_gpu) {
   const Batch step = job.step_on(train.cards);
-  const double tokens = step.samples * job.row_tokens.value_or(step.sample_tokens);
+  const double tokens = step.samples * step.sample_tokens;
   return {std::max(1.0, std::round(tokens / of_gpu.mean_tokens)), of_gpu.mean_tokens,
           of_gpu.max_tokens};
 }
@@ -208,6 +207,7 @@ void add_passes(const Job& job, const Card& card, Freedom freedom, Island& out) 
   PassLimits limits{usable_bytes(out), freedom.checkpointing};
   if (std::exchange(freedom.rows, 0) == 0 || !job.packs) {
     limits.given_tokens = train.micro_batch * std::max(train.seq_len, step.max_tokens);
+    limits.given_samples = job.packs ? train.micro_batch : 0;
   }
   train.pass_tokens = std::max(limits.given_tokens, step.max_tokens);
   train.sharded = fit(job.model, train, freedom, limits.usable_bytes).train.sharded;

@@ -101,7 +101,9 @@ PassPlan plan_passes(const ModelShape& model, const TrainShape& train, const Gpu
   const PassSearch search(model, train, step, limits, rates);
   PassPlan out;
   if (limits.given_tokens > 0) {
-    const double passes = std::round(step.samples * step.mean_tokens / limits.given_tokens);
+    const double passes = std::round(limits.given_samples > 0
+                                         ? step.samples / limits.given_samples
+                                         : step.samples * step.mean_tokens / limits.given_tokens);
     out = search.in_passes(std::max(1.0, passes));
     out.capacity = std::min(limits.given_tokens, std::ceil(search.fullest_step()));
   } else {

@@ -17,7 +17,8 @@ struct GpuStep {
 struct PassLimits {
   double usable_bytes = 0;
   bool may_recompute = false;  // Otherwise the `checkpointing` of the TrainShape stays.
-  double given_tokens = 0;     // Of a pass, if a flag sets its size.
+  double given_tokens = 0;     // The most in a pass, if a flag sets its size.
+  double given_samples = 0;    // Those of each such pass, if they may be shorter than that allows.
 };
 
 struct PassPlan {

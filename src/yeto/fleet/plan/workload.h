@@ -60,9 +60,9 @@ struct Workload {
   TrainShape train;  // The GPU count and the value size are set per island.
   Freedom freedom;
   std::string dtype = "auto";         // auto, fp32, bf16 or fp16
-  double rows = 4;                    // Sequences per GPU and optimizer step.
+  double rows = 4;                    // Sequences or examples per GPU and optimizer step.
   std::optional<double> step_tokens;  // Tokens per island and step; overrides `rows`.
-  std::optional<double> row_tokens;   // Of one of `rows`, if the data was counted.
+  std::optional<double> row_tokens;   // Of one of `rows`, if it is not a full sequence.
   double islands = 0;  // That share `exchange.batch`. 0 while the solver looks for a fleet.
   std::string kernels = "native";
   bool packs = true;  // Examples share sequences.
@@ -78,8 +78,9 @@ struct Workload {
 
   // The optimizer step of an island with so many GPUs.
   Batch step_on(double gpus) const {
-    const double own_tokens = step_tokens.value_or(rows * train.seq_len * gpus);
-    const double sequences = std::ceil(own_tokens / train.seq_len);
+    const double each = row_tokens.value_or(train.seq_len);
+    const double own_tokens = step_tokens.value_or(rows * each * gpus);
+    const double sequences = step_tokens ? std::ceil(own_tokens / each) : rows * gpus;
     const Batch own = {sequences, own_tokens / sequences};
     if (islands == 0 || exchange.batch == 0) {
       return own;

@@ -22,7 +22,7 @@ struct DataSize {
   std::optional<double> tokens = {};          // Of all epochs.
   std::optional<double> steps = {};           // Optimizer steps per island.
   std::optional<double> examples = {};        // The images or clips of a diffusion job.
-  std::optional<double> batch = {};           // The global batch, in samples.
+  std::optional<double> batch = {};           // The examples of a step on all islands.
   std::optional<double> sample_tokens = {};   // Their mean length, for text.
   std::optional<double> example_tokens = {};  // The mean length of a row of text.
   std::optional<double> image_tokens = {};    // As in TrainShape.

@@ -13,30 +13,14 @@
 namespace yeto::fleet {
 namespace {
 
-std::uint64_t at_least_one(double count) {
-  return static_cast<std::uint64_t>(std::max(1.0, std::round(count)));
+config::TrainingFacts facts_of(const ModelShape& model, double examples) {
+  return {.examples = std::max(1.0, std::round(examples)),
+          .hidden_size = model.hidden,
+          .parameters = model.parameters};
 }
 
-config::TrainingRequest training_request(const FlagValues& flags, const ModelShape& model,
-                                         double examples) {
-  config::TrainingRequest out;
-  out.is_full_tuning = flags.text("tuning") == "full";
-  out.is_muon = flags.text("optimizer") == "muon";
-  out.is_orpo = flags.text("training-mode") == "dpo" &&
-                flags.text("loss-type").find("orpo") != std::string::npos;
-  out.hidden_size = model.hidden;
-  out.follows_published_recipes = true;
-  out.parameters = model.parameters;
-  out.beta = flags.number("beta", out.beta);
-  out.examples = at_least_one(examples);
-  out.min_batch = static_cast<std::uint64_t>(flags.integer("min-global-batch-size"));
-  out.epochs = number_of(flags.text("epochs"));
-  out.lr = number_of(flags.text("inner-lr"));
-  return out;
-}
-
-// Islands that exchange weights size their own steps, in step_size.py: an epoch has about
-// 500, as long as each has a few examples and at most four sequences per GPU.
+// The rule of config::choose_training for islands that exchange weights, whose GPUs are not chosen
+// yet: Workload::step_on limits the batch to what keeps those busy.
 void add_automatic_weights_batch(const DataSize& data, Workload& job) {
   constexpr double kEpochSteps = 500;
   constexpr double kExamplesMin = 4;
@@ -49,7 +33,7 @@ void add_automatic_weights_batch(const DataSize& data, Workload& job) {
 
 std::optional<double> planned_rate(const ShapeAnswer& answer, const Exchange& exchange,
                                    std::optional<double> batch_examples) {
-  const FlagValues& flags = answer.asked;
+  FlagValues flags = answer.asked;
   const double scale = flags.number("lr-scale", 1);
   if (const std::optional<double> given = number_of(flags.text("inner-lr"))) {
     return *given * scale;
@@ -62,10 +46,9 @@ std::optional<double> planned_rate(const ShapeAnswer& answer, const Exchange& ex
   if (was_checked || !batch_examples) {
     return answer.data.learning_rate;
   }
-  config::TrainingRequest request = training_request(
-      flags, answer.model.shape, answer.data.epoch_examples.value_or(*batch_examples));
-  request.batch = at_least_one(*batch_examples);
-  return config::choose_training(config::kind_of(flags), request).lr * scale;
+  flags.set("batch-examples", {strf("{:.0f}", *batch_examples), "", "rule"});
+  const double examples = answer.data.epoch_examples.value_or(*batch_examples);
+  return config::choose_training(flags, facts_of(answer.model.shape, examples)).lr * scale;
 }
 
 }  // namespace
@@ -78,26 +61,19 @@ bool is_batch_per_island(const FlagValues& flags) {
 
 DataSize estimate_training(const FlagValues& flags, const ModelShape& model, double examples,
                            double example_tokens) {
-  config::TrainingRequest request = training_request(flags, model, examples);
-  const double epoch_tokens = examples * example_tokens;
+  config::TrainingFacts facts = facts_of(model, examples);
+  facts.tokens = examples * example_tokens;
+  facts.sequences = model.is_diffusion() || flags.text("packing") == "off"
+                        ? facts.examples
+                        : std::ceil(facts.tokens / flags.number("seq-len"));
   DataSize out;
   out.epoch_examples = examples;
   out.example_tokens = example_tokens;
   out.sample_tokens = example_tokens;
-  if (!model.is_diffusion() && (flags.has("global-batch-size") || is_batch_per_island(flags))) {
-    request.sequences = flags.text("packing") == "off"
-                            ? request.examples
-                            : at_least_one(std::ceil(epoch_tokens / flags.number("seq-len")));
-    out.sample_tokens = epoch_tokens / static_cast<double>(request.sequences);
-  }
-  if (const double given = flags.number("global-batch-size", flags.number("batch-examples"));
-      given > 0) {
-    request.batch = at_least_one(given);
-  }
-  const config::TrainingChoice choice = config::choose_training(config::kind_of(flags), request);
+  const config::TrainingChoice choice = config::choose_training(flags, facts);
   out.batch = static_cast<double>(choice.batch);
   if (flags.has("epochs")) {
-    out.tokens = std::round(epoch_tokens * choice.epochs);
+    out.tokens = std::round(facts.tokens * choice.epochs);
   }
   return out;
 }
@@ -107,10 +83,16 @@ void add_batch(const FlagValues& flags, const DataSize& data, Workload& job) {
   exchange.batch = 0;
   exchange.samples_per_gpu = 0;
   exchange.batch_is_capped = false;
+  const bool counts_examples =
+      flags.has("batch-examples") || (is_batch_per_island(flags) && !job.step_tokens);
   exchange.sample_tokens = job.train.seq_len;
   if (!job.rl) {
-    const bool counts_rows = is_batch_per_island(flags) && !job.step_tokens;
-    job.row_tokens = counts_rows ? data.sample_tokens : std::nullopt;
+    if (counts_examples && !job.model.is_diffusion()) {
+      exchange.sample_tokens =
+          data.sample_tokens.value_or(std::min(kAssumedExampleTokens, job.train.seq_len));
+      job.row_tokens =
+          is_batch_per_island(flags) ? std::optional(exchange.sample_tokens) : std::nullopt;
+    }
     TrainShape& train = job.train;
     train.longest_row = data.longest_row.value_or(0);
     train.example_tokens = std::min(data.example_tokens.value_or(0), train.longest_example());
@@ -128,11 +110,12 @@ void add_batch(const FlagValues& flags, const DataSize& data, Workload& job) {
     add_automatic_weights_batch(data, job);
     return;
   }
-  if (flags.has("batch-examples") && !job.model.is_diffusion()) {
-    exchange.sample_tokens = std::min(kAssumedExampleTokens, job.train.seq_len);
-  }
   exchange.batch = data.batch.value_or(given);
   exchange.sample_tokens = data.sample_tokens.value_or(exchange.sample_tokens);
+  if (flags.has("global-batch-size") && given < exchange.batch) {  // Plans keep that flag's unit.
+    exchange.sample_tokens *= exchange.batch / given;
+    exchange.batch = given;
+  }
 }
 
 std::optional<PlannedTraining> planned_training(const ShapeAnswer& answer,
@@ -145,7 +128,8 @@ std::optional<PlannedTraining> planned_training(const ShapeAnswer& answer,
   }
   PlannedTraining out;
   out.batch_tokens = together->step_tokens;
-  const bool counts_examples = job.model.is_diffusion() || answer.asked.has("batch-examples");
+  const bool counts_examples = job.model.is_diffusion() || answer.asked.has("batch-examples") ||
+                               (is_batch_per_island(answer.asked) && !job.step_tokens);
   if (const auto length =
           counts_examples ? job.exchange.sample_tokens : answer.data.example_tokens) {
     out.batch_examples = std::max(1.0, std::round(out.batch_tokens / *length));

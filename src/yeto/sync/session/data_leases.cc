@@ -84,7 +84,7 @@ std::string DataLeases::objection(std::uint32_t seat, std::uint64_t count,
   if (rows == 0 || rows > kMaxRows || count == 0) {
     return strf("a request for {} of {} positions", count, rows);
   }
-  if (state_.rows != 0 && rows != state_.rows) {
+  if (state_.rows != 0 && rows != state_.rows && !state_.may_rescale) {
     return strf(
         "its data has {} positions an epoch, the run's {}: all islands must use the same "
         "rows, sequence length and seed",
@@ -98,8 +98,28 @@ std::string DataLeases::objection(std::uint32_t seat, std::uint64_t count,
   return {};
 }
 
+void DataLeases::set_rows(std::uint64_t rows) {
+  const std::uint64_t former = std::exchange(state_.rows, rows);
+  if (!std::exchange(state_.may_rescale, false) || former == 0) {
+    return;
+  }
+  const auto scaled = [&](std::uint64_t position) {
+    const double share = static_cast<double>(position) / static_cast<double>(former);
+    return static_cast<std::uint64_t>(std::llround(share * static_cast<double>(rows)));
+  };
+  state_.next.first = scaled(state_.next.first);
+  for (std::vector<DataRange>* ranges : {&state_.settled, &state_.returned}) {
+    for (const DataRange& range : std::exchange(*ranges, {})) {
+      const std::uint64_t first = scaled(range.first);
+      if (const std::uint64_t end = scaled(end_of(range)); end > first) {
+        insert_joined(*ranges, {range.epoch, first, end - first});
+      }
+    }
+  }
+}
+
 DataRange DataLeases::grant(std::uint32_t seat, std::uint64_t count, std::uint64_t rows) {
-  state_.rows = rows;
+  set_rows(rows);
   auto range = take_returned(count);
   if (range) {
     state_.repeated += range->count;
@@ -127,7 +147,7 @@ std::optional<DataRange> DataLeases::take_returned(std::uint64_t count) {
   return out;
 }
 
-// How many positions of an epoch are given out. A plan without leases counts the same way.
+// How many positions of an epoch are given out. A feed without leases counts the same way.
 std::uint64_t DataLeases::positions_of(std::uint64_t epoch) const {
   const double share =
       epochs_ == 0 ? 1 : std::clamp(epochs_ - static_cast<double>(epoch), 0.0, 1.0);

@@ -36,6 +36,8 @@ struct DataState {
   std::vector<SeatRange> out;       // given out, not settled, in the order of the grants
   std::vector<DataRange> settled;   // ascending, neighbours joined
   std::uint64_t repeated = 0;       // positions that were given out more than once
+  // The next learner may have epochs of another length. The positions then keep their share.
+  bool may_rescale = false;
   bool operator==(const DataState&) const = default;
 };
 
@@ -62,8 +64,8 @@ class DataLeases {
   std::vector<DataRange> complete(std::uint32_t seat, const DataRange& range);
   // Settles a range that has gone into the weights, whoever holds it. None of it is settled yet.
   void settle(const DataRange& range);
-  // Says how many positions an epoch has, in a run without requests.
-  void set_rows(std::uint64_t rows) { state_.rows = rows; }
+  // Says how many positions an epoch has. Call objection() first.
+  void set_rows(std::uint64_t rows);
   // The seat will not train on what it holds of `range`. Returns the parts that go back.
   std::vector<DataRange> give_back(std::uint32_t seat, const DataRange& range);
   // The seat's process is gone. Returns the ranges that go back.

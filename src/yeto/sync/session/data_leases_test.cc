@@ -107,6 +107,22 @@ TEST(DataLeasesTest, OtherDataIsRefused) {
   EXPECT_NE(leases.objection(0, 1, 10), "") << "too many open ranges";
 }
 
+TEST(DataLeasesTest, AStateThatMayRescaleKeepsItsShareOfALongerEpoch) {
+  DataLeases first;
+  first.grant(0, 4, 20);
+  first.grant(1, 4, 20);
+  first.complete(1, {0, 4, 4});
+  DataState saved = first.state();
+  saved.may_rescale = true;
+
+  DataLeases second;
+  second.restore(saved);
+  EXPECT_EQ(second.objection(0, 50, 100), "");
+  EXPECT_EQ(second.grant(0, 50, 100), (DataRange{0, 0, 20}));
+  EXPECT_EQ(second.grant(0, 99, 100), (DataRange{0, 40, 60}));
+  EXPECT_NE(second.objection(1, 50, 20), "") << "only the first learner decides";
+}
+
 TEST(DataLeasesTest, RestartGivesOutAgainWhatWasNotSettledAndHonoursLaterWork) {
   DataLeases first;
   first.grant(0, 4, 20);

@@ -1,40 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The steps of a `FixedTraining`. Positions count the samples through all epochs, and step k
-trains those from k times the batch size. So the trained positions are all that a resume needs."""
+"""The steps of an island. Positions count the examples through all epochs, and step k trains those
+from k times the batch size. So the trained positions are all that a resume needs."""
 
 import hashlib
 import json
 from bisect import insort
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from itertools import count as count_from
 from itertools import islice, takewhile
-from typing import Any, Protocol
+from typing import Any
 
 from yeto.errors import YetoError
-from yeto.learner.batches import Feed, Leases, Step, make_arrays
-from yeto.learner.data.fixed_training import FixedTraining
-
-
-class Samples(Protocol):
-    def at(self, positions: Sequence[int]) -> list[Any]:
-        """The sample at each position."""
-
-    def sequences(self, samples: Sequence[Any]) -> list[Any]:
-        """The same examples, grouped as this island computes them."""
-
-    def examples(self, samples: Sequence[Any]) -> list[Any]:
-        """Each example by itself."""
-
-    def place(self, row: int) -> str: ...
-
-
-@dataclass(frozen=True, kw_only=True)
-class FixedStep(Step):
-    positions: list[int]
-    seed: int  # For dropout, which so needs no saved generator.
-    global_positions: range  # Of the optimizer step that this is a part of.
-    samples: Samples = field(compare=False)
+from yeto.learner.batches import Leases, Order, Step
+from yeto.learner.data.training import Training
 
 
 class Ranges:
@@ -78,59 +58,69 @@ class Ranges:
         return out
 
 
-class FixedFeed(Feed):
-    """Without `leases`, island i of the `share` (i, n) takes every n-th position."""
+class Feed:
+    """Without `leases`, island i of the `share` (i, n) takes every n-th position.
+
+    With --loader-threads, `prepare` makes the arrays of the next step while this one is trained.
+    The cursor moves only when a step is done, so reading ahead changes nothing.
+    """
 
     def __init__(
         self,
-        samples: Samples,
-        training: FixedTraining,
-        threads: int,
+        order: Order,
+        training: Training,
         share: tuple[int, int],
         leases: Leases | None,
-        prepare: Callable[[Any], object] = make_arrays,
+        prepare: Callable[[Any], object] | None = lambda sequence: sequence.ids,
     ) -> None:
-        super().__init__(samples, None, training.samples_at_once, threads, prepare=prepare)
-        self._samples = samples
+        self._order = order
         self._training = training
-        self._epoch_size: int = training.survey["bins"]
+        self._epoch_size = training.epoch.examples
         self._seat, self._seats = share
         self._leases = leases
-        self._read_ahead: FixedStep | None = None
+        self._prepare = prepare
+        threads = training.options.loader_threads
+        self._pool = ThreadPoolExecutor(threads, "loader") if threads and prepare else None
+        self._read_ahead: Step | None = None
+        self._untold: list[tuple[int, int, int, int]] = []
+        self.epoch = 0
         self._resume(Ranges())
 
     def next(self) -> Step | None:
-        step = self._read_ahead or self.take(self.size)
-        if step is None or self._leases or self._pool is None:
+        """This island's next optimizer step. The syncer may have more rows once all steps that were
+        read are done, so only None ends the data."""
+        step = self._read_ahead or self.take(self._training.at_once)
+        if step is None or self._pool is None:
             return step
-        self._read_ahead = self.take(self.size)
+        self._read_ahead = self.take(self._training.at_once)
         return replace(step, following=self._read_ahead.bins if self._read_ahead else ())
 
-    def take(self, count: int) -> FixedStep | None:
+    def take(self, count: int) -> Step | None:
+        """The next `count` examples, or as many as there are."""
         positions = self._lease(count) if self._leases else self._own(count)
         if not positions:
             return None
-        bins = self._samples.sequences(self._samples.at(positions))
-        if self._pool is not None:
+        bins = self._order.sequences(self._order.at(positions))
+        if self._pool and self._prepare:
             for one in bins:
                 self._pool.submit(self._prepare, one)
-        training = self._training
-        step = training.step_of(positions[0])
-        first = step.start
-        end = first + count if count > training.batch else step.stop
-        if positions[0] < training.total_samples:
-            end = min(end, training.total_samples)
-        digest = hashlib.sha256(f"{training.options.seed} {positions[0]}".encode()).digest()
-        return FixedStep(
-            bins,
-            positions=positions,
-            seed=int.from_bytes(digest[:7], "little"),
-            global_positions=range(first, end),
-            samples=self._samples,
-        )
+        options = self._training.options
+        whole = self._training.step_of(positions[0]) if options.exchanges_gradients else positions
+        digest = hashlib.sha256(f"{options.seed} {positions[0]}".encode()).digest()
+        seed = int.from_bytes(digest[:7], "little")
+        return Step(bins, positions=positions, step_positions=whole, order=self._order, seed=seed)
+
+    def places(self, step: Step) -> tuple[str, ...]:
+        """FILE:ROW of all rows of a step."""
+        return tuple(self._order.place(row) for one in step.bins for row in one.rows)
+
+    def close(self) -> None:
+        if self._pool is not None:
+            self._pool.shutdown(cancel_futures=True)
 
     def done(self, step: Step, *, skipped: bool) -> list[tuple[int, int, int, int]] | None:
-        assert isinstance(step, FixedStep)
+        """Counts a step that was trained or skipped. With leases, a trained one returns its
+        positions and those skipped before it, so that no other island gets them."""
         self.epoch = max(step.positions) // self._epoch_size
         if not self._leases:
             for position in step.positions:
@@ -144,7 +134,7 @@ class FixedFeed(Feed):
         return told
 
     @property
-    def samples_done(self) -> int:
+    def examples_done(self) -> int:
         return len(self._done)
 
     def rows_done(self) -> list[tuple[int, int, int]]:
@@ -160,13 +150,11 @@ class FixedFeed(Feed):
         return self._cursor(self._done)
 
     def _cursor(self, done: Ranges) -> str:
-        return json.dumps({"order": self._order(), "done": done.pairs})
+        return json.dumps({"order": self._identity(), "done": done.pairs})
 
-    def go_on(self, cursor: str, *, positions: bool) -> None:
-        if not positions:
-            return
-        saved = json.loads(cursor) if cursor.startswith("{") else {}
-        if saved.get("order") != self._order():
+    def restore(self, cursor: str) -> None:
+        saved = json.loads(cursor)
+        if saved["order"] != self._identity():
             raise YetoError(
                 "E_CONFLICT",
                 "the snapshot was saved with different data or a different data order",
@@ -175,19 +163,19 @@ class FixedFeed(Feed):
             )
         self._resume(Ranges(saved["done"]))
 
-    def _order(self) -> list[int]:
+    def _identity(self) -> list[int]:
         return [self._epoch_size, self._seat, self._seats]
 
     def _resume(self, done: Ranges) -> None:
         """`done` counts this island's own positions."""
         self._done = done
-        total = self._training.total_samples
+        total = self._training.total_examples
         own = (self._seat + index * self._seats for index in done.missing())
         self._pending = takewhile(lambda position: not total or position < total, own)
 
     def _own(self, count: int) -> list[int]:
         positions = list(islice(self._pending, 1))
-        if positions and self._training.trainer_warmup is not None:
+        if positions and self._training.conventions:
             count = min(count, self._epoch_size - positions[0] % self._epoch_size)
         return positions + list(islice(self._pending, count - 1))
 

@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Decides the flags that depend on the data, where the user has left them open.
+
+src/yeto/config/auto_training.h has the rules for batch, epochs and rate. `yeto launch` gets the
+values from the learner's check and records them, so its islands find nothing left to decide. A
+learner that is started by hand calls the same functions, or takes the values of its snapshot.
+"""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+
+from yeto._core._model import ModelShape
+from yeto._core.flags import TrainingFacts, automatic_training
+from yeto.learner.data.training import Epoch, Training
+from yeto.learner.options import Options, flag_texts
+
+# The other ways to give the batch. Each is converted to --batch-examples.
+_BATCH_FLAGS = "global_batch_size", "batch_tokens", "grad_accum", "min_global_batch_size"
+_FROM_DATA = "batch_examples", "epochs", "inner_lr", "eval_every", "seq_len", "overlong"
+_FROM_MODEL = "lora_expert_r", "resolution"
+
+_EVALUATIONS_MAX = 20
+_EVALUATIONS_MIN = 2  # One at half time shows whether the second half has helped.
+_EVALUATION_SHARE = 0.1  # Of the compute.
+_TRAINING_COST = 3  # Of a token, in forward passes.
+
+
+def choose_training(
+    options: Options,
+    epoch: Epoch,
+    model: ModelShape | None = None,
+    heldout_tokens: int = 0,
+    sequences: int | None = None,
+) -> Training:
+    """The training with a number for each open flag. `sequences` is how many packed sequences an
+    epoch has; only --global-batch-size needs it."""
+    facts = TrainingFacts(
+        examples=epoch.examples,
+        tokens=epoch.tokens,
+        seq_len=options.seq_len,
+        sequences=sequences or epoch.examples,
+        hidden_size=model.hidden if model else 0,
+        parameters=model.parameters if model else 0,
+        islands=options.seats,
+        ranks=options.ranks,
+        merges_weights=options.merges_weights,
+    )
+    choice = automatic_training(flag_texts(vars(options)), facts)
+    options = replace(options, batch_examples=options.batch_examples or choice.batch)
+    if options.epochs == "auto":
+        options = replace(options, epochs=int(choice.epochs))
+    if options.inner_lr is None:
+        options = replace(options, inner_lr=choice.lr * (options.lr_scale or 1))
+    if options.eval_every is None:
+        count = _evaluation_count(Training(options, epoch), heldout_tokens)
+        options = replace(options, eval_every=float(_text(100 / count)) / 100)
+    return Training(options, epoch)
+
+
+def _evaluation_count(training: Training, heldout_tokens: int) -> int:
+    """Validation takes only a share of the compute."""
+    options = training.options
+    # These decide the result by the evaluations, and a worker does not hold up training.
+    is_exempt = options.early_stop or options.load_best_model_at_end or options.eval_worker
+    if is_exempt or not heldout_tokens or training.steps is None:
+        return _EVALUATIONS_MAX
+    tokens = training.steps * training.batch * training.epoch.example_tokens
+    affordable = int(_EVALUATION_SHARE * _TRAINING_COST * tokens / heldout_tokens)
+    return min(_EVALUATIONS_MAX, max(_EVALUATIONS_MIN, affordable))
+
+
+def with_chosen_values(options: Options, training: Training) -> Options:
+    """`options` with what was decided when the data was loaded."""
+    return replace(options, **{name: getattr(training.options, name) for name in _FROM_DATA})
+
+
+def with_saved_values(options: Options, saved: Mapping[str, Any]) -> Options:
+    """A resumed run keeps what was decided for it. `saved` are the flags of its snapshot."""
+    names = [
+        name for name in (*_FROM_DATA, *_FROM_MODEL) if getattr(options, name) in (None, "auto")
+    ]
+    if options.epochs is None:  # Another limit ends the run.
+        names.remove("epochs")
+    if options.batch_examples is None:
+        typed = [name for name in _BATCH_FLAGS if getattr(options, name)]
+        if any(getattr(options, name) != saved.get(name) for name in typed):
+            names.remove("batch_examples")  # It is converted anew, and then compared.
+        elif not saved.get("batch_examples"):
+            names.append("batch_tokens")
+    return replace(options, **{name: saved[name] for name in names if saved.get(name) is not None})
+
+
+def resolved_flags(options: Options, has_heldout: bool = False) -> dict[str, str | None]:
+    """The `resolved` key of yeto.check/1: the flag values that repeat this training, as they are
+    typed. None removes a flag."""
+    assert options.inner_lr is not None
+    values = {
+        "inner_lr": options.inner_lr / (options.lr_scale or 1),
+        "weight_decay": options.weight_decay,
+        "epochs": options.epochs,
+    }
+    if options.is_rl:
+        values["rl_max_policy_age"] = options.rl_max_policy_age
+        values["warmup_steps"] = options.warmup_steps
+    else:
+        values["batch_examples"] = options.batch_examples
+    if not (options.is_rl or options.is_diffusion):
+        values |= {"seq_len": options.seq_len, "overlong": options.overlong}
+    if has_heldout and options.eval_every is not None:
+        values["eval_every"] = 100 * options.eval_every
+    texts = {name: _text(value) for name, value in values.items() if value is not None}
+    removed = {name: None for name in _BATCH_FLAGS if getattr(options, name)}
+    return {name.replace("_", "-"): text for name, text in (texts | removed).items()}
+
+
+def _text(value: float | str) -> str:
+    """Without the rounding errors of a conversion."""
+    return f"{value:.14g}" if isinstance(value, float) else str(value)
