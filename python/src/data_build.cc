@@ -218,7 +218,7 @@ void bind_tables(nb::module_& module) {
   module.def(
       "choose_split",
       [module](const std::vector<std::string>& names, const std::string& split,
-               const std::string& where, bool media, bool held_out, int recipe_version) {
+               const std::string& where, bool media, bool held_out) {
         data::SourceWord word;
         word.text = where;
         word.held_out = held_out;
@@ -227,11 +227,11 @@ void bind_tables(nb::module_& module) {
         }
         const auto kind = media ? data::FolderKind::kMedia : data::FolderKind::kRows;
         const data::Split found = or_build_error(
-            data::choose_split(names, word, RecipeVersion(recipe_version), kind), module);
+            data::choose_split(names, word, kind), module);
         return nb::make_tuple(found.name, found.chosen, found.other_splits, found.unassigned);
       },
       nb::arg("names"), nb::arg("split"), nb::arg("where"), nb::arg("media"),
-      nb::arg("held_out") = false, nb::arg("recipe_version") = RecipeVersion::kLatest);
+      nb::arg("held_out") = false);
 }
 
 void bind_prompts(nb::module_& module) {

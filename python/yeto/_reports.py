@@ -5,17 +5,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-if TYPE_CHECKING:
-    _AlsoDict = object
-else:
-
-    class _AlsoDict(dict):
-        """Earlier releases returned dicts. The type checker rejects that use in our own code."""
-
-        def __new__(cls, *ordered, **named):
-            report = super().__new__(cls)
-            report.__dict__ = report
-            return report
 
 
 class Applied(NamedTuple):
@@ -41,7 +30,7 @@ class Note(NamedTuple):
 
 
 @dataclass(eq=False)
-class ReadyReport(_AlsoDict):
+class ReadyReport:
     seat: int
     live: Sequence[int]  # The seats of the islands that are up, ascending.
     term: int = 0
@@ -54,7 +43,7 @@ class ReadyReport(_AlsoDict):
 
 
 @dataclass(eq=False)
-class StepReport(_AlsoDict):
+class StepReport:
     applied: Sequence[Applied] = ()
     pushed: Sequence[Pushed] = ()
     global_step: int = 0
@@ -88,7 +77,7 @@ class StepReport(_AlsoDict):
 
 
 @dataclass(eq=False)
-class FinalReport(_AlsoDict):
+class FinalReport:
     global_step: int
     versions: Sequence[int]
     live: Sequence[int]

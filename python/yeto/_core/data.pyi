@@ -185,8 +185,7 @@ def choose_split(
     split: str,
     where: str,
     media: bool,
-    held_out: bool = False,
-    recipe_version: int = ...,
+    held_out: bool = False
 ) -> tuple[str, list[str], list[str], list[str]]:
     """The members of `Split` in data/rows/splits.h. Raises `DataError`."""
 

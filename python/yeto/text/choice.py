@@ -23,8 +23,7 @@ class Templates:
         """Raises YetoError if the default template cannot be used."""
         self._tokenizer = tokenizer
         self._options = options
-        own = options.source is None and not options.first_release
-        self.tool_source = tokenizer.tool_template if own else None
+        self.tool_source = tokenizer.tool_template if options.source is None else None
         self.default: ChatTemplate | None = None
         if options.source is not None or tokenizer.template is not None:
             self.default = ChatTemplate(tokenizer, options)

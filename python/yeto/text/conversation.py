@@ -42,7 +42,7 @@ def split_reasoning(content: str) -> tuple[str, str]:
     return (head.replace(THINK_OPEN, "", 1).strip(), rest.lstrip()) if closed else ("", content)
 
 
-def without_reasoning(messages: list[Message], first_release: bool = False) -> list[Message]:
+def without_reasoning(messages: list[Message]) -> list[Message]:
     """The messages without what the assistant thought, as a field or at the head of its text."""
     out = []
     for message in messages:
@@ -52,7 +52,7 @@ def without_reasoning(messages: list[Message], first_release: bool = False) -> l
             head, closed, rest = message["content"].partition(THINK_CLOSE)
             # Beside a reasoning field, a closing tag in the middle of the answer is part of it.
             lone = closed and THINK_OPEN not in head and (not has_field or is_blank(head))
-            if lone and not first_release:
+            if lone:
                 message["content"] = rest.lstrip()
             elif closed:
                 message["content"] = _INLINE_REASONING.sub("", message["content"], count=1)

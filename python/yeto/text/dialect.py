@@ -58,7 +58,7 @@ class Dialect:
         return {**out, "id": call["id"]} if "id" in call else out
 
 
-def find_dialect(renderer: Renderer, first_release: bool = False) -> Dialect:
+def find_dialect(renderer: Renderer) -> Dialect:
     """Asks the template by rendering short conversations in each form."""
     as_text, short = _call_form(renderer)
     dialect = Dialect(
@@ -67,7 +67,7 @@ def find_dialect(renderer: Renderer, first_release: bool = False) -> Dialect:
         short_ids=short,
         developer="developer" in renderer.source,
     )
-    if dialect.reasoning or first_release:
+    if dialect.reasoning:
         return dialect
     # Some templates write reasoning only beside a call, with tools, or in earlier turns.
     call = {"name": "Fn", "arguments": {"Wk": "Wk"}, "id": _SHORT_ID}

@@ -64,8 +64,7 @@ def find_frame(
     renderer: Renderer,
     dialect: Dialect,
     added: list[str],
-    ends: list[str],
-    first_release: bool = False,
+    ends: list[str]
 ) -> Frame:
     """`added` are the tokenizer's added tokens, `ends` those that end a text for the model."""
     talk = dialect.messages(list(_TALK))
@@ -83,7 +82,7 @@ def find_frame(
     between = _first(_after(two, PROBES[0]), [*added, *ends])
     gap = _after(two, PROBES[0]).partition(_TALK[2]["content"])[0]
     wrapped = ""
-    if closing and closing not in ends and not first_release:
+    if closing and closing not in ends:
         question_end = _first(_after(question, _TALK[0]["content"]), added)
         wrapped, closing = _past_wrapper(_after(one, PROBES[0]), gap, closing, ends, question_end)
         between = closing if wrapped and wrapped in gap else between

@@ -51,22 +51,17 @@ class ImageReader:
         max_tokens: int | str | None = None,
         max_pixels: int | None = None,
         conventions: str | None = None,
-        checks: bool = True,
     ) -> None:
-        """The limits are those of `ImageProcessor`. `checks` is the recipe's ImageChecks."""
+        """The limits are those of `ImageProcessor`."""
         self._folder = Path(folder)
         self._max_tokens = max_tokens
         self._max_pixels = max_pixels
         self._conventions = conventions
-        self._checks = checks
 
     @cached_property
     def refusal(self) -> str:
         """Why the model takes no images; empty if it does."""
-        config = optional_json(self._folder / "config.json")
-        if config.get("model_type") == "mistral3" and not self._checks:  # Such runs dropped them.
-            return "images for mistral3 models need --recipe-version 4"
-        return image_refusal(config)
+        return image_refusal(optional_json(self._folder / "config.json"))
 
     @cached_property
     def digest(self) -> str:
@@ -138,8 +133,7 @@ class ImageReader:
     def _image(self, place: dict[str, Any]) -> RowImage:
         if self.refusal:
             raise RowRefused("media", f"the row has an image, but {self.refusal}")
-        image = checked_image(place, self.processor.expansion)
-        return image if self._checks else image._replace(note="")
+        return checked_image(place, self.processor.expansion)
 
 
 def checked_image(place: dict[str, Any], expansion: Callable[[tuple[int, int]], str]) -> RowImage:

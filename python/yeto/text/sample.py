@@ -36,7 +36,6 @@ from yeto.text.tokens import Edge, Tokens, tokenize, tokenize_parts
 
 # Raised when the ids or spans of an unchanged row change: caches made before are not used again.
 RENDERER = 3
-FIRST_RELEASE_RENDERER = 2
 
 
 @dataclass(frozen=True)
@@ -52,22 +51,13 @@ class TextOptions:
     train_tool_calls: bool = True
     keep_empty: bool = False
     allow_special_tokens: bool = False
-    # For a resumed run of release 0.1.0: the same ids and spans as then, and no further notes.
-    first_release: bool = False
     image_max_tokens: int | None = None
-    check_prompt_boundary: bool = False
     image_max_pixels: int | None = None
-    check_images: bool = True
     conventions: str | None = None
     special_token: Sequence[str] = ()  # NAME=TOKEN
     training_mode: str = "sft"  # With "dpo", each chosen row is followed by its rejected one.
     turns_cutoff: int | None = None  # --seq-len, with --overlong turns.
-    # Adds a call format to a template without one, and rewrites turns that a template rejects.
-    standard_tool_calls: bool = False
     parts_cutoff: int | None = None  # --seq-len, with --overlong parts.
-    count_dropped_targets: bool = False
-    # With `conventions`: notes the rows in which that trainer would train other answers.
-    tool_defaults: bool = False
 
     def __post_init__(self) -> None:
         """Raises YetoError (E_USAGE) for a value that no flag can have."""
@@ -126,7 +116,6 @@ class Result:
     notes: list[tuple[str, str]] = field(default_factory=list)
     dropped: tuple[str, str] | None = None
     differing: int = 0  # trained turns that have other ids at inference
-    straddling: int = 0  # with `first_release`: tokens that reach into a piece and are no targets
     # Empty for a row of text. Otherwise, for each sample, its images and their tokens [begin, end).
     images: list[list[tuple[int, int, RowImage]]] = field(default_factory=list)
     # These are 0 unless the samples are the parts of a conversation.
@@ -158,7 +147,7 @@ class Encoder:
             )
         self.options = options
         limits = ImageLimits.of(vars(options))
-        self.images = ImageReader(tokenizer.place, *limits, options.check_images)
+        self.images = ImageReader(tokenizer.place, *limits)
         untrained = [] if options.train_reasoning else [REASONING]
         untrained += [] if options.train_tool_calls else [CALL]
         self.templates = Templates(
@@ -170,8 +159,7 @@ class Encoder:
                 options.reasoning == "keep",
                 untrained,
                 options.train_on != "all" and not options.conventions,
-                options.first_release,
-                options.standard_tool_calls,
+                standard_tool_calls=not options.conventions,
             ),
         )
         self.template = self.templates.default
@@ -202,9 +190,7 @@ class Encoder:
         for row, result in zip(rows, results, strict=True):
             if self.options.parts_cutoff:
                 self._split(row, result, self.options.parts_cutoff)
-            if not self.options.count_dropped_targets:
-                result.dropped_targets = 0
-            elif result.dropped:
+            if result.dropped:
                 result.dropped_targets = self._estimate_targets(row)
         return results
 
@@ -223,7 +209,7 @@ class Encoder:
             return part, len(part.samples[0].ids)
 
         messages = row["messages"]
-        if self.options.standard_tool_calls and _call_format.uses_tools(row):
+        if not self.options.conventions and _call_format.uses_tools(row):
             rewrite = self.templates.of_row(row)[0].turn_rewrite
             messages = rewrite.turns(messages, self.options.train_on)
         trained = trained_turns(messages, self.options.train_on)
@@ -286,11 +272,10 @@ class Encoder:
         if self._conventions:
             return [self._conventions.plain(prompt, text[len(prompt) :])]
         end = self.tokenizer.end_id
-        if not self.options.first_release:  # A text that brings its end token gets no second one.
-            bare = text.rstrip()
-            for end_id, spelling in self._end_spellings:
-                if bare.endswith(spelling, len(prompt)):
-                    text, end = bare, end_id
+        bare = text.rstrip()
+        for end_id, spelling in self._end_spellings:
+            if bare.endswith(spelling, len(prompt)):  # It gets no second end token.
+                text, end = bare, end_id
         pieces = [Piece(len(prompt), len(text), TEXT, 0)]
         return [Rendered(text, pieces, end, prompt_ends=[len(prompt)])]
 
@@ -307,20 +292,20 @@ class Encoder:
             row["messages"], images = self.images.read(row["messages"], row.pop("images"))
             result.notes += [("image", image.note) for image in images if image.note][:1]
         if options.reasoning == "strip":
-            row = {**row, "messages": without_reasoning(row["messages"], options.first_release)}
+            row = {**row, "messages": without_reasoning(row["messages"])}
         hidden = None
-        if not (options.allow_special_tokens or options.first_release or options.conventions):
+        if not (options.allow_special_tokens or options.conventions):
             hidden = self._special.hide(row)
             row = hidden.row if hidden else row
         template, unread = self.templates.of_row(row)
         messages, tools = row["messages"], row.get("tools")
-        if not options.first_release and not options.conventions:
+        if not options.conventions:
             messages = template.reasoning_forms.apply(messages)
         texts = []
         notes = dict([special.note(hidden)] if hidden else [])
         if self.templates.adds_call_format(row):
             notes[_call_format.RULE] = _call_format.NOTE
-        if options.standard_tool_calls and _call_format.uses_tools(row):
+        if not options.conventions and _call_format.uses_tools(row):
             messages, changes = template.turn_rewrite.apply(messages, options.train_on)
             if changes:
                 notes[_turn_rewrite.RULE] = changes
@@ -330,8 +315,7 @@ class Encoder:
             if images:
                 count = sum(message["content"].count(IMAGE_MARK) for message in talk)
                 texts[-1] = self._expanded(texts[-1], images[:count])
-            if not options.first_release:
-                notes.update(template.omissions.notes(talk, tools, found.text, trained))
+            notes.update(template.omissions.notes(talk, tools, found.text, trained))
         if unread:
             reason = f"the chat template does not read the template argument {', '.join(unread)}"
             before = notes.get(omissions.OMITTED)
@@ -342,7 +326,7 @@ class Encoder:
     def _conversation(self, chat: Conversation, result: Result) -> Rendered:
         if self._conventions:
             rendered = self._conventions.chat(chat)
-            if self.options.tool_defaults and (note := self._conventions.excluded_note(chat)):
+            if note := self._conventions.excluded_note(chat):
                 return rendered._replace(notes=[*rendered.notes, ("mask", note)])
             return rendered
         template = chat.template
@@ -419,7 +403,7 @@ class Encoder:
         if item.hidden:
             return self._special.tokenize(item.hidden, text, places)
         tokens = tokenize(backend, text, places)
-        if item.end is None or self.tokenizer.begin_id is not None or self.options.first_release:
+        if item.end is None or self.tokenizer.begin_id is not None:
             return tokens
         start = item.pieces[0].begin
         if not tokens.edges[start].holding == 0 < tokens.edges[start].after:
@@ -435,10 +419,9 @@ class Encoder:
     def _sample(self, item: Rendered, result: Result) -> Sample:
         tokens = self._tokens(item)
         result.notes += [note for note in item.notes if note[0] not in dict(result.notes)]
-        if self.options.check_prompt_boundary:
-            self._note_boundary(item, tokens, result)
+        self._note_boundary(item, tokens, result)
         ids = tokens.ids
-        spans, straddling = self._spans(item, tokens)
+        spans = self._spans(item, tokens)
         if item.end is not None and (not ids or ids[-1] != item.end):
             ids.append(item.end)
             last = spans.pop() if spans else Span(len(ids) - 1, len(ids), 1.0, TEXT, 0)
@@ -463,7 +446,6 @@ class Encoder:
                 del spans[0]
         if not spans:
             raise RowRefused("no-target", "no token of the row contributes to the loss")
-        result.straddling += straddling
         limit = self.options.turns_cutoff
         if not limit or len(ids) <= limit or self._is_preference:
             return Sample(ids, spans)
@@ -472,20 +454,16 @@ class Encoder:
         kept = _truncation.kept_of_turns(answers or _answers(spans), len(ids), limit, from_last)
         return _shortened(Sample(ids, spans), kept, result)
 
-    def _spans(self, item: Rendered, tokens: Tokens) -> tuple[list[Span], int]:
+    def _spans(self, item: Rendered, tokens: Tokens) -> list[Span]:
         """Maps characters to tokens; checks that each trained turn ends with a stop id."""
         spans: list[Span] = []
-        straddling = end = 0
+        end = 0
         # With --train-on all, what stands before a piece of a chat is a message that is excluded.
         inclusive = item.end is not None or self.options.train_on != "all"
         reached = -1
         for piece in item.pieces:
             edge = Edge(end, end) if piece.begin == reached else tokens.edges[piece.begin]
-            if self.options.first_release:
-                begin = edge.after
-                straddling += edge.holding < edge.after
-            else:
-                begin = max(end, edge.holding if inclusive else edge.after)
+            begin = max(end, edge.holding if inclusive else edge.after)
             reached = piece.end
             end = tokens.edges[piece.end].after
             if piece.closes and (begin >= end or tokens.ids[end - 1] not in item.stops):
@@ -494,7 +472,7 @@ class Encoder:
                 )
             if begin < end:
                 spans.append(Span(begin, end, 1.0, piece.role, piece.message))
-        return spans, straddling
+        return spans
 
 
 def _answers(spans: list[Span]) -> list[tuple[int, int]]:

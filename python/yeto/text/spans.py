@@ -75,7 +75,6 @@ class Finder:
         # Whether a thinking block that the template adds by itself could stand in the generation
         # prompt as well; then a turn without one differs from inference.
         self.block_is_switched = False
-        self.first_release = False
         self._reasoning = dialect.reasoning or "reasoning_content"
         self._frame = frame
         self._untrained = frozenset(untrained)
@@ -227,8 +226,6 @@ class Finder:
     def _inline(self, content: str, probe: str) -> str:
         """`content` with its reasoning and its answer replaced. A template may print the tags and
         the white space before both as they are, so those stay."""
-        if self.first_release:
-            return f"<think>\n{probe}\n</think>\n\n{probe}"
         opening, answer = _OPENING.match(content), content.rpartition("</think>")[2]
         gap = answer.removesuffix(answer.lstrip())
         return f"{opening[0] if opening else ''}{probe}\n</think>{gap}{probe}"

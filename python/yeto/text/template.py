@@ -44,8 +44,8 @@ class TemplateOptions:
     keep_reasoning: bool = False
     untrained: Collection[int] = ()  # roles of `spans.py` that are context only
     turns_needed: bool = True  # else a template whose turns are not found is taken as well
-    first_release: bool = False  # As in `TextOptions`.
-    standard_tool_calls: bool = False  # As in `TextOptions`.
+    # Adds a call format to a template without one, and rewrites turns that a template rejects.
+    standard_tool_calls: bool = False
 
 
 @dataclass(frozen=True)
@@ -65,10 +65,10 @@ class ChatTemplate:
         self.source = _source(tokenizer, options)
         self._place = tokenizer.place
         renderer = Renderer(self.source, {**tokenizer.named, **options.arguments})
-        if not options.first_release and not renderer.try_text(TALKS["one turn"]):
+        if not renderer.try_text(TALKS["one turn"]):
             # A template for tool use may loop over the tools without looking whether there are any.
             renderer.default_tools = TOOLS
-        self._dialect = find_dialect(renderer, options.first_release)
+        self._dialect = find_dialect(renderer)
         if options.keep_reasoning:
             renderer = self._keeping(renderer)
         self._renderer = renderer
@@ -76,7 +76,7 @@ class ChatTemplate:
         added = tokenizer.added_tokens()
         ends = [added.get(i) or tokenizer.text_of(i) for i in sorted(tokenizer.end_ids)]
         self._frame = find_frame(
-            renderer, self._dialect, list(added.values()), ends, options.first_release
+            renderer, self._dialect, list(added.values()), ends
         )
         if options.standard_tool_calls:
             self._frame = with_result_opener(
@@ -89,7 +89,6 @@ class ChatTemplate:
         self.stop_ids = tokenizer.end_ids | _ids(added, {self._frame.answer_stop})
         self.closing_ids = self.stop_ids | _ids(added, set(self.stop_texts))
         self._finder = Finder(renderer, self._dialect, self._frame, options.untrained)
-        self._finder.first_release = options.first_release
         self.switch = self._find_switch()
         self._finder.block_is_switched = self.switch is not None
         self.self_test: list[Tried] = []

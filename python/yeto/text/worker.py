@@ -144,7 +144,7 @@ def _packed(result: Result) -> list[bytes | memoryview]:
             parts.append(struct.pack("<I", len(result.images[number])))
             for begin, end, image in result.images[number]:
                 parts += [struct.pack("<5I", begin, end, *image.size, len(image.data)), image.data]
-    parts.append(struct.pack("<II", result.differing, result.straddling))
+    parts.append(struct.pack("<I", result.differing))
     return parts
 
 
@@ -217,7 +217,7 @@ def _encoder(options: Any) -> Encoder:
 
 
 def _facts(encoder: Encoder) -> bytes:
-    from yeto.text.sample import FIRST_RELEASE_RENDERER, RENDERER
+    from yeto.text.sample import RENDERER
     from yeto.text.tokenizer import context_length, optional_json
 
     tokenizer, template = encoder.tokenizer, encoder.template
@@ -241,7 +241,7 @@ def _facts(encoder: Encoder) -> bytes:
             "stop_texts": [tokenizer.text_of(token_id) for token_id in stops],
             "knows_developer": template.knows_developer if template else False,
             "versions": {name: version(name) for name in ("tokenizers", "transformers")},
-            "renderer": FIRST_RELEASE_RENDERER if encoder.options.first_release else RENDERER,
+            "renderer": RENDERER,
             "self_test": [dataclasses.asdict(t) for t in template.self_test] if template else [],
             # Where the files lie, so that further workers need not ask the hub.
             "folder": tokenizer.place,

@@ -62,8 +62,6 @@ constexpr Release kReleases[] = {
 constexpr const Release* kOpenR1Release = &kReleases[2];  // The one that its setup.py pins.
 constexpr const Release* kLatestRelease = std::end(kReleases) - 1;
 constexpr Release kTrlOfAxolotl = {.name = "1.8", .last_keys = "", .new_keys = ""};
-constexpr Release kBeforeToolDefaults = {
-    .name = "", .last_keys = "", .new_keys = "", .completion_length = "512"};
 
 constexpr double kUnlimitedCompletionTokens = 4096;
 
@@ -146,7 +144,7 @@ const Release& release_of(Translation& job, const Node& map, bool is_open_r1) {
 void translate_lengths(Translation& job, const Node& map, const Release& release) {
   const Node& prompt = map.take("max_prompt_length");
   job.set("rollout-max-prompt-len", job.text(prompt), prompt);
-  if (prompt && job.has(Behavior::kToolDefaults) && !job.given().given("overlong")) {
+  if (prompt && !job.given().given("overlong")) {
     job.set("overlong", "drop");
     job.differ(prompt, "longer prompts are skipped and counted, while TRL cuts off their start");
   }
@@ -156,13 +154,11 @@ void translate_lengths(Translation& job, const Node& map, const Release& release
   if (!map.has_null("max_completion_length") || job.given().given("rollout-max-response-len")) {
     return;
   }
-  if (job.has(Behavior::kToolDefaults)) {
     const Result<model::ModelShape> shape =
         model::describe(job.read_file(job.value("model") + "/config.json").value_or(""));
     const double context = shape && shape->positions > 0 ? shape->positions : HUGE_VAL;
     job.set("rollout-max-response-len",
             strf("{:.0f}", std::min(kUnlimitedCompletionTokens, context / 2)));
-  }
   job.differ({}, strf("max_completion_length is null, but Yeto needs a limit and uses {} tokens; "
                       "pass --max-completion-length for another one",
                       job.value("rollout-max-response-len")));
@@ -271,7 +267,7 @@ std::string policy_loss_of(Translation& job, const Node& map, bool is_cispo) {
 // the ratio is 1.
 std::string kl_penalty_of(Translation& job, const Node& map, const Release& release) {
   if (!job.boolean(map.take("use_bias_correction_kl"), release.corrects_kl_bias)) {
-    return job.has(Behavior::kToolDefaults) ? R"(,"kl_clamp":0)" : "";
+    return R"(,"kl_clamp":0)";
   }
   return R"(,"kl_estimator":"k2")";
 }
@@ -333,21 +329,16 @@ void translate_config(Translation& job, const Node& map, const Release& release,
 }  // namespace
 
 double rounds_of_steps(const Translation& job, double steps) {
-  const bool is_converted =
-      job.has(Behavior::kToolDefaults) ||
-      !(job.given().given("rl-mini-batches") || job.given().given("rl-update-epochs"));
-  return steps >= 1 && is_converted ? std::ceil(steps / steps_per_round(job)) : steps;
+  return steps >= 1 ? std::ceil(steps / steps_per_round(job)) : steps;
 }
 
 void translate_trl_grpo(Translation& job, double step_responses) {
   const Node& root = job.root();
-  const bool is_dated = job.has(Behavior::kToolDefaults);
-  const bool is_open_r1 =
-      (is_dated || !job.given().given("reward-function")) && is_open_r1_file(job);
+  const bool is_open_r1 = is_open_r1_file(job);
   translate_rewards(job, root, is_open_r1);
   translate_prompts(job, is_open_r1);
   translate_config(job, root,
-                   is_dated || is_open_r1 ? release_of(job, root, is_open_r1) : kBeforeToolDefaults,
+                   release_of(job, root, is_open_r1),
                    step_responses);
 }
 
@@ -357,8 +348,7 @@ void translate_axolotl_grpo(Translation& job, double step_responses) {
   translate_rewards(job, map, false);
   const bool is_dated = static_cast<bool>(map.find(kReleases[0].last_keys));
   translate_config(job, map,
-                   !job.has(Behavior::kToolDefaults) ? kBeforeToolDefaults
-                   : is_dated                        ? release_of(job, map, false)
+                   is_dated                        ? release_of(job, map, false)
                                                      : kTrlOfAxolotl,
                    step_responses);
   job.close(map);

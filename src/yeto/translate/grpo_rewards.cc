@@ -174,17 +174,10 @@ void translate_rewards(Translation& job, const Node& map, bool is_open_r1) {
     names = {"accuracy", "format", "tag_count"};
     job.note("the file names no rewards, so it gets open-r1's: accuracy, format and tag_count");
   }
-  const bool by_name = job.has(Behavior::kToolDefaults);
-  if (names.empty() || (!by_name && !given.empty())) {
-    if (!names.empty()) {
-      job.differ(list, "in this --recipe-version, --reward-function replaces all of these");
-    }
+  if (names.empty()) {
     if (weights.size() > 1 && !job.given().given("reward-weights")) {
       job.differ(weight_list, "these weights follow the order of --reward-function");
     }
-    job.set("reward-weights", joined_by(weights, ","));
-  } else if (!by_name && names == std::vector<std::string>{"accuracy_reward"}) {
-    job.set("reward-function", "math:solution");
     job.set("reward-weights", joined_by(weights, ","));
   } else if (!weights.empty() && weights.size() != names.size()) {
     job.refuse(weight_list, strf("there are {} weights for {} rewards; give one for each",

@@ -49,10 +49,7 @@ void translate_adapter(Translation& job, const Selection& selected, std::string_
     job.refuse(parameters,
                "Yeto adapts all experts or none; name experts.gate_up_proj and experts.down_proj");
   }
-  job.set("lora-expert-r", !names.empty() ? job.value("lora-r")
-                           : config::recipe_has(job.given(), Behavior::kToolLoraTargets)
-                               ? selected.experts
-                               : "0");
+  job.set("lora-expert-r", names.empty() ? selected.experts : job.value("lora-r"));
 }
 
 std::string peft_targets(Translation& job, const Node& modules) {

@@ -130,11 +130,8 @@ bool splits_batches(Translation& job) {
   if (!is_nested && !job.boolean(job.root().find("split_batches"))) {
     return false;
   }
-  const Node& key = job.take(is_nested ? "accelerator_config" : "split_batches");
-  if (!job.has(Behavior::kToolDefaults)) {
-    job.differ(key, "split_batches is not followed, so the batch grows with the devices");
-  }
-  return job.has(Behavior::kToolDefaults);
+  job.take(is_nested ? "accelerator_config" : "split_batches");
+  return true;
 }
 
 // Without --gpu, the batch is needed before the fleet is known.

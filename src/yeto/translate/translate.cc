@@ -81,13 +81,7 @@ std::string print_config(config::Verb verb, const config::ParsedLine& line) {
   if (!out.empty()) {
     out += prefixed_lines("# warning: ", line.warnings) + "\n";
   }
-  config::FlagValues values = line.values;
-  // A resume takes the version from what it resumes.
-  if (values.has("recipe-version") && !values.has("resume-from") && !values.has("resume-run")) {
-    const std::string version = values.text("recipe-version");
-    values.set("recipe-version", {version, version, "config"});
-  }
-  return out + config::print_config(verb, values);
+  return out + config::print_config(verb, line.values);
 }
 
 config::ParsedLine parse_line(config::Verb verb, std::span<const std::string> args,

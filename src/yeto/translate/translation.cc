@@ -75,10 +75,6 @@ void Translation::skip_ignored_keys(Node& document) {
   }
 }
 
-bool Translation::has(Behavior behavior) const {
-  return !given_.given("recipe-version") || config::recipe_has(given_, behavior);
-}
-
 std::string Translation::value(FlagName flag) const {
   return (given_.given(flag) ? given_ : out_.values).text(flag);
 }

@@ -47,8 +47,6 @@ class Translation {
   const Node& root() const { return root_; }
   const Node& take(Names keys) const { return root_.take(keys); }
   const config::FlagValues& given() const { return given_; }
-  // False if --recipe-version names an older version.
-  bool has(Behavior behavior) const;
   // The words of --ignore-key that named a key of the config, or of a file that it names.
   const std::set<std::string>& skipped() const { return skipped_; }
   // The flag's value in the run: the given one, or else the translated one.

@@ -131,7 +131,7 @@ std::string trl_mode(Translation& job) {
 const Node& key_as_old_as(const Translation& job, int version) {
   for (const DatedKeys& dated : kDatedKeys) {
     if (const Node& key = job.root().find(dated.keys);
-        key && dated.last_version <= version && job.has(Behavior::kToolDefaults)) {
+        key && dated.last_version <= version) {
       return key;
     }
   }
@@ -140,7 +140,7 @@ const Node& key_as_old_as(const Translation& job, int version) {
 
 // The alignment handbook's scripts before July 2025.
 bool is_old_handbook(const Translation& job) {
-  return job.root().find("dataset_mixer") && job.has(Behavior::kToolDefaults);
+  return static_cast<bool>(job.root().find("dataset_mixer"));
 }
 
 DataSource with_columns(Translation& job, const Node& entry, DataSource source) {
@@ -260,7 +260,7 @@ void translate_trl_datasets(Translation& job) {
   }
   translate_validation_size(job, job.take("test_split_size"));
   if (datasets.is_on() ||
-      (job.root().find("dataset_mixture") && job.has(Behavior::kToolDefaults)) ||
+      job.root().find("dataset_mixture") ||
       !job.root().find("dataset_name dataset_id_or_path")) {
     return;
   }

@@ -89,12 +89,9 @@ void translate_best_model(Translation& job) {
 }  // namespace
 
 void translate_versions(Translation& job) {
-  if (job.has(Behavior::kToolDefaults) && job.value("training-mode") != "rl" &&
+  if (job.value("training-mode") != "rl" &&
       has_validation_rows(job)) {
     translate_eval_interval(job);
-  }
-  if (!job.has(Behavior::kSaveKeys)) {
-    return;
   }
   translate_save_interval(job);
   if (!job.value("save-steps").empty() || !job.value("save-epochs").empty()) {

@@ -20,7 +20,7 @@ def replace_if_outdated() -> None:
         if any(plugin.get("name") == PLUGIN_NAME for plugin in answer.json()["plugins"]):
             return
         if any(request.name == "sky.launch" for request in sdk.api_status()):
-            what = "the SkyPilot server of an earlier release is still launching a machine"
+            what = "an outdated SkyPilot server is still launching a machine"
             raise YetoError("E_RATE_LIMITED", what, hint="try again when that has finished")
         sdk.api_stop()
         common.get_api_server_status_response.cache_clear()

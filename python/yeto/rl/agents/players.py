@@ -112,10 +112,8 @@ async def open_multi_turn(
     _describe(options, chat)
     parser = ReplyParser(chat)
     limits = options.rollout_max_prompt_len, options.rl_max_turns
-    keeps_reasoning = getattr(options, "rl_keep_reasoning", False)
     clock = getattr(engine, "clock", None) or ServingClock()  # An engine need not have one.
-    keeps_dropped = not hasattr(options, "recipe_has") or options.recipe_has("RlKeptReplies")
-    model = Model(engine, chat, parser, *limits, keeps_reasoning, clock, keeps_dropped)
+    model = Model(engine, chat, parser, *limits, options.rl_keep_reasoning, clock)
     async with AsyncExitStack() as stack:
         loop = stack.enter_context(closing(UserLoop()))
         player = await _player(options, chat, loop, stack)

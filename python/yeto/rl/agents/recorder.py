@@ -49,7 +49,6 @@ class Model:
     max_turns: int
     keeps_reasoning: bool = False  # --rl-keep-reasoning
     clock: ServingClock = field(default_factory=ServingClock)
-    keeps_dropped_replies: bool = True  # If not, one that the agent cannot have used is discarded.
 
 
 @dataclass(frozen=True)
@@ -171,11 +170,6 @@ class Recorder:
         """Finds the ids that the engine continues. A request that repeats an interrupted one gets
         that turn again, and one that `is_retry` also a complete one. Raises LimitReached, or
         YetoError for a request that cannot be rendered."""
-        if not self._model.keeps_dropped_replies:
-            for earlier in self.interrupted_turns:
-                if _asks_the_same(earlier.request, request):
-                    self._discard(earlier)
-            return self._new_turn(request)
         turn = self._repeated_turn(request, is_retry) or self._new_turn(request)
         turn.interrupted = False
         self._unanswered = turn
@@ -256,11 +250,6 @@ class Recorder:
         turn.interrupted = True
         turn.streamed = streamed
         turn.left_in_pause = not self._model.clock.is_running
-        if not self._model.keeps_dropped_replies:
-            turn._piece = None
-            same = [one for one in self._begun if _asks_the_same(one.request, turn.request)]
-            if not streamed or same[-1] is not turn:  # A retry can arrive before this call.
-                self._discard(turn)
 
     def close(self) -> None:
         """Records the tokens of cancelled engine calls, once no request can continue them."""
@@ -299,8 +288,6 @@ class Recorder:
     @property
     def _last_turn(self) -> Turn:
         """Not one that the agent left behind when it went on."""
-        if not self._model.keeps_dropped_replies:
-            return self._turns[-1]
         if self._unanswered and self._unanswered.new.ids:
             return self._unanswered
         return ([turn for turn in self._turns if not turn.interrupted] or self._turns)[-1]

@@ -68,7 +68,7 @@ def fewest_ranks(options: Options, trainer: PolicyTrainer) -> int | None:
     from yeto.backends.torch.devices import choose_device
     from yeto.backends.torch.memory import Memory
 
-    tensors = getattr(trainer.base, "tensors", None)  # Earlier releases read only the config.
+    tensors = trainer.base.tensors
     memory = Memory(options, trainer.base.config, *choose_device(options), tensors=tensors)
     memory.train.checkpointing = options.gradient_checkpointing != "off"
     for ranks in range(1, _RANKS_MAX + 1) if memory.estimate(1) else ():

@@ -29,7 +29,7 @@ _CONTEXT_MARGIN = 8  # SGLang keeps the last few positions of its context for it
 
 @contextmanager
 def _as_plain_lora(adapter: Path) -> Iterator[Path]:
-    """SGLang ignores `use_rslora`, which other trainers and earlier releases have saved."""
+    """SGLang ignores `use_rslora`, which an adapter's config may have."""
     config = optional_json(adapter / "adapter_config.json")
     if not config.get("use_rslora"):
         yield adapter

@@ -57,12 +57,9 @@ class PromptSampler:
             "full_score": self._full_score,
         }
 
-    def observe(self, groups: Sequence[Group], metric: str, rule: PassRule | None) -> None:
+    def observe(self, groups: Sequence[Group], metric: str, rule: PassRule) -> None:
         """Takes all groups of a round. `metric` is --rl-filter-metric, or empty. A prompt counts as
-        solved if it has the run's highest score, and passes. Without a `rule`, a score of 1
-        does."""
-        if rule is None:
-            self._full_score = max(self._full_score, 1.0)
+        solved if it has the run's highest score, and passes."""
         scores = [
             measured(group.episodes, lambda one: one.components.get(metric, one.reward))
             for group in groups
@@ -78,7 +75,7 @@ class PromptSampler:
             if has_variance(group, metric):
                 self._streaks.pop(row, None)
             elif len(own) == len(group.episodes):
-                passes = rule is None or all(map(rule.passes, group.episodes))
+                passes = all(map(rule.passes, group.episodes))
                 self._extend_streak(row, group, is_solved=passes and own[0] == self._full_score)
 
     def _watch_for_relapse(self, row: int, score: float, lowest: float) -> None:

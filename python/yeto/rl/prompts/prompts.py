@@ -84,8 +84,7 @@ class Prompts:
     def __init__(self, options: Options, base: BaseFolder, read: PromptRows | None = None) -> None:
         self._options = options
         self._multi_turn = options.is_multi_turn
-        grades_code = any(map(is_code, options.reward_function or ()))
-        self._adds_starter_code = grades_code and options.recipe_has("RlStarterCode")
+        self._adds_starter_code = any(map(is_code, options.reward_function or ()))
         self._set_limit(base)
         read = read or PromptRows(options)
         self._table = table = read.table
@@ -98,7 +97,7 @@ class Prompts:
         if options.system_prompt and options.rl_prompt_format == "text":
             what = "--system-prompt needs the chat template, but --rl-prompt-format is text"
             raise YetoError("E_CONFLICT", what, hint="remove one of these flags")
-        if "strict" in options.recipe and options.recipe_has("ExtendedStrict"):
+        if "strict" in options.recipe:
             for fault in self._unused_system_prompts():
                 raise fault
         self._ends = ends = np.cumsum([source["rows"] for source in table["sources"]])
@@ -126,7 +125,7 @@ class Prompts:
     def _open_model(self, base: BaseFolder, has_images: bool) -> None:
         options = self._options
         limits = ImageLimits.of(options.recipe)
-        self._images = ImageReader(base.path, *limits, options.recipe_has("ImageChecks"))
+        self._images = ImageReader(base.path, *limits)
         sees = has_images and not self._images.refusal  # Otherwise `_check` names the rows.
         self.processor = self._images.processor if sees else None
         self.chat = ChatTokenizer(

@@ -73,9 +73,7 @@ class Rewards:
         chat: ChatTokenizer | None,  # None if the episodes have text, but no tokens.
         limit_reward: float | None = 0.0,  # None: auto.
         multi_turn: bool = False,
-        adds_limit_reward: bool = True,  # If not, an episode that has a reward keeps it.
     ) -> None:
-        self._adds_limit_reward = adds_limit_reward
         self._limit_reward, self._multi_turn = limit_reward, multi_turn
         self._pool, self._weights, self._chat = pool, weights, chat
         self.functions = pool.functions
@@ -151,8 +149,7 @@ class Rewards:
             one.value is None and not one.error for one in scores
         )
         unjudged = episode.lacks_final_reward or (episode.reward is None and lacks_reward)
-        keeps_reward = episode.reward is not None and not self._adds_limit_reward
-        if episode.is_truncated and unjudged and not keeps_reward:
+        if episode.is_truncated and unjudged:
             episode = replace(episode, reward=(episode.reward or 0.0) + (self._limit_reward or 0.0))
             if self._limit_reward is None:
                 components[AUTO_LIMIT_REWARD] = 0.0
@@ -199,8 +196,7 @@ async def open_rewards(
     weights, pool = _weights(options), Pool(options, rounds)
     try:
         await pool.start()
-        adds = options.recipe_has("RlAddedLimitReward")
-        yield Rewards(pool, weights, chat, options.rl_limit_reward, options.is_multi_turn, adds)
+        yield Rewards(pool, weights, chat, options.rl_limit_reward, options.is_multi_turn)
     finally:
         pool.close()
 
@@ -317,7 +313,7 @@ def check_reasoning(options: Options, chat: ChatTokenizer | None) -> str:
         return ""
     unknown = f"the chat template marks reasoning in an unknown format ({chat.unknown_reasoning})"
     name = next(filter(reads_answer, options.reward_function or ()), None)
-    if name and options.recipe_has("RlReasoningCheck") and options.is_new_run:
+    if name and options.is_new_run:
         raise YetoError(
             "E_MODEL",
             f"{unknown}, so the reward {shown_name(name)} would read it as the answer",

@@ -73,7 +73,7 @@ def _kind_of(name: str) -> str:
 def _report(options: Options, share: str, kind: str, tally: _Tally) -> None:
     what = f"{share} do not score 1 with the reward {kind}, so right responses may not either"
     hint = "fix or remove such rows, or choose another reward"
-    if "strict" in options.recipe and options.recipe_has("RlReferenceScores"):
+    if "strict" in options.recipe:
         raise YetoError("E_DATA", f"--strict: {what}", listed(tally.failed), hint)
     log.warning(f"{what}: {listed(tally.failed)}; {hint}")
 

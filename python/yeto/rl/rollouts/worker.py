@@ -350,10 +350,7 @@ class RolloutWorker:
         version_min = self._policy.version - self._options.rl_max_policy_age
         progress = await self._unfinished.begin(position, saved, version_min)
         episodes = await self._episodes(ports, prompt, progress, str(position))
-        if self._options.recipe_has("RlOrdinaryLimitReward"):
-            episodes = with_provisional_limit_reward(episodes, PassRule.of(self._options))
-        else:
-            episodes = with_limit_reward(episodes, lowest_reward([episodes]))
+        episodes = with_provisional_limit_reward(episodes, PassRule.of(self._options))
         if errors := [episode.error for episode in episodes if episode.reward is None]:
             log.warning(f"{prompt.place}: {len(errors)} of {count} responses failed: {errors[0]}")
         group = Group(position, episodes, progress.lost_attempts)

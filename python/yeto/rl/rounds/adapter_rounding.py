@@ -24,7 +24,7 @@ def correct_for_rounding(
     trainer = Settings(options, folder, ModelFacts.read(folder))
     for device in options.rl_fleet_devices or [options.rollout_device or options.device]:
         engine = replace(trainer, options=replace(options, device=device))
-        if options.recipe_has("RlCarryOver") and _computes_differently(trainer, engine):
+        if _computes_differently(trainer, engine):
             spec = replace(spec, off_policy=True)
         if options.tuning == "lora" and (cause := _cause(trainer, engine)):
             spec = replace(spec, off_policy=True)

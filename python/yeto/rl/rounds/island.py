@@ -238,7 +238,7 @@ class TrainerIsland:
             load_trainer(self._trainer, cut, self._ranks.rank)
             saved = exchange_in(cut)
         terms = contract(options, self._digests) | {"loss": self._spec.sha256}
-        if self._updater.reference is not None and options.recipe_has("RlReferenceCheck"):
+        if self._updater.reference is not None:
             terms["kl-reference"] = reference_digest(self._updater.reference)
         if inherited := self._parameters.inherited:
             terms |= inherited.contract()

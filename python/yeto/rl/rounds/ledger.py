@@ -35,7 +35,7 @@ def samples_adaptively(options: Options, spec: AlgorithmSpec) -> bool:
     if options.rl_prompt_sampling is not None:
         return bool(options.rl_prompt_sampling == "adaptive")
     learns_from_equal_rewards = bool(spec.teacher_coef) or not spec.compares_in_groups
-    return options.recipe_has("RlAdaptivePrompts") and not learns_from_equal_rewards
+    return not learns_from_equal_rewards
 
 
 class EpisodeLedger:
@@ -93,10 +93,8 @@ class EpisodeLedger:
             self._check_threshold(groups, rule)
         return Round(trained, replace(statistics, limit_scale=scale))
 
-    def heldout_limit_rewards(self) -> dict[str, float] | None:
+    def heldout_limit_rewards(self) -> dict[str, float]:
         """For `Request.limit_rewards`."""
-        if not self._options.recipe_has("RlOrdinaryLimitReward"):
-            return None
         return self._wrong_answers.for_heldout(prompt.source for prompt in self._prompts.heldout)
 
     def _sources_of(self, groups: list[Group]) -> list[str]:
@@ -106,16 +104,10 @@ class EpisodeLedger:
         self, groups: list[Group], rule: PassRule
     ) -> tuple[list[Group], LimitScale]:
         episodes = [group.episodes for group in groups]
-        if self._options.recipe_has("RlOrdinaryLimitReward"):
-            answers = self._wrong_answers
-            sources = self._sources_of(groups)
-            answers.observe(episodes, sources, rule)
-            ordinary = answers.ordinary_rewards()
-            rewarded, scale = answers.with_limit_rewards(episodes, sources, rule, ordinary)
-        else:
-            lowest = lowest_reward(episodes, self.lowest_reward)
-            rewarded = [with_limit_reward(group, lowest) for group in episodes]
-            scale = limit_scale(rewarded, lowest)
+        answers, sources = self._wrong_answers, self._sources_of(groups)
+        answers.observe(episodes, sources, rule)
+        ordinary = answers.ordinary_rewards()
+        rewarded, scale = answers.with_limit_rewards(episodes, sources, rule, ordinary)
         self.lowest_reward = scale["lowest"]
         pairs = zip(groups, rewarded, strict=True)
         return [replace(group, episodes=own) for group, own in pairs], scale
@@ -134,9 +126,7 @@ class EpisodeLedger:
             )
 
     def _plan_draws(self, groups: list[Group], rule: PassRule) -> None:
-        options = self._options
-        by_rule = options.recipe_has("RlSolvedByPassing") or options.rl_pass_threshold is not None
-        self._sampler.observe(groups, options.rl_filter_metric or "", rule if by_rule else None)
+        self._sampler.observe(groups, self._options.rl_filter_metric or "", rule)
         first = self._buffer.next_position()
         self._sampler.plan(first, self._options.seats, _ROUNDS_PLANNED * len(groups))
         self._buffer.set_undrawn(self._sampler.undrawn())

@@ -77,7 +77,7 @@ class Supply:
         self._due: tuple[str, int] | None = None  # The evaluation that is asked for: when, version.
         self._request: Request | None = None
         self._lowest_reward = 0.0
-        self._limit_rewards: dict[str, float] | None = None
+        self._limit_rewards: dict[str, float] = {}
         self._state: Mapping[str, Any] = {}
         self._state_at = 0.0
 
@@ -170,8 +170,8 @@ class Supply:
         self,
         when: str,
         version: int,
-        lowest_reward: float = 0.0,
-        limit_rewards: dict[str, float] | None = None,
+        lowest_reward: float,
+        limit_rewards: dict[str, float]
     ) -> None:
         """Asks for an evaluation, in place of one that is still under way."""
         self._due, self._request = (when, version), None

@@ -112,7 +112,6 @@ class AsyncSync(Sync):
         with self._interruptible():
             ready = self.boundary.wait_ready()
             self.missed_merges = min(self.boundary.poll().versions)
-        vars(ready)["merges"] = self.missed_merges  # Where earlier releases gave it.
         self._adopt()
         return ready
 

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""--rl-limit-reward auto: not answering must not pay better than a wrong answer. Recipe version 4
-takes the worst answer for that, and later ones an ordinary one (`_scoring/wrong_answers.py`).
+"""--rl-limit-reward auto: not answering must not pay better than a wrong answer. `wrong_answers.py`
+finds what an ordinary one gets.
 
 A worker applies this to one group. A round or an evaluation applies it again, with all that the
 run knows by then."""

@@ -221,7 +221,7 @@ def read_ledger(store: Store) -> Mapping[str, int]:
 
 
 def read_counts(store: Store) -> tuple[Mapping[str, int], Mapping[str, int] | None]:
-    """Groups by fate, and episodes by outcome unless an earlier release ran the trainer."""
+    """Groups by fate, and episodes by outcome if the ledger has them."""
     keys = store.keys()
     newest = max((key for key in keys if key.startswith("control.")), default=None)
     if newest is None:

@@ -38,8 +38,8 @@ class Request:
     exact: bool  # If not, the trainer continues meanwhile, and a newer version will do.
     release: str | None = None  # The final merge gives the last version other weights.
     lowest_reward: float = 0.0  # Of the run so far, for --rl-limit-reward auto.
-    # By data source, where training has found one. None: all get the lowest reward.
-    limit_rewards: dict[str, float] | None = None
+    # By data source, where training has found one.
+    limit_rewards: dict[str, float] = field(default_factory=dict)
     pass_threshold: float = DEFAULT_THRESHOLD
 
     def accepts(self, version: int, release: str | None = None) -> bool:
@@ -97,10 +97,6 @@ def summarize(
 def _with_limit_rewards(
     request: Request, groups: Groups, sources: Sequence[str], rule: PassRule
 ) -> tuple[Groups, LimitScale]:
-    if request.limit_rewards is None:
-        lowest = lowest_reward(groups, request.lowest_reward)
-        groups = [with_limit_reward(group, lowest) for group in groups]
-        return groups, limit_scale(groups, lowest)
     answers = WrongAnswers()
     answers.observe(groups, sources, rule)
     ordinary = dict.fromkeys(sources, request.lowest_reward)

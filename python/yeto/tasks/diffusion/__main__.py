@@ -38,9 +38,8 @@ def _data_flags(words: list[str]) -> tuple[argparse.Namespace, Options]:
     parser.add_argument("--lora")
     parser.add_argument("--offline", action="store_true")
     own, rest = parser.parse_known_args(words)
-    version = f"--recipe-version={LATEST_RECIPE_VERSION}"  # A later value overrides it.
     # With --run-dir the learner's parser does not repeat the warnings that `yeto` has printed.
-    return own, parse([version, *rest, "--check", "--run-dir=."])
+    return own, parse([*rest, "--check", "--run-dir=."])
 
 
 def _adapter_flags(words: list[str]) -> dict[str, Any]:

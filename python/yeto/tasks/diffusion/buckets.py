@@ -55,12 +55,7 @@ class Buckets:
             self.largest = [Size(self._fixed.width, self._fixed.height, frames)]
         else:
             step = family.size_multiple
-            usual = (
-                family.trained_resolution
-                if options.recipe_has("TrainedResolution")
-                else family.resolution
-            )
-            sides = _resolutions(options.resolution or str(usual), step)
+            sides = _resolutions(options.resolution or str(family.trained_resolution), step)
             self.largest = [Size(side, side, frames) for side in sides]
         check_size(family, self.largest[0])
         if family.frames == 1 and (options.fps or options.frame_extraction != "head"):

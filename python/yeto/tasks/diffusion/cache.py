@@ -36,7 +36,7 @@ class CacheFolder:
         root = Path(options.recipe.get("cache_dir") or Path(home()) / "cache")
         self.path = root / f"{key_of(SCHEMA, *key)}.ydc"
         self.put("label", label.encode(errors="replace"))
-        with suppress(OSError):  # An earlier release left it open, or another user owns it.
+        with suppress(OSError):  # Another user may own it.
             self.path.chmod(0o700)
         weakref.finalize(self, acquire(self.path, shared=True).release)
 

@@ -42,7 +42,7 @@ def _check_parent(options: Options, base: PipelineFolder) -> None:
                 f"the adapter does not fit: {name} is {stored.get(name, 'missing')} in it, and "
                 f"{own.get(name, 'missing')} in this run"
             )
-            hint = "use the model, --lora-targets and --recipe-version that it was trained with"
+            hint = "use the model and --lora-targets that it was trained with"
             raise YetoError("E_MODEL", what, options.resume_from, hint)
 
 

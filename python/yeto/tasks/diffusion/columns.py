@@ -46,18 +46,17 @@ class ColumnFinder:
                 self._ignored.add(column)
 
     def find(self, row: dict[str, Any]) -> Columns:
-        options, mask = self._options, None
+        options = self._options
         row = {name: cell for name, cell in row.items() if name not in self._ignored}
         media = find_column(row, options.image_column, _MEDIA)
         controls = [find_column(row, options.control_column, _CONTROL)]
-        if options.recipe_has("MediaRoles"):
-            row.pop(media or "", None)
-            if options.control_column is None:
-                numbered = sorted(
-                    (int(m[1]), m[0]) for m in map(_NUMBERED_CONTROL.fullmatch, row) if m
-                )
-                controls += [find_column(row, None, _MORE_CONTROL), *(name for _, name in numbered)]
-            mask = find_column({name: 0 for name in row if name not in controls}, None, _MASK)
+        row.pop(media or "", None)
+        if options.control_column is None:
+            numbered = sorted(
+                (int(m[1]), m[0]) for m in map(_NUMBERED_CONTROL.fullmatch, row) if m
+            )
+            controls += [find_column(row, None, _MORE_CONTROL), *(name for _, name in numbered)]
+        mask = find_column({name: 0 for name in row if name not in controls}, None, _MASK)
         caption = find_column(row, options.prompt_column, _CAPTION)
         return Columns(media, caption, tuple(filter(None, controls)), mask)
 

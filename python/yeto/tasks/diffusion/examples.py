@@ -185,8 +185,7 @@ class Examples:
         return out + self._finding_lines(most if most > LISTED else _NAMED)
 
     def refuse_warnings_if_strict(self) -> None:
-        """Runs of earlier recipe versions began without these checks, and must resume."""
-        is_strict = "strict" in self._options.recipe and self._options.recipe_has("ExtendedStrict")
+        is_strict = "strict" in self._options.recipe
         if is_strict and (lines := self._finding_lines(LISTED, only_warnings=True)):
             what = "--strict: some of the data may not be trained as it is meant"
             raise YetoError("E_DATA", what, "\n    ".join(lines), "fix these, or remove --strict")
@@ -218,9 +217,7 @@ class Examples:
         suffix = file.path.suffix.lower()
         if suffix in media.CLIP_SUFFIXES or self._family.frames == 1:
             return suffix in media.CLIP_SUFFIXES
-        return suffix == ".gif" or (
-            self._options.recipe_has("ExtendedMediaDecoding") and self._is_animation(file.path)
-        )
+        return suffix == ".gif" or self._is_animation(file.path)
 
     def _probe(self, source: Source, files: list[MediaFile]) -> dict[MediaFile, list[Any]]:
         """Of each file the fields of its `Probe`, or the rule and text of its problem."""
@@ -238,7 +235,7 @@ class Examples:
                 return list(
                     astuple(
                         media.probe_image(
-                            file.path, self._options.recipe_has("ExtendedMediaDecoding")
+                            file.path
                         )
                     )
                 )
@@ -272,9 +269,6 @@ class Examples:
                 hint = f"{family.pipeline} takes at most {family.controls_max}"
                 raise YetoError("E_DATA", what, hint=hint)
         probe, buckets = Probe(*found), self._buckets_of(entry.subset)
-        probe = replace(
-            probe, is_hdr=probe.is_hdr and self._options.recipe_has("ExtendedMediaDecoding")
-        )
         if entry.mask == entry.file and not probe.has_alpha:
             entry = replace(entry, mask=None)
         for role, file in ("mask", entry.mask), *(("control", one) for one in entry.controls):
@@ -289,8 +283,7 @@ class Examples:
             if mask.is_dark and entry.mask != entry.file:
                 what = "files with a black mask, from which next to nothing is learned"
                 self.sources[source].findings.warn(what, [entry.place], "paint the subject white")
-        if self._options.recipe_has("ImageChecks"):
-            _report_lost_content(entry, probes, self.sources[source].findings)
+        _report_lost_content(entry, probes, self.sources[source].findings)
         cuts = buckets.cuts(probe) if self._is_clip(entry.file) else [()]
         if family.takes == "first-frame" and not (cuts := [cut for cut in cuts if len(cut) > 1]):
             raise MediaError("short", "image-to-video needs a clip of several frames")

@@ -65,8 +65,7 @@ def local_listing(options: Options, place: Path, names: list[str]) -> Listing:
         out.unread = out.config.files()[1]
     elif not named:
         out.unread = sorted(set(names_below(folder)) - paths.keys())
-        if options.recipe_has("MediaRoles"):
-            out.use_config({name: folder / name for name in out.unread if _is_top_toml(name)})
+        out.use_config({name: folder / name for name in out.unread if _is_top_toml(name)})
     return out
 
 
@@ -79,14 +78,14 @@ def hub_listing(
     revision = options.recipe.get("data_revision", revision)
     commit, every = retrying_hub(lambda: hub.dataset_files(dataset, revision))
     out = Listing(dataset, "hub", commit, {}, revision=commit)
-    if not options.recipe_has("MediaRoles") or any(map(hub.MEDIA_TABLE_NAME.search, every)):
+    if any(map(hub.MEDIA_TABLE_NAME.search, every)):
         found = retrying_hub(lambda: hub.resolve_media(dataset, commit, config, split))
         _, names, out.other_splits = found
     else:
         every = [name for name in every if name.startswith(config)]
         out.unread = [name for name in every if not MEDIA_NAME.search(name)]
         media = list(filter(MEDIA_NAME.search, every))
-        parts = choose_split(media, split, place, held_out, options.recipe_version)
+        parts = choose_split(media, split, place, held_out)
         out.other_splits, out.unassigned = parts.other_splits, parts.unassigned
         names = sorted(parts.chosen + parts.unassigned)
 

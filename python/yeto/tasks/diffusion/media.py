@@ -40,9 +40,9 @@ class Probe:
     loss_on_white: str = ""  # The same, only if transparent areas are made white.
 
 
-def probe_image(path: Path, heif: bool) -> Probe:
+def probe_image(path: Path) -> Probe:
     """Decodes all of it. Raises MediaError."""
-    with opened(path, heif) as stored:
+    with opened(path) as stored:
         image, losses = converted_image(stored)
         is_dark = not any(image.getchannel("R").histogram()[_NEAR:])
         return Probe(

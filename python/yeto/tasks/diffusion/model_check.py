@@ -21,7 +21,7 @@ _STEPS_MIN = 250  # The planner keeps to this too.
 
 
 def refuse_if_strict(options: Options, problems: list[str]) -> list[str]:
-    if problems and "strict" in options.recipe and options.recipe_has("ExtendedStrict"):
+    if problems and "strict" in options.recipe:
         raise YetoError("E_MODEL", "; ".join(problems), hint="remove --strict to train anyway")
     return problems
 

@@ -41,35 +41,10 @@ def name_within(folder: str, name: str) -> str | None:
     return None if relative == name or relative.startswith("../") else relative
 
 
-class PlainSideFiles:
-    """The rules of recipe versions 1 and 2: NAME.txt, NAME.caption and control/NAME.png.
+class SideFiles:
+    """Finds captions, masks and control images as kohya, musubi-tuner and OneTrainer do.
 
     `digests` has every file of a source by name. `media` are the files that are trained."""
-
-    def __init__(self, digests: Mapping[str, str]) -> None:
-        self._captions: dict[str, str] = {}
-        self._controls: dict[str, str] = {}
-        for name in reversed(list(digests)):
-            folder, leaf = posixpath.split(stem_of(name))
-            if name.lower().endswith(CAPTION_SUFFIXES):
-                self._captions.setdefault(stem_of(name), name)  # .txt comes before .caption.
-            elif posixpath.basename(folder) == "control":
-                self._controls[posixpath.join(posixpath.dirname(folder), leaf)] = name
-        controls = set(self._controls.values())
-        self.media = [
-            n for n in digests if n not in controls and not n.lower().endswith(_NOT_MEDIA)
-        ]
-
-    def caption(self, name: str) -> str | None:
-        return self._captions.get(stem_of(name))
-
-    def images(self, role: str, name: str) -> list[str]:
-        found = self._controls.get(stem_of(name))
-        return [found] if found and role == "control" else []
-
-
-class SideFiles:
-    """As `PlainSideFiles`, with the conventions of kohya, musubi-tuner and OneTrainer."""
 
     def __init__(self, digests: Mapping[str, str], subset: Subset) -> None:
         self._digests, self._subset = digests, subset

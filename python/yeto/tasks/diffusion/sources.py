@@ -33,7 +33,6 @@ from yeto.tasks.diffusion.listing import Listing, bucket_listing, hub_listing, l
 from yeto.tasks.diffusion.media import CAPTION_SUFFIXES, TABLE_SUFFIXES, MediaError
 from yeto.tasks.diffusion.side_files import (
     REPEATS_FOLDER,
-    PlainSideFiles,
     SideFiles,
     is_regularization,
     name_within,
@@ -113,8 +112,6 @@ class Source:
         self.rows_max: int | None = word["rows"]
         self.notes: list[str] = []
         self.findings = Findings()
-        self._has_roles = options.recipe_has("MediaRoles")
-        self._follows_kohya = options.recipe_has("KohyaFolders")
         self._repeat_folders = RepeatFolders()
         self._table_sides: dict[Subset, SideFiles] = {}
         self._listing = listing = list_media(options, word, text, held_out)
@@ -124,11 +121,11 @@ class Source:
         # As data::add_digests computes it, for yeto verify.
         packed = (struct.pack("<Q", size) + bytes.fromhex(one) for size, one in found.values())
         self.digest = hashlib.sha256(b"".join(packed)).hexdigest()
-        decoders = version("pillow"), version("av"), self._has_roles
+        decoders = version("pillow"), version("av"), True
         self.cache = CacheFolder(options, f"files of {self.name}", "files", self.digest, decoders)
         self._unassigned: set[str] = set()
         self._other_splits = set(self._choose_split(word["split"], text, held_out))
-        self._generated = self._generated_files() if self._has_roles else set()
+        self._generated = self._generated_files()
         skipped = self._other_splits | self._generated
         self._digests = {name: one for name, (_, one) in found.items() if name not in skipped}
         self._names = {normal(name): name for name in self._digests}
@@ -172,7 +169,7 @@ class Source:
                 yield from self._table_entries(table, listed, subset, sides)
             captions = self._captions_json(subset.captions_file) if subset.captions_file else None
             unlisted = self._unlisted(subset, sides.media)
-            if self._follows_kohya and not self._listing.config:
+            if not self._listing.config:
                 unlisted = self._without_skipped_folders(unlisted, sides)
             for name in unlisted:
                 caption = _caption_in(captions, name) if captions else ""
@@ -193,11 +190,9 @@ class Source:
                     out[folder].append(name)
         return out
 
-    def _side_files(self, subset: Subset) -> SideFiles | PlainSideFiles:
+    def _side_files(self, subset: Subset) -> SideFiles:
         """Indexes only a subset's own folders. Tables can name any file, and share an index."""
         digests = self._digests
-        if not self._has_roles:
-            return PlainSideFiles(digests)
         if subset.folder:
             names = (name for folder in subset.folders for name in self._names_by_folder[folder])
             return SideFiles({name: digests[name] for name in names if name in digests}, subset)
@@ -211,7 +206,7 @@ class Source:
         return self._table_sides[key]
 
     def _without_skipped_folders(
-        self, media: list[str], sides: SideFiles | PlainSideFiles
+        self, media: list[str], sides: SideFiles
     ) -> list[str]:
         self._repeat_folders = folders = RepeatFolders(media)
         skips_most = 2 * sum(map(folders.is_skipped, media)) > len(media)
@@ -239,7 +234,7 @@ class Source:
         config = self._listing.config
         for path, name in config.found_by_end.items() if config else ():
             what = "paths that do not exist, matched by their end"
-            if self._follows_kohya and not ABSOLUTE_PATH.match(path):
+            if not ABSOLUTE_PATH.match(path):
                 hint = "write them relative to the config's folder"
                 self.findings.warn(what, [f"{path} as {name}"], hint)
             else:
@@ -249,9 +244,8 @@ class Source:
         """Returns the files of the other splits."""
         listing = self._listing
         others, unassigned = listing.other_splits, listing.unassigned
-        if listing.kind != "hub" and self._has_roles and not (listing.named or listing.config):
-            version = self._options.recipe_version
-            split = tables.choose_split(list(listing.paths), wanted, text, held_out, version)
+        if listing.kind != "hub" and not (listing.named or listing.config):
+            split = tables.choose_split(list(listing.paths), wanted, text, held_out)
             others, unassigned = split.other_splits, split.unassigned
         elif listing.kind != "hub" and wanted not in (None, "train"):
             raise YetoError("E_CONFLICT", "this source has no splits", text, "remove split=")
@@ -299,7 +293,7 @@ class Source:
             return [subset.table] if subset.table else []
         names = [name for name in self._digests if name.lower().endswith(TABLE_SUFFIXES)]
         names = [name for name in names if _is_metadata(name) or name not in self._unassigned]
-        return sorted(names, key=lambda name: self._has_roles and not _is_metadata(name))
+        return sorted(names, key=lambda name: not _is_metadata(name))
 
     def _unlisted(self, subset: Subset, media: list[str]) -> list[str]:
         """The files of a subset that are trained although no table names them."""
@@ -368,16 +362,10 @@ class Source:
             raise YetoError("E_DATA", what, name, hint) from error
 
     def _table_entries(
-        self, table: str, listed: dict[str, str], subset: Subset, sides: SideFiles | PlainSideFiles
+        self, table: str, listed: dict[str, str], subset: Subset, sides: SideFiles
     ) -> Iterator[Entry | Problem]:
         path, is_first = self._file(table).path, True
-        known = self._columns.known
-        rows = (
-            tables.read_table(path, known, self.notes)
-            if self._has_roles
-            else tables.read_rows(path)
-        )
-        for number, row in rows:
+        for number, row in tables.read_table(path, self._columns.known, self.notes):
             place = f"{table}:{number}"
             if isinstance(row, str):
                 yield Problem(place, "broken", row)
@@ -397,7 +385,7 @@ class Source:
             if isinstance(cell := row.get(columns.media or ""), str):
                 if (name := self._relative(table, cell)) in self._other_splits:
                     continue
-                if self._has_roles and (first := listed.setdefault(name, table)) != table:
+                if (first := listed.setdefault(name, table)) != table:
                     what = f"rows that are not used, because {first} lists their files"
                     self.findings.warn(what, [place], "remove one of the tables")
                     continue
@@ -412,7 +400,7 @@ class Source:
         name, file = self._cell_file(table, row.get(columns.media or ""))
         controls = []
         for cell in filter(None, (row[column] for column in columns.controls)):
-            cells = cell if isinstance(cell, list) and self._has_roles else [cell]
+            cells = cell if isinstance(cell, list) else [cell]
             controls += [self._cell_file(table, one)[1] for one in cells]
         mask = (
             self._cell_file(table, row[columns.mask])[1]
@@ -450,7 +438,7 @@ class Source:
             raise MediaError("missing", f"{cell[:200]} is not an image or clip in the data folder")
         return name, self._file(name)
 
-    def _completed(self, entry: Entry, name: str, sides: SideFiles | PlainSideFiles) -> Entry:
+    def _completed(self, entry: Entry, name: str, sides: SideFiles) -> Entry:
         """Adds what the file's folder, side files and subset say about it."""
         subset, parent = entry.subset, posixpath.dirname(normal(name))
         folder = self._repeat_folders.match(name)
@@ -459,7 +447,7 @@ class Source:
             iter(self._side_images(sides.images("mask", name)[:1], name)), None
         )
         if (is_class := subset.is_regularization) is None:
-            is_class = self._has_roles and is_regularization(f"{self._top}/{parent}")
+            is_class = is_regularization(f"{self._top}/{parent}")
         if not isinstance(entry.caption, str):
             kind = type(entry.caption).__name__
             raise MediaError("uncaptioned", f"its caption is a {kind}, not text")
@@ -521,7 +509,7 @@ class Source:
             text = tables.decode(path.read_bytes()).replace("\r\n", "\n").strip()
         except UnicodeDecodeError as error:
             raise MediaError("uncaptioned", f"{name} is not UTF-8") from error
-        if text and self._follows_kohya and name.lower().endswith(".json"):
+        if text and name.lower().endswith(".json"):
             return self._json_caption(name, text)
         return text
 

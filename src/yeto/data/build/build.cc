@@ -232,7 +232,6 @@ class Builder {
     tally_.chat_rows += trained && row.row.kind == RowKind::kChat ? 1 : 0;
     tally_.unexpanded_tokens += trained ? whole_tokens(row.encoded) : 0;
     tally_.differing_turns += row.encoded.differing_turns;
-    tally_.straddling += row.encoded.straddling;
     if (!rows_->sources()[row.row.place.source].word.held_out) {
       tally_.dropped_targets += row.encoded.dropped_targets;
     }
@@ -291,7 +290,7 @@ class Builder {
 
   // Other trainers train a row that is also in their validation set. It is noted as a duplicate.
   bool trains_twins() const {
-    return !recipe_.conventions.empty() && recipe_.rows.has(Behavior::kToolDefaults) &&
+    return !recipe_.conventions.empty() &&
            recipe_.rows.dedup == DedupBy::kOff;
   }
 

@@ -152,15 +152,9 @@ Status read_rows(Reader& flags, RowsRecipe& rows) {
     rows.max_rows = flags.count("max-rows", 0);
   }
   rows.row_bytes_max = flags.count("max-row-bytes", kRowBytesMax);
-  const std::string version = flags.text("recipe-version", RecipeVersion().text());
-  if (const std::optional<RecipeVersion> known = RecipeVersion::parse(version)) {
-    rows.version = *known;
-  } else {
-    flags.refuse(ErrorCode::kType, "recipe-version", strf("\"{}\" is not a valid value", version));
-  }
   const std::span<const std::string> folders = flags.list("image-folder");
   rows.images = {
-      rows.has(Behavior::kImageRows) ? "" : "only text is supported before --recipe-version 3",
+      "",
       {folders.begin(), folders.end()},
       flags.on("allow-image-urls")};
   rows.lossy = flags.on("lossy");
@@ -184,8 +178,7 @@ Status read_preference(const Reader& flags, BuildRecipe& recipe) {
   for (const auto& [name, conflicts] :
        {std::pair{FlagName("train-on"), flags.text("train-on") == "all"},
         {FlagName("reasoning"), flags.text("reasoning") == "expand"},
-        {FlagName("overlong"), recipe.overlong == "parts"},
-        {FlagName("recipe-version"), !recipe.rows.has(Behavior::kExtendedRowFields)}}) {
+        {FlagName("overlong"), recipe.overlong == "parts"}}) {
     if (conflicts) {
       return fail(
           ErrorCode::kConflict,

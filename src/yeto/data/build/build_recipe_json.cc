@@ -64,25 +64,12 @@ Json masks_json(const BuildRecipe& recipe) {
   if (!recipe.conventions.empty()) {
     out["conventions"] = recipe.conventions;
   }
-  if (!recipe.conventions.empty() && recipe.rows.has(Behavior::kToolDefaults)) {
-    out["tool_defaults"] = true;
-  }
   if (!recipe.special_tokens.empty()) {
     out["special_token"] = recipe.special_tokens;
   }
   // With --train-on all, context would be trained twice, so the plan cuts windows instead.
   if (recipe.overlong == "turns" || (recipe.overlong == "parts" && recipe.train_on != "all")) {
     out[recipe.overlong + "_cutoff"] = recipe.seq_len.value_or(kDefaultSeqLen);
-  }
-  if (recipe.rows.has(Behavior::kLostTargetsCheck)) {
-    out["count_dropped_targets"] = true;
-  }
-  // It changes no token, but a cache that was built without the check lacks its notes.
-  if (recipe.rows.has(Behavior::kPromptBoundaryCheck)) {
-    out["check_prompt_boundary"] = true;
-  }
-  if (recipe.rows.has(Behavior::kStandardToolCalls) && recipe.conventions.empty()) {
-    out["standard_tool_calls"] = true;
   }
   return out;
 }
@@ -102,6 +89,26 @@ Json split_json(const BuildRecipe& recipe) {
   }
   return recipe.val_rows > 0 ? Json{{"rows", recipe.val_rows}, {"seed", recipe.val_seed}}
                              : Json::object();
+}
+
+// Members that name the rules which built a cache, so that other rules never share its key. A rule
+// that changes some rows adds one here, for the caches that can have such rows.
+void mark_rules(Json& key) {
+  Json& masks = key["masks"];
+  masks[masks.contains("conventions") ? "tool_defaults" : "standard_tool_calls"] = true;
+  masks["count_dropped_targets"] = true;
+  masks["check_prompt_boundary"] = true;
+  for (Json& source : key["sources"]) {
+    if (source["format"] == "alpaca" || source["format"] == "prompt-completion") {
+      source["recipe_version"] = 3;  // An answer may be a JSON object.
+    }
+    if (source.contains("preference")) {
+      source["whole_pairs"] = true;
+    }
+  }
+  if (key.contains("images")) {
+    key["images"]["checked"] = true;
+  }
 }
 
 }  // namespace
@@ -125,11 +132,7 @@ std::string worker_settings(const BuildRecipe& recipe) {
   if (recipe.image_max_pixels > 0) {
     out["image_max_pixels"] = recipe.image_max_pixels;
   }
-  if (!recipe.rows.has(Behavior::kImageChecks)) {
-    out["check_images"] = false;
-  }
   out["keep_empty"] = recipe.rows.keep_empty;
-  out["first_release"] = !recipe.rows.has(Behavior::kWholeAnswerTokens);
   return canonical_json(out);
 }
 
@@ -139,16 +142,8 @@ std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sourc
   Json list = Json::array();
   for (std::size_t i = 0; i < sources.size(); ++i) {
     list.push_back(source_json(sources[i], formats[i]));
-    // Other formats have the same rows as in version 2, and keep their caches.
-    if (recipe.rows.has(Behavior::kJsonAnswers) &&
-        (formats[i] == RowFormat::kAlpaca || formats[i] == RowFormat::kPromptCompletion)) {
-      list.back()["recipe_version"] = 3;  // Later versions have the same rows.
-    }
     if (recipe.rows.preference != Preference::kNone) {
       list.back()["preference"] = recipe.rows.preference == Preference::kPairs ? "pairs" : "labels";
-      if (recipe.rows.has(Behavior::kWholePairs)) {
-        list.back()["whole_pairs"] = true;
-      }
     }
     for (const ColumnMapping& mapping : recipe.rows.columns) {
       list.back()["columns"].push_back(mapping.field + "=" + mapping.column);
@@ -176,10 +171,8 @@ std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sourc
   }
   if (images) {
     out["images"] = {{"files", hex(*images)}, {"processor", greeting.processor_sha256}};
-    if (rows.has(Behavior::kImageChecks)) {
-      out["images"]["checked"] = true;
-    }
   }
+  mark_rules(out);
   return canonical_json(out);
 }
 

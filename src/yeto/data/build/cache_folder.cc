@@ -93,7 +93,7 @@ void CacheFolder::remove(const fs::path& cache) const {
 }
 
 Status CacheFolder::touch(const fs::path& cache) const {
-  make_private(cache);  // It may come from a store, or from an earlier release.
+  make_private(cache);  // It may come from a store.
   if (::utimensat(AT_FDCWD, cache.c_str(), nullptr, 0) != 0 && errno != EACCES && errno != EROFS) {
     return fail(io_error("cannot mark the cache as used", cache.string(), errno));
   }

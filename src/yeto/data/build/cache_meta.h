@@ -31,7 +31,6 @@ struct Tally {
   std::map<std::uint32_t, std::uint64_t> lengths;  // rows by their tokens
   std::uint64_t source_rows = 0;                   // rows that gave at least one sample
   std::uint64_t differing_turns = 0;    // ids differ between inference and the whole conversation
-  std::uint64_t straddling = 0;         // tokens across the beginning of a span, not trained
   std::uint64_t unexpanded_tokens = 0;  // if each row were one sample: the last of its samples
   std::uint64_t chat_rows = 0;          // source rows that were rendered by a chat template
   std::map<std::uint32_t, std::uint64_t> ends;  // how often each id that ends generation is trained
@@ -48,7 +47,6 @@ struct CacheMeta {
   std::string mask_method;
   std::uint64_t source_rows = 0;
   std::uint64_t differing_turns = 0;
-  std::uint64_t straddling = 0;
   std::uint64_t unexpanded_tokens = 0;
   std::string inference_flag;  // as in Greeting
   std::uint32_t p50 = 0;

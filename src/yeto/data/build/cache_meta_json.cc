@@ -119,7 +119,7 @@ std::string meta_json(std::string_view recipe_json, const Greeting& greeting, co
             {"rules", rule_counts_json(rules)},
             {"unused_fields", unused_meta(rules)},
             {"differing_turns", tally.differing_turns},
-            {"straddling_tokens", tally.straddling},
+            {"straddling_tokens", 0},
             {"unexpanded_tokens", tally.unexpanded_tokens},
             {"inference_flag", greeting.inference_flag},
             {"lengths",
@@ -147,7 +147,6 @@ Result<CacheMeta> parse_meta(std::string_view text, const std::vector<Source>& s
     out.mask_method = json.at("mask_method").get<std::string>();
     out.source_rows = json.at("source_rows").get<std::uint64_t>();
     out.differing_turns = json.at("differing_turns").get<std::uint64_t>();
-    out.straddling = json.at("straddling_tokens").get<std::uint64_t>();
     out.unexpanded_tokens = json.at("unexpanded_tokens").get<std::uint64_t>();
     out.inference_flag = json.at("inference_flag").get<std::string>();
     out.p50 = json.at("lengths").at("p50").get<std::uint32_t>();

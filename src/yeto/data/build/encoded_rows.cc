@@ -153,8 +153,7 @@ Result<std::unique_ptr<EncodedRows>> EncodedRows::open(const BuildRecipe& recipe
 
 EncodedRows::EncodedRows(const BuildRecipe& recipe, EncodeOptions options, PoolOptions pool)
     : options_(std::move(options)),
-      needs_one_prompt_(recipe.rows.preference == Preference::kPairs &&
-                        recipe.rows.has(Behavior::kWholePairs)),
+      needs_one_prompt_(recipe.rows.preference == Preference::kPairs),
       train_reasoning_(recipe.train_reasoning),
       train_tool_calls_(recipe.train_tool_calls),
       pool_(std::move(pool)),

@@ -189,7 +189,6 @@ class FakeWorker {
       }
     }
     put(out, std::uint32_t{0});  // differing turns
-    put(out, std::uint32_t{0});  // straddling tokens
   }
 
   const std::string_view mode_;

@@ -132,7 +132,7 @@ bool read_row(ByteReader& in, EncodedRow& row) {
       return false;
     }
   }
-  return in.number(row.differing_turns) && in.number(row.straddling);
+  return in.number(row.differing_turns);
 }
 
 }  // namespace

@@ -51,7 +51,6 @@ struct EncodedRow {
   std::optional<RuleNote> dropped;
   std::vector<WorkerSample> samples;  // several for a pair, for parts, or with --reasoning expand
   std::uint32_t differing_turns = 0;  // ids differ from those at inference
-  std::uint32_t straddling = 0;       // tokens across the beginning of a span
   bool killed_worker = false;         // the worker died of this row, again and alone
   RowSplit split{};
   std::uint32_t dropped_targets = 0;  // Those that no sample has. An estimate for a dropped row.

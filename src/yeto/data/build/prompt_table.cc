@@ -18,7 +18,7 @@ constexpr std::size_t kPromptBufferBytes = std::size_t{1} << 20;
 
 // A column that --data-columns names has no substitute.
 Field find_prompt(JsonValue row, const RowsRecipe& recipe) {
-  const Field found = Fields(row, Level::kRow, recipe, "").find(kPromptColumns);
+  const Field found = Fields(row, Level::kRow, recipe).find(kPromptColumns);
   const bool mapped = std::ranges::any_of(recipe.columns, [](const ColumnMapping& mapping) {
     return has_name(kPromptColumns, mapping.field);
   });
@@ -46,10 +46,7 @@ void add_column_names(JsonValue row, std::set<std::string, std::less<>>& columns
 Result<PromptTable> read_prompt_table(const BuildRecipe& recipe, const BuildSettings& settings,
                                       int fd, const std::function<bool()>& cancelled) {
   const bridge::CancelScope scope(cancelled);
-  RowsRecipe rows = recipe.rows;
-  if (!rows.has(Behavior::kExtendedRowFields)) {
-    rows.version = RecipeVersion(2);  // The first version with RL.
-  }
+  const RowsRecipe& rows = recipe.rows;
   for (const SourceWord& word : rows.sources) {
     if (word.min_tokens > 0 || word.drops_system) {
       return fail(ErrorCode::kConflict, "min-tokens= and drop= are not for prompts", word.text,

@@ -69,11 +69,6 @@ std::vector<std::string> warnings_of(const DataSummary& summary) {
              summary.meta.differing_turns,
              flag.empty() ? "" : strf(", and {} to control empty thinking blocks", flag)));
   }
-  if (summary.meta.straddling > 0) {
-    out.push_back(
-        strf("--recipe-version 1 does not train {} tokens that hold the start of an answer",
-             summary.meta.straddling));
-  }
   if (const RuleCount& added = summary.meta.rules.of(Rule::kCallFormat); added.noted > 0) {
     out.push_back(added.first.front().text);
   }

@@ -122,7 +122,7 @@ std::string summary_json(const DataSummary& summary, const FittedData* fitted) {
              {"longest", summary.longest()}}},
            {"mask_method", summary.meta.mask_method},
            {"differing_turns", summary.meta.differing_turns},
-           {"straddling_tokens", summary.meta.straddling},
+           {"straddling_tokens", 0},
            {"sources", std::move(sources)},
            {"mixture", summary.mixture},
            {"rules", rules_json(summary.meta.rules)},

@@ -74,8 +74,7 @@ bool splits_long_rows(const BuildRecipe& recipe) {
   if (!recipe.overlong.empty()) {
     return recipe.overlong == "parts";
   }
-  return recipe.rows.has(Behavior::kSplitConversations) &&
-         recipe.rows.preference == Preference::kNone && recipe.conventions.empty();
+  return recipe.rows.preference == Preference::kNone && recipe.conventions.empty();
 }
 
 // The lengths to try, shortest first. `built` has the rows whole, unless both flags are given.
@@ -88,13 +87,12 @@ std::vector<std::uint32_t> candidate_lengths(const BuildRecipe& recipe, const Bu
   // The learner gets the default length as a flag too, so that one is always within the context.
   const std::uint32_t longest = std::max(built.cache->counts().longest, meta.split.longest);
   const std::uint32_t context = built.model.context;
-  const bool is_capped = recipe.rows.has(Behavior::kContextLimit) && context > 0 &&
+  const bool is_capped = context > 0 &&
                          context < given && context < longest;
   if (is_capped) {
     return {context};
   }
-  if (recipe.seq_len || recipe.overlong == "split" || longest <= given ||
-      !recipe.rows.has(Behavior::kLengthFromData)) {
+  if (recipe.seq_len || recipe.overlong == "split" || longest <= given) {
     return {given};
   }
   const auto in_context = [&](std::uint32_t length) {
@@ -204,7 +202,7 @@ Status check_length(const FittedData& data, const BuildRecipe& recipe, bool stri
   SampleOptions options = sample_options(data.seq_len, data.overlong);
   options.strict = strict;
   YETO_TRY(Samples::make(data.built.cache, options));
-  if (strict && !data.problem.empty() && recipe.rows.has(Behavior::kLostTargetsCheck)) {
+  if (strict && !data.problem.empty()) {
     return fail(ErrorCode::kData, "--strict: " + data.problem, "",
                 data.remedy + "; or remove --strict");
   }

@@ -139,7 +139,7 @@ bool Normaliser::finish_chat() {
   const auto empty = std::ranges::find_if(chat_.messages, [](const Message& message) {
     return message.role == Role::kUser && is_blank(message.content);
   });
-  if (empty != chat_.messages.end() && recipe_.has(Behavior::kExtendedRowFields)) {
+  if (empty != chat_.messages.end()) {
     out_.row.notes.push_back({Rule::kEmptyPrompt, strf("message {}, a user turn, is empty",
                                                        empty - chat_.messages.begin() + 1)});
   }
@@ -204,7 +204,7 @@ std::string Normaliser::odd_order() const {
       return strf("message {} is a second consecutive user message", i + 1);
     }
     if (before == Role::kAssistant && message.role == Role::kAssistant &&
-        recipe_.preference != Preference::kNone && recipe_.has(Behavior::kWholePairs)) {
+        recipe_.preference != Preference::kNone) {
       return strf("message {} is a second consecutive assistant message", i + 1);
     }
     const bool known = message.tool_call_id.empty() || ids.contains(message.tool_call_id);

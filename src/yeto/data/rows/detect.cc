@@ -21,8 +21,6 @@ constexpr std::size_t kRowsNamed = 3;
 constexpr std::array kKnownFormats = {
     RowFormat::kOpenai, RowFormat::kSharegpt, RowFormat::kPromptCompletion,
     RowFormat::kAlpaca, RowFormat::kText,     RowFormat::kTokens};
-constexpr Names kFirstReleaseFormatFields =
-    "messages conversations instruction input output prompt completion text input_ids";
 
 NameMatch match_of(const Fields& row, Names names) {
   const Field found = row.find(names);
@@ -100,7 +98,7 @@ void keep_last_named(const std::vector<FieldFormat>& fields, std::vector<RowForm
 class FormatVotes {
  public:
   void add(JsonValue object, const RowPlace& place, const RowsRecipe& recipe) {
-    const Fields row(object, Level::kRow, recipe, kFirstReleaseFormatFields);
+    const Fields row(object, Level::kRow, recipe);
     if (++rows_ == 1) {
       std::string text;
       append_as_written(object, text);
@@ -109,12 +107,12 @@ class FormatVotes {
     if (const std::string reason = preference_reason(row); !reason.empty() && ++preferences_ == 1) {
       first_preference_ = strf("{}: {}", place.text, reason);
     }
-    renderings_ += recipe.has(Behavior::kExtendedRowFields) && text_repeats_output(row) ? 1 : 0;
+    renderings_ += text_repeats_output(row) ? 1 : 0;
     const RowFormat pair = recipe.preference == Preference::kNone
                                ? RowFormat::kAuto
                                : pair_format(row).value_or(RowFormat::kAuto);
     pairs_ += pair == RowFormat::kAuto ? 0 : 1;
-    if (recipe.preference != Preference::kNone && recipe.has(Behavior::kWholePairs)) {
+    if (recipe.preference != Preference::kNone) {
       needs_template_ = needs_template_ || has_context_beside_prompt(row);
     }
     labels_ += row.find(field::kLabel).value.absent() ? 0 : 1;

@@ -101,22 +101,19 @@ std::vector<std::string> known_columns(const RowsRecipe& recipe) {
   return out;
 }
 
-Fields::Fields(JsonValue object, Level level, const RowsRecipe& recipe, Names first_release_names)
-    : level_(level), first_release_(!recipe.has(Behavior::kExtendedRowFields)) {
+Fields::Fields(JsonValue object, Level level, const RowsRecipe& recipe) : level_(level) {
   if (!object.is(JsonKind::kObject)) {
     return;
   }
   members_.reserve(object.size());
   for (JsonValue key = object.first(); key; key = key.next().next()) {
-    if (!first_release_ || has_name(first_release_names, key.text())) {
-      members_.push_back({key.text(), folded_name(key.text()), key.next()});
-    }
+    members_.push_back({key.text(), folded_name(key.text()), key.next()});
   }
   unused_ = members_.size();
   for (const ColumnMapping& mapping : recipe.columns) {
     map_column(mapping, object);
   }
-  if (level == Level::kRow && recipe.has(Behavior::kImageRows)) {
+  if (level == Level::kRow) {
     alias_file_name(members_);
   }
 }
@@ -159,7 +156,7 @@ std::pair<std::size_t, NameMatch> Fields::search(Names names) const {
       const NameMatch match = member.mapped                     ? NameMatch::kMapped
                               : standard && member.name == name ? NameMatch::kExact
                                                                 : NameMatch::kAlias;
-      if (match > best.second && (!first_release_ || match == NameMatch::kExact)) {
+      if (match > best.second) {
         best = {i, match};
       }
     }

@@ -79,9 +79,8 @@ class Fields {
     bool used = false;
   };
 
-  // A value that is not an object has no members. Without kExtendedRowFields, only the members
-  // in `first_release_names` exist, and only standard names find them.
-  Fields(JsonValue object, Level level, const RowsRecipe& recipe, Names first_release_names);
+  // A value that is not an object has no members.
+  Fields(JsonValue object, Level level, const RowsRecipe& recipe);
 
   // The best match among the members that are not used yet, even if its value is null.
   Field find(Names names) const;
@@ -98,7 +97,6 @@ class Fields {
   std::vector<Member> members_;
   std::size_t unused_ = 0;
   Level level_;
-  bool first_release_;
 };
 
 }  // namespace yeto::data

@@ -347,23 +347,5 @@ TEST(RowFields, WrongMappingsAreRefused) {
   EXPECT_EQ(error_of("input=a,output=a").code, ErrorCode::kConflict);
 }
 
-TEST(RowFields, RunsOfTheFirstReleaseKeepTheirRows) {
-  const RowsRecipe old{.version = RecipeVersion(1)};
-  expect_same_row(
-      chat_with(
-          R"("system":"s","image":"x","label":false,"functions":[{"name":"f"}],"enable_thinking":true)"),
-      chat_with(""), old);
-  expect_same_row(first_answer_with(R"("loss":false)"), first_answer_with(R"("x":null)"), old);
-  expect_same_row(R"({"instruction":"q","Input":"c","context":"c","output":"a"})", chat_with(""),
-                  old);
-  expect_same_row(R"({"input_ids":[5,6],"completion_mask":[0,1],"attention_mask":[1,0]})",
-                  R"({"input_ids":[5,6]})", old);
-  for (const std::string& row :
-       {std::string(R"({"instruction":"q","output":4})"), first_answer_with(R"("train":0)"),
-        std::string(R"({"messages":[{"role":"gpt","content":"a"}]})")}) {
-    EXPECT_EQ(read_lines(row, old).report.dropped(), 1U) << row;
-  }
-}
-
 }  // namespace
 }  // namespace yeto::data

@@ -66,15 +66,13 @@ bool Normaliser::system(Fields& row, bool always) {
   Message message;
   message.role = Role::kSystem;
   path_ = strf("{}.", found.name);
-  if (found.value.is(JsonKind::kObject) &&
-      recipe_.has(Behavior::kExtendedRowFields)) {  // As Gemini writes it.
-    Fields inner = open(found.value, Level::kNested, "");
+  if (found.value.is(JsonKind::kObject)) {  // As Gemini writes it.
+    Fields inner = open(found.value, Level::kNested);
     inner.take("role");
     found.value = inner.take("content parts text").value;
     close(inner, path_);
   }
-  const bool has_parts =
-      found.value.is(JsonKind::kArray) && recipe_.has(Behavior::kExtendedRowFields);
+  const bool has_parts = found.value.is(JsonKind::kArray);
   if (has_parts ? !content(found, message) : !optional_text(found, message.content)) {
     return false;
   }
@@ -95,7 +93,6 @@ bool Normaliser::alpaca(Fields& row) {
   const Field input = usable ? row.take(field::kInput) : Field{context.name, {}};
   const Field output = row.take(field::kOutput);
   if (const Field& asked = instruction.value.absent() ? input : instruction;
-      recipe_.has(Behavior::kExtendedRowFields) &&
       (instruction.value.absent() || is_empty_value(input.value)) && is_message_list(asked.value)) {
     return continued_chat(row, asked, output);
   }
@@ -154,7 +151,7 @@ bool Normaliser::history(const Field& found) {
 bool Normaliser::is_message_list(JsonValue value) {
   const std::string_view text = value.text();
   const bool python = text.starts_with("[{'role': ") || text.starts_with("[{'content': ");
-  return value.is(JsonKind::kArray) || (python && recipe_.has(Behavior::kExtendedRowFields)) ||
+  return value.is(JsonKind::kArray) || python ||
          (text.starts_with('[') && cell(value).first().find("role"));
 }
 
@@ -187,8 +184,7 @@ bool Normaliser::continued_chat(Fields& row, const Field& prompt, const Field& c
 bool Normaliser::prompt_completion(Fields& row) {
   const Field prompt = row.take(field::kPrompt);
   const Field completion = row.take(field::kCompletion);
-  if (is_message_list(prompt.value) &&
-      (recipe_.has(Behavior::kExtendedRowFields) || is_message_list(completion.value))) {
+  if (is_message_list(prompt.value)) {
     return continued_chat(row, prompt, completion);
   }
   const std::optional<std::string_view> before = scalar_text(prompt.value);
@@ -212,7 +208,7 @@ bool Normaliser::finish_completion(const NamedText& prompt, const NamedText& ans
   if (is_blank(answer.text) && !recipe_.keep_empty) {
     return refuse(Rule::kEmptyAnswer, strf("`{}` is empty", answer.name));
   }
-  if (is_blank(prompt.text) && recipe_.has(Behavior::kEmptyPromptNotes)) {
+  if (is_blank(prompt.text)) {
     out_.row.notes.push_back({Rule::kEmptyPrompt, strf("`{}` is empty", prompt.name)});
   }
   out_.row.kind = RowKind::kCompletion;

@@ -129,31 +129,31 @@ void visit_image_tags(std::string_view text, const ImageVisitor& visit) {
 }
 
 // `is_image` says that the value is that of a field for images.
-void visit_images(JsonValue given, bool is_image, const RowsRecipe& recipe,
+void visit_images(JsonValue given, bool is_image,
                   const ImageVisitor& visit) {
   std::string text;
   JsonTree tree;
   const JsonValue value = list_in_cell(given, text, tree);
   if (value.is(JsonKind::kArray)) {
     for (JsonValue item = value.first(); item; item = item.next()) {
-      visit_images(item, is_image, recipe, visit);
+      visit_images(item, is_image, visit);
     }
   } else if (is_image ? has_media(value) : has_name(kImagePartTypes, value.find("type").text())) {
     visit(value);
   } else if (value.is(JsonKind::kObject)) {
     for (JsonValue key = value.first(); key; key = key.next().next()) {
-      visit_images(key.next(), has_name(kImageFields, folded_name(key.text())), recipe, visit);
+      visit_images(key.next(), has_name(kImageFields, folded_name(key.text())), visit);
     }
-  } else if (recipe.has(Behavior::kImageChecks)) {
+  } else {
     visit_image_tags(value.text(), visit);
   }
 }
 
 void visit_row_images(JsonValue row, const RowsRecipe& recipe, const ImageVisitor& visit) {
-  const Fields fields(row, Level::kRow, recipe, "");
+  const Fields fields(row, Level::kRow, recipe);
   for (const Fields::Member& member : fields.members()) {
     if (!member.ignored) {
-      visit_images(member.value, has_name(kImageFields, member.folded), recipe, visit);
+      visit_images(member.value, has_name(kImageFields, member.folded), visit);
     }
   }
 }

@@ -58,9 +58,6 @@ bool Normaliser::check_message_placeholders(std::span<const Message> messages) {
 
 // For a finished row of any format. `written` is the row as its file has it.
 bool Normaliser::check_row_placeholders(JsonValue written, const NormalRow& row) {
-  if (!recipe_.has(Behavior::kImageChecks)) {
-    return true;
-  }
   if (has_media(written.find("objects"))) {
     if (const auto tag = placeholder_in(row.json, kGroundingPlaceholders); !tag.empty()) {
       return refuse(Rule::kImage, strf("the placeholder {} is not filled in from `objects`; write "

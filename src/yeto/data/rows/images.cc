@@ -65,8 +65,7 @@ bool Normaliser::media(Fields& from, std::vector<std::string>& marks) {
   for (Names names = "images audios videos image audio video"; !names.empty();) {
     const std::string_view name = next_name(names);
     const Field found = from.take(name);
-    if (!has_media(found.value) ||
-        (!recipe_.has(Behavior::kExtendedRowFields) && !found.value.is(JsonKind::kArray))) {
+    if (!has_media(found.value)) {
       continue;
     }
     if (const bool is_image = has_name(kImageFields, name); !is_image || !recipe_.images.wanted()) {
@@ -148,7 +147,7 @@ void Normaliser::open_image_places(std::span<Message> messages, std::size_t imag
     return;
   }
   const auto question = std::ranges::find(messages, Role::kUser, &Message::role);
-  if (question != messages.end() && recipe_.has(Behavior::kImageChecks)) {
+  if (question != messages.end()) {
     note_missing_question(*question);
   }
   if (std::ranges::none_of(messages, has_image_marker) && question != messages.end()) {
@@ -168,8 +167,7 @@ bool Normaliser::place_images(std::span<Message> messages, const std::vector<std
   if (!marks.empty()) {
     open_image_places(messages, marks.size());
   }
-  const bool checks = recipe_.has(Behavior::kImageChecks);
-  const bool reads_tags = checks && std::ranges::none_of(messages, has_image_part);
+  const bool reads_tags = std::ranges::none_of(messages, has_image_part);
   std::size_t places = 0;
   for (Message& message : messages) {
     if (reads_tags && message.role != Role::kAssistant && !read_image_tags(message)) {
@@ -230,7 +228,7 @@ void Normaliser::attach_images(NormalRow& row) const {
 
 Normalised Normaliser::prompt_images(JsonValue row, const Field& prompt) {
   reset();
-  Fields fields = open(row, Level::kRow, "");
+  Fields fields = open(row, Level::kRow);
   const bool is_chat = is_message_list(prompt.value);
   if (!is_chat) {
     add(Role::kUser, prompt.value.text());

@@ -327,10 +327,10 @@ Result<std::vector<std::string>> choose_in_folder(const std::vector<std::string>
       (data_suffix(name).empty() ? unsupported : data).push_back(name);
     }
   }
-  if (!source.follows_splits() || data.empty()) {
+  if (data.empty()) {
     return data_files_of(names, source.word.text);
   }
-  YETO_ASSIGN(const Split split, choose_split(data, source.word, source.version));
+  YETO_ASSIGN(const Split split, choose_split(data, source.word));
   note_split(split, source);
   if (!descriptions.empty()) {
     source.notes.push_back("files that describe the data are left out: " + name_list(descriptions));
@@ -347,8 +347,8 @@ Result<std::vector<std::string>> choose_in_folder(const std::vector<std::string>
 Result<std::vector<std::string>> choose_in_pattern(const std::vector<std::string>& names,
                                                    Source& source) {
   Split split{"", names, {}, {}};
-  if (source.follows_splits() && source.word.split) {
-    YETO_ASSIGN(split, choose_split(names, source.word, source.version));
+  if (source.word.split) {
+    YETO_ASSIGN(split, choose_split(names, source.word));
   }
   note_split(split, source);
   return split.chosen;
@@ -408,7 +408,7 @@ Result<bool> find_local(Source& source) {
     YETO_TRY(find_saved(place, source));
     return true;
   }
-  const bool has_splits = source.follows_splits() && (!there || is_folder(place));
+  const bool has_splits = !there || is_folder(place);
   if (!has_splits && source.word.split.value_or("train") != "train") {
     return no_split(
         source, "train (plain files have only this split; pass the other split's files directly)");

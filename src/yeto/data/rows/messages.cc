@@ -14,12 +14,6 @@ constexpr Names kRoleNames[] = {
     "system", "developer", "user human prompter",
     "assistant gpt model function_call tool_call bot ai chatgpt",
     "tool function observation tool_response function_response ipython"};
-constexpr Names kFirstReleaseRoles = "system developer user assistant tool function";
-constexpr Names kFirstReleaseTurnRoles = "human gpt model function_call observation";
-constexpr Names kFirstReleaseMessageFields =
-    "role content reasoning_content reasoning thinking name tool_call_id tool_calls function_call "
-    "train weight";
-constexpr Names kFirstReleaseTurnFields = "from value train weight";
 // Switches of Axolotl, ms-swift, LLaMA-Factory and others. torchtune's `masked` means the opposite.
 constexpr Names kSwitches =
     "train weight training trainable loss loss_weight loss_scale loss_mask step_loss_mask masked";
@@ -84,9 +78,9 @@ bool Normaliser::messages(const Field& found, RowFormat format) {
   path_ = strf("{}[].", found.name);
   for (JsonValue item = list.first(); item; item = item.next()) {
     // The Cauldron and FineVision have a question and its answer in one object.
-    if (recipe_.has(Behavior::kImageRows) && item.find("assistant").is(JsonKind::kString) &&
+    if (item.find("assistant").is(JsonKind::kString) &&
         item.find("user").is(JsonKind::kString) && !item.find("role")) {
-      Fields turn = open(item, Level::kNested, "");
+      Fields turn = open(item, Level::kNested);
       add(Role::kUser, turn.take("user").value.text());
       add(Role::kAssistant, turn.take("assistant").value.text());
       close(turn, path_);
@@ -105,13 +99,12 @@ bool Normaliser::message(JsonValue object, RowFormat format) {
   // ShareGPT's turns have `from` and `value`, but many datasets mix the two forms.
   const bool is_turn =
       format == RowFormat::kSharegpt && (object.find("from") || !object.find("role"));
-  Fields from =
-      open(object, Level::kMessage, is_turn ? kFirstReleaseTurnFields : kFirstReleaseMessageFields);
+  Fields from = open(object, Level::kMessage);
   const Field who = from.take(is_turn ? "from role speaker" : "role from speaker");
   const Field said = from.take(is_turn ? "value content text parts" : "content value text parts");
   Message message;
   std::vector<std::string> images;
-  if (!role(who, is_turn, message) || !media(from, images)) {
+  if (!role(who, message) || !media(from, images)) {
     return false;
   }
   const std::string name = trimmed_lower(who.value.text());
@@ -157,15 +150,12 @@ void Normaliser::append(Message message, bool continues, std::size_t first) {
   }
 }
 
-bool Normaliser::role(const Field& found, bool is_turn, Message& message) {
+bool Normaliser::role(const Field& found, Message& message) {
   if (!found.value.is(JsonKind::kString)) {
     return refuse(Rule::kSchema, strf("{} has no string `{}`", here(), found.name));
   }
   const std::string name = trimmed_lower(found.value.text());
-  const bool allowed = recipe_.has(Behavior::kExtendedRowFields) ||
-                       has_name(kFirstReleaseRoles, name) ||
-                       (is_turn && has_name(kFirstReleaseTurnRoles, name));
-  for (std::size_t i = 0; allowed && i < std::size(kRoleNames); ++i) {
+  for (std::size_t i = 0; i < std::size(kRoleNames); ++i) {
     if (has_name(kRoleNames[i], name)) {
       message.role = static_cast<Role>(i);
       return true;
@@ -184,7 +174,7 @@ std::optional<std::string_view> Normaliser::answer_text(const Field& found) {
   // An extraction may find nothing, but an empty completion is a list of no messages.
   const bool found_nothing = is_list && value.size() == 0 && found.name != "completion";
   const bool is_json = record.is(JsonKind::kObject) || found_nothing;
-  if (!recipe_.has(Behavior::kJsonAnswers) || !is_json || is_message) {
+  if (!is_json || is_message) {
     return scalar_text(value);
   }
   out_.row.notes.push_back(
@@ -200,7 +190,7 @@ bool Normaliser::content(const Field& found, Message& message) {
     message.content = text.value_or("");
     return true;
   }
-  if (message.role == Role::kTool && recipe_.has(Behavior::kExtendedRowFields) &&
+  if (message.role == Role::kTool &&
       is_structured_result(found.value)) {
     message.content = keep(json_as_text(found.value));
     return true;
@@ -231,18 +221,15 @@ bool Normaliser::content(const Field& found, Message& message) {
 
 // One content part, as OpenAI, Anthropic, Gemini or LLaMA-Factory writes it.
 bool Normaliser::part(JsonValue object, Message& message) {
-  if (object.is(JsonKind::kString) && recipe_.has(Behavior::kExtendedRowFields)) {
+  if (object.is(JsonKind::kString)) {
     message.content = object.text();
     return true;
   }
-  Fields from = open(object, Level::kNested, "type text");
+  Fields from = open(object, Level::kNested);
   const JsonValue given = from.take("type").value;
   const std::string_view type = given.is(JsonKind::kString) ? given.text() : "text";
-  const Names known = !recipe_.has(Behavior::kExtendedRowFields)
-                          ? "text"
-                          : "text input_text output_text thinking reasoning "
-                            "tool_use tool_call tool_result";
-  if (!has_name(known, type)) {
+  constexpr Names kKnownTypes = "text input_text output_text thinking reasoning tool_use tool_call tool_result";
+  if (!has_name(kKnownTypes, type)) {
     return media_part(from, type, object, message);
   }
   if (type == "tool_use" || (type == "tool_call" && !from.find("value").value)) {
@@ -304,12 +291,7 @@ bool Normaliser::train_switch(Fields& from, Message& message) {
     if (found.value.absent()) {
       continue;
     }
-    std::optional<bool> on = boolean_of(found.value);
-    if (!recipe_.has(Behavior::kExtendedRowFields) &&
-        (found.value.is(JsonKind::kString) ||
-         found.value.is(JsonKind::kNumber) != (name == "weight"))) {
-      on.reset();
-    }
+    const std::optional<bool> on = boolean_of(found.value);
     if (!on && !message.train && (name == "train" || name == "weight")) {
       return refuse(Rule::kSchema, strf("{}: `{}` must be {}", here(), found.name,
                                         name == "train" ? "true or false" : "0 or 1"));

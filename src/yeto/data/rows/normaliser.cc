@@ -16,22 +16,6 @@ namespace {
 constexpr std::size_t kFieldNameBytesMax = 100;
 constexpr std::size_t kFieldsPerNote = 5;
 
-// The columns that release 0.1.0 read in each format.
-Names first_release_columns(RowFormat format) {
-  switch (format) {
-    case RowFormat::kOpenai:
-      return "messages tools images audios videos";
-    case RowFormat::kSharegpt:
-      return "conversations system tools images audios videos";
-    case RowFormat::kAlpaca:
-      return "system instruction input output history";
-    case RowFormat::kPromptCompletion:
-      return "prompt completion tools";
-    default:
-      return "text input_ids labels loss_weights tokenizer_sha256";
-  }
-}
-
 std::string shortened_name(std::string name) {
   if (name.size() <= kFieldNameBytesMax) {
     return name;
@@ -58,7 +42,7 @@ void Normaliser::reset() {
 
 Normalised Normaliser::run(JsonValue row, RowFormat format) {
   reset();
-  Fields fields = open(row, Level::kRow, first_release_columns(format));
+  Fields fields = open(row, Level::kRow);
   const bool supervised = recipe_.preference == Preference::kNone;
   if (std::string reason = supervised ? preference_reason(fields) : ""; !reason.empty()) {
     refuse(Rule::kPreference, std::move(reason));
@@ -81,7 +65,7 @@ Normalised Normaliser::run(JsonValue row, RowFormat format) {
 void Normaliser::read_session(Fields& fields) {
   const JsonValue metadata = fields.find("metadata").value;
   const JsonValue parts = metadata.find("parts");
-  if (!recipe_.has(Behavior::kSplitConversations) || !parts.is(JsonKind::kNumber) ||
+  if (!parts.is(JsonKind::kNumber) ||
       metadata.find("format").absent()) {
     return;
   }
@@ -115,13 +99,12 @@ bool Normaliser::optional_text(const Field& found, std::string_view& out) {
   return true;
 }
 
-std::optional<std::string_view> Normaliser::scalar_text(JsonValue value) const {
+std::optional<std::string_view> Normaliser::scalar_text(JsonValue value) {
   if (value.is(JsonKind::kString) ||
-      (value.is(JsonKind::kNumber) && recipe_.has(Behavior::kExtendedRowFields))) {
+      value.is(JsonKind::kNumber)) {
     return value.text();
   }
-  if ((value.is(JsonKind::kTrue) || value.is(JsonKind::kFalse)) &&
-      recipe_.has(Behavior::kExtendedRowFields)) {
+  if (value.is(JsonKind::kTrue) || value.is(JsonKind::kFalse)) {
     return value.is(JsonKind::kTrue) ? "true" : "false";
   }
   return std::nullopt;
@@ -136,15 +119,15 @@ JsonValue Normaliser::parsed(JsonValue value) {
 }
 
 JsonValue Normaliser::cell(JsonValue value) {
-  if (!value.is(JsonKind::kString) || !recipe_.has(Behavior::kExtendedRowFields)) {
+  if (!value.is(JsonKind::kString)) {
     return value;
   }
   const JsonValue inner = parsed(value);
   return inner || is_blank(value.text()) ? inner : value;
 }
 
-Fields Normaliser::open(JsonValue object, Level level, Names first_release_names) {
-  Fields fields(object, level, recipe_, first_release_names);
+Fields Normaliser::open(JsonValue object, Level level) {
+  Fields fields(object, level, recipe_);
   for (const Fields::Member& member : fields.members()) {
     if (member.mapped) {
       mapped_.insert(member.folded);
@@ -178,9 +161,6 @@ bool Normaliser::repeats_content(const Leftover& leftover) const {
 }
 
 void Normaliser::report_unused() {
-  if (!recipe_.has(Behavior::kExtendedRowFields)) {
-    return;
-  }
   // The row's own columns come last in `leftovers_`, and first in the report.
   std::ranges::stable_sort(leftovers_, {}, &Leftover::level);
   std::map<std::string, std::size_t> indexes;

@@ -155,7 +155,7 @@ class Normaliser {
 
   bool messages(const Field& found, RowFormat format);
   bool message(JsonValue object, RowFormat format);
-  bool role(const Field& found, bool is_turn, Message& message);
+  bool role(const Field& found, Message& message);
   bool content(const Field& found, Message& message);
   bool part(JsonValue object, Message& message);
   bool tool_result(Fields& part);
@@ -171,7 +171,7 @@ class Normaliser {
 
   bool optional_text(const Field& found, std::string_view& out);
   // A string, or a number or boolean as it was written.
-  std::optional<std::string_view> scalar_text(JsonValue value) const;
+  static std::optional<std::string_view> scalar_text(JsonValue value);
   // The value itself, or the JSON in it if it is a string. Missing if that string is not JSON.
   JsonValue parsed(JsonValue value);
   // For cells of a table: a blank string is missing, and one that holds JSON is parsed.
@@ -181,7 +181,7 @@ class Normaliser {
   void add(Role role, std::string_view content);
   void append(Message message, bool continues, std::size_t first);
 
-  Fields open(JsonValue object, Level level, Names first_release_names);
+  Fields open(JsonValue object, Level level);
   // As scalar_text(), but an object or a list of objects gives its JSON text, with a note.
   std::optional<std::string_view> answer_text(const Field& found);
   // Keeps the members that were not used. `path` stands before their names in the report.

@@ -56,11 +56,7 @@ Status ParsedRows::open_file() {
     }
     records_ = tables_->next_file();
   } else {
-    // A run of the first release must still resume, however well its rows compress.
-    const std::uint64_t allowance = !recipe_.has(Behavior::kExtendedRowFields)
-                                        ? UINT64_MAX
-                                        : expansion_allowance(row_bytes_max);
-    YETO_ASSIGN(records_, open_records(file, {row_bytes_max, allowance}));
+    YETO_ASSIGN(records_, open_records(file, {row_bytes_max, expansion_allowance(row_bytes_max)}));
   }
   return Unit{};
 }

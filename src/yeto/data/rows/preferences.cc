@@ -77,7 +77,7 @@ bool Normaliser::labelled(Fields& row, RowFormat format) {
   const Names answer = format == RowFormat::kAlpaca ? field::kOutput : field::kCompletion;
   const JsonValue value = row.find(answer).value;
   const bool is_like_pair = has_messages(value) ||
-                            (recipe_.has(Behavior::kWholePairs) && is_request(value)) ||
+                            is_request(value) ||
                             (format == RowFormat::kAlpaca && has_transcript_prompt(row));
   if (format == RowFormat::kOpenai || format == RowFormat::kSharegpt || !is_like_pair) {
     return this->format(row, format);
@@ -109,7 +109,7 @@ bool Normaliser::pair(Fields& row, RowFormat format) {
     }
   }
   const auto is_text = [&](const Field& found) {
-    if (recipe_.has(Behavior::kWholePairs) && is_request(found.value)) {
+    if (is_request(found.value)) {
       return false;
     }
     return found.value.absent() || (scalar_text(found.value) && !has_messages(found.value));
@@ -182,8 +182,7 @@ bool Normaliser::chat_pair(Fields& row, const PairFields& answers) {
   std::size_t context = std::string::npos;
   const Fields unread = row;
   // In ms-swift, a list of rejected messages replaces all that follows the last user message.
-  const bool replaces_tool_calls = recipe_.has(Behavior::kWholePairs) &&
-                                   answers[0].name == row.find(field::kMessages).name &&
+  const bool replaces_tool_calls = answers[0].name == row.find(field::kMessages).name &&
                                    has_messages(answers[1].value);
   for (std::size_t side = 0; side < chats.size(); ++side) {
     row = unread;
@@ -238,7 +237,7 @@ bool Normaliser::is_request(JsonValue value) {
 }
 
 bool Normaliser::request(const Field& found) {
-  Fields inner = open(cell(found.value), Level::kNested, "");
+  Fields inner = open(cell(found.value), Level::kNested);
   inner.take("parallel_tool_calls");
   if (!messages(inner.take("messages"), RowFormat::kOpenai) || !tools(inner.take("tools"))) {
     return false;
@@ -248,8 +247,7 @@ bool Normaliser::request(const Field& found) {
 }
 
 bool Normaliser::has_transcript_prompt(const Fields& row) const {
-  return recipe_.has(Behavior::kWholePairs) &&
-         row.find(field::kInstruction).value.text().starts_with(canonical_text(kHumanTurn));
+  return row.find(field::kInstruction).value.text().starts_with(canonical_text(kHumanTurn));
 }
 
 // `text` is plain, and starts with a human turn.
@@ -274,7 +272,7 @@ bool Normaliser::pair_side(Fields& row, const Field& answer, std::size_t& contex
                                      : !messages(answer, RowFormat::kSharegpt)) {
       return false;
     }
-  } else if (recipe_.has(Behavior::kWholePairs) && is_request(answer.value)) {
+  } else if (is_request(answer.value)) {
     if (!request(answer)) {
       return false;
     }
@@ -319,7 +317,7 @@ bool Normaliser::pair_prompt(Fields& row, bool lists_only) {
   if (is_request(row.find(field::kInput).value)) {
     return request(row.take(field::kInput));
   }
-  if (recipe_.has(Behavior::kWholePairs) && is_request(row.find(field::kPrompt).value)) {
+  if (is_request(row.find(field::kPrompt).value)) {
     return request(row.take(field::kPrompt));
   }
   for (const Names names :

@@ -12,7 +12,6 @@
 #include <utility>
 #include <vector>
 
-#include "yeto/base/recipe_version.h"
 #include "yeto/base/result.h"
 
 namespace yeto::data {
@@ -127,11 +126,8 @@ struct RowsRecipe {
   // Of the model, for rows of ready token ids. 0 and empty: not compared.
   std::uint32_t vocabulary = 0;
   std::string tokenizer_sha256{};
-  RecipeVersion version{};
   ImageOptions images{};
   Preference preference = Preference::kNone;
-
-  bool has(Behavior behavior) const { return version.has(behavior); }
 };
 
 }  // namespace yeto::data

@@ -143,7 +143,6 @@ Status Remote::find_hub(Source& source, const std::string& revision) {
   const std::string split = source.word.split.value_or("");
   const auto record_of = [&](const std::string& commit) {
     const std::string key = Json{id, commit, config, split}.dump() + source.word.files.value_or("");
-    // Earlier releases wrote NAME.json, from a list of files that the Hub may have cut.
     return cache_ / "hub" / (name_of(key) + ".tree.json");
   };
   source.kind = SourceKind::kHub;
@@ -191,8 +190,7 @@ Status Remote::find_objects(Source& source) {
                 "copy the files to this machine or to an object store");
   }
   const bool is_listed = data_suffix(url).empty() || has_glob(url);
-  const bool has_splits = is_listed && source.follows_splits();
-  if (source.word.config || (!has_splits && source.word.split.value_or("train") != "train")) {
+  if (source.word.config || (!is_listed && source.word.split.value_or("train") != "train")) {
     return fail(ErrorCode::kConflict, "a URL cannot have a config, nor a single file a split",
                 source.word.text, "pass the URL of that split's files");
   }

@@ -128,7 +128,7 @@ std::vector<std::string> file_notes(const std::vector<Source>& sources) {
 
 Status refuse_doubtful_files(const std::vector<Source>& sources) {
   for (const Source& source : sources) {
-    if (source.follows_splits() && !source.doubts.empty()) {
+    if (!source.doubts.empty()) {
       return fail(ErrorCode::kData, "--strict: " + source.doubts.front(), source.word.text,
                   "pass the files to read by name, move the others, or remove --strict");
     }
@@ -169,7 +169,6 @@ Result<std::vector<Source>> find_sources(const RowsRecipe& recipe) {
   for (const SourceWord& word : recipe.sources) {
     Source source;
     source.word = word;
-    source.version = recipe.version;
     YETO_TRY(finder.find(source));
     YETO_TRY(refuse_stray_text(source));
     YETO_TRY(add_digests(source, recipe.digests));

@@ -49,11 +49,8 @@ struct Source {
   Sha256 digest{};
   std::string revision;             // Hub: the commit, 40 hex digits
   std::string split;                // the one that is read; empty for plain files
-  RecipeVersion version;            // An input: it decides which files of a folder are read.
   std::vector<std::string> notes;   // They name the files that are rightly left out.
   std::vector<std::string> doubts;  // They name files that may be wrongly read or left out.
-
-  bool follows_splits() const { return version.has(Behavior::kFolderSplits); }
 };
 
 // Errors: kNotFound (no such path, data set or split), kConfig (a suffix nobody reads, several

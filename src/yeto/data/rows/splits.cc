@@ -116,7 +116,7 @@ bool has_clear_splits(const std::vector<std::string>& names, const std::vector<S
 // The Hub stops at the first rule that finds any split, so a test.jsonl would hide the data.jsonl
 // beside it. Here the remaining files go to the next rule until there is a train split, and the
 // splits are clear.
-std::vector<SplitNames> assign_splits(const std::vector<std::string>& names, RecipeVersion version,
+std::vector<SplitNames> assign_splits(const std::vector<std::string>& names,
                                       FolderKind kind) {
   std::vector<SplitNames> out(names.size());
   bool has_train = false;
@@ -129,7 +129,7 @@ std::vector<SplitNames> assign_splits(const std::vector<std::string>& names, Rec
       }
     }
     if (has_train &&
-        (!version.has(Behavior::kClearSplitsOnly) || has_clear_splits(names, out, kind))) {
+        has_clear_splits(names, out, kind)) {
       return out;
     }
   }
@@ -153,15 +153,14 @@ Split choose_held_out(const std::vector<std::string>& names, FolderKind kind) {
 }  // namespace
 
 Result<Split> choose_split(const std::vector<std::string>& names, const SourceWord& word,
-                           RecipeVersion version, FolderKind kind) {
-  const std::vector<SplitNames> assigned = assign_splits(names, version, kind);
+                           FolderKind kind) {
+  if (word.held_out && !word.split) {
+    return choose_held_out(names, kind);
+  }
+  const std::vector<SplitNames> assigned = assign_splits(names, kind);
   SplitNames known;
   for (const SplitNames& splits : assigned) {
     known.insert(splits.begin(), splits.end());
-  }
-  if (word.held_out && !word.split &&
-      (version.has(Behavior::kHeldOutFolders) || (known.size() > 1 && !known.contains("train")))) {
-    return choose_held_out(names, kind);
   }
   Split out;
   out.name = word.split.value_or(known.size() == 1 ? *known.begin() : "train");

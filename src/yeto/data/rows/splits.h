@@ -26,7 +26,7 @@ enum class FolderKind { kRows, kMedia };
 // held-out files. `names` are relative to the folder. Choosing again among the chosen files, as a
 // node does, gives them all. kNotFound.
 Result<Split> choose_split(const std::vector<std::string>& names, const SourceWord& word,
-                           RecipeVersion version, FolderKind kind = FolderKind::kRows);
+                           FolderKind kind = FolderKind::kRows);
 
 // Whether a part of the path has a word for validation or test data.
 bool is_named_held_out(const std::string& name);

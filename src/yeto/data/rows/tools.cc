@@ -27,11 +27,10 @@ bool Normaliser::calls(JsonValue list, Message& message) {
 }
 
 bool Normaliser::call(JsonValue value, Message& message) {
-  constexpr Names kFirstRelease = "function id name arguments";
-  Fields outer = open(value, Level::kNested, kFirstRelease);
+  Fields outer = open(value, Level::kNested);
   const bool wrapped = outer.find("function").value.is(JsonKind::kObject);
   Fields inner =
-      open(wrapped ? outer.take("function").value : JsonValue(), Level::kNested, kFirstRelease);
+      open(wrapped ? outer.take("function").value : JsonValue(), Level::kNested);
   Fields& function = wrapped ? inner : outer;
   const JsonValue name = function.take("name").value;
   if (!name.is(JsonKind::kString) || name.text().empty()) {
@@ -111,14 +110,14 @@ bool Normaliser::tool(JsonValue entry, std::string& out) {
     return refuse(Rule::kToolShape, "`tools` has a tool without a name");
   }
   if (inner.is(JsonKind::kObject)) {
-    Fields envelope = open(entry, Level::kNested, "");
+    Fields envelope = open(entry, Level::kNested);
     envelope.take("type");
     envelope.take("function");
     close(envelope, "tools[].");
   }
   // Anthropic and MCP call the parameters `input_schema` and `inputSchema`.
   const Field schema = function.find("parameters").absent()
-                           ? open(function, Level::kNested, "").find("input_schema")
+                           ? open(function, Level::kNested).find("input_schema")
                            : Field{};
   out += R"({"type":"function","function":{)";
   for (JsonValue key = function.first(); key; key = key.next().next()) {
