@@ -226,8 +226,7 @@ void bind_tables(nb::module_& module) {
           word.split = split;
         }
         const auto kind = media ? data::FolderKind::kMedia : data::FolderKind::kRows;
-        const data::Split found = or_build_error(
-            data::choose_split(names, word, kind), module);
+        const data::Split found = or_build_error(data::choose_split(names, word, kind), module);
         return nb::make_tuple(found.name, found.chosen, found.other_splits, found.unassigned);
       },
       nb::arg("names"), nb::arg("split"), nb::arg("where"), nb::arg("media"),

@@ -87,6 +87,14 @@ std::string_view weight_format(std::string_view config_json, const std::string& 
   return weight_format_name(model_result(read_quantization(config_json), path).format);
 }
 
+void check_safetensors_header(const nb::bytes& json, std::uint64_t data_bytes) {
+  const ByteView bytes = as_bytes_view({json.c_str(), json.size()});
+  if (const auto header = parse_header(bytes, data_bytes, "header", weights::Dtypes::kAny);
+      !header) {
+    throw nb::value_error((header.error().what + " (" + header.error().where + ")").c_str());
+  }
+}
+
 std::vector<std::string> dequantized_names(std::string_view config_json,
                                            std::vector<std::string> names) {
   const WeightFormat format = model_result(read_quantization(config_json), "").format;
@@ -135,6 +143,8 @@ void bind_weights(nb::module_& module) {
       .def_prop_ro("is_quantized", [](const Weight& self) { return self.quantized != nullptr; })
       .def("expert_layers", &expert_layers)
       .def("dequantize", &dequantized_values, nb::arg("first"), nb::arg("count"));
+  module.def("check_safetensors_header", &check_safetensors_header, nb::arg("json"),
+             nb::arg("data_bytes"));
   module.def("model_weights", &model_weights, nb::arg("folder"));
   module.def("weight_format", &weight_format, nb::arg("config_json"), nb::arg("path"));
   module.def("dequantized_names", &dequantized_names, nb::arg("config_json"), nb::arg("names"));

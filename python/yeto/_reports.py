@@ -3,8 +3,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NamedTuple
-
+from typing import Any, NamedTuple
 
 
 class Applied(NamedTuple):

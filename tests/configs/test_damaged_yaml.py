@@ -125,8 +125,14 @@ def test_the_error_names_the_damage_and_its_line(read, text, line, words):
     assert ours is None and f".yaml:{line}" in said and words in said, said
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
-def test_files_from_windows_are_read_and_checked(read, encoding):
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-be", "utf-32"])
+def test_utf16_is_refused_by_name(read, encoding):
+    values, said = read(OWN, encoding=encoding)
+    assert values is None and "save it as UTF-8" in said
+
+
+def test_files_from_windows_are_read_and_checked(read):
+    encoding = "utf-8-sig"
     text = f"%YAML 1.1\n---\n# Größe\n{OWN}...\n".replace("\n", "\r\n")
     assert read(text, encoding=encoding) == read(OWN)
     assert (

@@ -355,6 +355,9 @@ class ModelWeight:
 def model_weights(folder: str) -> list[ModelWeight]:
     """Raises YetoError (E_MODEL), also if a weight's codes and scales do not fit each other."""
 
+def check_safetensors_header(json: bytes, data_bytes: int) -> None:
+    """Raises ValueError unless its tensors fill the data without gap or overlap."""
+
 def weight_format(config_json: str, path: str) -> str:
     """Empty for plain weights. Raises YetoError (E_MODEL) at `path` for an unsupported format."""
 

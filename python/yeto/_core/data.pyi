@@ -181,11 +181,7 @@ def read_table(path: bytes, known: list[str]) -> tuple[list[tuple[int, str, str]
     """Each row's number, JSON and problem, and notes about the file. Raises `DataError`."""
 
 def choose_split(
-    names: list[str],
-    split: str,
-    where: str,
-    media: bool,
-    held_out: bool = False
+    names: list[str], split: str, where: str, media: bool, held_out: bool = False
 ) -> tuple[str, list[str], list[str], list[str]]:
     """The members of `Split` in data/rows/splits.h. Raises `DataError`."""
 

@@ -56,7 +56,7 @@ vars(_auth)["_OAUTH_REFRESH_MARGIN"] = 21 * 24 * 3600
 
 DATA_NAME = re.compile(r"(\.(jsonl|ndjson|json)(\.gz|\.zst)?|\.parquet|\.arrow)$")
 # Tables and text files often lie beside the data, so each pattern is tried only if those before it
-# do not give the split. A commit then never means other rows than it did for an earlier release.
+# do not give the split.
 DATA_NAMES = (
     DATA_NAME,
     re.compile(DATA_NAME.pattern, re.IGNORECASE),

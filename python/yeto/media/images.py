@@ -50,14 +50,12 @@ def check_pixels(width: int, height: int) -> None:
 
 
 @contextmanager
-def opened(path: Path | bytes, heif: bool = True) -> Iterator[Image.Image]:
+def opened(path: Path | bytes) -> Iterator[Image.Image]:
     warnings.filterwarnings("ignore", module="PIL")
     Image.init()
     formats = [name for name in _IMAGE_FORMATS if name in Image.OPEN]
     file = io.BytesIO(path) if isinstance(path, bytes) else path
     with decoding(), Image.open(file, formats=formats) as stored:
-        if stored.format == "HEIF" and not heif:
-            raise MediaError("broken", "this run began before Yeto read HEIC")
         check_pixels(*stored.size)
         yield stored
 

@@ -13,18 +13,26 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from yeto.errors import YetoError
+from yeto.errors import YetoError, install_hint
 from yeto.report._output_file import IMAGE_MARK, PAGE_MARK, check_output, write_output
-from yeto.report.chart import INK, PALETTE, SOFT, TOP, WIDTH, Chart, Line, Marker, Point, Text, thin
-from yeto.report.chart import smooth as smooth
+from yeto.report.chart import PALETTE, SOFT, Point, draw_curve, draw_scores, new_figure, png_of
 from yeto.report.dashboard.export import result_page
-from yeto.report.output import NO_MATPLOTLIB, Fact, Report, to_html, to_png
-from yeto.report.records import clock_text, read_metrics
-from yeto.report.reward import reward_report
+from yeto.report.records import read_metrics
+from yeto.report.reward import load_rewards, reward_figure
 
-_SIGNS = {"join": "▲", "leave": "▼", "lost": "✕", "finish": "■"}
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+# The marker and the legend of each event of the tape that is drawn.
+_EVENTS = {
+    "join": ("^", "island joins"),
+    "leave": ("v", "island leaves"),
+    "lost": ("x", "island is lost"),
+    "finish": ("s", "run finishes"),
+}
+_LEGEND_ISLANDS_MAX = 12
 # An island was absent if its next point is so many times further away than usual, in both time and
 # tokens, and the run advanced by at least this share meanwhile.
 _GAP_FACTOR, _GAP_SHARE = 5, 0.02
@@ -37,8 +45,6 @@ class Curve:
     seat: int
     points: list[Point] = field(default_factory=list)
     rates: list[Point] = field(default_factory=list)  # learning rate
-    tokens: int = 0
-    seconds: float = 0.0
     breaks: list[int] = field(default_factory=list)  # the points that follow a restart or absence
 
     def stretches(self, points: list[Point]) -> list[list[Point]]:
@@ -53,7 +59,6 @@ class Mark:
     x: float
     event: str
     seat: int | None
-    text: str
 
 
 @dataclass
@@ -63,21 +68,6 @@ class Picture:
     curves: list[Curve]
     evals: list[tuple[float, float, str]]  # tokens, loss, and before, during or after
     marks: list[Mark]
-    commits: int
-
-    @property
-    def x_max(self) -> float:
-        xs = [p[0] for c in self.curves for p in c.points] + [e[0] for e in self.evals]
-        return max(xs, default=1.0) or 1.0
-
-    @property
-    def y_range(self) -> tuple[float, float]:
-        ys = [p[1] for c in self.curves for p in c.points] + [e[1] for e in self.evals]
-        if not ys:
-            return 0.0, 1.0
-        low, high = min(ys), max(ys)
-        room = max(0.08 * (high - low), 0.02 * max(abs(high), 0.1))
-        return max(0.0, low - room) if low >= 0 else low - room, high + room
 
 
 def load_picture(tape: Path | None, metrics: Sequence[Path]) -> Picture:
@@ -99,8 +89,7 @@ def load_picture(tape: Path | None, metrics: Sequence[Path]) -> Picture:
         for row in rows
         if row.get("event") == "eval" and "loss" in row and "when" in row
     ]
-    commits = sum(event.get("event") == "round" for event in events)
-    return Picture([c for c in curves if c.points], evals, _marks(events, objects), commits)
+    return Picture([c for c in curves if c.points], evals, _marks(events, objects))
 
 
 def _seat_of(metrics: Path, order: int) -> int:
@@ -148,15 +137,12 @@ def _curve(seat: int, rows: list[dict[str, Any]]) -> Curve:
     stamps = []
     step, worked, resumed = 0, 0, False
     for row, tokens in _work(rows):
-        if row.get("event") == "resume":  # what came after the snapshot is trained again
-            curve.tokens -= int(row.get("lost_tokens", 0))
-            resumed = True
+        resumed |= row.get("event") == "resume"
         if not _is_step(row):
             continue
         if curve.points and (resumed or row.get("step", step + 1) <= step):
             curve.breaks.append(len(curve.points))
         step, resumed = row.get("step", step + 1), False
-        curve.tokens += tokens
         worked += tokens
         # A run's tokens are known to all islands; alone an island's own are the run's.
         x = float(row.get("tokens_global") or worked)
@@ -164,8 +150,6 @@ def _curve(seat: int, rows: list[dict[str, Any]]) -> Curve:
         curve.rates.append((x, float(row.get("lr", 0.0))))
         if "ts" in row:
             stamps.append(float(row["ts"]))
-    if len(stamps) > 1:
-        curve.seconds = stamps[-1] - stamps[0]
     if len(stamps) == len(curve.points) > 2:
         curve.breaks = sorted({*curve.breaks, *_absences([x for x, _ in curve.points], stamps)})
     return curve
@@ -190,17 +174,10 @@ def _marks(events: list[dict[str, Any]], objects: dict[int, list[dict[str, Any]]
     marks = []
     for event in events:
         kind = event.get("event")
-        if kind not in ("join", "leave", "lost", "finish") or "ts" not in event:
+        if kind not in _EVENTS or "ts" not in event:
             continue
         before = [tokens for ts, tokens in clock if ts <= float(event["ts"])]
-        seat = event.get("seat")
-        who = f"island {seat} " if isinstance(seat, int) else ""
-        names = {"join": "joins", "leave": "leaves", "lost": "is lost", "finish": "run finishes"}
-        text = f"{who}{names[kind]}"
-        reason = event.get("reason")
-        if isinstance(reason, str) and reason:
-            text += f" ({reason})"
-        marks.append(Mark(before[-1] if before else 0.0, kind, seat, text))
+        marks.append(Mark(before[-1] if before else 0.0, kind, event.get("seat")))
     return marks
 
 
@@ -208,112 +185,25 @@ def color_of(seat: int) -> str:
     return PALETTE[seat % len(PALETTE)]
 
 
-def rate_curve(picture: Picture) -> tuple[list[Point], float]:
-    """The learning rate, the same on all islands, and its highest value; empty without one."""
-    longest = max((curve.rates for curve in picture.curves), key=len, default=[])
-    peak = max((rate for curve in picture.curves for _, rate in curve.rates), default=0.0)
-    return (thin(longest), peak) if peak > 0 and len(longest) > 1 else ([], 0.0)
-
-
-def loss_report(picture: Picture) -> Report:
-    chart = Chart(("tokens trained by the run", "loss"), picture.x_max * 1.02, picture.y_range)
-    legend = [("◆ validation loss", INK)] if picture.evals else []
-    rates, peak = rate_curve(picture)
-    if rates:  # It has its own scale, from 0 at the bottom to its highest value at the top.
-        name = f"learning rate, highest logged {peak:.3g}"
-        longest = max(picture.curves, key=lambda curve: len(curve.rates))
-        for part in map(thin, longest.stretches(longest.rates)):
-            scaled = [(x, chart.low + rate / peak * (chart.high - chart.low)) for x, rate in part]
-            chart.plot(Line(scaled, SOFT, 1.5, dashes=(1.5, 4), tooltip=name))
-        legend.append((f"··· {name}", SOFT))
-    for mark in picture.marks:
-        _draw_mark(chart, mark)
+def loss_figure(picture: Picture) -> "Figure":
+    heights = {"loss": 5.5, "learning rate": 1.5}
+    figure = new_figure("Loss over tokens", "tokens trained by the run", heights)
+    losses, rates = figure.axes
     for curve in picture.curves:
-        _draw_curve(chart, curve)
-        legend.append((f"— island {curve.seat}", color_of(curve.seat)))
-    for x, loss, when in picture.evals:
-        _draw_evaluation(chart, (x, loss), when)
-    chart.legend(legend)
-    return Report(
-        "Loss over tokens",
-        [chart],
-        "▲ island joins   ▼ leaves   ✕ is lost   ■ run finishes" if picture.marks else "",
-        "The smoothed training loss of each island; the thin line is the raw loss. "
-        "Hover over the chart to see values.",
-        _facts(picture),
-    )
-
-
-def _draw_curve(chart: Chart, curve: Curve) -> None:
-    color, name = color_of(curve.seat), f"island {curve.seat}"
-    alone = set()  # A stretch of one point has no line.
-    for part in curve.stretches(curve.points):
-        raw, smoothed = thin(part), thin(smooth(part))
-        if raw != smoothed:
-            chart.plot(Line(raw, color, opacity=0.28))
-        chart.plot(Line(smoothed, color, 2.2, tooltip=name))
-        if len(part) == 1:
-            alone.add(part[0])
-    for number, (x, y) in enumerate(thin(curve.points), 1):
-        tooltip = f"{name}, point {number}: loss {y:.4f} at {x:,.0f} tokens"
-        at = chart.pixel((x, y))
-        chart.shapes.append(Marker(at, color, hover_only=(x, y) not in alone, tooltip=tooltip))
-
-
-def _draw_mark(chart: Chart, mark: Mark) -> None:
-    color, lane = (color_of(mark.seat), mark.seat % 3) if isinstance(mark.seat, int) else (SOFT, 3)
-    x, _ = chart.pixel((mark.x, 0))
-    tooltip = f"{mark.text} at {mark.x:,.0f} tokens"
-    chart.shapes += [
-        Line([(x, TOP), (x, chart.bottom)], color, opacity=0.75, dashes=(3, 4), tooltip=tooltip),
-        Text((x + 4, chart.bottom - 6 - 14 * lane), _SIGNS[mark.event], color, 11),
-    ]
-
-
-def _draw_evaluation(chart: Chart, point: Point, when: str) -> None:
-    (x, y), loss = chart.pixel(point), point[1]
-    if when == "during":  # There can be many of these, so they get no label.
-        chart.shapes.append(Marker((x, y), INK, 5, True, tooltip=f"validation loss: {loss:.4f}"))
-        return
-    anchor, shift = ("end", -12) if x > WIDTH / 2 else ("start", 12)
-    chart.shapes += [
-        Marker((x, y), INK, 7, True, tooltip=f"validation loss {when} training: {loss:.4f}"),
-        Text((x + shift, y - 9), f"{loss:.3f}", INK, 14, anchor),
-    ]
-
-
-def _facts(picture: Picture) -> list[Fact]:
-    facts = []
-    losses = {when: loss for _, loss, when in picture.evals}
-    if losses.get("before") and "after" in losses:
-        before, after = losses["before"], losses["after"]
-        change = 100 * (after / before - 1)
-        facts.append(Fact(f"{before:.3f} → {after:.3f}", f"validation loss, {change:+.1f} %"))
-    best = min((loss for _, loss, when in picture.evals if when == "during"), default=None)
-    if best is not None and "after" in losses and best <= 0.99 * losses["after"]:
-        facts.append(Fact(f"{best:.3f}", "an earlier version: yeto export --version best"))
-    for curve in picture.curves:
-        pace = f", {curve.tokens / curve.seconds:,.0f}/s" if curve.seconds > 0 else ""
-        work = f"{curve.tokens:,} tokens in {clock_text(curve.seconds)}{pace}"
-        text = f"island {curve.seat}: last loss, {work}"
-        facts.append(Fact(f"{curve.points[-1][1]:.3f}", text, color_of(curve.seat)))
-    if picture.commits:
-        what = "rounds merged" if len(picture.curves) > 1 else "updates received"
-        facts.append(Fact(str(picture.commits), f"{what} by the syncer"))
-    return facts
-
-
-def render_html(picture: Picture) -> str:
-    """Returns a page with the chart of loss.png as SVG. It has no script and needs no network."""
-    return to_html(loss_report(picture))
-
-
-def write_png(picture: Picture, path: Path) -> bool:
-    """Returns False, and writes nothing, if matplotlib is not installed."""
-    image = to_png(loss_report(picture))
-    if image is not None:
-        path.write_bytes(image)
-    return image is not None
+        color = color_of(curve.seat)
+        label = f"island {curve.seat}" if curve.seat < _LEGEND_ISLANDS_MAX else ""
+        for number, part in enumerate(curve.stretches(curve.points)):
+            draw_curve(losses, part, color, "" if number else label)
+        for part in curve.stretches(curve.rates):
+            rates.plot(*zip(*part, strict=True), color=color)
+    draw_scores(losses, sorted((x, loss) for x, loss, _ in picture.evals), "validation loss")
+    for event, (marker, label) in _EVENTS.items():
+        for number, mark in enumerate(one for one in picture.marks if one.event == event):
+            color = color_of(mark.seat) if isinstance(mark.seat, int) else SOFT
+            line = losses.axvline(mark.x, 0.02, color=color, linestyle=":", marker=marker)
+            line.set(markevery=[0], label="" if number else label)
+    losses.legend(loc="upper right")
+    return figure
 
 
 def _trainer_metrics(tape: Path | None, metrics: Sequence[Path]) -> list[dict[str, Any]]:
@@ -322,16 +212,6 @@ def _trainer_metrics(tape: Path | None, metrics: Sequence[Path]) -> list[dict[st
         return read_metrics(metrics[0])
     events = read_metrics(tape) if tape is not None else []
     return [event["data"] for event in events if isinstance(event.get("data"), dict)]
-
-
-def _page(tape: Path | None, metrics: Sequence[Path], report: Report, out: Path) -> str:
-    """The dashboard, or the PNG's chart as SVG where the dashboard's library is missing."""
-    try:
-        by_island = {_seat_of(path, order): path for order, path in enumerate(metrics)}
-        return result_page(tape, by_island, out / "summary.json")
-    except YetoError as error:
-        print(f"the page is a plain chart, because {error.what}: {error.hint}")
-        return to_html(report)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -348,28 +228,29 @@ def main(argv: Sequence[str] | None = None) -> int:
     )
     parser.add_argument("--out", type=Path, required=True, help="folder for loss.html and loss.png")
     options = parser.parse_args(argv)
-    name, report = "reward", reward_report(_trainer_metrics(options.tape, options.metrics))
-    if report is None:
-        picture = load_picture(options.tape, options.metrics)
-        name, report = "loss", loss_report(picture) if picture.curves or picture.evals else None
-    if report is None:
+    rewards = load_rewards(_trainer_metrics(options.tape, options.metrics))
+    picture = load_picture(options.tape, options.metrics)
+    if not (rewards or picture.curves or picture.evals):
         sys.stderr.write(
             "error[E_NOT_FOUND]: no loss was recorded in these files\n"
             f"  where: {', '.join(map(str, [options.tape, *options.metrics]))}\n"
             "  hint: pass the metrics.jsonl of a run that has trained at least one step\n"
         )
         return 66
+    name = "reward" if rewards else "loss"
+    page, image = options.out / f"{name}.html", options.out / f"{name}.png"
+    by_island = {_seat_of(path, order): path for order, path in enumerate(options.metrics)}
     try:
-        page, image = options.out / f"{name}.html", options.out / f"{name}.png"
         check_output(page, PAGE_MARK)
         check_output(image, IMAGE_MARK)
-        write_output(page, _page(options.tape, options.metrics, report, options.out).encode())
-        print(f"wrote {page}")
-        if content := to_png(report):
-            write_output(image, content)
+        try:
+            write_output(image, png_of(reward_figure(rewards) if rewards else loss_figure(picture)))
             print(f"wrote {image}")
-        else:
-            print(f"skipped {image.name}: {NO_MATPLOTLIB}")
+        except ImportError:
+            print(f"skipped {image.name}: matplotlib is not installed ({install_hint('plot')})")
+        summary = options.out / "summary.json"
+        write_output(page, result_page(options.tape, by_island, summary).encode())
+        print(f"wrote {page}")
     except YetoError as error:
         sys.stderr.write(error.text())
         return error.exit_code

@@ -60,12 +60,7 @@ class Frame:
         return max(ends, default=None)
 
 
-def find_frame(
-    renderer: Renderer,
-    dialect: Dialect,
-    added: list[str],
-    ends: list[str]
-) -> Frame:
+def find_frame(renderer: Renderer, dialect: Dialect, added: list[str], ends: list[str]) -> Frame:
     """`added` are the tokenizer's added tokens, `ends` those that end a text for the model."""
     talk = dialect.messages(list(_TALK))
     try:

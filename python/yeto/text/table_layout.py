@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the separator, the quoting and the header of a table from its first lines."""
+"""Finds the separator and the header of a table from its first lines."""
 
 import csv
 import re
@@ -19,21 +19,17 @@ NO_SEPARATOR = "\x1f"
 # The header must be among this many non-empty rows.
 HEADER_ROWS_MAX = 50
 SEPARATOR_LINE = re.compile(r'"?sep=([^"\r\n])"?[\s,;]*', re.IGNORECASE)
-# A whole quoted cell of tab-separated text. The end of the sample may cut it off.
-QUOTED_CELL = re.compile(r'(?<![^\t\r\n])"(?:[^"]++|"")*+(?:"(?![^\t\r\n])|\Z)')
 
 
 @dataclass(frozen=True)
 class Dialect:
     separator: str
-    quoted: bool = True  # If false, a quote is a character like any other.
     padded: bool = False  # A space follows each separator.
 
     def reader(self, lines: Iterable[str], strict: bool = False) -> "Reader":
         return csv.reader(
             lines,
             delimiter=self.separator,
-            quoting=csv.QUOTE_MINIMAL if self.quoted else csv.QUOTE_NONE,
             skipinitialspace=self.padded,
             strict=strict,
         )
@@ -87,8 +83,6 @@ def find_layout(lines: list[str], separator: str, known: frozenset[str]) -> Layo
         dialect = Dialect(NO_SEPARATOR)
     elif all(cell.startswith(" ") for cell in best.header[1:] if cell) and any(best.header[1:]):
         dialect = replace(dialect, padded=dialect.separator != " ")
-    elif dialect.separator == "\t" and _quotes_are_text("".join(lines[best.header_line - 1 :])):
-        dialect = replace(dialect, quoted=False)
     return best if dialect == best.dialect else _layout(lines, dialect, known)
 
 
@@ -129,20 +123,6 @@ def _layout(lines: list[str], dialect: Dialect, known: frozenset[str]) -> Layout
     if likely and not (names[first] and names[first] == max(names[: first + 2])):
         header = max(likely, key=lambda i: (min(names[i], 2), -i))
     return Layout(dialect, rows[header], *spans[header], header, names[header], rows[header + 1 :])
-
-
-def _quotes_are_text(text: str) -> bool:
-    """Whether tab-separated text was written without quoting, as scripts and databases do.
-
-    A program that quotes leaves no quote outside a quoted cell. One that does not quote has no
-    reason to double a quote, to quote a heading, or to spread a cell over several lines.
-    """
-    stray = sum('"' in cell for cell in re.split(r"[\t\r\n]", QUOTED_CELL.sub("", text)))
-    needed = sum(
-        '""' in cell[1:-1] or ("\n" in cell and "\t" not in cell)
-        for cell in QUOTED_CELL.findall(text)
-    )
-    return stray > needed and not text.startswith('"')
 
 
 def column_names(layout: Layout, file_name: str) -> list[str]:

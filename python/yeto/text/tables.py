@@ -7,13 +7,11 @@ the column names that row formats use. The output is that of `columns`, with the
     N{…}    the row that starts on line N
     N~T{…}  the same, but the row may be misread; the text T says why, and contains no brace
     N?TEXT  the row that starts on line N cannot be read, and why
-    N+      the row that starts on line N is too large
     ~TEXT   something about the file that the user should be told
 
 Bytes that are not UTF-8 pass through unchanged, so the native program treats them as in JSON files.
 """
 
-import codecs
 import csv
 import io
 import json
@@ -21,8 +19,6 @@ import os
 import sys
 from collections import deque
 from collections.abc import Iterator
-from dataclasses import replace
-from itertools import islice
 from typing import Any, BinaryIO
 
 from yeto._core.data import DataError, FileBytes
@@ -43,18 +39,7 @@ SAMPLE_CHARS = 1 << 20
 BLANK_LINES_MAX = 1 << 20
 NOTICES_MAX = 10  # For all files together; later ones are not shown.
 ROWS_PER_PROGRESS = 512
-
-# UTF-32LE comes first because its mark starts with that of UTF-16LE.
-BYTE_ORDER_MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
-
-
-class RowTooLargeError(Exception):
-    pass
+QUOTING = 'a cell that contains a quote needs quotes around it, and that quote is written as ""'
 
 
 class RawFile(io.RawIOBase):
@@ -70,49 +55,40 @@ class RawFile(io.RawIOBase):
         return len(data)
 
 
-def open_text(file: FileBytes) -> io.TextIOWrapper:
-    stream = io.BufferedReader(RawFile(file), 1 << 18)
-    head = stream.peek(4)[:4]
-    encoding = next((name for mark, name in BYTE_ORDER_MARKS if head.startswith(mark)), None)
-    if encoding is None and head.count(0) == 2 and head[0::2].count(0) != 1:
-        encoding = "utf-16-le" if head[0] else "utf-16-be"
-    if encoding is None:
-        return io.TextIOWrapper(stream, "utf-8-sig", "surrogateescape", newline="")
-    return io.TextIOWrapper(stream, encoding, newline="")
-
-
 class Lines:
-    """The lines of a file. Those of the current row are kept, so that they can be read again."""
+    """The lines of a file. Those of the current row are kept, for its checks and messages."""
 
     def __init__(self, file: FileBytes, name: str, row_chars_max: int) -> None:
         self.name = name
         self.number = 0  # Of the line that was returned last.
         self.row: list[str] = []
-        self._text = open_text(file)
+        stream = io.BufferedReader(RawFile(file), 1 << 18)
+        encoding = json.detect_encoding(stream.peek(4)[:4])
+        self._text = io.TextIOWrapper(stream, encoding, "surrogateescape", newline="")
         self._row_chars = 0
         self._row_chars_max = row_chars_max
         self._pending: deque[str] = deque()
         self._blank_lines = 0
-        self._chars_to_reread = 4 * row_chars_max
 
     def __iter__(self) -> "Lines":
         return self
 
     def __next__(self) -> str:
-        line = self.take()
+        line = self._pending.popleft() if self._pending else self._read()
         if not line:
             raise StopIteration
+        self.number += 1
         self.row.append(line)
         self._row_chars += len(line)
         if self._row_chars > self._row_chars_max:
-            raise RowTooLargeError
+            what = "the row is larger than --max-row-bytes, or a quote is not closed"
+            raise self.error(what, f"raise that limit, or fix the row; {QUOTING}")
         return line
 
-    def take(self) -> str:
-        """The next line, which is not kept. Empty at the end of the file."""
-        line = self._pending.popleft() if self._pending else self._read()
-        self.number += bool(line)
-        return line
+    def error(self, what: str, hint: str) -> YetoError:
+        """About the current row."""
+        first = self.number - len(self.row) + 1
+        return YetoError("E_DATA", f"{self.name}:{first}: {what}", hint=hint)
 
     def start_row(self) -> int:
         """Forgets the last row, and returns the number of the next line."""
@@ -123,11 +99,8 @@ class Lines:
     def count_blank(self, blank: bool) -> None:
         self._blank_lines = self._blank_lines + 1 if blank else 0
         if self._blank_lines > BLANK_LINES_MAX:
-            raise YetoError(
-                "E_DATA",
-                f"{self.name}:{self.number}: more than {BLANK_LINES_MAX} consecutive empty lines",
-                hint="remove the empty lines",
-            )
+            what = f"more than {BLANK_LINES_MAX} consecutive empty lines"
+            raise self.error(what, "remove the empty lines")
 
     def sample(self) -> list[str]:
         """The first lines, which stay unread. A huge line is cut off."""
@@ -137,29 +110,8 @@ class Lines:
             chars += len(line)
         return [line[:SAMPLE_CHARS] for line in self._pending]
 
-    def reread_after_first_line(self) -> None:
-        # The budget keeps the time linear in the size of the file.
-        self._chars_to_reread -= self._row_chars
-        if self._chars_to_reread < 0:
-            raise YetoError(
-                "E_DATA",
-                f"{self.name}:{self.number - len(self.row) + 1}: too many quotes are not closed",
-                hint='put quotes around each cell that contains one, and write that one as ""',
-            )
-        self._pending.extendleft(reversed(self.row[1:]))
-        self.number -= len(self.row) - 1
-
     def _read(self) -> str:
-        line = piece = self._text.readline(self._row_chars_max + 1)
-        self._chars_to_reread += 4 * len(line)
-        if len(line) <= self._row_chars_max:
-            return line
-        quotes = 0
-        while piece and not piece.endswith(("\n", "\r")):
-            piece = self._text.readline(SAMPLE_CHARS)
-            quotes += piece.count('"')
-        # Of the skipped text, it matters only whether it opens or closes a quoted cell.
-        return line + '"' * (quotes % 2)
+        return self._text.readline(self._row_chars_max + 1)
 
 
 class Table:
@@ -177,7 +129,7 @@ class Table:
     def __iter__(self) -> Iterator[str]:
         lines = self._lines
         while lines.number < self._layout.header_end:
-            lines.take()
+            next(lines)
         reader = self._layout.dialect.reader(lines, strict=True)
         while True:
             number = lines.start_row()
@@ -185,9 +137,8 @@ class Table:
                 cells = next(reader)
             except StopIteration:
                 return
-            except (csv.Error, RowTooLargeError) as error:
-                yield from self._recover(number, isinstance(error, RowTooLargeError))
-                continue
+            except csv.Error as error:
+                raise lines.error("a quote is not closed, or text follows it", QUOTING) from error
             blank = not any(map(str.strip, cells))
             lines.count_blank(blank)
             if not blank:
@@ -238,48 +189,12 @@ class Table:
         shown = "".join(c if c.isprintable() else " " for c in line[:40]).strip()
         return f"{number}?{what}: `{shown}{'…' * (len(line.rstrip()) > 40)}`; {hint}"
 
-    def _recover(self, number: int, too_large: bool) -> Iterator[str]:
-        """Reports the row that the parser gave up on, and finds the start of the next one."""
-        lines, dialect = self._lines, self._layout.dialect
-        plain = replace(dialect, quoted=False)
-        if dialect.separator == "\t" and not too_large:
-            cells = next(plain.reader(lines.row[:1]))
-            if len(lines.row) == 1 and self._has_full_width(cells):  # Its quotes are text.
-                yield self._row(number, cells)
-                return
-        hint = 'a quoted cell ends with a quote, and a quote inside it is written as ""'
-        following = list(islice(filter(filled_cells, dialect.reader(lines.row[1:200])), 20))
-        # If rows follow, an open quote has swallowed them. Otherwise they are lines of one cell.
-        if following and sum(map(self._has_full_width, following)) >= 0.8 * len(following):
-            yield self._dropped(number, "a quote is not closed", hint)
-            lines.reread_after_first_line()
-            return
-        if too_large:
-            yield f"{number}+"
-            quotes = sum(line.count('"') for line in lines.row)
-            if not (dialect.quoted and (len(lines.row) > 1 or self._opens_quote(lines.row[0]))):
-                return
-            while quotes % 2 and (line := lines.take()):
-                lines.count_blank(line.isspace())
-                quotes += line.count('"')
-            if quotes % 2:
-                raise YetoError("E_DATA", f"{lines.name}:{number}: a quote is not closed", "", hint)
-            return
-        span = f" (lines {number} to {lines.number})" if lines.number > number else ""
-        yield self._dropped(number, f"a quote is not closed, or text follows it{span}", hint)
-        # Lines that may have been rows count as lost, so that --max-dropped sees the real damage.
-        for later, cells in enumerate(plain.reader(lines.row[1:]), number + 1):
-            if filled_cells(cells) and self._has_full_width(cells):
-                yield f"{later}?the line is inside the quote that starts on line {number}"
-
-    def _opens_quote(self, line: str) -> bool:
-        return line.startswith('"') or self._layout.dialect.separator + '"' in line
-
 
 def text_rows(lines: Lines) -> Iterator[str]:
     """A row for each line that is not empty. The native program drops those that are too large."""
-    while line := lines.take():
+    for line in lines:
         lines.count_blank(line.isspace())
+        lines.start_row()
         if not line.isspace():
             text = line.rstrip("\r\n")
             yield f"{lines.number}{ENCODER.encode({'text': text})}"
@@ -340,12 +255,12 @@ def write_tables(arguments: list[str], out: BinaryIO) -> None:
                         continue
                 out.write(line.encode(errors="surrogateescape"))
                 out.write(b"\n" if count % ROWS_PER_PROGRESS else b"\n@%d\n" % file.taken)
-                if len(line) < SAMPLE_CHARS and line[-1] != "+":
+                if len(line) < SAMPLE_CHARS:
                     file.mark_row()
         except DataError as error:
             raise YetoError(error.code, error.what, error.where, error.hint) from error
         except UnicodeError as error:
-            what = f"{name}: the file is not valid UTF-16 or UTF-32: {error}"
+            what = f"{name}: the file is not valid UTF-16: {error}"
             raise YetoError("E_DATA", what, "", "save it again as CSV UTF-8") from error
         out.write(b".\n")
 

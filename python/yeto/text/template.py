@@ -75,9 +75,7 @@ class ChatTemplate:
         self.knows_developer = self._dialect.developer
         added = tokenizer.added_tokens()
         ends = [added.get(i) or tokenizer.text_of(i) for i in sorted(tokenizer.end_ids)]
-        self._frame = find_frame(
-            renderer, self._dialect, list(added.values()), ends
-        )
+        self._frame = find_frame(renderer, self._dialect, list(added.values()), ends)
         if options.standard_tool_calls:
             self._frame = with_result_opener(
                 self._frame, renderer, self._dialect, [*added.values()]

@@ -351,14 +351,12 @@ yeto-codex-traces.
 )",
 "  yeto codex-traces ~/.codex/sessions --out rows.jsonl --report report.json\n"},
 
-{kSim, "sim", "simulate a fleet, or test the sync protocol with random scenarios",
-"yeto sim --seeds A..B [--trace LIST] | yeto sim --params X [flags]",
+{kSim, "sim", "test the sync protocol with random scenarios",
+"yeto sim --seeds A..B [--trace LIST]",
 R"(Runs the real syncer and client code over simulated links, clocks, disks and failures. The same seed
-gives the same result. With --seeds, exits with 1 if an invariant is violated.
+gives the same result. Exits with 1 if an invariant is violated.
 )",
 R"(  yeto sim --seeds 1..1000
-  yeto sim --learners 1000 --params 9e9 --codec q4 --link 1Gbit,80ms --step 1.2s --mtbf 2h \
-      --hours 24 --timeline plan.html
 )"},
 
 {kSyncer, "syncer", "merge the updates of the islands (started by yeto launch)",

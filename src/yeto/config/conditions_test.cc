@@ -107,15 +107,6 @@ constexpr ConditionCase kConditionCases[] = {
     {kSweep, "--older-than=1h --any-owner", "", "without --terminate", "--terminate"},
     {kDoctor, "--on-demand", "", "without --gpu", "--gpu=aws:1xl4"},
     {kDoctor, "--backend=mlx", "", "without --self-test", "--self-test"},
-    {kSim, "--trace=core", "--params=1M", "without --seeds", "--seeds=1..2"},
-    {kSim, "--fragments=2 --sync-interval-steps=2 --pipeline=1", "--params=1M --exchange=gradients",
-     "with --exchange gradients", "--params=1M"},
-    {kSim, "--restart=1s", "--params=1M", "without --mtbf", "--params=1M --mtbf=1h"},
-    {kSim,
-     "--learners=2 --fragments=2 --codec=q4 --sync-interval-steps=2 --pipeline=1 --quorum=1 "
-     "--link=1Gbit,1ms --syncer-link=1Gbit --step=2s --tokens-per-step=9 --mtbf=1h --hours=2 "
-     "--everything --timeline=a.html --seed=2",
-     "--seeds=1..2", "without --params", "--params=1M"},
     {kMerge, "--llama-cpp=l --gguf-check=1", "--adapter=a --out=o", "without --gguf",
      "--adapter=a --out=o --gguf=f16"},
 };

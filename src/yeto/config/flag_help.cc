@@ -95,7 +95,7 @@ std::string brief_entry(Verb verb, const std::string& name) {
 std::string group_text(Verb verb, std::string_view group) {
   std::string out = strf("{}:\n", group);
   for (const FlagSpec& spec : flag_table()) {
-    if ((spec.verbs & verb) != 0 && spec.section == group) {
+    if ((spec.verbs & verb) != 0 && spec.section == group && !spec.is_hidden) {
       out += flag_entry(spec);
     }
   }
@@ -138,7 +138,7 @@ std::vector<std::string> words_after(Verb verb, const std::string& before, bool 
   std::vector<std::string> out;
   for (const FlagSpec& spec : flag_table()) {
     for (const std::string& one : names_of(spec)) {
-      if (wants_flag && (spec.verbs & verb) != 0 && one.size() > 1) {
+      if (wants_flag && (spec.verbs & verb) != 0 && !spec.is_hidden && one.size() > 1) {
         out.push_back(flag_word(spec, one));
       }
     }

@@ -54,18 +54,6 @@ std::vector<FlagSpec> make_table() {
   return rows;
 }
 
-constexpr std::string_view kLaterNames[] = {
-#include "yeto/config/flags/later.def"
-};
-
-bool is_later(Verb verb, const std::string& name) {
-  if (verb == kStopRun) {
-    return name == "undo";
-  }
-  return (verb & (kLaunch | kShape | kSyncer | kLearner)) != 0 &&
-         std::ranges::count(kLaterNames, name) > 0;
-}
-
 // The defaults that differ in RL.
 void set_rl_defaults(FlagValues& values) {
   const FlagRange lengths = range_of(find_flag(kLaunch, "seq-len")->range);
@@ -293,13 +281,6 @@ class LineReader {
     if (args_[at_].find('=') == std::string::npos && !next_word().empty() &&
         (!equivalent.empty() || (verb_ & (kLaunch | kShape | kLearner | kSshLaunch)) != 0)) {
       ++at_;
-    }
-    if (is_later(verb_, name.substr(name.starts_with("no-") ? 3 : 0))) {
-      FlagError& error =
-          refuse(ErrorCode::kNotInBuild, shown, strf("{} is not in this build", shown));
-      error.why = "it belongs to a feature that this version does not have";
-      error.hints = {equivalent.empty() ? "remove it" : equivalent};
-      return;
     }
     FlagError& error = refuse(ErrorCode::kFlagUnknown, shown,
                               strf("yeto {} has no flag {}", verb_name(verb_), shown));

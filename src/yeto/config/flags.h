@@ -152,6 +152,7 @@ struct FlagSpec {
   Affects affects = Affects::kNothing;
   unsigned kinds = 0;  // the kinds of job that take it, as bits of job_kind.h; by default all
   std::string_view only_with = {};  // what it requires to have an effect; see conditions.h
+  bool is_hidden = false;           // It is accepted, but not listed in help and completions.
   std::string_view help = {};       // the part before the first "; " must make sense alone
 
   bool has_name(std::string_view word) const;  // its name or one of its aliases

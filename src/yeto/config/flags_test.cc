@@ -112,19 +112,6 @@ TEST(Flags, LaunchTakesWhatDecidesATokenCache) {
   }
 }
 
-TEST(Flags, LaterNamesAreNoFlagsOfThisBuild) {
-  for (const char* name : {
-#include "yeto/config/flags/later.def"
-       }) {
-    EXPECT_EQ(find_flag(kLaunch, name), nullptr) << name;
-    const ParsedLine line = launch(plus({strf("--{}", name)}));
-    ASSERT_EQ(line.errors.size(), 1u) << name;
-    EXPECT_EQ(line.errors[0].code, ErrorCode::kNotInBuild) << name;
-    EXPECT_NE(line.errors[0].what.find("is not in this build"), std::string::npos) << name;
-  }
-}
-
-// C-1
 TEST(Flags, EveryLaunchFlagHasAReceiverOrActsAtOnce) {
   const std::set<std::string_view> at_once = {
       "config", "print-config", "schema",  "dry-run", "yes",       "o",
@@ -183,7 +170,7 @@ TEST(Flags, AllErrorsComeTogether) {
   const ParsedLine line = launch({"--gpu=local:1xcpu", "--lora-r=zero", "--seq-len=0", "--nope=1",
                                   "--rl-runtime=on", "--overlong=keep", "stray"});
   EXPECT_EQ(codes(line),
-            "E_TYPE--lora-r E_RANGE--seq-len E_FLAG_UNKNOWN--nope E_NOT_IN_BUILD--rl-runtime "
+            "E_TYPE--lora-r E_RANGE--seq-len E_FLAG_UNKNOWN--nope E_FLAG_UNKNOWN--rl-runtime "
             "E_TYPE--overlong E_USAGE--model E_USAGE--data E_USAGE");
   EXPECT_EQ(exit_code_of(line.errors), 64);
 }
@@ -313,10 +300,8 @@ TEST(Secrets, S6FilesThatLookLikeKeysAreKnownByName) {
 TEST(Flags, C7ConfirmIsYes) { EXPECT_TRUE(launch(plus({"--confirm"})).values.on("yes")); }
 
 TEST(Flags, WhatIsPostponedOrUnsafeIsNoTypingError) {
-  EXPECT_EQ(codes(parse_line(kStopRun, Args{"demo", "--undo"})), "E_NOT_IN_BUILD--undo");
   // P-3.
   EXPECT_EQ(codes(launch(plus({"--actor-gpus", "8"}))), "E_FLAG_UNKNOWN--actor-gpus");
-  EXPECT_EQ(codes(launch(plus({"--standby-head"}))), "E_NOT_IN_BUILD--standby-head");
   EXPECT_EQ(codes(launch(plus({"--allow-unsafe-pickled-loss"}))),
             "E_UNSAFE--allow-unsafe-pickled-loss");
 }

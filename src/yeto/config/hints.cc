@@ -25,6 +25,7 @@ constexpr std::string_view kGguf =
 // The first row counts whose flag the command has. Without a text, the hint is "use --FLAG".
 // clang-format off
 constexpr Hint kFlagHints[] = {
+    {"params|learners|mtbf|link|timeline", "seeds", "to predict a fleet's speed and cost, use yeto shape"},
     // Model and output.
     {"model-name-or-path|model-name|model-id|base-model", "model"},
     {"model-name-or-path|model|base-model", "base"},

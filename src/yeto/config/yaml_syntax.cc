@@ -14,27 +14,6 @@
 namespace yeto::config {
 namespace {
 
-// UTF-8 without a byte order mark, so that the parser's positions are offsets. Of UTF-16 and
-// UTF-32, only the ASCII characters are kept as they are; the syntax needs no others.
-std::string narrow_text(const std::string& text) {
-  const bool is_big_endian = text.starts_with("\xFE\xFF") || text.starts_with('\0');
-  if (text.size() < 4 || !(is_big_endian || text.starts_with("\xFF\xFE") || text[1] == '\0')) {
-    return text.substr(text.starts_with("\xEF\xBB\xBF") ? 3 : 0);
-  }
-  const std::size_t width = text.substr(is_big_endian ? 0 : 2, 2) == std::string(2, '\0') ? 4 : 2;
-  std::string out;
-  for (std::size_t at = 0; at + width <= text.size(); at += width) {
-    unsigned code = 0;
-    for (std::size_t i = 0; i < width; ++i) {
-      code = code << 8 | static_cast<unsigned char>(text[at + (is_big_endian ? i : width - 1 - i)]);
-    }
-    if (code != 0xFEFF) {
-      out += code < 0x80 ? static_cast<char>(code) : 'x';
-    }
-  }
-  return out;
-}
-
 // Compares the parser's events with the text that they come from.
 class SyntaxCheck final : public YAML::EventHandler {
  public:
@@ -200,13 +179,16 @@ class SyntaxCheck final : public YAML::EventHandler {
 }  // namespace
 
 std::string checked_yaml(std::string text) {
-  const bool is_wide = text.find('\0') != text.npos;
-  for (std::size_t at = 0; at < text.size() && !is_wide; ++at) {
+  if (text.find('\0') != text.npos) {
+    throw YAML::ParserException({}, "the file is UTF-16 or not text; save it as UTF-8");
+  }
+  for (std::size_t at = 0; at < text.size(); ++at) {
     if (text[at] == '\r' && text[at + 1] != '\n') {
       text[at] = '\n';
     }
   }
-  SyntaxCheck(narrow_text(text) + "\n").run();
+  // Without the byte order mark, the parser's positions are offsets.
+  SyntaxCheck(text.substr(text.starts_with("\xEF\xBB\xBF") ? 3 : 0) + "\n").run();
   return text;
 }
 

@@ -154,11 +154,11 @@ void translate_lengths(Translation& job, const Node& map, const Release& release
   if (!map.has_null("max_completion_length") || job.given().given("rollout-max-response-len")) {
     return;
   }
-    const Result<model::ModelShape> shape =
-        model::describe(job.read_file(job.value("model") + "/config.json").value_or(""));
-    const double context = shape && shape->positions > 0 ? shape->positions : HUGE_VAL;
-    job.set("rollout-max-response-len",
-            strf("{:.0f}", std::min(kUnlimitedCompletionTokens, context / 2)));
+  const Result<model::ModelShape> shape =
+      model::describe(job.read_file(job.value("model") + "/config.json").value_or(""));
+  const double context = shape && shape->positions > 0 ? shape->positions : HUGE_VAL;
+  job.set("rollout-max-response-len",
+          strf("{:.0f}", std::min(kUnlimitedCompletionTokens, context / 2)));
   job.differ({}, strf("max_completion_length is null, but Yeto needs a limit and uses {} tokens; "
                       "pass --max-completion-length for another one",
                       job.value("rollout-max-response-len")));
@@ -337,9 +337,7 @@ void translate_trl_grpo(Translation& job, double step_responses) {
   const bool is_open_r1 = is_open_r1_file(job);
   translate_rewards(job, root, is_open_r1);
   translate_prompts(job, is_open_r1);
-  translate_config(job, root,
-                   release_of(job, root, is_open_r1),
-                   step_responses);
+  translate_config(job, root, release_of(job, root, is_open_r1), step_responses);
 }
 
 void translate_axolotl_grpo(Translation& job, double step_responses) {
@@ -347,9 +345,7 @@ void translate_axolotl_grpo(Translation& job, double step_responses) {
   job.rename({{"sequence_len", "rollout-max-prompt-len", "512"}});
   translate_rewards(job, map, false);
   const bool is_dated = static_cast<bool>(map.find(kReleases[0].last_keys));
-  translate_config(job, map,
-                   is_dated                        ? release_of(job, map, false)
-                                                     : kTrlOfAxolotl,
+  translate_config(job, map, is_dated ? release_of(job, map, false) : kTrlOfAxolotl,
                    step_responses);
   job.close(map);
 }

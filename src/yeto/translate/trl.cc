@@ -130,8 +130,7 @@ std::string trl_mode(Translation& job) {
 // The oldest key that shows the file to be for TRL 0.`version` or older. Null if there is none.
 const Node& key_as_old_as(const Translation& job, int version) {
   for (const DatedKeys& dated : kDatedKeys) {
-    if (const Node& key = job.root().find(dated.keys);
-        key && dated.last_version <= version) {
+    if (const Node& key = job.root().find(dated.keys); key && dated.last_version <= version) {
       return key;
     }
   }
@@ -259,8 +258,7 @@ void translate_trl_datasets(Translation& job) {
     job.close(entry);
   }
   translate_validation_size(job, job.take("test_split_size"));
-  if (datasets.is_on() ||
-      job.root().find("dataset_mixture") ||
+  if (datasets.is_on() || job.root().find("dataset_mixture") ||
       !job.root().find("dataset_name dataset_id_or_path")) {
     return;
   }

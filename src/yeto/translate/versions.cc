@@ -89,8 +89,7 @@ void translate_best_model(Translation& job) {
 }  // namespace
 
 void translate_versions(Translation& job) {
-  if (job.value("training-mode") != "rl" &&
-      has_validation_rows(job)) {
+  if (job.value("training-mode") != "rl" && has_validation_rows(job)) {
     translate_eval_interval(job);
   }
   translate_save_interval(job);

@@ -20,6 +20,7 @@ constexpr std::size_t kMaxDimensions = 32;
 // "v"}}
 class HeaderHandler final : public nlohmann::json_sax<Json> {
  public:
+  Dtypes dtypes = Dtypes::kSupported;
   Header header;
   std::string problem;  // of the first refusal
   std::string tensor;   // being read
@@ -57,10 +58,11 @@ class HeaderHandler final : public nlohmann::json_sax<Json> {
     }
     if (place_ == Place::kTensor && key_ == "dtype") {
       const auto dtype = dtype_from_name(value);
-      if (!dtype) {
+      if (!dtype && dtypes == Dtypes::kSupported) {
         return refuse(strf("its dtype {} is not supported", value.substr(0, 32)));
       }
-      info_.dtype = *dtype;
+      info_.dtype = dtype.value_or(DType::kU8);
+      knows_size_ = dtype.has_value();
       return true;
     }
     return unexpected("a string");
@@ -165,7 +167,7 @@ class HeaderHandler final : public nlohmann::json_sax<Json> {
       }
       bytes *= dimension;
     }
-    if (info_.begin > info_.end || info_.end - info_.begin != bytes) {
+    if (info_.begin > info_.end || (knows_size_ && info_.end - info_.begin != bytes)) {
       return refuse(strf("its shape needs {} bytes, its data_offsets are {} to {}", bytes,
                          info_.begin, info_.end));
     }
@@ -175,6 +177,7 @@ class HeaderHandler final : public nlohmann::json_sax<Json> {
   Place place_ = Place::kNothing;
   std::string key_;
   TensorInfo info_;
+  bool knows_size_ = true;
   std::vector<std::uint64_t> offsets_;
   std::set<std::string> names_seen_;
   std::set<std::string> keys_seen_;

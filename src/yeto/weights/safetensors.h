@@ -40,9 +40,12 @@ struct Header {
   Metadata metadata;
   std::uint64_t data_bytes = 0;
 };
+// With kAny, a tensor of a type that DType lacks counts as bytes.
+enum class Dtypes { kSupported, kAny };
 // The JSON part alone; `data_bytes` is the size of the data section. `where` names the file in
 // errors.
-Result<Header> parse_header(ByteView json, std::uint64_t data_bytes, std::string_view where);
+Result<Header> parse_header(ByteView json, std::uint64_t data_bytes, std::string_view where,
+                            Dtypes dtypes = Dtypes::kSupported);
 
 // A safetensors file in borrowed memory. Not owning; cheap to copy the views it gives.
 class SafetensorsView {

@@ -18,11 +18,7 @@
 namespace yeto::wire {
 
 inline constexpr std::uint8_t kMajor = 1;
-inline constexpr std::uint16_t kMinor = 2;
-// From this minor version on, a learner takes broadcasts that are still being computed.
-inline constexpr std::uint16_t kEarlyBroadcastMinor = 1;
-// From this one on, a syncer knows NOTE.
-inline constexpr std::uint16_t kNoteMinor = 2;
+inline constexpr std::uint16_t kMinor = 3;  // A syncer refuses learners with a lower one.
 inline constexpr std::uint32_t kNoSeat = 0xffffffff;
 // PULL of this fragment, round 0 asks for the layout (transfer LAYOUT).
 inline constexpr std::uint32_t kLayoutFragment = 0xffffffff;
@@ -216,17 +212,6 @@ struct Settings {
   bool operator==(const Settings&) const = default;
 };
 
-// What a syncer can do that its first releases could not.
-struct Features {
-  static constexpr std::uint32_t kTag = 0x54414546;  // "FEAT"
-  std::uint8_t positions = 1;  // It knows RowList, SampleCounts and IslandState.
-  template <class S, class F>
-  static void fields(S& s, F&& f) {
-    f("positions", s.positions);
-  }
-  bool operator==(const Features&) const = default;
-};
-
 // S→L. `valid[p]` is the highest version of fragment p whose bytes the learner may keep (the fork
 // point for its held term, or the current version in the same term); `versions[p]` the current one.
 // Both are empty while the state is not initialised.
@@ -248,7 +233,6 @@ struct Welcome {
   std::uint64_t seat_tokens =
       0;  // highest cumulative count of this seat; a process without a snapshot goes on from it
   Settings settings;
-  std::optional<Features> features = {};  // Not in runs that exchange weights.
   template <class S, class F>
   static void fields(S& s, F&& f) {
     f("seat", s.seat);
@@ -266,7 +250,6 @@ struct Welcome {
     f("durable_step", s.durable_step);
     f("seat_tokens", s.seat_tokens);
     f("settings", s.settings);
-    f("features", s.features);
   }
   bool operator==(const Welcome&) const = default;
 };

@@ -147,7 +147,6 @@ def optional_fields() -> list[dict[str, Any]]:
     quota = {"samples": 3, "ahead": 2, "lr": 0.5, "grad_norm": 1.5}
     state = {"step": 40, "tokens": 900, "parts": 3, "rows": spans, "note": "0102"}
     cases: list[tuple[str, list[tuple[str, bytes, str, Any]]]] = [
-        ("WELCOME", [("features", b"FEAT", "u8", {"positions": 1})]),
         ("RECIPE", [("samples", b"SMPL", "u64,u64", {"epoch_samples": 10, "data_samples": 25})]),
         ("PULL", [("gradient", b"GRAD", "u64,u64,f64,f64", quota), rows]),
         ("OFFER", [rows]),

@@ -11,7 +11,7 @@ import threading
 from dataclasses import dataclass
 from typing import Any
 
-MAGIC, MAJOR, MINOR = b"YETO", 1, 0
+MAGIC, MAJOR, MINOR = b"YETO", 1, 3
 HEADER = struct.Struct("<4sBBHIIQ")
 NUMBERS = {"u8": "<B", "u16": "<H", "u32": "<I", "u64": "<Q", "f64": "<d"}
 NO_SEAT = 0xFFFFFFFF

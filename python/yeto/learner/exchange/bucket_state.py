@@ -24,6 +24,7 @@ from yeto._reports import StoredState
 from yeto.errors import YetoError
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
+from yeto.learner.model.tensor_file import pack_header
 from yeto.learner.process.outage import Backoff, retrying_store
 
 _VARIABLE = "YETO_STATE_BUCKET"
@@ -293,6 +294,4 @@ class BucketState:
 
 def _safetensors_head(name: str, values: np.ndarray) -> bytes:
     tensor = {"dtype": "F32", "shape": [len(values)], "data_offsets": [0, values.nbytes]}
-    text = json.dumps({name: tensor}, separators=(",", ":")).encode()
-    text += b" " * (-len(text) % 8)
-    return len(text).to_bytes(8, "little") + text
+    return pack_header({name: tensor})

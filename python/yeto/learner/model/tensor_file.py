@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO
 
+from yeto._core import check_safetensors_header
 from yeto.errors import YetoError
-from yeto.json_text import parse_json
 
 _HEADER_BYTES_MAX = 100_000_000  # The limit of the format.
 _AGAIN = "download the model again"
@@ -60,7 +60,7 @@ def read_header(path: Path) -> dict[str, StoredTensor]:
         raise YetoError(
             "E_MODEL", f"the weight file cannot be read: {error.strerror}", str(path)
         ) from error
-    except (ValueError, LookupError, TypeError) as error:
+    except ValueError as error:
         raise YetoError(
             "E_MODEL", f"the weight file is damaged: {error}", str(path), "download the model again"
         ) from error
@@ -71,22 +71,13 @@ def parse_header(file: BinaryIO) -> tuple[int, dict[str, Any]]:
     the rest of the file."""
     size = file.seek(0, os.SEEK_END)
     file.seek(0)
-    start = at = 8 + int.from_bytes(file.read(8), "little")
-    if size < 8:
-        raise ValueError(f"it has only {size} bytes")
+    start = 8 + int.from_bytes(file.read(8), "little")
     if start > min(size, _HEADER_BYTES_MAX):
         raise ValueError("the header is longer than the file")
-    try:
-        entries = parse_json(file.read(start - 8))
-        entries.pop("__metadata__", None)
-        for (begin, end), name in sorted((v["data_offsets"], k) for k, v in entries.items()):
-            if {type(begin), type(end)} != {int} or start + begin != at or end < begin:
-                raise ValueError(f"{name} does not follow the tensor before it")
-            at = start + end
-    except (LookupError, TypeError, AttributeError) as error:
-        raise ValueError(f"the header is not a list of tensors: {error}") from error
-    if at != size:
-        raise ValueError(f"{size} bytes, but the header expects {at}{' (truncated)' * (size < at)}")
+    text = file.read(start - 8)
+    check_safetensors_header(text, size - start)
+    entries = json.loads(text)
+    entries.pop("__metadata__", None)
     return start, entries
 
 

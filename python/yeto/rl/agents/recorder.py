@@ -485,15 +485,6 @@ class Recorder:
         if turn.new.ids:
             self._add_to_sample(turn)
 
-    def _discard(self, turn: Turn) -> None:
-        """Takes the turn out of the episode, and gives back what it used of the limits."""
-        self._begun.remove(turn)
-        self._generated -= len(turn.new.ids)
-        if not self.refused and turn.new.ids:
-            self.limit = ""
-        self._remove_from_samples(turn)
-        turn.sample = _Tokens()
-
     def _remove_from_samples(self, turn: Turn) -> None:
         others = [one for one in self._turns if one is not turn]
         self._turns, self._samples = [], []
@@ -510,10 +501,6 @@ class Recorder:
         turn.sample.extend(masked, [0.0] * len(masked), ())
         turn.sample.extend(turn.new.ids, turn.new.logprobs, turn.new.versions)
         self._turns.append(turn)
-
-
-def _asks_the_same(one: Request, other: Request) -> bool:
-    return (one.messages, one.text) == (other.messages, other.text)
 
 
 def _without_reasoning(reply: Reply) -> Reply:

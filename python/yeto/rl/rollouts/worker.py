@@ -31,7 +31,6 @@ from yeto.rl.rollouts.episode_guard import EpisodeGuard
 from yeto.rl.rollouts.progress import EpisodeProgress, GroupProgress
 from yeto.rl.rollouts.unfinished import UnfinishedGroups
 from yeto.rl.samples import Episode, Group, Prompt
-from yeto.rl.scoring.limit_reward import lowest_reward, with_limit_reward
 from yeto.rl.scoring.passing import PassRule
 from yeto.rl.scoring.wrong_answers import with_provisional_limit_reward
 from yeto.rl.teacher.teacher import BaseTeacher, evaluates_kl, open_teacher

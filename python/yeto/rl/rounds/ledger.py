@@ -13,7 +13,7 @@ from yeto.rl.prompts.prompt_sampling import PromptSampler
 from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.samples import Group
 from yeto.rl.scoring.estimates import measured
-from yeto.rl.scoring.limit_reward import LimitScale, limit_scale, lowest_reward, with_limit_reward
+from yeto.rl.scoring.limit_reward import LimitScale
 from yeto.rl.scoring.pass_history import PassHistory
 from yeto.rl.scoring.passing import PassRule
 from yeto.rl.scoring.round_statistics import RoundStatistics, round_statistics

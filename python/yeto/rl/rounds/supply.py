@@ -167,11 +167,7 @@ class Supply:
             log.warning(f"old releases were not deleted: {error.what}")
 
     def evaluate(
-        self,
-        when: str,
-        version: int,
-        lowest_reward: float,
-        limit_rewards: dict[str, float]
+        self, when: str, version: int, lowest_reward: float, limit_rewards: dict[str, float]
     ) -> None:
         """Asks for an evaluation, in place of one that is still under way."""
         self._due, self._request = (when, version), None

@@ -66,9 +66,10 @@ def has_final_reward(episode: Episode) -> bool:
     return episode.reward is not None and AUTO_LIMIT_REWARD not in episode.components
 
 
-def lowest_reward(groups: Iterable[Sequence[Episode]], so_far: float = 0.0) -> float:
+def lowest_reward(groups: Iterable[Sequence[Episode]]) -> float:
     """The lowest reward of episodes that got a final one: in total, from the environment, or
-    from its last step."""
+    from its last step. It is at most 0."""
+    so_far = 0.0
     for group in groups:
         for episode in group:
             if has_final_reward(episode):

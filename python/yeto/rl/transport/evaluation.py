@@ -15,10 +15,7 @@ from yeto.rl.ports import Store
 from yeto.rl.scoring.estimates import measured
 from yeto.rl.scoring.limit_reward import (
     LimitScale,
-    limit_scale,
-    lowest_reward,
     rescaled,
-    with_limit_reward,
 )
 from yeto.rl.scoring.passing import DEFAULT_THRESHOLD, PassRate, PassRule, decline_warnings
 from yeto.rl.scoring.scores import Breakdown, Groups, break_down, score

@@ -9,7 +9,6 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
-from yeto._core.flags import LATEST_RECIPE_VERSION
 from yeto.errors import YetoError
 from yeto.learner.cli import exit_code_of
 from yeto.learner.options import Options, parse

@@ -52,9 +52,7 @@ class ColumnFinder:
         controls = [find_column(row, options.control_column, _CONTROL)]
         row.pop(media or "", None)
         if options.control_column is None:
-            numbered = sorted(
-                (int(m[1]), m[0]) for m in map(_NUMBERED_CONTROL.fullmatch, row) if m
-            )
+            numbered = sorted((int(m[1]), m[0]) for m in map(_NUMBERED_CONTROL.fullmatch, row) if m)
             controls += [find_column(row, None, _MORE_CONTROL), *(name for _, name in numbered)]
         mask = find_column({name: 0 for name in row if name not in controls}, None, _MASK)
         caption = find_column(row, options.prompt_column, _CAPTION)

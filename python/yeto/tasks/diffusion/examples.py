@@ -232,13 +232,7 @@ class Examples:
             try:
                 if self._is_clip(file):
                     return list(astuple(media.probe_clip(file.path)))
-                return list(
-                    astuple(
-                        media.probe_image(
-                            file.path
-                        )
-                    )
-                )
+                return list(astuple(media.probe_image(file.path)))
             except MediaError as error:
                 return [error.rule, str(error)]
 

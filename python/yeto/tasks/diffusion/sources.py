@@ -205,9 +205,7 @@ class Source:
             self._table_sides[key] = SideFiles(digests, subset)
         return self._table_sides[key]
 
-    def _without_skipped_folders(
-        self, media: list[str], sides: SideFiles
-    ) -> list[str]:
+    def _without_skipped_folders(self, media: list[str], sides: SideFiles) -> list[str]:
         self._repeat_folders = folders = RepeatFolders(media)
         skips_most = 2 * sum(map(folders.is_skipped, media)) > len(media)
         kept = []

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The splits of a folder of images or clips, and the rows of a table that lists them."""
 
-import codecs
-import csv
 import json
 import os
 import sys
@@ -12,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 from yeto._core import data
-from yeto._core.flags import LATEST_RECIPE_VERSION
 from yeto.errors import YetoError, first_line
 from yeto.json_text import parse_json
 from yeto.text.table_layout import name_key
@@ -31,10 +28,7 @@ class Split:
 
 
 def choose_split(
-    names: Sequence[str],
-    split: str | None,
-    where: str,
-    held_out: bool = False
+    names: Sequence[str], split: str | None, where: str, held_out: bool = False
 ) -> Split:
     """Applies the Hub's rules to the paths below a folder. Raises DataError."""
     spelled = {os.fsencode(name).decode("latin-1"): name for name in names}  # It may not be UTF-8.

@@ -290,8 +290,7 @@ class Builder {
 
   // Other trainers train a row that is also in their validation set. It is noted as a duplicate.
   bool trains_twins() const {
-    return !recipe_.conventions.empty() &&
-           recipe_.rows.dedup == DedupBy::kOff;
+    return !recipe_.conventions.empty() && recipe_.rows.dedup == DedupBy::kOff;
   }
 
   bool splits_by_count() const {

@@ -153,10 +153,7 @@ Status read_rows(Reader& flags, RowsRecipe& rows) {
   }
   rows.row_bytes_max = flags.count("max-row-bytes", kRowBytesMax);
   const std::span<const std::string> folders = flags.list("image-folder");
-  rows.images = {
-      "",
-      {folders.begin(), folders.end()},
-      flags.on("allow-image-urls")};
+  rows.images = {"", {folders.begin(), folders.end()}, flags.on("allow-image-urls")};
   rows.lossy = flags.on("lossy");
   rows.keep_empty = flags.on("keep-empty");
   const std::string dedup = flags.choice("dedup", {"off", "row", "prompt"});

@@ -87,8 +87,7 @@ std::vector<std::uint32_t> candidate_lengths(const BuildRecipe& recipe, const Bu
   // The learner gets the default length as a flag too, so that one is always within the context.
   const std::uint32_t longest = std::max(built.cache->counts().longest, meta.split.longest);
   const std::uint32_t context = built.model.context;
-  const bool is_capped = context > 0 &&
-                         context < given && context < longest;
+  const bool is_capped = context > 0 && context < given && context < longest;
   if (is_capped) {
     return {context};
   }

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/data/rows/glob.h"
 
+#include <fnmatch.h>
+
 #include <algorithm>
 
 #include "yeto/base/format.h"
@@ -18,64 +20,9 @@ std::string_view take_name(std::string_view& path) {
   return name;
 }
 
-// Whether `c` is in the set that begins behind [ at `pattern`; moves the pattern behind the set. A
-// set without an end is the character [ itself.
-bool in_set(std::string_view& pattern, char c) {
-  const std::size_t close = pattern.find(']', pattern.starts_with("[!") ? 3 : 2);
-  if (close == std::string_view::npos) {
-    pattern.remove_prefix(1);
-    return c == '[';
-  }
-  std::string_view set = pattern.substr(1, close - 1);
-  pattern.remove_prefix(close + 1);
-  const bool negated = set.starts_with('!');
-  set.remove_prefix(negated ? 1 : 0);
-  bool found = false;
-  while (!set.empty()) {
-    const bool range = set.size() > 2 && set[1] == '-';
-    found = found || (range ? set[0] <= c && c <= set[2] : set[0] == c);
-    set.remove_prefix(range ? 3 : 1);
-  }
-  return found != negated;
-}
-
-// One name against one pattern. Goes back to the last star only, so the time is bounded by the
-// product of both lengths.
 bool name_matches(std::string_view pattern, std::string_view name) {
-  if (name.starts_with('.')) {
-    return false;
-  }
-  std::string_view after_star;
-  std::string_view name_there;
-  bool star = false;
-  while (!name.empty() || !pattern.empty()) {
-    if (pattern.starts_with('*')) {
-      pattern.remove_prefix(1);
-      after_star = pattern;
-      name_there = name;
-      star = true;
-      continue;
-    }
-    std::string_view rest = pattern;
-    bool same = !name.empty() && !pattern.empty();
-    if (same && pattern.front() == '[') {
-      same = in_set(rest, name.front());
-    } else if (same) {
-      same = pattern.front() == '?' || pattern.front() == name.front();
-      rest.remove_prefix(1);
-    }
-    if (same) {
-      pattern = rest;
-      name.remove_prefix(1);
-    } else if (star && !name_there.empty()) {
-      name_there.remove_prefix(1);
-      name = name_there;
-      pattern = after_star;
-    } else {
-      return false;
-    }
-  }
-  return true;
+  return !name.starts_with('.') &&
+         ::fnmatch(std::string(pattern).c_str(), std::string(name).c_str(), FNM_NOESCAPE) == 0;
 }
 
 struct Listing {
@@ -114,7 +61,7 @@ Status collect(const fs::path& folder, const std::string& before, std::size_t de
 
 bool has_glob(std::string_view text) { return text.find_first_of("*?[") != std::string_view::npos; }
 
-// As name_matches, with whole names for characters and ** for the star.
+// After a mismatch it returns only to the last **, which bounds the time.
 bool matches_glob(std::string_view pattern, std::string_view path) {
   std::string_view after_star;
   std::string_view path_there;

@@ -129,8 +129,7 @@ void visit_image_tags(std::string_view text, const ImageVisitor& visit) {
 }
 
 // `is_image` says that the value is that of a field for images.
-void visit_images(JsonValue given, bool is_image,
-                  const ImageVisitor& visit) {
+void visit_images(JsonValue given, bool is_image, const ImageVisitor& visit) {
   std::string text;
   JsonTree tree;
   const JsonValue value = list_in_cell(given, text, tree);

@@ -201,7 +201,7 @@ bool Normaliser::place_images(std::span<Message> messages, const std::vector<std
               "an <image> marker has no image, and is kept as text; "
               "--data-columns images=COLUMN names a column of images");
   }
-  return !checks || images_.empty() || check_message_placeholders(messages);
+  return images_.empty() || check_message_placeholders(messages);
 }
 
 // This follows the digests, which must not depend on where the files are.

@@ -78,8 +78,8 @@ bool Normaliser::messages(const Field& found, RowFormat format) {
   path_ = strf("{}[].", found.name);
   for (JsonValue item = list.first(); item; item = item.next()) {
     // The Cauldron and FineVision have a question and its answer in one object.
-    if (item.find("assistant").is(JsonKind::kString) &&
-        item.find("user").is(JsonKind::kString) && !item.find("role")) {
+    if (item.find("assistant").is(JsonKind::kString) && item.find("user").is(JsonKind::kString) &&
+        !item.find("role")) {
       Fields turn = open(item, Level::kNested);
       add(Role::kUser, turn.take("user").value.text());
       add(Role::kAssistant, turn.take("assistant").value.text());
@@ -190,8 +190,7 @@ bool Normaliser::content(const Field& found, Message& message) {
     message.content = text.value_or("");
     return true;
   }
-  if (message.role == Role::kTool &&
-      is_structured_result(found.value)) {
+  if (message.role == Role::kTool && is_structured_result(found.value)) {
     message.content = keep(json_as_text(found.value));
     return true;
   }
@@ -228,7 +227,8 @@ bool Normaliser::part(JsonValue object, Message& message) {
   Fields from = open(object, Level::kNested);
   const JsonValue given = from.take("type").value;
   const std::string_view type = given.is(JsonKind::kString) ? given.text() : "text";
-  constexpr Names kKnownTypes = "text input_text output_text thinking reasoning tool_use tool_call tool_result";
+  constexpr Names kKnownTypes =
+      "text input_text output_text thinking reasoning tool_use tool_call tool_result";
   if (!has_name(kKnownTypes, type)) {
     return media_part(from, type, object, message);
   }

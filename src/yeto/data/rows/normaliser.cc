@@ -65,8 +65,7 @@ Normalised Normaliser::run(JsonValue row, RowFormat format) {
 void Normaliser::read_session(Fields& fields) {
   const JsonValue metadata = fields.find("metadata").value;
   const JsonValue parts = metadata.find("parts");
-  if (!parts.is(JsonKind::kNumber) ||
-      metadata.find("format").absent()) {
+  if (!parts.is(JsonKind::kNumber) || metadata.find("format").absent()) {
     return;
   }
   fields.take("metadata");
@@ -100,8 +99,7 @@ bool Normaliser::optional_text(const Field& found, std::string_view& out) {
 }
 
 std::optional<std::string_view> Normaliser::scalar_text(JsonValue value) {
-  if (value.is(JsonKind::kString) ||
-      value.is(JsonKind::kNumber)) {
+  if (value.is(JsonKind::kString) || value.is(JsonKind::kNumber)) {
     return value.text();
   }
   if (value.is(JsonKind::kTrue) || value.is(JsonKind::kFalse)) {

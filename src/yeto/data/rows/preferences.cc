@@ -76,8 +76,7 @@ bool Normaliser::preference(Fields& row, RowFormat format) {
 bool Normaliser::labelled(Fields& row, RowFormat format) {
   const Names answer = format == RowFormat::kAlpaca ? field::kOutput : field::kCompletion;
   const JsonValue value = row.find(answer).value;
-  const bool is_like_pair = has_messages(value) ||
-                            is_request(value) ||
+  const bool is_like_pair = has_messages(value) || is_request(value) ||
                             (format == RowFormat::kAlpaca && has_transcript_prompt(row));
   if (format == RowFormat::kOpenai || format == RowFormat::kSharegpt || !is_like_pair) {
     return this->format(row, format);
@@ -182,8 +181,8 @@ bool Normaliser::chat_pair(Fields& row, const PairFields& answers) {
   std::size_t context = std::string::npos;
   const Fields unread = row;
   // In ms-swift, a list of rejected messages replaces all that follows the last user message.
-  const bool replaces_tool_calls = answers[0].name == row.find(field::kMessages).name &&
-                                   has_messages(answers[1].value);
+  const bool replaces_tool_calls =
+      answers[0].name == row.find(field::kMessages).name && has_messages(answers[1].value);
   for (std::size_t side = 0; side < chats.size(); ++side) {
     row = unread;
     if (!pair_side(row, answers[side], context, replaces_tool_calls)) {

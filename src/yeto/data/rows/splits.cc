@@ -116,8 +116,7 @@ bool has_clear_splits(const std::vector<std::string>& names, const std::vector<S
 // The Hub stops at the first rule that finds any split, so a test.jsonl would hide the data.jsonl
 // beside it. Here the remaining files go to the next rule until there is a train split, and the
 // splits are clear.
-std::vector<SplitNames> assign_splits(const std::vector<std::string>& names,
-                                      FolderKind kind) {
+std::vector<SplitNames> assign_splits(const std::vector<std::string>& names, FolderKind kind) {
   std::vector<SplitNames> out(names.size());
   bool has_train = false;
   for (const auto rule : {splits_by_shard, splits_by_folder, splits_by_file}) {
@@ -128,8 +127,7 @@ std::vector<SplitNames> assign_splits(const std::vector<std::string>& names,
             out[i], [](const std::string& one) { return one.starts_with("train"); });
       }
     }
-    if (has_train &&
-        has_clear_splits(names, out, kind)) {
+    if (has_train && has_clear_splits(names, out, kind)) {
       return out;
     }
   }

@@ -29,8 +29,7 @@ bool Normaliser::calls(JsonValue list, Message& message) {
 bool Normaliser::call(JsonValue value, Message& message) {
   Fields outer = open(value, Level::kNested);
   const bool wrapped = outer.find("function").value.is(JsonKind::kObject);
-  Fields inner =
-      open(wrapped ? outer.take("function").value : JsonValue(), Level::kNested);
+  Fields inner = open(wrapped ? outer.take("function").value : JsonValue(), Level::kNested);
   Fields& function = wrapped ? inner : outer;
   const JsonValue name = function.take("name").value;
   if (!name.is(JsonKind::kString) || name.text().empty()) {

@@ -190,10 +190,6 @@ Status Boundary::Impl::usable() {
   if (refused_ && !over) {
     return fail(*refused_);
   }
-  if (!client_.syncer_fault().empty()) {
-    return fail(ErrorCode::kRefused, client_.syncer_fault(), options_.syncer,
-                "run the same release of Yeto on the syncer and on the islands");
-  }
   if (client_.ended() && !over) {
     return fail(ErrorCode::kClosed, strf("the syncer ended the run: {}", client_.end_reason()),
                 options_.syncer);

@@ -103,7 +103,6 @@ Dial::To Courier::to_syncer() const {
 }
 
 wire::Message Courier::prove(const wire::Challenge& challenge, wire::Hello hello) {
-  syncer_minor_ = challenge.minor;
   hello.proof = wire::make_proof(options_.key, challenge.nonce, hello);
   return hello;
 }
@@ -183,7 +182,7 @@ void Courier::admit(DialAnswer answer, const wire::Welcome& welcome) {
     attach(index);
   }
   beat_later();
-  owner_->on_event(Admitted{welcome, syncer_minor_});
+  owner_->on_event(Admitted{welcome});
   send_beat();
 }
 

@@ -136,9 +136,8 @@ class Courier final : public LinkHandler {
   std::unique_ptr<Link> link_;
   std::vector<DataStream> streams_;             // of the session in progress
   std::map<std::uint64_t, ImageId> receiving_;  // transfer → image
-  std::uint16_t syncer_minor_ = 0;
-  wire::Welcome welcome_;       // of the session in progress
-  std::uint32_t failures_ = 0;  // in a row
+  wire::Welcome welcome_;                       // of the session in progress
+  std::uint32_t failures_ = 0;                  // in a row
   net::TimerId retry_timer_ = 0;
   net::TimerId watch_timer_ = 0;
   Nanos heard_at_ = 0;

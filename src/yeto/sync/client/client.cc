@@ -121,15 +121,7 @@ void Client::handle(const Admitted& event, Actions& out) {
     out.push_back(EndSession{std::move(fault)});
     return;
   }
-  const bool needs_positions =
-      trains_alone(options_.exchange) || (options_.recipe && options_.recipe->training.samples);
-  const bool knows_positions = welcome.features && welcome.features->positions != 0;
-  if (needs_positions && !knows_positions) {
-    syncer_fault_ = "the syncer is too old for fixed batches and for --exchange none";
-    out.push_back(EndSession{syncer_fault_});
-    return;
-  }
-  names_rows_ = knows_positions && welcome.settings.data_leases != 0;
+  names_rows_ = has_one_optimizer(options_.exchange) && welcome.settings.data_leases != 0;
   const bool resumed = welcome.resumed != 0 && welcome.term == run_.term;
   connected_ = true;
   options_.seat = welcome.seat;
@@ -154,7 +146,7 @@ void Client::handle(const Admitted& event, Actions& out) {
   if (has_one_optimizer(options_.exchange)) {
     out.push_back(Send{*options_.recipe});
   }
-  subscribe_to_note(event, out);
+  subscribe_to_note(out);
   resume_rows(resumed, out);
   // A syncer that has lost the sweep trains on. So does a trainer that has not stopped for it yet;
   // one that has makes no more steps.

@@ -192,8 +192,6 @@ class Client {
 
   // Pulls say which rows to train, so take_rows() has as many as are wanted, without a request.
   bool has_fixed_batches() const;
-  // Why this syncer cannot serve the recipe; empty if it can.
-  const std::string& syncer_fault() const { return syncer_fault_; }
 
   // ---- the state of an island with its own optimizer
 
@@ -362,7 +360,7 @@ class Client {
   void receive(const wire::Goodbye& goodbye, Actions& out);
   void receive(const wire::Stored& stored, Actions& out);
   void receive(const wire::Note& note, Actions& out);
-  void subscribe_to_note(const Admitted& event, Actions& out);
+  void subscribe_to_note(Actions& out);
 
   std::string welcome_fault(const wire::Welcome& welcome) const;
   void rejoin(const wire::Welcome& welcome, Actions& out);
@@ -467,8 +465,7 @@ class Client {
   BatchRows batch_;
   StateTransfers state_;
   std::optional<wire::Note> note_;
-  bool names_rows_ = false;  // The syncer settles the rows that a push names.
-  std::string syncer_fault_;
+  bool names_rows_ = false;   // The syncer settles the rows that a push names.
   bool is_sum_void_ = false;  // It is of an earlier session, whose rows were handed out again.
 
   bool draining_ = false;

@@ -144,9 +144,6 @@ class World {
         (bends & 64U) != 0 ? in_.number<std::uint32_t>() : static_cast<std::uint32_t>(in_.below(4));
     welcome.settings.merge_alpha = (bends & 128U) != 0 ? in_.number<double>() : 0.5;
     welcome.settings.max_lag = static_cast<std::uint32_t>(in_.below(3));
-    if (gradients_ && codecs < 240) {
-      welcome.features.emplace();
-    }
     connected_ = true;
     feed(Admitted{std::move(welcome)});
   }

@@ -6,9 +6,9 @@
 
 namespace yeto::sync::client {
 
-void Client::subscribe_to_note(const Admitted& event, Actions& out) {
+void Client::subscribe_to_note(Actions& out) {
   note_.reset();
-  if (options_.follows_note && event.syncer_minor >= wire::kNoteMinor) {
+  if (options_.follows_note) {
     out.emplace_back(Send{note_.emplace()});
   }
 }

@@ -27,7 +27,6 @@ using Ticket = std::uint64_t;
 // WELCOME came and the session's streams are up.
 struct Admitted {
   wire::Welcome welcome;
-  std::uint16_t syncer_minor = 0;
 };
 struct SessionLost {
   std::string reason;

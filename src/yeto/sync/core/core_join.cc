@@ -169,9 +169,6 @@ wire::Welcome Core::welcome_for(const Admission& admission, const wire::Hello& h
   welcome.settings.max_lag = options_.max_lag;
   welcome.settings.data_leases = options_.data_leases ? 1 : 0;
   welcome.settings.total_steps = options_.total_steps;
-  if (has_one_optimizer(options_.exchange)) {
-    welcome.features.emplace();
-  }
   return welcome;
 }
 

@@ -130,6 +130,13 @@ void Door::on_first_frame(ConnId conn, Result<wire::Message> message) {
 }
 
 void Door::on_hello(ConnId conn, const wire::Hello& hello) {
+  if (hello.role == wire::Role::kLearner && hello.minor < wire::kMinor) {
+    turn_away(conn, wire::RefuseCode::kProtocol, false,
+              strf("the learner speaks protocol {0}.{1}, and the syncer {0}.{2}; install the same "
+                   "version of Yeto on both",
+                   wire::kMajor, hello.minor, wire::kMinor));
+    return;
+  }
   const Visitor& visitor = visitors_.at(conn);
   bool ok = false;
   if (options_.tls) {

@@ -22,7 +22,6 @@ class Hub::Session final : public LinkHandler {
       : token(welcome.session),
         key(candidate.key),
         streams(candidate.streams),
-        takes_early(candidate.minor >= wire::kEarlyBroadcastMinor),
         hub_(hub),
         conn_(candidate.conn),
         link(hub.loop_, link_options(hub, candidate, welcome), this) {}
@@ -57,7 +56,6 @@ class Hub::Session final : public LinkHandler {
   const wire::SessionToken token;
   const SessionKey key;
   const std::uint16_t streams;
-  const bool takes_early;
   std::map<std::uint64_t, BufferId> receiving;
 
  private:
@@ -138,7 +136,7 @@ void Hub::on_hello(ConnId conn, const wire::Hello& hello, bool proof_ok) {
     door_.refuse(conn, refused);
     return;
   }
-  candidate_ = {conn, session_key(run_token_, hello.role, hello.seat), hello.streams, hello.minor};
+  candidate_ = {conn, session_key(run_token_, hello.role, hello.seat), hello.streams};
   HelloArrived event{conn, hello, proof_ok, {}};
   random_bytes(event.fresh_session);
   feed_(std::move(event));
@@ -245,9 +243,7 @@ void Hub::carry_out(const AbortTransfer& action) {
 
 void Hub::send_early(const PartialImage& image) {
   for (const auto& [conn, session] : sessions_) {
-    if (session->takes_early) {
-      session->link.send_early(image.version, image.bytes, image.ready);
-    }
+    session->link.send_early(image.version, image.bytes, image.ready);
   }
 }
 

@@ -58,7 +58,6 @@ class Hub final : public DoorHandler {
     ConnId conn = 0;
     SessionKey key{};
     std::uint16_t streams = 0;
-    std::uint16_t minor = 0;
   };
   struct Farewells;
 

@@ -244,27 +244,31 @@ TEST_F(ServerTest, WrongMagicIsRefusedByName) {
   EXPECT_TRUE(turned_away(frame, "magic"));
 }
 
-TEST_F(ServerTest, OnlyLearnersThatKnowEarlyBroadcastsGetThem) {
+TEST_F(ServerTest, GradientRunsBroadcastEarly) {
   options_.core.exchange = ExchangeMode::kGradients;
   options_.core.lockstep = true;
   options_.core.broadcast_codec = CodecId::kQ4;
   start();
-  for (const int minor : {0, 1}) {
-    ScriptedOptions options = learner_options(static_cast<Seat>(minor));
+  for (const Seat seat : {0U, 1U}) {
+    ScriptedOptions options = learner_options(seat);
     options.layout = *make_layout({{"weight", {64, 16}}}, {.fragments = 1});
     wire::Training& training = options.recipe.emplace().training;
     training.batch = 2;
     training.lr = 0.01;
     training.tensors = {0};
-    options.bend_hello = [minor](wire::Hello& hello) {
-      hello.minor = static_cast<std::uint16_t>(minor);
-    };
     add_learner(options);
   }
   ASSERT_TRUE(until_ended());
-  EXPECT_EQ(learners_[0]->early_broadcasts(), 0U);
   EXPECT_GE(learners_[1]->early_broadcasts(), 5U);  // The last step may go out as FINAL only.
   expect_digests_as_on_tape();
+}
+
+TEST_F(ServerTest, LearnerWithALowerMinorIsRefusedByName) {
+  start();
+  wire::Hello hello;
+  hello.minor = wire::kMinor - 1;
+  const Bytes frame = wire::encode_frame(wire::Type::kHello, 0, wire::encode_message(hello));
+  EXPECT_TRUE(turned_away(frame, "same version"));
 }
 
 TEST_F(ServerTest, WrongMajorIsRefusedByName) {

@@ -148,7 +148,6 @@ void Island::send_beat() {
   if (world_.plan().breakage == Breakage::kHungCountsAsLive) {
     beat.local_step += static_cast<std::uint64_t>(world_.now() / kSecond);
   }
-  world_.sample_staleness(client_->staleness_max());
   world_.network().send(conn_, End::kIsland, beat);
 }
 

@@ -92,7 +92,6 @@ class Network {
   Nanos round_trip(std::uint32_t island);
 
   std::uint64_t frames_delivered() const { return frames_delivered_; }
-  std::uint64_t bytes_moved() const { return bytes_moved_; }
   // Called before each control frame, and after each piece of a transfer, is delivered.
   using FrameHook = bool (*)(World& world, ConnId conn, End to, const wire::Message& message);
   using PieceHook = void (*)(World& world, ConnId conn, End to, wire::TransferKind kind);
@@ -201,11 +200,9 @@ class Network {
   Rng rng_;
   std::vector<Path> paths_;
   std::vector<std::unique_ptr<Conn>> conns_;
-  Nanos syncer_busy_[2] = {0, 0};  // of its own link, by direction
   FrameHook frame_hook_ = nullptr;
   PieceHook piece_hook_ = nullptr;
   std::uint64_t frames_delivered_ = 0;
-  std::uint64_t bytes_moved_ = 0;
 };
 
 }  // namespace yeto::sync::sim

@@ -161,11 +161,6 @@ void Network::pump(std::uint32_t island, End to) {
   if (path.shape.bytes_per_s > 0.0) {
     done += from_seconds(bytes / path.shape.bytes_per_s);
   }
-  if (plan_.syncer_bytes_per_s > 0.0) {
-    Nanos& busy = syncer_busy_[static_cast<int>(to)];
-    busy = std::max(busy, begin) + from_seconds(bytes / plan_.syncer_bytes_per_s);
-    done = std::max(done, busy);
-  }
   lane.serving = true;
   lane.serving_life = conn != nullptr ? conn->data_life : 0;
   queue_.at(done, [this, island, to](World&) { piece_sent(island, to); });
@@ -191,7 +186,6 @@ void Network::piece_sent(std::uint32_t island, End to) {
   const bool last = flow.left == 0;
   if (!idle) {
     conn->data_active = queue_.now();
-    bytes_moved_ += bytes;
     Half& half = conn->at(to);
     half.last_piece = std::max(half.last_piece, queue_.now() + delay(path));
     plan_piece(half.last_piece, flow.conn, to, flow.transfer,

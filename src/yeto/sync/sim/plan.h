@@ -145,15 +145,12 @@ struct Plan {  // NOLINT(clang-analyzer-optin.performance.Padding): one a run, o
   bool kill_sender = false;
   std::uint32_t kill_island = kAnyIsland;  // only in transfers of this one
   std::uint32_t pieces = 0;  // of each transfer; 0: one per second of its time on the wire, 1 to 20
-  double syncer_bytes_per_s = 0.0;  // the syncer's own link; 0: unlimited
-  double merge_bytes_per_s = 4e9;   // of pushes, on the syncer's worker
+  double merge_bytes_per_s = 4e9;  // of pushes, on the syncer's worker
   double disk_bytes_per_s = 1e9;
   Nanos disk_latency = from_millis(2);
   bool shadow = false;     // every merge is done once more by jobs that are never restarted
   std::uint64_t rows = 0;  // data leases: positions of an epoch
   Nanos max_alone = 600 * kSecond;
-  std::uint64_t stop_after_commits = 0;  // 0: no such end
-  Nanos end_at = 0;  // stop here, whatever the state (planning); 0: when the run has ended
   Nanos settle = 0;  // after the last fault the run must end within this; 0: from the plan's sizes
   Breakage breakage = Breakage::kNone;
 };

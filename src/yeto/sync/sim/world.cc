@@ -108,11 +108,7 @@ Outcome World::run() {
 
 bool World::run_until(Nanos until) {
   while (!over_ && !queue_.empty() && queue_.next_at() <= until) {
-    if (plan_.end_at != 0 && queue_.next_at() > plan_.end_at) {
-      over_ = true;
-      break;
-    }
-    if (queue_.next_at() > limit_ && plan_.end_at == 0 && !syncer_->ended()) {
+    if (queue_.next_at() > limit_ && !syncer_->ended()) {
       const std::string why = syncer_->up() ? syncer_->status().waiting_for : "no syncer";
       checks_.violate(strf("the run has not ended {:.0f} s after the last fault healed ({})",
                            seconds(limit_ - last_heal(plan_)),
@@ -122,8 +118,7 @@ bool World::run_until(Nanos until) {
     }
     const EventQueue::Entry entry = queue_.take();
     entry.run(entry.callback, *this);
-    over_ = !checks_.violation().empty() || over() ||
-            (plan_.stop_after_commits != 0 && checks_.totals().commits >= plan_.stop_after_commits);
+    over_ = !checks_.violation().empty() || over();
   }
   return !over_ && !queue_.empty();
 }
@@ -214,11 +209,6 @@ void World::note_ready(Nanos since_start) {
   }
 }
 
-void World::sample_staleness(std::uint64_t staleness) {
-  staleness_sum_ += staleness;
-  ++staleness_count_;
-}
-
 // ---- faults
 
 void World::inject(const Fault& fault) {
@@ -227,9 +217,6 @@ void World::inject(const Fault& fault) {
                 fault.who == kSyncerItself ? "the syncer" : strf("island {}", fault.who),
                 seconds(fault.lasts));
   });
-  if (observer_ != nullptr) {
-    observer_->on_fault(fault, queue_.now());
-  }
   const Nanos until = queue_.now() + fault.lasts;
   Island* island = fault.who < islands_.size() ? islands_[fault.who].get() : nullptr;
   if (island != nullptr) {

@@ -33,7 +33,6 @@ class Observer {
  public:
   virtual ~Observer() = default;
   virtual void on_tape(const TapeRecord&, Nanos /*now*/) {}
-  virtual void on_fault(const Fault&, Nanos /*now*/) {}
   virtual void on_ready(Nanos /*since_start*/) {}
   // True: on_step makes the optimizer steps instead of the made-up ones, and every step is an event
   // of its own, so that islands with equal step times take the same step one after the other.
@@ -69,7 +68,7 @@ class World {
   World(const World&) = delete;
   World& operator=(const World&) = delete;
 
-  // Until the run and all its islands have ended, a rule is broken, or plan.end_at.
+  // Until the run and all its islands have ended, or a rule is broken.
   Outcome run();
   // Until this time, at most; for tests that look in between. False: it is over.
   bool run_until(Nanos until);
@@ -97,12 +96,6 @@ class World {
   void on_tape(const TapeRecord& record);
   void note_ready(Nanos since_start);
   void note_acknowledged() { some_acknowledged_ = true; }
-  void sample_staleness(std::uint64_t staleness);
-  double mean_staleness() const {
-    return staleness_count_ == 0
-               ? 0.0
-               : static_cast<double>(staleness_sum_) / static_cast<double>(staleness_count_);
-  }
 
   template <class Words>
   void trace(const char* room, Words&& words) {
@@ -139,8 +132,6 @@ class World {
   Nanos ended_at_ = 0;
   bool some_acknowledged_ = false;
   Nanos empty_since_ = 0;  // nobody is left who would work
-  std::uint64_t staleness_sum_ = 0;
-  std::uint64_t staleness_count_ = 0;
   bool over_ = false;
 };
 

@@ -127,7 +127,6 @@ function runPage(view, answer, comparison) {
 const plainPage = (title, content) => [h("header.bar", topBar(h("div.title", h("h1", title)))), h("main", { "data-key": title }, content)];
 
 function exportedPage(chosen) {
-  if (embedded.simulation) return plainPage("Simulation", simulationView(embedded));
   const [run, ...others] = embedded.runs;
   const logs = run.logs && ((source) => run.logs[source] ?? []);
   return runPage({ run, others, chosen, logs, rollouts: run.rollouts && (() => run.rollouts) }, null, null);

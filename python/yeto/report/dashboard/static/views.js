@@ -424,27 +424,3 @@ function runList(runs) {
     ["Started", (run) => (run.age_s == null ? UNKNOWN : `${duration(run.age_s)} ago`), "number"],
   ], runs));
 }
-
-// The report of `yeto sim`.
-function simulationView({ simulation, summary }) {
-  const [unit, size] = timeUnit(simulation.simulated_s);
-  const axis = { title: `simulated time (${unit})` };
-  const chart = (title, key, options) => {
-    const points = simulation.timeline.map((point) => ({ x: point.at_s / size, y: point[key] }));
-    return chartCard(title, [{ label: title, color: color(key === "faults" ? 6 : 0), points }], axis, { zero: true, ...options });
-  };
-  const share = { top: 1, format: (value) => `${compact(100 * value)}%` };
-  const rate = known((value) => `${fixed(100 * value, 1)}%`);
-  const seconds = known((value) => `${compact(value)} s`);
-  return [
-    h("div.tiles",
-      tile("Goodput", rate(simulation.goodput), meter(simulation.goodput), h("p", "Of a fleet that never waits or fails")),
-      tile("Participation", rate(simulation.participation), meter(simulation.participation), h("p", "Of the islands asked in a round")),
-      tile("Round time", [seconds(simulation.round_p50_s), h("small", "median")], h("p", `99th percentile ${seconds(simulation.round_p99_s)}`)),
-      tile("Island failures", whole(simulation.faults), h("p", `In ${duration(simulation.simulated_s)} of simulated time`))),
-    h("div.grid",
-      chart("Goodput", "goodput", share), chart("Participation", "participation", share), chart("Islands training", "training", share)),
-    h("div.grid", chart("Round time (s)", "round_s"), chart("Island failures", "faults", { top: 4 })),
-    card("Summary", null, facts(summary, "rows")),
-  ];
-}
