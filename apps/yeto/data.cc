@@ -95,7 +95,7 @@ Result<std::string> build_and_tell(config::Verb verb, const VerbLine& line) {
   if (!is_check && !strict && fitted.overlong != "error") {
     return answer;
   }
-  const Status accepted = data::check_length(fitted, recipe, strict);
+  const Status accepted = data::check_length(fitted, strict);
   if (!accepted && !is_check && !line.json) {  // The lengths show what to choose instead.
     print_answer(answer);
   }

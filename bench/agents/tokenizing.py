@@ -35,7 +35,7 @@ TEMPLATES = {
     "llama3_1": ["<|eot_id|>"],
     "glm4moe": ["<|endoftext|>", "<|user|>", "<|observation|>"],
 }
-OPTIONS = TextOptions(standard_tool_calls=True, check_prompt_boundary=True)
+OPTIONS = TextOptions()
 YETO = os.environ.get("YETO_BIN") or str(Path(sys.executable).with_name("yeto"))
 
 Row = dict[str, Any]

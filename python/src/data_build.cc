@@ -86,7 +86,7 @@ Result<std::string> summary_at_length(const data::FlagTexts& flags, bool publish
   YETO_ASSIGN(const data::FittedData fitted, build(data::build_at_length, flags, publish));
   YETO_ASSIGN(const data::BuildRecipe recipe, data::recipe_of(flags));
   YETO_ASSIGN(const data::BuildSettings settings, data::settings_of(flags));
-  YETO_TRY(settings.strict ? data::check_length(fitted, recipe, true) : Unit{});
+  YETO_TRY(settings.strict ? data::check_length(fitted, true) : Unit{});
   YETO_ASSIGN(const data::DataSummary summary, data::summary_of(fitted.built));
   return data::summary_json(summary, &fitted);
 }

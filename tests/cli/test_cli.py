@@ -112,7 +112,6 @@ def test_refused_lines(yeto: Yeto, words: list[str], expected: str) -> None:
         (["--gpu", "local:0xcpu"], "E_GPU_COUNT", "  --gpu local:0xcpu\n              ^\n"),
         (["--seq-len", "zwölf"], "E_TYPE", "  --seq-len zwölf\n            ^^^^^\n"),
         (["--lora-r", "0"], "E_RANGE", "[1,4096]"),
-        (["--standby-head"], "E_NOT_IN_BUILD", "--standby-head is not in this build"),
         (["--total-step", "3"], "E_FLAG_UNKNOWN", "did you mean --total-steps"),
         (["--quorum", "3"], "E_RANGE", "--gpu names 2 islands"),
         (["--cluster-prefix", "No"], "E_TYPE", "a lowercase letter"),
@@ -145,7 +144,7 @@ def test_all_refusals_come_together(yeto: Yeto) -> None:
         "--lora-r", "x", "--standby-head",
     )  # fmt: skip
     assert done.returncode == 64
-    for code in ("E_GPU_COUNT", "E_MODEL", "E_DATA", "E_TYPE", "E_NOT_IN_BUILD"):
+    for code in ("E_GPU_COUNT", "E_MODEL", "E_DATA", "E_TYPE", "E_FLAG_UNKNOWN"):
         assert f"error[{code}]" in done.stderr
 
 
@@ -298,7 +297,6 @@ def test_a_flag_without_effect_is_accepted_with_a_warning(yeto: Yeto) -> None:
     assert started.returncode == 0 and warning in started.stdout
     shape = ["shape", "--gpu=ssh:1xl4@box", "--model=model", "--weights-gb=0.1", "--offline"]
     assert warning in json.loads(yeto(*shape, *flags, "--json").stdout)["warnings"]
-    assert "warning: --trace has no effect" in yeto("sim", "--trace=core", "--params=x").stderr
 
 
 def test_a_shell_gets_the_words_at_its_cursor(yeto: Yeto) -> None:
@@ -387,7 +385,11 @@ def test_every_flag_of_the_learner_stands_on_launch(yeto: Yeto) -> None:
     on_launch = set(
         re.findall(r"^  (?:-\w, )?(--[\w-]+)", yeto("launch", "--help", "all").stdout, re.M)
     )
-    assert known - wiring <= on_launch | {name.replace("--no-", "--") for name in on_launch}
+    hidden = {"--repaired-digest", "--pack-lookahead", "--loader-threads", "--fragment-pattern"}
+    assert not hidden & on_launch
+    assert known - wiring - hidden <= on_launch | {
+        name.replace("--no-", "--") for name in on_launch
+    }
     assert wiring <= known
 
 

@@ -15,11 +15,6 @@ COMMANDS = {
     "rows": ("codex-traces log.jsonl --out {}", "out.jsonl", b'"messages"'),
     "report": ("codex-traces log.jsonl --out other.jsonl --report {}", "out.json", b"yeto.traces"),
     "preview": (PREVIEW + " --html {}", "out.html", b"Question"),
-    "timeline": (
-        "sim --params 1e6 --learners 2 --hours 0.01 --timeline {}",
-        "out.html",
-        b"<script",
-    ),
     "dashboard": ("dashboard export run --out {}", "out.html", b"<script"),
     "plot": ("plot run --out {.parent}", "loss.html", b"<html"),
     "sheet": (

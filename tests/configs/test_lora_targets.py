@@ -131,11 +131,6 @@ def test_llama_factory_leaves_experts_frozen_and_the_shared_mlp_is_named(base, t
     assert "up_proj cannot have an adapter" in warned and "the experts get no adapter" in warned
 
 
-def test_an_older_recipe_leaves_the_experts_of_a_config_frozen(translated):
-    assert "--lora-expert-r=0" in translated(TRL + LISTED, "--recipe-version=4")
-    assert make_options("m", BY_PEFT, "--recipe-version=4").lora_expert_r == 0
-
-
 def test_an_unknown_name_is_a_warning_only_in_another_trainers_config(base):
     folder, flag = base("qwen3_moe"), "--lora-targets=q_proj,wq"
     assert "no linear layer is named wq" in notes(folder, flag, "--conventions=trl")

@@ -7,7 +7,6 @@ from shared.data.trainer_project import CONFIGS
 from shared.data.translation import AXOLOTL, FACTORY, LORA, TRL, flags_of, translate
 from shared.models.chat_fixtures import talk
 
-from yeto._core.flags import LATEST_RECIPE_VERSION
 from yeto.inference.rows import _other_prompts
 
 __all__ = ["data", "translate"]  # fixtures
@@ -33,7 +32,6 @@ def test_the_printed_file_gives_the_same_flags(translate, path):
             "",
             {"save-steps": 50, "save-total-limit": 2},
         ),
-        (FACTORY + "save_steps: 50", "--recipe-version=4", {"save-steps": None}),
         (FACTORY + "save_steps: 50", "--save-epochs=1", {"save-steps": None}),
         (
             FACTORY + "val_size: 4\nload_best_model_at_end: true",
@@ -287,13 +285,6 @@ def test_rows_are_read_as_their_trainer_reads_them(data, config, row, prompt):
     data.rows(row).with_name("run.yaml").write_text(config)
     first = data.json("preview", "--config=run.yaml")["rows"][0]
     assert prompt in first["pieces"][0]["text"] and "good<|im_end|>" in marked(first)
-
-
-def test_a_printed_file_pins_its_recipe_version(translate):
-    for text in ("model: m", TRL):
-        assert int(flags_of(translate(text))["recipe-version"]) == LATEST_RECIPE_VERSION
-    assert int(flags_of(translate("recipe-version: 3"))["recipe-version"]) == 3
-    assert "recipe-version" not in flags_of(translate("resume-from: snapshot"))
 
 
 @pytest.mark.parametrize(

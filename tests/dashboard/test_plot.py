@@ -2,24 +2,16 @@
 """The plot: what it reads, that the page needs nothing else, and what happens without files."""
 
 import json
-import re
 import subprocess
 import sys
-import xml.dom.minidom
 from pathlib import Path
 
 import pytest
 from shared.dashboard_checks import content_of
 
-from yeto.learner.plot import load_picture, main, render_html, short, smooth, thin, ticks
-from yeto.report import timeline
-from yeto.report.chart import Line
-from yeto.report.loss import loss_report
-from yeto.report.output import Fact, Report, to_html, to_png
+from yeto.report.chart import smooth
+from yeto.report.loss import color_of, load_picture, loss_figure, main
 from yeto.report.records import read_metrics
-
-POINT = {"at_s": 5, "training": 1, "participation": 1, "goodput": 0.5, "round_s": 0, "faults": 2}
-SIMULATION = json.dumps({"simulated_s": 10, "timeline": [POINT]})
 
 
 def make_run(folder: Path, steps: int = 40) -> tuple[Path, list[Path]]:
@@ -62,10 +54,8 @@ def test_the_picture_holds_curves_evaluations_and_marks(tmp_path: Path) -> None:
     picture = load_picture(tape, metrics)
     assert [curve.seat for curve in picture.curves] == [0, 1]
     assert picture.curves[1].points[-1] == (4000.0, pytest.approx(2.05))
-    assert picture.curves[0].tokens == 2000 and picture.curves[0].seconds == 39
     assert picture.evals == [(0.0, 4.0, "before"), (4000.0, 2.5, "after")]
     assert [(m.event, m.seat, m.x) for m in picture.marks] == [("join", 0, 0.0), ("lost", 1, 1100)]
-    assert picture.commits == 2
 
 
 def test_the_tape_alone_is_enough(tmp_path: Path) -> None:
@@ -97,9 +87,10 @@ def test_a_resumed_island_continues_to_the_right_after_a_gap(tmp_path: Path) -> 
     picture = load_picture(None, [path])
     assert [x for x, _ in picture.curves[0].points] == [10, 20, 30, 40, 50]
     assert picture.curves[0].breaks == [3]
-    assert picture.curves[0].tokens == 30 and picture.evals == [(15.0, 2.0, "during")]
-    page = render_html(picture)
-    assert "learning rate, highest logged 0.5" in page and "validation loss: 2.0000" in page
+    assert picture.evals == [(15.0, 2.0, "during")]
+    losses, rates = loss_figure(picture).axes
+    assert losses.lines[-1].get_xydata().tolist() == [[15, 2]]
+    assert [max(line.get_ydata()) for line in rates.lines] == [0.5, 0.25]
 
 
 def write_islands(folder: Path, *islands: list[dict]) -> list[Path]:
@@ -118,14 +109,9 @@ def test_no_line_crosses_the_absence_of_an_island(tmp_path: Path) -> None:
     paused = [step_at(t, n, 20 * t) for n, t in enumerate([*range(1, 31), *range(61, 91)], 1)]
     picture = load_picture(None, write_islands(tmp_path, present, paused))
     assert [curve.breaks for curve in picture.curves] == [[], [30]]
-    (chart,) = loss_report(picture).charts
-    middle, _ = chart.pixel((900, 0))
-    crossing = [
-        shape.tooltip
-        for shape in chart.shapes
-        if isinstance(shape, Line) and shape.points[0][0] < middle < shape.points[-1][0]
-    ]
-    assert "island 0" in crossing and "island 1" not in crossing
+    lines = loss_figure(picture).axes[0].lines
+    crossing = {one.get_color() for one in lines if one.get_xdata()[0] < 900 < one.get_xdata()[-1]}
+    assert crossing == {color_of(0)}
 
 
 def test_a_restart_from_an_older_snapshot_sets_no_curve_and_no_mark_back(tmp_path: Path) -> None:
@@ -138,30 +124,6 @@ def test_a_restart_from_an_older_snapshot_sets_no_curve_and_no_mark_back(tmp_pat
     assert [x for x, _ in picture.curves[1].points] == list(range(20, 401, 20))
     assert [x for x, _ in picture.curves[0].points] == list(range(10, 400, 20))
     assert picture.marks[0].x == 220
-
-
-@pytest.mark.parametrize(("during", "pointed"), [(3.28, True), (3.73, False)])
-def test_a_better_earlier_version_is_pointed_to(tmp_path: Path, during, pointed) -> None:
-    scores = [
-        {"event": "eval", "when": when, "loss": loss}
-        for when, loss in (("before", 5.0), ("during", during), ("after", 3.74))
-    ]
-    page = render_html(load_picture(None, write_islands(tmp_path, [step_at(1, 1, 10), *scores])))
-    assert ("yeto export --version best" in page) == pointed
-
-
-def test_the_page_is_self_contained_and_well_formed(tmp_path: Path) -> None:
-    tape, metrics = make_run(tmp_path)
-    page = render_html(load_picture(tape, metrics))
-    assert not re.search(r"(src|href|url\(|@import|<script)", page)
-    svg = xml.dom.minidom.parseString(page[page.index("<svg") : page.index("</svg>") + 6])
-    titles = [
-        t.firstChild.nodeValue or "" for t in svg.getElementsByTagName("title") if t.firstChild
-    ]
-    assert "validation loss before training: 4.0000" in titles
-    assert any(t.startswith("island 1 is lost (<silence> & so on) at 1,100") for t in titles)
-    assert sum("point" in t for t in titles) == 80
-    assert "4.000 → 2.500" in page and "-37.5 %" in page and "prefers-color-scheme:dark" in page
 
 
 def test_files_are_written(tmp_path: Path) -> None:
@@ -201,18 +163,6 @@ def test_smoothing_keeps_ends_and_straight_lines() -> None:
     assert smooth(line[:5]) == line[:5]
 
 
-def test_thinning_keeps_the_last_point() -> None:
-    line = [(float(x), 0.0) for x in range(10_001)]
-    assert len(thin(line)) <= 1500 + 1 and thin(line)[-1] == line[-1] and thin(line)[0] == line[0]
-
-
-def test_ticks_are_round_and_inside() -> None:
-    assert ticks(0, 41_000, 8) == [0, 5000, 10000, 15000, 20000, 25000, 30000, 35000, 40000]
-    assert ticks(1.9, 2.1, 4) == pytest.approx([1.9, 1.95, 2.0, 2.05, 2.1])
-    assert ticks(3, 3, 4) == [3]
-    assert [short(x) for x in (0, 950, 1500, 2e6, 3e9)] == ["0", "950", "1.5k", "2M", "3G"]
-
-
 def test_the_stored_command_runs_without_a_training_framework(tmp_path: Path) -> None:
     tape, _ = make_run(tmp_path)
     script = (
@@ -224,36 +174,12 @@ def test_the_stored_command_runs_without_a_training_framework(tmp_path: Path) ->
     assert (run["islands"][0]["id"], run["islands"][0]["series"]["values"]["loss"]) == (0, [1.0])
 
 
-def test_without_the_chart_library_the_pages_are_plain_charts(tmp_path, monkeypatch, capsys):
+def test_without_the_chart_library_only_the_image_is_written(tmp_path, monkeypatch, capsys):
     tape, metrics = make_run(tmp_path)
     monkeypatch.setenv("YETO_CHART_JS", str(tmp_path / "none.js"))
-    monkeypatch.setitem(sys.modules, "matplotlib", None)
-    assert main(["--tape", str(tape), "--metrics", str(metrics[0]), "--out", str(tmp_path)]) == 0
-    assert "apt-get install libjs-chart.js" in capsys.readouterr().out
-    page = (tmp_path / "loss.html").read_text()
-    assert "<svg" in page and "island 0" in page
-    assert timeline.main(["html", SIMULATION, "lease", "20 s"]) == 0
-    page = capsys.readouterr().out
-    assert page.count("<svg") == page.count("failures: 2") == 4 and "20 s" in page
-
-
-def test_texts_are_never_read_as_markup() -> None:
-    text = r"<script>$\nosuchsymbol$"
-    report = Report(text, [], text, text, [Fact(text, text)])
-    assert "<script>" not in to_html(report) and to_html(report).count("&lt;script&gt;") == 6
-    assert (to_png(report) or b"").startswith(b"\x89PNG")
-
-
-def test_a_timeline_page_needs_no_matplotlib_and_an_image_says_that_it_does(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setitem(sys.modules, "matplotlib", None)
-    assert timeline.main(["html", SIMULATION, "lease", "20 s"]) == 0
-    content = content_of(capsys.readouterr().out)
-    assert content["simulation"]["timeline"] == [POINT]
-    assert content["summary"] == [["lease", "20 s"]]
-    assert timeline.main(["png", SIMULATION]) == 1
-    assert "pip install 'yeto[plot]==" in capsys.readouterr().err
+    assert main(["--tape", str(tape), "--metrics", str(metrics[0]), "--out", str(tmp_path)]) != 0
+    assert "apt-get install libjs-chart.js" in capsys.readouterr().err
+    assert (tmp_path / "loss.png").exists() and not (tmp_path / "loss.html").exists()
 
 
 def test_a_sample_with_a_unicode_line_separator_is_one_line_of_metrics(tmp_path):

@@ -79,18 +79,6 @@ def test_earlier_reasoning_is_listed_and_passes_a_strict_check(recipe, tmp_path)
     assert (rule["rule"], rule["noted"]) == ("earlier-reasoning", 1)
 
 
-def test_a_run_of_the_first_release_keeps_its_masks_in_a_cache_of_its_own(recipe):
-    row = {"prompt": "Say: ", "completion": "this"}
-    Path(recipe["data"][0]).write_text(json.dumps(row) + "\n")
-    recipe = {**recipe, "val_rows": 0}
-    old, new = (json.loads(data.summary({**recipe, "recipe_version": v})) for v in ("1", "3"))
-    assert old["cache"] != new["cache"] and not new["found"]
-    assert (old["tokens"], old["targets"]) == (new["tokens"], 3) and new["targets"] == 4
-    assert (
-        "does not train 1 tokens" in old["warnings"][-1] and new["warnings"] == old["warnings"][:-1]
-    )
-
-
 def test_the_cache_names_the_trained_tokens_that_end_generation(recipe, tmp_path):
     tokenizer = make_tokenizer("oss")
     tokenizer.save_pretrained(tmp_path / "oss")
@@ -128,15 +116,13 @@ def test_refusals_are_data_errors(recipe: dict[str, Any]) -> None:
     assert (refused.value.code, refused.value.exit_code) == ("E_DATA", 65)
 
 
-def test_prompts_with_other_tokens_alone_are_named_from_recipe_4_on(recipe):
+def test_prompts_with_other_tokens_alone_are_named(recipe):
     rows = [{"prompt": "Say:", "completion": " this"}, {"prompt": "Say: ", "completion": "this"}]
     Path(recipe["data"][0]).write_text("\n".join(map(json.dumps, rows)))
     recipe = {**recipe, "val_rows": 0}
-    old = data.build(recipe | {"recipe_version": "3", "strict": True})
     new = json.loads(data.summary(recipe))
     warning = new["warnings"][-1]
     assert warning.startswith("1 row whose prompt is tokenized differently alone")
     assert 'rows.jsonl:2: the prompt ends in "Say: "' in warning and "move the white" in warning
-    assert data.TokenCache(old).digest == data.TokenCache(new["cache"]).digest
     with pytest.raises(data.DataError, match="prompt-boundary"):
         data.build(recipe | {"strict": True})

@@ -62,30 +62,25 @@ def test_a_folder_gives_one_split_and_names_the_rest(tmp_path, option, chosen, l
         assert read(source, strict=True)[0] == chosen
 
 
-def test_an_earlier_run_keeps_all_its_files(tmp_path):
+def test_a_missing_split_is_named(tmp_path):
     folder_with(tmp_path, "train.jsonl test.jsonl")
-    assert (
-        read(f"{tmp_path}#split=train", recipe_version="2", strict=True)[0]
-        == "test.jsonl train.jsonl"
-    )
     with pytest.raises(data.DataError, match="no split validation"):
         read(f"{tmp_path}#split=validation")
 
 
 @pytest.mark.parametrize(
-    ("names", "in_version_3", "in_version_4"),
+    ("names", "wanted"),
     [
-        ("test valid", "test valid", "test valid"),
-        ("train valid", "train", "valid"),
-        ("more valid", "more", "valid"),
-        ("more strength_training", "strength_training", "more strength_training"),
+        ("test valid", "test valid"),
+        ("train valid", "valid"),
+        ("more valid", "valid"),
+        ("more strength_training", "more strength_training"),
     ],
 )
-def test_held_out_data_does_not_ask_for_a_train_split(names, in_version_3, in_version_4):
+def test_held_out_data_does_not_ask_for_a_train_split(names, wanted):
     files = [f"{name}.jsonl" for name in names.split()]
-    for version, wanted in ((3, in_version_3), (4, in_version_4)):
-        chosen = data.choose_split(files, "", "", False, held_out=True, recipe_version=version)[1]
-        assert chosen == [f"{name}.jsonl" for name in wanted.split()]
+    chosen = data.choose_split(files, "", "", False, held_out=True)[1]
+    assert chosen == [f"{name}.jsonl" for name in wanted.split()]
 
 
 def test_a_node_that_gets_only_the_chosen_files_reads_them_all():
@@ -97,7 +92,7 @@ def test_a_node_that_gets_only_the_chosen_files_reads_them_all():
             {"/".join(rng.choices(words, k=rng.randint(1, 3))) + rng.choice(ends) for _ in range(4)}
         )
         how = rng.choice(["", "train", "test"]), "", rng.random() < 0.5
-        how += rng.random() < 0.3, rng.choice([3, 4])  # Held out, and the recipe version.
+        how += (rng.random() < 0.3,)  # Held out.
         try:
             _, chosen, others, unassigned = data.choose_split(names, *how)
         except data.DataError:
@@ -136,7 +131,3 @@ def test_the_check_says_how_files_and_answers_are_read(tmp_path):
         assert text in warnings
     ids, _ = data.TokenCache(data.build(recipe | {"data_format": "alpaca"})).row(0)
     assert 'assistant\n{"b":1.0,"a":["\\"é"]}<|im_end|>' in tokenizer.decode(ids)
-    with pytest.raises(data.DataError, match="rule schema dropped every row"):
-        data.build(
-            recipe | {"data": f"{folder}/train.jsonl#rows=1", "recipe_version": "2", "max_rows": 1}
-        )

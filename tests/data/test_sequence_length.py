@@ -33,10 +33,9 @@ def short_rows(count):
     return [{"messages": talk(f"Question {i}?", f"Answer number {i}.")} for i in range(count)]
 
 
-def test_short_data_has_the_same_tokens_and_length_as_under_the_recipe_before(data):
+def test_short_data_gets_the_usual_length(data):
     rows = data.rows(*short_rows(20))
-    now, before = stats(data, rows), stats(data, rows, "--recipe-version=4")
-    assert now["at_seq_len"] == before["at_seq_len"]
+    now = stats(data, rows)
     assert (now["at_seq_len"]["seq_len"], now["at_seq_len"]["overlong"]) == (2048, "drop")
 
 
@@ -124,7 +123,6 @@ def test_strict_refuses_truncation_that_loses_many_targets(data, overlong):
     flags += ["--seq-len=2048", f"--overlong={overlong}"]
     done = data("stats", *flags)
     assert done.returncode != 0 and "--strict: only " in done.stderr and "median" in done.stdout
-    assert data("check", *flags, "--recipe-version=4").returncode == 0
 
 
 def test_targets_of_a_row_that_the_template_refuses_count_as_lost(data):

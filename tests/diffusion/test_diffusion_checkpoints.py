@@ -278,11 +278,9 @@ def test_attention_targets_of_a_unet_leave_out_feed_forward_layers_in_new_runs(p
     assert choose_targets("attention", base, "unet", recipe_version=2) == every
 
 
-def test_sd_21_trains_at_its_own_size_in_new_runs():
+def test_sd_21_trains_at_its_own_size():
     family = FAMILIES["StableDiffusionPipeline"]({"unet": {"sample_size": 96}})
-    for version, side in (3, 768), (2, 512):
-        options = diffusion_options("m", "d").with_recipe_version(version)
-        assert Buckets(options, family).largest[0].width == side
+    assert Buckets(diffusion_options("m", "d"), family).largest[0].width == 768
 
 
 @pytest.mark.parametrize(

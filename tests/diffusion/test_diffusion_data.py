@@ -129,9 +129,9 @@ def test_any_table_gives_rows_or_a_clear_error(tmp_path_factory, suffix, text):
     path = tmp_path_factory.getbasetemp() / f"fuzzed{suffix}"
     path.write_text(text)
     try:
-        assert all(isinstance(row, dict | str) for _, row in tables.read_rows(path))
+        assert all(isinstance(row, dict | str) for _, row in tables.read_table(path, [], []))
     except YetoError as error:
-        assert (error.code, error.where) == ("E_DATA", str(path))
+        assert error.code == "E_DATA" and path.name in error.text()
 
 
 def test_damaged_media_gives_a_picture_or_a_named_problem(tmp_path):

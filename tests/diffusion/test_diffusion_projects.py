@@ -51,10 +51,10 @@ def roles(examples):
 
 @pytest.fixture
 def load(pipelines):
-    """As `read`, but without a size flag, and for any recipe version."""
+    """As `read`, but without a size flag."""
 
-    def examples_of(place, *flags, model="sd15", version=4):
-        options = diffusion_options(pipelines(model), place, *flags).with_recipe_version(version)
+    def examples_of(place, *flags, model="sd15"):
+        options = diffusion_options(pipelines(model), place, *flags)
         return Examples(options, open_pipeline(Choice.of(options), fetch_weights=False))
 
     return examples_of
@@ -81,8 +81,6 @@ def test_folders_are_skipped_and_repeated_as_in_kohya(load, tmp_path):
     assert roles(found) == {f"{f}/a.png": ("x", repeats, None) for f, repeats in trained.items()}
     (note,) = found.warnings()
     assert sorted(note.split("as in kohya (4): ")[1].split(";")[0].split(", ")) == skipped
-    before = roles(load(tmp_path, "--resolution=32", "--strict", version=3))
-    assert len(before) == 8 and before["img/05_side/a.png"][1] == 1
 
 
 @pytest.mark.parametrize("folders", [["05_side"], ["2024_trip", "5_dog"], ["old", "img/5_dog"]])
@@ -302,18 +300,13 @@ def test_one_split_and_one_table_count_but_a_resumed_run_keeps_its_data(load, tm
     row, phone = load(tmp_path, *flags).training
     assert row.entry.caption == "new" and distance(phone.frames()[0], picture(7)) < 6
     assert list(captions(load(f"{tmp_path}#split=test", *flags))) == ["test/2.png"]
-    assert list(captions(load(tmp_path, *flags, version=2))) == [
-        "train/a.csv:2 (train/1.png)", "train/metadata.csv:2 (train/1.png)", "test/2.png",
-        "train/mask/1.png",
-    ]  # fmt: skip
 
 
 def test_a_topic_is_no_split_and_held_out_images_need_no_train_split(load, tmp_path):
     write(tmp_path, "a/strength_training/1.png", "a/yoga/2.png", "b/val/3.png", "b/test/4.png")
     flags = "--resolution=64", "--instance-prompt=x", f"--val-data={tmp_path}/b"
-    for version, trained in ((3, 1), (4, 2)):
-        examples = load(tmp_path / "a", *flags, version=version)
-        assert (len(examples.training), len(examples.heldout)) == (trained, 2)
+    examples = load(tmp_path / "a", *flags)
+    assert (len(examples.training), len(examples.heldout)) == (2, 2)
 
 
 def test_several_control_images_keep_their_order(read, tmp_path):
@@ -468,13 +461,11 @@ def test_hdr_clips_are_tone_mapped_except_in_a_resumed_run(load, tmp_path, trans
         stream.width, stream.height, stream.pix_fmt = 64, 64, "yuv420p10le"
         container.mux([*stream.encode(frame), *stream.encode()])
     flags = tmp_path, "--resolution=64", "--instance-prompt=x"
-    now, before = (load(*flags, model="wan21", version=n).training[0] for n in (3, 2))
+    now = load(*flags, model="wan21").training[0]
     gray = 255 * (26 / 203) ** (1 / 2.4)
     assert np.asarray(now.frames()[0], int)[8, 8::16, 1] == pytest.approx(
         [0, gray, 244, 254], abs=3
     )
-    assert before.frames()[0].getpixel((40, 8))[1] == pytest.approx(255 * signals[1], abs=3)
-    assert now.pixels_key != before.pixels_key
 
 
 @pytest.mark.parametrize("name", ["a.webp", "a.png"])

@@ -130,7 +130,7 @@ def test_a_wrong_command_in_a_page_is_found(tmp_path: Path) -> None:
     page.write_text(f"```console\n$ {command}\n```\n")
     (words,) = yeto_commands(page)
     errors = " ".join(parse_errors(words, tmp_path))
-    assert "--standby-head is not in this build" in errors and "no flag --lora-rnk" in errors
+    assert "no flag --standby-head" in errors and "no flag --lora-rnk" in errors
     assert 'unknown cloud "awz"' in errors
 
 

@@ -193,11 +193,6 @@ def test_the_last_version_may_be_the_best(lab: Lab, judged: tuple[str, str]) -> 
     assert rows[-1]["when"] == "after" and best["score"]["eval_loss"] == rows[-1]["loss"]
 
 
-def test_flags_of_later_builds_are_named(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(flags(lab.model, lab.rows, lab.out, "--loss-function=custom:a.py:f")) == 64
-    assert "--loss-function is not in this build" in capsys.readouterr().err
-
-
 OWN_CODE = """
 from transformers import LlamaConfig, LlamaForCausalLM
 class OwnConfig(LlamaConfig):

@@ -100,7 +100,6 @@ def test_a_value_of_the_wrong_type_is_refused(flag: str, value: str) -> None:
         (["--overlong", "cut"], "E_USAGE"),
         (["--seq-len"], "E_USAGE"),
         (["--optimizer", "lion"], "E_NOT_IN_BUILD"),
-        (["--loss-function", "x"], "E_NOT_IN_BUILD"),
     ],
 )
 def test_flags_that_cannot_stand_are_refused(flags: list[str], code: str) -> None:

@@ -136,19 +136,6 @@ def test_a_head_with_more_memory_costs_more(model: str) -> None:
     assert answer(*line, "--tuning=full", "--head-cost=1")["head_cost_per_hour"] == 1
 
 
-def test_the_simulator_assumes_what_the_planner_does(model: str) -> None:
-    home = Path(os.environ["YETO_HOME"])
-    home.mkdir()
-    (home / "efficiency.json").write_text('{"link_internet_bit_s": 2e7, "provision_s": 100}')
-    known = answer("--model", model, "--gpu=aws:1xl4")["constants"]
-    restart = known["detect_s"] + known["provision_s"] + known["setup_s"]
-    line = ["sim", "--params=40M", "--learners=3", "--mtbf=20m"]
-    told = [f"--link=20Mbit,{known['rtt_internet_s']}s", f"--restart={restart}s"]
-    assumed = yeto(*line)
-    assert assumed.returncode == 0 and assumed.stdout == yeto(*line, *told).stdout
-    assert assumed.stdout != yeto(*line, "--restart=1s").stdout
-
-
 @pytest.mark.parametrize(("name", "islands"), [("laptop", 2), ("lab", 2), ("budget", 2)])
 def test_the_examples_can_be_planned(model: str, name: str, islands: int) -> None:
     file = GOLDEN.parent.parent / "examples" / "fleet" / f"{name}.yaml"

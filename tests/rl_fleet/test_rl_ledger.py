@@ -211,7 +211,7 @@ def test_a_length_reward_does_not_defeat_a_named_filter(algorithm):
 
 @pytest.mark.parametrize(
     "flag",
-    ["--recipe-version=3", "--rl-algorithm=ppo", "--teacher=t", "--rl-prompt-sampling=uniform"],
+    ["--rl-algorithm=ppo", "--teacher=t", "--rl-prompt-sampling=uniform"],
 )
 def test_sampling_stays_uniform(flag):
     options = options_of(flag)
@@ -292,7 +292,6 @@ def test_a_rare_penalty_does_not_move_the_limit_reward(right, wrong):
     request = Request("id", "worker", 0, True, limit_rewards=run.ledger.heldout_limit_rewards())
     result = summarize(request, 0, [policy(1)], ["test"])
     assert result.components["environment/limit_reward"] == wrong
-    assert limit_rewards(Run(policy, "--recipe-version=4").round()) == [-10] * 4
 
 
 @pytest.mark.parametrize("right", [0, 1])
@@ -333,14 +332,12 @@ def test_earlier_scores_follow_the_limit_reward_of_each_task():
     assert counts.rewards == [-1.75] * 3
 
 
-@pytest.mark.parametrize(
-    ("math", "version", "drawn_less"), [(0, 5, False), (1, 5, True), (0, 4, True)]
-)
-def test_only_the_pass_function_solves_prompts_and_the_task(math, version, drawn_less):
+@pytest.mark.parametrize("math", [0, 1])
+def test_only_the_pass_function_solves_prompts_and_the_task(math):
     episode = Episode([], "stop", math + 1.0, {"math": math, "format": 1})
-    run = Run(lambda position: [episode] * 2, *MATH_AND_FORMAT, f"--recipe-version={version}")
+    run = Run(lambda position: [episode] * 2, *MATH_AND_FORMAT)
     rounds = [run.round().statistics for _ in range(16)]
-    assert any(one.undrawn_prompts for one in rounds) == drawn_less
+    assert any(one.undrawn_prompts for one in rounds) == bool(math)
     assert {one.pass_rate for one in rounds} == {math}
     for is_filtered in (False, True):
         assert run.ledger.passes.is_solved(episode.reward, is_filtered) == bool(math)

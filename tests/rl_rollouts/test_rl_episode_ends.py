@@ -6,7 +6,6 @@ import ssl
 import threading
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from types import SimpleNamespace
 
 import aiohttp
@@ -16,7 +15,6 @@ import pytest
 from shared.combinations import slow_except
 from shared.rl.rl_agent_fixtures import QUESTION, ScriptedEngine, agent_options, make_chat
 
-from yeto._core.flags import recipe_has
 from yeto.learner.process import outage
 from yeto.rl.agents import open_agent, server
 from yeto.rl.ports import Generation, Sampling
@@ -356,25 +354,3 @@ def test_the_guard_blames_only_what_the_policy_did(monkeypatch, recover_seconds,
 
     assert asyncio.run(EpisodeGuard(play_all).run([0, 1], has_trained=False)) == expected
     assert left == [[], []]
-
-
-@streams
-def test_an_old_recipe_discards_a_dropped_reply_that_is_asked_for_again(play, engine, stream):
-    async def agent(url):
-        with suppress(TimeoutError):
-            await time_out(engine, ask(url, stream=stream))
-        engine.on_wait = engine.released.set
-        return {"text": await ask(url, stream=not stream)}
-
-    episode = play(agent, engine, rl_max_turns=1, recipe_has=partial(recipe_has, 3))
-    assert (episode.finish, trained(episode)) == ("stop", [episode.metadata["text"]])
-
-
-def test_an_old_recipe_does_not_train_a_reply_that_the_agent_never_got(play, engine):
-    async def agent(url):
-        with suppress(TimeoutError):
-            await time_out(engine, ask(url))
-        await ask(url, messages=[{"role": "user", "content": "Be brief."}])
-
-    episode = play(agent, engine, rl_max_turns=1, recipe_has=partial(recipe_has, 3))
-    assert (episode.finish, trained(episode)) == ("stop", ["short"])

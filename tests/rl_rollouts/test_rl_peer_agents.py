@@ -20,6 +20,8 @@ from shared.rl.rl_runs import lab, rl  # noqa: F401
 from yeto.errors import YetoError
 from yeto.learner.options import parse
 from yeto.rl.agents import check_agent, open_agent
+from yeto.rl.agents.apis._generate import Generate
+from yeto.rl.agents.recorder import Turn
 from yeto.rl.environments import Environment
 from yeto.rl.ports import Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
@@ -177,6 +179,26 @@ def trained_text(chat, episode):
 def seen_by_reward(function, episode):
     sample = conventions.Sample("", episode.text, {}, episode.messages, episode.metadata)
     return conventions.adapt("reward", function, {})[1]([sample], {})
+
+
+def test_the_next_turn_of_a_generate_function_may_have_any_id_of_the_vocabulary(chat):
+    size, stored = len(chat.tokenizer.backend.get_vocab()), {}
+
+    def ask(ids):
+        return Generate(chat, size, {"input_ids": ids}, stored)
+
+    def answer(ids):
+        exchange = ask([1])
+        turn = Turn(exchange.request, "", [1], None)
+        turn.new.extend(ids, [0.0] * len(ids), ())
+        exchange.response(turn)
+
+    answer([2])
+    assert ask([size - 1]).request.ids == [size - 1]
+    with pytest.raises(YetoError, match="token ids below"):
+        ask([size])
+    answer([size + 3])  # A model with padded embeddings can sample this.
+    assert ask([1, size + 3]).request.ids == [1, size + 3]
 
 
 def test_verl_tools_get_their_config_and_row_and_stay_out_of_the_loss(chat):
@@ -430,17 +452,3 @@ def test_a_launch_with_the_default_length_trains(rl, name):  # noqa: F811
     assert run.rounds()[0]["rl"]["mismatch"] < 1e-4 and run.rounds()[0]["rl"]["dropped"] == 0
     assert '"600"' in (run.folder / "run.json").read_text()
     assert (run.output / "adapter_model.safetensors").exists()
-
-
-@pytest.mark.slow(reason="two whole runs")
-def test_a_run_that_continues_an_older_one_keeps_its_default_length(rl):  # noqa: F811
-    write_files(rl.lab.folder)
-    model = make_model(rl.lab.folder / "chat-model", "qwen", max_position_embeddings=8192)
-    flags = "--model", model, "--data=prompts.jsonl", "--reward-function=peer_loop.reward"
-    flags += *generate_flags("ids"), "--rl-env-arg=turn_tokens=6"
-    old = rl.start("old", *flags, "--total-steps=1", "--recipe-version=4", group=(2, 4))
-    old.expect_end("SUCCEEDED")
-    resume = f"--resume-from={old.output}", "--allow-weights-only"
-    new = rl.start("new", *flags, "--total-steps=1", *resume, group=(2, 4))
-    new.expect_end("SUCCEEDED")
-    assert new.json("run.json")["flags"]["rollout-max-response-len"]["value"] == 512

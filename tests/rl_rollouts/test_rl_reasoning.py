@@ -202,6 +202,6 @@ def test_an_unknown_format_is_named(template):
     with pytest.raises(YetoError, match="unknown format.*end_thought.*math"):
         run.check()
     assert "<|end_thought|>" in check_reasoning(Run().options, chat)
-    for flag in ("--recipe-version=3", "--run-dir=stored", "--resume-from=snapshot"):
+    for flag in ("--run-dir=stored", "--resume-from=snapshot"):
         assert "<|end_thought|>" in check_reasoning(Run(names=["math"], flags=[flag]).options, chat)
     assert sample_with(chat, f"1<|end_thought|>2{END}").tagged_response == "1<|end_thought|>2"

@@ -147,7 +147,6 @@ def test_launch_names_prompts_that_lack_the_name_of_the_tested_function(warnings
         ([{"role": "user", "content": "Sum."}], ["--reward-function=code:2"], 1),
         ("Finish\ndef add(a, b):", ["--reward-function=code"], 1),
         ("Sum.", ["--reward-function=math"], 0),
-        ("Sum.", ["--reward-function=code", "--recipe-version=4"], 0),
     ],
 )
 def test_the_policy_sees_the_starter_code_once(tmp_path, prompt, flags, count):

@@ -420,8 +420,6 @@ def test_an_episode_at_a_limit_is_scored_and_a_failed_one_is_dropped():
         run.episode("9", finish="abandoned"),
     ]
     assert run.rewards(*episodes) == [-1, -1, 0.5, None, -0.75, -1]
-    old = Run(names=[], flags=["--rl-env=a:B", "--rl-limit-reward=-1", "--recipe-version=3"])
-    assert old.rewards(*episodes) == [-1, -1, 0.5, None, 0.25, -1]
     for flags, reward in ((["--rl-env=a:B"], 0), ([], 1)):
         run = Run(names=["regex:9"], flags=[*flags, "--rl-limit-reward=-1"])
         assert run.rewards(episodes[1]) == [reward]

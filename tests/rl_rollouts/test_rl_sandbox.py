@@ -59,6 +59,7 @@ for _ in range({}):
         ("bytes(2**30)", "failed", "MemoryError"),
         ("import os; os.fork()", "failed", "PermissionError"),
         ("import subprocess, sys; subprocess.run([sys.executable, '-V'])", "failed", "Permission"),
+        ("import ctypes; ctypes.string_at(0)", "failed", ""),  # It dies by a signal.
         (RECURSES, "passed", ""),
         (THREADS.format(4, 0), "passed", ""),
         (THREADS.format(70, 30), "threads", ""),

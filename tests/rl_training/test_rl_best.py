@@ -2,9 +2,9 @@
 """Which version is kept as the best when only training rewards are known."""
 
 import json
-from types import SimpleNamespace
 
 import pytest
+from shared.rl.rl_prompt_fixtures import rl_options
 
 from yeto.learner.ranks import Ranks
 from yeto.rl.rounds.best import BestPolicy
@@ -18,7 +18,7 @@ def save(folder, rounds):
 
 @pytest.mark.parametrize(("last", "kept"), [(0.45, 10), (0.1, 5)], ids=["noise", "collapse"])
 def test_a_higher_mean_wins_unless_its_last_round_collapsed(tmp_path, last, kept):
-    options = SimpleNamespace(tuning="lora", out_dir=tmp_path, rl_max_policy_age=0)
+    options = rl_options("d", "--out-dir", tmp_path, "--rl-max-policy-age=0")
     best = BestPolicy(options, Ranks(), False, lambda folder: save(folder, 5))
     best.before_update(5, [0.5] * 5, leads=True)
     best.finish(save(tmp_path / "final", 10), None, [0.5] * 5 + [0.6, 0.8, 0.6, 0.8, last])
@@ -28,7 +28,7 @@ def test_a_higher_mean_wins_unless_its_last_round_collapsed(tmp_path, last, kept
 
 @pytest.mark.parametrize(("own_reward", "kept"), [(0.8, 10), (0.0, 5)])
 def test_a_version_is_kept_only_after_its_own_samples(tmp_path, own_reward, kept):
-    options = SimpleNamespace(tuning="lora", out_dir=tmp_path, rl_max_policy_age=2)
+    options = rl_options("d", "--out-dir", tmp_path, "--rl-max-policy-age=2")
     best = BestPolicy(options, Ranks(), False, lambda folder: save(folder, int(folder.name)))
     rewards = [0.5] * 6 + [0.8] * 6 + [own_reward]
     for version in range(len(rewards)):
@@ -38,7 +38,7 @@ def test_a_version_is_kept_only_after_its_own_samples(tmp_path, own_reward, kept
 
 
 def test_a_version_that_stalled_is_replaced_once_the_limit_reward_is_known(tmp_path):
-    options = SimpleNamespace(tuning="lora", out_dir=tmp_path, rl_max_policy_age=0)
+    options = rl_options("d", "--out-dir", tmp_path, "--rl-max-policy-age=0")
     for version, reward, lowest, share in ((5, 0, 0, 1), (10, -1, -5, 0)):
         best = BestPolicy(options, Ranks(), False, lambda folder: save(folder, int(folder.name)))
         scale = {"lowest": lowest, "share": share, "earned": 0}

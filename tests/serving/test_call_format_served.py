@@ -36,7 +36,7 @@ def test_the_result_has_the_prompts_of_training_and_llama_cpp_parses_its_calls(t
     result = train(base, data, tmp_path / "result", *flags)
     gguf = merge(result, tmp_path / "merged", "--gguf=f16")["gguf"]
 
-    options = TextOptions(standard_tool_calls=True, template_args={"enable_thinking": False})
+    options = TextOptions(template_args={"enable_thinking": False})
     normalised = [MESSAGES[0], MESSAGES[1] | {"content": "", "tool_calls": [CALL]}, *MESSAGES[2:]]
     (trained,) = Encoder(open_tokenizer(str(base)), options).encode([chat(normalised, TOOLS)])
     ((ids, spans),) = trained.samples

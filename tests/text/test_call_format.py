@@ -9,8 +9,10 @@ from shared.models.chat_fixtures import make_tokenizer, talk
 
 from yeto._core import data
 from yeto.text._call_format import inner_template
+from yeto.text.choice import Templates
 from yeto.text.sample import Encoder, TextOptions
 from yeto.text.selftest import TALKS, TOOLS
+from yeto.text.template import TemplateOptions
 
 WITHOUT_CALLS = ["chatml", "chatml-tag", "gemma", "llama3", "qwen3", "smollm2", "strict"]
 
@@ -57,8 +59,15 @@ def as_clients_send(message):
     return message | {"content": message["content"] or None, "tool_calls": made}
 
 
+def without_call_format(shape):
+    made = encoder(shape)
+    made = Encoder(made.tokenizer, made.options)
+    made.templates = Templates(made.tokenizer, TemplateOptions())
+    return made
+
+
 def test_calls_stand_within_the_turn_markers_of_the_template():
-    made = encoder("smollm2", standard_tool_calls=True)
+    made = encoder("smollm2")
     sample = one(made, TALKS["two tools at once"])
     assert turns(made, sample) == [
         '<tool_call>\n{"name": "distance", "arguments": {"place": "harbour"}}\n</tool_call>\n'
@@ -76,7 +85,7 @@ def test_calls_stand_within_the_turn_markers_of_the_template():
 
 @pytest.mark.parametrize("shape", WITHOUT_CALLS)
 def test_transformers_renders_requests_as_training_did(shape):
-    made, tokenizer = encoder(shape, standard_tool_calls=True), make_tokenizer(shape)
+    made, tokenizer = encoder(shape), make_tokenizer(shape)
     plain = tokenizer.apply_chat_template(TALKS["two turns"])["input_ids"]
     source = made.templates.tool_source
     assert inner_template(source) == tokenizer.chat_template
@@ -90,7 +99,7 @@ def test_transformers_renders_requests_as_training_did(shape):
 
 @pytest.mark.parametrize("shape", ALL)
 def test_nothing_of_an_irregular_log_is_lost(shape):
-    made = encoder(shape, standard_tool_calls=True)
+    made = encoder(shape)
     sample = one(made, LOG)
     text, trained = decoded(made, sample.ids), "".join(turns(made, sample))
     for message in LOG:
@@ -102,7 +111,7 @@ def test_nothing_of_an_irregular_log_is_lost(shape):
 
 
 def test_parallel_calls_become_rounds_with_their_own_results():
-    made = encoder("llama", standard_tool_calls=True)
+    made = encoder("llama")
     (found,) = made.encode([chat(LOG, TOOLS)])
     text = decoded(made, found.samples[0].ids)
     places = [text.index(word) for word in ('"Bonn"', "to Bonn", '"Köln"', "to Köln")]
@@ -117,7 +126,7 @@ def test_the_parts_of_a_rewritten_log_train_every_call_once(shape):
     for pair in places:
         messages += [says("assistant", "Wait."), calls("", *pair), *map(result, pair)]
     messages.append(says("assistant", "Far."))
-    made = encoder(shape, standard_tool_calls=True, parts_cutoff=2500)
+    made = encoder(shape, parts_cutoff=2500)
     (found,) = made.encode([chat(messages, TOOLS)])
     trained = "".join(text for sample in found.samples for text in turns(made, sample))
     assert len(found.samples) > 1
@@ -125,7 +134,7 @@ def test_the_parts_of_a_rewritten_log_train_every_call_once(shape):
 
 
 def test_an_answer_that_is_context_is_not_joined_to_a_trained_one():
-    made = encoder("gemma", standard_tool_calls=True)
+    made = encoder("gemma")
     messages = [*talk("How far?"), says("assistant", "Wrong.") | {"train": False}, calls("", "Ulm")]
     (found,) = made.encode([chat(messages, TOOLS)])
     assert found.dropped[0] == "template"
@@ -134,18 +143,21 @@ def test_an_answer_that_is_context_is_not_joined_to_a_trained_one():
 @pytest.mark.parametrize("shape", ALL)
 def test_rows_without_tools_are_unchanged(shape):
     rows = [chat(TALKS["system"]), chat(TALKS["reasoning"]), chat(LOG[:5])]
-    assert encoder(shape, standard_tool_calls=True).encode(rows) == encoder(shape).encode(rows)
+    assert encoder(shape).encode(rows) == without_call_format(shape).encode(rows)
 
 
 def test_a_template_with_calls_keeps_its_format():
     rows = [chat(TALKS[name], TOOLS) for name in ("tool round", "two tools at once")]
-    made = encoder("qwen", standard_tool_calls=True)
-    assert made.encode(rows) == encoder("qwen").encode(rows) and not made.templates.tool_source
+    made = encoder("qwen")
+    assert (
+        made.encode(rows) == without_call_format("qwen").encode(rows)
+        and not made.templates.tool_source
+    )
 
 
 @pytest.mark.parametrize("flag", [None, "chatml"])
 def test_a_result_trains_on_with_the_same_tokens(flag):
-    options = TextOptions(standard_tool_calls=True, chat_template=flag)
+    options = TextOptions(chat_template=flag)
     first = Encoder(text_tokenizer("smollm2"), options)
     second = Encoder(text_tokenizer("smollm2", first.templates.tool_source), options)
     assert second.templates.tool_source == first.templates.tool_source
@@ -153,7 +165,7 @@ def test_a_result_trains_on_with_the_same_tokens(flag):
     assert one(second, LOG) == one(first, LOG)
 
 
-def test_the_check_names_the_format_and_older_recipes_the_remedy(tmp_path):
+def test_the_check_names_the_format_and_conventions_the_remedy(tmp_path):
     make_tokenizer("smollm2").save_pretrained(tmp_path / "model")
     row = {"messages": list(map(as_clients_send, TALKS["tool round"])), "tools": TOOLS}
     (tmp_path / "rows.jsonl").write_text(json.dumps(row) + "\n")
@@ -161,5 +173,5 @@ def test_the_check_names_the_format_and_older_recipes_the_remedy(tmp_path):
     recipe |= {"cache_dir": str(tmp_path / "cache"), "val_rows": 0}
     (warning,) = json.loads(data.summary(recipe | {"strict": True}))["warnings"]
     assert "Hermes format" in warning
-    with pytest.raises(data.DataError, match="use --recipe-version 5"):
-        data.build(recipe | {"recipe_version": "4"})
+    with pytest.raises(data.DataError, match="remove --conventions"):
+        data.build(recipe | {"conventions": "axolotl"})

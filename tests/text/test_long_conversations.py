@@ -38,7 +38,7 @@ def compare_with_the_exact_method(made, seeds):
 
 @pytest.mark.parametrize("shape", ALL)
 def test_masks_equal_those_of_the_exact_method(shape):
-    assert compare_with_the_exact_method(encoder(shape, standard_tool_calls=True), range(10)) >= 5
+    assert compare_with_the_exact_method(encoder(shape), range(10)) >= 5
 
 
 @pytest.mark.slow(reason="installs TRL for its copies of published templates")
@@ -57,13 +57,13 @@ def test_masks_equal_those_of_the_exact_method(shape):
 )
 def test_masks_of_published_templates_equal_those_of_the_exact_method(name, shape):
     source = (install("trl") / "trl" / "chat_templates" / f"{name}.jinja").read_text()
-    made = Encoder(text_tokenizer(shape, source), TextOptions(standard_tool_calls=True))
+    made = Encoder(text_tokenizer(shape, source), TextOptions())
     assert compare_with_the_exact_method(made, range(100)) >= 50
 
 
 @pytest.mark.parametrize("shape", ["qwen", "glm", "oss", "mistral"])
 def test_turns_that_differ_from_inference_are_counted_alike(shape):
-    template = encoder(shape, standard_tool_calls=True).template
+    template = encoder(shape).template
     for seed in range(4):
         messages, _ = template.turn_rewrite.apply(conversation(seed, 7, odd=0), "assistant")
         trained = trained_turns(messages, "assistant")
@@ -103,9 +103,7 @@ def test_a_turn_that_only_probing_finds_is_trained():
         *talk("", "No.", "So?", "Go.")[1:],
     ]
     rows = [chat(messages, TOOLS)]
-    (before,) = Encoder(text_tokenizer("chatml", source), TextOptions()).encode(rows)
-    assert before.dropped[0] == "mask"
-    made = Encoder(text_tokenizer("chatml", source), TextOptions(standard_tool_calls=True))
+    made = Encoder(text_tokenizer("chatml", source), TextOptions())
     called, *answers = turns(made, made.encode(rows)[0].samples[0])
     assert "Ulm" in called and answers == ["No.<|im_end|>", "Go.<|im_end|>"]
 
@@ -116,7 +114,7 @@ def test_a_turn_that_only_probing_finds_is_trained():
     + [("qwen", "all")],
 )
 def test_the_rendered_messages_grow_linearly(shape, train_on, monkeypatch):
-    made = encoder(shape, standard_tool_calls=True, train_on=train_on)
+    made = encoder(shape, train_on=train_on)
     made.encode([chat(conversation(0, 7, odd=0), TOOLS)])
     sizes = []
     text = Renderer.text

@@ -39,7 +39,7 @@ def is_noted(encoder, row, prompt_ids):
 
 
 def test_completions(tokenizer):
-    encoder = Encoder(adopt(tokenizer), TextOptions(check_prompt_boundary=True))
+    encoder = Encoder(adopt(tokenizer), TextOptions())
     verdicts = set()
     for ending, answer in product(ENDINGS, ANSWERS):
         row = {"kind": "completion", "prompt": f"the mood{ending}", "completion": answer}
@@ -54,7 +54,7 @@ def test_conversations(tokenizer):
     verdicts = set()
     for template in templates:
         tokenizer.chat_template = template
-        encoder = Encoder(adopt(tokenizer), TextOptions(check_prompt_boundary=True))
+        encoder = Encoder(adopt(tokenizer), TextOptions())
         prompt = tokenizer.apply_chat_template(talk("mood"), add_generation_prompt=True).input_ids
         verdicts |= {is_noted(encoder, chat(talk("mood", one)), prompt) for one in ANSWERS}
     assert verdicts == {True, False}

@@ -61,8 +61,6 @@ def test_a_turn_is_trained_past_a_wrapper_up_to_its_end_token(mode, gap, eos):
     assert sample.ids == reference(tokenizer, messages)
     assert turns(made, sample) == [f"{answer}<|said|>{gap}<|im_end|>" for answer in "bd"]
     assert made.template.stop_ids == set(tokenizer.convert_tokens_to_ids([eos, "<|im_end|>"]))
-    old = Encoder(adopt(tokenizer), TextOptions(first_release=True))
-    assert turns(old, single(old, chat(messages))[1])[0] == "b<|said|>"
 
 
 # -- reasoning -----------------------------------------------------------------------------------
@@ -168,9 +166,6 @@ def test_what_a_template_leaves_out_is_noted_for_that_row_only(source, row, name
         ((rule, text),) = affected.notes
         assert rule == "template-omits" and named in text and affected.samples
         assert not whole.notes
-    old = with_template(source, train_on="all", first_release=True)
-    result, sample = single(old, chat(row["messages"], row.get("tools")))
-    assert not result.notes and sample.ids == affected.samples[0].ids
 
 
 @pytest.mark.parametrize("shape", ["qwen", "glm", "llama", "mistral"])
@@ -206,9 +201,9 @@ def test_rows_with_tools_get_the_template_that_transformers_chooses(as_files, tm
         result, sample = single(made, chat(messages, tools))
         assert sample.ids == reference(theirs, messages, tools=tools) and not result.notes
     assert turns(made, single(made, chat(CALLING, TOOLS))[1])[0].startswith("<call>weather")
-    for options in (TextOptions(chat_template=CHATML), TextOptions(first_release=True)):
-        plain = Encoder(made.tokenizer, options)
-        assert single(plain, chat(talk("q", "a"), TOOLS))[1] == sample
+    plain = Encoder(made.tokenizer, TextOptions(chat_template=CHATML))
+    assert "<call>" not in plain.templates.default.source
+    assert single(plain, chat(talk("q", "a")))[1] == sample
 
 
 def test_a_template_that_loops_over_the_tools_can_be_given():
@@ -268,9 +263,8 @@ def test_spelled_tokens_are_split_as_transformers_splits_them_and_a_flag_allows_
     _, sample = single(encoder("chatml"), chat(messages))
     wanted = tokenizer("user\n" + messages[0]["content"], split_special_tokens=True)["input_ids"]
     assert sample.ids[1 : len(wanted) + 2] == [*wanted, tokenizer.eos_token_id]
-    for option in ("allow_special_tokens", "first_release"):
-        result, sample = single(encoder("chatml", **{option: True}), chat(messages))
-        assert sample.ids == reference(tokenizer, messages) and not result.notes
+    result, sample = single(encoder("chatml", allow_special_tokens=True), chat(messages))
+    assert sample.ids == reference(tokenizer, messages) and not result.notes
 
 
 @pytest.mark.parametrize(

@@ -292,12 +292,8 @@ def test_a_header_token_that_reaches_into_the_answer_is_trained() -> None:
     # The line break of the header and the first one of the answer are one token.
     row = chat(talk("a", "\n\nb"))
     made = encoder("chatml")
-    result, sample = single(made, row)
-    assert result.straddling == 0
+    _, sample = single(made, row)
     assert turns(made, sample) == ["\n\n\nb<|im_end|>"]
-    result, sample = single(encoder("chatml", first_release=True), row)
-    assert result.straddling == 1
-    assert turns(made, sample) == ["\nb<|im_end|>"]
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from yeto.text._splitting import Splitter, fit_prompt, text_of
 
 
 def encode(shape, row, **options):
-    made = encoder(shape, standard_tool_calls=True, count_dropped_targets=True, **options)
+    made = encoder(shape, **options)
     (result,) = made.encode([row])
     assert result.dropped is None, result.dropped
     return made, result

@@ -98,7 +98,6 @@ class Reply:
                 **row,
                 "samples": samples,
                 "differing": self.take("I"),
-                "straddling": self.take("I"),
             }
         assert self.place == len(self.body)
 
@@ -127,7 +126,7 @@ def test_a_batch_is_answered_in_order_with_what_the_encoder_finds(folder: Path) 
         assert got["notes"] == result.notes and got.get("dropped") == result.dropped
         if result.dropped is None:
             assert got["samples"] == [(s.ids, [tuple(x) for x in s.spans]) for s in result.samples]
-            assert (got["differing"], got["straddling"]) == (result.differing, result.straddling)
+            assert got["differing"] == result.differing
     assert answers[0][1]["dropped"][0] == "empty-answer"
     assert answers[2] == [answers[0][2]]
 

@@ -137,11 +137,10 @@ def test_placeholders_and_blank_images_are_read_or_named(read):
 
 
 @VARIANT
-def test_strict_refuses_each_and_older_recipes_keep_their_rows(read):
+def test_strict_refuses_each(read):
     for doubtful in (ROWS[0], *ROWS[4:]):
         with pytest.raises(data.DataError, match="--strict"):
             read([ROWS[1], doubtful], "--strict")
-    assert read(ROWS, "--strict", "--recipe-version=3").summary["images"] == 8
 
 
 @VARIANT

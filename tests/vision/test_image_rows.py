@@ -331,21 +331,18 @@ def test_both_sides_of_a_pair_have_the_image(model, folder):
 
 @VARIANT
 def test_the_digest_follows_pixels_and_settings_but_not_the_folder(model, tmp_path):
-    def digest(name, image, model=model, *flags):
+    def digest(name, image, model=model):
         (tmp_path / name).mkdir(exist_ok=True)
         image.save(tmp_path / name / "wide.png")
         rows = write(tmp_path / name / "rows.jsonl", TRL_ROW, chat("q", "a"))
-        return open_dataset(options(model, rows, *flags)).cache.digest
+        return open_dataset(options(model, rows)).cache.digest
 
-    without_images = digest("a", WIDE, model, "--recipe-version=2")
     first = digest("a", WIDE)
     other = shutil.copytree(model, tmp_path / "model")  # It has another cache folder too.
     assert digest("b", WIDE, other) == first
     path = other / "preprocessor_config.json"
     path.write_text(json.dumps(json.loads(path.read_text()) | {"do_normalize": False}))
-    assert (
-        len({without_images, first, digest("a", picture(24, 8, 5)), digest("b", WIDE, other)}) == 4
-    )
+    assert len({first, digest("a", picture(24, 8, 5)), digest("b", WIDE, other)}) == 3
     path.unlink()
     with pytest.raises(data.DataError, match="image processor cannot be loaded"):
         digest("b", WIDE, other)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`python -m yeto.learner.plot`, which stored runs name. The code is in `yeto.report`."""
+"""`python -m yeto.learner.plot`, which run records name. The code is in `yeto.report`."""
 
 import sys
 

@@ -258,8 +258,8 @@ class Encoder:
         is_about_template = refused.rule in ("template", "mask") and row["kind"] == "chat"
         if not (is_about_template and _call_format.uses_tools(row) and self.templates.lacks_calls):
             return refused
-        flag = "remove --conventions" if self._conventions else "use --recipe-version 5"
-        remedy = f"{flag} to add a format for tool calls, or pass a --chat-template that has one"
+        remedy = "remove --conventions to add a format for tool calls, or pass a "
+        remedy += "--chat-template that has one"
         return RowRefused(refused.rule, f"{refused}; {remedy}")
 
     def _texts(self, row: dict[str, Any], result: Result) -> list[Rendered]:

@@ -215,7 +215,8 @@ Status check_cover(Header& header, std::string_view where) {
 
 }  // namespace
 
-Result<Header> parse_header(ByteView json, std::uint64_t data_bytes, std::string_view where) {
+Result<Header> parse_header(ByteView json, std::uint64_t data_bytes, std::string_view where,
+                            Dtypes dtypes) {
   if (json.size() > kMaxHeaderBytes) {
     return bad(
         where, "",
@@ -226,6 +227,7 @@ Result<Header> parse_header(ByteView json, std::uint64_t data_bytes, std::string
     return bad(where, "", "its header does not begin with {");
   }
   HeaderHandler handler;
+  handler.dtypes = dtypes;
   bool good = false;
   try {
     good = Json::sax_parse(json.begin(), json.end(), &handler);

@@ -4,13 +4,14 @@
 import asyncio
 import re
 import tempfile
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
-from types import SimpleNamespace
 
 from shared.models.chat_fixtures import make_tokenizer
 from shared.models.template_shapes import SHAPES
 from shared.paths import ROOT
+from yeto.learner.options import parse
 from yeto.rl.agents import open_agent
 from yeto.rl.ports import Generation, Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
@@ -71,16 +72,9 @@ class ScriptedEngine:
 
 
 def agent_options(**changes):
-    values = {
-        "custom_agent_function_path": None, "rl_env": None, "rl_max_turns": 16,
-        "rollout_stop": None,
-        "rl_episode_timeout": 60, "rollout_max_prompt_len": 1024, "rollout_max_response_len": 512,
-        "rl_env_arg": None, "rl_keep_reasoning": False, "rl_agent_address": None,
-        "custom_generate_function_path": None, "tool_config_path": None,
-    }  # fmt: skip
-    options = SimpleNamespace(**values | changes)
-    options.is_multi_turn = bool(options.rl_env or options.custom_agent_function_path)
-    return options
+    flags = "--training-mode=rl --model=m --data=d --check --rl-episode-timeout=60"
+    flags += " --rollout-max-prompt-len=1024 --rollout-max-response-len=512"
+    return replace(parse(flags.split()), **changes)
 
 
 def run_episodes(chat, engine, options, columns=None, count=1, prompt=QUESTION):

@@ -12,7 +12,7 @@ from yeto.learner.options import Options
 
 
 def env_arguments(options: Options) -> dict[str, Any]:
-    return parse_settings(getattr(options, "rl_env_arg", None) or ())
+    return parse_settings(options.rl_env_arg or ())
 
 
 def parse_settings(words: Iterable[str]) -> dict[str, Any]:

@@ -46,7 +46,7 @@ class BestPolicy:
         """All ranks call `save`, which publishes the trainer's weights below a folder."""
         self._ranks, self._save = ranks, save
         self._metrics = metrics
-        self._is_delivered = getattr(options, "load_best_model_at_end", False)
+        self._is_delivered = options.load_best_model_at_end
         self._by_heldout = has_heldout and options.rl_eval_every > 0
         self._key = "heldout_reward" if self._by_heldout else "training_reward"
         self._kind = "model" if options.tuning == "full" else "adapter"

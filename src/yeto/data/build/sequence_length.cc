@@ -197,7 +197,7 @@ Result<FittedData> build_at_length(const BuildRecipe& recipe, const BuildSetting
   return out;
 }
 
-Status check_length(const FittedData& data, const BuildRecipe& recipe, bool strict) {
+Status check_length(const FittedData& data, bool strict) {
   SampleOptions options = sample_options(data.seq_len, data.overlong);
   options.strict = strict;
   YETO_TRY(Samples::make(data.built.cache, options));

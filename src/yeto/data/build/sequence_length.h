@@ -37,7 +37,7 @@ Result<FittedData> build_at_length(const BuildRecipe& recipe, const BuildSetting
                                    const BuildHooks& hooks = {});
 
 // kData if training would refuse the data at that length.
-Status check_length(const FittedData& data, const BuildRecipe& recipe, bool strict);
+Status check_length(const FittedData& data, bool strict);
 
 // Such as "99.8 % of the target tokens are trained at --seq-len 8192".
 std::string trained_share_text(const FittedData& data);

@@ -129,7 +129,7 @@ class ColumnRecords final : public Records {
     row.malformed = row.text.starts_with('?');
     if (row.malformed) {
       row.text.remove_prefix(1);
-    } else if (row.text == "+" || row.text.size() > reader_.row_bytes_max_) {
+    } else if (row.text.size() > reader_.row_bytes_max_) {
       row.too_big = true;
     }
   }
