@@ -243,7 +243,6 @@ Result<data::Source> find_source(const std::string& text, const Manifest& manife
     return source;
   }
   data::RowsRecipe recipe;
-  recipe.version = artifact::recipe_version_of(manifest);
   recipe.sources.push_back(std::move(word));
   YETO_ASSIGN(std::vector<data::Source> found, data::find_sources(recipe));
   return std::move(found.front());
