@@ -41,14 +41,18 @@ SUBJECTS = {
         python="backends/mlx backends/megatron backends/torch/npu learner/trainer ascend self_test",
         other="examples/numpy_backend tests/engines/megatron tests/engines/npu",
     ),
-    "cli": paths("base config fleet/ops fleet/view", "__ api errors executable terminal", "apps"),
+    "cli": paths(
+        "base config fleet/ops fleet/resolve fleet/view",
+        "__ api errors executable terminal",
+        "apps",
+    ),
     "clouds": paths(
         "bridge fleet/rent fleet/providers fleet/control fleet/node",
         "bridge/sky bridge/modal bridge/provider bridge/credentials bridge/_rescued _prefetch",
     ),
     "compat": paths(
         "base config artifact lineage wire data/tokens sync/jobs rl/buffer fleet/run "
-        "data/rows fleet/ops fleet/shape/exchange",
+        "data/rows fleet/ops fleet/resolve fleet/shape/exchange",
         "migrate api _core py.typed learner/options",
         "python/src include",
     ),
@@ -61,7 +65,7 @@ SUBJECTS = {
     "data": paths("data", "text bridge/dataset_config json_text", "python/src/data"),
     "diffusion": paths("data/rows/media", "tasks/diffusion media", "examples/diffusion"),
     "docs": paths("config/flags base/*.def", other="*.md docs examples"),
-    "fleet": paths("fleet/run fleet/control fleet/ops fleet/sim", "bridge/notify"),
+    "fleet": paths("fleet/run fleet/control fleet/ops fleet/resolve fleet/sim", "bridge/notify"),
     "gpu": paths(
         "fleet/plan/memory fleet/plan/rl_speed fleet/relay/kernel_transfer",
         "backends/torch tasks/causal_lm rl/trainers rl/engines */kernel_cache self_test",
@@ -85,7 +89,8 @@ SUBJECTS = {
     ),
     "notebook": paths("fleet/ops/follow/wait", "api _captured _secrets rl/user", "examples/python"),
     "planner": paths(
-        "fleet/shape fleet/plan fleet/spec fleet/catalogue config model", other="tests/golden/shape"
+        "fleet/resolve fleet/shape fleet/plan fleet/spec fleet/catalogue config model",
+        other="tests/golden/shape",
     ),
     "preference": paths("data/rows/preferences", "tasks/preference"),
     "results": paths(

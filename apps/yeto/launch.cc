@@ -90,10 +90,20 @@ ops::Outcome<int> launch_run(const config::ParsedLine& line) {
   return launch.waits ? stay_with(launch, since, context) : 0;
 }
 
+ops::Outcome<int> print_config_of_run(const config::FlagValues& flags) {
+  YETO_ASSIGN(const std::string text, ops::config_of_run(flags, terminal()));
+  print_answer(text);
+  return 0;
+}
+
 }  // namespace
 
 int run_launch(int argc, char** argv) {
   const config::ParsedLine line = parse_arguments(config::kLaunch, argc, argv);
+  if (line.values.on("print-config") && line.values.has("resume-run") && line.errors.empty() &&
+      !line.help) {
+    return exit_code(print_config_of_run(line.values), false);
+  }
   const std::optional<int> answered = answer_question(config::kLaunch, line);
   return answered ? *answered : exit_code(launch_run(line), line.values.wants_json());
 }

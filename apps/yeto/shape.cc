@@ -7,7 +7,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
 #include "yeto/config/config.h"
-#include "yeto/fleet/ops/launch/launch.h"
+#include "yeto/fleet/ops/launch/job_size.h"
 #include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/shape/work_at_risk.h"
 #include "yeto/fleet/spec/conflicts.h"
@@ -64,7 +64,8 @@ int launch_with(const FlagValues& flags) {
   return run_launch(static_cast<int>(words.size()), exec_pointers(words).data());
 }
 
-std::string explanation(const FlagValues& flags, const fleet::ShapeAnswer& answer) {
+std::string explanation(const fleet::ShapeAnswer& answer) {
+  const FlagValues flags = fleet::with_picks(answer.asked, answer.chosen);
   if (flags.text("explain") != "all") {
     return config::explain_flags(config::kShape, flags);
   }
@@ -78,7 +79,7 @@ std::string explanation(const FlagValues& flags, const fleet::ShapeAnswer& answe
 }  // namespace
 
 ops::Outcome<int> run_shape(const VerbLine& line) {
-  FlagValues flags = line.values;
+  const FlagValues& flags = line.values;
   YETO_TRY(ops::fail_if_any({refusals(flags)}));
   if (flags.on("apply") ? ops::contacts_nothing(flags) : flags.on("offline")) {
     ops::keep_children_offline();
@@ -87,20 +88,19 @@ ops::Outcome<int> run_shape(const VerbLine& line) {
   if (flags.on("apply") && flags.has("gpu") && !flags.has("uplink") && !flags.has("downlink")) {
     return launch_with(fleet::with_planned_layouts(flags));
   }
-  YETO_ASSIGN(fleet::ShapeAnswer answer,
-              fleet::make_plan(flags, ops::measure_data(flags, terminal())));
+  YETO_ASSIGN(fleet::ShapeAnswer answer, ops::plan_run(flags, terminal()));
   std::ranges::copy(line.warnings, std::back_inserter(answer.chosen.notes));
   const std::vector<FlagError>& errors = answer.chosen.errors;
   if (flags.on("apply")) {
     terminal().say(errors.empty() && !line.json ? alternatives_text(answer) : "");
-    return errors.empty() ? launch_with(answer.launch) : report(errors, line.json);
+    return errors.empty() ? launch_with(fleet::launch_flags(answer)) : report(errors, line.json);
   }
   ops::check_as_launch(answer, terminal());
   if (answer.launch.has("gpu") && fleet::planned_work_at_risk(answer).empty()) {
     answer.chosen.notes.push_back(fleet::work_at_risk(answer));
   }
   const std::string text = line.json              ? shape_json(answer)
-                           : flags.has("explain") ? explanation(flags, answer)
+                           : flags.has("explain") ? explanation(answer)
                                                   : shape_text(answer);
   print_answer(text);
   return errors.empty() && answer.reaches_tokens ? 0 : 1;

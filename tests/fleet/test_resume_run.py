@@ -8,6 +8,7 @@ from the islands' metrics, what counted from the syncer's status and tape.
 import re
 
 import pytest
+import yaml
 from shared.runs.islands import Islands, RunOf, islands
 from shared.runs.resuming import ENDLESS, steps_of, succeed
 
@@ -66,3 +67,34 @@ def test_the_plan_of_a_resume_says_how_far_the_rate_rises(islands: Islands) -> N
     announced = re.search(r"rises at once from about (\d+) % to (\d+) %", said).groups()
     for percent, rate in zip(announced, rates[19:21], strict=True):
         assert int(percent) / 100 == pytest.approx(rate / peak, abs=0.03)
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_the_printed_config_of_a_run_trains_the_same_weights(islands: Islands, count: int) -> None:
+    first = (
+        islands.launch("first", count, "--max-lag=0") if count > 1 else islands.launch("first", 1)
+    )
+    first.expect_end("SUCCEEDED")
+    printed = succeed(islands, "launch", "--resume-run=first", "--print-config")
+    keys = yaml.safe_load(printed)
+    assert {"inner-lr", "batch-examples", "epochs"} <= set(keys)
+    assert "recipe-version" not in printed and "output" not in keys
+    (islands.folder / "again.yaml").write_text(printed)
+    said = succeed(islands, "launch", "--config=again.yaml", "--name=again", "--output=again")
+    assert "no effect" not in said
+    again = RunOf(islands, "again", islands.folder / "again")
+    again.expect_end("SUCCEEDED")
+    weights = [(run.output / "adapter_model.safetensors").read_bytes() for run in (first, again)]
+    assert weights[0] == weights[1]
+
+
+def test_more_epochs_on_another_fleet_keep_the_rate_and_the_batch(islands: Islands) -> None:
+    run = islands.launch("longer", 1)
+    run.expect_end("SUCCEEDED")
+    succeed(islands, "launch", "--resume-run=longer", "--epochs=5", "--gpu=2*local:1xcpu")
+    run.expect_end("SUCCEEDED")
+    before, after = run.json("run.json"), run.json("resumed.json")
+    for flag in ("inner-lr", "batch-examples", "eval-every"):
+        assert before["flags"][flag]["origin"] == "rule"
+        assert after["flags"][flag] == before["flags"][flag]
+    assert after["check"]["learning_rate"] == before["check"]["learning_rate"]

@@ -65,8 +65,9 @@ FLOORS: dict[str, int] = {
     "fleet/control": 10,
     "fleet/view": 11,
     "fleet/shape": 12,
-    "fleet/sim": 13,
-    "fleet/ops": 13,
+    "fleet/resolve": 13,
+    "fleet/sim": 14,
+    "fleet/ops": 14,
 }
 # Rooms whose decisions must replay: time is an argument, bytes are arguments.
 PURE_ROOMS = ("sync/core", "sync/round", "sync/session", "rl/buffer", "merge", "wire", "codec")

@@ -16,8 +16,7 @@ config::ParsedLine parse_line(config::Verb verb, std::span<const std::string> ar
 
 // How such files were read, for a terminal.
 std::string notes_text(const config::ParsedLine& line);
-// As config::print_config, after comments that say what became of the original's keys. The recipe
-// version is always a key, so that the file trains the same after an upgrade.
+// As config::print_config, after comments that say what became of the original's keys.
 std::string print_config(config::Verb verb, const config::ParsedLine& line);
 
 }  // namespace yeto::translate

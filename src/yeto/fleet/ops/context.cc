@@ -13,14 +13,6 @@ void sleep_seconds(double duration) {
   ::poll(nullptr, 0, static_cast<int>(std::min(duration, 1e6) * 1000));
 }
 
-Checked fail_if_any(std::initializer_list<std::vector<FlagError>> lists) {
-  std::vector<FlagError> all;
-  for (const std::vector<FlagError>& list : lists) {
-    all.insert(all.end(), list.begin(), list.end());
-  }
-  return all.empty() ? Checked() : fail(std::move(all));
-}
-
 Result<std::vector<std::string>> named_clouds(const FlagValues& flags) {
   std::vector<std::string> all;
   std::ranges::transform(catalogue().clouds, std::back_inserter(all), &Cloud::name);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// What every operation on runs gets from its caller, and how it reports a failure.
+// What every operation on runs gets from its caller.
 #pragma once
 
 #include <functional>
@@ -11,6 +11,7 @@
 #include "yeto/data/build/build.h"
 #include "yeto/fleet/node/hardware.h"
 #include "yeto/fleet/rent/provider.h"
+#include "yeto/fleet/resolve/failure.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/run/run_record.h"
 
@@ -42,26 +43,9 @@ struct Context {
   }
 };
 
-// Everything that made an operation fail. The conversions let YETO_TRY pass an Error on.
-struct Failure {
-  Failure(std::vector<FlagError> all) : errors(std::move(all)), exit(config::exit_code_of(errors)) {
-    for (const FlagError& error : errors) {
-      text += error.text();
-    }
-  }
-  Failure(const FlagError& error) : Failure(std::vector{error}) {}
-  Failure(const Error& error) : Failure(config::flag_error_of(error)) {}
-
-  std::vector<FlagError> errors;
-  int exit;
-  std::string text;  // For people. A message of the learner is kept as it printed it.
-};
-template <class T>
-using Outcome = tl::expected<T, Failure>;
-using Checked = Outcome<Unit>;
-
-// Fails with the errors of all lists, if there are any.
-Checked fail_if_any(std::initializer_list<std::vector<FlagError>> lists);
+using fleet::fail_if_any;
+using fleet::Failure;
+using fleet::Outcome;
 
 // The clouds of --clouds, or all. Fails with kCloudUnknown.
 Result<std::vector<std::string>> named_clouds(const FlagValues& flags);
@@ -71,11 +55,3 @@ Result<Hardware> probe_host(const Slot& slot, int rank);
 Status write_next_state(const RunPaths& paths, StoredState state);
 
 }  // namespace yeto::fleet::ops
-
-namespace yeto {
-
-inline tl::unexpected<fleet::ops::Failure> fail(fleet::ops::Failure failure) {
-  return tl::unexpected<fleet::ops::Failure>(std::move(failure));
-}
-
-}  // namespace yeto

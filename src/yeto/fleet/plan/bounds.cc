@@ -242,7 +242,7 @@ Partial::Line Partial::tangent(double Sum::* gain, bool of_work, Sum cheap, Sum 
 }
 
 // Adds hours and dollars, and lowers the speed to what `usd_max` pays; false if it pays none.
-bool Partial::bound_work(std::size_t from, Outcome& out) const {
+bool Partial::bound_work(std::size_t from, FleetOutcome& out) const {
   const Line& line = lines_[kSpeedForWork];
   const double slope = line.weights.price;
   const double free = fill(line, from).value_or(Sum{}).by(line.weights);
@@ -293,7 +293,7 @@ double Partial::bound_worth(std::size_t from) const {
   return std::pow(std::max(0.0, most), problem_.worth_exponent);
 }
 
-std::optional<Outcome> Partial::hope(std::size_t from) const {
+std::optional<FleetOutcome> Partial::hope(std::size_t from) const {
   const Line& line = lines_[kSpeedForPrice];
   const std::optional<Sum> best = fill(line, from);
   if (!best) {
@@ -305,7 +305,7 @@ std::optional<Outcome> Partial::hope(std::size_t from) const {
       std::min(fill(lines_[kSpeed], from).value_or(Sum{}).speed, free + slope * price_max_);
   const double price =
       std::max(fill(lines_[kPrice], from).value_or(Sum{}).price, (speed_min_ - free) / slope);
-  Outcome out{true, speed, price, 0, 0};
+  FleetOutcome out{true, speed, price, 0, 0};
   const bool allowed =
       speed >= speed_min_ && price <= price_max_ && (problem_.work == 0 || bound_work(from, out));
   out.worth = allowed && problem_.goal == Goal::kMostWorth ? bound_worth(from) : 0;

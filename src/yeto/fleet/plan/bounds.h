@@ -32,7 +32,7 @@ class Partial {
 
   // No way to complete it from that place of `order` on is better in any part; nothing if none of
   // them keeps the limits.
-  std::optional<Outcome> hope(std::size_t from) const;
+  std::optional<FleetOutcome> hope(std::size_t from) const;
 
  private:
   struct Sum {
@@ -70,7 +70,7 @@ class Partial {
   Line tangent(double Sum::* gain, bool of_work, Sum cheap, Sum fast) const;
   bool is_too_much(bool of_work, const Sum& sum, double slope) const;
   double usd_of(double speed, double price) const;
-  bool bound_work(std::size_t from, Outcome& out) const;
+  bool bound_work(std::size_t from, FleetOutcome& out) const;
   void add_worth_lines(const Sum& cheap);
   double bound_worth(std::size_t from) const;
   double worth_of_the_money(std::size_t from) const;

@@ -424,14 +424,15 @@ Problem problem_of(const PlanRequest& request, const std::vector<Island>& island
     const std::optional<Together>& together = figures.together;
     // An island whose pushes are all dropped trains tokens, but is never worth renting.
     if (!together || std::ranges::count(together->shares, 0.0, &Share::worth) > 0) {
-      return Outcome{};
+      return FleetOutcome{};
     }
-    return Outcome{broken_by(request, figures).empty(),
-                   request.tokens ? together->tokens_per_s * kHour : figures.tflops.value_or(0),
-                   request.budgeted(figures),
-                   figures.hours.value_or(0),
-                   figures.usd.value_or(0),
-                   together->worth_tokens_per_s};
+    return FleetOutcome{
+        broken_by(request, figures).empty(),
+        request.tokens ? together->tokens_per_s * kHour : figures.tflops.value_or(0),
+        request.budgeted(figures),
+        figures.hours.value_or(0),
+        figures.usd.value_or(0),
+        together->worth_tokens_per_s};
   };
   return out;
 }
@@ -525,7 +526,7 @@ Plan best_of(const PlanRequest& request, std::vector<Island> candidates, int top
            SmallIslands(request, islands, *together).slots.empty();
   };
   problem.outcome = [&, outcome = problem.outcome](const Choice& chosen) {
-    return found.empty() || is_new_and_even(chosen) ? outcome(chosen) : Outcome{};
+    return found.empty() || is_new_and_even(chosen) ? outcome(chosen) : FleetOutcome{};
   };
   for (int place = 0; place < top; ++place) {
     const Solution solution = solve(problem);

@@ -175,7 +175,7 @@ Problem random_problem(Rng& rng) {
       std::ranges::sort(sorted, {}, [&](std::size_t i) { return world.items[i].times[kind]; });
       exact.low[kind] = exact.high[kind] = world.items[sorted[chosen.size() / 2]].times[kind];
     }
-    Outcome sum{true, 0, world.usd_h_fixed, 0, 0};
+    FleetOutcome sum{true, 0, world.usd_h_fixed, 0, 0};
     for (const std::size_t index : chosen) {
       const Promise promise = world.promise(index, exact);
       sum.usd_h += world.items[index].usd_h + promise.usd_h;
@@ -211,7 +211,7 @@ struct Everything {
       }
     }
   }
-  void look(const Outcome& o) {
+  void look(const FleetOutcome& o) {
     std::vector<double> left = problem.buckets;
     for (const std::size_t index : chosen) {
       for (const Use& use : problem.items[index].uses) {
@@ -224,7 +224,7 @@ struct Everything {
       best = best ? std::min(*best, rank) : rank;
     }
   }
-  std::pair<double, double> rank_of(const Outcome& o) const {
+  std::pair<double, double> rank_of(const FleetOutcome& o) const {
     return problem.goal == Goal::kFastest     ? std::pair(-o.speed, o.usd_h)
            : problem.goal == Goal::kMostWorth ? std::pair(-o.worth, o.usd_h)
            : problem.goal == Goal::kCheapest  ? std::pair(o.usd_h, -o.speed)
@@ -296,7 +296,7 @@ TEST(Solver, ASearchCutShortSaysHowFarItCanBeOff) {
   problem.usd_h_max = 85;
   problem.promise = [](std::size_t, const Case&) { return Promise{100}; };
   problem.outcome = [&](const std::vector<std::size_t>& chosen) {
-    Outcome out{true, 0, 0, 0, 0};
+    FleetOutcome out{true, 0, 0, 0, 0};
     for (const std::size_t index : chosen) {
       out.speed += 90;
       out.usd_h += problem.items[index].usd_h;

@@ -346,9 +346,9 @@ class RlSearch {
     problem.outcome = [&](const Choice& chosen) {
       const Figures figures = plan_with(chosen).figures;
       const double usd_h = request_.budgeted(figures);
-      return Outcome{.allowed = usd_h <= request_.usd_h_max.value_or(usd_h) &&
-                                figures.quorum_live >= 1 - request_.risk,
-                     .usd_h = usd_h};
+      return FleetOutcome{.allowed = usd_h <= request_.usd_h_max.value_or(usd_h) &&
+                                     figures.quorum_live >= 1 - request_.risk,
+                          .usd_h = usd_h};
     };
     const Solution solution = solve(problem);
     return solution.chosen.empty() ? Plan{} : plan_with(solution.chosen);

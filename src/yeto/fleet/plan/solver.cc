@@ -31,7 +31,7 @@ std::int64_t money(double usd) { return rounded(usd, 1e-6); }
 std::int64_t time(double hours) { return rounded(hours, 1e-6); }
 std::int64_t slowness(double speed) { return -rounded(speed, 1e-3); }
 
-Rank rank_of(Goal goal, const Outcome& outcome) {
+Rank rank_of(Goal goal, const FleetOutcome& outcome) {
   switch (goal) {
     case Goal::kFastest:
       return {slowness(outcome.speed), money(outcome.usd_h)};
@@ -104,7 +104,7 @@ class Search {
     Rank rank;
     std::vector<std::string> names;
     Choice chosen;
-    Outcome outcome;
+    FleetOutcome outcome;
   };
 
   // Dominance: an item is taken only when all that are no worse are used up, and so never if they
@@ -134,7 +134,7 @@ class Search {
   bool may_be_best(const Rank& hope) const { return !best_ || hope <= best_->rank; }
 
   void open(const Case& some) {
-    if (const std::optional<Outcome> hope = Partial(problem_, items_, some).hope(0)) {
+    if (const std::optional<FleetOutcome> hope = Partial(problem_, items_, some).hope(0)) {
       cases_.emplace(rank_of(problem_.goal, *hope), some);
     }
   }
@@ -192,13 +192,13 @@ class Search {
   }
 
   bool has_hope(const Partial& partial, std::size_t from) {
-    const std::optional<Outcome> hope = partial.hope(from);
+    const std::optional<FleetOutcome> hope = partial.hope(from);
     return ++nodes_ <= nodes_end_ && hope && may_be_best(rank_of(problem_.goal, *hope));
   }
 
   void look_at(Choice chosen) {
     std::sort(chosen.begin(), chosen.end());
-    const Outcome outcome = problem_.outcome(chosen);
+    const FleetOutcome outcome = problem_.outcome(chosen);
     if (!outcome.allowed || outcome.speed < problem_.speed_min ||
         outcome.usd_h - problem_.usd_h_fixed > problem_.usd_h_max + kUsdRounding ||
         outcome.hours > problem_.hours_max || outcome.usd > problem_.usd_max) {

@@ -53,7 +53,7 @@ struct Promise {
 using Choice = std::vector<std::size_t>;  // items by index, one entry a copy
 
 // What a choice comes to. Hours and dollars of the work are only looked at where there is any.
-struct Outcome {
+struct FleetOutcome {
   bool allowed = false;
   double speed = 0;
   double usd_h = 0;
@@ -78,7 +78,7 @@ struct Problem {
   std::function<int(int)> quorum = [](int count) { return count; };  // from 1 to the count
   std::function<Promise(std::size_t, const Case&)> promise;
   // What a choice, ascending, really comes to: never better than promised.
-  std::function<Outcome(const Choice&)> outcome;
+  std::function<FleetOutcome(const Choice&)> outcome;
   // False only if no choice of so many copies that has these is allowed.
   std::function<bool(const Choice&, int)> may_grow = [](const Choice&, int) { return true; };
   // Whether, price and buckets aside, no choice loses by the first item in the place of the second.
@@ -90,7 +90,7 @@ struct Problem {
 
 struct Solution {
   Choice chosen;  // empty: nothing is allowed
-  Outcome outcome;
+  FleetOutcome outcome;
   bool proved = true;  // no choice is better; false if nodes_max was reached
   double gap = 0;      // then: how much better one could be at most, as a share
 };

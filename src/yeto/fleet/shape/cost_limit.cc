@@ -97,10 +97,15 @@ std::optional<CostLimit> default_cost_limit(const ShapeAnswer& answer) {
 std::string cost_limit_lines(const ShapeAnswer& answer) {
   const std::optional<CostLimit> limit = default_cost_limit(answer);
   if (!limit) {
-    return answer.request.usd_max
-               ? strf("limit      {:g} $ (--max-cost)\n", *answer.request.usd_max)
-           : answer.asked.has("max-cost") ? "limit      none (--max-cost none)\n"
-                                          : "";
+    if (!answer.request.usd_max) {
+      return answer.asked.has("max-cost") ? "limit      none (--max-cost none)\n" : "";
+    }
+    return strf(
+        "limit      {:g} $ (--max-cost){}\n", *answer.request.usd_max,
+        answer.stop_at_usd
+            ? strf("; training stops at about {:.2f} $, and the rest pays for saving the result",
+                   *answer.stop_at_usd)
+            : "");
   }
   std::string out = strf(
       "limit      {:.2f} $ ({}{}); there the run stops, delivers, and can be resumed\n", limit->usd,

@@ -74,9 +74,9 @@ bool sends_float_gradients_here(const FlagValues& flags) {
   return chooses_gradient_codec(flags) && !has_known_links(flags) && !has_other_machines(flags);
 }
 
-ExchangeSettings settings_with(FlagValues flags, ExchangeMode mode, const ShapeAnswer& answer,
-                               const Job& asked) {
-  config::set_exchange(flags, mode);
+ExchangeSettings settings_with(const FlagValues& given, ExchangeMode mode,
+                               const ShapeAnswer& answer, const Job& asked) {
+  const FlagValues flags = with_flags(given, {{"exchange", exchange_name(mode)}});
   Workload job = static_cast<const Workload&>(asked);
   add_model(flags, answer.model, job);
   add_batch(flags, answer.data, job);
@@ -142,12 +142,9 @@ void allow_exchanges(const FlagValues& flags, ShapeAnswer& answer, TrafficFreedo
     freedom.gradients = gradients;
     freedom.gradients->is_required = choice.has_value();
   }
-  FlagValues alone = flags;
   // The machine that several islands are compared with exchanges nothing.
-  if (answer.request.job.islands > 1) {
-    alone.forget("exchange");
-  }
-  if (would_train_alone(alone)) {
+  if (would_train_alone(answer.request.job.islands > 1 ? without_flags(flags, {"exchange"})
+                                                       : flags)) {
     freedom.none = settings_with(flags, ExchangeMode::kNone, answer, answer.request.job);
     freedom.none->is_required = config::trains_alone(flags);
   }

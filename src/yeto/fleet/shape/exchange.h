@@ -11,8 +11,8 @@
 namespace yeto::fleet {
 
 // What is different in `asked` with these flags and that exchange.
-ExchangeSettings settings_with(FlagValues flags, ExchangeMode mode, const ShapeAnswer& answer,
-                               const Job& asked);
+ExchangeSettings settings_with(const FlagValues& given, ExchangeMode mode,
+                               const ShapeAnswer& answer, const Job& asked);
 
 struct ExchangeChoice {
   ExchangeMode mode = ExchangeMode::kWeights;

@@ -10,10 +10,7 @@
 
 namespace yeto::fleet {
 
-// Settles --dtype auto and --rollout-engine auto for an RL run that names a GPU older than Ampere.
-// The backend and the packages depend on both, and the machine that launches cannot see the GPUs.
-// On newer GPUs it chooses vLLM if only that serves the adapter without a merge.
-void adapt_rl_to_gpus(FlagValues& flags, std::vector<std::string>& notes);
+std::string float32_note(const Card& gpu);
 
 // Adds to a refusal for memory that an old GPU could compute in fp16, if the rules allow that.
 FlagError with_fp16_hint(FlagError error, const Job& job, const Island& island);

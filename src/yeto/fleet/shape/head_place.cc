@@ -59,7 +59,7 @@ Names all_rented_clouds() {
   return out;
 }
 
-Names place_syncer(FlagValues& flags, const Names& of_fleet, MarketData& clouds,
+Names place_syncer(const FlagValues& flags, const Names& of_fleet, MarketData& clouds,
                    ShapeAnswer& answer) {
   Job& job = answer.request.job;
   const bool has_head = !of_fleet.empty() && flags.text("controller") != "local";
@@ -74,9 +74,7 @@ Names place_syncer(FlagValues& flags, const Names& of_fleet, MarketData& clouds,
       out.push_back(job.syncer_cloud);
     }
   } else if (is_rented(job.syncer_cloud) && has_head) {
-    config::Setting setting = *flags.find("syncer-region");
-    setting.text = syncer_place(job);
-    flags.set("syncer-region", std::move(setting));
+    answer.chosen.spellings.push_back({"syncer-region", syncer_place(job)});
   }
   answer.request.head_usd_h = head_usd_h(flags, job, job.syncer_cloud);
   return out;

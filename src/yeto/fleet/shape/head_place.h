@@ -13,8 +13,9 @@ namespace yeto::fleet {
 std::vector<std::string> all_rented_clouds();
 
 // Gives the syncer its usual place, and returns the clouds on which it may move.
-std::vector<std::string> place_syncer(FlagValues& flags, const std::vector<std::string>& of_fleet,
-                                      MarketData& clouds, ShapeAnswer& answer);
+std::vector<std::string> place_syncer(const FlagValues& flags,
+                                      const std::vector<std::string>& of_fleet, MarketData& clouds,
+                                      ShapeAnswer& answer);
 
 // The plan's lines on where the controller runs, and what happens while this machine is off.
 std::string controller_lines(const ShapeAnswer& answer);

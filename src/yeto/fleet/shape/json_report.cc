@@ -410,6 +410,7 @@ Json cost_json(const ShapeAnswer& answer) {
           {"all_prices_known", priced && timed && figures.egress_known &&
                                    figures.storage.is_known && figures.ending.is_known},
           {"default_max_cost", default_limit_json(answer)},
+          {"stop_at_usd", or_null(answer.stop_at_usd)},
           {"syncer", syncer_place(job)},
           {"head_instance_type", or_null(job.exchange.head.instance_type)},
           {"exchange", exchange_name(job.exchange.mode)},

@@ -234,10 +234,9 @@ Result<SizedModel> size_model(const FlagValues& flags) {
     out.facts = local_model_facts(flags);
   }
   if (flags.has("teacher") && !flags.has("teacher-url")) {
-    FlagValues own = flags;
-    own.forget("weights-gb");
-    own.set("model", {flags.text("teacher"), "", "rule"});
-    own.set("model-revision", {flags.text("teacher-revision", "main"), "", "rule"});
+    const FlagValues own = with_flags(without_flags(flags, {"weights-gb"}),
+                                      {{"model", flags.text("teacher")},
+                                       {"model-revision", flags.text("teacher-revision", "main")}});
     const Result<SizedModel> teacher = model_sizes(own);
     if (!teacher) {
       return fail(teacher.error().code, teacher.error().what, "--teacher",

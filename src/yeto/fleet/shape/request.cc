@@ -24,6 +24,7 @@
 #include "yeto/fleet/spec/lone_island.h"
 #include "yeto/fleet/spec/run_place.h"
 #include "yeto/fleet/spec/state_in_bucket.h"
+#include "yeto/sync/round/durability.h"
 
 namespace yeto::fleet {
 namespace {
@@ -217,11 +218,11 @@ Goal goal_of(const FlagValues& flags) {
 }
 
 Copies copies_of(const FlagValues& flags, double values) {
-  constexpr double kCommitBytesMax = 256 << 20;  // The rule of the syncer's --durability auto.
   const std::string durability = flags.text("durability");
   const bool each_merge =
-      durability == "commit" || (durability == "auto" && 12 * values <= kCommitBytesMax &&
-                                 !config::exchanges_gradients(flags));
+      durability == "commit" ||
+      (durability == "auto" &&
+       sync::commits_each_merge(config::exchange_of(flags), static_cast<std::uint64_t>(values)));
   const std::string outer = flags.text("outer");
   const bool rl = config::is_rl(flags);
   return {.checkpoint = {Place(checkpoint_store(flags)).cloud()},
@@ -433,15 +434,11 @@ void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job) 
   job.small_head_gb = small_head_gb(flags);
 }
 
-Result<Workload> workload_of(const FlagValues& flags) {
-  YETO_ASSIGN(const SizedModel model, size_model(flags));
+Workload workload_of(const FlagValues& flags, const SizedModel& model) {
   std::vector<FlagError> reported_elsewhere;
   Job job = plan_request(flags, reported_elsewhere).job;
-  FlagValues settled = flags;
-  if (job.islands == 1 && would_train_alone(flags)) {
-    config::set_exchange(settled, ExchangeMode::kNone);
-  }
-  add_model(settled, model, job);
+  const bool is_alone = job.islands == 1 && would_train_alone(flags);
+  add_model(is_alone ? with_flags(flags, {{"exchange", "none"}}) : flags, model, job);
   return static_cast<const Workload&>(job);
 }
 

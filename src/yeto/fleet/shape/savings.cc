@@ -81,8 +81,7 @@ std::optional<Purchase> plan_with_bucket(PlanRequest asked, TrafficFreedom freed
     return std::nullopt;
   }
   const Bucket bucket = bucket_near(islands.front());
-  FlagValues flags = answer.asked;
-  flags.set("control-store", {url_of(bucket), "", "rule"});
+  const FlagValues flags = with_flags(answer.asked, {{"control-store", url_of(bucket)}});
   freedom.none = settings_with(flags, ExchangeMode::kNone, answer, asked.job);
   asked.job.copies.checkpoint = bucket;
   asked.job.copies.backups = asked.job.copies.wants_temporary_bucket = false;

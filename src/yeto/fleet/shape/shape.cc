@@ -22,7 +22,6 @@
 #include "yeto/fleet/shape/layouts.h"
 #include "yeto/fleet/shape/long_rows.h"
 #include "yeto/fleet/shape/market_data.h"
-#include "yeto/fleet/shape/response_length.h"
 #include "yeto/fleet/shape/savings.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/shape/training.h"
@@ -179,26 +178,21 @@ FlagTexts picks_of(const FlagValues& flags, const Job& asked, const Job& planned
   return out;
 }
 
-// A lone island merges only if the command has flags about merges, so these count as given.
-void keep_merges(FlagValues& flags, ShapeAnswer& answer) {
+void keep_merges(ShapeAnswer& answer) {
   if (answer.request.job.exchange.bytes_up == 2) {
     answer.picks.push_back({"wire-dtype", "bf16"});
   }
   answer.picks.push_back({"outer", "direct"});
-  for (const auto& [flag, value] : answer.picks) {
-    if (flag == "outer" || flag == "wire-dtype") {
-      flags.set(flag, {value, "", "argv"});
-    }
-  }
+  answer.chosen.lone_island_merges = true;
   answer.chosen.notes.emplace_back(
       "the weights and optimizer state are too large for the memory of the island's host or of a "
       "head node, so the island sends only compressed weights and its result is not reproducible; "
       "--optimizer adamw-8bit has a third of the state");
 }
 
-// Gives the flags what the planner has chosen. `asked` is the job that it began with.
-void set_picks(PlanRequest asked, const TrafficFreedom& freedom, FlagValues& flags,
-               ShapeAnswer& answer) {
+// Lists what the planner has chosen. `asked` is the job that it began with.
+void set_picks(PlanRequest asked, const TrafficFreedom& freedom, ShapeAnswer& answer) {
+  const FlagValues& flags = answer.asked;
   const PlanRequest& planned = answer.request;
   const ExchangeMode mode = planned.job.exchange.mode;
   if (const auto& settings = trains_alone(mode) ? freedom.none : freedom.gradients;
@@ -214,15 +208,13 @@ void set_picks(PlanRequest asked, const TrafficFreedom& freedom, FlagValues& fla
     answer.picks.push_back({"exchange", exchange_name(mode)});
   }
   std::ranges::move(picks_of(flags, asked.job, planned.job), std::back_inserter(answer.picks));
-  for (const auto& [flag, value] : answer.picks) {
-    flags.set(flag, {value, "", "rule"});
-  }
   if (freedom.none && answer.plan.islands.size() == 1 && merges_weights(mode)) {
-    keep_merges(flags, answer);
+    keep_merges(answer);
   }
+  std::ranges::copy(answer.picks, std::back_inserter(answer.chosen.picks));
   if (!flags.given("head-cost") && planned.head_usd_h > 0 &&
       planned.head_usd_h != PlanRequest{}.head_usd_h) {
-    flags.set("head-cost", {strf("{:g}", planned.head_usd_h), "", "rule"});
+    answer.chosen.picks.push_back({"head-cost", strf("{:g}", planned.head_usd_h)});
   }
 }
 
@@ -667,61 +659,30 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   notes.erase(std::unique(notes.begin(), notes.end()), notes.end());
 }
 
-void set_fleets(const std::array<std::string, 2>& texts, FlagValues& flags) {
-  for (std::size_t i = 0; i < texts.size() && !texts[i].empty(); ++i) {
-    flags.set(kFleetFlags[i], {texts[i], "", "rule"});
-  }
-}
-
-// Gives the flags the fleet that was found, and in RL its layout.
-void set_found_fleet(const ShapeAnswer& answer, FlagValues& flags) {
-  std::array<FleetSpec, 2> fleets;
+// The fleet that was found, and in RL its layout.
+void pick_found_fleet(ShapeAnswer& answer) {
+  std::array<FleetSpec, 2> fleets;  // In the order of kFleetFlags.
   for (const Island& island : answer.plan.islands) {
     fleets[island.rl.trains() ? 0 : 1].slots.push_back(island.slot);
   }
-  set_fleets({fleets[0].text(), fleets[1].text()}, flags);
+  FlagTexts& picks = answer.chosen.picks;
+  for (std::size_t i = 0; i < fleets.size() && !fleets[i].slots.empty(); ++i) {
+    picks.push_back({kFleetFlags[i], fleets[i].text()});
+  }
   if (const auto& rl = answer.plan.figures.rl) {
-    for (const auto& [flag, value] : layout_flags({}, rl->layout)) {
-      flags.set(flag, {value, "", "rule"});
-    }
+    std::ranges::move(layout_flags({}, rl->layout), std::back_inserter(picks));
   }
-}
-
-// A fleet that was found is named: substitutes as alternatives, none dearer than by the margin.
-FlagValues launch_flags(FlagValues flags, const ShapeAnswer& answer) {
-  if (flags.given("gpu")) {
-    return flags;
-  }
-  std::array<std::string, 2> texts;  // In the order of kFleetFlags.
-  for (std::size_t seat = 0; const std::vector<PricedSlot>& offers : answer.chosen.offers) {
-    std::string& text = texts[answer.plan.islands[seat++].rl.trains() ? 0 : 1];
-    const char* before = text.empty() ? "" : ",";
-    for (PricedSlot offer : offers) {
-      offer.slot.options["max"].value =
-          strf("{:.2f}", offer.usd_h * (1 + answer.request.margin) + 0.01);
-      text += strf("{}{}", before, offer.slot.text());
-      before = "|";
-    }
-  }
-  set_fleets(texts, flags);
-  for (const FlagName flag : kSearchFlags) {
-    flags.forget(flag);
-  }
-  return flags;
 }
 
 // The islands of --gpu get their layouts before they are priced, and keep them.
-void settle_layouts(bool chooses, FlagValues& flags, ShapeAnswer& answer) {
+void settle_layouts(bool chooses, ShapeAnswer& answer) {
   Job& job = answer.request.job;
-  if (job.rl || !flags.has("gpu")) {
+  if (job.rl || !answer.asked.has("gpu")) {
     return;
   }
-  if (FleetSpec fleet = parse_fleet(flags.text("gpu")).fleet;
+  if (FleetSpec fleet = parse_fleet(answer.asked.text("gpu")).fleet;
       chooses && add_layout_options(job, fleet.slots)) {
-    config::Setting setting = *flags.find("gpu");
-    setting.text = fleet.text();
-    flags.set("gpu", setting);
-    answer.asked.set("gpu", std::move(setting));
+    answer.asked = with_spelling(answer.asked, {{"gpu", fleet.text()}});
   }
   job.backend.as_written = true;
 }
@@ -739,17 +700,17 @@ void set_planned_costs(ShapeAnswer& answer) {
 }
 
 // A launch takes the islands of --gpu as they are written: it does not `choose_layouts`.
-Result<ShapeAnswer> plan_from(FlagValues& flags, bool choose_layouts, const DataSize& data = {}) {
+Result<ShapeAnswer> plan_from(const FlagValues& given, bool choose_layouts,
+                              const DataSize& data = {}) {
   ShapeAnswer out;
   out.data = data;
-  if (data.seq_len && (data.seq_len != flags.integer("seq-len") || !data.length_note.empty())) {
-    flags.set("seq-len", {std::to_string(*data.seq_len), "", "rule"});
+  if (data.seq_len && (data.seq_len != given.integer("seq-len") || !data.length_note.empty())) {
+    out.chosen.picks.push_back({"seq-len", std::to_string(*data.seq_len)});
   }
   if (!data.length_note.empty()) {
     out.chosen.notes.push_back(data.length_note);
   }
-  out.asked = flags;
-  adapt_rl_to_gpus(flags, out.chosen.notes);
+  const FlagValues& flags = out.asked = with_flags(given, out.chosen.picks);
   out.request = plan_request(flags, out.chosen.errors);
   YETO_ASSIGN(out.model, size_model(flags));
   if (out.request.needs_score && !out.model.shape.is_known()) {
@@ -768,7 +729,7 @@ Result<ShapeAnswer> plan_from(FlagValues& flags, bool choose_layouts, const Data
   train.image_share = data.image_share.value_or(train.image_share);
   out.chosen.model = out.model.facts;
   YETO_TRY(add_experience(flags, out));
-  settle_layouts(choose_layouts, flags, out);
+  settle_layouts(choose_layouts, out);
   out.chosen.slots = named_slots(flags);
   YETO_ASSIGN(out.request.job.hosts, hosts_for(out.chosen.slots));
   MarketData clouds(flags, out.chosen.notes);
@@ -791,14 +752,11 @@ Result<ShapeAnswer> plan_from(FlagValues& flags, bool choose_layouts, const Data
   check_head_memory(flags, out);
   out.idle = advise_on_idle_gpus(asked, freedom, out);
   out.with_bucket = plan_with_bucket(asked, freedom, out);
-  set_picks(asked, freedom, flags, out);
+  set_picks(asked, freedom, out);
   set_planned_costs(out);
   add_notes(flags, out);
-  if (out.chosen.errors.empty()) {
-    if (!flags.has("gpu")) {
-      set_found_fleet(out, flags);
-    }
-    out.launch = without_unused_rental_flags(launch_flags(flags, out));
+  if (out.chosen.errors.empty() && !flags.has("gpu")) {
+    pick_found_fleet(out);
   }
   return out;
 }
@@ -808,26 +766,23 @@ bool shows_estimate(const FlagValues& flags) { return config::is_rl(flags) && fl
 // Machines of one's own are tried whatever the estimate says: a wrong one would cost the run, and a
 // try costs nothing. Of the plan, the flags take only the backend and layout of RL, and how often
 // one island uploads its state.
-void plan_own_machines(FlagValues& flags, ChosenFleet& out) {
+void plan_own_machines(const FlagValues& flags, ChosenFleet& out) {
   out.model = local_model_facts(flags);
   if (!shows_estimate(flags) &&
       std::ranges::count(out.slots, "cpu", &Slot::gpu) == std::ssize(out.slots)) {
     return;
   }
-  FlagValues planned = flags;
-  const Result<ShapeAnswer> answer = plan_from(planned, false);
+  const Result<ShapeAnswer> answer = plan_from(flags, false);
   if (!answer) {
     out.notes.push_back("cannot check whether the model fits in GPU memory: " +
                         answer.error().what);
     return;
   }
   out.model = answer->chosen.model;
-  for (const auto& [flag, value] : answer->layout_picks) {
-    flags.set(flag, {value, "", "rule"});
-  }
-  if (trains_alone(answer->request.job.exchange.mode)) {
-    flags.set("checkpoint-every", *planned.find("checkpoint-every"));
-  }
+  std::ranges::copy(answer->layout_picks, std::back_inserter(out.picks));
+  std::ranges::copy_if(answer->picks, std::back_inserter(out.picks), [&](const auto& pick) {
+    return pick.name == "checkpoint-every" && trains_alone(answer->request.job.exchange.mode);
+  });
   std::ranges::move(checkpoint_warnings(*answer), std::back_inserter(out.notes));
   std::ranges::move(gpu_support_notes(*answer), std::back_inserter(out.notes));
   std::ranges::move(rl_choice_notes(*answer), std::back_inserter(out.notes));
@@ -869,23 +824,17 @@ Result<std::vector<KnownHost>> known_hosts() {
   return parse_hosts(text.value_or(""), file.string());
 }
 
-Result<ShapeAnswer> make_plan(FlagValues& flags, const DataSize& data) {
-  std::vector<std::string> notes;
-  choose_response_length(flags, notes);
-  if (const std::string place = default_control_store(flags);
-      gets_default_stores(flags) && !flags.has("control-store") && !place.empty()) {
-    flags.set("control-store", {place, "", "rule"});  // A launch tests the place first.
-  }
-  use_default_rl_store(flags);
-  YETO_ASSIGN(ShapeAnswer out, plan_from(flags, true, data));
-  std::ranges::move(notes, std::back_inserter(out.chosen.notes));
-  return out;
+Result<ShapeAnswer> make_plan(const FlagValues& flags, const DataSize& data) {
+  return plan_from(flags, true, data);
 }
 
-bool has_plan(FlagValues flags, const DataSize& data) {
-  flags.forget("strict-capacity-check");
-  flags.set("skip-capacity-check", {"true", "", "rule"});
-  const Result<ShapeAnswer> answer = plan_from(flags, false, data);
+FlagValues without_capacity_check(const FlagValues& flags) {
+  return with_flags(without_flags(flags, {"strict-capacity-check"}),
+                    {{"skip-capacity-check", "true"}});
+}
+
+bool has_plan(const FlagValues& flags, const DataSize& data) {
+  const Result<ShapeAnswer> answer = plan_from(without_capacity_check(flags), false, data);
   return !answer ||
          std::ranges::count(answer->chosen.errors, ErrorCode::kNoPlan, &FlagError::code) == 0;
 }
@@ -904,12 +853,11 @@ FlagValues with_planned_layouts(const FlagValues& flags) {
   if (config::is_rl(flags) || std::ranges::none_of(named_slots(flags), has_several_gpus)) {
     return flags;
   }
-  FlagValues planned = flags;
-  const Result<ShapeAnswer> answer = make_plan(planned);
+  const Result<ShapeAnswer> answer = make_plan(flags);
   return answer ? answer->asked : flags;
 }
 
-ChosenFleet choose_fleet(FlagValues& flags, const DataSize& data) {
+ChosenFleet choose_fleet(const FlagValues& flags, const DataSize& data) {
   ChosenFleet out;
   out.slots = named_slots(flags);
   if (flags.has("gpu") && rented_clouds(out.slots).empty()) {
@@ -927,17 +875,16 @@ ChosenFleet choose_fleet(FlagValues& flags, const DataSize& data) {
       put_hosts_first(assigned, offers);
     }
     check_budget_of_hosts(flags, out);
-    adapt_rl_to_gpus(flags, out.notes);
     const ExchangeChoice choice =
         exchange_by_flags(flags).value_or(exchange_on_own_machines(flags));
     if (exchanges_gradients(choice.mode) && !config::chosen_exchange(flags)) {
-      config::set_exchange(flags, choice.mode);
+      out.picks.push_back({"exchange", exchange_name(choice.mode)});
     }
     if (!choice.reason.empty()) {
       out.notes.push_back(
           strf("--exchange auto -> {}: {}", exchange_name(choice.mode), choice.reason));
     }
-    plan_own_machines(flags, out);
+    plan_own_machines(with_flags(flags, out.picks), out);
     return out;
   }
   const Result<ShapeAnswer> answer = plan_from(flags, false, data);

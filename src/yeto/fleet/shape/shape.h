@@ -45,6 +45,9 @@ struct ChosenFleet {
   double last_download_usd = 0;
   std::vector<std::string> notes;
   std::vector<FlagError> errors;
+  FlagTexts picks;      // The flags that the planner has chosen, the fleet of a search included.
+  FlagTexts spellings;  // Given flags that it has completed.
+  bool lone_island_merges = false;              // Its state is too large for --exchange none.
   config::Facts model;                          // As far as the plan has read it.
   std::shared_ptr<const ShapeAnswer> estimate;  // Of a rented fleet, or of an RL dry run.
 };
@@ -52,12 +55,15 @@ struct ChosenFleet {
 // What is wrong with the flags of a plan, but for what parse_fleet says. Asks no network.
 std::vector<FlagError> plan_conflicts(const FlagValues& flags);
 
-// The plan of flags without conflicts, which gain --gpu and the settings that the planner picks.
-// Asks no cloud where nothing is rented.
-ChosenFleet choose_fleet(FlagValues& flags, const DataSize& data = {});
+// The plan of flags without conflicts. Asks no cloud where nothing is rented.
+ChosenFleet choose_fleet(const FlagValues& flags, const DataSize& data = {});
+
+// For a plan that asks no cloud about its stock.
+FlagValues without_capacity_check(const FlagValues& flags);
+
 // False if the flags have no plan with this data, as when it needs more memory than there is. True
 // if that is unknown. Asks no cloud.
-bool has_plan(FlagValues flags, const DataSize& data);
+bool has_plan(const FlagValues& flags, const DataSize& data);
 // Whether the choice of the fleet depends on the size of the job.
 bool sizes_fleet_to_job(const FlagValues& flags);
 
@@ -87,6 +93,9 @@ Result<SizedModel> size_model(const FlagValues& flags);
 Result<std::string> ask_diffusion(std::vector<std::string> argv, std::string_view what);
 // The folder in the Hub's cache with the model's chat template, which is fetched unless --offline.
 Result<std::filesystem::path> fetch_chat_template(const std::string& id, const FlagValues& flags);
+// Whether the model reasons before it answers. It may fetch the chat template.
+bool is_thinking_model(const FlagValues& flags);
+
 // What is known of the model without the network.
 config::Facts local_model_facts(const FlagValues& flags);
 
@@ -94,8 +103,8 @@ config::Facts local_model_facts(const FlagValues& flags);
 PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors);
 // Adds the model, and what depends on its size.
 void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job);
-// What the job that the flags describe needs. Fails as size_model does.
-Result<Workload> workload_of(const FlagValues& flags);
+// What the job that the flags describe needs.
+Workload workload_of(const FlagValues& flags, const SizedModel& model);
 
 // Where a run with a rented head copies its checkpoint to; empty if nowhere.
 std::string checkpoint_store(const FlagValues& flags);
@@ -118,11 +127,12 @@ struct ShapeAnswer {
   std::optional<RlFigures> better;  // For named RL islands: a faster layout, or one that fits.
   std::string calibration;          // the lines that the job's was made of
   bool reaches_tokens = true;       // within --max-hours and --max-cost
-  FlagValues launch;       // the flags that start this very fleet; none if there are errors
+  FlagValues launch;       // launch_flags(), if a command has set it and there are no errors.
   FlagTexts picks;         // The flags that the planner has set, except those of a search.
   FlagTexts layout_picks;  // Those of them that are the backend and layout of RL.
   DataSize data;
-  double spent_usd = 0;                      // By a resumed run, so far.
+  double spent_usd = 0;               // By a resumed run, so far.
+  std::optional<double> stop_at_usd;  // The spending at which the controller will end the run.
   std::optional<Purchase> single, quickest;  // See Purchases.
   std::optional<Purchase> with_weights;
   std::optional<Purchase> with_bucket;     // Of a lone island that has none.
@@ -130,8 +140,8 @@ struct ShapeAnswer {
   std::optional<Purchase> other_exchange;  // What --exchange auto did not choose,
   std::string exchange_reason;             // or why it did not compare them.
 };
-// The one way from flags to a plan; they gain what they gain by choose_fleet. Errors of size_model.
-Result<ShapeAnswer> make_plan(FlagValues& flags, const DataSize& data = {});
+// The one way from flags to a plan, which also chooses layouts for --gpu. Errors of size_model.
+Result<ShapeAnswer> make_plan(const FlagValues& flags, const DataSize& data = {});
 // The flags with the backends and layouts that make_plan() writes into --gpu.
 FlagValues with_planned_layouts(const FlagValues& flags);
 

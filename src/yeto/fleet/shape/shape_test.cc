@@ -154,11 +154,11 @@ TEST_F(ShapeTest, TheHistoryIndexIsUsedUntilARunGrows) {
 }
 
 TEST_F(ShapeTest, FullFineTuningNeedsALargerSyncerAndDiskThanLora) {
-  const Workload full = workload_of(flags({"--tuning=full"})).value();
+  const Workload full = workload_of(flags({"--tuning=full"}), size_model(flags({})).value());
   EXPECT_EQ(full.exchange.values, 8e9);
   EXPECT_EQ(full.syncer_bytes(), 104e9);
   EXPECT_EQ(disk_sizes(full, 0).island_gb, 412 + 2 * std::ceil(full.checkpoint_bytes() / kGb));
-  EXPECT_EQ(workload_of(flags({})).value().syncer_bytes(), 32e9);
+  EXPECT_EQ(workload_of(flags({}), size_model(flags({})).value()).syncer_bytes(), 32e9);
 }
 
 }  // namespace

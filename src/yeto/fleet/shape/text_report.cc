@@ -290,10 +290,8 @@ std::string rl_traffic_text(const RlFigures& rl) {
 // The command that starts the plan. After a search it searches again, so that the run gets the
 // substitutes, and a fleet that suits the data that the user adds.
 std::string launch_line(const ShapeAnswer& answer) {
-  FlagValues flags = without_unused_rental_flags(answer.asked);
-  for (const auto& [flag, value] : flags.has("gpu") ? answer.picks : FlagTexts()) {
-    flags.set(flag, {value, "", "rule"});
-  }
+  const FlagValues flags = with_flags(without_unused_rental_flags(answer.asked),
+                                      answer.asked.has("gpu") ? answer.picks : FlagTexts());
   const std::optional<RlFigures>& rl = answer.plan.figures.rl;
   std::string out = "yeto launch";
   for (const std::string& word : config::launch_arguments(flags)) {

@@ -33,7 +33,7 @@ void add_automatic_weights_batch(const DataSize& data, Workload& job) {
 
 std::optional<double> planned_rate(const ShapeAnswer& answer, const Exchange& exchange,
                                    std::optional<double> batch_examples) {
-  FlagValues flags = answer.asked;
+  const FlagValues& flags = answer.asked;
   const double scale = flags.number("lr-scale", 1);
   if (const std::optional<double> given = number_of(flags.text("inner-lr"))) {
     return *given * scale;
@@ -46,9 +46,9 @@ std::optional<double> planned_rate(const ShapeAnswer& answer, const Exchange& ex
   if (was_checked || !batch_examples) {
     return answer.data.learning_rate;
   }
-  flags.set("batch-examples", {strf("{:.0f}", *batch_examples), "", "rule"});
+  const FlagValues sized = with_flags(flags, {{"batch-examples", strf("{:.0f}", *batch_examples)}});
   const double examples = answer.data.epoch_examples.value_or(*batch_examples);
-  return config::choose_training(flags, facts_of(answer.model.shape, examples)).lr * scale;
+  return config::choose_training(sized, facts_of(answer.model.shape, examples)).lr * scale;
 }
 
 }  // namespace

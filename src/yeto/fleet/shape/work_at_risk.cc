@@ -8,7 +8,6 @@
 #include "yeto/fleet/spec/backups.h"
 #include "yeto/fleet/spec/lasting_place.h"
 #include "yeto/fleet/spec/lone_island.h"
-#include "yeto/fleet/spec/run_place.h"
 
 namespace yeto::fleet {
 namespace {
@@ -77,11 +76,7 @@ bool has_no_lasting_place(const config::FlagValues& flags, const ShapeAnswer& an
 }
 
 std::string work_at_risk(const ShapeAnswer& answer) {
-  config::FlagValues flags = answer.launch;
-  const std::string store = default_control_store(flags);
-  if (needs_backups(flags) && !store.empty() && is_rented(answer.request.job.syncer_cloud)) {
-    flags.set("control-store", {store, "", "rule"});  // As the launch will.
-  }
+  const config::FlagValues& flags = answer.launch;
   const auto trainers = parse_fleet(flags.text("gpu")).fleet.slots.size();
   return work_at_risk(flags, static_cast<int>(trainers), answer.plan.figures);
 }

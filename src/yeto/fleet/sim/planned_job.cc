@@ -3,6 +3,7 @@
 
 #include "yeto/fleet/catalogue/storage.h"
 #include "yeto/fleet/plan/one_island.h"
+#include "yeto/fleet/resolve/resolve.h"
 #include "yeto/fleet/shape/shape.h"
 
 namespace yeto::fleet::sim {
@@ -93,11 +94,13 @@ Scenario scenario_for(const FlagValues& flags, const Purchase& planned) {
 
 Result<PlannedJob> plan_job(std::vector<std::string> flags, bool bucket_in_region) {
   flags.emplace_back("--offline");
-  config::ParsedLine line = config::parse_line(config::kShape, flags);
+  const config::ParsedLine line = config::parse_line(config::kShape, flags);
   if (!line.errors.empty()) {
     return fail(ErrorCode::kConfig, line.errors.front().what);
   }
-  YETO_ASSIGN(const ShapeAnswer answer, make_plan(line.values));
+  const auto request = resolve(line.values, {.only_plans = true}, Stage::kPlanner);
+  YETO_CHECK(request.has_value(), "only a resume can be refused before its plan");
+  YETO_ASSIGN(const ShapeAnswer answer, make_plan(request->record.flags));
   if (!answer.chosen.errors.empty()) {
     return fail(ErrorCode::kConfig, answer.chosen.errors.front().what);
   }
@@ -119,7 +122,7 @@ Result<PlannedJob> plan_job(std::vector<std::string> flags, bool bucket_in_regio
   if (!total || !total->usd) {
     return fail(ErrorCode::kConfig, "the plan has no total");
   }
-  return PlannedJob{*total->usd, scenario_for(line.values, planned)};
+  return PlannedJob{*total->usd, scenario_for(answer.asked, planned)};
 }
 
 }  // namespace yeto::fleet::sim

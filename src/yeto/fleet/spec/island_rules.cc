@@ -15,13 +15,6 @@ constexpr LayoutOption kTrainerOptions[] = {kLayoutOptions[0],
                                             {"backend", "island-backend"},
                                             {"micro-batch", "micro-batch-size"}};
 
-FlagValues changed_flags(FlagValues flags, const FlagTexts& changes) {
-  for (const auto& [flag, value] : changes) {
-    flags.set(flag, {value, "", "rule"});
-  }
-  return flags;
-}
-
 FlagValues own_flags(FlagValues flags, const Slot& slot) {
   apply_backend(flags, slot);
   for (const auto& [option, flag] : kTrainerOptions) {
@@ -82,7 +75,7 @@ IslandRules::IslandRules(FlagValues flags, config::Facts model)
     : state_(std::make_shared<State>(State{std::move(flags), std::move(model)})) {}
 
 IslandRules IslandRules::with(const FlagTexts& changes) const {
-  return IslandRules(changed_flags(state_->flags, changes), state_->model);
+  return IslandRules(with_flags(state_->flags, changes), state_->model);
 }
 
 const config::TrainerChoice& IslandRules::check(const Slot& slot, const FlagTexts& changes,
@@ -100,7 +93,7 @@ const config::TrainerChoice& IslandRules::check(const Slot& slot, const FlagText
   const auto [answer, is_new] = state_->answers.try_emplace(key);
   config::TrainerChoice& out = answer->second;
   if (is_new) {
-    const FlagValues flags = own_flags(changed_flags(state_->flags, changes), slot);
+    const FlagValues flags = own_flags(with_flags(state_->flags, changes), slot);
     const config::Facts facts = own_facts(state_->model, flags, slot);
     out = trains ? config::choose_trainer(flags, facts) : config::TrainerChoice{};
     out.refusal = out.refusal ? out.refusal : broken_island_rule(flags, facts, trains);

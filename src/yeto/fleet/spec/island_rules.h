@@ -10,11 +10,10 @@
 #include <vector>
 
 #include "yeto/config/trainer_choice.h"
+#include "yeto/fleet/spec/flag_copies.h"
 #include "yeto/fleet/spec/gpu.h"
 
 namespace yeto::fleet {
-
-using FlagTexts = std::vector<config::FlagText>;
 
 // The rules about device and size that a trainer on `slot` breaks with any backend and model.
 std::vector<FlagError> device_conflicts(const FlagValues& flags, const Slot& slot);

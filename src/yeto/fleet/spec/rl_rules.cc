@@ -19,13 +19,6 @@ constexpr std::string_view kSyncFlagsOfRl[] = {"fragments", "streams",       "ma
                                                "lease-ms",  "round-timeout", "max-buffer",
                                                "http",      "final-timeout"};
 
-// Those that may join by themselves are included.
-std::int64_t count_trainers(const FlagValues& values) {
-  const std::int64_t named = std::ssize(parse_fleet(values.text("gpu")).fleet.slots);
-  return std::max<std::int64_t>(1, values.has("gpu") ? named : values.integer("min-islands")) +
-         values.integer("external-learners");
-}
-
 // The parser of a fleet names --gpu in its errors.
 void add_fleet_errors(std::vector<FlagError> errors, FlagName flag, std::vector<FlagError>& out) {
   constexpr std::string_view kGpu = "--gpu";
@@ -277,40 +270,13 @@ std::vector<FlagError> island_refusals(const FlagValues& values) {
   return out;
 }
 
-std::vector<FlagError> rl_conflicts(const FlagValues& values) { return RlRules(values).check(); }
-
-void set_rl_sync(FlagValues& values) {
-  const auto set = [&](FlagName flag, const char* text) {
-    if (!values.given(flag)) {
-      values.set(flag, {text, "", "rule"});
-    }
-  };
-  const auto any_given = [&](FlagNames flags) {
-    return std::ranges::any_of(flags, [&](FlagName flag) { return values.given(flag); });
-  };
-  const bool alone = count_trainers(values) == 1;
-  set("sync-interval-steps", alone ? "1000000" : "0");
-  set("data-sharding", "static");
-  set("matrix-merge", "avg");
-  set("wire-dtype", "f32");
-  if (!any_given({"outer-lr", "correction"})) {
-    set("outer", "direct");
-  }
-  if (alone) {
-    return;
-  }
-  if (values.text("rl-sync-mode") == "strict") {
-    set("roster", "fixed");
-    set("weights", "equal");
-    return;
-  }
-  set("pipeline", "64");  // All fragments at once.
-  set("weights", "tokens");
-  set("start-quorum", "1");
-  // An island that misses a merge loses its round, and waiting for it stops nobody.
-  if (!any_given({"grace-ms", "grace-gamma", "grace-tau"})) {
-    set("quorum", "all");
-  }
+// Those that may join by themselves are included.
+std::int64_t count_trainers(const FlagValues& values) {
+  const std::int64_t named = std::ssize(parse_fleet(values.text("gpu")).fleet.slots);
+  return std::max<std::int64_t>(1, values.has("gpu") ? named : values.integer("min-islands")) +
+         values.integer("external-learners");
 }
+
+std::vector<FlagError> rl_conflicts(const FlagValues& values) { return RlRules(values).check(); }
 
 }  // namespace yeto::fleet

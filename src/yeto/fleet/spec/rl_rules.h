@@ -17,12 +17,11 @@ FleetParse parse_islands(const FlagValues& values);
 // The errors of parse_islands, or else the islands that this build cannot start.
 std::vector<FlagError> island_refusals(const FlagValues& values);
 
+// Those that may join by themselves are included.
+std::int64_t count_trainers(const FlagValues& values);
+
 // RL flags in an SFT run; in an RL run, the flags and placements that cannot work. The learner's
 // check has the rules that need the algorithm, the model or the prompts.
 std::vector<FlagError> rl_conflicts(const FlagValues& values);
-
-// Sets the syncer's flags that the user has not given; see docs/rl/islands.md. For a single trainer
-// it merges once, at the end, and keeps the weights as they are.
-void set_rl_sync(FlagValues& values);
 
 }  // namespace yeto::fleet

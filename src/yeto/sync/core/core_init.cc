@@ -6,13 +6,13 @@
 #include "yeto/base/result.h"
 #include "yeto/base/transfer_time.h"
 #include "yeto/sync/core/core.h"
+#include "yeto/sync/round/durability.h"
 
 namespace yeto::sync {
 namespace {
 
 // Trainable state (params, momentum, public: 4 bytes each) up to which every commit is made
 // durable.
-constexpr std::uint64_t kCommitDurableBytes = std::uint64_t{256} << 20;
 
 }  // namespace
 
@@ -124,11 +124,8 @@ void Core::set_layout(Layout layout) {
   if (!codec_known_) {
     set_codecs(values);
   }
-  // A gradient round cannot wait for the disk: islands train on stale weights meanwhile.
-  durability_ = options_.durability.value_or(12 * values <= kCommitDurableBytes &&
-                                                     merges_weights(options_.exchange)
-                                                 ? Durability::kCommit
-                                                 : Durability::kInterval);
+  durability_ = options_.durability.value_or(
+      commits_each_merge(options_.exchange, values) ? Durability::kCommit : Durability::kInterval);
   buffer_sizes_ = buffer_sizes(*layout_, push_codec_, broadcast_codec_, options_.pipeline);
   unfit_ = buffer_objection(options_.max_buffer, buffer_sizes_,
                             std::max(options_.learners, present_members()));

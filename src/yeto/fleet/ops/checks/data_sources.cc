@@ -1,7 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// What `yeto launch` does about rows before the learner looks at them: places that lead to none are
-// refused at once, and every word is written so that islands read the same, whatever folder they
-// are in and whenever they are started again.
+// Refuses sources of rows that do not exist, before the learner looks at them.
 #include <unistd.h>
 
 #include <filesystem>
@@ -11,31 +9,16 @@
 #include "yeto/data/build/build_recipe.h"
 #include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/sources.h"
-#include "yeto/fleet/ops/launch/launch_steps.h"
+#include "yeto/fleet/ops/checks/input_checks.h"
 
 namespace yeto::fleet::ops {
 namespace {
-
-// The flags that name sources, in the order in which the learner reads them.
-constexpr FlagName kSourceFlags[] = {"data", "val-data"};
 
 FlagError about_word(std::string_view flag, const std::string& word, Error error) {
   // A source that does not exist is a data error, like everything else that is wrong with one.
   error.code = error.code == ErrorCode::kNotFound ? ErrorCode::kData : error.code;
   error.where.clear();
   return value_error(flag, word, error);
-}
-
-void set_list(FlagValues& values, FlagName flag, std::span<const std::string> words) {
-  if (words.empty()) {
-    return;
-  }
-  config::Setting setting = *values.find(flag);
-  setting.text.clear();
-  for (const std::string& word : words) {
-    setting.text += (setting.text.empty() ? "" : "\n") + word;
-  }
-  values.set(flag, std::move(setting));
 }
 
 // The word as every process can use it. Asks no network.
@@ -73,11 +56,12 @@ void check_template_args(const FlagValues& values, std::vector<FlagError>& error
 
 }  // namespace
 
-void check_sources(FlagValues& values, std::vector<FlagError>& errors) {
+void locate_sources(const FlagValues& values, Located& out) {
+  std::vector<FlagError>& errors = out.errors;
   std::vector<data::SourceWord> all;
-  for (const FlagName flag : kSourceFlags) {
-    std::vector<std::string> words = values.list(flag);
-    for (std::string& text : words) {
+  for (const FlagName flag : FlagNames{"data", "val-data"}) {
+    std::string lines;
+    for (const std::string& text : values.list(flag)) {
       Result<data::SourceWord> word = data::parse_source(text);
       if (!word) {
         errors.push_back(about_word(flag, text, word.error()));
@@ -91,10 +75,12 @@ void check_sources(FlagValues& values, std::vector<FlagError>& errors) {
         errors.back().why_is_place = false;
         continue;
       }
-      text = *std::move(found);
+      lines += (lines.empty() ? "" : "\n") + *found;
       all.push_back(*std::move(word));
     }
-    set_list(values, flag, words);
+    if (!lines.empty()) {
+      out.spellings.push_back({flag, lines});
+    }
   }
   if (const Status even = data::check_weights(all); !even) {
     errors.push_back(about_word("data", even.error().where, even.error()));
@@ -103,36 +89,6 @@ void check_sources(FlagValues& values, std::vector<FlagError>& errors) {
   if (const auto columns = data::parse_columns(values.list("data-columns")); !columns) {
     errors.push_back(
         about_word("data-columns", values.list("data-columns").back(), columns.error()));
-  }
-}
-
-void pin_sources(FlagValues& values, const LearnerCheck& check) {
-  if (!check.model_revision.empty()) {
-    const config::Setting* const asked = values.find("model-revision");
-    config::Setting pinned = asked != nullptr ? *asked : config::Setting{"", "", "rule"};
-    pinned.text = check.model_revision;
-    values.set("model-revision", pinned);
-  }
-  if (!check.teacher_revision.empty()) {
-    values.set("teacher-revision", {check.teacher_revision, "", "rule"});
-  }
-  const std::vector<std::string>& commits = check.source_revisions;
-  std::size_t source = 0;
-  for (const FlagName flag : kSourceFlags) {
-    std::vector<std::string> words = values.list(flag);
-    for (std::string& text : words) {
-      const std::string commit = source < commits.size() ? commits[source] : "";
-      ++source;
-      if (commit.empty()) {
-        continue;
-      }
-      if (const config::Setting* revision = values.find("data-revision")) {
-        values.set("data-revision", {commit, revision->given, revision->origin});
-      } else if (const Result<data::SourceWord> word = data::parse_source(text)) {
-        text = data::text_at_commit(*word, commit);
-      }
-    }
-    set_list(values, flag, words);
   }
 }
 

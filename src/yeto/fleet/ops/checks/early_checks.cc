@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Finds before the price question what would otherwise fail on a machine that is already paid for.
-// Only what is certain refuses a launch; a question that nobody answers becomes a note.
+#include "yeto/fleet/ops/checks/early_checks.h"
+
 #include <unistd.h>
 
 #include <algorithm>
@@ -11,7 +11,7 @@
 #include "yeto/data/rows/sources.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/ops/checks/doctor.h"
-#include "yeto/fleet/ops/launch/launch_steps.h"
+#include "yeto/fleet/ops/checks/input_checks.h"
 #include "yeto/fleet/ops/offline.h"
 #include "yeto/store/remote_store.h"
 

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Checks of a launch that need only this machine: input files, the output, and the run's name.
+#include "yeto/fleet/ops/checks/input_checks.h"
+
 #include <unistd.h>
 
 #include <algorithm>
@@ -12,15 +13,18 @@
 #include "yeto/base/words.h"
 #include "yeto/config/chat_templates.h"
 #include "yeto/config/conditions.h"
+#include "yeto/config/secrets.h"
 #include "yeto/fleet/catalogue/catalogue.h"
-#include "yeto/fleet/ops/launch/launch_steps.h"
+#include "yeto/fleet/ops/follow/follow.h"
 #include "yeto/fleet/ops/launch/output_claim.h"
 #include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/journal.h"
+#include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/view/run_look.h"
+#include "yeto/net/address.h"
 #include "yeto/store/remote_store.h"
 
 namespace yeto::fleet::ops {
@@ -36,14 +40,15 @@ void make_absolute(std::string& text) {
 
 using FlagRule = std::function<Status(std::string&)>;
 
-void check_flag(FlagValues& values, FlagName flag, const FlagRule& rule,
-                std::vector<FlagError>& errors) {
+void check_flag(const FlagValues& values, FlagName flag, const FlagRule& rule, Located& out) {
   if (const config::Setting* const found = values.find(flag)) {
-    config::Setting setting = *found;
-    if (const Status fit = rule(setting.text); !fit) {
-      errors.push_back(value_error(flag, setting.given, fit.error()));
+    std::string text = found->text;
+    if (const Status fit = rule(text); !fit) {
+      out.errors.push_back(value_error(flag, found->given, fit.error()));
     }
-    values.set(flag, setting);
+    if (text != found->text) {
+      out.spellings.push_back({flag, text});
+    }
   }
 }
 
@@ -157,6 +162,12 @@ Status check_outside_output(const std::string& place, const FlagValues& values) 
   return Unit{};
 }
 
+Status check_free_output(std::string& place, const FlagValues& values, const Registry& registry) {
+  YETO_TRY(check_output(place, values));
+  YETO_TRY(check_output_unclaimed(place, registry));
+  return check_outside_output(registry.dir(), values);
+}
+
 // The key is read again at the end. If it were missing then, the result would stay unsigned.
 Status check_signing_key(std::string& path) {
   make_absolute(path);
@@ -209,32 +220,35 @@ std::optional<FlagError> busy_name(const Registry& registry, const std::string& 
   return error;
 }
 
-std::vector<FlagError> check_inputs(FlagValues& values) {
-  std::vector<FlagError> errors;
+Located locate_inputs(const FlagValues& values) {
+  Located out;
   for (const FlagName flag : FlagNames{"model", "teacher"}) {
-    check_flag(values, flag, [&](std::string& text) { return check_model(values, text); }, errors);
+    check_flag(values, flag, [&](std::string& text) { return check_model(values, text); }, out);
   }
-  check_sources(values, errors);
+  locate_sources(values, out);
   check_flag(
       values, "chat-template",
-      [&](std::string& value) { return check_template(value, values.text("conventions")); },
-      errors);
-  check_flag(values, "image-folder", check_each<check_folder>, errors);
-  check_flag(values, "diffusion-adapter", check_file, errors);
-  check_flag(values, "training-adapter", check_file, errors);
-  check_flag(values, "model-file", check_each<check_file>, errors);
-  return errors;
+      [&](std::string& value) { return check_template(value, values.text("conventions")); }, out);
+  check_flag(values, "image-folder", check_each<check_folder>, out);
+  check_flag(values, "diffusion-adapter", check_file, out);
+  check_flag(values, "training-adapter", check_file, out);
+  check_flag(values, "model-file", check_each<check_file>, out);
+  return out;
 }
 
-std::vector<FlagError> check_places(FlagValues& values, const Registry& registry) {
-  std::vector<FlagError> errors = check_inputs(values);
+Located locate_places(const FlagValues& values, const Registry& registry) {
+  Located out = locate_inputs(values);
   const auto check = [&](FlagName flag, const FlagRule& rule) {
-    check_flag(values, flag, rule, errors);
+    check_flag(values, flag, rule, out);
   };
   for (const FlagName flag : FlagNames{"control-store", "rl-store", "snapshot-store",
                                        "checkpoint-copy", "cache-store", "cache-dir"}) {
     check(flag, [&](const std::string& place) { return check_outside_output(place, values); });
   }
+  check("control-store", [&](std::string& place) {
+    place = control_store_of(values);
+    return Unit{};
+  });
   check("cache-dir", [](std::string& path) {
     make_absolute(path);
     return Unit{};
@@ -259,11 +273,7 @@ std::vector<FlagError> check_places(FlagValues& values, const Registry& registry
                         "add --output hf://org/name, or remove the flag");
     });
   }
-  check("output", [&](std::string& place) -> Status {
-    YETO_TRY(check_output(place, values));
-    YETO_TRY(check_output_unclaimed(place, registry));
-    return check_outside_output(registry.dir(), values);
-  });
+  check("output", [&](std::string& place) { return check_free_output(place, values, registry); });
   check("signing-key", check_signing_key);
   check("cluster-prefix", [](const std::string& name) {
     return name != "claims" ? Status()
@@ -271,9 +281,47 @@ std::vector<FlagError> check_places(FlagValues& values, const Registry& registry
                                    "choose another name");
   });
   if (std::optional<FlagError> busy = busy_name(registry, values.text("cluster-prefix"))) {
-    errors.push_back(std::move(*busy));
+    out.errors.push_back(std::move(*busy));
   }
-  return errors;
+  return out;
+}
+
+Located locate_output(const FlagValues& values, const Registry& registry) {
+  Located out;
+  check_flag(
+      values, "output",
+      [&](std::string& place) { return check_free_output(place, values, registry); }, out);
+  return out;
+}
+
+std::vector<FlagError> machine_conflicts(const FlagValues& flags) {
+  std::vector<FlagError> out;
+  for (const std::string& variable : flags.list("env")) {
+    const std::size_t equals = variable.find('=');
+    if (equals == variable.npos || equals == 0) {
+      out.push_back(plan_error(ErrorCode::kType, "--env takes NAME=VALUE", "",
+                               "for example: --env NCCL_DEBUG=INFO"));
+    } else if (config::looks_secret(variable)) {
+      out.push_back(plan_error(ErrorCode::kUnsafe,
+                               strf("--env {} looks like a secret", variable.substr(0, equals)),
+                               "flags are stored in the run's folder",
+                               "Hub and object store credentials are read from your environment"));
+    }
+  }
+  if (const auto address = net::parse_address(flags.text("syncer-public-addr", "a:1"));
+      !address || address->port == 0 || address->port == 65535) {
+    out.push_back(plan_error(ErrorCode::kType, "--syncer-public-addr takes HOST:PORT",
+                             "the relay uses the next port", "for example: lab.example:29400"));
+  }
+  if (flags.integer("external-learners") > 0 &&
+      (flags.on("lockstep") || flags.text("roster") == "fixed" ||
+       (flags.text("data-sharding") == "static" && !config::is_rl(flags)))) {
+    out.push_back(plan_error(
+        ErrorCode::kConflict,
+        "--external-learners excludes --lockstep, --roster fixed and --data-sharding static",
+        "external islands can join and leave at any time", "remove one of the flags"));
+  }
+  return out;
 }
 
 }  // namespace yeto::fleet::ops

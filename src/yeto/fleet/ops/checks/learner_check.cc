@@ -1,5 +1,4 @@
 // SPDX-License-Identifier: Apache-2.0
-// Runs the learner's check of the model and the data, and parses its report.
 #include "yeto/fleet/ops/checks/learner_check.h"
 
 #include "yeto/base/capture.h"
@@ -8,11 +7,10 @@
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 #include "yeto/data/build/report.h"
-#include "yeto/fleet/ops/launch/launch_steps.h"
 #include "yeto/fleet/ops/launch/length_limit.h"
 #include "yeto/fleet/run/commands.h"
-#include "yeto/fleet/shape/exchange.h"
 #include "yeto/fleet/spec/conflicts.h"
+#include "yeto/lineage/lineage.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -98,51 +96,12 @@ std::vector<CheckedIslands> group_trainers(const RunRecord& record) {
       if (backend == "torch" || backend == "megatron" || config::is_rl(group.flags) ||
           slot.has("ranks")) {
         const std::int64_t before = is_new ? 1 : group.flags.integer("ranks");
-        set_by_rule(group.flags, "ranks", std::to_string(std::max(ranks, before)));
+        group.flags = with_flags(group.flags, {{"ranks", std::to_string(std::max(ranks, before))}});
       }
       group.slots.push_back(slot);
     }
   }
   return out;
-}
-
-// All islands must train the same tensors, and only the PyTorch backend trains rows of the head.
-void freeze_stop_tokens_if_mixed(RunRecord& record) {
-  const std::vector<CheckedIslands> groups = group_trainers(record);
-  const auto with_torch = std::ranges::count_if(groups, [](const CheckedIslands& group) {
-    const std::string backend = group.flags.text("island-backend");
-    return backend == "torch" || backend == "fsdp";
-  });
-  if (with_torch > 0 && with_torch < std::ssize(groups) && record.flags.text("tuning") == "lora" &&
-      !config::is_rl(record.flags)) {
-    set_by_rule(record.flags, "freeze-stop-tokens", "true");
-  }
-}
-
-// Gives each device a whole micro-batch per step, as weight exchange does. The result is stored as
-// a flag, because all islands must find the same batch, also on other machines.
-void set_min_global_batch(Launch& launch) {
-  RunRecord& record = launch.record;
-  FlagValues& flags = record.flags;
-  if (!config::has_one_optimizer(flags) || !batch_follows_micro_batch(flags)) {
-    return;
-  }
-  if (launch.start && launch.start->mode == "resume") {  // The batch must stay the parent's.
-    const std::string before = told_by(launch.start->parent, "min_global_batch_size").value_or("");
-    if (number_of(before)) {
-      set_by_rule(flags, "min-global-batch-size", before);
-    }
-    return;
-  }
-  double sequences = 0;
-  for (const Slot& slot : record.islands) {
-    const std::string size = slot.option("micro-batch", flags.text("micro-batch-size"));
-    sequences +=
-        number_of(size).value_or(0) * slot.nodes * trainer_ranks(flags, slot, slot_device(slot));
-  }
-  if (sequences > 0) {
-    set_by_rule(flags, "min-global-batch-size", strf("{:.0f}", sequences));
-  }
 }
 
 // Each kind of machine that a trainer may get, as DEVICE:NODESxRANKS with the ranks of one node.
@@ -217,14 +176,6 @@ void add_group_flags(const RunRecord& record, const CheckedIslands& group,
   }
 }
 
-// The check of a new RL run packs the user's code. That of a resumed one loads the packed copy.
-Status add_code_folder(Launch& launch, std::vector<std::string>& argv) {
-  YETO_ASSIGN(auto scratch, exporting::TemporaryFolder::make());
-  launch.code = std::make_shared<exporting::TemporaryFolder>(std::move(scratch));
-  argv.push_back("--out-dir=" + launch.code->path().string());
-  return Unit{};
-}
-
 // The learner's check passes without the backend's framework, but an island on this machine would
 // not start.
 Status refuse_local_islands(const RunRecord& record, const CheckedIslands& group,
@@ -281,16 +232,13 @@ Outcome<std::string> printed_report(const Result<Captured>& ran, const std::stri
 }
 
 // Runs the learner's check for one group, and returns its report.
-Outcome<std::string> check_group(Launch& launch, const CheckedIslands& group,
-                                 const Context& context) {
-  const RunRecord& record = launch.record;
+Outcome<std::string> check_group(const RunRecord& record, const CheckedIslands& group,
+                                 const std::string& folder_flag, const Context& context) {
   std::vector<std::string> argv = record.programs.learner;
   argv.emplace_back("--check");
   add_group_flags(record, group, argv);
-  if (launch.kind != Launch::Kind::kNew) {  // By this the learner recognises a stored run.
-    argv.push_back("--run-dir=" + launch.paths.root.string());
-  } else if (config::is_rl(record.flags)) {
-    YETO_TRY(add_code_folder(launch, argv));
+  if (!folder_flag.empty()) {
+    argv.push_back(folder_flag);
   }
   std::string pending;
   const Result<Captured> ran = run_captured(argv, [&](std::string_view piece) {
@@ -307,17 +255,6 @@ Outcome<std::string> check_group(Launch& launch, const CheckedIslands& group,
   return report;
 }
 
-// The islands get the length that the check has chosen, so that they need not choose again.
-void store_length(const Json& chosen, FlagValues& flags) {
-  for (const auto& [flag, key] :
-       {std::pair{FlagName("seq-len"), "seq_len"}, {FlagName("overlong"), "overlong"}}) {
-    if (const std::string text = text_of(member(chosen, key));
-        !text.empty() && text != flags.text(flag)) {
-      set_by_rule(flags, flag, text);
-    }
-  }
-}
-
 // Whether the learner has rules for these flags beyond the table of capabilities. The flags of
 // `yeto data build` are parsed in C++.
 bool needs_learner(const FlagValues& flags) {
@@ -331,13 +268,12 @@ bool needs_learner(const FlagValues& flags) {
 }
 
 Checked check_group_flags(const RunRecord& record, CheckedIslands group) {
-  FlagValues& flags = group.flags;
-  const std::string model = flags.text("model");
-  if (std::error_code problem; !std::filesystem::is_directory(model, problem)) {
-    set_by_rule(flags, "model", model_id(flags, model).value_or(model));
-  }
-  set_by_rule(flags, "data", flags.text("data", "DATA"));
-  config::apply_limit_rule(flags);
+  const std::string model = group.flags.text("model");
+  std::error_code problem;
+  const bool is_folder = std::filesystem::is_directory(model, problem);
+  group.flags = with_flags(
+      group.flags, {{"model", is_folder ? model : model_id(group.flags, model).value_or(model)},
+                    {"data", group.flags.text("data", "DATA")}});
   YETO_ASSIGN(const Programs programs, own_programs());
   std::vector<std::string> argv = {programs.learner.front(), "-m", "yeto.learner.flag_check"};
   add_group_flags(record, group, argv);
@@ -392,7 +328,6 @@ LearnerCheck parse_learner_check(const std::string& text) {
                    .heldout_rows = count("heldout_rows"),
                    .heldout_targets = count("heldout_targets"),
                    .steps = count("steps"),
-                   .epochs = word("epochs"),
                    .training = word("training"),
                    .tokenizer_digest = word("tokenizer"),
                    .template_digest = word("template"),
@@ -428,57 +363,68 @@ LearnerCheck parse_learner_check(const std::string& text) {
     }
   }
   add_row_findings(json, out);
+  if (const Json resolved = member(json, "resolved"); resolved.is_object()) {
+    for (const auto& [flag, value] : resolved.items()) {
+      out.resolved[flag] = value.is_null() ? std::nullopt : std::optional(text_of(value));
+    }
+  }
+  out.json = text;
   return out;
 }
 
-Checked run_learner_check(Launch& launch, const Context& context) {
-  RunRecord& record = launch.record;
-  if (launch.kind == Launch::Kind::kNew) {
-    if (launch.start) {  // The recipe that is compared with the parent's must have that flag.
-      freeze_stop_tokens_if_mixed(record);
+Status check_inputs_are_here(const FlagValues& flags) {
+  const auto is_here = [](const std::string& place) {
+    return Place(place).is_absolute() || Place(place).kind() == Place::Kind::kMount;
+  };
+  for (const FlagName flag : FlagNames{"model", "teacher", "data", "val-data", "cache-store"}) {
+    for (const std::string& place : flags.list(flag)) {
+      std::error_code problem;
+      const bool is_model =
+          flag == std::string_view("model") || flag == std::string_view("teacher");
+      if (!is_here(place) &&
+          !(is_model && std::filesystem::exists(lineage::hub_folder(place), problem))) {
+        return fail(ErrorCode::kUnreachable,
+                    strf("--{} is not on this machine, and --offline downloads nothing", flag));
+      }
     }
-    set_min_global_batch(launch);
   }
+  return Unit{};
+}
+
+Outcome<LearnerCheck> run_learner_check(const RunRecord& record,
+                                        const std::filesystem::path& folder,
+                                        const Context& context) {
+  // By its folder the learner recognizes a stored run, and loads the packed copy of its code.
+  std::string folder_flag = folder.empty() ? "" : "--run-dir=" + folder.string();
   std::vector<CheckedIslands> groups = group_trainers(record);
+  LearnerCheck out;
   Notes warnings;
   for (CheckedIslands& group : groups) {
-    if (launch.kind == Launch::Kind::kNew) {
-      forget_automatic_length(group.flags);
+    std::shared_ptr<exporting::TemporaryFolder> code;
+    if (folder.empty() && config::is_rl(record.flags)) {
+      YETO_ASSIGN(auto scratch, exporting::TemporaryFolder::make());
+      code = std::make_shared<exporting::TemporaryFolder>(std::move(scratch));
+      folder_flag = "--out-dir=" + code->path().string();
+    } else if (folder.empty()) {
+      group.flags = without_automatic_length(group.flags);
     }
     context.say(groups.size() == 1 ? "checking model and data\n"
                                    : strf("checking model and data for the {} backend\n",
                                           group.flags.text("island-backend")));
-    YETO_ASSIGN(const std::string report, check_group(launch, group, context));
+    YETO_ASSIGN(const std::string report, check_group(record, group, folder_flag, context));
     YETO_TRY(check_cuda_packages(group, try_parse_json(report), warnings));
     const LearnerCheck check = parse_learner_check(report);
     std::ranges::copy_if(check.warnings, std::back_inserter(warnings), [&](const std::string& one) {
       return std::ranges::count(warnings, one) == 0;
     });
     // The run is planned for the islands that make the fewest steps.
-    if (&group == &groups.front() || check.steps < launch.check.steps) {
-      record.check_json = report;
-      launch.check = check;
+    if (&group == &groups.front() || check.steps < out.steps) {
+      out = check;
     }
+    out.code = code;
   }
-  if (launch.kind == Launch::Kind::kNew) {  // The check has refused a model that needs such a row.
-    freeze_stop_tokens_if_mixed(record);
-  }
-  launch.check.warnings = std::move(warnings);
-  store_rl_backend(record, launch.check);
-  if (record.flags.text("epochs") == "auto") {
-    set_by_rule(record.flags, "epochs", launch.check.epochs.empty() ? "1" : launch.check.epochs);
-  }
-  const Json report = try_parse_json(record.check_json);
-  store_length(member(report, "at_seq_len"), record.flags);
-  // A batch that is given per device must not change with the machines that an island gets.
-  if (config::has_one_optimizer(record.flags) && !record.flags.has("global-batch-size") &&
-      member(report, "gradient_batch_is_per_island") == true) {
-    set_by_rule(record.flags, "global-batch-size",
-                text_of(member(report, "gradient_batch_samples")));
-    // The recipe that is compared with a parent's must have that flag too.
-    return launch.start ? run_learner_check(launch, context) : Unit{};
-  }
-  return Unit{};
+  out.warnings = std::move(warnings);
+  return out;
 }
 
 }  // namespace yeto::fleet::ops

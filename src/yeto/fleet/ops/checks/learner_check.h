@@ -1,13 +1,27 @@
 // SPDX-License-Identifier: Apache-2.0
-// The part of the learner's check that `yeto shape` can run without data, weights or the network.
+// Runs the learner's check of the model and the data, and parses its report.
 #pragma once
 
+#include "yeto/base/capture.h"
 #include "yeto/fleet/ops/launch/launch.h"
 
 namespace yeto::fleet::ops {
 
-// Fails if the learner refuses a flag with free text, or the model of an MLX island. Starts Python
-// only if the run has one of these. What cannot be checked on this machine is left to launch.
+// It also builds the token cache. `folder` is that of a stored run, and empty for a new one.
+Outcome<LearnerCheck> run_learner_check(const RunRecord& record,
+                                        const std::filesystem::path& folder,
+                                        const Context& context);
+LearnerCheck parse_learner_check(const std::string& text);
+
+// Fails if the check would need the network. The paths are absolute.
+Status check_inputs_are_here(const FlagValues& flags);
+
+// The part that `yeto shape` can run without data, weights or the network. Fails if the learner
+// refuses a flag with free text, or the model of an MLX island. Starts Python only if the run has
+// one of these.
 Checked check_learner_flags(const RunRecord& record);
+
+// The error that a Python program of Yeto has printed, or else that it cannot run.
+Failure python_failure(const Captured& ran, const std::string& python);
 
 }  // namespace yeto::fleet::ops

@@ -2,7 +2,7 @@
 // Whether the machines that may score the `code` reward can confine a program.
 #pragma once
 
-#include "yeto/fleet/ops/launch/launch_steps.h"
+#include "yeto/fleet/ops/launch/launch.h"
 
 namespace yeto::fleet::ops {
 

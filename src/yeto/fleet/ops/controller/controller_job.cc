@@ -12,10 +12,10 @@
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/wandb.h"
 #include "yeto/fleet/ops/controller/controller.h"
-#include "yeto/fleet/ops/launch/launch_steps.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/resolve/resolve.h"
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/run/location.h"
 #include "yeto/fleet/shape/shape.h"
@@ -187,64 +187,7 @@ class ControllerJob {
   bool has_successor_ = false;
 };
 
-Result<Slot> parse_controller_job(const std::string& text) {
-  constexpr const char* kExample = "for example: 'slurm:4xcpu@serial[account=lab,time=1-0]'";
-  const FleetParse parsed = parse_fleet(text);
-  if (!parsed.errors.empty()) {
-    const std::string& what = parsed.errors.front().what;
-    return fail(parsed.errors.front().code, "--controller-job:" + what.substr(what.find(':') + 1),
-                text, kExample);
-  }
-  const Slot& slot = parsed.fleet.slots.front();
-  if (parsed.fleet.slots.size() > 1 || !slot.is_slurm() || slot.nodes > 1 || !slot.others.empty() ||
-      slot.has("login")) {
-    return fail(ErrorCode::kConflict,
-                "--controller-job takes one job on one node, without login=", text, kExample);
-  }
-  return slot;
-}
-
 }  // namespace
-
-Status plan_controller_job(RunRecord& record, const std::vector<Slot>& islands, Notes& notes) {
-  FlagValues& flags = record.flags;
-  if (flags.has("controller-job") && flags.text("controller") == "auto") {
-    set_by_rule(flags, "controller", "slurm");
-  }
-  if (!record.has_controller_job()) {
-    return flags.has("controller-job")
-               ? fail(ErrorCode::kConflict, "--controller-job needs --controller slurm", "",
-                      "add that flag, or remove this one")
-               : Status();
-  }
-  const auto is_job_here = [](const Slot& slot) { return slot.is_slurm() && !slot.has("login"); };
-  if (!std::ranges::all_of(islands, is_job_here) || flags.integer("external-learners") > 0 ||
-      flags.has("syncer-public-addr")) {
-    return fail(ErrorCode::kConflict,
-                "--controller slurm takes only slurm: islands without login=, and no "
-                "--external-learners or --syncer-public-addr",
-                "the controller moves between compute nodes",
-                "launch on the cluster's login node, or use --controller local");
-  }
-  YETO_ASSIGN(Slot job, parse_controller_job(flags.text("controller-job", "slurm:2xcpu")));
-  for (const char* name : {"account", "cluster", "dir", "setup"}) {
-    if (islands.front().has(name)) {
-      job.options.insert({name, islands.front().options.at(name)});
-    }
-  }
-  constexpr double kValuesInDefaultMemory = 1e7;
-  if (const Result<Workload> workload = workload_of(flags);
-      workload && workload->exchange.values > kValuesInDefaultMemory) {
-    job.options.insert({"mem", {strf("{:.0f}", std::ceil(workload->syncer_bytes() / 1e9)), {}}});
-  }
-  set_by_rule(flags, "controller-job", job.text());
-  notes.push_back("the controller and the syncer run in the job " + job.text());
-  if (Place(flags.text("output")).is_remote()) {
-    notes.emplace_back(
-        "if that job cannot reach --output, --resume-run uploads the result from here");
-  }
-  return Unit{};
-}
 
 Slot controller_slot(const RunRecord& record) {
   return parse_controller_job(record.run_spec().head.slurm_job).value_or(Slot{.cloud = "slurm"});

@@ -8,9 +8,6 @@
 
 namespace yeto::fleet::ops {
 
-// Checks the run against the flags of the job, if it has one, and completes --controller-job.
-Status plan_controller_job(RunRecord& record, const std::vector<Slot>& islands,
-                           std::vector<std::string>& notes);
 Slot controller_slot(const RunRecord& record);
 
 // Submits the first job, unless one is waiting. Does not wait for it to start.

@@ -6,7 +6,7 @@
 #include "yeto/base/rng.h"
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/node/node.h"
-#include "yeto/fleet/ops/launch/launch_steps.h"
+#include "yeto/fleet/resolve/resolve.h"
 #include "yeto/fleet/spec/island_rules.h"
 #include "yeto/fleet/view/run_look.h"
 

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // The checks of a launch, the placement of islands, and the hand-over to the controller.
+#include "yeto/fleet/ops/checks/learner_check.h"
 #include "yeto/fleet/ops/ops_testing.h"
 
 namespace yeto::fleet::ops {
@@ -30,7 +31,8 @@ TEST_F(LaunchTest, PathsBecomeAbsoluteAndOneEpochIsTheDefaultLimit) {
 }
 
 TEST_F(LaunchTest, TheLearnerChoosesTheEpochsUnlessALimitIsGiven) {
-  learner_reports(R"({"epochs": 3, "steps": 150, "training": "3 epochs, about 150 steps"})");
+  learner_reports(
+      R"({"resolved": {"epochs": "3"}, "steps": 150, "training": "3 epochs, about 150 steps"})");
   const Launch launch = prepared("--gpu 2*local:1xcpu");
   EXPECT_EQ(launch.record.flags.text("epochs"), "3");
   EXPECT_EQ(launch.record.flags.text("data-sharding"), "auto");
@@ -38,6 +40,7 @@ TEST_F(LaunchTest, TheLearnerChoosesTheEpochsUnlessALimitIsGiven) {
       has(launched_text(launch), "no training length was given, so the run uses --epochs 3"));
   EXPECT_TRUE(has(launched_text(launch), "training  3 epochs, about 150 steps"));
   EXPECT_TRUE(has(launched_json(prepared("--gpu local:1xcpu --epochs 0.5")), "0.5"));
+  learner_reports(R"({"resolved": {}})");
   EXPECT_FALSE(prepared("--gpu local:1xcpu --local-steps 9").record.flags.has("epochs"));
 }
 
@@ -79,13 +82,13 @@ TEST_F(LaunchTest, ABatchInExamplesExcludesOtherBatches) {
   }
 }
 
-TEST_F(LaunchTest, OneIslandPinsABatchThatWasGivenPerDevice) {
-  EXPECT_EQ(
-      prepared("--gpu local:1xcpu --micro-batch-size 3").record.flags.text("min-global-batch-size"),
-      "3");
-  learner_reports(R"({"gradient_batch_samples": 6, "gradient_batch_is_per_island": true})");
-  EXPECT_EQ(prepared("--gpu local:1xcpu --grad-accum 6").record.flags.text("global-batch-size"),
-            "6");
+TEST_F(LaunchTest, ABatchThatWasGivenPerDeviceIsRecordedInExamples) {
+  learner_reports(
+      R"({"resolved": {"batch-examples": "6", "grad-accum": null, "inner-lr": "0.1"}})");
+  const FlagValues flags = prepared("--gpu local:1xcpu --grad-accum 6 --lr 1e-1").record.flags;
+  EXPECT_EQ(flags.text("batch-examples"), "6");
+  EXPECT_FALSE(flags.has("grad-accum"));
+  EXPECT_TRUE(flags.given("inner-lr"));
 }
 
 TEST_F(LaunchTest, FewRoundsAreReportedAsTooShortToLearn) {

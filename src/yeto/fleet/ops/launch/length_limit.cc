@@ -15,12 +15,13 @@ bool follows_data(const FlagValues& flags, FlagName name) {
 
 }  // namespace
 
-void forget_automatic_length(FlagValues& flags) {
+FlagValues without_automatic_length(FlagValues flags) {
   for (const FlagName name : FlagNames{"seq-len", "overlong"}) {
     if (follows_data(flags, name)) {
-      flags.forget(name);
+      flags = without_flags(flags, {name});
     }
   }
+  return flags;
 }
 
 std::optional<LowerLength> lower_length(const FlagValues& flags, const DataSize& data) {

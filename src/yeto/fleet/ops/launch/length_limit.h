@@ -7,17 +7,12 @@
 #include <string>
 
 #include "yeto/config/flags.h"
-#include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/resolve/facts.h"
 
 namespace yeto::fleet::ops {
 
 // Removes the default --seq-len and --overlong, so that the learner's check chooses them.
-void forget_automatic_length(FlagValues& flags);
-
-struct LowerLength {
-  std::int64_t seq_len = 0;
-  std::string note;  // It has the flag that gives the same run on other machines.
-};
+FlagValues without_automatic_length(FlagValues flags);
 
 // The longest length that has a plan, if the automatic one in `data` has none. `flags` are those
 // from before the data was counted.

@@ -2,7 +2,7 @@
 #include "yeto/fleet/ops/launch/output_claim.h"
 
 #include "yeto/artifact/send.h"
-#include "yeto/fleet/ops/launch/launch_steps.h"
+#include "yeto/fleet/ops/checks/input_checks.h"
 #include "yeto/fleet/view/run_look.h"
 
 namespace yeto::fleet::ops {

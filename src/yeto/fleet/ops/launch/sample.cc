@@ -5,7 +5,7 @@
 #include "yeto/base/capture.h"
 #include "yeto/base/process.h"
 #include "yeto/base/words.h"
-#include "yeto/fleet/ops/launch/launch_steps.h"
+#include "yeto/fleet/ops/checks/learner_check.h"
 #include "yeto/fleet/ops/stop/stop.h"
 #include "yeto/fleet/relay/files.h"
 

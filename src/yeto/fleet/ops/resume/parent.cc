@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// What `yeto launch` does about --resume-from and --branch-from: the parent is brought here,
-// checked and compared before any model is loaded, and a copy of it stays with the run.
+#include "yeto/fleet/ops/resume/parent.h"
+
 #include <algorithm>
 #include <filesystem>
 
@@ -11,13 +11,9 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
-#include "yeto/config/trainer_choice.h"
-#include "yeto/data/build/build_recipe.h"
-#include "yeto/fleet/ops/launch/launch_steps.h"
 #include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/ops/results/find_result.h"
 #include "yeto/fleet/shape/shape.h"
-#include "yeto/fleet/spec/backends.h"
 #include "yeto/fleet/spec/child_flags.h"
 #include "yeto/lineage/branch.h"
 
@@ -40,35 +36,6 @@ Result<lineage::ParentTrust> trust_of(const FlagValues& flags) {
     YETO_ASSIGN(out.signer, artifact::read_public_key(flags.text("adapter-signer")));
   }
   return out;
-}
-
-Status check_islands(const lineage::Parent& parent, std::size_t islands) {
-  const std::string where = parent.folder.string();
-  const std::string before = told_by(parent, "seats").value_or("1");
-  if (islands != 1 || before != "1") {
-    return fail(ErrorCode::kConflict,
-                strf("a snapshot resumes a single island, but its run had {} and --gpu names {}",
-                     before, islands),
-                where,
-                "resume the whole run with --resume-run, or pass its adapter with --branch-from");
-  }
-  return Unit{};
-}
-
-Status take_form(const lineage::Parent& parent, const RunRecord& record, FlagValues& flags) {
-  const auto can_train = [&](const FlagValues& wanted) {
-    for (int seat = 0; seat < record.trainer_seats() && seat < std::ssize(record.islands); ++seat) {
-      for (const Slot& slot : machines_for(record, seat)) {
-        FlagValues own = wanted;
-        apply_backend(own, slot);
-        if (config::choose_trainer(own, {}).refusal) {
-          return false;
-        }
-      }
-    }
-    return true;
-  };
-  return lineage::inherit_flags(parent, can_train, flags);
 }
 
 // Converts a diffusion LoRA of another tool into an adapter in `scratch`, and returns that folder.
@@ -115,12 +82,11 @@ void add_merges(const FlagValues& flags, lineage::Recipe& recipe) {
 // The refusals of a parent for `changes`. Their hints offer only what would be accepted.
 std::vector<FlagError> refusals_of(const StartingPoint& begin, const RunRecord& record,
                                    const std::vector<lineage::Change>& changes) {
-  FlagValues flags = record.flags;
-  const bool allowed = flags.on("allow-weights-only");
+  const bool allowed = record.flags.on("allow-weights-only");
   const bool same_model =
       std::ranges::find(changes, "base", &lineage::Change::field) == changes.end();
   std::string branch;
-  if (begin.mode == "resume" && same_model && take_form(begin.parent, record, flags)) {
+  if (!begin.is_branch && same_model && can_branch(begin.parent, record)) {
     branch = strf(", or start a new training with --branch-from in place of --resume-from{}",
                   allowed ? " and --allow-weights-only" : "");
   }
@@ -144,45 +110,21 @@ std::vector<FlagError> refusals_of(const StartingPoint& begin, const RunRecord& 
 
 // Leaves the digests of the model's files out of the comparison. Those of the template and the
 // tokens still show whether the rows are read as before.
-void accept_repaired_base(const StartingPoint& begin, lineage::Recipe& now, FlagValues& flags) {
+void accept_repaired_base(const StartingPoint& begin, lineage::Recipe& now, Facts& facts) {
   const auto unquoted = [](std::string text) {
     std::erase(text, '"');
     return text;
   };
   for (const char* field : {"base", "tokenizer", "tokenizer_sha256"}) {
     if (begin.parent.snapshot) {  // The island compares its recipe too.
-      keep_digest(unquoted(now.fields[field].text),
-                  unquoted(told_by(begin.parent, field).value_or("")), flags);
+      facts.repaired_digests.emplace_back(unquoted(now.fields[field].text),
+                                          unquoted(told_by(begin.parent, field).value_or("")));
     }
     now.fields.erase(field);
   }
 }
 
-// The parent's automatic length may have been that of other machines.
-void take_length(const lineage::Parent& parent, FlagValues& flags) {
-  const config::Setting* const now = flags.find("seq-len");
-  if (now == nullptr || flags.given("seq-len") || config::is_rl(flags)) {
-    return;
-  }
-  const bool was_planned = now->origin == "rule";
-  const double before = number_of(told_by(parent, "seq_len").value_or("")).value_or(0);
-  if (before >= data::kDefaultSeqLen && (!was_planned || before < flags.number("seq-len"))) {
-    set_by_rule(flags, "seq-len", strf("{:.0f}", before));
-  }
-}
-
 }  // namespace
-
-std::optional<std::string> told_by(const lineage::Parent& parent, const std::string& field) {
-  const auto found = parent.recipe.fields.find(field);
-  return found == parent.recipe.fields.end() ? std::nullopt : std::optional(found->second.text);
-}
-
-std::optional<ExchangeMode> recorded_exchange(const lineage::Parent& parent) {
-  std::string name = told_by(parent, "exchange").value_or("");
-  std::erase(name, '"');
-  return parse_exchange(name);
-}
 
 Result<adapter::ModelIdentity> identity_of_model(const FlagValues& flags) {
   if (flags.has("model-file")) {
@@ -195,16 +137,8 @@ Result<adapter::ModelIdentity> identity_of_model(const FlagValues& flags) {
   return adapter::identify_model(folder, flags.on("trust-remote-code"));
 }
 
-void keep_digest(const std::string& now, const std::string& before, FlagValues& flags) {
-  const std::string pairs = flags.text("repaired-digest");
-  const std::string pair = strf("{}={}", now, before);
-  if (now != before && !before.empty() && pairs.find(pair) == pairs.npos) {
-    set_by_rule(flags, "repaired-digest", pairs.empty() ? pair : strf("{}\n{}", pairs, pair));
-  }
-}
-
 Status find_parent(Launch& launch, const Context& context) {
-  FlagValues& flags = launch.record.flags;
+  const FlagValues& flags = launch.record.flags;
   const bool branch = flags.has("branch-from");
   if (!branch && !flags.has("resume-from")) {
     return Unit{};
@@ -223,25 +157,15 @@ Status find_parent(Launch& launch, const Context& context) {
                 place, "download it first, or remove --offline");
   }
   StartingPoint& out = launch.start.emplace();
-  out.mode = branch ? "branch" : "resume";
+  out.is_branch = branch;
+  out.place = place;
   YETO_ASSIGN(auto scratch, exporting::TemporaryFolder::make());
   out.scratch = std::make_shared<exporting::TemporaryFolder>(std::move(scratch));
   YETO_ASSIGN(const lineage::ParentTrust trust, trust_of(flags));
   YETO_ASSIGN(const std::string source, import_lora_file(launch, place, out.scratch->path()));
   YETO_ASSIGN(out.parent, lineage::open_parent(source, trust, out.scratch->path()));
-  // Of an adapter that Yeto did not train, only the LoRA settings are known.
-  const bool is_foreign = !out.parent.form.empty() && out.parent.manifest.recipe.empty();
-  if (branch || is_foreign) {
-    YETO_TRY(take_form(out.parent, launch.record, flags));
-  } else if (out.parent.snapshot) {
-    YETO_TRY(check_islands(out.parent, launch.record.islands.size() - launch.record.specs.size()));
-  }
-  if (is_foreign) {
+  if (out.is_foreign()) {
     out.parent.recipe.whole = false;
-  }
-  if (is_foreign && !branch) {
-    launch.notes.emplace_back(
-        "the adapter does not record how it was trained, so only its LoRA settings are compared");
   }
   // A snapshot lies in islands/<seat>/snapshots/step-<n> below the folder of its run.
   if (out.parent.snapshot) {
@@ -250,31 +174,14 @@ Status find_parent(Launch& launch, const Context& context) {
       add_merges(run->flags, out.parent.recipe);
     }
   }
-  if (!branch) {
-    take_length(out.parent, flags);
-  }
-  // The same training reads its rows as before, not with the files that it delivered.
-  if (!branch && !is_foreign && !out.parent.snapshot && !config::is_diffusion(flags) &&
-      !told_by(out.parent, "parent_tokenizer")) {
-    set_by_rule(flags, "base-tokenizer", "true");
-  }
-  if (!branch) {
-    YETO_TRY(lineage::check_text_files(out.parent, flags));
-  }
-  // A rented fleet has been priced for weights by now, so there the user has to name the exchange.
-  if (!branch && recorded_exchange(out.parent) == ExchangeMode::kGradients && !launch.estimate &&
-      !config::chosen_exchange(flags)) {
-    config::set_exchange(flags, ExchangeMode::kGradients);
-  }
-  flags.set("resume-from", {out.parent.folder.string(), place, "rule"});
-  if (branch) {
-    set_by_rule(flags, "allow-weights-only", "true");
-  }
   return Unit{};
 }
 
-Checked compare_with_parent(StartingPoint& begin, RunRecord& record, const LearnerCheck& check,
-                            Notes& notes) {
+Checked compare_with_parent(Launch& launch, Facts& facts) {
+  StartingPoint& begin = *launch.start;
+  const RunRecord& record = launch.record;
+  const LearnerCheck& check = *facts.check;
+  Notes& notes = launch.notes;
   YETO_ASSIGN(lineage::Recipe now, lineage::recipe_from_json(check.recipe_json, true));
   add_merges(record.flags, now);
   const artifact::Digest& base = begin.parent.manifest.base.tree_sha256;
@@ -288,7 +195,7 @@ Checked compare_with_parent(StartingPoint& begin, RunRecord& record, const Learn
                 same_commit ? adapter::ModelIdentity{*base} : identity_of_model(record.flags));
     now.fields["base"].text = strf("\"{}\"", hex(found.digest));
     if (found.digest != *base && found.matches(before)) {
-      accept_repaired_base(begin, now, record.flags);
+      accept_repaired_base(begin, now, facts);
     }
   } else {
     notes.emplace_back(
@@ -300,7 +207,7 @@ Checked compare_with_parent(StartingPoint& begin, RunRecord& record, const Learn
         "compared");
   }
   std::vector<lineage::Change> refused;
-  begin.child = artifact::child_of(begin.parent.manifest, begin.mode);
+  begin.child = artifact::child_of(begin.parent.manifest, begin.is_branch ? "branch" : "resume");
   for (const lineage::Change& change : lineage::compare_recipes(begin.parent.recipe, now)) {
     if (change.field == "targets") {
       continue;  // It only tells whether two values of --lora-targets mean the same.
@@ -308,11 +215,10 @@ Checked compare_with_parent(StartingPoint& begin, RunRecord& record, const Learn
     if (change.field == "parent_tokenizer") {
       continue;  // The digests of the data and the template cover it.
     }
-    if (change.field == "template_sha256" && begin.mode == "branch" &&
-        keeps_template(record.flags)) {
+    if (change.field == "template_sha256" && begin.is_branch && keeps_template(record.flags)) {
       continue;  // Delivery may have added defaults to its text.
     }
-    const bool strict = begin.mode == "resume" || change.field == "base";
+    const bool strict = !begin.is_branch || change.field == "base";
     if (strict && !change.reason.empty()) {
       refused.push_back(change);
       continue;
@@ -325,9 +231,8 @@ Checked compare_with_parent(StartingPoint& begin, RunRecord& record, const Learn
   return fail_if_any({refusals_of(begin, record, refused)});
 }
 
-Status keep_parent(const StartingPoint& begin, const RunPaths& paths, FlagValues& flags) {
+Status keep_parent(const StartingPoint& begin, const RunPaths& paths) {
   YETO_TRY(artifact::copy_files(begin.parent.folder, paths.parent()));
-  set_by_rule(flags, "resume-from", paths.parent().string());
   return write_file_atomic(paths.lineage_json(), artifact::manifest_to_json(begin.child));
 }
 

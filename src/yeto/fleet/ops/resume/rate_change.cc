@@ -3,7 +3,8 @@
 #include <algorithm>
 
 #include "yeto/config/conditions.h"
-#include "yeto/fleet/ops/launch/launch_steps.h"
+#include "yeto/fleet/ops/checks/learner_check.h"
+#include "yeto/fleet/ops/resume/resume.h"
 #include "yeto/sync/core/learning_rate.h"
 
 namespace yeto::fleet::ops {
@@ -28,7 +29,7 @@ wire::Schedule schedule_after_warmup(const FlagValues& flags) {
 void note_rate_change(const RunRecord& before, std::optional<std::int64_t> steps_done,
                       Launch& launch) {
   const std::optional<std::int64_t> planned = parse_learner_check(before.check_json).steps;
-  const std::optional<std::int64_t> now = launch.check.steps;
+  const std::optional<std::int64_t> now = parse_learner_check(launch.record.check_json).steps;
   if (!planned || !now || *planned <= 0 || *now <= *planned) {
     return;
   }

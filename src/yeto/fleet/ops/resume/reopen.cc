@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Writes what prepare_resume has decided: the folder of a run that has ended, wherever it is now,
+// Writes what has been resolved: the folder of a run that has ended, wherever it is now,
 // becomes that of a run that starts.
 #include "yeto/artifact/private_text.h"
 #include "yeto/artifact/send.h"
@@ -10,7 +10,7 @@
 #include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/control/temporary_bucket.h"
-#include "yeto/fleet/ops/launch/launch_steps.h"
+#include "yeto/fleet/ops/resume/resume.h"
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/relay/credentials.h"
 #include "yeto/fleet/relay/files.h"
@@ -110,17 +110,11 @@ Status reopen_run(Launch& launch, const Context& context) {
   RunRecord& record = launch.record;
   // A command that follows the run must not write its previous end over the new state.
   YETO_ASSIGN(const FileLock lock, lock_run(paths, 60 * kSecond));
-  if (record.flags.has("resume-from")) {
-    set_by_rule(record.flags, "resume-from", paths.parent().string());
-  }
   YETO_ASSIGN(StoredState state, read_state(paths));
   YETO_TRY(renew_keys(launch));
   YETO_TRY(renew_node_files(paths, record));
   YETO_TRY(note_first_login(paths, record));
-  if (launch.creates_bucket) {
-    set_by_rule(record.flags, "checkpoint-copy", checkpoint_url(record));
-    YETO_TRY(create_temporary_bucket(record));
-  }
+  YETO_TRY(launch.creates_bucket ? create_temporary_bucket(record) : Unit{});
   YETO_TRY(drop_outdated_checkpoint(paths, record));
   YETO_TRY(record.flags.has("control-store") ? claim_name(paths, record) : Unit{});
   YETO_TRY(launch.resized ? set_snapshots_aside(paths, record.resumed) : Unit{});

@@ -1,14 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-// `yeto launch --resume-run NAME`. A run that is over continues in its folder, wherever that is
-// now, from the syncer's checkpoint and the islands' snapshots. A run whose controller is gone gets
-// a new one, and one whose delivery has failed is delivered again.
+#include "yeto/fleet/ops/resume/resume.h"
+
 #include <algorithm>
 #include <cstdlib>
 #include <filesystem>
 #include <utility>
 
 #include "yeto/artifact/send.h"
-#include "yeto/config/shared_rules.h"
+#include "yeto/config/config.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/control/head_loss.h"
@@ -16,8 +15,10 @@
 #include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/control/stored_cuts.h"
+#include "yeto/fleet/ops/checks/access.h"
+#include "yeto/fleet/ops/checks/input_checks.h"
+#include "yeto/fleet/ops/checks/learner_check.h"
 #include "yeto/fleet/ops/follow/follow.h"
-#include "yeto/fleet/ops/launch/launch_steps.h"
 #include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/rent/ledger.h"
@@ -33,50 +34,6 @@ namespace fs = std::filesystem;
 FlagError cannot_resume(std::string what, std::string why, Notes hints,
                         ErrorCode code = ErrorCode::kConflict) {
   return flag_error(code, "--resume-run", std::move(what), std::move(why), std::move(hints));
-}
-
-bool is_limit(std::string_view flag) {
-  return config::find_flag(config::kLaunch, flag)->section == "limits";
-}
-
-bool is_version_flag(std::string_view flag) {
-  return flag.starts_with("save-") || flag == "early-stop" || flag == "load-best-model-at-end";
-}
-
-bool any_limit(const FlagValues& given) {
-  return std::any_of(given.all().begin(), given.all().end(), [](const auto& entry) {
-    return entry.second.origin == "argv" && is_limit(entry.first);
-  });
-}
-
-// The flags on the line, besides --output and the limits, that would change the run's record.
-bool any_change(const FlagValues& given) {
-  return std::ranges::any_of(given.all(), [&](const auto& entry) {
-    const std::string& flag = entry.first;
-    return is_typed(given, FlagName::unchecked(flag)) && flag != "control-store" &&
-           flag != "output" &&
-           (is_place_flag(flag) || is_code_flag(flag) || is_fleet_flag(flag) ||
-            is_version_flag(flag));
-  });
-}
-
-// Everything else stands in the run's record.
-std::vector<FlagError> flags_that_are_recorded(const FlagValues& given) {
-  static constexpr std::string_view kAllowed[] = {"resume-run", "dry-run",  "yes",
-                                                  "o",          "max-cost", "max-hours"};
-  std::vector<FlagError> out;
-  for (const auto& [name, setting] : given.all()) {
-    if (setting.origin == "argv" && !is_limit(name) && !is_place_flag(name) &&
-        !is_code_flag(name) && !is_fleet_flag(name) && !is_version_flag(name) &&
-        std::ranges::count(kAllowed, name) == 0) {
-      out.push_back(flag_error(
-          ErrorCode::kConflict, "--" + name, strf("--{} and --resume-run exclude each other", name),
-          "a resumed run keeps its training flags; its limits, its machines, and the places of its "
-          "model, data and output can change",
-          {"remove the flag, or start a new run without --resume-run"}));
-    }
-  }
-  return out;
 }
 
 // What a run had reached when it ended; unknown figures are empty.
@@ -139,57 +96,6 @@ Result<Reached> find_reached(const RunLook& run, const RunRecord& now) {
   return out;
 }
 
-// Limits on the line take the place of the recorded ones, all together: the first that is reached
-// ends a run, so one that is already reached must not stay.
-std::vector<FlagError> take_limits(const FlagValues& given, const Reached& reached,
-                                   FlagValues& flags) {
-  std::vector<FlagError> out;
-  const auto refuse_low = [&](FlagName flag, const auto& done) {
-    if (given.given(flag) && done && given.number(flag) <= static_cast<double>(*done)) {
-      out.push_back(flag_error(
-          ErrorCode::kRange, strf("--{}", flag),
-          strf("--{} {}: the run has already reached {}", flag, given.text(flag), *done),
-          "limits count from the start of the run", {strf("use a value above {}", *done)}));
-    }
-  };
-  if (!flags.given("max-cost")) {
-    flags.forget("max-cost");  // The default is computed again.
-  }
-  refuse_low("total-steps", reached.rounds);
-  refuse_low("tokens", reached.tokens);
-  refuse_low("epochs", reached.epochs);
-  refuse_low("local-steps", config::has_one_optimizer(flags)
-                                ? reached.rounds
-                                : *std::max_element(reached.steps.begin(), reached.steps.end()));
-  for (const config::FlagSpec& spec : config::flag_table()) {
-    const bool replaced =
-        (spec.verbs & config::kLaunch) != 0 && spec.section == "limits" && any_limit(given);
-    if (replaced) {
-      flags.forget(spec.name);
-    }
-    if (given.given(spec.name) &&
-        (replaced || (is_version_flag(spec.name) && is_typed(given, spec.name)) ||
-         spec.name == "max-cost" || spec.name == "max-hours")) {
-      flags.set(spec.name, *given.find(spec.name));
-    }
-  }
-  return out;
-}
-
-// An island that trains alone has no merges, so the limit counts optimizer steps, as with
-// gradients.
-void convert_total_steps(Launch& launch) {
-  FlagValues& flags = launch.record.flags;
-  if (config::trains_alone(flags) && flags.has("total-steps")) {
-    const std::int64_t total = flags.integer("total-steps");
-    set_by_rule(flags, "local-steps",
-                std::to_string(std::min(total, flags.integer("local-steps", total))));
-    flags.forget("total-steps");
-    launch.notes.emplace_back(
-        "--total-steps counts optimizer steps, because this run has no merges");
-  }
-}
-
 std::vector<FlagError> refuse_ended(const RunLook& run, const FlagValues& given,
                                     const Reached& reached) {
   if (run.record->flags.on("lockstep") && !config::exchanges_gradients(run.record->flags) &&
@@ -222,71 +128,45 @@ std::vector<FlagError> refuse_ended(const RunLook& run, const FlagValues& given,
            : "set a higher limit: --total-steps, --epochs, --tokens or --local-steps"})};
 }
 
-// A folder that a moved run records is the original's, or one of another machine. Otherwise it
-// holds what the run has delivered, or something else by now.
-std::vector<FlagError> take_output(const FlagValues& given, Launch& launch,
+std::vector<FlagError> refuse_low_limits(const FlagValues& given, const Reached& reached,
+                                         const FlagValues& flags) {
+  std::vector<FlagError> out;
+  const auto refuse_low = [&](FlagName flag, const auto& done) {
+    if (given.given(flag) && done && given.number(flag) <= static_cast<double>(*done)) {
+      out.push_back(flag_error(
+          ErrorCode::kRange, strf("--{}", flag),
+          strf("--{} {}: the run has already reached {}", flag, given.text(flag), *done),
+          "limits count from the start of the run", {strf("use a value above {}", *done)}));
+    }
+  };
+  refuse_low("total-steps", reached.rounds);
+  refuse_low("tokens", reached.tokens);
+  refuse_low("epochs", reached.epochs);
+  refuse_low("local-steps", config::has_one_optimizer(flags)
+                                ? reached.rounds
+                                : *std::max_element(reached.steps.begin(), reached.steps.end()));
+  return out;
+}
+
+// A recorded folder holds what the run has delivered, or something else by now.
+std::vector<FlagError> find_output(const FlagValues& given, Gatherer& gatherer,
                                    const Registry& registry) {
-  RunRecord& record = launch.record;
-  const std::string output = given.given("output") ? given.text("output") : record.output;
-  if (output != record.output && !given.on("hf-replace")) {
-    record.flags.forget("hf-replace");  // It was given for another repository.
-  }
-  if (Place(output).is_hub()) {
-    record.flags.set("output", {output, output, "argv"});
-    record.output = output;
-    const Status free = is_kept_offline() ? Status()
-                                          : artifact::check_remote(
-                                                output, send_options(record.flags), record.run_id);
+  const RunRecord& record = gatherer.launch.record;
+  if (Place(record.output).is_hub()) {
+    const Status free =
+        is_kept_offline()
+            ? Status()
+            : artifact::check_remote(record.output, send_options(record.flags), record.run_id);
     return free ? std::vector<FlagError>()
-                : std::vector{value_error("output", output, free.error())};
+                : std::vector{value_error("output", record.output, free.error())};
   }
-  FlagValues places;
-  if (given.given("output")) {
-    places.set("output", *given.find("output"));
-  } else if (record.output.empty() || record.uploads_result()) {
+  if (!given.given("output") && (record.output.empty() || Place(record.output).is_remote())) {
     return {};  // Sending replaces only what is of this run.
-  } else if (launch.moved) {
-    launch.notes.push_back(
-        strf("the run was moved, so its result stays in its folder and does not go to {}; "
-             "--output names another place",
-             record.output));
-    record.flags.forget("output");
-    record.output.clear();
-    return {};
-  } else {
-    places.set("output", {record.output, record.output, "argv"});
   }
-  const std::vector<FlagError> errors = check_places(places, registry);
-  record.flags.set("output", *places.find("output"));
-  record.output = places.text("output");
-  return is_own_delivery(launch.paths, record.output) ? std::vector<FlagError>() : errors;
-}
-
-// Places on the line replace the recorded ones.
-void take_places(const FlagValues& given, const RunPaths& paths, RunRecord& record) {
-  FlagValues& flags = record.flags;
-  for (const FlagName flag : FlagNames{"model", "data"}) {
-    if (is_typed(given, flag)) {
-      flags.forget(FlagName::unchecked(strf("{}-revision", flag)));
-    }
-  }
-  for (const auto& [flag, setting] : given.all()) {
-    if (is_typed(given, FlagName::unchecked(flag)) && is_place_flag(flag) && flag != "output") {
-      flags.set(FlagName::unchecked(flag), setting);
-    }
-  }
-  if (is_typed(given, "control-store")) {
-    flags.set("control-store", {control_store_of(given), "", "argv"});
-  }
-  if (flags.has("resume-from")) {
-    set_by_rule(flags, "resume-from", paths.parent().string());
-  }
-}
-
-void copy_checkpoints_to_store(RunRecord& record) {
-  if (record.flags.has("control-store") && !record.flags.given("checkpoint-copy")) {
-    set_by_rule(record.flags, "checkpoint-copy", checkpoint_url(record));
-  }
+  const Located found = locate_output(record.flags, registry);
+  std::ranges::copy(found.spellings, std::back_inserter(gatherer.facts.spellings));
+  const std::string output = with_spelling(record.flags, found.spellings).text("output");
+  return is_own_delivery(gatherer.launch.paths, output) ? std::vector<FlagError>() : found.errors;
 }
 
 // The name may be held by a newer run, by what is left of this one, or by the original of a copy.
@@ -445,9 +325,8 @@ Checked check_take_over(const RunLook& run, const FlagValues& given) {
   return Unit{};
 }
 
-Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launch,
-                      const Context& context) {
-  RunRecord& record = launch.record;
+Checked refuse_discarded(const RunLook& run) {
+  const RunRecord& record = *run.record;
   if (discards_checkpoint(record, *run.state)) {
     const std::string& result = run.state->artifact;
     const bool is_in_bucket = Place(result).is_remote() && !Place(result).is_hub();
@@ -460,63 +339,73 @@ Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launc
               is_in_bucket ? "FOLDER" : result)},
         ErrorCode::kNotFound));
   }
-  record.link_check.reset();  // It was made for the first machines and limits.
-  take_places(given, run.paths, record);
-  copy_checkpoints_to_store(record);
+  return Unit{};
+}
+
+// What the record says about the run's earlier life and about this installation.
+Status renew_stored_run(const RunLook& run, const Reached& reached, const FlagValues& given,
+                        StoredRun& stored) {
+  // After the last sweep, and without a new limit, only the delivery is left to do.
+  const bool undelivered = run.state->exit == error_exit_code(ErrorCode::kDelivery);
+  stored.only_delivers = reached.state && reached.state->final && !any_limit(given) &&
+                         (reached.state->finish_reason.empty() || undelivered);
+  stored.record.ended_term = reached.state && !stored.only_delivers ? reached.state->term : 0;
+  if (run.far) {  // The journal has the islands and the traffic.
+    YETO_ASSIGN(const std::vector<JournalEntry> entries, read_journal(run.paths.journal()));
+    stored.record.earlier_heads_usd =
+        std::max(0.0, run.state->spent_usd - Ledger(entries).spent_usd(from_seconds(wall_now())));
+  }
+  return Unit{};
+}
+
+Checked gather_ended_run(const RunLook& run, const FlagValues& given, Gatherer& gatherer,
+                         const Context& context) {
+  Launch& launch = gatherer.launch;
+  const RunRecord& record = launch.record;
+  YETO_TRY(refuse_discarded(run));
   YETO_TRY(check_store(run, record));
   if (run.state->state != RunState::kSucceeded && !launch.moved && !given.on("dry-run")) {
     // A place may have been unreachable when the run ended.
     YETO_ASSIGN(launch.notes, fetch_rescued(run.paths, *run.record));
   }
   YETO_ASSIGN(const Reached reached, find_reached(run, record));
-  // After the last sweep, and without a new limit, only the delivery is left to do.
-  const bool undelivered = run.state->exit == error_exit_code(ErrorCode::kDelivery);
-  const bool only_delivery = reached.state && reached.state->final && !any_limit(given) &&
-                             (reached.state->finish_reason.empty() || undelivered);
-  YETO_TRY(
-      fail_if_any({refuse_ended(run, given, reached), take_limits(given, reached, record.flags),
-                   find_inputs(given, record.flags, context.registry),
-                   take_output(given, launch, context.registry),
-                   refuse_busy_name(record.name, context.registry)}));
-  convert_total_steps(launch);
-  YETO_TRY(change_fleet(given, launch, context));
-  if (launch.resized && rescued_snapshot(run.paths, *run.record)) {
+  YETO_TRY(fail_if_any({refuse_ended(run, given, reached),
+                        refuse_low_limits(given, reached, record.flags),
+                        find_inputs(given, gatherer, context.registry),
+                        find_output(given, gatherer, context.registry),
+                        refuse_busy_name(record.name, context.registry)}));
+  YETO_TRY(launch.fleet_changed
+               ? fail_if_any({island_refusals(record.flags), machine_conflicts(record.flags)})
+               : Checked());
+  YETO_TRY(renew_stored_run(run, reached, given, *gatherer.facts.stored));
+  YETO_TRY(gatherer.plan_machines());
+  const bool is_rescued = rescued_snapshot(run.paths, *run.record).has_value();
+  if (launch.resized && is_rescued) {
     return fail(cannot_resume(strf("run {} must first resume on one island", run.name),
                               "its newest state is a snapshot that its island has rescued",
                               {"yeto launch --resume-run " + run.name}));
   }
-  copy_checkpoints_to_store(record);  // A rented head may have been given a store.
-  YETO_TRY(fail_if_any(
-      {config::kind_conflicts(config::kLaunch, record.flags), rl_conflicts(record.flags)}));
   YETO_TRY(check_no_machines(run, reached, launch, context));
-  record.ended_term = reached.state && !only_delivery ? reached.state->term : 0;
-  record.resumed += 1;
-  if (run.far) {  // The journal has the islands and the traffic.
-    YETO_ASSIGN(const std::vector<JournalEntry> entries, read_journal(run.paths.journal()));
-    record.earlier_heads_usd =
-        std::max(0.0, run.state->spent_usd - Ledger(entries).spent_usd(from_seconds(wall_now())));
-  }
-  record.version = context.version;
   if (run.far || record.has_head()) {  // A record from a store does not choose what is started.
-    YETO_ASSIGN(record.programs, own_programs());
+    YETO_ASSIGN(gatherer.facts.programs, own_programs());
   }
-  YETO_TRY(use_own_programs(record.programs));
-  if (rescued_snapshot(run.paths, *run.record)) {
+  YETO_TRY(use_own_programs(gatherer.facts.programs));
+  if (is_rescued) {
     launch.notes.push_back(strf("resuming from the island's rescued snapshot of step {}",
                                 reached.steps.front().value_or(0)));
   } else {
     std::ranges::move(notes_of(reached, record), std::back_inserter(launch.notes));
   }
-  YETO_TRY(check_same_inputs(given, *run.record, reached.state ? &*reached.state : nullptr, launch,
-                             context));
-  const Checked has_limit = settle_cost_limit(launch, run.state->spent_usd);
-  YETO_TRY(only_delivery ? Unit{} : has_limit);
+  YETO_TRY(check_same_inputs(given, reached.state ? &*reached.state : nullptr, gatherer, context));
+  YETO_TRY(gatherer.resolve(Stage::kRun));
   const bool finished = run.state->state == RunState::kSucceeded;
   if (finished || config::has_one_optimizer(record.flags)) {
     note_rate_change(*run.record,
                      finished ? std::nullopt : std::optional(reached.rounds.value_or(0)), launch);
   }
-  return check_same_batch(*run.record, launch);
+  YETO_TRY(check_installation(launch));
+  YETO_TRY(check_wandb(launch));
+  return gatherer.finish();
 }
 
 bool awaits_delivery(const RunLook& run, const FlagValues& given) {
@@ -526,18 +415,28 @@ bool awaits_delivery(const RunLook& run, const FlagValues& given) {
          verify_artifact(run.paths.artifacts());
 }
 
+Result<RunPaths> find_named_run(const FlagValues& given, const Registry& registry) {
+  const std::string name = given.text("resume-run");
+  const Result<RunPaths> found = registry.find(name);
+  const bool may_be_in_store =
+      name.find('/') == name.npos && (!found || is_typed(given, "control-store"));
+  return may_be_in_store ? find_run(name, given, registry) : found;
+}
+
 }  // namespace
 
-Outcome<Launch> prepare_resume(const config::ParsedLine& line, const Context& context) {
+Result<std::string> config_of_run(const FlagValues& flags, const Context& context) {
+  YETO_ASSIGN(const RunPaths paths, find_named_run(flags, context.registry));
+  YETO_ASSIGN(const RunRecord record, read_run_record(paths));
+  return config::print_config(config::kLaunch, repeating_flags(record));
+}
+
+Checked gather_stored_run(const config::ParsedLine& line, Gatherer& gatherer,
+                          const Context& context) {
   const FlagValues& given = line.values;
   YETO_TRY(fail_if_any({line.errors, flags_that_are_recorded(given)}));
-  Launch launch;
-  const std::string name = given.text("resume-run");
-  Result<RunPaths> found = context.registry.find(name);
-  if (name.find('/') == name.npos && (!found || is_typed(given, "control-store"))) {
-    found = find_run(name, given, context.registry);
-  }
-  YETO_ASSIGN(launch.paths, std::move(found));
+  Launch& launch = gatherer.launch;
+  YETO_ASSIGN(launch.paths, find_named_run(given, context.registry));
   YETO_TRY(refuse_mirror(launch.paths));
   YETO_TRY(await_liveness(launch.paths, context));
   refresh_run(launch.paths, context, true);
@@ -549,22 +448,31 @@ Outcome<Launch> prepare_resume(const config::ParsedLine& line, const Context& co
   launch.moved =
       run.moved || !fs::exists(run.far ? run.paths.run_token() : run.paths.security(), problem);
   YETO_TRY(check_not_shared(run));
-  if (run.state && awaits_delivery(run, given)) {
-    launch.kind = Launch::Kind::kDeliver;
-    take_places(given, run.paths, launch.record);
-    YETO_TRY(fail_if_any({take_output(given, launch, context.registry)}));
-  } else if (run.is_over() ||
-             (run.state && launch.moved && !run.far)) {  // A copy has no processes.
-    launch.kind = Launch::Kind::kResume;
-    YETO_TRY(prepare_ended(run, given, launch, context));
-  } else {
+  const bool delivers = run.state && awaits_delivery(run, given);
+  const bool is_copy = run.state && launch.moved && !run.far;  // It has no processes.
+  if (!delivers && !run.is_over() && !is_copy) {
     launch.kind = Launch::Kind::kTakeOver;
     YETO_TRY(run.far ? check_remote_run(run) : Unit{});
     YETO_TRY(check_take_over(run, given));
     launch.notes = {run.controller_queue.empty() ? "its controller was gone and has been replaced"
                                                  : "its controller's job is submitted already"};
+    YETO_TRY(check_wandb(launch));
+    YETO_TRY(check_credentials(launch, context));
+    return Unit{};
   }
-  return launch;
+  launch.kind = delivers ? Launch::Kind::kDeliver : Launch::Kind::kResume;
+  Facts& facts = gatherer.facts;
+  facts.stored = {launch.record, launch.paths, run.state->spent_usd, launch.moved};
+  facts.programs = launch.record.programs;
+  if (is_typed(given, "control-store")) {
+    facts.spellings = {{"control-store", control_store_of(given)}};
+  }
+  YETO_TRY(gatherer.resolve(Stage::kFlags));
+  if (!delivers) {
+    return gather_ended_run(run, given, gatherer, context);
+  }
+  YETO_TRY(fail_if_any({find_output(given, gatherer, context.registry)}));
+  return gatherer.resolve(Stage::kFlags);
 }
 
 }  // namespace yeto::fleet::ops

@@ -7,8 +7,11 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
 #include "yeto/data/rows/recipe.h"
+#include "yeto/fleet/ops/checks/input_checks.h"
+#include "yeto/fleet/ops/checks/learner_check.h"
 #include "yeto/fleet/ops/checks/sandbox_check.h"
-#include "yeto/fleet/ops/launch/launch_steps.h"
+#include "yeto/fleet/ops/resume/parent.h"
+#include "yeto/fleet/ops/resume/resume.h"
 #include "yeto/fleet/providers/hosts.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/relay/saved_folder.h"
@@ -17,20 +20,6 @@
 
 namespace yeto::fleet::ops {
 namespace {
-
-// The flags that name a place which must exist, in the order in which a hint shows them.
-constexpr FlagName kInputFlags[] = {"model",       "teacher",          "data",
-                                    "val-data",    "chat-template",    "diffusion-adapter",
-                                    "model-file",  "training-adapter", "signing-key",
-                                    "image-folder"};
-constexpr FlagName kCodeFlags[] = {"reward-function",
-                                   "custom-agent-function-path",
-                                   "rl-env",
-                                   "rl-loss-function",
-                                   "rl-algorithm-spec",
-                                   "requirements",
-                                   "custom-generate-function-path",
-                                   "tool-config-path"};
 
 FlagError input_differs(FlagName flag, const std::string& what, std::string why) {
   return flag_error(ErrorCode::kConflict, config::dashed(flag),
@@ -70,8 +59,8 @@ std::string mixture_of(const FlagValues& flags) {
 }
 
 // The digests of the rows of each source: those of --data, then those of --val-data.
-Notes source_digests(const RunRecord& record) {
-  const auto check = try_parse_json(record.check_json);
+Notes source_digests(const std::string& check_json) {
+  const auto check = try_parse_json(check_json);
   Notes out;
   for (const auto& source : member(check, "sources")) {
     out.push_back(text_in(source, "content_sha256"));
@@ -79,13 +68,13 @@ Notes source_digests(const RunRecord& record) {
   return out;
 }
 
-std::vector<FlagError> compare_sources(const RunRecord& before, const RunRecord& now) {
-  const Notes then = source_digests(before);
-  const Notes found = source_digests(now);
+std::vector<FlagError> compare_sources(const RunRecord& before, const Launch& now) {
+  const Notes then = source_digests(before.check_json);
+  const Notes found = source_digests(now.check.json);
   std::vector<FlagError> out;
   std::size_t index = 0;
   for (const FlagName flag : FlagNames{"data", "val-data"}) {
-    for (const std::string& source : now.flags.list(flag)) {
+    for (const std::string& source : now.record.flags.list(flag)) {
       if (index < std::min(then.size(), found.size()) && then[index] != found[index]) {
         out.push_back(input_differs(flag, source, digest_change(then[index], found[index])));
       }
@@ -96,9 +85,9 @@ std::vector<FlagError> compare_sources(const RunRecord& before, const RunRecord&
 }
 
 // The weights of a diffusion run that the digest of its base model does not cover.
-std::vector<FlagError> compare_other_weights(const RunRecord& before, const RunRecord& now) {
+std::vector<FlagError> compare_other_weights(const RunRecord& before, const LearnerCheck& now) {
   const auto then = try_parse_json(before.check_json);
-  const auto found = try_parse_json(now.check_json);
+  const auto found = try_parse_json(now.json);
   std::vector<FlagError> out;
   for (const FlagName flag : FlagNames{"model", "training-adapter"}) {
     const std::string old = text_in(member(then, "other_weights"), flag.data());
@@ -121,7 +110,8 @@ std::string first_tokenizer_digest(const RunRecord& record) {
   return digest;
 }
 
-std::vector<FlagError> compare_data(const RunRecord& recorded, const Launch& launch) {
+std::vector<FlagError> compare_data(const RunRecord& recorded, const Launch& launch,
+                                    const Facts& facts) {
   const LearnerCheck before = parse_learner_check(recorded.check_json);
   const LearnerCheck& now = launch.check;
   const FlagValues& flags = launch.record.flags;
@@ -130,11 +120,14 @@ std::vector<FlagError> compare_data(const RunRecord& recorded, const Launch& lau
   };
   std::vector<FlagError> out;
   // Rows that give the same tokens are the same. The digest of an RL run omits held-out prompts.
-  if (differs(&LearnerCheck::cache_digest) || config::is_rl(flags)) {
-    out = compare_sources(recorded, launch.record);
+  if (before.cache_digest != now.cache_digest || config::is_rl(flags)) {
+    out = compare_sources(recorded, launch);
   }
-  if (differs(&LearnerCheck::tokenizer_digest) &&
-      first_tokenizer_digest(recorded) != first_tokenizer_digest(launch.record)) {
+  const std::string first = first_tokenizer_digest(recorded);
+  const bool is_repaired = first == now.tokenizer_digest || !facts.repaired_digests.empty() ||
+                           std::ranges::count(flags.list("repaired-digest"),
+                                              strf("{}={}", now.tokenizer_digest, first)) > 0;
+  if (differs(&LearnerCheck::tokenizer_digest) && !is_repaired) {
     out.push_back(input_differs("model", "the tokenizer",
                                 digest_change(before.tokenizer_digest, now.tokenizer_digest)));
   }
@@ -181,8 +174,8 @@ Bytes recorded_model_hash(const sync::CoreState* checkpoint, const Launch& launc
 
 // Accepts the run's model also after `yeto merge` has repaired it.
 Result<std::vector<FlagError>> compare_model(const RunRecord& recorded, const Bytes& recorded_hash,
-                                             Launch& launch, const Context& context) {
-  FlagValues& flags = launch.record.flags;
+                                             const FlagValues& flags, Facts& facts,
+                                             const Context& context) {
   const auto is_recorded = [&](const Sha256& digest) {
     const Sha256 hash = sha256(as_bytes_view(hex(digest)));
     return std::equal(recorded_hash.begin(), recorded_hash.end(), hash.begin());
@@ -200,8 +193,9 @@ Result<std::vector<FlagError>> compare_model(const RunRecord& recorded, const By
         strf("the weights or the configuration of {} are not those that the checkpoint records",
              flags.text(flag)))};
   }
-  keep_digest(hex(model.digest), hex(*original), flags);
-  keep_digest(launch.check.tokenizer_digest, first_tokenizer_digest(recorded), flags);
+  facts.repaired_digests.emplace_back(hex(model.digest), hex(*original));
+  facts.repaired_digests.emplace_back(facts.check->tokenizer_digest,
+                                      first_tokenizer_digest(recorded));
   return std::vector<FlagError>();
 }
 
@@ -228,7 +222,8 @@ std::string without_folders(const Notes& names) {
 
 // An RL run loads the copy of its code that is in its folder. Code that the command names is packed
 // in the same way, and must give the same files.
-Checked compare_code(const FlagValues& given, Launch launch, const Context& context) {
+Checked compare_code(const FlagValues& given, const Launch& launch, const Context& context) {
+  RunRecord with_code = launch.record;
   FlagName named;
   for (const FlagName flag : kCodeFlags) {
     if (is_typed(given, flag)) {
@@ -236,17 +231,16 @@ Checked compare_code(const FlagValues& given, Launch launch, const Context& cont
       if (const std::string now = without_folders(given.list(flag)); now != before) {
         return fail(input_differs(flag, "the name", strf("\"{}\" -> \"{}\"", before, now)));
       }
-      launch.record.flags.set(flag, *given.find(flag));
+      with_code.flags = with_flags(with_code.flags, {{flag, given.text(flag)}});
       named = flag;
     }
   }
   if (named.empty()) {
     return Unit{};
   }
-  launch.kind = Launch::Kind::kNew;
-  YETO_TRY(run_learner_check(launch, context));
+  YETO_ASSIGN(const LearnerCheck check, run_learner_check(with_code, {}, context));
   YETO_ASSIGN(const auto before, packed_files(launch.paths.code()));
-  YETO_ASSIGN(const auto now, packed_files(RunPaths{launch.code->path()}.code()));
+  YETO_ASSIGN(const auto now, packed_files(RunPaths{check.code->path()}.code()));
   Notes changed;
   std::ranges::set_symmetric_difference(before, now, std::back_inserter(changed));
   if (changed.empty()) {
@@ -260,28 +254,14 @@ Checked compare_code(const FlagValues& given, Launch launch, const Context& cont
 
 }  // namespace
 
-bool is_place_flag(std::string_view flag) {
-  static const Notes others = split(
-      "output hf-public hf-replace model-revision data-revision cache-dir cache-store "
-      "snapshot-store rl-store "
-      "rollout-python rollout-url rl-trainer-python control-store checkpoint-copy http "
-      "sandbox-url teacher-url teacher-revision wandb wandb-project wandb-entity wandb-mode",
-      ' ');
-  return std::ranges::count(kInputFlags, flag) + std::ranges::count(others, flag) > 0;
-}
-
-bool is_code_flag(std::string_view flag) { return std::ranges::count(kCodeFlags, flag) > 0; }
-
-std::vector<FlagError> find_inputs(const FlagValues& given, FlagValues& flags,
+std::vector<FlagError> find_inputs(const FlagValues& given, Gatherer& gatherer,
                                    const Registry& registry) {
-  FlagValues places = flags;
-  for (const FlagName flag : FlagNames{"output", "hf-public", "hf-replace", "cluster-prefix"}) {
-    places.forget(flag);
-  }
-  std::vector<FlagError> errors = check_places(places, registry);
-  for (const auto& [flag, setting] : places.all()) {
-    flags.set(FlagName::unchecked(flag), setting);
-  }
+  auto [spellings, errors] =
+      locate_places(without_flags(gatherer.launch.record.flags,
+                                  {"output", "hf-public", "hf-replace", "cluster-prefix"}),
+                    registry);
+  std::ranges::copy(spellings, std::back_inserter(gatherer.facts.spellings));
+  const FlagValues flags = with_spelling(gatherer.launch.record.flags, spellings);
   const std::string command = command_with_inputs(given, flags, errors);
   for (FlagError& error : errors) {
     if (!is_typed(given, FlagName::unchecked(error.flag.substr(2)))) {
@@ -291,25 +271,42 @@ std::vector<FlagError> find_inputs(const FlagValues& given, FlagValues& flags,
   return errors;
 }
 
-Checked check_same_inputs(const FlagValues& given, const RunRecord& recorded,
-                          const sync::CoreState* checkpoint, Launch& launch,
-                          const Context& context) {
+Checked check_same_inputs(const FlagValues& given, const sync::CoreState* checkpoint,
+                          Gatherer& gatherer, const Context& context) {
+  Launch& launch = gatherer.launch;
+  Facts& facts = gatherer.facts;
+  const RunRecord& recorded = facts.stored->record;
+  YETO_TRY(gatherer.resolve(Stage::kLearner));
   YETO_TRY(check_sandboxes(launch));
   YETO_TRY(compare_code(given, launch, context));
-  YETO_TRY(run_learner_check(launch, context));
-  FlagValues& flags = launch.record.flags;
-  pin_sources(flags, launch.check);
+  YETO_ASSIGN(launch.check, run_learner_check(launch.record, launch.paths.root, context));
+  facts.check = launch.check;
+  if (recorded.flags.on("strict")) {
+    std::ranges::copy(launch.check.warnings, std::back_inserter(launch.notes));
+  }
+  const FlagValues& flags = launch.record.flags;
   // A commit on the Hub stands for its weights, which need not be downloaded.
+  const std::string commit = launch.check.model_revision.empty() ? flags.text("model-revision")
+                                                                 : launch.check.model_revision;
   const bool same_commit = !flags.has("model-file") && !flags.text("model").starts_with('/') &&
                            flags.text("model") == recorded.flags.text("model") &&
-                           flags.text("model-revision") == recorded.flags.text("model-revision");
+                           commit == recorded.flags.text("model-revision");
   std::vector<FlagError> other_model;
   if (const Bytes hash = recorded_model_hash(checkpoint, launch); !hash.empty() && !same_commit) {
-    YETO_ASSIGN(other_model, compare_model(recorded, hash, launch, context));
+    const FlagValues pinned =
+        commit.empty() ? flags : with_flags(flags, {{"model-revision", commit}});
+    YETO_ASSIGN(other_model, compare_model(recorded, hash, pinned, facts, context));
   }
   YETO_TRY(fail_if_any(
-      {compare_data(recorded, launch), compare_other_weights(recorded, launch.record)}));
-  return fail_if_any({other_model});
+      {compare_data(recorded, launch, facts), compare_other_weights(recorded, launch.check)}));
+  YETO_TRY(fail_if_any({other_model}));
+  // A backend of the user's own may size its batch by the number of islands.
+  if (const auto batch = parse_learner_check(recorded.check_json).gradient_batch;
+      launch.resized && batch && batch != launch.check.gradient_batch) {
+    return fail(keeps_islands(recorded, strf("its global batch would change from {:g} to {:g}",
+                                             *batch, launch.check.gradient_batch.value_or(0))));
+  }
+  return Unit{};
 }
 
 }  // namespace yeto::fleet::ops

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // The rules of `yeto launch --resume-run`.
+#include "yeto/config/config.h"
 #include "yeto/fleet/ops/ops_testing.h"
 #include "yeto/fleet/ops/stop/stop.h"
 #include "yeto/fleet/providers/local.h"
@@ -57,6 +58,57 @@ TEST_F(ResumeTest, LimitsAndTheOutputCanChangeButNotTheTraining) {
   EXPECT_EQ(record.output, output);
   EXPECT_EQ(record.flags.integer("tokens"), 1000);
   EXPECT_FALSE(record.flags.has("epochs") || record.flags.has("total-steps"));
+}
+
+constexpr const char* kChosen =
+    R"({"steps": 8, "resolved": {"epochs": "2", "inner-lr": "0.0003", "batch-examples": "12", )"
+    R"("seq-len": "3072", "weight-decay": "0.01"}})";
+constexpr const char* kChosenOtherwise =
+    R"({"steps": 80, "resolved": {"epochs": "1", "inner-lr": "0.0009", "batch-examples": "64", )"
+    R"("seq-len": "8192", "weight-decay": "0.1"}})";
+
+// The flags that a resumed run must not change.
+std::map<std::string, std::string> training_of(const RunRecord& record) {
+  std::map<std::string, std::string> out;
+  for (const auto& [name, setting] : record.flags.all()) {
+    const config::FlagSpec& spec = *config::find_flag(config::kLaunch, name);
+    if (spec.affects > config::Affects::kRounding && spec.section != "limits") {
+      out[name] = setting.text;
+    }
+  }
+  return out;
+}
+
+TEST_F(ResumeTest, AutomaticValuesStayWithAnotherLimitOrFleet) {
+  learner_reports(kChosen);
+  const Launch first = written("--gpu 2*local:1xcpu --strict");
+  EXPECT_EQ(first.record.flags.text("inner-lr"), "0.0003");
+  EXPECT_EQ(first.record.flags.find("batch-examples")->origin, "rule");
+  leave(first, {.state = RunState::kStopped});
+  learner_reports(kChosenOtherwise);
+  for (const std::string change : {"", " --epochs 9", " --gpu 3*local:1xcpu"}) {
+    const RunRecord record = prepared("--resume-run demo" + change).record;
+    EXPECT_EQ(training_of(record), training_of(first.record)) << change;
+    EXPECT_FALSE(record.flags.on("strict"));
+  }
+}
+
+TEST_F(ResumeTest, TheRepeatingFlagsLeaveNothingToChoose) {
+  for (const std::string words :
+       {"--gpu local:1xcpu", "--gpu local:1xcpu --total-steps 90", "--gpu 2*local:1xcpu",
+        "--gpu 3*local:1xcpu --exchange weights", "--gpu 2*local:1xcpu --optimizer sgd",
+        "--gpu ssh:1xcpu@box1,ssh:1xcpu@box2", kRented}) {
+    learner_reports(kChosen);
+    const Launch first = prepared(words + (has(words, "--total-steps") ? " --epochs 2" : ""));
+    config::ParsedLine line = config::parse_line(
+        config::kLaunch, config::launch_arguments(repeating_flags(first.record)));
+    EXPECT_TRUE(line.warnings.empty()) << joined(line.warnings);
+    learner_reports(kChosenOtherwise);
+    const Outcome<Launch> again = prepare_launch(line, context_);
+    ASSERT_TRUE(again) << words << again.error().text;
+    EXPECT_EQ(training_of(again->record), training_of(first.record)) << words;
+    EXPECT_EQ(again->record.flags.text("epochs"), "2");
+  }
 }
 
 TEST_F(ResumeTest, AFinishedRunNeedsALimitAboveWhatItReached) {

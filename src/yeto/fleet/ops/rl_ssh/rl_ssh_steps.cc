@@ -6,7 +6,7 @@
 #include "yeto/base/words.h"
 #include "yeto/fleet/control/boot.h"
 #include "yeto/fleet/ops/checks/doctor.h"
-#include "yeto/fleet/ops/launch/launch_steps.h"
+#include "yeto/fleet/ops/launch/launch.h"
 #include "yeto/fleet/ops/rl_ssh/rl_ssh.h"
 #include "yeto/fleet/ops/stop/stop.h"
 #include "yeto/fleet/relay/files.h"
@@ -15,6 +15,7 @@
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/spec/hosts.h"
 #include "yeto/fleet/spec/rl_rules.h"
+#include "yeto/fleet/view/run_look.h"
 #include "yeto/fleet/view/status.h"
 
 namespace yeto::fleet::ops {
@@ -125,7 +126,7 @@ Checked set_ssh_fleet(FlagValues& flags) {
 Status set_built_in_task(FlagValues& flags, const std::filesystem::path& folder) {
   const auto set_default = [&](FlagName name, std::string text) {
     if (!flags.given(name)) {
-      set_by_rule(flags, name, std::move(text));
+      flags.set(name, {std::move(text), "", "rule"});
     }
   };
   set_default("cluster-prefix", "stage1");

@@ -17,7 +17,7 @@
 #include "yeto/fleet/control/temporary_bucket.h"
 #include "yeto/fleet/ops/controller/controller_job.h"
 #include "yeto/fleet/ops/follow/follow.h"
-#include "yeto/fleet/ops/launch/launch_steps.h"
+#include "yeto/fleet/ops/resume/resume.h"
 #include "yeto/fleet/ops/stop/stop.h"
 #include "yeto/fleet/ops/stop/sweep.h"
 #include "yeto/fleet/providers/local.h"
