@@ -17,7 +17,6 @@ import textwrap
 from pathlib import Path
 
 import keywords
-from yeto._core.flags import recipe_behaviors
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -58,22 +57,6 @@ The others follow from the error code:
 ERRORS_FOOT = """
 A learner also exits with 81 when it received SIGTERM, finished its step and left; restart it to
 continue. The controller does not restart an island that exited with 64, 65, 80 or 82.
-"""
-RECIPES_HEAD = """\
-# Recipe versions
-
-Generated from `src/yeto/base/recipe_behaviors.def` by `make docs`.
-
-Since 0.3.0, defaults and rules for data change only with a new `--recipe-version`.
-A new run gets the latest one, and a resumed run keeps its own.
-Pass the flag to keep what a script trains after an upgrade.
-Corrections of wrong results apply to all versions.
-
-Versions 1 and 2 are those of the two releases 0.1.0, 3 is that of 0.2.0, 4 that of 0.3.0,
-and 5 that of 0.4.0.
-
-| since version | behavior | name in the source |
-|---:|---|---|
 """
 
 
@@ -155,16 +138,10 @@ def errors_page() -> str:
     return ERRORS_HEAD + "\n".join(lines) + "\n" + ERRORS_FOOT
 
 
-def recipes_page() -> str:
-    lines = [f"| {since} | {text} | `{name}` |\n" for name, since, text in recipe_behaviors()]
-    return RECIPES_HEAD + "".join(lines)
-
-
 def pages() -> dict[str, str]:
     return {
         "docs/reference/cli.md": cli_page(),
         "docs/reference/errors.md": errors_page(),
-        "docs/reference/recipe_versions.md": recipes_page(),
         "python/yeto/api/keywords.pyi": keywords.stubs(),
         "python/yeto/_core/option_values.pyi": keywords.options_stub(),
     }

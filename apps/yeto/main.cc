@@ -115,7 +115,7 @@ int unknown_verb(int argc, char** argv) {
 }
 
 int run_verb(const VerbRow& row, int argc, char** argv) {
-  // Earlier releases, installers and users create these with the default mode.
+  // Installers and users create these with the default mode.
   for (const auto& folder : {yeto_home(), yeto_home() / "cache", fleet::Registry::default_dir()}) {
     make_private(folder);
   }

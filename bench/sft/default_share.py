@@ -20,7 +20,6 @@ def share(job: Job) -> float:
     print(check["training"])
     rate, batch = check["learning_rate"], check["batch_examples"]
     others = {
-        "recipe-3": ("--recipe-version", 3),
         "low-rate": ("--lr", rate / 3),
         "high-rate": ("--lr", rate * 3),
         "small-batch": ("--batch-examples", max(1, round(batch / 3))),

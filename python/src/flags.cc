@@ -22,6 +22,7 @@
 #include "yeto/config/trainer_choice.h"
 #include "yeto/config/versions.h"
 #include "yeto/lineage/branch.h"
+#include "yeto/migrate/flags.h"
 #include "yeto/model/model_shape.h"
 
 namespace nb = nanobind;
@@ -196,10 +197,7 @@ nb::tuple chosen_trainer(const config::Facts& flags, const config::Facts& facts)
 }
 
 int policy_age_of(const config::Facts& flags, bool has_importance_sampling) {
-  config::FlagValues values = launch_values(flags);
-  if (!values.has("recipe-version")) {  // It would count as a record of the first release.
-    values.set("recipe-version", {RecipeVersion().text(), "", "rule"});
-  }
+  const config::FlagValues values = launch_values(flags);
   return config::max_policy_age(values, config::is_colocated(values), has_importance_sampling);
 }
 
@@ -211,20 +209,12 @@ nb::list rule_rows() {
   return out;
 }
 
-nb::list behavior_rows() {
-  nb::list out;
-  for (const BehaviorRow& row : kBehaviors) {
-    out.append(nb::make_tuple(row.name, row.since, row.text));
+std::map<std::string, std::string> kept_flags(const std::string& recipe_json) {
+  std::map<std::string, std::string> out;
+  for (const auto& [name, text] : migrate::kept_flags(recipe_json)) {
+    out.emplace(name, text);
   }
   return out;
-}
-
-bool version_has_behavior(int version, const std::string& name) {
-  const std::optional<Behavior> behavior = find_behavior(name);
-  if (!behavior) {
-    throw nb::key_error(("there is no recipe behavior " + name).c_str());
-  }
-  return RecipeVersion(version).has(*behavior);
 }
 
 // Replaces --branch-from by the flags that `yeto launch` would give the learner for it.
@@ -254,6 +244,7 @@ nb::dict parse_learner(const std::vector<nb::bytes>& words) {
     std::ranges::replace(argv.back(), '\n', '\0');
   }
   config::ParsedLine line = config::parse_line(config::kLearner, argv);
+  migrate::check_pinned_rules(line);
   nb::dict values;
   nb::list errors;
   std::vector<config::FlagError> found = line.errors;
@@ -359,10 +350,8 @@ void bind_flags(nb::module_& module) {
       nb::arg("flags"), nb::arg("facts"));
   flags.def("max_policy_age", &policy_age_of, nb::arg("flags"), nb::arg("has_importance_sampling"));
   flags.def("rules", &rule_rows);
-  flags.attr("LATEST_RECIPE_VERSION") = RecipeVersion::kLatest;
   flags.def("default_versions_kept", &config::default_versions_kept);
-  flags.def("recipe_behaviors", &behavior_rows);
-  flags.def("recipe_has", &version_has_behavior, nb::arg("version"), nb::arg("behavior"));
+  flags.def("kept_flags", &kept_flags, nb::arg("recipe_json"));
 }
 
 }  // namespace yeto::python

@@ -5,7 +5,7 @@
 yeto_group(foundation base bridge store tensor codec merge rl/delta wire weights config
   fleet/catalogue fleet/spec)
 yeto_group(models model)
-yeto_group(data data/rows data/tokens data/plan data/build data/traces)
+yeto_group(data data/rows data/tokens data/plan data/build data/traces migrate)
 yeto_group(configs translate)
 yeto_group(protocol net sync/session sync/round sync/broadcast sync/core sync/client sync/link)
 yeto_group(syncer sync/jobs sync/server sync/boundary sync/sim rl/buffer rl/sim)

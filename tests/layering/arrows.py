@@ -36,6 +36,7 @@ FLOORS: dict[str, int] = {
     "data/rows": 2,
     "data/build": 3,
     "data/traces": 3,
+    "migrate": 3,
     "weights": 3,
     "sync/session": 3,
     "sync/round": 3,

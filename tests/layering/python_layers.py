@@ -41,11 +41,15 @@ LAYERS = {
     "__main__": 7,
     "wheel": 8,
 }
+# These modules need the part whose stored work they upgrade, and count as a member of it.
+HELPERS = {"yeto.migrate.results": "inference", "yeto.migrate.tensors": "tasks"}
 FRAMEWORKS = {"torch", "transformers", "peft", "bitsandbytes", "mlx", "megatron", "diffusers"}
 WITHOUT_FRAMEWORK = {"", "api", "errors", "bridge", "report", "learner", "__main__"}
 
 
 def part_of(module):
+    if module in HELPERS:
+        return HELPERS[module]
     return (module.split(".") + [""])[1]
 
 

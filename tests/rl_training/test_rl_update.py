@@ -25,7 +25,7 @@ from shared.rl.rl_trainer_fixtures import (
 from transformers import TopKLogitsWarper, TopPLogitsWarper
 
 from yeto.errors import YetoError
-from yeto.learner.exchange.boundary import Exchange
+from yeto.learner.exchange.boundary import SavedSession
 from yeto.learner.ranks import Ranks
 from yeto.learner.snapshots.checkpointer import Checkpointer, trainer_state_in
 from yeto.rl.samples import Episode, Group
@@ -266,7 +266,7 @@ def test_a_restored_snapshot_makes_a_bit_equal_next_round(base, tmp_path, tuning
     first, second = native(base, *flags), native(base, *flags, stirred=False)
     first.updater.run(make_round(), 0, 1e-3)
     snapshots = Checkpointer(replace(rl_options(base), out_dir=str(tmp_path)), Ranks(), {})
-    snapshots.save(first.trainer.state_dict(), {"steps": 1, "tokens": 1}, Exchange())
+    snapshots.save(first.trainer.state_dict(), {"steps": 1, "tokens": 1}, SavedSession())
     snapshots.finish()
     names = second.trainer.parameters().names
     second.trainer.load_state_dict(trainer_state_in(snapshots.find(), names, 0))

@@ -92,11 +92,6 @@ def rollout_engine(flag: str, device: str) -> str: ...
 def rules() -> list[tuple[str, str, str, str, str]]:
     """`of`, `when`, `needs`, `what` and `hint` of each row."""
 
-LATEST_RECIPE_VERSION: int
-
 def default_versions_kept(is_full_tuning: bool, /) -> int: ...
-def recipe_behaviors() -> list[tuple[str, int, str]]:
-    """The name, first version and description of each row of base/recipe_behaviors.def."""
-
-def recipe_has(version: int, behavior: str) -> bool:
-    """Raises KeyError if there is no such behavior."""
+def kept_flags(recipe_json: str) -> dict[str, str]:
+    """The flags that continue a stored training; see src/yeto/migrate/flags.h."""

@@ -3,18 +3,18 @@
 
 import io
 import shlex
-from contextlib import redirect_stderr, suppress
+from contextlib import redirect_stderr
 from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from yeto.api.run import Run
 from yeto.errors import YetoError
 from yeto.inference.request import Request
 from yeto.learner.base import BaseFolder, open_base
 from yeto.learner.options import Options, parse
 from yeto.learner.private_text import kept_folder, kept_text
+from yeto.migrate.results import base_in_record
 from yeto.text.tokenizer import file_digests, optional_json
 
 _MANIFEST = "yeto_manifest.json"
@@ -73,12 +73,7 @@ class Result:
             return folder, None
         if self.adapter:
             return self.adapter.get("base_model_name_or_path") or "", self.adapter.get("revision")
-        with suppress(YetoError, KeyError):  # Earlier releases have it only in the run's record.
-            record = optional_json(Run(run["name"] or "").folder / "run.json")
-            path = record["flags"]["model"]["text"]
-            if record["run_id"] == run["id"] and Path(path).is_dir():
-                return path, None
-        return "", None
+        return base_in_record(run), None
 
 
 def _is_repaired_copy(base: BaseFolder, digest: str) -> bool:

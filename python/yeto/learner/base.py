@@ -145,7 +145,7 @@ def open_model(options: Options, *, fetch_weights: bool) -> BaseFolder:
             what = "Unsloth's bitsandbytes layout of gpt-oss is not supported"
             hint = "use openai/gpt-oss-20b or openai/gpt-oss-120b, whose experts stay in 4 bits"
             raise YetoError("E_MODEL", what, options.model, hint)
-    elif options.recipe_has("WeightTypeCheck"):
+    else:
         # Without a quantization_config, Transformers would cast the codes and drop their scales.
         for name, tensor in stored_tensors(base).items():
             is_weight = name.endswith(("weight", "weight_packed", "_proj", "_blocks"))

@@ -11,15 +11,16 @@ from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import FLAGS, Options
 from yeto.learner.private_text import keep_text
+from yeto.migrate.kept import RECIPE_MARK
 from yeto.text.tokenizer import file_digest, listing_digest
 
 
 def trained_by(options: Options) -> dict[str, Any]:
     """The flags whose role in the flag table says that they describe what was trained."""
-    values = asdict(options) | options.recipe | {"recipe_version": str(options.recipe_version)}
+    values = asdict(options) | options.recipe
     flags = [flag for flag in FLAGS if options.records(flag)]
     names = [flag.name for flag in flags if flag.role in ("recipe", "contract")]
-    return {name: values[name] for name in names if name in values}
+    return {name: values[name] for name in names if name in values} | RECIPE_MARK
 
 
 def library_versions() -> dict[str, str]:

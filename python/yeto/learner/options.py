@@ -11,11 +11,9 @@ import re
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, make_dataclass, replace
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from yeto._core.flags import (
-    LATEST_RECIPE_VERSION,
     JobKind,
     TrainingFacts,
     automatic_training,
@@ -23,10 +21,8 @@ from yeto._core.flags import (
     learner_flags,
     max_policy_age,
     parse_learner,
-    recipe_has,
 )
 from yeto.errors import YetoError
-from yeto.json_text import parse_json
 from yeto.learner.exchange.mode import ExchangeMode
 
 
@@ -42,8 +38,8 @@ class Flag(NamedTuple):
 
 
 FLAGS = tuple(Flag(*row) for row in learner_flags())
-# Later diffusion flags are recorded only when given, so that stored runs keep their contracts.
-_FIRST_DIFFUSION_FLAGS = (
+# The other diffusion flags are recorded only when given.
+_ALWAYS_RECORDED_IN_DIFFUSION = (
     "model_kind", "resolution", "height", "width", "bucket_by_shape", "resize_mode", "num_frames",
     "fps", "frame_extraction", "first_frame", "instance_prompt", "trigger_word", "image_column",
     "prompt_column", "control_column", "caption_dropout", "timestep_sampling", "flow_shift",
@@ -55,6 +51,8 @@ _RECORDED_ONLY_IF_SET = (
     "min_global_batch_size",
     "lr_scale",
     "lora_expert_r",
+    "nf4_experts",
+    "upgraded",
     "train_vision",
     "adam_epsilon",
     "rl_prompt_sampling",
@@ -113,25 +111,6 @@ class Options(OptionValues):
             _resolve_auto(named)
         super().__init__(**named)
 
-    @property
-    def recipe_version(self) -> int:
-        """The rules for data and defaults, which a resumed run keeps. 1 is release 0.1.0."""
-        return int(self.recipe.get("recipe_version", LATEST_RECIPE_VERSION))
-
-    def recipe_has(self, behavior: str) -> bool:
-        """Whether the recipe version has this row of src/yeto/base/recipe_behaviors.def."""
-        return recipe_has(self.recipe_version, behavior)
-
-    def with_recipe_version(self, version: int) -> "Options":
-        """These options under the rules of `version`, with its defaults."""
-        if not recipe_has(version, "RlLowestLimitReward") and self.rl_limit_reward is None:
-            return replace(self, rl_limit_reward=0.0).with_recipe_version(version)
-        if not recipe_has(version, "ToolLoraTargets") and isinstance(self.lora_expert_r, str):
-            return replace(self, lora_expert_r=0).with_recipe_version(version)
-        if version == self.recipe_version:
-            return self
-        return replace(self, recipe=self.recipe | {"recipe_version": str(version)})
-
     def for_algorithm(self, importance_sampling: str) -> "Options":
         """These options with the automatic policy age for this setting of an RL algorithm."""
         if not isinstance(self.rl_max_policy_age, _AutomaticAge):
@@ -179,7 +158,7 @@ class Options(OptionValues):
 
     @property
     def optimizer_epsilon(self) -> float:
-        """Of AdamW. The flag has no default, so that earlier runs keep their recipe."""
+        """Of AdamW."""
         return float(self.adam_epsilon if self.adam_epsilon and self.optimizer != "muon" else 1e-8)
 
     @property
@@ -209,7 +188,7 @@ class Options(OptionValues):
             return self.exchanges_gradients
         if flag.name.startswith("teacher"):
             return self.teacher is not None
-        if flag.is_diffusion and flag.name not in _FIRST_DIFFUSION_FLAGS:
+        if flag.is_diffusion and flag.name not in _ALWAYS_RECORDED_IN_DIFFUSION:
             value = getattr(self, flag.name)
             return self.is_diffusion and value is not None and value is not False
         if flag.name in _RECORDED_ONLY_IF_SET:
@@ -358,15 +337,6 @@ def _check_seat(values: dict[str, Any]) -> None:
         )
 
 
-def _recorded_recipe_version(run_dir: Path) -> str | None:
-    """That of a launched run. Only the first release did not record it."""
-    try:
-        flags = parse_json((run_dir / "run.json").read_text(encoding="utf-8"))["flags"]
-        return str(flags["recipe-version"]["text"]) if "recipe-version" in flags else "1"
-    except (OSError, ValueError, KeyError, TypeError):
-        return None
-
-
 def _values_of(line: Mapping[str, Any]) -> dict[str, Any]:
     values: dict[str, Any] = line["values"]
     for name, mark in ("seq_len", _DefaultLength), ("overlong", _DefaultOverlong):
@@ -378,8 +348,6 @@ def _values_of(line: Mapping[str, Any]) -> dict[str, Any]:
 def _derive(values: dict[str, Any]) -> None:
     """Sets the values that the type of a row cannot express."""
     cache = {flag.name: values.pop(flag.name) for flag in FLAGS if flag.builds_token_cache}
-    if values["run_dir"] and cache["recipe_version"] is None:
-        cache["recipe_version"] = _recorded_recipe_version(Path(values["run_dir"]))
     if values["rl_episode_timeout"] is None:  # A large model may generate only 10 tokens a second.
         values["rl_episode_timeout"] = 1800 + values["rollout_max_response_len"] / 10
     modules = values["train_modules"]
@@ -425,5 +393,4 @@ def parse(argv: Sequence[str] | None = None) -> Options:
                 hint="add --out-dir DIR for metrics and the result",
             )
         values["out_dir"] = ""
-    options = Options(**values)
-    return options.with_recipe_version(options.recipe_version)
+    return Options(**values)

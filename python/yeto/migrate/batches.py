@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Snapshots up to release 0.4.0 have no --batch-examples, unless it was typed. Their steps may
+"""Snapshots up to release 0.5.0 have no --batch-examples, unless it was typed. Their steps may
 count packed sequences, and those of weight exchange have a binary cursor. They continue with the
 same mean batch, at the same share of the data."""
 
@@ -22,11 +22,6 @@ def upgrade_batch(flags: Mapping[str, Any], state: Mapping[str, Any]) -> dict[st
     if cursor and not state.get("packs_samples"):
         return {**flags, "batch_examples": size * cursor["order"][2]}
     return {**flags, "batch_tokens": max(1, round(state["tokens"] / steps))}
-
-
-def upgrade_recipe(saved: Mapping[str, Any], now: Mapping[str, Any]) -> dict[str, Any]:
-    """A snapshot's recipe, with the batch that it continues with."""
-    return {**saved, "batch_examples": saved.get("batch_examples") or now.get("batch_examples")}
 
 
 def upgrade_cursor(cursor: str, fresh: str, trained_examples: float) -> str:

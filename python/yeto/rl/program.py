@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from yeto.learner.options import Options, parse
+from yeto.learner.options import Options
 from yeto.learner.ranks import SUPERVISOR
 
 
@@ -15,13 +15,8 @@ def prepare(options: Options, arguments: Sequence[str]) -> Callable[[], int]:
         from yeto.rl.elastic.supervisor import supervise
 
         return partial(supervise, options, arguments)
-    from yeto.learner.snapshots.checkpointer import saved_recipe_version
     from yeto.rl.startup import enter_environment
 
-    saved = saved_recipe_version(options)
-    if saved != options.recipe_version and "recipe_version" not in options.recipe:
-        arguments = [*arguments, f"--recipe-version={saved}"]  # It decides defaults.
-        options = parse(arguments)
     enter_environment(options, arguments)
     from yeto.rl.rounds import island
 

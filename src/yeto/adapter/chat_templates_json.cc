@@ -134,12 +134,12 @@ void set_template_default(std::string& source, const std::string& argument) {
   source.insert(at, line);
 }
 
-// Earlier releases wrote a comment that used up most of Ollama's 100 edits.
+// This comment would use up most of Ollama's 100 edits.
 void shorten_bos_prefix(std::string& source) {
-  constexpr std::string_view kOld =
+  constexpr std::string_view kLong =
       "{{ bos_token }}{# The model was trained with this token first. #}\n{";
-  if (source.starts_with(kOld)) {
-    source.replace(0, kOld.size(), "{{ bos_token }}{");
+  if (source.starts_with(kLong)) {
+    source.replace(0, kLong.size(), "{{ bos_token }}{");
   }
 }
 

@@ -13,8 +13,8 @@
 
 #include "yeto/adapter/model_files.h"
 #include "yeto/adapter/model_identity.h"
-#include "yeto/adapter/old_merge.h"
 #include "yeto/adapter/tensor_maker.h"
+#include "yeto/adapter/unrepaired_merge.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
@@ -50,7 +50,8 @@ Error other_base_error(const artifact::BasePart& expected, const ModelIdentity& 
   } else if (expected.text_sha256 == found.text_sha256) {
     error.what += "; only the weights differ";
   } else if (found.is_unchanged_merge) {
-    error.hint += "; if Yeto 0.2.0 merged that model, merge it again with --rounding nearest";
+    error.hint +=
+        "; if that model was merged with nearest rounding, merge it again with --rounding nearest";
   }
   return error;
 }
@@ -242,7 +243,7 @@ class Merge {
       manifest.base.text_sha256 = source.text_sha256;
     }
     YETO_ASSIGN(manifest.merge->same_model_as,
-                job_.whole_model ? digests_of_original(source) : digests_of_old_merge(folder));
+                job_.whole_model ? digests_of_original(source) : unrepaired_digests(folder));
     std::error_code ignored;
     fs::remove(folder / kProgressName, ignored);
     return draft.publish(
@@ -303,9 +304,9 @@ class Merge {
     return out;
   }
 
-  Result<std::vector<Sha256>> digests_of_old_merge(const fs::path& folder) const {
+  Result<std::vector<Sha256>> unrepaired_digests(const fs::path& folder) const {
     YETO_ASSIGN(artifact::Files files,
-                text_files_of_old_merge(options_.adapter, job_.base_files, folder));
+                unrepaired_text_files(options_.adapter, job_.base_files, folder));
     files.insert(progress_.files.begin(), progress_.files.end());
     return model_digests(std::move(files));
   }

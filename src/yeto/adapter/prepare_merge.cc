@@ -193,7 +193,7 @@ Status plan_adapter_merge(const MergeOptions& options, MergeJob& job) {
   YETO_ASSIGN(job.base, open_base(folder, job.config));
   MergeRules rules{options.dtype, options.tied, {}, options.allow_unchanged};
   YETO_ASSIGN(rules.nf4, choose_values(options, trained, job));
-  rules.nf4_experts = artifact::recipe_version_of(trained).has(Behavior::kQuantizedExperts);
+  rules.nf4_experts = artifact::had_quantized_experts(trained);
   YETO_ASSIGN(job.plan, plan_merge(job.base, job.config, job.adapter, rules));
   add_notes(job);
   return Unit{};
@@ -252,7 +252,7 @@ Status plan_model_copy(const MergeOptions& options, MergeJob& job) {
   if (trained.merge && !trained.merge->update_kept && trained.merge->merged_into &&
       most_common(tensors_of(job.base)) != DType::kF32) {
     job.notes.emplace_back(
-        "an earlier release merged this model, and may have rounded away a small update; merge "
+        "this model's merge did not measure its rounding, and may have lost a small update; merge "
         "its adapter again to keep the update");
   }
   return find_base_files(options, trained.base, job);

@@ -246,7 +246,7 @@ void apply_class(const TextFiles& trained, TextFiles& files, Json& config) {
   }
 }
 
-// For a base that Transformers 5 saved, such as a merge of an earlier release.
+// For a base that Transformers 5 saved.
 void repair_for_transformers4(const TextFiles& files, Json& config) {
   if (text_in(config, kClassKey) == kPlainClassOf5) {
     set_plain_class(config);
@@ -265,7 +265,7 @@ void repair_for_transformers4(const TextFiles& files, Json& config) {
   }
 }
 
-// As for SmolLM2. The first release did not yet name the plain class in such a case.
+// As for SmolLM2.
 bool class_ignores_digit_rule(const TextFiles& files, const Json& config) {
   return text_in(config, kClassKey).starts_with("GPT2Tokenizer") &&
          tokenizer_part(files, "pre_tokenizer").dump().find("\"Digits\"") != std::string::npos;

@@ -26,7 +26,7 @@ struct BestVersion {
   double score = 0;
   std::optional<std::int64_t> round = {};  // Of an RL run.
   LimitScale limit_scale = {};
-  std::optional<std::int64_t> step = {};  // As step_of(). Releases up to 0.3.0 recorded none.
+  std::optional<std::int64_t> step = {};  // As step_of(), if it is recorded.
 
   // Two RL scores are compared with the limit rewards of the later one.
   bool beats(const BestVersion& other) const;

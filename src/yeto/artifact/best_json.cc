@@ -54,7 +54,7 @@ bool BestVersion::beats(const BestVersion& other) const {
   const BestVersion& later = round < other.round ? other : *this;
   const double own = rescaled_score(*this, later.limit_scale);
   const double others = rescaled_score(other, later.limit_scale);
-  // Releases up to 0.3.0 recorded no scale without limit rewards, so the trainer's choice stands.
+  // Without a recorded scale, the trainer's choice stands.
   const bool lacks_scale =
       later.limit_scale.empty() && limit_scale.size() != other.limit_scale.size();
   return own == others || lacks_scale ? round > other.round : own > others;

@@ -224,7 +224,7 @@ Result<Manifest> seal(const fs::path& folder, Manifest manifest, const SealOptio
   }
   YETO_ASSIGN(manifest.files, digest_new_files(folder, options));
   manifest.files.insert(options.elsewhere.begin(), options.elsewhere.end());
-  // A recipe that is inherited from a manifest of release 0.1.0 may hold the paths of TLS files.
+  // No secret is delivered, even if an inherited recipe has one.
   for (const config::FlagSpec& flag : config::flag_table()) {
     if (flag.role == config::Role::kSecret) {
       manifest.recipe.erase(flag.field());

@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/artifact/trained.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "yeto/artifact/pipeline.h"
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/migrate/flags.h"
 
 namespace yeto::artifact {
 namespace {
@@ -75,9 +77,17 @@ Manifest complete_trained(Manifest manifest, const std::filesystem::path& run_di
   return manifest;
 }
 
-RecipeVersion recipe_version_of(const Manifest& manifest) {
-  return RecipeVersion::recorded(
-      recipe_value<std::string>(manifest, "recipe_version").value_or(""));
+std::string recipe_json(const std::map<std::string, JsonText>& recipe) {
+  Json out = Json::object();
+  for (const auto& [field, value] : recipe) {
+    out[field] = try_parse_json(value.text);
+  }
+  return compact_json(out);
+}
+
+bool had_quantized_experts(const Manifest& manifest) {
+  const config::FlagText unquantized{"nf4-experts", "off"};
+  return std::ranges::count(migrate::kept_flags(recipe_json(manifest.recipe)), unquantized) == 0;
 }
 
 std::vector<std::string> template_args_of(const Manifest& manifest) {

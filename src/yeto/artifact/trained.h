@@ -5,7 +5,6 @@
 #include <filesystem>
 
 #include "yeto/artifact/manifest.h"
-#include "yeto/base/recipe_version.h"
 
 namespace yeto::artifact {
 
@@ -14,8 +13,11 @@ namespace yeto::artifact {
 // and the lineage are read from `run_dir`, which is empty for a learner that was started by hand.
 Manifest complete_trained(Manifest manifest, const std::filesystem::path& run_dir);
 
-// The --recipe-version that the result was trained with.
-RecipeVersion recipe_version_of(const Manifest& manifest);
+// The fields of a recipe as one JSON object.
+std::string recipe_json(const std::map<std::string, JsonText>& recipe);
+
+// Whether the NF4 base that an adapter was trained on included the experts.
+bool had_quantized_experts(const Manifest& manifest);
 
 // Its --template-arg values, as NAME=VALUE.
 std::vector<std::string> template_args_of(const Manifest& manifest);

@@ -104,7 +104,7 @@ Usage adapter_usage(const Json& config, const weights::SafetensorsView& file) {
   } else {
     usage.vllm_rank = *rank;
   }
-  if (member(config, "use_rslora") == Json(true)) {  // Only earlier releases saved it.
+  if (member(config, "use_rslora") == Json(true)) {
     unserved.insert("rsLoRA scale");
   }
   for (const std::string& kind : unserved) {

@@ -71,8 +71,8 @@ void set_rl_defaults(FlagValues& values) {
       values.set(name, {text, "", "default"});
     }
   }
-  if (recipe_has(values, Behavior::kRlWarmup) && values.text("inner-lr") == "auto" &&
-      !values.given("warmup") && !values.given("warmup-steps")) {
+  if (values.text("inner-lr") == "auto" && !values.given("warmup") &&
+      !values.given("warmup-steps")) {
     values.set("warmup-steps", {"10", "", "default"});
   }
 }
@@ -81,13 +81,6 @@ void set_rl_defaults(FlagValues& values) {
 void set_simpo_default(FlagValues& values) {
   if (values.text("loss-type").find("simpo") != std::string::npos && !values.given("beta")) {
     values.set("beta", {"2", "", "default"});
-  }
-}
-
-void set_evaluation_default(FlagValues& values) {
-  if (values.text("eval-every") == "auto" && !values.given("eval-every") &&
-      !recipe_has(values, Behavior::kValidationShare)) {
-    values.set("eval-every", {"5", "", "default"});
   }
 }
 
@@ -377,7 +370,6 @@ class LineReader {
       set_rl_defaults(out_.values);
     }
     set_simpo_default(out_.values);
-    set_evaluation_default(out_.values);
     check_explain();
     if (!out_.values.has("explain") || !out_.positionals.empty()) {
       check_words();

@@ -13,7 +13,6 @@
 #include <string_view>
 #include <vector>
 
-#include "yeto/base/recipe_version.h"
 #include "yeto/config/flag_error.h"
 #include "yeto/config/flag_name.h"
 #include "yeto/config/job_kind.h"
@@ -230,13 +229,6 @@ class FlagValues {
 
 inline const JobKind& kind_of(const FlagValues& values) {
   return kind_of(values.text("training-mode"), values.text("model-kind"));
-}
-
-inline RecipeVersion recipe_version_of(const FlagValues& values) {
-  return RecipeVersion::recorded(values.text("recipe-version"));
-}
-inline bool recipe_has(const FlagValues& values, Behavior behavior) {
-  return recipe_version_of(values).has(behavior);
 }
 
 struct ParsedLine {

@@ -19,8 +19,8 @@ constexpr std::string_view kModelFact = "model.";
 // One alternative of a condition.
 struct Comparison {
   explicit Comparison(std::string_view text) {
-    const std::size_t at = std::min(text.find_first_of("!<=/:"), text.size());
-    const std::size_t end = std::min(text.find_first_not_of("!<=/:", at), text.size());
+    const std::size_t at = std::min(text.find_first_of("!<=/"), text.size());
+    const std::size_t end = std::min(text.find_first_not_of("!<=/", at), text.size());
     operation = text.substr(at, end - at);
     left = at == 0 ? text.substr(end) : text.substr(0, at);
     right = at == 0 ? "" : text.substr(end);
@@ -142,11 +142,6 @@ class RuleReader {
     if (!text || one.right.empty()) {
       return text ? is_true(*text) == one.operation.empty() : if_unknown;
     }
-    if (one.operation == ":") {
-      const std::optional<Behavior> behavior = find_behavior(one.right);
-      YETO_CHECK(behavior.has_value(), "a rule names an unknown recipe behavior");
-      return RecipeVersion::recorded(*text).has(*behavior);
-    }
     return std::ranges::all_of(split(*text, ','), [&](const std::string& item) {
       return equals_one_of(item, split(one.right, ',')) == (one.operation == "=");
     });
@@ -262,15 +257,12 @@ int expert_rank(const FlagValues& flags) {
     return obstacles.empty();
   };
   if (leaves_experts_to_peft(flags)) {
-    return meets("recipe-version:ToolLoraTargets !dora") ? rank : 0;
+    return meets("!dora") ? rank : 0;
   }
   // In RL every version of such an adapter would be merged, which is slow and adds noise.
-  const bool is_possible =
-      meets("recipe-version:ExpertLora training-mode!=rl island-backend!=mlx !dora");
-  const bool is_wanted = meets("recipe-version:ExpertsWithDropout")
-                             ? meets("lora-targets=auto,all-linear") ||
-                                   names_mlp(value_or_default(flags, "lora-targets"))
-                             : meets("lora-targets=auto,all-linear !lora-dropout");
+  const bool is_possible = meets("training-mode!=rl island-backend!=mlx !dora");
+  const bool is_wanted =
+      meets("lora-targets=auto,all-linear") || names_mlp(value_or_default(flags, "lora-targets"));
   // A token passes up to so many experts, whose ranks then add up to that of a dense layer.
   constexpr int kActiveExperts = 8;
   return is_possible && is_wanted ? std::max(1, rank / kActiveExperts) : 0;

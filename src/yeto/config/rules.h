@@ -21,7 +21,6 @@ using Facts = std::map<std::string, std::string, std::less<>>;
 //   x, !x          the flag or fact x has a value other than false or 0, or the opposite
 //   x=a,b  x!=a,b  all items of its comma-separated value are among these, or none is
 //   x<=y, x/y      x is at most y, or divides y; both may be sums of products
-//   x:Name         the recipe version x has this behavior of base/recipe_behaviors.def
 // In `what` and `hint`, {x} is the value of x. Of the broken condition, {name} is the flag, {flag}
 // the flag with its value, and {limit} the value of y. {trainer} names the trainer.
 struct Rule {

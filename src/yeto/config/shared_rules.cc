@@ -123,8 +123,7 @@ int max_policy_age(const FlagValues& values, bool colocated, bool has_importance
   }
   // Above age 0, timing decides which version generates a token.
   const bool is_exact = values.on("deterministic") || values.text("rl-sync-mode") == "strict";
-  const bool carries_over =
-      recipe_has(values, Behavior::kRlCarryOver) && has_importance_sampling && !is_exact;
+  const bool carries_over = has_importance_sampling && !is_exact;
   return colocated && !carries_over ? 0 : kAutomaticAge;
 }
 

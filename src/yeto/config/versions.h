@@ -18,11 +18,10 @@ inline std::size_t versions_kept(const FlagValues& flags) {
 }
 
 inline bool delivers_best(const FlagValues& flags) {
-  if (flags.given("load-best-model-at-end")) {
+  if (flags.has("load-best-model-at-end")) {
     return flags.on("load-best-model-at-end");
   }
-  return flags.text("early-stop", "off") != "off" && flags.integer("keep-best", 1) != 0 &&
-         recipe_has(flags, Behavior::kBestAfterEarlyStop);
+  return flags.text("early-stop", "off") != "off" && flags.integer("keep-best", 1) != 0;
 }
 
 }  // namespace yeto::config

@@ -99,7 +99,7 @@ class FlagInheritance {
     YETO_TRY(take("lora-r"));
     YETO_TRY(take("dora"));
     YETO_TRY(take_scale());
-    if (config::is_diffusion(flags_) || !config::recipe_has(flags_, Behavior::kWholeParent)) {
+    if (config::is_diffusion(flags_)) {
       YETO_TRY(keeps_preset() ? Unit{} : take("lora-targets"));
       YETO_TRY(check_given("train-modules", stored("train-modules")));
       for (const FlagName name : config::FlagNames{"train-modules", "untie", "lora-expert-r"}) {
@@ -111,11 +111,6 @@ class FlagInheritance {
     if (!peft) {
       Error error = peft.error();
       error.what = "a run can start only from an adapter that Yeto can merge: " + error.what;
-      if (error.code == ErrorCode::kModel) {
-        error.hint += error.hint.empty() ? "" : "; ";
-        error.hint +=
-            "--recipe-version 3 skips this check, but the run may then start as a different model";
-      }
       return fail(error);
     }
     YETO_TRY(take_targets(*peft));
@@ -331,9 +326,7 @@ Status inherit_flags(const Parent& parent, const CanTrain& can_train, FlagValues
   return FlagInheritance(parent, can_train, flags).run();
 }
 
-bool uses_parent_files(const FlagValues& flags) {
-  return config::recipe_has(flags, Behavior::kWholeParent) && !flags.on("base-tokenizer");
-}
+bool uses_parent_files(const FlagValues& flags) { return !flags.on("base-tokenizer"); }
 
 Status check_text_files(const Parent& parent, const FlagValues& flags) {
   if (!uses_parent_files(flags) || config::is_diffusion(flags)) {

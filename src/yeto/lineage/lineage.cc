@@ -15,6 +15,7 @@
 #include "yeto/data/rows/recipe.h"
 #include "yeto/data/rows/sources.h"
 #include "yeto/lineage/parent.h"
+#include "yeto/migrate/sources.h"
 
 namespace yeto::lineage {
 namespace {
@@ -250,17 +251,22 @@ Result<data::Source> find_source(const std::string& text, const Manifest& manife
 
 // `yeto verify --data` takes held-out sources too, for which a folder gives other files.
 Result<data::Source> find_recorded_source(const std::string& text, const Manifest& manifest) {
-  const auto is_recorded = [&](const Result<data::Source>& source) {
-    return source && std::ranges::any_of(manifest.data, [&](const artifact::SourcePart& part) {
-             return part.content_sha256 == source->digest;
-           });
+  const auto is_recorded = [&](const Sha256& digest) {
+    return std::ranges::count(manifest.data, digest, &artifact::SourcePart::content_sha256) > 0;
   };
   Result<data::Source> trained = find_source(text, manifest, false);
-  if (is_recorded(trained)) {
+  if (trained && is_recorded(trained->digest)) {
     return trained;
   }
   const Result<data::Source> held_out = find_source(text, manifest, true);
-  return is_recorded(held_out) ? held_out : trained;
+  if (held_out && is_recorded(held_out->digest)) {
+    return held_out;
+  }
+  for (const Sha256& digest :
+       trained ? migrate::earlier_digests(trained->word, {}) : std::vector<Sha256>()) {
+    trained->digest = is_recorded(digest) ? digest : trained->digest;
+  }
+  return trained;
 }
 
 void add_data(const Manifest& manifest, const Places& places, std::vector<Link>& links) {

@@ -22,7 +22,7 @@ from shared.rl.rl_trainer_fixtures import (
     rl_options,
 )
 from yeto.errors import YetoError
-from yeto.learner.exchange.boundary import Exchange
+from yeto.learner.exchange.boundary import SavedSession
 from yeto.learner.ranks import Ranks
 from yeto.learner.snapshots.checkpointer import Checkpointer, trainer_state_in
 from yeto.learner.trainer import TrainerState
@@ -163,7 +163,7 @@ def same_update(flags, base, folder):
             state = trainer.state_dict()
             if version == 1 and trainer.ranks.rank == 0:
                 cuts = snapshots(base, folder)
-                cuts.save(state, {"steps": 1, "tokens": 1}, Exchange())
+                cuts.save(state, {"steps": 1, "tokens": 1}, SavedSession())
                 cuts.finish()
         if trainer.release_kind == "adapter":
             earlier, sample = open_plain(base, folder / "1"), samples_of(groups)[0]

@@ -67,7 +67,7 @@ def load_model(options: Options, base: BaseFolder, config: Any, dtype: Any) -> M
             mx.eval(layer.parameters())
             setattr(owner, leaf, layer := Nf4Linear(layer, options.nf4_double))
         bases[name] = layer, shape
-    if options.base_quantization == "nf4" and targets.quantizes_experts(options.recipe_version):
+    if options.base_quantization == "nf4" and options.nf4_experts != "off":
         for name, layer in network.named_modules():
             if ".switch_mlp." in name and "weight" in layer:
                 layer.weight = round_experts(layer.weight, options.nf4_double)

@@ -95,7 +95,7 @@ class StoredWeights:
         layer = name.rpartition(".")[0]
         linear = values.ndim == 2 and layer.startswith("model.layers.")
         if ".experts." in layer:
-            linear = targets.quantizes_experts(self._options.recipe_version)
+            linear = self._options.nf4_experts != "off"
         if self._options.base_quantization == "nf4" and linear and targets.is_plain(layer):
             packed = _core.nf4_quantize(values.reshape(-1), self._options.nf4_double)
             unpacked = _core.nf4_dequantize(*packed, values.size).reshape(values.shape)

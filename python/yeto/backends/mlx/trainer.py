@@ -122,7 +122,7 @@ class MlxTrainer(Trainer):
         dataset = open_dataset(options, base.path)
         self.data = TokenData(options, dataset, packing=options.packing != "off")
         self._options = options = dataset.with_length(options)
-        stops = trained_stop_ids(options, base, dataset)
+        stops = trained_stop_ids(dataset)
         rows = choose_stop_rows(options, base, tokenizer, stops)
         for note in stop_token_notes(base, tokenizer, stops) + rows.notes:
             log.info(note)

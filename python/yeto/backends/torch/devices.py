@@ -66,21 +66,18 @@ def check_kernels(options: Options) -> None:
 
 def choose_device(options: Options) -> tuple[torch.device, torch.dtype]:
     """Device and base precision. Raises YetoError if the machine lacks the requested device."""
-    return device_for_model(options.device, options.dtype, lambda: _config_of(options), options)
+    return device_for_model(options.device, options.dtype, lambda: _config_of(options))
 
 
 def device_for_model(
-    device: str,
-    dtype: str,
-    read_config: Callable[[], Mapping[str, Any]],
-    options: Options | None = None,
+    device: str, dtype: str, read_config: Callable[[], Mapping[str, Any]]
 ) -> tuple[torch.device, torch.dtype]:
     """As `named_device`, but auto is float32 instead of an fp16 that the model can overflow.
-    `read_config` gives its config.json or model_index.json, and `options` the recipe version."""
+    `read_config` gives its config.json or model_index.json."""
     chosen, precision = named_device(device, dtype)
     if dtype == "auto" and precision == torch.float16:
         config = read_config()
-        if overflows_fp16(str(config.get("model_type") or config.get("_class_name")), options):
+        if overflows_fp16(str(config.get("model_type") or config.get("_class_name"))):
             return chosen, torch.float32
     return chosen, precision
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import torch
 
-# The type as which FSDP shards raw bytes. Older releases take only floats. A 16-bit float will not
-# do: CUDA copies it through float32, which turns all bit patterns of NaN into one.
+# The type as which FSDP shards raw bytes. Before 2.13 it takes only floats. A 16-bit float
+# will not do: CUDA copies it through float32, which turns all NaNs into one.
 BYTES_DTYPE = torch.uint8 if torch.__version__ >= "2.13" else torch.float32
 
 

@@ -17,7 +17,6 @@ from yeto.backends.torch.devices import device_kind
 from yeto.backends.torch.model import TrainableModel
 from yeto.learner.checks.capabilities import expert_rank
 from yeto.learner.fast_paths import FastPath, is_on, kernels_key
-from yeto.learner.model.targets import quantizes_experts
 from yeto.learner.options import Options
 from yeto.text._image_limits import ImageLimits
 
@@ -65,7 +64,7 @@ class Memory:
         train.lora_r = options.lora_r
         train.expert_r = expert_rank(options, config)
         train.doubles_gate_up = isinstance(options.lora_expert_r, str) and train.expert_r > 0
-        train.nf4_experts = quantizes_experts(options.recipe_version)
+        train.nf4_experts = options.nf4_experts != "off"
         train.attention_only = targets == "attention" or (targets == "auto" and experts)
         has_dropout = options.lora_dropout > 0 and options.training_mode == "sft"
         train.f32_adapter = has_dropout or not is_on(FastPath.LORA)

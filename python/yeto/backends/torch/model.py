@@ -138,7 +138,7 @@ class TrainableModel(Parameters):
     def set_checkpointing(self, on: bool) -> None:
         """Whether blocks are computed again in the backward pass, in place of being kept."""
         verb = "enable" if on else "disable"
-        old = f"gradient_checkpointing_{verb}"  # what older releases call it
+        old = f"gradient_checkpointing_{verb}"  # Its other name in Transformers.
         switch = getattr(self.base, f"activation_checkpointing_{verb}", None)
         (switch or getattr(self.base, old))(*[{"use_reentrant": False}] * on)
 

@@ -34,10 +34,9 @@ def holds(groups: str, options: Options, facts: dict[str, str] | None = None) ->
     return not table.broken_rule(groups, _texts(options), facts or {})
 
 
-def overflows_fp16(model_type: str, options: Options | None) -> bool:
+def overflows_fp16(model_type: str) -> bool:
     """Whether --dtype auto gives this model or pipeline float32 on a GPU without bf16."""
-    flags = {"recipe_version": str(options.recipe_version)} if options else {}
-    return bool(table.broken_rule("fp16", flags, {"model.model_type": model_type}))
+    return bool(table.broken_rule("fp16", {}, {"model.model_type": model_type}))
 
 
 def trainer_of(options: Options, facts: dict[str, str]) -> tuple[str, str, str]:
@@ -52,7 +51,7 @@ def trainer_of(options: Options, facts: dict[str, str]) -> tuple[str, str, str]:
 def expert_rank(options: Options, config: Mapping[str, Any] | None = None) -> int:
     """The LoRA rank of each expert, if the model has any, that --lora-expert-r stands for. Where
     the flag leaves the choice to PEFT, only `config`, the model's config.json, can tell it is 0."""
-    texts = _texts(options) | {"recipe_version": str(options.recipe_version)}
+    texts = _texts(options)
     if config is not None and isinstance(options.lora_expert_r, str):
         if not table.peft_adapts_experts(texts, facts_of(options, "auto", config)):
             return 0

@@ -48,7 +48,7 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
         **gradient_facts,
         "resolved": resolved_flags(options, has_heldout=bool(text.heldout)),
         "mask_method": data.summary["mask_method"],
-        "stop_ids": trained_stop_ids(options, base, data),
+        "stop_ids": trained_stop_ids(data),
         "seq_len": options.seq_len,
         "seq_len_is_capped": options.seq_len < asked,
         "overlong": options.overlong,

@@ -118,11 +118,6 @@ class Evaluator:
         rule = self._options.early_stop
         return rule is not None and self._history.worse_in_a_row >= rule.patience
 
-    def allow_one_more(self) -> None:
-        """If the patience is spent, lets the next score decide again."""
-        if rule := self._options.early_stop:
-            self._history.worse_in_a_row = min(self._history.worse_in_a_row, rule.patience - 1)
-
     @property
     def has_passed_best(self) -> bool:
         """Whether the newest score is the first since the best one."""

@@ -88,9 +88,6 @@ class SavedSession:
     rows: Mapping[str, Any] = field(default_factory=dict)
 
 
-Exchange = SavedSession  # Its name in earlier releases.
-
-
 def exchange_of(boundary: Boundary | None) -> SavedSession:
     """Between two steps, on all ranks. It may change the weights, so call it before saving them."""
     if isinstance(boundary, Shared):

@@ -112,7 +112,7 @@ class Parent:
 def find_parent(options: Options) -> Parent | None:
     """None if a language model's run has none, or takes only its trained tensors. Raises
     YetoError."""
-    if options.tuning != "lora" or options.is_diffusion or not options.recipe_has("WholeParent"):
+    if options.tuning != "lora" or options.is_diffusion:
         return None
     if options.resume_from is not None:
         source = Path(options.resume_from)

@@ -31,7 +31,7 @@ def starting_adapter(
         stored = load(cut.blobs[REFERENCE_FILE])
     elif not cut.facts:  # These are the parent's weights.
         stored = parameters.adopt(cut.tensors[PARAMS])
-    elif options.resume_from and parent.is_file():  # An earlier release wrote the cut.
+    elif options.resume_from and parent.is_file():  # The cut has no copy of it.
         stored = parameters.adopt(read_tensors(parent, parameters.framework))
     else:
         return None

@@ -60,8 +60,7 @@ def choose_stop_rows(
     if obstacle := _obstacle(options):
         what = f"{cause} the result may not stop: {obstacle}"
         hint = "use an instruct model, or the defaults of --island-backend torch"
-        is_chosen = options.freeze_stop_tokens or not options.recipe_has("StopTokenRows")
-        if options.check and options.is_new_run and not is_chosen:
+        if options.check and options.is_new_run and not options.freeze_stop_tokens:
             raise YetoError("E_MODEL", what, base.id, f"{hint}; or pass --freeze-stop-tokens")
         return StopRows([], [f"{what}; {hint}"])
     merge = "merge the adapter for servers that load only plain LoRA"
@@ -92,8 +91,8 @@ def _packed_config(description: Path) -> dict[str, Any]:
 
 
 def inherited_rows(options: Options) -> list[int]:
-    """As `parent_rows`, but none if this run keeps them frozen. Recipe versions that cannot do
-    that raise YetoError (E_CONFLICT)."""
+    """As `parent_rows`, but none if this run keeps them frozen. Raises YetoError (E_CONFLICT) if
+    they come from a snapshot, which cannot freeze them."""
     ids = parent_rows(options)
     if ids and (obstacle := _obstacle(options)):
         if (parent := find_parent(options)) and parent.token_rows:
@@ -141,6 +140,4 @@ def _obstacle(options: Options) -> str | None:
         return f"the {options.island_backend} backend keeps the head frozen"
     if options.freeze_stop_tokens:
         return "--freeze-stop-tokens keeps the head frozen"
-    if not options.recipe_has("StopTokenRows"):
-        return f"--recipe-version {options.recipe_version} keeps the head frozen"
     return None

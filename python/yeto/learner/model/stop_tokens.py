@@ -7,23 +7,16 @@ from typing import Any
 from yeto._model_config import text_part
 from yeto.learner.base import BaseFolder
 from yeto.learner.dataset import Dataset
-from yeto.learner.options import Options
 from yeto.text import _call_format
-from yeto.text._template_flags import read_overrides
-from yeto.text.template import ChatTemplate, TemplateOptions
-from yeto.text.tokenizer import open_tokenizer, optional_json
+from yeto.text.tokenizer import optional_json
 
 GENERATION_CONFIG = "generation_config.json"
 _STOPS = "eos_token_id"
-_FORMATS_WITHOUT_TEMPLATE = ("text", "prompt-completion", "tokens")
 
 
 def uses_chat_template(dataset: Dataset) -> bool:
     """Whether some rows are conversations."""
-    if "chat_rows" in dataset.meta:
-        return bool(dataset.meta["chat_rows"])
-    formats = (source["format"] for source in dataset.summary["sources"])
-    return any(name not in _FORMATS_WITHOUT_TEMPLATE for name in formats)
+    return bool(dataset.meta["chat_rows"])
 
 
 def uses_call_format(dataset: Dataset) -> bool:
@@ -31,17 +24,9 @@ def uses_call_format(dataset: Dataset) -> bool:
     return _call_format.RULE in dataset.meta.get("rules", {})
 
 
-def trained_stop_ids(options: Options, base: BaseFolder, dataset: Dataset) -> list[int]:
+def trained_stop_ids(dataset: Dataset) -> list[int]:
     """The ids at which generation should stop, the most frequent first."""
-    if "trained_stop_ids" in dataset.meta:
-        return list(dataset.meta["trained_stop_ids"])
-    # The first release did not record them in its token caches.
-    if not uses_chat_template(dataset):
-        return []
-    source = read_overrides(base.path, options.recipe).template
-    tokenizer = open_tokenizer(str(base.path))
-    stops = ChatTemplate(tokenizer, TemplateOptions(source=source, turns_needed=False)).stop_ids
-    return sorted(stops, key=lambda i: (i in tokenizer.end_ids, i))
+    return list(dataset.meta["trained_stop_ids"])
 
 
 def missing_stop_ids(base: BaseFolder, trained: Sequence[int]) -> list[int]:

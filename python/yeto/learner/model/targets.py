@@ -5,9 +5,9 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
-from yeto._core.flags import recipe_has
 from yeto.errors import YetoError
 from yeto.learner.options import Options
+from yeto.migrate.kept import has_own_rules
 
 PRESETS = ("auto", "all-linear", "attention")
 HEADS = frozenset({"lm_head", "embed_out", "output"})
@@ -55,10 +55,8 @@ def resolve(flag: str, linear_names: Iterable[str], experts: bool = False) -> li
 
 def follows_tool(options: Options) -> bool:
     """Whether the targets come from another trainer's config, and mean what they mean there."""
-    is_translated = bool(options.recipe.get("conventions")) or isinstance(
-        options.lora_expert_r, str
-    )
-    return is_translated and options.recipe_has("ToolLoraTargets")
+    is_translated = options.recipe.get("conventions") or isinstance(options.lora_expert_r, str)
+    return bool(is_translated) and not has_own_rules(options.upgraded)
 
 
 def without_unmatched(
@@ -87,11 +85,6 @@ def without_unmatched(
 def is_plain(name: str) -> bool:
     """Whether a linear layer is one of a block's own: no head, no router."""
     return name.rsplit(".", 1)[-1] not in HEADS | ROUTERS
-
-
-def quantizes_experts(recipe_version: int) -> bool:
-    """Whether NF4 includes the experts. Earlier runs resume on the base that they began with."""
-    return recipe_has(recipe_version, "QuantizedExperts")
 
 
 def matches(suffixes: Iterable[str], name: str) -> bool:

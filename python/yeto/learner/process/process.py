@@ -18,7 +18,8 @@ from yeto.learner.process.kernel_cache import shared_kernels
 from yeto.learner.process.signals import PREEMPTED, Preempted, StopRequest
 from yeto.learner.ranks import Ranks, follows
 from yeto.learner.reporting.metrics import Metrics
-from yeto.learner.snapshots.checkpointer import saved_recipe_version
+from yeto.learner.snapshots.checkpointer import saved_flags
+from yeto.migrate.kept import kept_options
 
 
 @dataclass(frozen=True)
@@ -48,9 +49,8 @@ def run_process(
         options = replace(options, ranks=ranks.size)  # torchrun may have said so
         if rate := ranks.bandwidth(options.device):  # early: GPUs that cannot communicate fail here
             log.info(f"all-reduce bandwidth of {ranks.size} ranks: {rate / 1e6:,.0f} MB/s")
-        options = options.with_recipe_version(ranks.share(saved_recipe_version(options)))
-        if not options.recipe_has("WholeAnswerTokens"):
-            log.info("using the first release's rules for tokens and batches (--recipe-version 1)")
+        if not options.run_dir:  # A launched run has these in its record.
+            options = replace(options, **ranks.share(kept_options(saved_flags(options))))
         train(options, Process(ranks, stop, metrics))
         failed = False
         return 0

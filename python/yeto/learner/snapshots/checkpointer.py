@@ -31,7 +31,8 @@ from yeto.learner.snapshots.snapshot_nodes import on_every_node
 from yeto.learner.snapshots.snapshot_store import Copies
 from yeto.learner.snapshots.staging import Staging
 from yeto.learner.trainer import TrainerBase, TrainerState
-from yeto.migrate.batches import upgrade_batch, upgrade_recipe
+from yeto.migrate.batches import upgrade_batch
+from yeto.migrate.kept import comparable_recipe
 
 FOLDER = "snapshots"
 PARAMS = "params-0.safetensors"
@@ -99,7 +100,7 @@ class Checkpointer:
             what = "the snapshot belongs to a branch, but the model was loaded without its parent"
             hint = "start the learner again: it now finds the parent's files in this snapshot"
             raise YetoError("E_CONFLICT", what, str(found.path), hint)
-        _compare(found.manifest["recipe"], self._common, found.path)
+        self._check_recipe(found.manifest["recipe"], found.path)
         state = self._load(found)
         lost = "the number of later steps is unknown"
         self.lost = self.steps_after(state.step, state.tokens)
@@ -137,10 +138,13 @@ class Checkpointer:
         if manifest["kind"] != "full":
             _refuse_weights(path, allowed)
         else:
-            _compare(manifest["recipe"], self._common, path)
+            self._check_recipe(manifest["recipe"], path)
         state = Found(path, manifest, []).load(self._slices, self._ranks, self._framework)
         log.info(f"resuming from {path}: {state.step} steps, {state.tokens:,} tokens")
         return state
+
+    def _check_recipe(self, saved: dict[str, Any], path: Path) -> None:
+        _compare(comparable_recipe(saved, self._common, self._options.upgraded), self._common, path)
 
     def _has_own(self) -> bool:
         """An island of a run that is started again has snapshots of its own by then."""
@@ -343,22 +347,11 @@ def saved_flags(options: Options) -> dict[str, Any]:
         with suppress(OSError, ValueError, TypeError, KeyError, AttributeError):
             manifest = parse_json((path / snapshot.MANIFEST).read_text(encoding="utf-8"))
             state = json.loads((path / "state.json").read_text(encoding="utf-8"))
-            return upgrade_batch(manifest["recipe"] | manifest.get("flags", {}), state)
-    return {}
-
-
-def saved_recipe_version(options: Options) -> int:
-    """The --recipe-version of the snapshot that the island will resume from, or else the flag's."""
-    for path in _resumable_folders(options):
-        try:
-            manifest = parse_json((path / snapshot.MANIFEST).read_text(encoding="utf-8"))
-            flags = manifest.get("flags", {})
+            flags = upgrade_batch(manifest["recipe"] | manifest.get("flags", {}), state)
             # RL takes only the weights of an SFT snapshot.
             if not options.is_rl or flags.get("training_mode") == "rl":
-                return int(flags.get("recipe_version", 1))
-        except (OSError, ValueError, TypeError, AttributeError):
-            continue  # `Checkpointer.find` reports what is wrong with it.
-    return options.recipe_version
+                return flags
+    return {}
 
 
 def exchange_in(state: State) -> SavedSession:
@@ -384,8 +377,7 @@ def _compare(before: dict[str, Any], now: dict[str, Any], path: Path) -> None:
     """Refuses to go on with another recipe, and names each difference with its reason."""
     from yeto._core import recipe_changes
 
-    unset = {"lora_expert_r": None}  # It is recorded only when given.
-    before = upgrade_recipe(before, now)
+    unset = dict.fromkeys(("lora_expert_r", "nf4_experts"))  # These are recorded only if set.
     changed = recipe_changes(json.dumps(unset | before), json.dumps(unset | now))
     if changed:
         raise YetoError(

@@ -11,6 +11,7 @@ from typing import Any
 
 from yeto._core import rate_share
 from yeto.learner.options import Options
+from yeto.migrate.kept import extra_tokens
 
 
 @dataclass(frozen=True)
@@ -57,6 +58,7 @@ class Schedule:
         self._warmup_share = 0.0
         self._peak = options.inner_lr
         self._budget = budget
+        self._extra_tokens = 0 if options.tokens else extra_tokens(options.upgraded)
         self._heard_tokens = 0  # of the run, as last heard
         self._own_tokens = 0  # of this island since then
         self._rounds = 0
@@ -130,7 +132,7 @@ class Schedule:
         self._rounds = int(state["rounds"])
         self._steps = int(state["steps"])
         self._fresh_steps = int(state["fresh_steps"])
-        self._first_progress = float(state.get("first_progress", 0))  # Absent in release 0.1.0.
+        self._first_progress = float(state.get("first_progress", 0))
         self._warmup_share = float(state.get("warmup_share", 0))
         before = Budget(**state["budget"])
         self._budget = replace(self._budget, rounds=before.rounds)  # until the syncer tells them
@@ -140,7 +142,7 @@ class Schedule:
     def _at(self, more_tokens: float, more_steps: float) -> float:
         budget, shares = self._budget, [self._progress]
         if budget.tokens is not None:
-            done = self._heard_tokens + self._own_tokens + more_tokens
+            done = self._heard_tokens + self._own_tokens + self._extra_tokens + more_tokens
             shares.append(done / budget.tokens)
         if budget.rounds is not None:
             shares.append(self._rounds / budget.rounds)

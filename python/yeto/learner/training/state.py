@@ -16,6 +16,7 @@ from yeto.learner.trainer import StepResult, Trainer
 from yeto.learner.training.non_finite import NonFiniteGuard
 from yeto.learner.training.schedule import Schedule
 from yeto.learner.versions.agenda import Agenda
+from yeto.migrate.kept import upgrade_state
 
 
 @dataclass
@@ -72,8 +73,7 @@ class TrainingState(Stateful):
 
     def restore(self, state: Mapping[str, Any]) -> None:
         """A part that is not in `state` stays as it is."""
-        if "judge" in state:  # Up to release 0.3.0, the agenda was only the evaluator's.
-            state = {"agenda": {"evaluator": state["judge"]}, **state}
+        state = upgrade_state(state)
         self.counts = saved_fields(Counts, state)
         self.mark_saved()
         self._trainer.restore_step_settings(state)

@@ -69,8 +69,6 @@ class Agenda:
     def restore(self, state: dict[str, Any]) -> None:
         """Takes the state that this process starts from."""
         self._adopt(state)
-        if self.evaluator and not self._options.recipe_has("BestAfterEarlyStop"):
-            self.evaluator.allow_one_more()
 
     def _adopt(self, state: dict[str, Any]) -> None:
         self._done = Position(**state.get("done", {}))

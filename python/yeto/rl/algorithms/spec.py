@@ -14,6 +14,7 @@ from typing import Any
 from yeto.errors import YetoError, first_line
 from yeto.learner.checks.capabilities import require
 from yeto.learner.options import Options
+from yeto.migrate.kept import kept_algorithm
 from yeto.rl.user import user_code
 
 SCHEMA = "yeto.algorithm/1"
@@ -124,12 +125,6 @@ class AlgorithmSpec:
 
 _KEYS = {one.name: one for one in fields(AlgorithmSpec) if one.metadata}
 _KL_IN_REWARD = {"kl_placement": "reward", "kl_estimator": "k1"}
-_RECIPE_2: dict[str, Any] = {
-    "gae_lambda": 0.95,
-    "dual_clip": 0.0,
-    "kl_clamp": 0.0,
-    "gspo_per_token": False,
-}
 _PRESETS: dict[str, dict[str, Any]] = {
     "grpo": {},
     "dr_grpo": {"advantage": "dr_grpo", "aggregation": "constant"},
@@ -144,9 +139,7 @@ _PRESETS: dict[str, dict[str, Any]] = {
 
 def load_spec(options: Options) -> AlgorithmSpec:
     """Raises YetoError for a bad file, and for flags with which the algorithm cannot learn."""
-    values = _PRESETS[options.rl_algorithm].copy()
-    if not options.recipe_has("RlLongResponseLoss"):
-        values |= _RECIPE_2
+    values = _PRESETS[options.rl_algorithm] | kept_algorithm(options.upgraded)
     if options.rl_algorithm == "dapo":  # The paper penalises the last 4,096 of 20,480 tokens.
         values["overlong_buffer"] = options.rollout_max_response_len // 5
     if options.rl_algorithm_spec is not None:

@@ -127,7 +127,7 @@ class Settings:
             return "float32"
         if min(gpu_capabilities(), default=8) >= 8:
             return "bfloat16"
-        return "float32" if overflows_fp16(self.model.kind, self.options) else "float16"
+        return "float32" if overflows_fp16(self.model.kind) else "float16"
 
     @property
     def context(self) -> int:

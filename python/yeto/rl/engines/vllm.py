@@ -122,14 +122,6 @@ class Vllm(Server):
             variables["VLLM_ENABLE_V1_MULTIPROCESSING"] = "0"
         return variables
 
-    @classmethod
-    def supports_lora(cls, settings: Settings) -> bool:
-        # Recipe 1 names the layers as the text-only class does, and vLLM would skip them all.
-        text_names = settings.model.kind == "qwen3_5" and not settings.options.recipe_has(
-            "PublishedModelClass"
-        )
-        return super().supports_lora(settings) and not text_names
-
     async def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:
         # A continued request with its old seed would repeat the noise of its first tokens.
         seed = sampling.seed

@@ -26,7 +26,7 @@ _SAMPLES, _EVALUATION = "samples", "the held-out evaluation"
 _STATE_SECONDS = 2.0  # The shortest time between two rl_state events of one round.
 _REPUBLISH_SECONDS = 10.0
 _PREFETCH_SECONDS = 0.5
-_VERSIONS_HELD = 8  # A slow worker keeps no older release from being deleted.
+_VERSIONS_HELD = 8  # A slow worker keeps no more releases from being deleted.
 
 
 def buffer_settings(options: Options, spec: AlgorithmSpec, rounds: int) -> BufferSettings:

@@ -4,7 +4,6 @@ that only submits does not have; what it cannot check then becomes a warning."""
 
 from dataclasses import dataclass
 from importlib.util import find_spec
-from pathlib import Path
 from typing import Any
 
 from yeto import _core
@@ -16,7 +15,7 @@ from yeto.learner.base import BaseFolder, open_model, stored_tensor_names
 from yeto.learner.checks.check import check_inputs
 from yeto.learner.model import targets
 from yeto.learner.model.inheritance import check_with_files
-from yeto.learner.model.parent import WEIGHTS, find_parent
+from yeto.learner.model.parent import find_parent
 from yeto.learner.model.stop_rows import choose_stop_rows, inherited_rows
 from yeto.learner.options import Options
 
@@ -105,13 +104,7 @@ def _parent_notes(options: Options, base: BaseFolder) -> list[str]:
     """Raises YetoError if the parent's tensors do not fit."""
     parent = find_parent(options)
     if parent is None:
-        is_adapter = options.resume_from and Path(options.resume_from, WEIGHTS).is_file()
-        if not is_adapter or options.recipe_has("WholeParent"):
-            return []
-        return [
-            f"--recipe-version {options.recipe_version} uses the base model's tokenizer and chat "
-            "template, and may drop the adapter's vision tensors; the current version keeps them"
-        ]
+        return []
     if not find_spec("torch"):
         check_with_files(parent, base)
         return [] if base.tensors else [left_to_islands("the shape of each tensor of the parent")]

@@ -19,7 +19,7 @@ from yeto.backends.pretrained import auto_class
 from yeto.backends.torch import nf4
 from yeto.backends.torch._quantized_checkpoint import from_pretrained
 from yeto.learner.base import open_base, quantizes_on_load
-from yeto.learner.model.targets import quantizes_experts
+from yeto.migrate.kept import kept_options
 from yeto.tasks.causal_lm import experts
 from yeto.tasks.causal_lm._adapter_effect import judge_merge
 from yeto.tasks.causal_lm.layers import plain_layers
@@ -77,7 +77,7 @@ def _open_base(base: Path, adapter: Path, rows: int, trained: dict[str, Any]) ->
     if quantizes_on_load(packed.get("kind"), open_base(str(base), fetch_weights=True)):
         doubled, host = packed.get("double") is not False, torch.device("cpu")
         nf4.quantize_model(model, plain_layers(model), doubled, host)
-        if quantizes_experts(int((trained.get("recipe") or {}).get("recipe_version", 1))):
+        if kept_options(trained.get("recipe") or {}).get("nf4_experts") != "off":
             for module, name in experts.fused_weights(model).values():
                 weight = getattr(module, name)
                 weight.data = experts.quantize(name, weight, doubled, host).unpack()

@@ -28,7 +28,8 @@ from yeto.learner.model.parent import find_parent
 from yeto.learner.model.start_model import start_model
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
-from yeto.tasks.causal_lm import attention, expert_forward, experts, first_recipe, layers
+from yeto.migrate.tensors import fit_adapter, former_layers, kept_tensors
+from yeto.tasks.causal_lm import attention, expert_forward, experts, layers
 from yeto.tasks.causal_lm._lora_selection import left_out, linear_targets
 from yeto.tasks.causal_lm._passed_checks import PassedChecks
 from yeto.tasks.causal_lm.placement import Placement
@@ -62,7 +63,7 @@ def load_adapted(
         device,
         sharded=shared_out,
         quantized=quantizes,
-        with_experts=targets.quantizes_experts(options.recipe_version),
+        with_experts=options.nf4_experts != "off",
         doubled=options.nf4_double,
         keeps_codes=bool(stored_format(base)) and not (full or quantizes),
     )
@@ -70,17 +71,15 @@ def load_adapted(
         model = load_base(base, torch.float32 if full and not shared_out else dtype, images)
     _fit_vocabulary(model, options, base)
     _settle_ties(model, options)
-    first = not options.recipe_has("PublishedModelClass")
-    # Snapshots and checkpoints know the tensors by these names.
-    run_name = layers.text_name if first and first_recipe.is_text_only(model) else str
+    kept = kept_tensors(model, options)
+    run_name = kept.name if kept else str  # Snapshots and checkpoints have these names.
     chosen: list[str] = []
     former: set[str] = set()
     if full:
-        by_text = (first_recipe.trained if first else layers.trained_by_text)(model)
-        _freeze_others(model, by_text, options)
+        _freeze_others(model, kept.is_trained if kept else layers.trained_by_text(model), options)
     else:
-        former = first_recipe.adapted_layers(model, options.lora_targets)
-        selected = _choose_targets(model, options, first)
+        former = former_layers(model, options.lora_targets)
+        selected = kept.targets(options.lora_targets) if kept else _choose_targets(model, options)
         for note in selected.notes:
             log.warning(note)
         chosen = sorted(map(run_name, selected.modules))
@@ -123,7 +122,7 @@ def load_adapted(
         shards,
         slices,
         parameters if slices else [],
-        dict if full else partial(first_recipe.migrate, own=named, former=former),
+        dict if full else partial(fit_adapter, own=named, former=former),
         inherited=inherited,
     )
     adapted.set_checkpointing(options.gradient_checkpointing == "on")
@@ -163,10 +162,9 @@ def load_skeleton(options: Options, base: BaseFolder, dtype: torch.dtype) -> Tra
 def check_targets(options: Options, base: BaseFolder) -> list[str]:
     """Refuses named `--lora-targets` as `load_adapted` would, without loading any weights. Returns
     the target modules; for a preset only if they will be compared with those of a parent."""
-    compared = options.resume_from is not None and options.recipe_has("PublishedModelClass")
     has_rank = isinstance(options.lora_expert_r, int) and options.lora_expert_r > 0
     is_named = options.lora_targets not in targets.PRESETS or has_rank
-    if options.tuning == "full" or not (is_named or compared):
+    if options.tuning == "full" or not (is_named or options.resume_from):
         return []
     model = _meta_model(base)
     experts.lora_settings(model, options)
@@ -236,12 +234,8 @@ def _full_copies(model: Any, options: Options) -> list[str]:
     return copies + vision.full_copies(model, options.train_vision)
 
 
-def _choose_targets(model: Any, options: Options, is_first_recipe: bool = False) -> layers.Targets:
-    if is_first_recipe:
-        text = first_recipe.choose_targets(model, options.lora_targets)
-    else:
-        text = linear_targets(model, options)
-    return layers.with_vision(model, text, options.train_vision)
+def _choose_targets(model: Any, options: Options) -> layers.Targets:
+    return layers.with_vision(model, linear_targets(model, options), options.train_vision)
 
 
 def _freeze_others(model: Any, by_text: Callable[[str], bool], options: Options) -> None:

@@ -170,7 +170,7 @@ class CausalLM(CausalModel, Task):
             finally:  # If both fail, the tokenizer is the cause.
                 self.tokenizer = tokenizer = loading.result()
         self.processor = dataset.processor
-        stops = trained_stop_ids(options, base, dataset)
+        stops = trained_stop_ids(dataset)
         rows = choose_stop_rows(options, base, tokenizer, stops)
         self._token_ids = rows.ids
         self._known_data = dataset

@@ -42,7 +42,7 @@ def check_tensors(options: Options, base: BaseFolder) -> list[str]:
         what += f"; {unused_text(odd.unexpected_keys)}" if odd.unexpected_keys else ""
         raise YetoError("E_MODEL", what, str(base.path), _HINT)
     notes = [unused_text(odd.unexpected_keys)] if odd.unexpected_keys else []
-    if notes and "strict" in options.recipe and options.recipe_has("ExtendedStrict"):
+    if notes and "strict" in options.recipe:
         raise YetoError("E_MODEL", f"--strict: {notes[0]}", str(base.path), _HINT)
     return notes
 

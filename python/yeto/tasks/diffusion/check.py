@@ -31,7 +31,7 @@ def _check_parent(options: Options, base: PipelineFolder) -> None:
         return
     own = {}
     for part in base.family.denoisers:
-        for layer in choose_targets(options.lora_targets, base, part, options.recipe_version):
+        for layer in choose_targets(options.lora_targets, base, part):
             outputs, inputs = base.tensors[f"{part}.{layer}.weight"]
             own[f"{part}.{layer}.lora_A.weight"] = (options.lora_r, inputs)
             own[f"{part}.{layer}.lora_B.weight"] = (outputs, options.lora_r)

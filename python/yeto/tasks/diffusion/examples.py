@@ -391,7 +391,7 @@ def _report_lost_content(
 
 
 def _identity(example: Example) -> tuple[Any, ...]:
-    """Settings that are off add nothing, so that stored runs keep their digests."""
+    """Settings that are off add nothing."""
     entry, subset = example.entry, example.entry.subset
     shuffled = subset.shuffles and entry.caption_variants()
     more = entry.is_regularization, subset.flips, shuffled, subset.caption_dropout

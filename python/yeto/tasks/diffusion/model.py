@@ -54,7 +54,7 @@ def load_denoisers(options: Options, components: Components) -> Denoisers:
     model: Any = torch.nn.ModuleDict()
     targets: set[str] = set()
     for part in components.family.denoisers:
-        chosen = choose_targets(options.lora_targets, base, part, options.recipe_version)
+        chosen = choose_targets(options.lora_targets, base, part)
         config = LoraConfig(
             r=options.lora_r,
             lora_alpha=options.lora_alpha,

@@ -4,7 +4,6 @@
 import re
 from collections.abc import Mapping
 
-from yeto._core.flags import LATEST_RECIPE_VERSION, recipe_has
 from yeto.learner.model import targets
 from yeto.tasks.diffusion.export import original_name
 from yeto.tasks.diffusion.family import Family
@@ -49,9 +48,7 @@ def trainable_layers(
     }
 
 
-def choose_targets(
-    flag: str, base: PipelineFolder, denoiser: str, recipe_version: int = LATEST_RECIPE_VERSION
-) -> list[str]:
+def choose_targets(flag: str, base: PipelineFolder, denoiser: str) -> list[str]:
     """Full module names, for --lora-targets. Raises YetoError (E_MODEL)."""
     layers = sorted(filter(may_have_adapter, block_layers(base.family, base.tensors, denoiser)))
     if flag in ("auto", "all-linear") and layers:
@@ -62,7 +59,7 @@ def choose_targets(
         and named <= trainable_layers(base.family, base.tensors, denoiser).keys()
     ):
         return sorted(named)
-    if flag == "attention" and recipe_has(recipe_version, "UnetAttentionOnly"):
+    if flag == "attention":
         # A UNet's feed-forward layers lie below a module `attentions` too.
         layers = [name for name in layers if ".ff." not in name]
     chosen = targets.resolve(flag, layers)

@@ -126,7 +126,7 @@ std::string meta_json(std::string_view recipe_json, const Greeting& greeting, co
              {{"p50", length_quantile(tally.lengths, 0.5)},
               {"p90", length_quantile(tally.lengths, 0.9)},
               {"p99", length_quantile(tally.lengths, 0.99)}}}});
-  // These are left out if they are 0, so that the caches of older recipes keep their bytes.
+  // These are left out if they are 0.
   if (const SplitCounts& split = tally.split; split.rows > 0) {
     out["split"] = {{"rows", split.rows},
                     {"parts", split.parts},

@@ -67,7 +67,7 @@ Result<Listing> list(const ObjectStore& store) {
   return out;
 }
 
-// Releases up to 0.3.0 stored the best version with the result.
+// A stored best version counts as a part of the result.
 ControlStore::Depth depth_of(const std::string& name) {
   return name.starts_with("artifacts") || name.find("/best/") != name.npos
              ? ControlStore::Depth::kResult

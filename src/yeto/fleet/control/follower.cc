@@ -280,7 +280,7 @@ Status Follower::from_head() {
   if (!lease_hosts(record_).empty()) {
     YETO_ASSIGN(const Rental head, running_head());
     const Status renewed = renew_lease(paths_, head.name(), std::bind_front(&Follower::call, this));
-    if (!renewed && renewed.error().code != ErrorCode::kRefused) {  // Earlier releases have none.
+    if (!renewed && renewed.error().code != ErrorCode::kRefused) {  // It has no lease.
       return renewed;
     }
   }

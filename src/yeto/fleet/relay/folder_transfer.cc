@@ -65,7 +65,7 @@ Status download_version(const RelayCall& call, const SavedFolder& folder, const 
   return store::transfer(source, target);
 }
 
-// The head of an earlier release pins nothing, but serves each file by its name.
+// For a head that pins nothing, but serves each file by its name.
 Status fetch_by_file_names(const RelayCall& call, const SavedFolder& folder,
                            const FetchOptions& options) {
   const fs::path manifest_name = folder.manifest_path(0).lexically_relative(folder.paths.root);

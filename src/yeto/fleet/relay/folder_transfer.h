@@ -65,7 +65,7 @@ class FolderServer {
   std::string pinned_name_;
 };
 
-// Nodes of earlier releases "put" the files of a best version into `incoming`, its manifest last.
+// A node may "put" the files of a best version into `incoming`, its manifest last.
 // kDamaged if the version is incomplete.
 Result<Reply> receive_best_file(const Request& request, const std::filesystem::path& incoming,
                                 const RunPaths& paths, int seat);

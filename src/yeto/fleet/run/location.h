@@ -14,7 +14,7 @@ namespace yeto::fleet {
 // One line: "yeto.location/1", the system's boot, and the folder's device, inode and path digest.
 std::string location_of(const RunPaths& paths);
 Status write_location(const RunPaths& paths);
-// Empty for a folder of release 0.1.0.
+// Empty if the folder records none.
 std::string read_location(const RunPaths& paths);
 
 // Whether `location` is that of another folder than this one. False if it is empty.

@@ -287,7 +287,7 @@ IslandMetrics read_last_metrics(const std::filesystem::path& path) {
       out.targets = whole_number<std::int64_t>(member(json, "targets"));
       out.logged_at = ts;
     }
-    // The line of an RL round has one step. Earlier releases wrote no interval.
+    // The line of an RL round has one step.
     std::optional<double> interval = number_in(json, json.contains("rl") ? "step_s" : "interval_s");
     if (!interval && later && ts) {
       interval = *later - *ts;

@@ -14,6 +14,7 @@
 #include "yeto/fleet/run/run_record.h"
 #include "yeto/fleet/spec/child_flags.h"
 #include "yeto/fleet/spec/flags_json.h"
+#include "yeto/migrate/record.h"
 
 namespace yeto::fleet {
 namespace {
@@ -171,6 +172,7 @@ std::string run_record_json(const RunRecord& record) {
     }
   }
   Json out = {{"schema", "yeto.run/1"},
+              {"format", migrate::kRecordFormat},
               {"name", record.name},
               {"run_id", record.run_id},
               {"created_at", record.created_at},
@@ -221,9 +223,19 @@ Status write_resumed_record(const RunPaths& paths, const RunRecord& record) {
 
 Result<RunRecord> read_run_record(const RunPaths& paths) {
   RunRecord out;
+  int format = 0;
   const std::filesystem::path path = paths.newest_record();
-  YETO_TRY(read_object(path, "run", [&](const Json& json) { fill_record(json, out); }));
+  YETO_TRY(read_object(path, "run", [&](const Json& json) {
+    fill_record(json, out);
+    format = json.value("format", 0);
+  }));
   apply_exchange_choice(paths, out);
+  std::vector<int> devices;
+  for (int seat = 0; seat < std::ssize(out.islands) && out.spec(seat).trains(); ++seat) {
+    const Slot& slot = out.islands[static_cast<std::size_t>(seat)];
+    devices.push_back(slot.nodes * (slot.gpu == "cpu" ? 1 : slot.count));
+  }
+  migrate::upgrade_record(format, {out.flags, out.check_json}, devices);
   if (out.islands.empty() || out.programs.syncer.empty() || out.programs.learner.empty()) {
     return fail(ErrorCode::kDamaged, "the run record lists no island or no program", path.string());
   }

@@ -17,7 +17,6 @@ TEST(RunPlace, AnyBucketGivesAControlStore) {
     const std::string word = "--" + flag + "=gs://b/x/";
     EXPECT_EQ(default_control_store(run_with({word})), "gs://b/x/yeto-runs");
     EXPECT_EQ(default_control_store(run_with({word, "--output=s3://b/o"})), "s3://b/yeto-runs");
-    EXPECT_EQ(default_control_store(run_with({word, "--recipe-version=4"})), "");
   }
 }
 
@@ -35,7 +34,6 @@ TEST(RunPlace, OnlyRentedRunsGetOtherStoresThere) {
   EXPECT_EQ(cache(run_with({"--output=s3://b/o"})), "s3://b/yeto-runs/run/cache");
   EXPECT_EQ(cache(run_with({"--control-store=s3://c/"})), "s3://c/run/cache");
   EXPECT_EQ(cache(run_with({"--output=s3://b/o"}, "ssh:1xcpu@box")), "");
-  EXPECT_EQ(cache(run_with({"--output=s3://b/o", "--recipe-version=4"})), "");
 }
 
 TEST(RunPlace, AStoreThatTheUserNamesIsNotYetosOwn) {

@@ -24,7 +24,7 @@ void add_record(RunLook& look) {
 // A folder that is not where the run was must not show the original's processes and result.
 void disown_if_moved(RunLook& look) {
   const std::string location = read_location(look.paths);
-  if (location.empty()) {  // A folder of release 0.1.0 is known as a copy while the original runs.
+  if (location.empty()) {  // The folder is then known as a copy while the original runs.
     const std::optional<Handle> syncer = look.state ? look.state->syncer.handle : std::nullopt;
     for (const Handle& handle : {look.controller.value_or(Handle{}), syncer.value_or(Handle{})}) {
       look.moved = look.moved || (is_alive(handle) && !owns_process(look.paths, "", handle));

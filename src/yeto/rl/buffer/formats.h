@@ -57,7 +57,7 @@ struct Control {
   Release release;
   Ledger ledger;
   std::map<std::string, std::vector<Slot>> slots;  // By worker id, in ascending position.
-  std::optional<Outcomes> episodes = {};           // Earlier releases did not count them.
+  std::optional<Outcomes> episodes = {};           // Empty if they were not counted.
   bool operator==(const Control&) const = default;
 };
 

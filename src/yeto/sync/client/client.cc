@@ -166,7 +166,7 @@ void Client::first_admission(const wire::Welcome& welcome) {
   if (!inherits_ && !trains_alone(options_.exchange)) {
     tokens_ += welcome.seat_tokens;
   }
-  // An older syncer's first heartbeat, which has the run's count, may come after the weights.
+  // The first heartbeat, which has the run's count, may come after the weights.
   run_.run_tokens = std::max(run_.run_tokens, welcome.seat_tokens);
   // The rows of inherited work were leased, and have gone back with the process that had them.
   for (FragmentState& fragment : fragments_) {

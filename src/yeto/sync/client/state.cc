@@ -86,7 +86,7 @@ std::uint64_t Client::next_piece_values(Nanos now) {
   constexpr double kPieceSeconds = 3;
   constexpr double kGrowthMax = 8;
   if (!state_.stored || !state_.stored->received) {
-    return wire::kStatePieceValues;  // An older syncer takes no other size.
+    return wire::kStatePieceValues;  // No other size is known to be accepted.
   }
   if (!state_.last_piece) {
     return kFewest;

@@ -63,7 +63,7 @@ Core::Core(CoreOptions options, std::optional<Restored> restored, Nanos now)
   const CoreState state = without_cut_upload(restored->state);
   initialised_ = true;
   roster_.demand({restored->layout.fingerprint(), restored->layout.values(), state.contract,
-                  tensor_hashes(restored->layout)});
+                  tensor_hashes(restored->layout), state.contract.empty()});
   set_layout(std::move(restored->layout));
   versions_ = state.versions;
   global_step_ = state.global_step;

@@ -249,8 +249,8 @@ void Core::note_step(const OpenRound& round, const StepRecord& step) {
   add_to_average(slow_share_, plan_.is_round_trip_too_slow ? 1.0 : 0.0);
 }
 
-// Older recipes count what islands report, which includes discarded work. Until the first RECIPE
-// of a term, the counts of the checkpoint stand.
+// Without fixed batches, what islands report counts, which includes discarded work. Until the first
+// RECIPE of a term, the counts of the checkpoint stand.
 bool Core::counts_merged_tokens() const {
   return trains_alone(options_.exchange) ||
          (exchanges_gradients(options_.exchange) && (!training_ || training_->samples));

@@ -319,7 +319,7 @@ CoreState state_of(const Json& in) {
   return state;
 }
 
-// Manifests of version 0.1.0 have one codec for both directions, and none of the later fields.
+// A single "codec" stands for both directions.
 void read_recipe(const Json& json, Manifest& manifest) {
   if (json.contains("codec")) {
     manifest.broadcast_codec = named(codec::codec_from_name(text_of(json, "codec")), "codec");

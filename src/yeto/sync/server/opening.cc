@@ -303,6 +303,16 @@ Result<Opening> open_checkpoint(const ServerOptions& options) {
   YETO_TRY(place_values(options, places));
   YETO_ASSIGN(opening.jobs, Jobs::make(jobs_options(options, places)));
   YETO_ASSIGN(opening.restored, opening.jobs->restore());
+  if (opening.restored) {
+    CoreState& state = opening.restored->state;
+    // With the same data, another epoch length is only another way to count it.
+    state.data.may_rescale =
+        options.last_upgraded_term > 0 ||
+        std::ranges::count(state.contract, "data", &wire::ContractPair::name) > 0;
+    if (state.term <= options.last_upgraded_term) {
+      state.contract.clear();
+    }
+  }
   if (options.resume && !opening.restored) {
     log(LogLevel::kWarn, "syncer",
         "--resume: no checkpoint in {}; the run starts from the beginning",

@@ -38,7 +38,8 @@ struct ServerOptions {
   // A shared store that each checkpoint of the folder is also copied to; may be null.
   std::shared_ptr<store::ObjectStore> checkpoint_copy;
   bool resume = false;
-  std::optional<net::Address> http;  // of the status pages; none: not served
+  std::uint64_t last_upgraded_term = 0;  // See migrate/flags.h.
+  std::optional<net::Address> http;      // of the status pages; none: not served
   // Empty: not written.
   std::filesystem::path endpoint;
   std::filesystem::path status;

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/sync/server/server_flags.h"
+#include "yeto/migrate/flags.h"
 
 #include <algorithm>
 #include <charconv>
@@ -264,6 +265,7 @@ void read_wiring(const FlagValues& flags, SyncerRequest& request) {
   request.checkpoint = flags.text("checkpoint");
   request.checkpoint_copy = flags.text("checkpoint-copy");
   options.resume = flags.on("resume");
+  options.last_upgraded_term = migrate::last_upgraded_term(flags);
   options.endpoint = read_state_file(flags, "endpoint", request);
   options.status = read_state_file(flags, "status", request);
   options.tape = read_state_file(flags, "tape", request);

@@ -53,6 +53,9 @@ AdmissionResult Roster::admit(const wire::Hello& hello, std::uint64_t conn, bool
   const std::uint32_t seat = hello.seat == wire::kNoSeat ? *free_seat() : hello.seat;
   if (!demands_) {
     demands_ = Demands{hello.layout, hello.values, hello.contract, {}};
+  } else if (demands_->takes_next_contract) {
+    demands_->contract = hello.contract;
+    demands_->takes_next_contract = false;
   }
   Member& member = members_[seat];
   Admission admission;
@@ -119,7 +122,7 @@ std::optional<wire::Refused> Roster::objection(const wire::Hello& hello, bool pr
   if (auto no = layout_objection(hello)) {
     return no;
   }
-  if (demands_) {
+  if (demands_ && !demands_->takes_next_contract) {
     const std::string difference = contract_difference(demands_->contract, hello.contract);
     if (!difference.empty()) {
       return refused(RefuseCode::kContract, false,

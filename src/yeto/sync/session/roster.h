@@ -93,6 +93,7 @@ class Roster {
     std::uint64_t values = 0;
     std::vector<wire::ContractPair> contract;
     std::vector<std::array<std::uint8_t, 8>> tensors;  // empty: layout not known in detail yet
+    bool takes_next_contract = false;                  // Its checkpoint had none.
   };
   void demand(Demands demands) { demands_ = std::move(demands); }
   void forget_demands() { demands_.reset(); }

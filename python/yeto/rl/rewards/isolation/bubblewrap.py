@@ -79,7 +79,7 @@ def _pipe() -> Iterator[tuple[IO[bytes], IO[bytes]]]:
 
 @cache
 def _limits_tmpfs(executable: str) -> bool:
-    """Older releases, such as that of Ubuntu 22.04, do not."""
+    """Ubuntu 22.04's bubblewrap does not."""
     return b"--size" in subprocess.run([executable, "--help"], capture_output=True).stdout
 
 

@@ -66,7 +66,6 @@ void mark_if_behind(const RunPaths& paths, const RunRecord& record, artifact::Ma
   const StoredState state = read_state(paths).value_or(StoredState{});
   const bool counts_rounds_of_best =
       state.steps.is_best && record.run_spec().is_rl() && record.trainer_seats() > 1;
-  // Releases up to 0.3.0 recorded neither step.
   const bool is_unchecked =
       !state.steps.trained && !state.steps.delivered && !state.artifact.empty();
   if (!is_terminal(state.state) || is_unchecked || counts_rounds_of_best) {

@@ -291,8 +291,7 @@ class Teardown {
     return options_.forget ? Unit{} : cancelled;
   }
 
-  // Only controllers of older releases take TERM for this request. --force asks only a controller
-  // that it cannot kill.
+  // --force asks only a controller that it cannot kill.
   Status ask_by_file() const {
     if (look_.far || !look_.controller_alive || (options_.force && !look_.unseen())) {
       return Unit{};

@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/adapter/model_config.h"
-#include "yeto/adapter/old_merge.h"
 #include "yeto/adapter/stop_token.h"
 #include "yeto/adapter/text_files.h"
+#include "yeto/adapter/unrepaired_merge.h"
 #include "yeto/base/json_impl.h"
 
 namespace yeto::adapter {
 
 namespace fs = std::filesystem;
 
-Result<artifact::Files> text_files_of_old_merge(const fs::path& adapter, const fs::path& base,
-                                                const fs::path& merged) {
+Result<artifact::Files> unrepaired_text_files(const fs::path& adapter, const fs::path& base,
+                                              const fs::path& merged) {
   const auto is_of_tokenizer = [](const auto& file) {
     const std::string& name = file.first;
     return name != "config.json" && name != kGenerationConfigName &&
@@ -28,7 +28,7 @@ Result<artifact::Files> text_files_of_old_merge(const fs::path& adapter, const f
     put(kGenerationConfigName, generation.config);
   }
 
-  // The tokenizer's files were copied unchanged, all from one folder.
+  // The tokenizer's files are copied unchanged, all from one folder.
   const fs::path& tokenizer = fs::exists(adapter / kTokenizerConfig) ? adapter : base;
   YETO_ASSIGN(const artifact::Files copied,
               artifact::base_text_files(tokenizer, /*with_code=*/false));

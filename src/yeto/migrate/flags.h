@@ -1,0 +1,27 @@
+// SPDX-License-Identifier: Apache-2.0
+// The flags with which a stored training keeps its tensors and its objective. Pure.
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "yeto/config/flags.h"
+
+namespace yeto::migrate {
+
+// For the recipe of a manifest or the flags of a snapshot, as a JSON object.
+std::vector<config::FlagText> kept_flags(std::string_view recipe_json);
+
+// Sets them for --resume-from, except where the user has asked for something else than that
+// training had. Returns the fields of the recipe that cannot be compared with a new run's.
+std::vector<std::string> take_kept_flags(std::string_view recipe_json, config::FlagValues& flags);
+
+// Refuses a --recipe-version below 5 for a new run. The flag has no other effect.
+void check_pinned_rules(config::ParsedLine& line);
+
+// A checkpoint up to this term of the syncer has a contract that the islands do not repeat.
+std::uint64_t last_upgraded_term(const config::FlagValues& flags);
+
+}  // namespace yeto::migrate

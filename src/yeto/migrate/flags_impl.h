@@ -1,0 +1,17 @@
+// SPDX-License-Identifier: Apache-2.0
+#pragma once
+
+#include "yeto/migrate/flags.h"
+
+namespace yeto::migrate {
+
+inline constexpr int kLastRecipe = 5;
+
+int recipe_version(const config::FlagValues& stored);
+// `model_type` is that of the learner's check; empty if it is unknown.
+std::vector<config::FlagText> kept_flags(const config::FlagValues& stored,
+                                         std::string_view model_type);
+// With the origin "rule". A value of --upgraded is added to the others.
+void set_flag(config::FlagValues& flags, config::FlagName name, std::string text);
+
+}  // namespace yeto::migrate

@@ -1,0 +1,165 @@
+// SPDX-License-Identifier: Apache-2.0
+#include <algorithm>
+
+#include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
+#include "yeto/base/words.h"
+#include "yeto/migrate/flags_impl.h"
+
+namespace yeto::migrate {
+namespace {
+
+using config::FlagName;
+using config::FlagText;
+using config::FlagValues;
+
+// The number of KEY=N in --upgraded, or 0.
+std::uint64_t upgraded_number(const FlagValues& flags, std::string_view key) {
+  for (const std::string& value : flags.list("upgraded")) {
+    if (value.starts_with(key)) {
+      return static_cast<std::uint64_t>(
+          std::clamp(number_of(value.substr(key.size())).value_or(0), 0.0, 9e15));
+    }
+  }
+  return 0;
+}
+
+std::string flag_text(const Json& value) {
+  std::string out;
+  for (const Json& one : value.is_array() ? value : Json::array({value})) {
+    out += (out.empty() ? "" : "\n") + (one.is_string() ? one.get<std::string>() : one.dump());
+  }
+  return out;
+}
+
+FlagValues flags_of_recipe(const Json& recipe) {
+  FlagValues out;
+  for (const config::FlagSpec& flag : config::flag_table()) {
+    if (const Json& value = member(recipe, flag.field().c_str()); !value.is_null()) {
+      out.set(flag.name, {flag_text(value), "", "rule"});
+    }
+  }
+  return out;
+}
+
+// Whether today's automatic rank could give the experts an adapter that they did not have.
+bool had_no_expert_adapter(const FlagValues& stored, int version) {
+  const std::string rank = stored.text("lora-expert-r", "auto");
+  const std::string targets = stored.text("lora-targets", "auto");
+  const bool was_automatic = rank == "auto" && version >= 3 && stored.number("lora-dropout") == 0 &&
+                             (targets == "auto" || targets == "all-linear");
+  return version < 5 && !number_of(rank) && !was_automatic;
+}
+
+}  // namespace
+
+int recipe_version(const FlagValues& stored) {
+  const auto kept = static_cast<int>(upgraded_number(stored, "recipe="));
+  return kept > 0 ? kept : static_cast<int>(stored.integer("recipe-version", 1));
+}
+
+std::vector<FlagText> kept_flags(const FlagValues& stored, std::string_view model_type) {
+  const int version = recipe_version(stored);
+  const bool is_rl = stored.text("training-mode") == "rl";
+  const bool is_text = stored.text("model-kind") != "diffusion";
+  const bool is_text_lora = is_text && stored.text("tuning") != "full";
+  const bool is_sd = model_type == "StableDiffusionPipeline";
+  const bool is_unet = is_sd || model_type == "StableDiffusionXLPipeline";
+  const struct {
+    bool applies;
+    FlagText flag;
+  } table[] = {
+      {version < 4 || (version == 4 && stored.has("conventions")),
+       {"upgraded", strf("recipe={}", version)}},
+      {is_text_lora && had_no_expert_adapter(stored, version), {"lora-expert-r", "0"}},
+      {version < 3 && is_text_lora && !is_rl, {"freeze-stop-tokens", "true"}},
+      {(version < 3 && is_text && stored.text("base-quantization") == "nf4") ||
+           stored.text("nf4-experts") == "off",
+       {"nf4-experts", "off"}},
+      {version < 3 && is_unet && stored.text("lora-targets") == "attention",
+       {"lora-targets", "all-linear"}},
+      {version < 3 && is_sd && !stored.has("resolution") && !stored.has("height"),
+       {"resolution", "512"}},
+      {version < 4 && is_text && stored.on("allow-weights-only"), {"base-tokenizer", "true"}},
+      {version < 4 && is_rl && !stored.has("rl-prompt-sampling"),
+       {"rl-prompt-sampling", "uniform"}},
+      {version < 5 && stored.text("early-stop", "off") != "off" &&
+           !stored.has("load-best-model-at-end"),
+       {"load-best-model-at-end", "false"}},
+  };
+  std::vector<FlagText> out;
+  for (const auto& row : table) {
+    if (row.applies) {
+      out.push_back(row.flag);
+    }
+  }
+  return out;
+}
+
+std::vector<FlagText> kept_flags(std::string_view recipe_json) {
+  const Json recipe = try_parse_json(recipe_json);
+  if (!member(recipe, "tuning").is_string()) {  // Another trainer made it.
+    return {};
+  }
+  // A snapshot names the adapted layers, and only a UNet has these.
+  const bool is_unet = text_in(recipe, "targets").find(".attentions.") != std::string::npos;
+  return kept_flags(flags_of_recipe(recipe), is_unet ? "StableDiffusionXLPipeline" : "");
+}
+
+void set_flag(FlagValues& flags, FlagName name, std::string text) {
+  if (name == "upgraded") {
+    std::vector<std::string> values = flags.list(name);
+    std::erase(values, text);
+    for (const std::string& value : values) {
+      text += "\n" + value;
+    }
+  }
+  flags.set(name, {std::move(text), "", "rule"});
+}
+
+std::vector<std::string> take_kept_flags(std::string_view recipe_json, FlagValues& flags) {
+  const Json recipe = try_parse_json(recipe_json);
+  const FlagValues stored = flags_of_recipe(recipe);
+  std::vector<std::string> fields;
+  // Only values that the user had given were recorded for these.
+  for (const char* field : {"batch_examples", "lora_expert_r", "resolution"}) {
+    if (member(recipe, field).is_null()) {
+      fields.emplace_back(field);
+    }
+  }
+  for (const auto& [name, text] : kept_flags(recipe_json)) {
+    if (name == "upgraded" && flags.on("allow-weights-only")) {
+      continue;  // An adapter is read under today's names, and starts a new optimizer.
+    }
+    if (!flags.given(name) || flags.text(name) == stored.text(name, "auto")) {
+      set_flag(flags, name, text);
+      fields.push_back(config::find_flag(config::kLaunch, name)->field());
+    }
+  }
+  return fields;
+}
+
+void check_pinned_rules(config::ParsedLine& line) {
+  FlagValues& flags = line.values;
+  const bool resumes =
+      flags.has("resume-run") || (flags.has("resume-from") && !flags.on("allow-weights-only"));
+  if (flags.integer("recipe-version", kLastRecipe) < kLastRecipe && !resumes) {
+    line.errors.push_back(config::flag_error_of(
+        {ErrorCode::kConfig,
+         strf("--recipe-version {}: a new run cannot have the rules of an earlier release",
+              flags.text("recipe-version")),
+         "",
+         "remove the flag; a stored run resumes without it. To keep a run's rate, batch and other "
+         "values, write them to a config: yeto launch --resume-run NAME --print-config"}));
+    line.errors.back().flag = "--recipe-version";
+  }
+  if (!flags.on("print-config")) {
+    flags.forget("recipe-version");
+  }
+}
+
+std::uint64_t last_upgraded_term(const FlagValues& flags) {
+  return upgraded_number(flags, "term=");
+}
+
+}  // namespace yeto::migrate
