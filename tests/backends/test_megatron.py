@@ -380,7 +380,6 @@ def test_a_checkpoint_that_does_not_fit_is_refused_on_all_ranks(
         ("llama", {}, "--device=npu", "--device npu"),
         ("llama", {}, "--eval-worker", "--eval-worker"),
         ("llama", {}, "--shard=fsdp", "--shard fsdp"),
-        ("llama", {}, "--recipe-version=1", "--recipe-version 1"),
         ("llama", {}, "--lora-targets=q_proj,lm_head", "lm_head an adapter"),
         ("llama", {}, "--lora-targets=re:.*", "lm_head an adapter"),
         ("llama", {"vocab_size": 128}, FULL, "rows for new tokens"),

@@ -39,9 +39,6 @@ def test_any_bucket_serves_for_the_stores_that_a_rented_run_needs(dry_run, model
         "control-store": PLACE,
         "cache-store": "s3://runs",
     }
-    assert launch("--gpu=aws:1xh100", "--output=s3://runs/out", "--recipe-version=4") == {
-        "control-store": PLACE
-    }
     weights = "--gpu=2*aws:8xh100", "--exchange=weights", "--output=s3://runs/out"
     assert launch(*weights)["snapshot-store"] == f"{PLACE}/run/snapshots"
     assert "snapshot-store" in launch("--gpu=aws:8xh100", "--optimizer=adamw-8bit", weights[2])

@@ -54,14 +54,12 @@ def test_the_quick_start_asks_for_no_other_cloud(lab, cloud, name):
 
 
 @pytest.mark.slow(reason="plans several times")
-def test_an_earlier_recipe_keeps_its_head_on_aws(lab, cloud):
+def test_the_head_is_on_the_islands_cloud_unless_another_is_named(lab, cloud):
     log_in(lab, cloud, "aws", "verda")
     assert head_of(lab, "--gpu=verda:1xh100") == "verda/FIN-02"
-    assert head_of(lab, "--gpu=verda:1xh100", "--recipe-version=4").startswith("aws/")
     for place in ("modal", "runpod/US", "verda"):
         assert head_of(lab, "--gpu=aws:8xh100", f"--syncer-region={place}") == place
     (cloud / "logins").write_text("verda")
-    assert head_of(lab, "--gpu=verda:1xh100", "--recipe-version=4") == "verda/FIN-02"
     assert head_of(lab, "--gpu=verda:8xh100|aws:8xh100").startswith("verda")
 
 
@@ -75,7 +73,6 @@ def test_runpod_is_on_demand_unless_spot_is_asked_for(lab, cloud):
         ("--budget=5",): False,
         ("--gpu=runpod:1xh100",): False,
         ("--gpu=runpod:1xh100", "--spot"): True,
-        ("--gpu=runpod:1xh100", "--recipe-version=4"): True,
     }.items():
         done = lab(*PLAN, *flags)
         shown = done.stdout + done.stderr

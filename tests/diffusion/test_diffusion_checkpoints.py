@@ -271,11 +271,10 @@ def test_the_check_warns_of_distillation_and_of_few_steps(pipelines, tmp_path):
     assert "about 150 optimizer steps" in said("Z-Image", "--grad-accum=10")
 
 
-def test_attention_targets_of_a_unet_leave_out_feed_forward_layers_in_new_runs(pipelines):
+def test_attention_targets_of_a_unet_leave_out_feed_forward_layers(pipelines):
     base = opened(pipelines("sdxl"))[1].base
     every = choose_targets("auto", base, "unet")
     assert choose_targets("attention", base, "unet") == [n for n in every if ".attn" in n] != every
-    assert choose_targets("attention", base, "unet", recipe_version=2) == every
 
 
 def test_sd_21_trains_at_its_own_size():

@@ -169,18 +169,6 @@ def test_a_run_keeps_its_schedule_and_data_on_1_4_2_and_1_islands(
 
 
 @slow
-def test_a_gradient_run_of_recipe_3_moves_too(islands: Islands) -> None:
-    run = launch(islands, "old", "--recipe-version=3", "--local-steps=10", count=2)
-    run.expect_end("SUCCEEDED")
-    for count, steps in (3, 14), (1, 18):
-        move(run, count, f"--local-steps={steps}")
-        run.expect_end("SUCCEEDED")
-        assert run.step() == steps and "gradients" in run.status()
-    trained = [position[:2] for position in run.positions("complete")]
-    assert len(trained) == len(set(trained)) > 0
-
-
-@slow
 def test_a_snapshot_of_one_island_starts_a_run_with_the_same_end(
     islands: Islands, undisturbed: RunOf
 ) -> None:

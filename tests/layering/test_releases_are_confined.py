@@ -9,7 +9,8 @@ from shared.paths import ROOT
 KNOWS_A_RELEASE = re.compile(
     r"recipe[ _-]?(versions?\b|behavior|[1-5]\b)|recipe_has|\bBehavior::"
     r"|\b(first|second|earlier|older|previous|former)[ _]+(releases?|yeto)\b"
-    r"|\b(earlier|older) recipes?\b|\bolder (syncer|learner|node|head|peer)s?\b|\bold_merge|legacy_interval"
+    r"|\b(earlier|older) recipes?\b|\bolder (syncer|learner|node|head|peer)s?\b"
+    r"|\bold_merge|legacy_interval"
     r"|\b(releases?|yeto)( up to)? 0\.\d|(?<![=\w.])(?<!Miles )0\.[1-4]\.0(?![\w.])",
     re.IGNORECASE,
 )

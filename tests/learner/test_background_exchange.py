@@ -31,7 +31,6 @@ from yeto.learner.exchange.background import BackgroundExchange
 from yeto.learner.exchange.flat_state import FlatState
 from yeto.learner.options import parse
 from yeto.learner.parameters import Slice
-from yeto.learner.ranks import Ranks
 from yeto.learner.training.loop import TrainingLoop
 
 CPU = torch.device("cpu")
@@ -204,13 +203,6 @@ def test_weights_that_are_not_finite_are_reset(start_syncer):
         assert flat(model.tensors).isfinite().all()
 
     assert on_ranks(2, train) == [0, 0]
-
-
-@pytest.mark.parametrize(("recipe", "expected"), [(3, False), (4, True)])
-def test_runs_of_earlier_recipes_still_pause_for_their_merges(start_syncer, recipe, expected):
-    options = parse([*start_syncer()[1], f"--recipe-version={recipe}"])
-    model = CountingModel(Ranks(), is_sliced=False)
-    assert exchange._exchanges_in_background(options, model.trainable) == expected
 
 
 def test_lockstep_never_works_in_the_background(start_syncer):

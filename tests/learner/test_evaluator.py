@@ -209,7 +209,6 @@ def test_an_island_alone_ends_early_and_keeps_its_best(
         ("--local-steps=20", 1),
         ("--local-steps=20 --eval-rows=2", 6),
         ("--local-steps=20 --eval-every=5", 19),
-        ("--local-steps=20 --recipe-version=4", 19),
         ("--local-steps=20 --early-stop=patience=99", 19),
     ],
 )

@@ -115,9 +115,9 @@ def test_nf4_equals_transformers_with_dequantized_weights(base, tmp_path, monkey
     expect_same_logits(merged(saved, tmp_path / "merged", "--nf4-base"), ours.model)
 
 
-@pytest.mark.parametrize("flag", ["--recipe-version=2", "--dora"])
-def test_experts_without_an_adapter_are_quantized_only_in_new_runs(base, tmp_path, flag):
-    ours, saved = delivered(base("qwen3_moe"), tmp_path, NF4, flag)
+@pytest.mark.parametrize("flag", ["--nf4-experts=off", "--dora"])
+def test_experts_without_an_adapter_are_quantized_by_default(base, tmp_path, flag):
+    ours, saved = delivered(base("qwen3_moe"), tmp_path, NF4, "--lora-expert-r=0", flag)
     assert not [name for name in ours.names if ".experts." in name]
     assert any(isinstance(one, nf4.Nf4Weight) for one in ours.model.modules()) == (flag == "--dora")
     expect_same_logits(merged(saved, tmp_path / "merged", "--nf4-base"), ours.model)
@@ -253,14 +253,14 @@ def test_muon_updates_each_expert_alone_on_the_island_and_at_the_syncer(base, mo
         np.testing.assert_allclose(found, one.flatten(), atol=1e-5)
 
 
-def test_the_default_rank_is_zero_where_experts_cannot_or_did_not_have_an_adapter():
+def test_the_default_rank_is_zero_where_experts_cannot_have_an_adapter():
     def rank(*flags):
         return expert_rank(make_options("m", *flags))
 
     assert (rank(), rank("--lora-r=64", "--lora-targets=all-linear"), rank(RL, RANK)) == (1, 8, 3)
     for flag in ("--lora-dropout=0.1", "--lora-targets=q_proj,gate_proj,up_proj,down_proj"):
-        assert (rank(flag), rank(flag, "--recipe-version=4")) == (1, 0)
-    for flag in """training-mode=rl dora recipe-version=1 recipe-version=2
+        assert rank(flag) == 1
+    for flag in """training-mode=rl dora
         lora-targets=attention island-backend=mlx tuning=full lora-expert-r=0""".split():
         assert rank(f"--{flag}") == 0, flag
 
@@ -291,7 +291,7 @@ def test_no_engine_is_given_the_adapter_of_experts(base):
 
 
 def test_a_parent_without_adapted_experts_is_continued_unchanged(base):
-    parent, child = load(base("qwen3_next"), "--recipe-version=2"), load(base("qwen3_next"))
+    parent, child = load(base("qwen3_next"), "--lora-expert-r=0"), load(base("qwen3_next"))
     stir(parent)
     adopted = child.adopt(dict(zip(parent.names, parent.tensors, strict=True)))
     assert sorted(adopted) == child.names != parent.names
@@ -299,7 +299,7 @@ def test_a_parent_without_adapted_experts_is_continued_unchanged(base):
     expect_same_logits(child.model, parent.model)
 
 
-@pytest.mark.parametrize("flags", [[], [RANK], ["--recipe-version=2"], ["--lora-expert-r=peft"]])
+@pytest.mark.parametrize("flags", [[], [RANK], ["--lora-expert-r=0"], ["--lora-expert-r=peft"]])
 def test_the_planner_counts_the_values_that_are_trained(base, flags):
     line = [YETO, "shape", "--gpu=local:1xcpu", "--offline", "-o", "json", "--lora-r=4", *flags]
     plan = subprocess.check_output([*line, "--model", base("deepseek_v3")])

@@ -24,7 +24,7 @@ from yeto.learner.cli import main
 from yeto.tasks.causal_lm import whole_model
 from yeto.tasks.causal_lm.model import check_targets
 
-FIRST = ("--recipe-version", "1")
+FIRST = ("--upgraded=recipe=1", "--lora-expert-r=0", "--freeze-stop-tokens")
 FULL = ("--tuning", "full")
 
 

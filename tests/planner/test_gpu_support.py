@@ -114,21 +114,15 @@ def test_a_model_that_is_too_large_in_float32_may_try_fp16(model, kind, has_hint
 
 
 @pytest.mark.parametrize(
-    ("kind", "version", "dtype"),
-    [
-        ("llama", 4, "float16"),
-        ("gemma3_text", 3, "float32"),
-        ("gemma2", 3, "float16"),
-        ("gemma2", 4, "float32"),
-    ],
+    ("kind", "dtype"), [("llama", "float16"), ("gemma3_text", "float32"), ("gemma2", "float32")]
 )
-def test_a_learner_on_a_t4_decides_as_the_plan_does(tmp_path, monkeypatch, kind, version, dtype):
+def test_a_learner_on_a_t4_decides_as_the_plan_does(tmp_path, monkeypatch, kind, dtype):
     monkeypatch.setattr(cuda.Cuda, "available", lambda _: True)
     monkeypatch.setattr(torch.cuda, "is_bf16_supported", lambda **_: False)
     for module in (engines, engines.settings):
         monkeypatch.setattr(module, "gpu_capabilities", lambda: [7.5])
     folder = make_model(tmp_path / kind)
-    options = parse([small(folder, kind), *LEARNER, f"--recipe-version={version}"])
+    options = parse([small(folder, kind), *LEARNER])
     assert choose_device(options)[1] == getattr(torch, dtype)
     assert Settings(options, folder, ModelFacts.read(folder)).dtype == dtype
     with pytest.raises(YetoError, match="SGLang has no kernels"):

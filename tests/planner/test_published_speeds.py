@@ -83,15 +83,6 @@ def test_the_slow_end_of_long_rows_has_flash_attention_2(model):
     assert 1.2 < slow_end("1xh100") < 0.5 / 0.35
 
 
-def test_an_old_recipe_keeps_its_estimate_but_its_range_covers_the_new_one(model):
-    flags = "--model", model, "--gpu=ssh:1xh100", "--tokens=1B", "--seq-len=2048"
-    old, new = answer(*flags, "--recipe-version=4"), answer(*flags)
-    assert old["constants"]["kernel_flops_used_hopper"] == 0.7
-    old, new = old["cost"]["job"], new["cost"]["job"]
-    assert old["hours"] < 0.85 * new["hours"]
-    assert old["hours_high"] == pytest.approx(new["hours_high"], rel=0.05)
-
-
 def test_the_utilization_is_a_share_of_the_peak(model, tmp_path):
     hybrid = tmp_path / "hybrid"
     hybrid.mkdir()

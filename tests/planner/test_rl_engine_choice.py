@@ -43,23 +43,19 @@ def test_the_island_serves_the_adapter_as_planned(model, kind, flag, engine, mer
     assert engine_name(options) == engine
     settings = Settings(options, Path(model), ModelFacts.read(Path(model)))
     assert ENGINES[engine].serves_adapters(settings) != merges
-    now, before = (
-        answer(RL, GPU, *job, f"--rollout-engine={engine}", f"--recipe-version={version}")["rl"]
-        for version in (5, 4)
-    )
-    assert (now["seconds_per_round"]["release"] > before["seconds_per_round"]["release"]) == merges
-
-
-@pytest.mark.parametrize("fleet", [GPU, "--gpu=ssh:8xh100@a", "--budget=40"])
-def test_qwen3_5_gets_vllm(fleet):
-    assert engine_flags(QWEN, fleet) == ["--rollout-engine=vllm"]
+    plain = [f"--model={model}", "--lora-r=16", "--rollout-engine=vllm"]
+    if kind != "granite":  # No engine serves its adapters.
+        now, served = (
+            answer(RL, GPU, *flags)["rl"]["seconds_per_round"]["release"]
+            for flags in ([*job, f"--rollout-engine={engine}"], plain)
+        )
+        assert (now > served) == merges
 
 
 @pytest.mark.parametrize(
     "flags",
     [
         "",
-        "--recipe-version=4",
         "--rl-release-format=full",
         "--rollout-python=/own/python",
         "--rollout-engine-arg=--log-level=info",

@@ -58,9 +58,7 @@ island-backend=megatron island-backend=megatron island-backend=fsdp tensor-paral
 tensor-parallel=4 pipeline-parallel=4 expert-parallel=2 lora-targets=attention ranks=2 quorum=2
 lora-targets=q_proj,lm_head packing=off micro-batch-size=2 loss-chunk=1MiB device=cpu spot
 snapshot-store=copies controller=local val-rows=4""".split()
-SFT_FLAGS = (
-    "early-stop=patience=2 eval-worker schedule=wsd warmup=90 lockstep recipe-version=1".split()
-)
+SFT_FLAGS = "early-stop=patience=2 eval-worker schedule=wsd warmup=90 lockstep".split()
 RL_FLAGS = """rl-backend=miles rl-backend=verl rl-backend=native rl-algorithm=ppo rl-elastic
 rl-rollout-gpus=1 rl-rollout-gpus=2 rollout-top-k=5 rollout-top-p=0.9 rollout-engine=hf
 rollout-engine=vllm rollout-num-gpus-per-engine=2 rollout-num-gpus-per-engine=3 seq-len=512

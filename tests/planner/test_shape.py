@@ -130,8 +130,6 @@ def test_p1_a_search_finds_only_what_a_launch_takes(model: str) -> None:
 def test_a_head_with_more_memory_costs_more(model: str) -> None:
     line = ["--model", model, "--gpu=aws:8xh100"]
     assert answer(*line)["head_cost_per_hour"] == 0.4
-    merging = answer(*line, "--tuning=full", "--recipe-version=3")
-    assert merging["head_cost_per_hour"] == pytest.approx(1.6), "104 GB"
     assert answer(*line, "--tuning=full")["cost"]["head_instance_type"] == "r6i.8xlarge", "201 GB"
     assert answer(*line, "--tuning=full", "--head-cost=1")["head_cost_per_hour"] == 1
 

@@ -162,8 +162,6 @@ def test_traffic_with_a_bucket_is_free_only_in_its_region(sky: Sky) -> None:
     assert cost(*line, region="us-east-1")["copies_usd_h"] == 0
     assert {"url": "s3://bucket"} in [call["params"] for call in sky.calls]
     assert cost(*line, region=None)["copies_usd_h"] > 0
-    far = ("--gpu=verda:1xh100", line[1], "--recipe-version=4")  # Its state passes the head.
-    assert cost(*far, region="eu-north-1")["syncer"] == "aws/eu-north-1"
     assert cost(*line[:2], region="us-east-1")["traffic_usd_h"] == 0
     rl = ("--training-mode=rl", line[0], "--rl-store=s3://bucket/rl")
     for region in ("us-east-1", "us-west-2"):
@@ -190,17 +188,15 @@ def test_g5_a_card_is_never_guessed(sky: Sky) -> None:
 
 
 @pytest.mark.parametrize(
-    ("enabled", "fleet", "recipe", "place"),
+    ("enabled", "fleet", "place"),
     [
-        ("aws", "gcp:8xh100", 5, "aws/us-west-2"),
-        ("", "modal:8xh100,lambda:8xh100@us-east-1", 4, "lambda/us-east-1"),
-        ("aws", "aws:8xh100,nebius:8xh100@eu-north1", 5, "aws/us-east-1"),
-        ("nebius", "modal:8xh100", 4, "nebius"),
-        ("nebius", "modal:8xh100", 5, "modal"),
+        ("aws", "gcp:8xh100", "aws/us-west-2"),
+        ("aws", "aws:8xh100,nebius:8xh100@eu-north1", "aws/us-east-1"),
+        ("nebius", "modal:8xh100", "modal"),
     ],
 )
-def test_the_syncer_is_where_a_head_can_be(sky, enabled, fleet, recipe, place):
-    plan = sky.plan("--gpu", fleet, f"--recipe-version={recipe}", enabled=enabled)
+def test_the_syncer_is_where_a_head_can_be(sky, enabled, fleet, place):
+    plan = sky.plan("--gpu", fleet, enabled=enabled)
     assert plan["launch_config"]["syncer-region"] == place
 
 

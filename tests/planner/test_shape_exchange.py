@@ -88,7 +88,6 @@ def test_weights_are_merged_as_often_as_links_and_traffic_prices_allow():
         (("--gpu=2*lambda:8xh100",), "f32"),
         (("--gpu=2*lambda:8xh100", "--uplink=1000"), "bf16"),
         (("--gpu=2*lambda:8xh100", "--uplink=200"), None),
-        (("--gpu=2*lambda:8xh100", "--recipe-version=4"), None),
         (("--gpu=2*lambda:8xh100", "--wire-dtype=q4"), "q4"),
         (("--gpu=aws:8xh100,gcp:8xh100",), None),
     ],

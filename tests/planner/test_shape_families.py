@@ -73,7 +73,6 @@ def gets_long_responses(*flags, env=None):
 @pytest.mark.parametrize("alias", ["glm45-air", "nemotron3-nano", "minimax-m2"])
 def test_the_catalogue_knows_which_templates_think(alias):
     assert gets_long_responses(f"--model={alias}")
-    assert not gets_long_responses(f"--model={alias}", "--recipe-version=4")
 
 
 def default_length(*flags, env=None):
@@ -91,11 +90,9 @@ def test_an_agent_gets_tokens_for_several_turns(agent):
     assert default_length(f"--{agent}=a:b", "--model=gemma4") == 4096
 
 
-def test_an_agents_tokens_follow_thinking_the_recipe_and_the_user():
+def test_an_agents_tokens_follow_thinking_and_the_user():
     thinking = "--rl-env=a:b", "--model=glm45-air"
     assert default_length(*thinking) == 16384
-    assert default_length("--rl-env=a:b", "--model=qwen3-8b", "--recipe-version=4") == 8192
-    assert default_length("--rl-env=a:b", "--model=gemma4", "--recipe-version=4") is None
     assert default_length(*thinking, "--rollout-max-response-len=100") is None
 
 
@@ -123,5 +120,4 @@ def test_a_template_on_the_hub_decides_and_not_the_name(hub, tmp_path, name, tem
     env = hub.environment(tmp_path) | {"YETO_PYTHON": sys.executable}
     assert gets_long_responses(f"--model={name}", "--no-offline", env=env) == thinks
     assert gets_long_responses(f"--model={name}", env=env) == thinks, "from the cache"
-    assert gets_long_responses(f"--model={name}", "--recipe-version=4", env=env) != thinks
     assert not [request for request in hub.requests if "safetensors" in request]

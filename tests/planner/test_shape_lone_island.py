@@ -79,11 +79,6 @@ def test_a_longer_interval_gets_a_warning_with_one_that_does_not(flags):
     assert "quarter" not in str(answer(*FULL, *kept, *shorter)["warnings"])
 
 
-def test_an_earlier_recipe_keeps_its_interval_and_head():
-    plan = answer(*FULL, ONE, BUCKET, "--recipe-version=4")
-    assert checkpoint_every(plan) == 7200 and plan["cost"]["head_usd_h"] > 2
-
-
 @pytest.mark.parametrize("flags", [[], [BUCKET], ["--snapshot-store=s3://bucket/snapshots"]])
 def test_the_total_agrees_with_the_hourly_price(flags):
     cost = answer(*FULL, ONE, *flags)["cost"]

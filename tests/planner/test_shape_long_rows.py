@@ -107,13 +107,6 @@ def test_a_plan_counts_idle_gpus_and_says_that_it_splits(long_model):
     assert "all rows are split over 2 GPUs" in shape(*flags, "--context-parallel=2").stdout
 
 
-def test_an_old_recipe_counts_on_a_split_only_to_fit(long_model):
-    flags = "--model", long_model, "--gpu=ssh:8xh100[backend=torch]", "--recipe-version=4"
-    flags += ("--global-batch-size=2",)
-    assert answer(*flags, "--seq-len=65536")["memory"]["context_parallel"] == 1
-    assert answer(*flags, "--seq-len=1000000")["memory"]["context_parallel"] > 1
-
-
 def test_one_gpu_says_that_it_tiles_and_offloads(long_model):
     flags = "--model", long_model, "--gpu=aws:1xh100", "--seq-len=200000"
     memory = answer(*flags)["memory"]

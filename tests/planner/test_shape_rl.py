@@ -91,12 +91,6 @@ def test_a_found_fleet_is_launched_at_the_age_that_it_was_compared_at(model):
     assert re.search("--rl-max-policy-age.0", " ".join(found["launch_argv"]))
 
 
-def test_a_found_fleet_of_recipe_3_keeps_its_own_age(model):
-    found = plan(model, "--budget=300", "--clouds=lambda", "--recipe-version=3", STORE, *LONG)
-    assert found["rl"]["placement"] != "colocated" and found["rl"]["max_policy_age"] == 2
-    assert "--rl-max-policy-age" not in " ".join(found["launch_argv"])
-
-
 def test_the_search_finds_the_best_split_of_a_machine(model):
     only = ("--clouds=lambda", "--gpus=h100", "--budget=60", "--rollout-num-gpus-per-engine=1")
     found = plan(model, *only, *LONG)

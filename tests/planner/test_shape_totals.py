@@ -50,7 +50,6 @@ def test_a_search_and_its_machines_as_gpu_give_the_same_plan(model, seed):
     "machines",
     [
         ["--budget=100"],
-        ["--budget=100", "--recipe-version=3"],
         ["--gpu=nebius:1xh100"],
         ["--gpu=4*nebius:1xh100", "--exchange=gradients"],
         ["--gpu=4*nebius:1xh100", "--exchange=weights"],

@@ -171,8 +171,7 @@ def test_a_template_that_the_manifest_does_not_list_is_refused(tmp_path):
     for command in (["data", "preview"], ["launch", "--gpu=local:1xcpu", "--dry-run"]):
         done = subprocess.run([YETO, *command, *flags], capture_output=True, text=True)
         assert done.returncode != 0 and f"does not list {added}" in done.stderr
-    for unread in ("--base-tokenizer", "--recipe-version=3"):
-        assert parse([*flags, "--check", unread]).resume_from
+    assert parse([*flags, "--check", "--base-tokenizer"]).resume_from
     merge = [YETO, "merge", f"--adapter={parent}", f"--base={base}", f"--out={tmp_path}/merged"]
     assert f"{added} is used" in subprocess.check_output(merge, stderr=subprocess.STDOUT, text=True)
 
@@ -301,16 +300,6 @@ def test_the_check_refuses_an_adapter_of_another_model(tmp_path, backend, other)
         run_check(parse([*learner_flags(base, tmp_path / "out"), *flags]))
 
 
-@VARIANT
-def test_an_earlier_recipe_version_keeps_the_bases_template_and_says_so(tmp_path):
-    base, parent = make_parent(tmp_path, "plain", 2)
-    line = [*learner_flags(base, tmp_path / "out"), "--check", "--recipe-version=3"]
-    alone = json.loads(run_check(parse(line)))
-    branched = json.loads(run_check(parse([*line, f"--branch-from={parent}"])))
-    assert branched["cache"] == alone["cache"]
-    assert any("uses the base model's tokenizer" in one for one in branched["warnings"])
-
-
 def test_what_would_change_the_parent_is_refused(tmp_path):
     base, parent = make_parent(tmp_path, "experts", 2)
     start = f"--branch-from={parent}"
@@ -328,8 +317,3 @@ def test_what_would_change_the_parent_is_refused(tmp_path):
     path = parent / "adapter_config.json"
     path.write_text(json.dumps(json.loads(path.read_text()) | {"init_lora_weights": "pissa"}))
     expect_refusal("changed the base model", start)
-    line = [*learner_flags(base, tmp_path / "out"), start]
-    with pytest.raises(YetoError) as caught:
-        parse(line)
-    assert "--recipe-version 3" in caught.value.hint
-    assert parse([*line, "--recipe-version=3"]).resume_from

@@ -100,8 +100,8 @@ def test_a_wrong_version_is_refused(run, line, message):
 
 
 @pytest.mark.slow(reason="variants of the same run")
-@pytest.mark.parametrize("flag", ["--no-load-best-model-at-end", "--recipe-version=4"])
-def test_early_stopping_can_deliver_the_last_weights(run, islands, flag):
+def test_early_stopping_can_deliver_the_last_weights(run, islands):
+    flag = "--no-load-best-model-at-end"
     write_noise(islands)
     other = launch(islands, "job", ONE, f"{STEADY} --epochs=50 --early-stop=patience=2 {flag}")
     other.expect_end("STOPPED")
@@ -119,16 +119,6 @@ def test_a_run_that_stopped_early_trains_on_only_with_more_patience(run, islands
     succeed(islands, "launch", "--resume-run=job", "--wait", *changes)
     assert distance(again.output, export(run, "last")) == 0
     assert list(listed(again))[-3:] == list(listed(run))[-3:]
-
-
-@pytest.mark.slow(reason="starts a run twice")
-def test_an_old_recipe_trains_to_one_more_evaluation_when_it_is_resumed(islands):
-    write_noise(islands)
-    flags = f"{STEADY} --epochs=50 --early-stop=patience=1 --recipe-version=4 --wait"
-    old = launch(islands, "job", ONE, flags)
-    step = old.status()["trained_step"]
-    succeed(islands, "launch", "--resume-run=job", "--wait")
-    assert old.status()["trained_step"] == step + 5  # It evaluates after each 5 of its 100 steps.
 
 
 @pytest.mark.slow(reason="starts a run twice")

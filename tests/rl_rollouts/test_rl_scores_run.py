@@ -73,12 +73,13 @@ def test_a_cut_of_an_earlier_release_keeps_its_defaults(numpy_rl):  # noqa: F811
     job = [f"--model={numpy_rl.lab.model}", "--data=prompts.jsonl", "--rollout-max-response-len=4"]
     job += ["--reward-function=rewards:low_ids"]
     learner = ["learner", *job, "--training-mode=rl", "--out-dir=alone", "--rollout-batch-size=4"]
-    for flags in (["--rl-rounds=1", "--recipe-version=2"], ["--rl-rounds=2"]):
+    earlier = "--upgraded=recipe=2", "--lr=3e-4"
+    for flags in (["--rl-rounds=1", *earlier], ["--rl-rounds=2"]):
         done = numpy_rl.lab(*learner, *flags)
         assert done.returncode == 0, done.stdout + done.stderr
     lines = read_metrics(numpy_rl.lab.folder / "alone/metrics.jsonl")
     assert [line["lr"] for line in lines if "rl" in line] == [3e-4] * 2
-    old = numpy_rl.start("old", *job, "--total-steps=2", "--recipe-version=2", "--rl-cut-every=1")
+    old = numpy_rl.start("old", *job, "--total-steps=2", *earlier, "--rl-cut-every=1")
     old.expect_end("SUCCEEDED")
     cut = min(old.folder.glob("islands/0/snapshots/step-*"))
     new = numpy_rl.start("new", *job, "--total-steps=2", "--resume-from", cut)

@@ -48,7 +48,7 @@ def test_defaults_follow_from_mode_and_placement():
 
 def test_only_the_default_rate_of_a_new_run_has_a_warmup():
     assert options_of(*RL).warmup_steps == 10
-    for flag in ("--lr=1e-5", "--warmup=0", "--warmup-steps=0", "--recipe-version=2"):
+    for flag in ("--lr=1e-5", "--warmup=0", "--warmup-steps=0"):
         assert not options_of(*RL, flag).warmup_steps
 
 
@@ -109,7 +109,7 @@ def test_a_resumed_run_is_checked_with_its_packed_code(checked, tmp_path, capsys
     packed = [path.name for path in (tmp_path / "run/code").rglob("*")]
     assert packed == ["judge", "__init__.py"]
     shutil.rmtree(tmp_path / "judge")
-    again = checked("--reward-function=judge:score", "--run-dir=run", "--recipe-version=2")
+    again = checked("--reward-function=judge:score", "--run-dir=run")
     assert again["cache"] == found["cache"]
     assert capsys.readouterr().out == ""
 
@@ -158,8 +158,6 @@ def test_the_report_warns_of_a_rounded_adapter(checked):
         ("--rl-algorithm-spec=off.toml --rl-rollout-fleet=local:1xcpu", 2, "off"),
         ("--rl-sync-mode=strict", 0, "off"),
         ("--deterministic", 0, "off"),
-        ("--recipe-version=3", 0, "off"),
-        ("--recipe-version=4", 2, "on"),
     ],
 )
 def test_the_automatic_policy_age(checked, tmp_path, flags, age, correction):

@@ -34,7 +34,6 @@ def correct(tmp_path, monkeypatch):
     [
         ("qwen3_5", "--device cuda", "but --rollout-engine vllm can"),
         ("qwen3_5", "--rl-rollout-fleet local:1xcpu,local:1xa100", "can"),
-        ("qwen3_5", f"{VLLM} --recipe-version 1", "vllm cannot serve this adapter"),
         ("llama", f"{VLLM} --lora-targets q_proj,v_proj", ""),
         ("llama", f"{VLLM} --lora-targets lm_head", "vllm cannot serve this adapter"),
         ("qwen3_5_moe", VLLM, "vllm cannot serve this adapter"),
@@ -60,7 +59,6 @@ def test_only_a_rounded_adapter_is_corrected(correct, kind, flags, cause):
         (VLLM, True),
         ("--device cuda --tuning full", True),
         (f"{VLLM} --dtype fp32", False),
-        (f"{VLLM} --recipe-version 3", False),
     ],
 )
 def test_experts_in_16_bits_are_corrected_without_a_warning(correct, flags, corrected):

@@ -19,6 +19,8 @@ from yeto.errors import YetoError
 from yeto.rl.algorithms import AlgorithmSpec, advantages, check_loss_function
 from yeto.rl.algorithms.loss import TokenLoss, Tokens, importance_weights, policy_loss
 
+KEPT = ("--upgraded=recipe=2",)  # A run of the second release keeps its algorithm.
+
 
 def near(expected):
     return pytest.approx(expected, abs=1e-7)
@@ -42,7 +44,7 @@ def test_reinforce_pp_whitens_token_returns_over_the_batch():
 def test_gae():
     rewards, values = np.array([0.0, 0, 1]), np.array([0.5, 0.4, 0.6])
     assert advantages.gae(preset("ppo"), rewards, values) == near(1 - values)
-    earlier = preset("ppo", "--recipe-version=2")
+    earlier = preset("ppo", "--upgraded=recipe=2")
     assert advantages.gae(earlier, rewards, values) == near([0.451, 0.58, 0.4])
     halved = replace(preset("ppo"), gamma=0.5, gae_lambda=1.0)
     assert advantages.gae(halved, rewards, values) == near([0.25 - 0.5, 0.5 - 0.4, 1 - 0.6])
@@ -99,16 +101,16 @@ def gradient(tokens):
     return torch.autograd.grad(TokenLoss(tokens.spec)(tokens).sum(), tokens.logprobs)[0].tolist()
 
 
-@pytest.mark.parametrize(("version", "slopes"), [(3, [0, 1]), (2, [math.e**8, 2 - math.e**12])])
-def test_one_token_cannot_dominate_the_step_of_a_new_run(version, slopes):
-    tokens = tokens_of(spec_of("--rl-kl-coef=1", "--recipe-version", version), [8, 0], -1)
+@pytest.mark.parametrize(("kept", "slopes"), [((), [0, 1]), (KEPT, [math.e**8, 2 - math.e**12])])
+def test_one_token_cannot_dominate_the_step_of_a_new_run(kept, slopes):
+    tokens = tokens_of(spec_of("--rl-kl-coef=1", *kept), [8, 0], -1)
     reference = tokens.logprobs.detach() + torch.tensor([0, 12])
     assert gradient(replace(tokens, reference_logprobs=reference)) == near(slopes)
 
 
-@pytest.mark.parametrize(("version", "slopes"), [(3, [-0.5, -1.5]), (2, [-1, -1])])
-def test_gspo_weights_each_token_in_a_new_run(version, slopes):
-    tokens = tokens_of(preset("gspo", "--rl-mismatch=correct", "--recipe-version", version), [0, 0])
+@pytest.mark.parametrize(("kept", "slopes"), [((), [-0.5, -1.5]), (KEPT, [-1, -1])])
+def test_gspo_weights_each_token_in_a_new_run(kept, slopes):
+    tokens = tokens_of(preset("gspo", "--rl-mismatch=correct", *kept), [0, 0])
     rollout = tokens.old_logprobs - torch.tensor([0.5, 1.5]).log()
     assert gradient(replace(tokens, rollout_logprobs=rollout)) == near(slopes)
 
@@ -136,7 +138,7 @@ def test_the_hash_is_of_the_meaning(tmp_path):
 
 
 def test_stored_hashes_stay_valid():
-    earlier = spec_of("--recipe-version=2")
+    earlier = spec_of("--upgraded=recipe=2")
     assert earlier.sha256 == "b049e7e4e90cc9e86951b9513aea0efc3464d2f966cb08b8f485fe93a296527a"
 
 

@@ -10,7 +10,6 @@ from safetensors.numpy import save_file
 from shared.models.model_fixtures import make_family
 from shared.rl.rl_trainer_fixtures import make_round, native, open_plain, plain_pass, rl_options
 
-from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.learner.model.stop_rows import parent_rows
 from yeto.rl.algorithms import load_spec
@@ -51,14 +50,6 @@ def test_on_gpus_the_native_backend_trains_and_merges(llama_folder, branch, monk
     monkeypatch.setattr(log, "warning", warnings.append)
     assert correct_for_rounding(load_spec(options), options).uses_importance_weights
     assert "run yeto merge" in warnings[0]
-
-
-@pytest.mark.parametrize("flag", ["--rl-backend=verl", "--island-backend=megatron"])
-def test_other_backends_are_refused_in_recipe_version_3(llama_folder, branch, flag):
-    with pytest.raises(YetoError, match="keeps the head frozen"):
-        choose_backend(
-            rl_options(llama_folder, *branch, "--device=cuda", "--recipe-version=3", flag)
-        )
 
 
 def test_a_cut_names_the_rows_too(llama_folder, tmp_path, branch):

@@ -50,10 +50,10 @@ def test_an_adapter_learns_to_stop_also_after_a_plain_one(tmp_path, tied, capsys
     )
 
 
-def test_earlier_runs_and_other_backends_keep_their_tensors_and_warn(tmp_path):
+def test_frozen_rows_and_other_backends_keep_their_tensors_and_warn(tmp_path):
     base, _, stop = make_untrained(tmp_path / "base", False)
     known = open_base(str(base), fetch_weights=True), AutoTokenizer.from_pretrained(base), [stop]
-    for flag in ("--recipe-version=2", "--island-backend=mlx", "--island-backend=megatron"):
+    for flag in ("--freeze-stop-tokens", "--island-backend=mlx", "--island-backend=megatron"):
         rows = choose_stop_rows(make_options(base, flag), *known)
         assert not rows.ids and "--island-backend torch" in rows.notes[0]
     with pytest.raises(YetoError, match="may not stop"):

@@ -148,14 +148,12 @@ def test_two_diffusion_islands_equal_one_with_its_own_optimizer(islands):
     assert error < 1e-3
 
 
-@pytest.mark.slow(reason="three checks of a diffusion model")
-def test_only_recipe_3_takes_weights_if_the_batch_would_leave_a_device_idle(islands):
+@pytest.mark.slow(reason="checks of a diffusion model")
+def test_gradients_stay_if_the_batch_would_leave_a_device_idle(islands):
     from shared.diffusion.launches import ok, prepare
 
     islands.use_torch()
     line = "launch", "--gpu=2*local:1xcpu", *prepare(islands, "flux"), "--dry-run"
-    old = ok(islands(*line, "--recipe-version=3"))
-    assert "auto -> weights: the global batch is too small" in old
     said = ok(islands(*line))
     assert "auto -> gradients" in said and "too small to keep" in said
 
