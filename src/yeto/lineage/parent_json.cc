@@ -235,6 +235,7 @@ Result<Parent> open_snapshot(const fs::path& folder, const ParentTrust& trust) {
   if (const Json flags = json.value("flags", Json()); flags.is_object()) {
     recipe.insert(flags.begin(), flags.end());
   }
+  recipe["run_tokens"] = json.value("tokens", Json());
   YETO_ASSIGN(out.recipe, recipe_from_json(recipe.dump(), false));
   return out;
 }

@@ -15,8 +15,10 @@ namespace yeto::migrate {
 std::vector<config::FlagText> kept_flags(std::string_view recipe_json);
 
 // Sets them for --resume-from, except where the user has asked for something else than that
-// training had. Returns the fields of the recipe that cannot be compared with a new run's.
-std::vector<std::string> take_kept_flags(std::string_view recipe_json, config::FlagValues& flags);
+// training had.
+void take_kept_flags(std::string_view recipe_json, config::FlagValues& flags);
+// The fields of the recipe that a run with those flags cannot be compared by.
+std::vector<std::string> uncompared_fields(std::string_view recipe_json);
 
 // Refuses a --recipe-version below 5 for a new run. The flag has no other effect.
 void check_pinned_rules(config::ParsedLine& line);

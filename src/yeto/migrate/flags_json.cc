@@ -117,26 +117,37 @@ void set_flag(FlagValues& flags, FlagName name, std::string text) {
   flags.set(name, {std::move(text), "", "rule"});
 }
 
-std::vector<std::string> take_kept_flags(std::string_view recipe_json, FlagValues& flags) {
-  const Json recipe = try_parse_json(recipe_json);
-  const FlagValues stored = flags_of_recipe(recipe);
-  std::vector<std::string> fields;
-  // Only values that the user had given were recorded for these.
-  for (const char* field : {"batch_examples", "lora_expert_r", "resolution"}) {
-    if (member(recipe, field).is_null()) {
-      fields.emplace_back(field);
-    }
-  }
+void take_kept_flags(std::string_view recipe_json, FlagValues& flags) {
+  const FlagValues stored = flags_of_recipe(try_parse_json(recipe_json));
   for (const auto& [name, text] : kept_flags(recipe_json)) {
-    if (name == "upgraded" && flags.on("allow-weights-only")) {
-      continue;  // An adapter is read under today's names, and starts a new optimizer.
-    }
     if (!flags.given(name) || flags.text(name) == stored.text(name, "auto")) {
       set_flag(flags, name, text);
-      fields.push_back(config::find_flag(config::kLaunch, name)->field());
     }
   }
-  return fields;
+  for (const std::string& value : stored.list("upgraded")) {
+    if (!value.starts_with("term=")) {
+      set_flag(flags, "upgraded", value);
+    }
+  }
+  if (stored.text("training-mode") == "rl" && !stored.has("warmup-steps") &&
+      !flags.given("warmup-steps")) {
+    flags.forget("warmup-steps");  // Version 2 had none by default.
+  }
+  if (flags.on("allow-weights-only")) {
+    flags.forget("upgraded");  // An adapter is read under today's names, with a new optimizer.
+  }
+}
+
+std::vector<std::string> uncompared_fields(std::string_view recipe_json) {
+  const Json recipe = try_parse_json(recipe_json);
+  // Only values that the user had given were recorded for these.
+  std::vector<std::string> out = {"batch_examples", "lora_expert_r", "resolution"};
+  for (const FlagText& kept : kept_flags(recipe_json)) {
+    out.push_back(config::find_flag(config::kLaunch, kept.name)->field());
+  }
+  std::erase_if(out,
+                [&](const std::string& field) { return !member(recipe, field.c_str()).is_null(); });
+  return out;
 }
 
 void check_pinned_rules(config::ParsedLine& line) {

@@ -92,7 +92,6 @@ void take_corrections(FlagValues& flags) {
   if (!flags.given("rl-limit-reward")) {
     flags.forget("rl-limit-reward");
   }
-  flags.forget("strict");
   set_flag(flags, "max-dropped", "100");
 }
 

@@ -9,7 +9,7 @@ yeto_room(fleet/ops
     resume/resume.cc resume/resume_fleet.cc resume/resume_inputs.cc rl_ssh/rl_ssh_faults.cc rl_ssh/rl_ssh_steps.cc
     rl_ssh/rl_ssh_verify.cc stop/stop.cc stop/sweep.cc stop/teardown.cc
   DEPS bridge adapter artifact config data/build data/rows export fleet/catalogue fleet/control fleet/node fleet/providers
-    fleet/plan fleet/relay fleet/rent fleet/resolve fleet/run fleet/shape fleet/spec fleet/view lineage net store sync/core
+    fleet/plan fleet/relay fleet/rent fleet/resolve fleet/run fleet/shape fleet/spec fleet/view lineage migrate net store sync/core
     sync/jobs weights
   PRIVATE_LIBS yeto::dep::json
   TESTS checks/doctor_test.cc checks/early_checks_test.cc checks/island_backends_test.cc controller/notify_test.cc

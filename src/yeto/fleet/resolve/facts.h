@@ -50,7 +50,8 @@ struct StartingPoint {
   bool is_branch = false;
   std::string place;  // Where it came from.
   lineage::Parent parent;
-  artifact::Manifest child;                             // The lineage of the run's result.
+  std::optional<RunRecord> run = {};  // Of a snapshot that is in the folder of its run.
+  artifact::Manifest child;           // The lineage of the run's result.
   std::shared_ptr<exporting::TemporaryFolder> scratch;  // Holds a downloaded parent.
 
   // Of an adapter that Yeto did not train, only the LoRA settings are known.

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // What a run takes from the adapter or snapshot of --resume-from or --branch-from.
+#include "yeto/artifact/trained.h"
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/trainer_choice.h"
@@ -8,6 +9,7 @@
 #include "yeto/fleet/shape/training.h"
 #include "yeto/fleet/spec/backends.h"
 #include "yeto/lineage/branch.h"
+#include "yeto/migrate/flags.h"
 
 namespace yeto::fleet {
 namespace {
@@ -112,6 +114,7 @@ Status inherit_from_parent(Draft& run) {
     return Unit{};
   }
   take_automatic_values(parent, run);
+  migrate::take_kept_flags(artifact::recipe_json(parent.recipe.fields), flags);
   if (start.is_foreign()) {
     run.notes.emplace_back(
         "the adapter does not record how it was trained, so only its LoRA settings are compared");

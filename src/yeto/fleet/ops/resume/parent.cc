@@ -7,15 +7,19 @@
 #include "yeto/adapter/base_model.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/pipeline.h"
+#include "yeto/artifact/trained.h"
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
+#include "yeto/data/build/cache_folder.h"
 #include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/ops/results/find_result.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/child_flags.h"
 #include "yeto/lineage/branch.h"
+#include "yeto/migrate/flags.h"
+#include "yeto/migrate/record.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -137,6 +141,18 @@ Result<adapter::ModelIdentity> identity_of_model(const FlagValues& flags) {
   return adapter::identify_model(folder, flags.on("trust-remote-code"));
 }
 
+bool upgrade_to_check(RunRecord& stored, Launch& launch, std::uint64_t term, double tokens) {
+  const FlagValues& flags = launch.record.flags;
+  const fs::path cache = flags.text("cache-dir", data::CacheFolder::default_dir().string());
+  const std::optional<std::string> note =
+      migrate::accept_todays_rules({stored.flags, stored.check_json},
+                                   {flags, launch.check.json, term, tokens, cache / "downloads"});
+  if (note && !note->empty()) {
+    launch.notes.push_back(*note);
+  }
+  return note.has_value();
+}
+
 Status find_parent(Launch& launch, const Context& context) {
   const FlagValues& flags = launch.record.flags;
   const bool branch = flags.has("branch-from");
@@ -172,10 +188,32 @@ Status find_parent(Launch& launch, const Context& context) {
     const fs::path root = out.parent.folder.parent_path().parent_path().parent_path().parent_path();
     if (const Result<RunRecord> run = read_run_record({root})) {
       add_merges(run->flags, out.parent.recipe);
+      out.run = *run;
     }
   }
   return Unit{};
 }
+
+namespace {
+
+// Takes what the migration has settled out of both recipes.
+void leave_out_upgraded(Launch& launch, Facts& facts, lineage::Recipe& now) {
+  StartingPoint& begin = *launch.start;
+  auto& stored = begin.parent.recipe.fields;
+  const double tokens = number_of(told_by(begin.parent, "run_tokens").value_or("")).value_or(0);
+  std::vector<std::string> fields = migrate::uncompared_fields(artifact::recipe_json(stored));
+  if (begin.run && upgrade_to_check(*begin.run, launch, 0, tokens)) {
+    facts.start->parent.recipe.fields["upgraded"].text =
+        Json(begin.run->flags.list("upgraded")).dump();
+    fields.emplace_back("data");
+  }
+  for (const std::string& field : fields) {
+    stored.erase(field);
+    now.fields.erase(field);
+  }
+}
+
+}  // namespace
 
 Checked compare_with_parent(Launch& launch, Facts& facts) {
   StartingPoint& begin = *launch.start;
@@ -184,6 +222,9 @@ Checked compare_with_parent(Launch& launch, Facts& facts) {
   Notes& notes = launch.notes;
   YETO_ASSIGN(lineage::Recipe now, lineage::recipe_from_json(check.recipe_json, true));
   add_merges(record.flags, now);
+  if (!begin.is_branch) {
+    leave_out_upgraded(launch, facts, now);
+  }
   const artifact::Digest& base = begin.parent.manifest.base.tree_sha256;
   if (base) {
     // A commit on the Hub stands for a pipeline's weights, which need not be downloaded.

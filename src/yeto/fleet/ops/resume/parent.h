@@ -18,4 +18,8 @@ Status keep_parent(const StartingPoint& begin, const RunPaths& paths);
 // The digest that manifests record of --model. A model on the Hub is downloaded for it.
 Result<adapter::ModelIdentity> identity_of_model(const FlagValues& flags);
 
+// Calls migrate::accept_todays_rules() with the launch's check, and adds its note. False if
+// `stored` stays as it is.
+bool upgrade_to_check(RunRecord& stored, Launch& launch, std::uint64_t term, double tokens);
+
 }  // namespace yeto::fleet::ops

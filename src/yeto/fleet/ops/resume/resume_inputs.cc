@@ -281,6 +281,13 @@ Checked check_same_inputs(const FlagValues& given, const sync::CoreState* checkp
   YETO_TRY(compare_code(given, launch, context));
   YETO_ASSIGN(launch.check, run_learner_check(launch.record, launch.paths.root, context));
   facts.check = launch.check;
+  double tokens = 0;
+  for (const sync::SeatTokens& seat :
+       checkpoint != nullptr ? checkpoint->seats : std::vector<sync::SeatTokens>()) {
+    tokens += static_cast<double>(seat.tokens);
+  }
+  upgrade_to_check(facts.stored->record, launch, checkpoint != nullptr ? checkpoint->term : 0,
+                   tokens);
   if (recorded.flags.on("strict")) {
     std::ranges::copy(launch.check.warnings, std::back_inserter(launch.notes));
   }
