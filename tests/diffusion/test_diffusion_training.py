@@ -24,7 +24,6 @@ from tokenizers import Tokenizer
 
 from yeto.backends.torch.trainer import TorchTrainer
 from yeto.learner.batches import Step
-from yeto.learner.evaluation.interval import evaluation_interval
 from yeto.learner.island import run_island
 from yeto.learner.process.signals import Preempted
 from yeto.learner.ranks import Ranks
@@ -265,7 +264,7 @@ def test_heldout_loss_has_fixed_noise_and_falls(options):
     trainer = trainer_of(given)
     before = trainer.score().loss
     assert trainer.score().loss == before == trainer_of(replace(given, seed=5)).score().loss
-    assert 0.1 < evaluation_interval(given, trainer.data) <= 0.5
+    assert 0.1 < trainer.data.training.options.eval_every <= 0.5
     (steps,) = trainer.data.heldout.values()
     for _ in range(3):
         trainer.step(Step([step.bins[0] for step in steps]), 0.01)
