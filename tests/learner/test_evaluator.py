@@ -16,7 +16,9 @@ from shared.training.loading import load, make_options
 from shared.training.scripted_island import Lab, flags, handlers, lab, metrics_of, scripted
 
 from yeto.errors import YetoError
+from yeto.learner.automatic import choose_training
 from yeto.learner.cli import main
+from yeto.learner.data.training import Epoch
 from yeto.learner.evaluation.eval_worker import worker_for
 from yeto.learner.evaluation.evaluator import HINT, Evaluator
 from yeto.learner.exchange.boundary import Alone
@@ -39,6 +41,7 @@ class Global(FakeBoundary):
 def judge_of(adapted: Any, options: Any, losses: list[float]) -> tuple[Evaluator, list[float]]:
     kept: list[float] = []
     left = iter(losses)
+    options = choose_training(options, Epoch(100, 1000)).options
     return Evaluator(
         options, adapted, lambda: Score(next(left), 9), lambda best: kept.append(best.loss)
     ), kept
@@ -67,7 +70,8 @@ def test_the_runs_values_are_judged_and_the_islands_own_come_back(
         seen[:] = [tensor.detach().clone() for tensor in adapted.tensors]
         return Score(1.0, 9)
 
-    judge = Evaluator(make_options(llama_folder, rows_file), adapted, score, lambda _: None)
+    options = make_options(llama_folder, rows_file, "--eval-every=5")
+    judge = Evaluator(options, adapted, score, lambda _: None)
     assert judge.evaluate(Global([]), 1.0)["versions"] == [3, 4]
     assert all(bool((tensor == 0.5).all()) for tensor in seen)
     assert all(map(torch.equal, own, adapted.tensors))

@@ -79,8 +79,9 @@ def test_an_island_alone_trains_scores_and_publishes(
 
 
 def test_an_island_finds_its_micro_batch(lab: Lab) -> None:
-    steps = lab.run("--micro-batch-size", "auto", "--grad-accum", "5", "--local-steps", "2")
-    assert [row["micro_batch"] for row in steps] == [4, 4], "a power of two, of five rows"
+    batch = "--micro-batch-size=auto", "--grad-accum=10", "--packing=auto", "--seq-len=96"
+    steps = lab.run(*batch, "--local-steps=2")
+    assert [row["micro_batch"] for row in steps] == [4, 4], "a power of two, of six sequences"
 
 
 def test_deterministic_takes_the_librarys_slower_ways(lab: Lab) -> None:

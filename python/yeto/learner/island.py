@@ -229,7 +229,9 @@ class Island:
         self._exchange.catch_up(ready, feed)
         if state.cursor is not None and leases is None:
             trained = state.counts.tokens / data.training.epoch.example_tokens
-            feed.restore(upgrade_cursor(state.cursor, feed.cursor(), trained))
+            feed.restore(cursor := upgrade_cursor(state.cursor, feed.cursor(), trained))
+            if cursor != state.cursor:
+                log.info("the snapshot had other steps; continuing at the same share of the data")
         if state.counts.steps > 0:
             counts = state.counts
             self._metrics.emit(resume_event(counts.steps, counts.tokens, self._checkpointer.lost))

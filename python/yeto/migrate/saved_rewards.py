@@ -9,7 +9,7 @@ _PACKAGES = {
     "yeto.gguf": "",
     "yeto.inference": "",
     "yeto.learner.checks": "backend capabilities check",
-    "yeto.learner.data": "context step_size",
+    "yeto.learner.data": "context",
     "yeto.learner.evaluation": "eval_worker evaluator joint_evaluation samples",
     "yeto.learner.exchange": "",
     "yeto.learner.model": "reference stop_rows stop_tokens targets tensor_file",
