@@ -730,6 +730,19 @@ def test_h3_verda_tells_prices_and_stock(
     assert [one["score"] for one in answers] == [9, 0, 0]
 
 
+def test_on_runpod_an_island_has_its_own_address_and_a_head_has_mapped_ports(sdk):
+    code = """
+from types import SimpleNamespace as Fields
+from yeto.bridge.sky import methods
+methods.provision.query_ports = lambda cloud, name, ports: {
+    int(port): [Fields(host="192.0.2.9", port=int(port) + 1000)] for port in ports
+}
+handle = Fields(head_ip="192.0.2.1", cluster_name_on_cloud="pod")
+result = [methods._address("runpod", handle, ports) for ports in ([], [29400, 29401])]
+"""
+    assert sdk(code) == ["192.0.2.1", "192.0.2.9:30400,192.0.2.9:30401"]
+
+
 def test_h3_runpod_and_nebius_tell_prices_and_stock(sdk):
     found = sdk((SHARED / "clouds/vendor_doubles.py").read_text())
     assert found["runpod prices"] == [[2.4, 1, "RunPod's API"]]

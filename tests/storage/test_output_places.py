@@ -3,12 +3,13 @@
 """An output has one meaning however it is spelled, and belongs to one run."""
 
 import json
+from pathlib import Path
 
 import pytest
 from shared.clouds.rented_fleet import cloud, machines  # noqa: F401
 from shared.runs.faults import WEIGHTS
 from shared.runs.islands import RunOf, islands  # noqa: F401
-from shared.runs.lab import lab  # noqa: F401
+from shared.runs.lab import lab, processes_with  # noqa: F401
 from shared.runs.resuming import succeed, use_home
 from shared.strict_s3 import StrictS3
 
@@ -67,16 +68,22 @@ def test_a_misspelled_url_is_refused_and_never_becomes_a_folder(islands):
         assert "scheme" not in islands("export", "job", f"--to={scheme}://a/b").stderr
 
 
-def test_a_rented_run_delivers_a_file_url_on_this_machine(lab, cloud):
+@pytest.mark.parametrize("spelling", [str, Path.as_uri])
+def test_a_rented_run_delivers_a_folder_on_this_machine(lab, cloud, spelling):
     rented = ("--gpu=aws:1xl4@us-west-2", "--offline", "-y", "--controller-poll=1", "--name=job")
-    out = lab.folder / "far/out"
+    out = lab.folder / "disk/out"
     succeed(
-        lab, "launch", *JOB, *lab.backend, *rented, "--local-steps=3", f"--output={out.as_uri()}"
+        lab, "launch", *JOB, *lab.backend, *rented, "--local-steps=3", f"--output={spelling(out)}"
     )
+    (head,) = cloud.glob("*-head-a0")
+    (head / "disk/only-on-the-head").touch()
+    seen = [Path(f"/proc/{pid}/root{out.parent}") for pid in processes_with(f"YETO_NODE={head}\0")]
+    assert any((disk / "only-on-the-head").exists() for disk in seen)
+
     run = RunOf(lab, "job", out)
     run.expect_end("SUCCEEDED")
-    # These machines share one disk, so the result must also have come through the relay.
-    assert (run.folder / "artifacts" / WEIGHTS).read_bytes() == (out / WEIGHTS).read_bytes()
+    succeed(lab, "verify", out, "--deep")
+    assert json.loads((run.folder / "run.json").read_text())["output"] == str(out)
     assert [one.name for one in out.parent.iterdir()] == ["out"] and not machines(cloud)
 
 

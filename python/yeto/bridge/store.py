@@ -49,7 +49,6 @@ SINGLE_BYTES = 32 << 20  # `create` sends more than this in parts.
 _DELETES_AT_ONCE = 250  # Azure takes 256 in one request, and S3 1,000.
 STREAMS = 16  # The parts under way when an object is written from memory, or read into it.
 _SAMPLES = 16  # Of QUICK_BYTES each, by which `matches` compares a large object.
-_AZURE = ("az", "abfs", "abfss")
 _UNSIGNED = {
     "aws": "AWS_SKIP_SIGNATURE",
     "azure": "AZURE_SKIP_SIGNATURE",
@@ -140,7 +139,7 @@ def _access(url: str) -> dict[str, Any]:
     scheme, bucket, *_ = urlsplit(url)
     if scheme == "gs":
         return gcp.store_options()
-    if scheme in _AZURE:
+    if stores.cloud_of(url) == "azure":
         return azure.store_options(url)
     if not _is_s3(url) or _oss_endpoint(url):
         return {}
@@ -247,7 +246,7 @@ def _guarded(where: str) -> Iterator[None]:
 
 def check(url: str) -> dict[str, Any]:
     """The URL can be understood. Nothing is asked over the network."""
-    _open(url, False, azure.store_options(url) if urlsplit(url).scheme in _AZURE else {})
+    _open(url, False, azure.store_options(url) if stores.cloud_of(url) == "azure" else {})
     return {}
 
 
@@ -276,7 +275,7 @@ def probe(url: str, writes: bool) -> dict[str, Any]:
 def is_public(url: str) -> dict[str, Any]:
     """Whether anybody can read what is written at this URL. Trying that with a small object covers
     every policy and ACL, and needs no right to read them."""
-    unsigned = _UNSIGNED.get(stores.CLOUD_OF_SCHEME.get(urlsplit(url).scheme, ""))
+    unsigned = _UNSIGNED.get(stores.cloud_of(url) or "")
     if not unsigned or login.is_on(unsigned):  # The user has chosen a store without logins.
         return {"public": False}
     key, content = f"yeto-probe-{secrets.token_hex(8)}", secrets.token_bytes(8)
@@ -391,7 +390,7 @@ def _create(url: str, key: str, path: Path) -> bool:
         return _create_at_once(url, key, path)
     if _exists(url, key):
         return False
-    if urlsplit(url).scheme in _AZURE:  # Its copies may end long after their request.
+    if stores.cloud_of(url) == "azure":  # Its copies may end long after their request.
         write(url, key, path)
         return True
     return (_create_on_s3 if _is_s3(url) else _create_by_copy)(url, key, path)

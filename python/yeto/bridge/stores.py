@@ -21,6 +21,7 @@ CLOUD_OF_SCHEME = {
     "modal": "modal",
 }
 _NO_STORES = ("https://", "memory://")  # Only read, or gone with the process.
+_URL = re.compile(r"[^/:]+://")
 _KEY = re.compile(r"\w[\w.=+-]{0,199}", re.ASCII)
 
 
@@ -31,9 +32,19 @@ def checked(key: str) -> str:
     return key
 
 
+def is_url(place: str | Path) -> bool:
+    """As `Place::is_url` in base/place.h. A file:// URL is one."""
+    return _URL.match(str(place)) is not None
+
+
+def cloud_of(url: str) -> str | None:
+    """The cloud whose credentials open it."""
+    return CLOUD_OF_SCHEME.get(urlsplit(url).scheme)
+
+
 def parse_store(place: str | Path) -> Path | None:
     """The folder of a local store, or None for a remote one. Raises YetoError for a bad URL."""
-    if "://" not in str(place):
+    if not is_url(place):
         return Path(place)
     url = urlsplit(str(place))
     if url.password or ("@" in url.netloc and CLOUD_OF_SCHEME.get(url.scheme) != "azure"):
@@ -68,7 +79,7 @@ class ObjectStore:
         self._calls, place = _locate(url)
         self.url = place
         self._calls.check(place)
-        if "://" not in place:
+        if not is_url(place):
             self.poll_seconds = 0.05
 
     def child(self, name: str) -> "ObjectStore":
@@ -101,7 +112,7 @@ def _method(name: str, parameters: str = "") -> Method:
     """Calls the function `name` of the module that serves the request's URL."""
 
     def call(url: str, **more: Any) -> dict[str, Any]:
-        if "://" not in url and not url.startswith("/"):
+        if not is_url(url) and not url.startswith("/"):
             raise YetoError("E_CONFIG", "this is neither a URL nor an absolute path", url)
         if url.startswith(_NO_STORES) or name == "probe":
             calls = import_module("yeto.bridge.store")

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto._core.data import Plan
+from yeto.bridge.stores import is_url
 from yeto.errors import YetoError
 from yeto.learner.checks.capabilities import require
 from yeto.learner.options import Options
@@ -144,7 +145,7 @@ def _kind(source: dict[str, Any]) -> str:
     place = str(source["source"]).partition("#")[0]
     if source["revision"] is not None:
         return "hub"
-    if "://" in place:
+    if is_url(place):
         return "store"
     return "folder" if Path(place).is_dir() else "file"
 
@@ -154,7 +155,7 @@ def _place(source: dict[str, Any]) -> str:
     place = str(source["source"]).partition("#")[0]
     if source["revision"] is not None:
         return place.removeprefix("hub:").partition("@")[0]
-    return place if "://" in place else Path(place).name
+    return place if is_url(place) else Path(place).name
 
 
 def open_dataset(options: Options, model_folder: Path | None = None) -> Dataset:

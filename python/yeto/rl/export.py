@@ -15,6 +15,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from yeto import _core
+from yeto.bridge.stores import is_url
 from yeto.errors import YetoError, first_line
 from yeto.json_text import parse_json
 from yeto.learner.snapshots import snapshot
@@ -240,7 +241,7 @@ def _find_cut(flags: argparse.Namespace, scratch: Path) -> Path:
     """A cut on this machine, or else one that is fetched from the checkpoint store."""
     place = str(flags.place or flags.run_dir).rstrip("/")
     cuts: dict[int, Path] = {}
-    if "://" in place:
+    if is_url(place):
         urls = [place, f"{place}/seat-{flags.island}"]
     else:
         urls = _cut_urls(flags)
@@ -258,7 +259,7 @@ def _find_cut(flags: argparse.Namespace, scratch: Path) -> Path:
 
 def _nearby(flags: argparse.Namespace) -> list[Path]:
     """The folders that may be the run's."""
-    if "://" in (flags.place or ""):
+    if is_url(flags.place or ""):
         return []
     folder = Path(flags.place or flags.run_dir).absolute()
     return [folder, folder / "islands" / str(flags.island)]

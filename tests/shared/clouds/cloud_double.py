@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """In the place of `python -m yeto.bridge sky`: a cloud whose machines are folders below $CLOUD.
 
+Each has a disk of its own at the path of $CLOUD/../disk, which is lost with it.
 They really boot. `cloud_double.py metadata` is their instance metadata service, which gives notice
 once the file $CLOUD/notice is there. us-east-2 is sold out, and us-east-1 has no quota. With
 $CLOUD/slow a machine is made and the answer never comes; with $CLOUD/deaf none is ended.
@@ -118,9 +119,11 @@ def run_job(name: str, script: str, env: dict[str, str]) -> None:
     if (CLOUD / ("timers" if "-head-" in name else "key-ids")).exists():
         end = f"exec {sys.executable} {__file__} timer {name}"
     command = f"exec >boot.log 2>&1 </dev/null; {script}; {end}"
-    subprocess.Popen(
-        command, shell=True, cwd=CLOUD / name / "boot", env=env, start_new_session=True
-    )
+    disks = (CLOUD / name / "disk", CLOUD.parent / "disk")
+    for disk in disks:
+        disk.mkdir(exist_ok=True)
+    line = ["unshare", "-m", "sh", "-c", f'mount --bind "$0" "$1" || exit; {command}', *disks]
+    subprocess.Popen(line, cwd=CLOUD / name / "boot", env=env, start_new_session=True)
 
 
 def power_off(name: str) -> None:

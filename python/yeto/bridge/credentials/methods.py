@@ -21,7 +21,7 @@ from urllib.parse import urlsplit
 
 from yeto.bridge.credentials import _renewal, aws, azure, gcp, login, machines, sky_config, vendors
 from yeto.bridge.credentials.login import NEVER, Login, Store
-from yeto.bridge.stores import CLOUD_OF_SCHEME
+from yeto.bridge.stores import cloud_of
 from yeto.errors import YetoError
 
 _MARGIN_S = 1800  # For the question, the teardown, and a machine's own timer.
@@ -53,7 +53,7 @@ class Run:
     @staticmethod
     def of(fields: dict[str, Any]) -> "Run":
         stores = [Store(**one) for one in fields["stores"]]
-        return replace(Run(**fields), stores=[one for one in stores if _cloud_of(one)])
+        return replace(Run(**fields), stores=[one for one in stores if cloud_of(one.url)])
 
     def clouds(self) -> list[str]:
         return [cloud for cloud in self.islands if cloud != "ssh"]
@@ -69,10 +69,6 @@ class Use:
     cloud: str
     login: Login
     stores: list[Store] = field(default_factory=list)
-
-
-def _cloud_of(store: Store) -> str | None:
-    return CLOUD_OF_SCHEME.get(store.url.partition("://")[0])
 
 
 def _store_login(cloud: str, stores: list[Store], head: str | None) -> Login:
@@ -95,8 +91,8 @@ def _store_login(cloud: str, stores: list[Store], head: str | None) -> Login:
 
 
 def _store_uses(run: Run, stores: list[Store], head: str | None) -> Iterator[Use]:
-    for cloud in sorted(set(filter(None, map(_cloud_of, stores)))):
-        own = [store for store in stores if _cloud_of(store) == cloud]
+    for cloud in sorted(set(filter(None, (cloud_of(store.url) for store in stores)))):
+        own = [store for store in stores if cloud_of(store.url) == cloud]
         try:
             yield Use(cloud, _store_login(cloud, own, head), own)
         except YetoError as error:

@@ -25,14 +25,14 @@ from yeto.errors import YetoError
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
 from yeto.learner.model.tensor_file import pack_header
-from yeto.learner.process.outage import Backoff, retrying_store
+from yeto.learner.process.outage import retrying_store
 
 _VARIABLE = "YETO_STATE_BUCKET"
 _TENSORS = ("params", "exp_avg", "exp_avg_sq")
 _HEADER_BYTES_MAX = 100 << 20
 _MANIFEST_BYTES_MAX = 256 << 20
 _LONGEST_PAUSE_S = 30.0
-_PATIENCE = 1 / 20  # Of --recover-timeout: by default, a minute of errors is no mere hiccup.
+_PATIENCE = "YETO_BUCKET_PATIENCE"  # Seconds; see fleet/run/bucket_places.cc.
 
 
 def state_bucket() -> str | None:
@@ -134,7 +134,7 @@ class BucketState:
     def has_failed(self) -> bool:
         """Whether every upload has failed for some time. The attempts continue."""
         since = self._failing_since
-        return since is not None and time.monotonic() - since >= _PATIENCE * Backoff().timeout
+        return since is not None and time.monotonic() - since >= float(os.environ[_PATIENCE])
 
     def is_uploading(self) -> bool:
         return self._thread is not None and self._thread.is_alive()

@@ -24,7 +24,7 @@ class RelayFallback:
         self._bucket, self._checkpointer = bucket, checkpointer
         self._request = Path(options.out_dir) / _REQUEST
         self._snapshots = Path(options.out_dir) / FOLDER
-        self._interval_s = float(os.environ.get("YETO_CHECKPOINT_EVERY", 30))  # A syncer's flag.
+        self._interval_s = float(os.environ["YETO_CHECKPOINT_EVERY"])  # A syncer's flag.
         self._step: int | None = None  # Of the last snapshot that was taken for the controller.
         self._taken_at = 0.0
 

@@ -11,6 +11,7 @@ from typing import Any
 
 from yeto.bridge import stores
 from yeto.bridge.dataset_config import MEDIA_NAME, SUFFIXES, DatasetConfig, names_below
+from yeto.bridge.stores import is_url
 from yeto.errors import YetoError
 from yeto.learner.options import Options
 from yeto.learner.process.outage import retrying, retrying_hub
@@ -102,7 +103,7 @@ def bucket_listing(options: Options, url: str) -> Listing:
     """Downloads the objects that the cache lacks. Their names never become local paths."""
     stores.parse_store(url := url.rstrip("/"))
     parent, _, leaf = url.rpartition("/")
-    named = leaf if leaf.lower().endswith(TABLE_SUFFIXES + SUFFIXES) and "://" in parent else ""
+    named = leaf if leaf.lower().endswith(TABLE_SUFFIXES + SUFFIXES) and is_url(parent) else ""
     prefix = parent if named else url
     listed = retrying(lambda: stores.METHODS["list_below"](url=prefix))["objects"]
     objects = {one["name"]: one for one in listed if one["name"] and "/." not in f"/{one['name']}"}

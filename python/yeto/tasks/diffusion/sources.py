@@ -21,6 +21,7 @@ from typing import Any
 from yeto import version
 from yeto._core import data
 from yeto.bridge.dataset_config import ABSOLUTE_PATH, MEDIA_NAME
+from yeto.bridge.stores import is_url
 from yeto.errors import YetoError, first_line
 from yeto.json_text import parse_json
 from yeto.learner.options import Options
@@ -557,7 +558,7 @@ def list_media(
     options: Options, word: dict[str, Any], text: str, held_out: bool = False
 ) -> Listing:
     place, names = os.fsdecode(word["place"]), [os.fsdecode(name) for name in word["names"]]
-    if not names and "://" not in place:
+    if not names and not is_url(place):
         return hub_listing(options, place, word["config"] or "", word["split"] or "", held_out)
     if word["config"]:
         raise YetoError("E_CONFLICT", "config= is for Hub datasets", text, "pass that subfolder")

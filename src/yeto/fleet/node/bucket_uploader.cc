@@ -66,8 +66,7 @@ Result<fs::path> find_delivered(const VersionStore& store, bool delivers_best) {
 }
 
 Status through_outages(const std::function<Status()>& attempt) {
-  // As long as the learner tries, by default a minute. Then the relay is the better way.
-  const Nanos patience = from_seconds(number_of(variable("YETO_RECOVER_TIMEOUT")).value_or(0) / 20);
+  const Nanos patience = from_seconds(number_of(variable("YETO_BUCKET_PATIENCE")).value_or(0));
   for (const Nanos end = monotonic_now() + patience;;
        ::poll(nullptr, 0, kBucketRetry / kMillisecond)) {
     Status done = attempt();

@@ -26,8 +26,11 @@ std::vector<std::string> bucket_env(const RunRecord& record) {
   if (!places) {
     return {};
   }
+  const RunSpec spec = record.run_spec();
   return {"YETO_STATE_BUCKET=" + places->state,
-          strf("YETO_CHECKPOINT_EVERY={}", record.run_spec().saving.checkpoint_every_s)};
+          strf("YETO_CHECKPOINT_EVERY={}", spec.saving.checkpoint_every_s),
+          // After so many seconds of errors, by default a minute, the relay is the better way.
+          strf("YETO_BUCKET_PATIENCE={}", seconds(spec.timeouts.recover) / 20)};
 }
 
 }  // namespace yeto::fleet
