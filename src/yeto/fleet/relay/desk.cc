@@ -297,14 +297,11 @@ Result<Reply> Desk::beat(NodePlace node, const Beat& beat) {
 // Bytes count only at the file's end; the answer says where that is.
 Result<Reply> Desk::put(NodePlace node, const Request& request) const {
   const std::string& name = request.name;
-  const bool result = (name.starts_with("best/") || name.starts_with("adapter/") ||
-                       name.starts_with("model/") || name.starts_with("samples/")) &&
+  const bool result = (name.starts_with("adapter/") || name.starts_with("model/") ||
+                       name.starts_with("samples/")) &&
                       is_plain_name(name);
   if (name != "log" && name != "metrics" && name != "description" && !result) {
     return not_allowed(request);
-  }
-  if (name.starts_with("best/") && node.seat < slots_) {
-    return receive_best_file(request, paths_.incoming() / node.text(), paths_, node.seat);
   }
   const fs::path file = name == "log" ? paths_.node_log(node.seat, node.attempt, node.rank)
                                       : paths_.incoming() / node.text() / name;

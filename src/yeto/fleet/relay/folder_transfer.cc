@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/relay/folder_transfer.h"
 
-#include "yeto/artifact/manifest.h"
 #include "yeto/base/log.h"
 #include "yeto/fleet/relay/files.h"
 
@@ -249,32 +248,6 @@ Result<Reply> FolderServer::get(const Request& request) {
   }
   YETO_ASSIGN(std::string bytes, pinned_->read(request.offset));
   return Reply{.bytes = std::move(bytes)};
-}
-
-Result<Reply> receive_best_file(const Request& request, const fs::path& incoming,
-                                const RunPaths& paths, int seat) {
-  const fs::path file = incoming / request.name;
-  std::error_code problem;
-  if (request.offset == 0) {
-    fs::remove(file, problem);
-  } else if (request.offset != size_of(file)) {
-    return Reply{.size = size_of(file)};
-  }
-  YETO_TRY(append_to(file, request.bytes));
-  YETO_TRY(request.last ? move_file(file, file) : Unit{});  // This makes it durable.
-  for (const SavedFolder::Kind kind : SavedFolder::kBestKinds) {
-    const SavedFolder best{kind, paths, seat};
-    if (request.last && paths.island(seat) / request.name == best.manifest_path(0)) {
-      const fs::path arrived = file.parent_path();
-      YETO_ASSIGN(const artifact::Manifest manifest, artifact::read_manifest(arrived));
-      YETO_TRY(artifact::check_files(arrived, manifest, artifact::Depth::kSizes));
-      if (best.wants(read_text_file(file).value_or(""))) {
-        YETO_TRY(store::replace_folder(arrived, best.path(0)));
-      }
-      fs::remove_all(arrived, problem);
-    }
-  }
-  return Reply{.size = request.offset + request.bytes.size()};
 }
 
 }  // namespace yeto::fleet

@@ -65,9 +65,4 @@ class FolderServer {
   std::string pinned_name_;
 };
 
-// A node may "put" the files of a best version into `incoming`, its manifest last.
-// kDamaged if the version is incomplete.
-Result<Reply> receive_best_file(const Request& request, const std::filesystem::path& incoming,
-                                const RunPaths& paths, int seat);
-
 }  // namespace yeto::fleet

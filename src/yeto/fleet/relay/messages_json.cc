@@ -8,15 +8,15 @@ namespace yeto::fleet {
 YETO_JSON_FIELDS(FileEntry, name, bytes, sha256)
 YETO_JSON_FIELDS(LinkRates, up_kbit, down_kbit, rtt_us)
 YETO_JSON_FIELDS(RescueSpec, enabled, output, is_public, snapshots, restores, secrets)
-// Nodes outlive an upgrade of their controller, and lack its newer keys.
+// A head node may run another version of Yeto than the machine that downloads from it.
 YETO_OPTIONAL_JSON_FIELDS(Beat, exit, unfit, master, finish, link, noticed, heartbeat,
                           unsaved_bytes, keeps_state, state_sent_to, backup_problem)
 YETO_OPTIONAL_JSON_FIELDS(Orders, drain, epoch, time, syncer_port, master, signpost, controller,
                           collects_state, backup_every_s, limit_s, syncer_host, secrets_id)
 YETO_OPTIONAL_JSON_FIELDS(BucketSpec, versions, result, versions_kept, delivers_best, is_public,
                           may_replace)
-YETO_JSON_FIELDS(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env, secrets, inputs,
-                 orphan_s, stays, island, cuts, rescue, bucket)
+YETO_OPTIONAL_JSON_FIELDS(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env, secrets,
+                          inputs, orphan_s, stays, island, cuts, rescue, bucket)
 YETO_JSON_FIELDS(Request, method, name, offset, last, beat)
 YETO_JSON_FIELDS(Reply, spec, orders, files, size)
 YETO_JSON_FIELDS(Ticket, relay, run_id, ca, certificate, private_key)
@@ -40,16 +40,10 @@ template <class Message>
 Result<Message> decode(std::string_view message) {
   const std::size_t end = std::min(message.find('\n'), message.size());
   try {
-    Json json = parse_json(message.substr(0, end));
+    const Json json = parse_json(message.substr(0, end));
     if (json.contains("error")) {
       return fail(code_of(json.value("error", "")), json.value("what", ""), "the relay",
                   json.value("hint", ""));
-    }
-    if (json.contains("spec")) {  // A spec without this key means a trainer.
-      json["spec"].emplace("island", IslandSpec());
-      json["spec"].emplace("cuts", false);
-      json["spec"].emplace("rescue", RescueSpec());
-      json["spec"].emplace("bucket", BucketSpec());
     }
     auto out = json.get<Message>();
     out.bytes = message.substr(std::min(end + 1, message.size()));

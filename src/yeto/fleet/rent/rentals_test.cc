@@ -388,6 +388,27 @@ TEST(Rentals, K8LimitsEndARunWithItsResultBeforeTheyAreReached) {
   }
 }
 
+// A launch accepts a limit above least_to_train_usd(), and the status shows Rentals::stop_at_usd().
+TEST(Rentals, ARunStopsAtTheAmountThatItReportsAndTrainsWithAnAcceptedLimit) {
+  constexpr double kStartS = 120;
+  Rng rng(1);
+  for (int job = 0; job < 1000; ++job) {
+    FleetWorld w(1 + job % 3);
+    w.steps_wanted = kEndless;
+    w.config.head_usd_h = static_cast<double>(rng.below(20));
+    w.config.last_download_usd = static_cast<double>(rng.below(80));
+    w.config.earlier_heads_usd = static_cast<double>(rng.below(100));
+    const StopCosts costs = stop_costs(w.config);
+    w.config.usd_max = least_to_train_usd(w.config.earlier_heads_usd, costs, kStartS) +
+                       static_cast<double>(rng.below(100)) / 100;
+    const double amount = stop_at_usd(*w.config.usd_max, costs);
+    ASSERT_TRUE(w.until([&] { return w.steps > 0; }, 600 * kSecond)) << job;
+    ASSERT_NEAR(w.rentals->stop_at_usd().value(), amount, 1e-6) << job;
+    ASSERT_TRUE(w.until([&] { return w.lines("finish") > 0; })) << job;
+    ASSERT_NEAR(w.rentals->spent_usd(), amount, usd_of(costs.usd_h, 2 * w.kStep)) << job;
+  }
+}
+
 TEST(Rentals, MaxCostHoldsWhenTheSpotPriceMoves) {
   for (const double factor : {2.0, 0.5}) {
     FleetWorld w(2);

@@ -100,7 +100,7 @@ bool owns_process(const RunPaths& paths, const std::string& location,
                           !std::filesystem::equivalent(writes_to.root, paths.root, problem);
   return !of_another && std::filesystem::exists(process, problem);
 #else
-  return false;  // Only releases for Linux wrote no location.
+  return false;  // Without /proc, nothing tells.
 #endif
 }
 

@@ -3,8 +3,8 @@
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
-#include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
+#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/observed.h"
 
 namespace yeto::fleet {
@@ -13,22 +13,12 @@ namespace {
 SeatStatus seat_of(const Json& json) {
   SeatStatus out;
   out.seat = whole_number<int>(member(json, "seat")).value_or(-1);
-  out.state = text_in(json, "state");
-  out.phase = text_in(json, "phase");
-  out.slow = text_in(json, "slow");
   out.at_limit = json.value("at_limit", Json()) == Json(true);
   if (const Json& id = member(json, "incarnation"); !id.is_null()) {
     out.incarnation = id.is_string() ? id.get<std::string>() : id.dump();
   }
-  out.local_step = whole_number<std::int64_t>(member(json, "local_step"));
-  out.tokens = whole_number<std::int64_t>(member(json, "tokens"));
-  out.tokens_now = whole_number<std::int64_t>(member(json, "tokens_now"));
-  out.version_lag = whole_number<std::int64_t>(member(json, "version_lag"));
-  out.pushes = whole_number<std::int64_t>(member(json, "pushes"));
-  out.bytes_pushed = whole_number<std::int64_t>(member(json, "bytes_pushed"));
-  out.bytes_received = whole_number<std::int64_t>(member(json, "bytes_received"));
-  out.participation = number_in(json, "participation");
-  out.heartbeat_age_s = number_in(json, "heartbeat_age_s");
+  YETO_TAKE_FIELDS(json, out, state, phase, slow, local_step, tokens, tokens_now, version_lag,
+                   pushes, bytes_pushed, bytes_received, participation, heartbeat_age_s);
   return out;
 }
 
@@ -74,18 +64,13 @@ Result<SyncerStatus> read_syncer_status(const std::filesystem::path& path) {
     return fail(ErrorCode::kDamaged, "the file is not a JSON object", path.string());
   }
   SyncerStatus out;
-  out.phase = text_in(json, "phase");
-  out.global_step = whole_number<std::int64_t>(member(json, "global_step"));
+  YETO_TAKE_FIELDS(json, out, phase, global_step, durable_step, total_steps, run_tokens, exit,
+                   error);
   for (const Json& fragment : member(json, "fragments")) {
     out.weight_bytes += 4 * whole_number<std::uint64_t>(member(fragment, "values")).value_or(0);
   }
-  out.durable_step = whole_number<std::int64_t>(member(json, "durable_step"));
-  out.total_steps = whole_number<std::int64_t>(member(json, "total_steps"));
-  out.run_tokens = whole_number<std::int64_t>(member(json, "run_tokens"));
   out.pid = whole_number<std::int64_t>(member(json, "pid")).value_or(0);
   out.updated_at = number_in(json, "updated_at").value_or(0);
-  out.exit = whole_number<int>(member(json, "exit"));
-  out.error = text_in(json, "error");
   out.copy_error = text_in(member(json, "checkpoint_copy"), "error");
   out.copied_step =
       whole_number<std::int64_t>(member(member(json, "checkpoint_copy"), "global_step"));
@@ -93,9 +78,8 @@ Result<SyncerStatus> read_syncer_status(const std::filesystem::path& path) {
   out.state_bytes = whole_number<std::uint64_t>(member(upload, "bytes")).value_or(0);
   out.state_upload_s = number_in(upload, "seconds");
   if (const Json& it = member(json, "gradients"); it.is_object()) {
-    out.gradients = {whole_number<std::int64_t>(member(it, "batch")), number_in(it, "stale_share"),
-                     number_in(it, "step_s"), number_in(it, "round_trip_s"),
-                     text_in(it, "limited_by")};
+    YETO_TAKE_FIELDS(it, out.gradients.emplace(), batch, stale_share, step_s, round_trip_s,
+                     limited_by);
   }
   const Json& seats = member(json, "seats");
   for (const Json& seat : seats) {

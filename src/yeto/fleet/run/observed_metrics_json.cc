@@ -6,10 +6,10 @@
 
 #include "yeto/artifact/best.h"
 #include "yeto/base/files.h"
-#include "yeto/base/json_impl.h"
 #include "yeto/fleet/run/anomalies.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/journal.h"
+#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/link_check.h"
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/version_check.h"
@@ -266,34 +266,23 @@ IslandMetrics read_last_metrics(const std::filesystem::path& path) {
   IslandMetrics out;
   bool restarted = false;
   int steps = 0;
-  std::optional<double> later;
   each_line_from_end(path, kMetricsFarBytes, [&](std::string_view line) {
     const Json json = mentions(line, "\"rl_state\"") ? Json() : try_parse_json(line);
     if (!is_step_line(json)) {
       restarted = restarted || text_in(json, "event") == "resume";
       return !restarted || steps == 0;
     }
-    const std::optional<double> ts = number_in(json, "ts");
     if (steps == 0) {
-      out.loss = number_in(json, "loss");
+      YETO_TAKE_FIELDS(json, out, loss, progress, step, global_step, step_s, state_upload_s,
+                       targets);
       out.tokens_per_s = restarted ? std::nullopt : number_in(json, "tok_s");
       out.images_per_s = restarted ? std::nullopt : number_in(json, "images_s");
-      out.progress = number_in(json, "progress");
       out.eta_s = restarted ? std::nullopt : number_in(json, "eta_s");
-      out.step = whole_number<std::int64_t>(member(json, "step"));
-      out.global_step = whole_number<std::int64_t>(member(json, "global_step"));
-      out.step_s = number_in(json, "step_s");
-      out.state_upload_s = number_in(json, "state_upload_s");
-      out.targets = whole_number<std::int64_t>(member(json, "targets"));
-      out.logged_at = ts;
+      out.logged_at = number_in(json, "ts");
     }
     // The line of an RL round has one step.
-    std::optional<double> interval = number_in(json, json.contains("rl") ? "step_s" : "interval_s");
-    if (!interval && later && ts) {
-      interval = *later - *ts;
-    }
-    out.interval_s = std::max(out.interval_s, interval);
-    later = ts;
+    out.interval_s =
+        std::max(out.interval_s, number_in(json, json.contains("rl") ? "step_s" : "interval_s"));
     return ++steps < kIntervalLines;
   });
   return out;

@@ -9,7 +9,6 @@
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/run/observed.h"
-#include "yeto/fleet/run/outline.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/run/run_record.h"
 
@@ -24,7 +23,7 @@ RunRecord a_record() {
   RunRecord record;
   record.name = "demo";
   record.run_id = "01ARZ3NDEKTSV4RRFFQ69G5FAV";
-  record.version = "0.1.0";
+  record.version = "1.0.0";
   record.created_at = 1.5;
   record.flags.set("quorum", {"2", "2", "argv"});
   record.flags.set("seed", {"0", "", "default"});
@@ -83,15 +82,12 @@ Bytes example(Rng& rng) {
 }
 
 void read_run_json(const RunPaths& paths) {
-  static_cast<void>(read_outline(paths));
   const auto record = read_run_record(paths);
   if (!record) {
     return;
   }
   static_cast<void>(core_config(*record));
   YETO_CHECK(write_run_record(paths, *record), "a record that was read");
-  const auto outline = read_outline(paths);
-  YETO_CHECK(!outline || outline->names.size() == record->islands.size(), "another outline");
   const auto again = read_run_record(paths);
   YETO_CHECK(again && run_record_json(*again) == run_record_json(*record),
              "a record that changes when it is written");

@@ -6,10 +6,10 @@
 #include "yeto/base/clock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
-#include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
 #include "yeto/base/process.h"
 #include "yeto/fleet/run/fast_paths.h"
+#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/link_check.h"
 #include "yeto/fleet/run/run_record.h"
 #include "yeto/fleet/spec/child_flags.h"
@@ -99,12 +99,7 @@ void fill_record(const Json& json, RunRecord& out) {
   programs.at("plot").get_to(out.programs.plot);
   out.programs.send = programs.value("send", out.programs.send);
   out.programs.exporter = programs.value("export", out.programs.exporter);
-  out.output = text_of(json, "output");
-  out.output =
-      Place::parse_output(out.output).value_or(Place(out.output)).text();  // It was a file:// URL.
-  if (const config::Setting* given = out.flags.find("output"); given && !out.output.empty()) {
-    out.flags.set("output", {out.output, given->given, given->origin, given->typed});
-  }
+  take_stored_output(out, text_of(json, "output"));
   if (json.contains("check") && json["check"].is_object()) {
     out.check_json = json["check"].dump();
   }
@@ -196,19 +191,13 @@ std::string run_record_json(const RunRecord& record) {
     out["store_usd_h"] = record.store_usd_h;
   }
   if (const std::optional<LinkCheck>& links = record.link_check) {
-    out["link_check"] = {{"push_bytes", links->push_bytes},
-                         {"broadcast_bytes", links->broadcast_bytes},
-                         {"round_trip_max_s", links->round_trip_max_s},
-                         {"flags", flags_json(links->flags)},
-                         {"removed_flags", links->removed_flags},
-                         {"check", check_or_null(links->check_json)},
-                         {"float_values", links->float_values},
-                         {"keeps_gradients", links->keeps_gradients}};
+    Json& stored = out["link_check"] = {{"flags", flags_json(links->flags)},
+                                        {"check", check_or_null(links->check_json)}};
+    YETO_PUT_FIELDS(stored, *links, push_bytes, broadcast_bytes, round_trip_max_s, removed_flags,
+                    float_values, keeps_gradients);
   }
   if (record.resumed > 0) {
-    out["resumed"] = record.resumed;
-    out["ended_term"] = record.ended_term;
-    out["earlier_heads_usd"] = record.earlier_heads_usd;
+    YETO_PUT_FIELDS(out, record, resumed, ended_term, earlier_heads_usd);
   }
   return json_document(out);
 }
@@ -303,21 +292,16 @@ CoreConfig core_config(const RunRecord& record) {
 Status write_state(const RunPaths& paths, const StoredState& state) {
   Json islands = Json::array();
   for (const StoredIsland& island : state.islands) {
-    Json one = {{"id", island.id}, {"state", island.state}, {"attempt", island.attempt}};
+    Json& one = islands.emplace_back();
+    YETO_PUT_FIELDS(one, island, id, state, attempt, exit, restarts, offer, failure);
     handle_into(one, island.handle);
-    one["exit"] = or_null(island.exit);
-    one["restarts"] = island.restarts;
-    one["offer"] = or_null(island.offer);
-    one["failure"] = or_null(island.failure);
     if (!island.queue.empty()) {
       one["queue"] = island.queue;
     }
-    islands.push_back(std::move(one));
   }
   Json syncer = Json::object();
   handle_into(syncer, state.syncer.handle);
-  syncer["restarts"] = state.syncer.restarts;
-  syncer["failure"] = or_null(state.syncer.failure);
+  YETO_PUT_FIELDS(syncer, state.syncer, restarts, failure);
   Json all = try_parse_json(read_text_file(paths.state_json()).value_or(""));
   if (!all.is_object()) {
     all = Json::object();
@@ -326,29 +310,16 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
                 paths.state_json().string(), "use that version");
   }
   all.update(Json{{"schema", "yeto.state/1"},
-                  {"name", state.name},
-                  {"run_id", state.run_id},
                   {"state", run_state_name(state.state)},
-                  {"phase", or_null(state.phase)},
-                  {"exit", or_null(state.exit)},
-                  {"error", or_null(state.error)},
                   {"islands", islands},
                   {"syncer", syncer},
-                  {"artifact", or_null(state.artifact)},
                   {"usd_per_h", state.usd_h},
-                  {"spent_usd", state.spent_usd},
-                  {"max_cost_usd", or_null(state.max_cost_usd)},
-                  {"stop_at_usd", or_null(state.stop_at_usd)},
-                  {"updated_at", state.updated_at},
-                  {"seq", state.seq},
-                  {"disk_shortage", or_null(state.disk_shortage)},
-                  {"stall", or_null(state.stall)},
                   {"trained_step", or_null(state.steps.trained)},
                   {"delivered_step", or_null(state.steps.delivered)},
                   {"delivered_best", state.steps.is_best},
-                  {"outcome", state.outcome ? Json(run_state_name(*state.outcome)) : Json()},
-                  {"outcome_exit", or_null(state.outcome_exit)},
-                  {"state_upload_s", or_null(state.state_upload_s)}});
+                  {"outcome", state.outcome ? Json(run_state_name(*state.outcome)) : Json()}});
+  YETO_PUT_FIELDS(all, state, name, run_id, phase, exit, error, artifact, spent_usd, max_cost_usd,
+                  stop_at_usd, updated_at, seq, disk_shortage, stall, outcome_exit, state_upload_s);
   return write_file_atomic(paths.state_json(), json_document(all));
 }
 
@@ -378,12 +349,10 @@ Result<StoredState> read_state(const RunPaths& paths) {
     out.steps.is_best = member(json, "delivered_best") == true;
     out.outcome = run_state_of(text_of(json, "outcome"));
     out.outcome_exit = int_of(json, "outcome_exit");
-    out.state_upload_s = number_in(json, "state_upload_s");
+    YETO_TAKE_FIELDS(json, out, max_cost_usd, stop_at_usd, state_upload_s);
     out.disk_shortage = text_of(json, "disk_shortage");
     out.usd_h = json.value("usd_per_h", 0.0);
     out.spent_usd = json.value("spent_usd", 0.0);
-    out.max_cost_usd = number_in(json, "max_cost_usd");
-    out.stop_at_usd = number_in(json, "stop_at_usd");
     out.updated_at = bounded(json.value("updated_at", 0.0));
     out.seq = json.value("seq", std::uint64_t{0});
   }));

@@ -10,8 +10,4 @@ namespace yeto::fleet {
 Json flags_json(const FlagValues& flags);
 FlagValues flags_from(const Json& json);  // Throws for a damaged entry.
 
-// All that run/outline.h needs of them.
-inline constexpr const char* kOutlineFlags[] = {"external-learners", "exchange", "max-cost",
-                                                "training-mode", "model-kind"};
-
 }  // namespace yeto::fleet

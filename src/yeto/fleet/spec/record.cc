@@ -44,6 +44,13 @@ std::vector<Slot> RunRecord::slurm_offers() const {
   return out;
 }
 
+void take_stored_output(RunRecord& record, const std::string& output) {
+  record.output = Place::parse_output(output).value_or(Place(output)).text();
+  if (const config::Setting* given = record.flags.find("output"); given && !output.empty()) {
+    record.flags.set("output", {record.output, given->given, given->origin, given->typed});
+  }
+}
+
 void take_exchange(RunRecord& record, ExchangeMode exchange, const std::string& codec) {
   if (merges_weights(exchange)) {
     for (const std::string& name : record.link_check->removed_flags) {

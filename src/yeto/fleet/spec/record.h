@@ -2,6 +2,7 @@
 // A resolved run, as run.json stores it. Pure.
 #pragma once
 
+#include <algorithm>
 #include <map>
 #include <optional>
 #include <string>
@@ -82,7 +83,9 @@ struct RunRecord {
   int seats_before_teacher() const { return seats() - (spec(seats() - 1).teaches() ? 1 : 0); }
   // Slots, then those for `yeto join`.
   int seats() const {
-    return static_cast<int>(std::ssize(islands) + flags.integer("external-learners"));
+    const auto external =
+        std::clamp<std::int64_t>(flags.integer("external-learners"), 0, kSlotsMax);
+    return static_cast<int>(std::ssize(islands) + external);
   }
   // Some islands are behind a node daemon: there is a relay, and all speak TLS.
   bool has_nodes() const { return !offers.empty() || flags.integer("external-learners") > 0; }
@@ -99,6 +102,8 @@ std::vector<std::vector<int>> rollout_groups(const RunRecord& record);
 
 // After a run is resolved, only these change its flags.
 
+// A file:// URL becomes its path, also in the flag.
+void take_stored_output(RunRecord& record, const std::string& output);
 // Ends the link check with what the measured links have chosen. `codec` may be empty.
 void take_exchange(RunRecord& record, ExchangeMode exchange, const std::string& codec);
 // The head node becomes another SSH host.

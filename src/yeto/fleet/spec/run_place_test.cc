@@ -3,6 +3,8 @@
 
 #include <gtest/gtest.h>
 
+#include "yeto/fleet/spec/run_spec.h"
+
 namespace yeto::fleet {
 namespace {
 
@@ -37,12 +39,32 @@ TEST(RunPlace, OnlyRentedRunsGetOtherStoresThere) {
 }
 
 TEST(RunPlace, AStoreThatTheUserNamesIsNotYetosOwn) {
-  FlagValues flags = run_with({"--output=s3://b/o", "--cache-store=s3://b/yeto-runs/run/cache2"});
+  FlagValues flags = run_with({"--output=s3://b/o", "--cache-store=s3://b/yeto-runs/run/cache"});
   use_default_store(flags, StoreKind::kCache);
   use_default_store(flags, StoreKind::kSnapshots);
   EXPECT_FALSE(has_default_store(flags, StoreKind::kCache));
   EXPECT_FALSE(has_default_store(flags, StoreKind::kRl));
   EXPECT_TRUE(has_default_store(flags, StoreKind::kSnapshots));
+}
+
+TEST(RunSpec, BothSpellingsOfAFolderGiveTheSamePlaces) {
+  for (const char* output : {"--output=/data/a", "--output=file:///data/a"}) {
+    const FlagValues flags = run_with({output, "--exchange=none"});
+    const RunSpec::Places places = run_spec_of(flags).places;
+    EXPECT_EQ(places.output, Place("/data/a"));
+    EXPECT_FALSE(places.state_goes_to_bucket);
+    EXPECT_EQ(default_control_store(flags), "");
+  }
+}
+
+TEST(RunSpec, ARecordThatLacksAFlagHasItsDefault) {
+  const RunSpec lacking = run_spec_of({});
+  const RunSpec whole = run_spec_of(run_with({}));
+  EXPECT_EQ(lacking.timeouts.recover, 1200 * kSecond);
+  EXPECT_EQ(lacking.timeouts.orphan, whole.timeouts.orphan);
+  EXPECT_EQ(lacking.saving.checkpoint_every_s, whole.saving.checkpoint_every_s);
+  EXPECT_EQ(lacking.fleet.islands_min, 1);
+  EXPECT_FALSE(lacking.limits.usd || lacking.limits.waives_cost || lacking.places.control);
 }
 
 }  // namespace

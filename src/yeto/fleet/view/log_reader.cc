@@ -10,7 +10,7 @@
 
 #include "yeto/base/clock.h"
 #include "yeto/base/json_impl.h"
-#include "yeto/fleet/run/outline.h"
+#include "yeto/fleet/run/run_record.h"
 
 namespace yeto::fleet {
 namespace {
@@ -48,7 +48,7 @@ std::string log_line_json(const LogSource& source, std::string_view line) {
 LogReader::LogReader(RunPaths paths, LogFilter filter)
     : paths_(std::move(paths)),
       filter_(std::move(filter)),
-      rollout_islands_(read_outline(paths_).value_or(RunOutline{}).rollout_islands) {}
+      islands_(read_run_record(paths_).value_or(RunRecord{}).specs) {}
 
 void LogReader::read(const Take& take) {
   if (filter_.controller) {
@@ -89,10 +89,12 @@ void LogReader::read_islands(const std::string& stream, const Take& take) {
     const auto [island, attempt, node] = numbers;
     if (filter_.island.value_or(island) == island && filter_.attempt.value_or(attempt) == attempt &&
         filter_.node.value_or(node) == node) {
-      const std::string label =
-          strf("{}{} a{}{}{}", rollout_islands_.contains(island) ? "rollout " : "",
-               island < 0 ? "head" : strf("island {}", island), attempt,
-               node > 0 ? strf(" n{}", node) : "", stream == "learner" ? "" : " " + stream);
+      const std::string label = strf(
+          "{}{} a{}{}{}",
+          islands_.contains(island) && islands_.at(island).role == IslandRole::kRollout ? "rollout "
+                                                                                        : "",
+          island < 0 ? "head" : strf("island {}", island), attempt,
+          node > 0 ? strf(" n{}", node) : "", stream == "learner" ? "" : " " + stream);
       read_file(path,
                 {label, stream, island < 0 ? std::nullopt : std::optional(island), attempt, node},
                 take);

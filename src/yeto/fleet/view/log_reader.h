@@ -6,11 +6,11 @@
 #include <functional>
 #include <map>
 #include <optional>
-#include <set>
 #include <string>
 #include <string_view>
 
 #include "yeto/fleet/run/run_paths.h"
+#include "yeto/fleet/spec/island_spec.h"
 #include "yeto/fleet/view/line_reader.h"
 
 namespace yeto::fleet {
@@ -53,7 +53,7 @@ class LogReader {
 
   RunPaths paths_;
   LogFilter filter_;
-  std::set<int> rollout_islands_;
+  std::map<int, IslandSpec> islands_;
   std::map<std::filesystem::path, File> files_;
 };
 

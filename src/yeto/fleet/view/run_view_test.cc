@@ -23,6 +23,13 @@ class RunViewTest : public ::testing::Test {
     fs::create_directories(file.parent_path());
     std::ofstream(file, std::ios::app) << text;
   }
+  // `members` are its flags and islands.
+  static void write_record(const RunPaths& paths, std::string_view members) {
+    append(paths.run_json(),
+           strf(R"({{"schema":"yeto.run/1","name":"a","run_id":"a","versions":{{}},"created_at":1,)"
+                R"("programs":{{"syncer":["s"],"learner":["l"],"finish":[],"plot":[]}},{}}})",
+                members));
+  }
   static void replace(const fs::path& file, std::string_view text) {
     ASSERT_TRUE(write_file_atomic(file, text));
   }
@@ -316,21 +323,38 @@ TEST_F(ProblemTest, AResultThatIsStillOnTheHeadIsNamed) {
   EXPECT_EQ(shown(), "DELIVERING UNKNOWN -1 result_on_head");
 }
 
+TEST_F(RunViewTest, TheStatusNamesTheAmountAtWhichTheControllerStops) {
+  write_record(run_, R"("flags":{"max-cost":{"text":"200"}},"islands":[{"slot":"local:1xcpu"}])");
+  ASSERT_TRUE(write_controller(run_, own_handle()));
+  ASSERT_TRUE(write_state(run_, {.name = "a",
+                                 .state = RunState::kRunning,
+                                 .phase = "TRAINING",
+                                 .usd_h = 10,
+                                 .spent_usd = 105,
+                                 .max_cost_usd = 200,
+                                 .stop_at_usd = 108,
+                                 .updated_at = wall_now()}));
+  const std::vector<RunProblem> problems = view_.status().problems;
+  const auto budget = std::ranges::find(problems, "budget", &RunProblem::code);
+  ASSERT_NE(budget, problems.end());
+  EXPECT_TRUE(budget->next.front().starts_with("the run stops at about $108.00"));
+}
+
 TEST_F(ProblemTest, AnIslandThatJoinedHasTheNameOfItsNewestMachine) {
-  append(
-      run_.run_json(),
-      R"({"created_at":1,"flags":{"external-learners":{"text":"1"}},"islands":[{"slot":"local:1xcpu"}]})");
+  write_record(run_,
+               R"("flags":{"external-learners":{"text":"1"}},"islands":[{"slot":"local:1xcpu"}])");
   append(run_.node_log(1, 0, 0), "2020-01-01T12:00:00.000Z node: node name: first\n");
   append(run_.node_log(1, 1, 0), "2020-01-01T12:00:00.000Z node: node name: lab pc\nmore\n");
   EXPECT_EQ(view_.status().islands.at(1).name, "lab pc");
 }
 
 constexpr std::string_view kRlRecord =
-    R"({"created_at":1,"flags":{"training-mode":{"text":"rl"}},"islands":[{"slot":"local:1xcpu"},)"
-    R"({"slot":"local:1xcpu","spec":{"role":"rollout"}}]})";
+    R"("flags":{"training-mode":{"text":"rl"}},"islands":[{"slot":"local:1xcpu"},)"
+    R"({"slot":"local:1xcpu","spec":{"role":"rollout","program":["r"],"python":"","device":"",)"
+    R"("heartbeat":"file"}}])";
 
 TEST_F(RunViewTest, AnRlRunCountsRoundsAndSaysWhoWaits) {
-  append(run_.run_json(), kRlRecord);
+  write_record(run_, kRlRecord);
   EXPECT_EQ(view_.status().rl.value_or(RlStatus{}).round, std::nullopt);
   append(
       run_.metrics(0),
@@ -392,8 +416,8 @@ TEST_F(RunViewTest, AnRlRunShowsEveryTrainerAndTheNewestScore) {
 }
 
 TEST_F(RunViewTest, TheStepOfSeveralTrainersAgreesWithTheProgress) {
-  append(run_.run_json(), R"({"created_at":1,"flags":{"training-mode":{"text":"rl"}},)"
-                          R"("islands":[{"slot":"local:1xcpu"},{"slot":"local:1xcpu"}]})");
+  write_record(run_, R"("flags":{"training-mode":{"text":"rl"}},)"
+                     R"("islands":[{"slot":"local:1xcpu"},{"slot":"local:1xcpu"}])");
   for (const int seat : {0, 1}) {
     const int round = 8 - 2 * seat;
     append(run_.metrics(seat), strf(R"({{"ts":1,"step":{},"progress":{},"rl":{{}}}})"
@@ -411,7 +435,7 @@ TEST_F(RunViewTest, TheStepOfSeveralTrainersAgreesWithTheProgress) {
 }
 
 TEST_F(RunViewTest, LogsNameRolloutIslands) {
-  append(run_.run_json(), kRlRecord);
+  write_record(run_, kRlRecord);
   append(run_.learner_log(0, 0), "trains\n");
   append(run_.learner_log(1, 0), "generates\n");
   LogReader logs = view_.logs({});

@@ -15,8 +15,8 @@
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/rent/ledger.h"
 #include "yeto/fleet/run/bucket_places.h"
+#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/observed.h"
-#include "yeto/fleet/run/outline.h"
 #include "yeto/fleet/run/problems_json.h"
 #include "yeto/fleet/spec/cost_limit.h"
 #include "yeto/fleet/view/problems.h"
@@ -95,41 +95,34 @@ std::string joined_name(const RunPaths& paths, int seat) {
   return at == head.npos ? "" : split(head.substr(at + kMark.size()), '\n').front();
 }
 
-void fill_from_record(const RunPaths& paths, RunStatus& out) {
-  const Result<RunOutline> run = read_outline(paths);
-  if (!run) {
-    out.warnings.push_back(strf("{}: {}", run.error().where, run.error().what));
-    return;
-  }
-  out.age_s = std::max(0.0, out.checked_at - run->created_at);
+void fill_from_record(const RunRecord& record, RunStatus& out) {
+  const RunSpec spec = record.run_spec();
+  out.age_s = std::max(0.0, out.checked_at - record.created_at);
   // Before the controller wrote a state, and after a `down` that found none, the slots are known
   // all the same.
-  for (int seat = 0; seat < std::ssize(run->names) + run->external_seats; ++seat) {
+  for (int seat = 0; seat < record.seats(); ++seat) {
     const auto index = static_cast<std::size_t>(seat);
-    const bool slot = index < run->names.size();
+    const bool slot = index < record.islands.size();
     if (index == out.islands.size()) {
       out.islands.emplace_back().id = seat;
       out.islands.back().state = slot ? "PLANNED" : "OPEN";
     }
-    out.islands[index].name = slot ? run->names[index] : joined_name(paths, seat);
-    out.islands[index].role = run->rollout_islands.contains(seat) ? "rollout"
-                              : seat == run->teacher_island       ? "teacher"
-                                                                  : "trainer";
+    out.islands[index].name =
+        slot ? record.islands[index].option("name") : joined_name(out.paths, seat);
+    out.islands[index].role = record.spec(seat).role_name();
   }
-  out.exchange = run->exchange;
-  out.max_cost_usd = std::max(out.max_cost_usd, run->max_cost_usd);
+  out.exchange = spec.exchange;
+  out.max_cost_usd = std::max(out.max_cost_usd, spec.limits.usd.value_or(0));
   if (out.max_cost_usd > 0 && out.stop_at_usd == 0) {  // The controller has not reported it.
     out.stop_at_usd = stop_at_usd(out.max_cost_usd, {out.usd_h.value_or(0)});
   }
-  out.counts_images = run->kind.unit == "images";
-  for (const std::string& name : split(run->kind.headline, ' ')) {
+  out.counts_images = spec.is_diffusion();
+  for (const std::string& name : split(spec.job.kind.headline, ' ')) {
     out.headline.try_emplace(name);
   }
   out.headline.erase("loss");
-  if (run->kind.unit == "rounds") {
-    out.rl = read_rl_status(paths, out.over || out.dead,
-                            static_cast<int>(run->names.size() - run->rollout_islands.size()) +
-                                run->external_seats - (run->teacher_island < 0 ? 0 : 1));
+  if (spec.is_rl()) {
+    out.rl = read_rl_status(out.paths, out.over || out.dead, record.trainer_seats());
   }
 }
 
@@ -242,35 +235,19 @@ void fill_from_metrics(const RunLook& look, RunStatus& out) {
   }
 }
 
-Json split_json(const std::optional<RlSplit>& split) {
-  if (!split) {
-    return {};
-  }
-  return {{"trainer_ranks", or_null(split->trainer_ranks)},
-          {"engines", or_null(split->engines)},
-          {"state", split->state}};
-}
-
 Json scores_json(const std::vector<RlScore>& scores) {
   Json out = Json::object();
   for (const RlScore& one : scores) {
-    out[one.name] = {
-        {"reward", or_null(one.reward)},       {"pass_at_k", or_null(one.pass_at_k)},
-        {"responses", or_null(one.responses)}, {"prompts", or_null(one.prompts)},
-        {"failed", or_null(one.failed)},       {"functions", scores_json(one.functions)}};
+    YETO_PUT_FIELDS(out[one.name], one, reward, pass_at_k, responses, prompts, failed);
+    out[one.name]["functions"] = scores_json(one.functions);
   }
   return out;
 }
 
 Json with_breakdown(const RlBreakdown& it, Json out) {
-  out["responses"] = or_null(it.responses);
-  out["failed"] = or_null(it.failed);
-  out["truncated"] = or_null(it.truncated);
-  out["dropped"] = or_null(it.dropped);
-  out["forked"] = or_null(it.forked);
+  YETO_PUT_FIELDS(out, it, responses, failed, truncated, dropped, forked, warnings);
   out["functions"] = scores_json(it.functions);
   out["sources"] = scores_json(it.sources);
-  out["warnings"] = it.warnings;
   out["reward_interval"] = it.reward_interval.empty() ? Json() : Json(it.reward_interval);
   if (it.teacher_kl) {
     out["teacher_kl"] = *it.teacher_kl;
@@ -282,43 +259,32 @@ Json evaluation_json(const std::optional<RlEvaluation>& score) {
   if (!score) {
     return {};
   }
-  return with_breakdown(score->breakdown, {{"version", or_null(score->version)},
-                                           {"reward", or_null(score->reward)},
-                                           {"pass_at_k", or_null(score->pass_at_k)},
-                                           {"k", or_null(score->k)},
-                                           {"pass_function", or_null(score->pass_function)}});
+  Json out;
+  YETO_PUT_FIELDS(out, *score, version, reward, pass_at_k, k, pass_function);
+  return with_breakdown(score->breakdown, std::move(out));
 }
 
 Json rl_json(const RlStatus& rl) {
-  Json trainers = Json::array();
-  for (const RlStatus& trainer : rl.trainers) {
-    trainers.push_back(rl_json(trainer));
+  Json out;
+  YETO_PUT_FIELDS(out, rl, round, rounds, reward, response_len, policy_lag, buffer_groups,
+                  waiting_for, ledger, repeated_rounds);
+  out["heldout_before"] = evaluation_json(rl.before);
+  out["heldout_latest"] = evaluation_json(rl.latest);
+  out["heldout_reward_best"] = or_null(rl.best_reward);
+  out["episodes"] = rl.episodes.empty() ? Json() : Json(rl.episodes);
+  if (Json& split = out["split"]; rl.split) {
+    YETO_PUT_FIELDS(split, *rl.split, trainer_ranks, engines, state);
   }
-  Json workers = Json::array();
+  out["workers"] = Json::array();
   for (const RlWorker& worker : rl.workers) {
-    workers.push_back({{"name", worker.name},
-                       {"alive", worker.alive},
-                       {"version", or_null(worker.version)},
-                       {"waiting_for", or_null(worker.waiting_for)},
-                       {"note", or_null(worker.note)}});
+    Json& one = out["workers"].emplace_back();
+    YETO_PUT_FIELDS(one, worker, name, alive, version, waiting_for, note);
   }
-  return with_breakdown(rl.breakdown,
-                        {{"round", or_null(rl.round)},
-                         {"rounds", or_null(rl.rounds)},
-                         {"reward", or_null(rl.reward)},
-                         {"response_len", or_null(rl.response_len)},
-                         {"policy_lag", or_null(rl.policy_lag)},
-                         {"buffer_groups", or_null(rl.buffer_groups)},
-                         {"heldout_before", evaluation_json(rl.before)},
-                         {"heldout_latest", evaluation_json(rl.latest)},
-                         {"heldout_reward_best", or_null(rl.best_reward)},
-                         {"split", split_json(rl.split)},
-                         {"waiting_for", or_null(rl.waiting_for)},
-                         {"ledger", rl.ledger},
-                         {"episodes", rl.episodes.empty() ? Json() : Json(rl.episodes)},
-                         {"workers", workers},
-                         {"repeated_rounds", or_null(rl.repeated_rounds)},
-                         {"trainers", trainers}});
+  out["trainers"] = Json::array();
+  for (const RlStatus& trainer : rl.trainers) {
+    out["trainers"].push_back(rl_json(trainer));
+  }
+  return with_breakdown(rl.breakdown, std::move(out));
 }
 
 Json value_json(const std::optional<Measurement>& score) {
@@ -397,23 +363,11 @@ std::string gradients_text(const GradientSteps& it) {
 Json run_json(const RunStatus& run) {
   Json islands = Json::array();
   for (const IslandStatus& island : run.islands) {
-    islands.push_back({{"id", island.id},
-                       {"state", island.state},
-                       {"name", or_null(island.name)},
-                       {"attempt", or_null(island.attempt)},
-                       {"offer", or_null(island.offer)},
-                       {"pid", or_null(island.pid)},
-                       {"version_lag", or_null(island.version_lag)},
-                       {"participation", or_null(island.participation)},
-                       {"tokens", or_null(island.tokens)},
-                       {"heartbeat_age_s", or_null(island.heartbeat_age_s)},
-                       {"slow", or_null(island.slow)},
-                       {"restarts", island.restarts},
-                       {"failure", or_null(island.failure)},
-                       {"queue", or_null(island.queue)},
-                       {"tokens_per_s", or_null(island.tokens_per_s)}});
+    Json& one = islands.emplace_back();
+    YETO_PUT_FIELDS(one, island, id, state, name, attempt, offer, pid, version_lag, participation,
+                    tokens, heartbeat_age_s, slow, restarts, failure, queue, tokens_per_s);
     if (run.rl) {
-      islands.back()["role"] = island.role;
+      one["role"] = island.role;
     }
   }
   std::vector<std::string> warnings = run.warnings;
@@ -422,33 +376,17 @@ Json run_json(const RunStatus& run) {
       warnings.push_back(problem.message);
     }
   }
-  Json out = {{"schema", "yeto.status/1"},
-              {"name", run.name},
-              {"run_id", or_null(run.run_id)},
-              {"state", run.state},
-              {"phase", or_null(run.phase)},
-              {"exit", or_null(run.exit)},
-              {"global_step", or_null(run.global_step)},
-              {"total_steps", or_null(run.total_steps)},
-              {"loss", or_null(run.loss)},
-              {"tokens_per_s", or_null(run.tokens_per_s)},
-              {"usd_per_h", or_null(run.usd_h)},
-              {"spent_usd", or_null(run.spent_usd)},
-              {"checked_at", utc_text(run.checked_at)},
-              {"age_s", or_null(run.age_s)},
-              {"islands", islands},
-              {"warnings", warnings},
-              {"progress", or_null(run.progress)},
-              {"eta_s", or_null(run.eta_s)},
-              {"error", or_null(run.error)},
-              {"artifact", or_null(run.artifact)},
-              {"trained_step", or_null(run.trained_step)},
-              {"delivered_step", or_null(run.delivered_step)},
-              {"delivered_best", run.delivered_best},
-              {"problems", problems_json<Json>(run.problems)},
-              {"last_step_age_s", or_null(run.last_step_age_s)},
-              {"heldout_loss_before", value_json(run.facts.heldout_loss.before)},
-              {"heldout_loss_latest", value_json(run.facts.heldout_loss.latest)}};
+  Json out = {{"schema", "yeto.status/1"}};
+  YETO_PUT_FIELDS(out, run, name, run_id, state, phase, exit, global_step, total_steps, loss,
+                  tokens_per_s, spent_usd, age_s, progress, eta_s, error, artifact, trained_step,
+                  delivered_step, delivered_best, last_step_age_s);
+  out["usd_per_h"] = or_null(run.usd_h);
+  out["checked_at"] = utc_text(run.checked_at);
+  out["islands"] = islands;
+  out["warnings"] = warnings;
+  out["problems"] = problems_json<Json>(run.problems);
+  out["heldout_loss_before"] = value_json(run.facts.heldout_loss.before);
+  out["heldout_loss_latest"] = value_json(run.facts.heldout_loss.latest);
   if (const RunFacts& facts = run.facts; !facts.metrics.empty() || !facts.heldout_before.empty()) {
     out["metrics"] = facts.metrics;
     out["recent_metrics"] = facts.recent_metrics;
@@ -468,12 +406,9 @@ Json run_json(const RunStatus& run) {
   if (run.counts_images) {
     out["images_per_s"] = or_null(run.images_per_s);
   }
-  if (const std::optional<GradientSteps>& it = run.gradients) {
-    out["gradients"] = {{"batch", or_null(it->batch)},
-                        {"stale_share", or_null(it->stale_share)},
-                        {"step_s", or_null(it->step_s)},
-                        {"round_trip_s", or_null(it->round_trip_s)},
-                        {"limited_by", or_null(it->limited_by)}};
+  if (run.gradients) {
+    YETO_PUT_FIELDS(out["gradients"], *run.gradients, batch, stale_share, step_s, round_trip_s,
+                    limited_by);
   }
   if (run.rl) {
     out["rl"] = rl_json(*run.rl);
@@ -496,13 +431,18 @@ RunStatus status_of(const RunLook& look) {
   out.over = look.is_over();
   out.paths = paths;
   fill_from_state(look, out);
-  fill_from_record(paths, out);
+  const Result<RunRecord> record = read_run_record(paths);
+  if (record) {
+    fill_from_record(*record, out);
+  } else {
+    out.warnings.push_back(strf("{}: {}", record.error().where, record.error().what));
+  }
   std::optional<SyncerStatus> syncer;
   if (Result<SyncerStatus> read = read_syncer_status(paths.status_json())) {
     syncer = std::move(*read);
   }
   fill_from_syncer(syncer, out);
-  if (syncer && !syncer->copy_error.empty() && look.record && bucket_places_of(*look.record)) {
+  if (syncer && !syncer->copy_error.empty() && record && bucket_places_of(*record)) {
     out.checkpoint_step = syncer->copied_step;  // The syncer's own folder has no values.
   }
   forget_old_news(look, syncer, out);
