@@ -328,6 +328,28 @@ def test_a_controller_on_this_machine_downloads_and_signs_the_result(lab, bucket
 
 
 @slow
+def test_a_checkpoint_that_only_the_run_folder_has_is_exported_and_resumed(lab, bucket):
+    here = "--controller=local --syncer-region=local --syncer-public-addr=198.51.100.1:29400"
+    lab.shell("hub", "ip addr add 198.51.100.1/32 dev lo")
+    run = launch(lab, "--epochs=100000", "--checkpoint-every=1", *here.split(), "--output=job")
+    run.until(lambda: checkpoint_step(run) > 0, "a checkpoint")
+    succeed(lab, "stop-run", "job")
+    reached = expect_end(bucket, run, "STOPPED")["delivered_step"]
+    record = run.json("run.json")  # As if the user had emptied the bucket of a stored run.
+    record["flags"]["checkpoint-copy"] = {"text": "s3://runs/copy", "origin": "argv"}
+    (run.folder / "run.json").write_text(json.dumps(record))
+
+    succeed(lab, "export", "job", "--out=last")
+    assert (lab.folder / "last" / WEIGHTS).read_bytes() == (run.output / WEIGHTS).read_bytes()
+    succeed(lab, "launch", "--resume-run=job", "--offline", "-y")
+    run.until(lambda: checkpoint_step(run) > reached, "a newer checkpoint")
+    succeed(lab, "stop-run", "job")
+    expect_end(bucket, run, "STOPPED")
+    log = succeed(lab, "logs", "job", "--island=0", "--tail=9999")
+    assert "resuming from the bucket" in log and "starts anew" not in log
+
+
+@slow
 def test_a_result_that_could_not_be_signed_is_exported_from_the_bucket(lab, bucket):
     here = "--controller=local --syncer-region=local --syncer-public-addr=198.51.100.1:29400"
     lab.shell("hub", "ip addr add 198.51.100.1/32 dev lo")

@@ -139,9 +139,14 @@ Status locate_version(exporting::ExportOptions& options) {
   }
   if (bucket_places_of(*record)) {
     const std::int64_t snapshot_step = store::newest_snapshot_step(cuts_folder(paths, 0));
-    options.checkpoint = snapshot_step > 0 && snapshot_step > newest_checkpoint_step(paths, *record)
-                             ? paths.root.string()  // The bucket has failed since.
-                             : record->run_spec().places.checkpoint_copy.text();
+    const std::int64_t step = newest_checkpoint_step(paths, *record);
+    const CheckpointManifest here = local_checkpoint(paths).value_or(std::nullopt);
+    const bool has_values = here && sync::checkpoint::bucket_files_of(*here).empty() && step > 0 &&
+                            std::cmp_equal(here->state.global_step, step);
+    if (!has_values &&
+        snapshot_step <= step) {  // A newer snapshot is from an outage of the bucket.
+      options.checkpoint = record->run_spec().places.checkpoint_copy.text();
+    }
   } else if (seats_with_cuts(*record) > 0 || record->has_head()) {
     YETO_ASSIGN(NewestWeights newest, newest_weights(paths, *record));
     options.checkpoint = std::move(newest.checkpoint);
