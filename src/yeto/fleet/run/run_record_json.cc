@@ -292,8 +292,8 @@ CoreConfig core_config(const RunRecord& record) {
 Status write_state(const RunPaths& paths, const StoredState& state) {
   Json islands = Json::array();
   for (const StoredIsland& island : state.islands) {
-    Json& one = islands.emplace_back();
-    YETO_PUT_FIELDS(one, island, id, state, attempt, exit, restarts, offer, failure);
+    Json& one = islands.emplace_back(Json{{"id", island.id}, {"state", island.state}});
+    YETO_PUT_FIELDS(one, island, attempt, exit, restarts, offer, failure);
     handle_into(one, island.handle);
     if (!island.queue.empty()) {
       one["queue"] = island.queue;
@@ -310,6 +310,8 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
                 paths.state_json().string(), "use that version");
   }
   all.update(Json{{"schema", "yeto.state/1"},
+                  {"name", state.name},
+                  {"run_id", state.run_id},
                   {"state", run_state_name(state.state)},
                   {"islands", islands},
                   {"syncer", syncer},
@@ -318,8 +320,8 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
                   {"delivered_step", or_null(state.steps.delivered)},
                   {"delivered_best", state.steps.is_best},
                   {"outcome", state.outcome ? Json(run_state_name(*state.outcome)) : Json()}});
-  YETO_PUT_FIELDS(all, state, name, run_id, phase, exit, error, artifact, spent_usd, max_cost_usd,
-                  stop_at_usd, updated_at, seq, disk_shortage, stall, outcome_exit, state_upload_s);
+  YETO_PUT_FIELDS(all, state, phase, exit, error, artifact, spent_usd, max_cost_usd, stop_at_usd,
+                  updated_at, seq, disk_shortage, stall, outcome_exit, state_upload_s);
   return write_file_atomic(paths.state_json(), json_document(all));
 }
 

@@ -15,11 +15,11 @@ namespace {
 // A record may lack a flag, which then has its default.
 double number_or_default(const FlagValues& flags, FlagName name) {
   static const FlagValues defaults = config::parse_line(config::kLaunch, {}).values;
-  return std::clamp(flags.number(name, defaults.number(name)), 0.0, 2e9);  // Nanos hold that.
+  return std::clamp(flags.number(name, defaults.number(name)), 0.0, 4e9);  // Nanos hold two such.
 }
 
 int count_of(const FlagValues& flags, FlagName name) {
-  return static_cast<int>(number_or_default(flags, name));
+  return static_cast<int>(std::min(number_or_default(flags, name), 1e9));
 }
 
 RunSpec::Job job_spec(const FlagValues& flags) {
