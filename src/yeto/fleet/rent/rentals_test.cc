@@ -390,7 +390,7 @@ TEST(Rentals, K8LimitsEndARunWithItsResultBeforeTheyAreReached) {
 
 // A launch accepts a limit above least_to_train_usd(), and the status shows Rentals::stop_at_usd().
 TEST(Rentals, ARunStopsAtTheAmountThatItReportsAndTrainsWithAnAcceptedLimit) {
-  constexpr double kStartS = 120;
+  constexpr double kStartS = 180;  // These machines boot in two minutes, and load for 30 s.
   Rng rng(1);
   for (int job = 0; job < 1000; ++job) {
     FleetWorld w(1 + job % 3);
