@@ -8,6 +8,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
+#include "yeto/codec/codec.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/peft_experts.h"
 #include "yeto/config/shared_rules.h"
@@ -30,22 +31,20 @@ namespace yeto::fleet {
 namespace {
 
 constexpr double kMega = 1e6;
-constexpr double kLargeValues = 64e6;  // from here on values travel in bf16
 
 std::optional<double> number(const FlagValues& flags, FlagName name, double unit = 1) {
   return flags.has(name) ? std::optional(flags.number(name) * unit) : std::nullopt;
 }
 
-double bytes_on_wire(const FlagValues& flags, FlagName name, double values) {
+double bytes_on_wire(const FlagValues& flags, FlagName flag, double values) {
   const bool exact = config::is_rl(flags) && !flags.given("wire-dtype");
-  std::string codec = flags.text(name, exact ? "f32" : flags.text("wire-dtype"));
-  if (codec == "auto" && config::exchanges_gradients(flags)) {
-    codec = sends_float_gradients_here(flags) ? "f32" : "q4";
+  std::string name = flags.text(flag, exact ? "f32" : flags.text("wire-dtype"));
+  if (name == "auto" && config::exchanges_gradients(flags)) {
+    name = sends_float_gradients_here(flags) ? "f32" : "q4";
+  } else if (name == "auto") {
+    name = codec::codec_name(codec::default_codec(static_cast<std::uint64_t>(values)));
   }
-  if (codec == "q2" || codec == "q4") {
-    return codec == "q2" ? kQ2Bytes : kQ4Bytes;
-  }
-  return codec == "bf16" || (codec == "auto" && values >= kLargeValues) ? 2 : 4;
+  return name == "q2" ? kQ2Bytes : name == "q4" ? kQ4Bytes : name == "bf16" ? 2 : 4;
 }
 
 TrainShape train_shape(const FlagValues& flags) {
