@@ -4,6 +4,7 @@
 
 #include <functional>
 #include <initializer_list>
+#include <map>
 #include <string>
 #include <vector>
 
@@ -34,6 +35,8 @@ struct Context {
   std::function<bool()> interrupted = [] { return false; };
   std::function<void(double)> sleep = sleep_seconds;
   Provider* provider = nullptr;  // If set, it takes the place of the real clouds and hosts.
+  // If set, the reports of the learner's check by its command line, so that none runs twice.
+  std::map<std::vector<std::string>, std::string>* check_reports = nullptr;
 
   Provider& provider_or(Provider& real) const { return provider != nullptr ? *provider : real; }
   // Says the text and asks for confirmation, unless --yes has given it.

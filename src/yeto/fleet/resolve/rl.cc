@@ -87,8 +87,11 @@ void choose_response_length(Draft& run) {
   if (is_agent ? tokens < flags.integer("rollout-max-response-len") : !thinks || tokens < wanted) {
     return;
   }
-  run.set("rollout-max-response-len", std::to_string(tokens));
-  run.set("seq-len", std::to_string(flags.integer("rollout-max-prompt-len") + tokens));
+  // The command that a plan prints leaves both to the launch.
+  const char* const origin = run.facts.only_plans ? "default" : "rule";
+  flags.set("rollout-max-response-len", {std::to_string(tokens), "", origin});
+  flags.set("seq-len",
+            {std::to_string(flags.integer("rollout-max-prompt-len") + tokens), "", origin});
   run.notes.push_back(
       strf("--rollout-max-response-len {}: {}{}", tokens,
            is_agent ? "an episode has several turns" : "the model reasons before it answers",

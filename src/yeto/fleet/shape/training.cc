@@ -41,8 +41,9 @@ std::optional<double> planned_rate(const ShapeAnswer& answer, const Exchange& ex
   if (merges_weights(exchange.mode)) {  // The launch chooses it by the number of islands.
     return std::nullopt;
   }
+  const Exchange& checked = answer.request.job.exchange;
   const bool was_checked =
-      answer.data.learning_rate && exchange.batch == answer.request.job.exchange.batch;
+      answer.data.learning_rate && exchange.batch == checked.batch && !merges_weights(checked.mode);
   if (was_checked || !batch_examples) {
     return answer.data.learning_rate;
   }

@@ -240,6 +240,9 @@ Outcome<std::string> check_group(const RunRecord& record, const CheckedIslands& 
   if (!folder_flag.empty()) {
     argv.push_back(folder_flag);
   }
+  if (context.check_reports != nullptr && context.check_reports->contains(argv)) {
+    return context.check_reports->at(argv);
+  }
   std::string pending;
   const Result<Captured> ran = run_captured(argv, [&](std::string_view piece) {
     pending += piece;
@@ -252,6 +255,9 @@ Outcome<std::string> check_group(const RunRecord& record, const CheckedIslands& 
   });
   YETO_ASSIGN(std::string report, printed_report(ran, argv.front()));
   YETO_TRY(refuse_local_islands(record, group, try_parse_json(report)));
+  if (context.check_reports != nullptr) {
+    context.check_reports->emplace(argv, report);
+  }
   return report;
 }
 

@@ -9,7 +9,9 @@ namespace yeto::fleet::ops {
 
 class Gatherer {
  public:
-  Gatherer(const FlagValues& given, const Context& context) : given_(given), context_(context) {}
+  Gatherer(const FlagValues& given, const Context& context) : given_(given), context_(context) {
+    context_.check_reports = &check_reports_;
+  }
 
   // Gives `launch` what follows from the facts so far. Its notes stay those of the gathering.
   Checked resolve(Stage until);
@@ -30,7 +32,8 @@ class Gatherer {
   void gather_for_link_check();
 
   const FlagValues& given_;
-  const Context& context_;
+  Context context_;
+  std::map<std::vector<std::string>, std::string> check_reports_;
   Notes decisions_;
 };
 

@@ -91,6 +91,12 @@ TEST_F(LaunchTest, ABatchThatWasGivenPerDeviceIsRecordedInExamples) {
   EXPECT_TRUE(flags.given("inner-lr"));
 }
 
+TEST_F(LaunchTest, TheCheckThatSizesARentedFleetAlsoServesTheRun) {
+  put("check.sh", R"(echo run >> "$YETO_HOME/checks"; echo '{"steps": 400}')");
+  prepared("--gpu aws:1xh100 --model llama31-8b --offline");
+  EXPECT_EQ(read_text_file(home_ / "checks").value(), "run\n");
+}
+
 TEST_F(LaunchTest, FewRoundsAreReportedAsTooShortToLearn) {
   EXPECT_TRUE(has(launched_text(prepared("--gpu local:1xcpu --total-steps 4")), "about 12 optim"));
   EXPECT_FALSE(has(launched_text(prepared("--gpu local:1xcpu --total-steps 40")), "too short"));
