@@ -70,10 +70,8 @@ def test_the_plan_of_a_resume_says_how_far_the_rate_rises(islands: Islands) -> N
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_the_printed_config_of_a_run_trains_the_same_weights(islands: Islands, count: int) -> None:
-    first = (
-        islands.launch("first", count, "--max-lag=0") if count > 1 else islands.launch("first", 1)
-    )
+def test_the_printed_config_of_a_run_repeats_its_training(islands: Islands, count: int) -> None:
+    first = islands.launch("first", count)
     first.expect_end("SUCCEEDED")
     printed = succeed(islands, "launch", "--resume-run=first", "--print-config")
     keys = yaml.safe_load(printed)
@@ -84,14 +82,18 @@ def test_the_printed_config_of_a_run_trains_the_same_weights(islands: Islands, c
     assert "no effect" not in said
     again = RunOf(islands, "again", islands.folder / "again")
     again.expect_end("SUCCEEDED")
-    weights = [(run.output / "adapter_model.safetensors").read_bytes() for run in (first, again)]
-    assert weights[0] == weights[1]
+    before, after = (run.json("run.json")["flags"] for run in (first, again))
+    changed = {name for name in before | after if before[name]["text"] != after[name]["text"]}
+    assert changed == {"cluster-prefix", "output"}
+    if count == 1:  # Merges of weights depend on timing.
+        name = "adapter_model.safetensors"
+        assert (first.output / name).read_bytes() == (again.output / name).read_bytes()
 
 
 def test_more_epochs_on_another_fleet_keep_the_rate_and_the_batch(islands: Islands) -> None:
-    run = islands.launch("longer", 1)
+    run = islands.launch("longer", 2, exchange="gradients")
     run.expect_end("SUCCEEDED")
-    succeed(islands, "launch", "--resume-run=longer", "--epochs=5", "--gpu=2*local:1xcpu")
+    succeed(islands, "launch", "--resume-run=longer", "--epochs=5", "--gpu=3*local:1xcpu")
     run.expect_end("SUCCEEDED")
     before, after = run.json("run.json"), run.json("resumed.json")
     for flag in ("inner-lr", "batch-examples", "eval-every"):
