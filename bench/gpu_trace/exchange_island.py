@@ -88,7 +88,7 @@ def gradient_exchange(trainer: Any, options: Options, syncer: Syncer) -> tuple[f
     boundary.wait_ready()
 
     def await_quota() -> Any:
-        while not (report := boundary.await_quota())["samples_wanted"]:
+        while not (report := boundary.await_quota()).samples_wanted:
             pass
         return report
 
@@ -102,7 +102,7 @@ def gradient_exchange(trainer: Any, options: Options, syncer: Syncer) -> tuple[f
             boundary.step(part.work.tokens, None, len(part.positions), part.work.weight)
             report = await_quota()
         waiting += counts["seconds"]
-    assert report["versions"] == [len(steps)]
+    assert report.versions == [len(steps)]
     print(f"- a step: {training / len(steps):.4f} s, its exchange: {waiting / len(steps):.4f} s")
     session_seconds = len(boundary.state()) / timeline.HOST_COPY_BYTES_PER_S
     boundary.close()
@@ -170,7 +170,7 @@ def weight_exchange(trainer: Any, options: Options, syncer: Syncer) -> tuple[flo
             timeline.default_stream.synchronize()
             timeline.host().work(step_seconds)
             time.sleep(PACING_SECONDS)  # The real syncer paces its rounds by real time.
-            rounds += len(boundary.step(1)["applied"])
+            rounds += len(boundary.step(1).applied)
             steps += 1
     waiting = counts["seconds"] - steps * step_seconds
     print(f"- a step: {step_seconds:.3f} s, the wait for a round: {waiting / rounds:.3f} s")

@@ -25,24 +25,24 @@ def main() -> None:
         fragments=task.fragments,
     )
     ready = boundary.wait_ready(60.0)
-    tell("ready", joined_late=ready["joined_late"])
+    tell("ready", joined_late=ready.joined_late)
     before, merges, report = socket_bytes(), 0, {}
     for step in range(1, task.steps + 1):
         learner.step()
         report = boundary.step(learner.tokens)
         tell("step", step=step)
-        merges += len(report["applied"])
+        merges += len(report.applied)
         if step == task.warmup:
             before, merges = socket_bytes(), 0
-        if report["draining"]:
+        if report.draining:
             break
     sent, received = moved(before)
     tell("moved", sent=sent, received=received, merges=merges)
     if more["finalize"] == "1":
         boundary.finalize("limit", 60.0)
-        tell("final", loss=learner.held_out_loss(), dropped=report["dropped"])
+        tell("final", loss=learner.held_out_loss(), dropped=report.dropped)
     else:
-        tell("final", loss=None, dropped=report["dropped"])
+        tell("final", loss=None, dropped=report.dropped)
         boundary.leave("done")
     boundary.close()
 

@@ -78,9 +78,9 @@ def test_an_untrained_stop_token_is_reported_until_it_is_named():
     assert text.endswith("⟦A<|eot_id|>⟧") and not result.notes
 
 
-def test_tools_are_refused_by_a_template_without_them():
+def test_a_template_without_tools_gets_a_format_for_them():
     _, result = encode(chat(TALKS["tool round"], TOOLS), chat_template="chatml")
-    assert "chatml cannot render tools" in result.dropped[1]
+    assert result.samples and "call-format" in dict(result.notes)
 
 
 @pytest.mark.parametrize(

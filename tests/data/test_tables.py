@@ -54,7 +54,7 @@ def read(tmp_path):
             rest = line.lstrip("0123456789")
             if rest[0] == "{":
                 result.by_line[int(line.removesuffix(rest))] = json.loads(rest)
-            elif rest[0] in "?+":
+            elif rest[0] == "?":
                 result.dropped[int(line.removesuffix(rest))] = rest
             elif rest[0] == "~" and rest != line:
                 number, (note, brace, row) = int(line.removesuffix(rest)), rest.partition("{")
@@ -163,8 +163,6 @@ def test_rows_may_all_end_with_a_separator(read):
         ("one, two,three", "the row has 3 cells, but the header has 2: `one, two,three`"),
         ("one, two,", "the row has 3 cells"),
         ("alone", "the row has 1 cell, but"),
-        ('q,"never closed', "a quote is not closed"),
-        ('"Hi" she said,a', "text follows it"),
         ("prompt,completion", "repeats the header"),
     ],
 )
@@ -175,23 +173,6 @@ def test_a_bad_row_is_named_and_the_others_are_read(read, line, cause, after):
     assert list(result.by_line) == [*range(2, 7), *range(8, 8 + after.count("\n"))]
 
 
-def test_the_lines_of_a_broken_cell_do_not_become_rows(read):
-    result = read(f'prompt,completion\nq,"one\ntwo\nthree, four\nfive "5" end"\n{GOOD}')
-    assert "lines 2 to 5" in result.dropped[2]
-    assert list(result.by_line) == list(range(6, 11))
-
-
-def test_quotes_are_text_in_a_tsv_file_that_was_written_without_quoting(read):
-    cells = [['"Hello" she said', '5" disk'], ['"open', "a"], ['"Hi"', 'close"'], ["b", "c"]]
-    content = "prompt\tcompletion\n" + "".join("\t".join(row) + "\n" for row in cells)
-    assert [list(row.values()) for row in read(content, "rows.tsv").rows] == cells
-
-
-def test_a_late_quote_in_such_a_file_is_text_too(read):
-    content = "prompt\tcompletion\n" + "a\tb\n" * tables.SAMPLE_LINES + '"Hi" she said\tc\n'
-    assert read(content, "rows.tsv").rows[-1] == {"prompt": '"Hi" she said', "completion": "c"}
-
-
 def test_bytes_of_another_encoding_are_passed_on(read):
     assert read("text\nCafé\n".encode("cp1252")).rows == [{"text": "Caf\udce9"}]
 
@@ -199,10 +180,18 @@ def test_bytes_of_another_encoding_are_passed_on(read):
 @pytest.mark.parametrize(
     "cell", ["x" * (3 << 20), "a line of prose\n" * 200_000], ids=["one", "many"]
 )
-def test_a_row_above_the_limit_is_skipped_to_its_end(read, cell):
-    result = read(saved([["a", "b"], ["q", cell], ["c", "d"]]))
-    assert result.dropped == {3: "+"}
-    assert list(result.by_line) == [2, 4 + cell.count("\n")]
+def test_a_row_above_the_limit_is_refused_with_its_line(read, cell):
+    with pytest.raises(YetoError, match="rows.csv:3: the row is larger than --max-row-bytes"):
+        read(saved([["a", "b"], ["q", cell], ["c", "d"]]))
+
+
+@pytest.mark.parametrize("line", ['q,"never closed', '"Hi" she said,a', 'q,"one\ntwo "2" end"'])
+@pytest.mark.parametrize(("name", "separator"), [("rows.csv", ","), ("rows.tsv", "\t")])
+@pytest.mark.parametrize("after", [GOOD, GOOD + 'q,"a b"\n' + GOOD, ""])
+def test_a_wrong_quote_is_refused_with_its_line(read, line, name, separator, after):
+    with pytest.raises(YetoError, match=f"{name}:7: a quote is not closed") as caught:
+        read(f"prompt,completion\n{GOOD}{line}\n{after}".replace(",", separator), name)
+    assert 'written as ""' in caught.value.hint
 
 
 @pytest.mark.slow(reason="reads a large file")
@@ -218,11 +207,6 @@ def test_memory_depends_on_the_row_and_not_on_the_file(tmp_path):
     finally:
         tracemalloc.stop()
     assert peak < 20 * row_bytes
-
-
-def test_an_open_quote_does_not_swallow_a_large_file(read):
-    result = read('prompt,completion\nq,"open\n' + f"q,{'a' * 1000}\n" * 3000)
-    assert list(result.dropped) == [2] and len(result.rows) == 3000
 
 
 def test_each_line_of_a_text_file_is_a_row(read):

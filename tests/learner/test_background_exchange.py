@@ -161,8 +161,8 @@ def test_every_step_is_merged_exactly_once(start_syncer, size, is_sliced, codec)
         delays = delay_background_work(model)
         boundary = join(flags, model, ranks)
         applied = 0
-        while not (report := model.step(boundary))["draining"]:
-            applied += len(report["applied"])
+        while not (report := model.step(boundary)).draining:
+            applied += len(report.applied)
             if not is_sliced:
                 assert len(set(ranks.gather(flat(model.tensors).numpy().tobytes()))) == 1
             if model.steps % 7 == 0 and codec == "f32":
@@ -198,7 +198,7 @@ def test_weights_that_are_not_finite_are_reset(start_syncer):
         delay_background_work(model)
         boundary = join(flags, model, ranks)
         model.tensors[1].detach()[0, 0] = np.nan
-        while not model.step(boundary)["resets"]:
+        while not model.step(boundary).resets:
             pass
         assert flat(model.tensors).isfinite().all()
 
@@ -212,7 +212,7 @@ def test_lockstep_never_works_in_the_background(start_syncer):
         model = CountingModel(ranks, is_sliced=True)
         delays = delay_background_work(model)
         boundary = join(flags, model, ranks)
-        assert [len(model.step(boundary)["applied"]) for _ in range(5)] == [1] * 5
+        assert [len(model.step(boundary).applied) for _ in range(5)] == [1] * 5
         assert not delays
 
     assert on_ranks(2, train) == [0, 0]

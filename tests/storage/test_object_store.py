@@ -36,7 +36,7 @@ boundary.set_phase("train")
 draining = False
 while not draining:
     values -= 0.01
-    draining = boundary.step(5)["draining"]
+    draining = boundary.step(5).draining
 boundary.finalize("drain", 20.0)
 print(values.tobytes().hex())
 """

@@ -96,7 +96,7 @@ def test_torch_tensors_are_taken(make: Any) -> None:
 def test_views_with_axes_of_one_element_are_contiguous(make: Any) -> None:
     every_other_row = np.zeros((2, 3), np.float32)[::2]
     boundary = make(tensors=[every_other_row, np.zeros((2, 1, 1), np.float32).T])
-    assert boundary.step(1)["versions"] == [0, 0]
+    assert boundary.step(1).versions == [0, 0]
     boundary.close()
     two_rows = np.zeros((4, 3), np.float32)[::2]
     assert "not C-contiguous" in str(refusal(make, tensors=[two_rows], names=["a"]))
@@ -163,11 +163,11 @@ def test_waiting_without_a_syncer_ends(make: Any) -> None:
 def test_steps_without_a_syncer_do_not_wait(make: Any) -> None:
     boundary = make()
     report = boundary.step(7)
-    assert report["connected"] is False
-    assert report["draining"] is False
-    assert report["applied"] == []
-    assert report["pushed"] == []
-    assert report["versions"] == [0, 0]
+    assert report.connected is False
+    assert report.draining is False
+    assert report.applied == []
+    assert report.pushed == []
+    assert report.versions == [0, 0]
     boundary.close()
     with pytest.raises(_core.BoundaryError) as caught:
         boundary.step(7)

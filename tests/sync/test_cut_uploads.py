@@ -119,7 +119,7 @@ def test_a_cut_upload_leaves_its_weights_and_the_older_whole_state(pair, cut):
 
     pair.store(5)
     pair.check_state(5)
-    assert pair.island.finalize("limit", WAIT_S)["global_step"] == 9
+    assert pair.island.finalize("limit", WAIT_S).global_step == 9
     assert np.array_equal(pair.weights, state_of(9)[0])
     assert pair.syncer.wait() == 0
     assert pair.check_weights(9)["cut_upload"]["state_step"] == 5
@@ -148,7 +148,7 @@ def test_a_fleet_continues_from_the_whole_state(pair):
     island = connect(
         pair.syncer.folder, 0, pair.weights, recipe=recipe(), take_gradient=lambda out: None
     )
-    assert island.wait_ready(WAIT_S)["global_step"] == 1
+    assert island.wait_ready(WAIT_S).global_step == 1
     island.close()
     assert np.array_equal(pair.weights, state_of(1)[0])
 
@@ -162,9 +162,9 @@ def test_the_weights_of_the_last_step_are_not_trained_again(pair):
     until(pair.island.draining, "the order to stop")
     pair.link.allow(PART / 2)
     pair.send(2)
-    assert pair.island.finalize("drain", WAIT_S)["global_step"] == LAST_STEP
+    assert pair.island.finalize("drain", WAIT_S).global_step == LAST_STEP
     assert np.array_equal(pair.weights, state_of(LAST_STEP)[0])
-    assert pair.island.poll()["run_tokens"] == 10 * LAST_STEP
+    assert pair.island.poll().run_tokens == 10 * LAST_STEP
 
 
 def test_an_upload_ends_although_no_connection_carries_half_of_its_weights(pair):

@@ -116,11 +116,11 @@ def test_a_lone_islands_state_survives_a_restart_of_either_end(syncer):
     syncer.start(**NONE, checkpoint_every="9999")
     island = lone_island(syncer)
     assert island.take_state() is None
-    assert island.step(480)["state_wanted"]
+    assert island.step(480).state_wanted
     values = send(island, 1)
     assert island.await_state(WAIT_S)
     report = island.step(480)
-    assert (report["global_step"], report["run_tokens"], report["state_wanted"]) == (2, 960, False)
+    assert (report.global_step, report.run_tokens, report.state_wanted) == (2, 960, False)
     shown = {"global_step": 2, "run_tokens": 960, "durable_step": 1, "total_steps": 84}
     until(lambda: shown.items() <= syncer.json("status.json").items(), "the island's progress")
     with pytest.raises(_core.BoundaryError, match="island 0 trains this run alone"):
@@ -136,13 +136,13 @@ def test_a_lone_islands_state_survives_a_restart_of_either_end(syncer):
     kill(syncer.process)
     island.step(480)
     syncer.start("--resume", **NONE, checkpoint_every="9999")
-    until(lambda: island.poll()["state_wanted"], "the restarted syncer's request")
+    until(lambda: island.poll().state_wanted, "the restarted syncer's request")
     assert syncer.finish().returncode == 0
     until(island.draining, "the end of the run")
     for step in range(2, 6):  # Each replaces an upload that is under way.
         values = send(island, step)
-    assert island.finalize("drain", WAIT_S)["global_step"] == 5
-    assert island.poll()["bytes_received"] == values.nbytes, "the final weights are not downloaded"
+    assert island.finalize("drain", WAIT_S).global_step == 5
+    assert island.poll().bytes_received == values.nbytes, "the final weights are not downloaded"
     assert syncer.wait() == 0
     manifest, tensors = checkpoint(syncer)
     assert manifest["final"]
@@ -164,7 +164,7 @@ def test_a_stop_waits_for_the_last_state_of_an_island_that_was_silent(syncer):
     island = lone_island(syncer)
     island.set_progress(2, 960)
     send(island, 2)
-    assert island.finalize("drain", WAIT_S)["global_step"] == 2
+    assert island.finalize("drain", WAIT_S).global_step == 2
 
 
 def test_a_run_moves_from_one_island_to_three_to_two_and_back(syncer):
@@ -203,7 +203,7 @@ def test_the_higher_step_wins_and_weights_alone_cannot_move_to_a_fleet(syncer):
     values = send(island, 5, parts=1)
     assert island.await_state(WAIT_S)
     send(island, 4, parts=1)
-    assert island.finalize("limit", WAIT_S)["global_step"] == 5
+    assert island.finalize("limit", WAIT_S).global_step == 5
     assert np.array_equal(weights, values[0])
     assert syncer.wait() == 0
     assert "resume it on one island" in syncer.refused("--resume", exchange="gradients")[1]

@@ -47,7 +47,7 @@ draining = False
 while not draining:
     time.sleep(0.004)  # stands for the time a step takes; nothing waits for it
     values -= numpy.float32(0.05) * (values - goal)
-    draining = boundary.step(32)["draining"]
+    draining = boundary.step(32).draining
 boundary.finalize("drain", 30.0)
 print(hashlib.sha256(values.tobytes()).hexdigest())
 """

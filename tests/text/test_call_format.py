@@ -4,15 +4,22 @@
 import json
 
 import pytest
-from shared.data.encoders import ALL, chat, decoded, encoder, one, text_tokenizer, turns
+from shared.data.encoders import (
+    ALL,
+    chat,
+    decoded,
+    encoder,
+    one,
+    text_tokenizer,
+    turns,
+    without_call_format,
+)
 from shared.models.chat_fixtures import make_tokenizer, talk
 
 from yeto._core import data
 from yeto.text._call_format import inner_template
-from yeto.text.choice import Templates
 from yeto.text.sample import Encoder, TextOptions
 from yeto.text.selftest import TALKS, TOOLS
-from yeto.text.template import TemplateOptions
 
 WITHOUT_CALLS = ["chatml", "chatml-tag", "gemma", "llama3", "qwen3", "smollm2", "strict"]
 
@@ -57,13 +64,6 @@ def as_clients_send(message):
         for c in message["tool_calls"]
     ]
     return message | {"content": message["content"] or None, "tool_calls": made}
-
-
-def without_call_format(shape):
-    made = encoder(shape)
-    made = Encoder(made.tokenizer, made.options)
-    made.templates = Templates(made.tokenizer, TemplateOptions())
-    return made
 
 
 def test_calls_stand_within_the_turn_markers_of_the_template():

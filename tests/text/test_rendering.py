@@ -137,21 +137,12 @@ OMISSIONS = [
     (CHATML, chat([*talk("q"), says("5", reasoning_content="5")]), "reasoning of assistant"),
     (CHATML, chat([*talk("q"), says("a", reasoning_content="r"), *talk("b", "c")]), "message 2"),
     (NO_SYSTEM, chat(talk("Hi", "Hi", system="Hi")), "the text of system message 1"),
-    (CHATML, chat(talk("q", "a"), TOOLS), "the tool list"),
     (chatml("{{ m.content }}" + CALLS), chat(CALLING, TOOLS[1:]), "the tool list"),
-    (
-        "{% for t in tools or [] %}{{ t.function.name }}{% endfor %}" + CHATML,
-        chat(talk("q", "a"), TOOLS),
-        "part of the tool list",
-    ),
     (
         FIRST_CALL.replace("arguments | tojson", "arguments.items() | list | first | tojson"),
         chat([*talk("Sky?"), says("", tool_calls=[call(day="Monday", place="river")])]),
         "part of the arguments",
     ),
-    (FIRST_CALL, chat(TWICE), "the tool call of assistant message 2"),
-    (CHATML, chat([CALLING[0], {**CALLING[1], "train": False}, *RESULT[2:]]), "the tool call"),
-    (FIRST_CALL.replace("in messages", "in messages if m.role != 'tool'"), chat(RESULT), "of tool"),
     (chatml("{{ m.content[:12] }}"), chat(talk("A question that is cut", "a")), "part of the text"),
     (CHATML, chat([{**talk("q")[0], "name": "Ann"}, says("a")]), "the name of user message 1"),
     (CHATML, {**chat(talk("q", "a")), "template_args": {"documents": ["d"]}}, "argument documents"),
@@ -168,13 +159,41 @@ def test_what_a_template_leaves_out_is_noted_for_that_row_only(source, row, name
         assert not whole.notes
 
 
+REPAIRS = [
+    (CHATML, chat(talk("q", "a"), TOOLS), "call-format"),
+    (
+        "{% for t in tools or [] %}{{ t.function.name }}{% endfor %}" + CHATML,
+        chat(talk("q", "a"), TOOLS),
+        "call-format",
+    ),
+    (FIRST_CALL, chat(TWICE), "turn-rewrite"),
+    (CHATML, chat([CALLING[0], {**CALLING[1], "train": False}, *RESULT[2:]]), "call-format"),
+    (
+        FIRST_CALL.replace("in messages", "in messages if m.role != 'tool'"),
+        chat(RESULT),
+        "call-format",
+    ),
+]
+
+
+@pytest.mark.parametrize("source, row, rule", REPAIRS)
+def test_tools_that_a_template_would_leave_out_are_rendered_another_way(source, row, rule):
+    (result,) = with_template(source).encode([row])
+    assert list(dict(result.notes)) == [rule] and result.samples
+
+
+def notes_of(result):
+    """The tiny tokenizers join the line breaks at the end of some generation prompts."""
+    return [note for note in result.notes if note[0] != "prompt-boundary"]
+
+
 @pytest.mark.parametrize("shape", ["qwen", "glm", "llama", "mistral"])
 def test_text_that_a_template_strips_or_escapes_is_not_missing(shape):
     messages = json.loads(json.dumps(TALKS["null content"]))
     messages[0]["content"] = "  How far?\n"
     messages[2]["content"] = '{"miles": 2,\n"via": "Orléans"}'
     messages[2]["name"] = "distance"
-    assert not single(encoder(shape), chat(messages, TOOLS))[0].notes
+    assert not notes_of(single(encoder(shape), chat(messages, TOOLS))[0])
 
 
 def test_hidden_earlier_reasoning_has_a_rule_of_its_own():
@@ -237,7 +256,7 @@ def test_template_arguments_of_a_row_replace_those_of_the_flag():
     ):
         result, sample = single(made, {**chat(messages), "template_args": arguments})
         assert sample.ids == reference(tokenizer, messages, **{"effort": "low", **arguments})
-        assert turns(made, sample) == ["a<|im_end|>"] and not result.notes
+        assert turns(made, sample) == ["a<|im_end|>"] and not notes_of(result)
         assert result.differing == ("enable_thinking" not in arguments)
 
 
@@ -254,7 +273,7 @@ def test_spelled_special_tokens_stay_text(shape):
     _, harmless = single(made, chat(talk("x", "x", "q", "a")))
     assert [i for i in sample.ids if i in special] == [i for i in harmless.ids if i in special]
     assert decoded(made, sample.ids).count(text) == 2 and text in turns(made, sample)[0]
-    ((rule, said),) = result.notes
+    ((rule, said),) = notes_of(result)
     assert rule == "special-token" and "--allow-special-tokens" in said
 
 

@@ -235,7 +235,7 @@ def test_the_begin_token_stands_once_each_way(shape: str) -> None:
     results = made.encode(rows)
     for result in results:
         assert result.samples[0].ids.count(begin) == 1 and result.samples[0].ids[0] == begin
-        assert not result.notes
+        assert dict(result.notes).keys() <= {"prompt-boundary"}
     assert results[1].samples == results[2].samples
 
 

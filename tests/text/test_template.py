@@ -9,7 +9,17 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from shared.data.encoders import ALL, chat, decoded, encoder, one, run, text_tokenizer, turns
+from shared.data.encoders import (
+    ALL,
+    chat,
+    decoded,
+    encoder,
+    one,
+    run,
+    text_tokenizer,
+    turns,
+    without_call_format,
+)
 from shared.models.chat_fixtures import CHATML, METHODS, QWEN3, make_tokenizer, talk
 
 from yeto.errors import YetoError
@@ -214,6 +224,7 @@ def test_arguments_written_one_by_one_are_no_reason_for_the_exact_way(
 ) -> None:
     made = Encoder(text_tokenizer(shape), TextOptions())
     assert made.template is not None
+    one(made, TALKS["tool round"])  # The first call has the template probed.
     monkeypatch.setattr(made.template, "locate_exactly", None)
     call = {"name": "sky", "arguments": {"day": "<arg_key>day", "hour": 5}}
     messages = [*talk("q"), {"role": "assistant", "content": "", "tool_calls": [call]}]
@@ -282,7 +293,8 @@ def test_a_row_that_the_template_refuses_is_dropped() -> None:
 
 
 def test_a_row_whose_answers_are_not_found_is_dropped() -> None:
-    (result,) = run(encoder("smollm2"), TALKS["null content"])  # this template writes no calls
+    made = without_call_format("smollm2")
+    (result,) = run(made, TALKS["null content"])  # this template writes no calls
     assert result.dropped is not None and result.dropped[0] == "mask"
     assert "does not render the call to distance" in result.dropped[1]
 

@@ -6,8 +6,10 @@ from typing import Any
 
 from shared.models.chat_fixtures import TEMPLATES, make_tokenizer
 from shared.models.template_shapes import SHAPES
+from yeto.text.choice import Templates
 from yeto.text.sample import Encoder, Result, Sample, TextOptions
 from yeto.text.selftest import TOOLS
+from yeto.text.template import TemplateOptions
 from yeto.text.tokenizer import TextTokenizer, adopt
 
 ALL = sorted(TEMPLATES)
@@ -52,3 +54,10 @@ def turns(made: Encoder, sample: Sample) -> list[str]:
     for span in sample.spans:
         out.setdefault(span.message, []).extend(sample.ids[span.begin : span.end])
     return [decoded(made, ids) for ids in out.values()]
+
+
+def without_call_format(shape):
+    """An encoder that keeps the model's own template for rows with tools."""
+    made = Encoder(text_tokenizer(shape), TextOptions())
+    made.templates = Templates(made.tokenizer, TemplateOptions())
+    return made

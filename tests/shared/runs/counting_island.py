@@ -53,10 +53,10 @@ def train(folder, seat, **changes):
 
     boundary = connect(folder, seat, weights, recipe=recipe(**changes), take_gradient=take_gradient)
     boundary.wait_ready()
-    while not (report := boundary.await_quota())["draining"]:
-        if not report["samples_wanted"]:
+    while not (report := boundary.await_quota()).draining:
+        if not report.samples_wanted:
             continue
-        rows = boundary.request_rows(ROWS, report["samples_wanted"])
+        rows = boundary.request_rows(ROWS, report.samples_wanted)
         _, first, count, _ = rows
         if count:
             gradient[first : first + count] += 1
