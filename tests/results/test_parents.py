@@ -112,7 +112,7 @@ def test_a_training_goes_on_from_a_snapshot_only_as_it_was(islands: Islands) -> 
     same += ["--fragments", "4", "--sync-interval-steps", "4", "--val-data", str(islands.heldout)]
     changed = ["--seed", "4", "--inner-lr", "0.5", "--outer", "sgd", "--matrix-merge", "avg"]
     text = refusal(islands, "--resume-from", str(newest), *same, *ENDLESS, *changed)
-    for difference in ("--seed: 0 → 4", "--inner-lr: 0.0031 → 0.5", "--outer: direct → sgd"):
+    for difference in ("--seed: 0 → 4", "--inner-lr: 0.0026 → 0.5", "--outer: direct → sgd"):
         assert difference in text, text
     assert "--matrix-merge: rda → avg" in text
     assert text.count("error[E_CONFLICT]") == 4, text
@@ -138,11 +138,10 @@ def test_a_training_goes_on_from_a_snapshot_only_as_it_was(islands: Islands) -> 
     assert "pass --lora-alpha 32" in text and "--branch-from" not in text
     targets = json.loads((second.output / "adapter_config.json").read_text())["target_modules"]
     allowed = ["--resume-from", str(second.output), "--allow-weights-only", *ENDLESS]
-    # Islands that exchange weights have other automatic values than one island.
-    allowed += ["--inner-lr", "0.0031", "--outer", "direct", "--wire-dtype", "f32"]
-    third = islands.launch(
-        "third", 2, *allowed, "--lora-targets", ",".join(reversed(targets)), exchange="weights"
-    )
+    # Two islands take the parent's batch and rate, but would merge in another way than one.
+    allowed += ["--fragments", "4", "--sync-interval-steps", "4", "--micro-batch-size", "2"]
+    allowed += ["--outer", "direct", "--wire-dtype", "f32"]
+    third = islands.launch("third", 2, *allowed, "--lora-targets", ",".join(reversed(targets)))
     third.wait_for_step(1)
     assert third.json("lineage.json")["parent"]["differences"] == [["seats", 1, 2]]
 

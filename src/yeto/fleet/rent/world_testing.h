@@ -44,8 +44,7 @@ class FleetWorld {
         flights_.push_back(flight);
         continue;
       }
-      const Answer answer =
-          cloud.serve(flight.call, flight.call.machine.slot.cloud == "aws" ? 10 : 12, now);
+      const Answer answer = cloud.serve(flight.call, price_of(flight.call.machine.slot), now);
       if (flight.life == lives) {
         rentals->answer(flight.call, answer);
       }
@@ -102,6 +101,9 @@ class FleetWorld {
   CoreConfig core_config;
   RentConfig config;
   FakeCloud cloud;
+  std::function<double(const Slot&)> price_of = [](const Slot& slot) {
+    return slot.cloud == "aws" ? 10 : 12;
+  };
   double slow_calls = 0;
   std::int64_t steps_wanted = 300;  // of all islands; each makes one in a kStep
   std::optional<int> setup_exit;    // of every learner, before it joins

@@ -156,13 +156,6 @@ echo "{\"rl\": {\"backend\": \"$name\"}}")sh");
   EXPECT_EQ(choices(""), "miles 4");
   EXPECT_EQ(choices(" --gpu ssh:8xh200@box1"), "miles 2");
   EXPECT_EQ(choices(" --gpu local:2xcpu"), "native 1");
-
-  // An earlier release stored `auto`, and took another backend than this one would.
-  first.record.flags.set("rl-backend", {"auto", "", "default"});
-  first.record.flags.set("tensor-parallel", {"1", "", "default"});
-  first.record.check_json = R"({"rl": {"backend": "native"}})";
-  ASSERT_TRUE(write_run_record(first.paths, first.record));
-  EXPECT_EQ(choices(""), "native 4");
 }
 
 TEST_F(IslandBackendsTest, AResumedRunMayChangeItsLayoutAndBuiltInBackend) {

@@ -22,7 +22,8 @@ class RandomJobsTest : public OpsTest {
   double any_usd() { return std::round(3 * std::pow(1000, rng_.uniform())); }
 
   std::string any_job() {
-    std::string out = "--offline --tokens 900M --gpu ";
+    std::string out =
+        strf("--offline --data {}/rows.jsonl --tokens 900M --gpu ", home_.path().string());
     out += any_of(
         "aws:1xh100|aws:8xh100|2*aws:8xa100|gcp:8xh100|aws:4xl40s,nebius:8xh100|verda:1xh100");
     out += any_of(
@@ -54,6 +55,10 @@ class RandomJobsTest : public OpsTest {
     world.config = rent_config(record);
     world.config.began = world.now;
     world.config.earlier_heads_usd = spent_usd;
+    world.price_of = [&](const Slot& slot) {  // A job has one kind of island on each cloud.
+      const bool is_first = record.offers.at(0).front().slot.cloud == slot.cloud;
+      return record.offers.at(is_first ? 0 : record.seats() - 1).front().usd_h;
+    };
     world.steps_wanted = 1'000'000;
     world.until([&] {
       return (world.steps > 0 && world.state(record.seats() - 1) == world.state(0)) || world.over();
