@@ -9,7 +9,7 @@ import pytest
 from safetensors.numpy import load_file
 from shared.combinations import VARIANT
 from shared.releases import stored_files
-from shared.runs.islands import islands  # noqa: F401
+from shared.runs.islands import RunOf, islands  # noqa: F401
 
 NOTICE = "continues under today's rules"
 BETA2 = 0.999
@@ -69,7 +69,7 @@ class StoredRun:
                 np.testing.assert_allclose(new[f"{key}_sq"], expected, rtol=1e-3, atol=1e-20)
             elif key.endswith("/step"):
                 assert new[key] == old[key] + 1
-        old = load_file(self.original / "artifacts/adapter_model.safetensors")
+        old = load_file(self.original / "islands/0/adapter/adapter_model.safetensors")
         new = load_file(after / "params-0.safetensors")
         assert old.keys() == new.keys()
         trained = [name for name in old if ".lora_B." in name]
@@ -96,7 +96,7 @@ def test_a_learner_without_launch_resumes_a_snapshot(islands, name):  # noqa: F8
     run = StoredRun(islands, name)
     flags = {
         "experts": "--seq-len=64 --base-quantization=nf4",
-        "renamed": "--seq-len=64",
+        "renamed": "--seq-len=256",
         "unet": "--model-kind=diffusion --resolution=16 --lora-targets=attention",
     }[name].split()
     flags += ["--lora-r=2", f"--resume-from={run.snapshot()}", "--out-dir=alone"]
@@ -107,7 +107,7 @@ def test_a_learner_without_launch_resumes_a_snapshot(islands, name):  # noqa: F8
 @pytest.mark.parametrize("name", variants("topics", "experts"))
 def test_a_new_launch_resumes_a_snapshot(islands, name):  # noqa: F811
     run = StoredRun(islands, name)
-    flags = ["--seq-len=64", "--lora-r=2", "--epochs=2", "--log-every=1", "--exchange=weights"]
+    flags = ["--seq-len=64", "--lora-r=2", "--epochs=2", "--log-every=1"]
     flags += ["--base-quantization=nf4"] * (name == "experts")
     source = f"--resume-from={max(run.folder.glob('islands/0/snapshots/step-*'))}"
     run.yeto(
@@ -142,9 +142,14 @@ def test_a_corrected_run_continues_at_the_same_share_of_its_data(islands, name):
     assert (stored["trainable_rows"], check["trainable_rows"]) == (then, now)
     steps = [run.new_steps(seat) for seat in range(len(tokens))]
     trained = sum(one[-1]["tokens"] for one in steps if one) - sum(tokens)
-    assert trained / (epochs * check["tokens"]) == pytest.approx(1 - share, abs=0.03)
+    remaining, trained = 1 - share, trained / (epochs * check["tokens"])
+    if name == "splits":  # Its islands repeat the rows of pushes that came too late.
+        rows = json.loads((run.original / "syncer/MANIFEST.json").read_text())["data"]["settled"]
+        remaining = 1 - sum(one["count"] for one in rows) / (epochs * then)
+        trained = len(RunOf(islands, name, None).positions("complete")) / (epochs * now)
+    assert trained == pytest.approx(remaining, abs=0.01)
     assert steps[0][0]["step"] == run.last["step"] + 1
-    assert steps[0][0]["lr"] == pytest.approx(run.last["lr"], rel=0.05)
+    assert steps[0][0]["progress"] == pytest.approx(share, abs=0.02)
 
 
 @pytest.mark.parametrize("name", variants("sketches", "mixture"))
@@ -169,7 +174,7 @@ def test_other_tokens_are_refused_if_a_file_has_changed(islands, name, file):  #
 @pytest.mark.parametrize("name", ["splits", "topics"])
 def test_verify_knows_the_folder_that_a_result_was_trained_on(islands, name):  # noqa: F811
     run = StoredRun(islands, name)
-    line = "verify", run.folder / "artifacts", f"--data={run.places['data']}", "-o", "json"
+    line = "verify", run.folder / "islands/0/adapter", f"--data={run.places['data']}", "-o", "json"
     links = json.loads(run.yeto(*line))["links"]
     assert [one["verdict"] for one in links if one["link"] == "data"][0] == "ok"
 
@@ -177,7 +182,7 @@ def test_verify_knows_the_folder_that_a_result_was_trained_on(islands, name):  #
 def test_a_merge_into_the_nf4_base_leaves_experts_that_were_not_quantized(islands):  # noqa: F811
     run = StoredRun(islands, "experts")
     base = f"--base={run.places['model']}"
-    run.yeto("merge", run.folder / "artifacts", base, "--nf4-base", "--out=merged")
+    run.yeto("merge", run.folder / "islands/0/adapter", base, "--nf4-base", "--out=merged")
     new = load_file(islands.folder / "merged/model.safetensors")
     old = load_file(run.frozen / "merged/experts.safetensors")
     assert old.keys() == new.keys()

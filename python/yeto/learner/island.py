@@ -55,6 +55,7 @@ from yeto.learner.versions.duties import VersionDuties
 from yeto.learner.versions.publish import describe_trained, publish_trained
 from yeto.learner.versions.saved import SavedVersions
 from yeto.migrate.batches import upgrade_cursor
+from yeto.migrate.kept import extra_tokens
 
 _EXCHANGES: dict[ExchangeMode, type[IslandExchange]] = {
     ExchangeMode.WEIGHTS: WeightExchange,
@@ -228,7 +229,8 @@ class Island:
         feed = data.feed(share, leases)
         self._exchange.catch_up(ready, feed)
         if state.cursor is not None and leases is None:
-            trained = state.counts.tokens / data.training.epoch.example_tokens
+            tokens = state.counts.tokens + extra_tokens(options.upgraded) / options.seats
+            trained = tokens / data.training.epoch.example_tokens
             feed.restore(cursor := upgrade_cursor(state.cursor, feed.cursor(), trained))
             if cursor != state.cursor:
                 log.info("the snapshot had other steps; continuing at the same share of the data")

@@ -101,8 +101,8 @@ std::vector<FlagText> kept_flags(std::string_view recipe_json) {
   if (!member(recipe, "tuning").is_string()) {  // Another trainer made it.
     return {};
   }
-  // A snapshot names the adapted layers, and only a UNet has these.
-  const bool is_unet = text_in(recipe, "targets").find(".attentions.") != std::string::npos;
+  // A snapshot names the adapted layers. Only in a UNet did "attention" include these.
+  const bool is_unet = text_in(recipe, "targets").find("ff.net.") != std::string::npos;
   return kept_flags(flags_of_recipe(recipe), is_unet ? "StableDiffusionXLPipeline" : "");
 }
 
@@ -142,6 +142,9 @@ std::vector<std::string> uncompared_fields(std::string_view recipe_json) {
   const Json recipe = try_parse_json(recipe_json);
   // Only values that the user had given were recorded for these.
   std::vector<std::string> out = {"batch_examples", "lora_expert_r", "resolution"};
+  if (recipe_version(flags_of_recipe(recipe)) < 4) {
+    out.emplace_back("exchange");  // A single island exchanged weights.
+  }
   for (const FlagText& kept : kept_flags(recipe_json)) {
     out.push_back(config::find_flag(config::kLaunch, kept.name)->field());
   }

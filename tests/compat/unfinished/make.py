@@ -23,8 +23,8 @@ TEXT = "--val-data heldout.jsonl --seq-len 64"
 MEDIA = "--model-kind diffusion --data discs --resolution 16 --epochs 40"
 # The commit, the step after which the run is stopped, and its flags.
 RUNS = {
-    "renamed": ("cdee151", 30, f"{ONE} --model qwen --data many.jsonl {TEXT} --epochs 2"),
-    "towers": ("cdee151", 30, f"{ONE} --model gemma --data many.jsonl {TEXT} --epochs 2"),
+    "renamed": ("cdee151", 30, f"{ONE} --model qwen --data many.jsonl --val-data heldout.jsonl --seq-len 256 --epochs 2"),
+    "towers": ("cdee151", 30, f"{ONE} --model gemma --data many.jsonl --val-data heldout.jsonl --seq-len 256 --epochs 2"),
     "experts": ("f520d8c", 60, f"{ONE} --model moe --data many.jsonl {TEXT} --base-quantization nf4"),
     "splits": ("f520d8c", 120, f"{TWO} --model model --data splits {TEXT}"),
     "unet": ("f520d8c", 100, f"{ONE} --model unet {MEDIA} --lora-targets attention"),
@@ -37,7 +37,7 @@ RUNS = {
 }
 CONTINUED = "mixture", "sketches"
 KEPT = "qwen gemma unet discs splits topics many.jsonl long.jsonl heldout.jsonl json runs merged"
-LEFT_OUT = "security", "__pycache__", "loss.html", "loss.png", "logs", "best", "comfyui"
+LEFT_OUT = "security", "__pycache__", "artifacts", "logs", "best", "comfyui"
 
 
 def write_rows(path, rows):
@@ -136,11 +136,11 @@ def make_run(name):
 def pack():
     def choose(member):
         path = Path(member.name)
-        if member.issym() or path.name in LEFT_OUT or path.match("islands/*/adapter"):
+        if member.issym() or path.name in LEFT_OUT or path.match("islands/1/adapter"):
             return None
         if path.name == "metrics.jsonl" or path.name == "syncer.jsonl":
             return None  # They are most of the bytes, and no resume needs them.
-        return member.replace(uname="", gname="")
+        return member
 
     for folder in Path("runs").glob("*.*"):
         Path(f"json/{folder.stem}-last.json").write_text(json.dumps(steps_of(folder)[-1]))

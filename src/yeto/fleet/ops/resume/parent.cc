@@ -202,6 +202,7 @@ void leave_out_upgraded(Launch& launch, Facts& facts, lineage::Recipe& now) {
   auto& stored = begin.parent.recipe.fields;
   const double tokens = number_of(told_by(begin.parent, "run_tokens").value_or("")).value_or(0);
   std::vector<std::string> fields = migrate::uncompared_fields(artifact::recipe_json(stored));
+  launch.check = *facts.check;
   if (begin.run && upgrade_to_check(*begin.run, launch, 0, tokens)) {
     facts.start->parent.recipe.fields["upgraded"].text =
         Json(begin.run->flags.list("upgraded")).dump();
