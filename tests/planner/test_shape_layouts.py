@@ -12,7 +12,7 @@ from shared.clouds.rented_fleet import cloud
 from shared.runs.lab import lab
 from shared.runs.shape_fixtures import answer, dry_run, model, printed_launch, shape
 
-from yeto.backends.megatron.layout import check_model, check_sizes
+from yeto.backends.megatron.layout import check_model
 from yeto.errors import YetoError
 from yeto.learner.options import parse
 
@@ -81,7 +81,8 @@ def test_the_backend_accepts_the_planned_layouts(moe):
         line = ["--model=m", "--data=d", "--out-dir=o", "--island-backend=megatron", *sizes]
         ranks = island["nodes"] * island["gpus_per_node"]
         assert island["memory"]["fits"]
-        check_sizes(parse([*line, f"--ranks={ranks}"]), QWEN3_235B, {})
+        options = parse([*line, f"--ranks={ranks}", "--device=cuda"])
+        check_model(options, SimpleNamespace(config=QWEN3_235B, code=None))
 
 
 DEEPSEEK = {"model_type": "deepseek_v3", "n_group": 8, "topk_group": 4}
