@@ -378,13 +378,17 @@ Json run_json(const RunStatus& run) {
   }
   Json out = {{"schema", "yeto.status/1"}};
   YETO_PUT_FIELDS(out, run, name, run_id, state, phase, exit, global_step, total_steps, loss,
-                  tokens_per_s, spent_usd, age_s, progress, eta_s, error, artifact, trained_step,
-                  delivered_step, delivered_best, last_step_age_s);
+                  tokens_per_s);
   out["usd_per_h"] = or_null(run.usd_h);
+  out["spent_usd"] = or_null(run.spent_usd);
   out["checked_at"] = utc_text(run.checked_at);
+  out["age_s"] = or_null(run.age_s);
   out["islands"] = islands;
   out["warnings"] = warnings;
+  YETO_PUT_FIELDS(out, run, progress, eta_s, error, artifact, trained_step, delivered_step,
+                  delivered_best);
   out["problems"] = problems_json<Json>(run.problems);
+  out["last_step_age_s"] = or_null(run.last_step_age_s);
   out["heldout_loss_before"] = value_json(run.facts.heldout_loss.before);
   out["heldout_loss_latest"] = value_json(run.facts.heldout_loss.latest);
   if (const RunFacts& facts = run.facts; !facts.metrics.empty() || !facts.heldout_before.empty()) {
