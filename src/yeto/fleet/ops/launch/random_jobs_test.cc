@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Shape, launch, resume and status agree with the controller, for random rented jobs.
 #include "yeto/base/rng.h"
+#include "yeto/base/sanitizers_testing.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/ops/launch/gather.h"
 #include "yeto/fleet/ops/launch/job_size.h"
@@ -72,7 +73,8 @@ class RandomJobsTest : public OpsTest {
 
 TEST_F(RandomJobsTest, EveryCommandGivesTheControllersStoppingAmount) {
   std::map<std::string, int> seen;
-  for (int job = 0; job < 1000 && !HasFailure(); ++job) {
+  const int jobs = search_size(1000);
+  for (int job = 0; job < jobs && !HasFailure(); ++job) {
     const std::string words = any_job();
     SCOPED_TRACE(words);
     const ShapeAnswer plan = shape_of(words + " --output /data/out");
@@ -107,7 +109,7 @@ TEST_F(RandomJobsTest, EveryCommandGivesTheControllersStoppingAmount) {
     seen[resumed ? "accepted resumes" : "refused resumes"] += 1;
   }
   for (const char* outcome : {"refused launches", "accepted resumes", "refused resumes"}) {
-    EXPECT_GE(seen[outcome], 50) << outcome;
+    EXPECT_GE(seen[outcome], jobs / 20) << outcome;
   }
 }
 
