@@ -25,7 +25,6 @@ void bind_model(nb::module_& parent) {
   const std::pair<const char*, double ModelShape::*> counts[] = {
       {"layers", &ModelShape::layers},
       {"hidden", &ModelShape::hidden},
-      {"stated_hidden", &ModelShape::stated_hidden},
       {"heads", &ModelShape::heads},
       {"kv_heads", &ModelShape::kv_heads},
       {"head_dim", &ModelShape::head_dim},

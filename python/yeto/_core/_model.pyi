@@ -7,7 +7,6 @@ class ModelShape:
     type: str
     layers: int
     hidden: int
-    stated_hidden: int
     heads: int
     kv_heads: int
     head_dim: int

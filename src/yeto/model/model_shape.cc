@@ -162,7 +162,6 @@ double attention_interval(const Json& kinds) {
 void add_stated(const Json& file, const Json& text, ModelShape& model) {
   model.type = text_in(file, "model_type");
   model.saved_by = text_in(file, "transformers_version");
-  model.stated_hidden = number(text, "hidden_size");
   const double positions = number(text, "max_position_embeddings");
   model.positions = positions >= 1 && positions < 0x1p31 ? positions : 0;
   model.extended_positions = std::min(0x1p31, extended_positions(text, model.positions));
@@ -258,7 +257,6 @@ ModelShape read_denoiser_shape(std::string_view sizes_json) {
           .linears = {{hidden, hidden, true, 4}, {hidden, 4 * hidden}, {4 * hidden, hidden}},
           .parameters = size("parameters"),
           .active = size("active"),
-          .stated_hidden = hidden,
           .sample_tokens = size("tokens"),
           .block_linear = size("block_linear"),
           .adapter_width = size("adapter_width"),

@@ -99,7 +99,6 @@ struct ModelShape {
   double parameters = 0;   // all of them, a tied head once
   double active = 0;       // those that one token passes
   // These are 0 unless config.json itself states them.
-  double stated_hidden = 0;
   double positions = 0;
   double extended_positions = 0;  // With YaRN or dynamic RoPE scaling.
   // Only of a diffusion model, whose blocks differ from each other.
