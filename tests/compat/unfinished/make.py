@@ -23,8 +23,8 @@ TEXT = "--val-data heldout.jsonl --seq-len 64"
 MEDIA = "--model-kind diffusion --data discs --resolution 16 --epochs 40"
 # The commit, the step after which the run is stopped, and its flags.
 RUNS = {
-    "renamed": ("cdee151", 30, f"{ONE} --model qwen --data many.jsonl --val-data heldout.jsonl --seq-len 256 --epochs 2"),
-    "towers": ("cdee151", 30, f"{ONE} --model gemma --data many.jsonl --val-data heldout.jsonl --seq-len 256 --epochs 2"),
+    "renamed": ("70a68d29", 30, f"{ONE} --model qwen --data many.jsonl --val-data heldout.jsonl --seq-len 256 --epochs 2 --recipe-version 1"),
+    "towers": ("70a68d29", 30, f"{ONE} --model gemma --data many.jsonl --val-data heldout.jsonl --seq-len 256 --epochs 2 --recipe-version 1"),
     "experts": ("f520d8c", 60, f"{ONE} --model moe --data many.jsonl {TEXT} --base-quantization nf4"),
     "splits": ("f520d8c", 120, f"{TWO} --model model --data splits {TEXT}"),
     "unet": ("f520d8c", 100, f"{ONE} --model unet {MEDIA} --lora-targets attention"),
