@@ -70,6 +70,8 @@ class StoredRun:
             elif key.endswith("/step"):
                 assert new[key] == old[key] + 1
         old = load_file(self.original / "islands/0/adapter/adapter_model.safetensors")
+        if self.name == "renamed":  # Only its results have the names of the published class.
+            old = {name.replace("language_model.", ""): one for name, one in old.items()}
         new = load_file(after / "params-0.safetensors")
         assert old.keys() == new.keys()
         trained = [name for name in old if ".lora_B." in name]

@@ -15,6 +15,7 @@ class OptionValues:
     base_tokenizer: bool
     repaired_digest: list[str] | None
     allow_weights_only: bool
+    upgraded: list[str] | None
     epoch_rows: int | None
     seq_len: int
     overlong: Literal["drop", "parts", "left", "right", "turns", "split", "error"]
@@ -24,6 +25,7 @@ class OptionValues:
     tuning: Literal["lora", "full"]
     base_quantization: Literal["none", "nf4"]
     nf4_double: bool
+    nf4_experts: Literal["on", "off"] | None
     lora_r: int
     lora_alpha: float
     lora_dropout: float

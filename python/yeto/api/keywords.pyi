@@ -25,6 +25,8 @@ class LaunchFlags(TypedDict, total=False):
     base_tokenizer: bool | None
     repaired_digest: Text | Sequence[Text] | Mapping[str, Any] | None
     allow_weights_only: bool | None
+    recipe_version: Literal["1", "2", "3", "4", "5"] | None
+    upgraded: Text | Sequence[Text] | Mapping[str, Any] | None
     adapter_sha256: Text | None
     adapter_signer: Text | None
     data: Text | Iterable[Any] | None
@@ -56,7 +58,6 @@ class LaunchFlags(TypedDict, total=False):
     template_arg: Text | Sequence[Text] | Mapping[str, Any] | None
     allow_special_tokens: bool | None
     assistant_mask_mode: Literal["auto", "native", "spans"] | None
-    recipe_version: Literal["1", "2", "3", "4", "5"] | None
     seq_len: int | None
     max_length: int | None
     overlong: Literal["drop", "parts", "left", "right", "turns", "split", "error"] | None
@@ -78,6 +79,7 @@ class LaunchFlags(TypedDict, total=False):
     base_quantization: Literal["none", "nf4"] | None
     load_in_4bit: bool | None
     nf4_double: Literal["on", "off"] | bool | None
+    nf4_experts: Literal["on", "off"] | bool | None
     lora_r: int | None
     lora_rank: int | None
     network_dim: int | None
