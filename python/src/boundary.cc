@@ -567,12 +567,6 @@ nb::tuple row_tuple(const sync::RowRange& range) {
   return nb::make_tuple(range.epoch, range.first, range.count, range.stride);
 }
 
-// Rows by data leases. Python keeps the boundary alive.
-struct PyLeasedRows {
-  PyBoundary* boundary;
-  std::uint64_t rows;
-};
-
 nb::object to_python(const sync::FinalReport& report) {
   return report_type("FinalReport")(report.global_step, report.versions, report.live,
                                     report.lowest);
@@ -707,39 +701,6 @@ void bind_local_optimizer(nb::module_& module, nb::class_<PyBoundary>& boundary)
       nb::arg("recipe"), nb::arg("step"), nb::arg("tokens"), nb::arg("samples_done"));
 }
 
-void bind_rows(nb::module_& module) {
-  nb::class_<sync::StaticSplit>(module, "StaticSplit")
-      .def(
-          "__init__",
-          [](sync::StaticSplit* self, std::uint64_t rows, std::uint32_t seat, std::uint32_t seats,
-             std::uint64_t epochs, std::uint64_t done) {
-            new (self) sync::StaticSplit(
-                value_or_raise(sync::StaticSplit::make(rows, seat, seats, epochs, done)));
-          },
-          nb::arg("rows"), nb::arg("seat"), nb::arg("seats"), nb::arg("epochs") = 0,
-          nb::arg("done") = 0)
-      .def(
-          "next",
-          [](sync::StaticSplit& self, std::uint64_t most) {
-            return row_tuple(value_or_raise(self.next(most)));
-          },
-          nb::arg("most"));
-  nb::class_<PyLeasedRows>(module, "LeasedRows")
-      .def(
-          "__init__",
-          [](PyLeasedRows* self, PyBoundary& boundary, std::uint64_t rows) {
-            new (self) PyLeasedRows{&boundary, rows};
-          },
-          nb::arg("boundary"), nb::arg("rows"), nb::keep_alive<1, 2>())
-      .def(
-          "next",
-          [](PyLeasedRows& self, std::uint64_t most) {
-            return row_tuple(self.boundary->run(
-                [&](Boundary& b) { return sync::LeasedRows(&b, self.rows).next(most); }));
-          },
-          nb::arg("most"));
-}
-
 }  // namespace
 
 void bind_boundary(nb::module_& module) {
@@ -865,7 +826,6 @@ void bind_boundary(nb::module_& module) {
         return sync::rate_share(schedule_of(curve), progress);
       },
       nb::arg("curve"), nb::arg("progress"));
-  bind_rows(module);
   bind_slices(module);
 }
 

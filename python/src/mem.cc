@@ -70,7 +70,6 @@ void bind_savings(nb::module_& module) {
       .def_rw("tiled", &fleet::Savings::tiled)
       .def_rw("offloaded_layers", &fleet::Savings::offloaded_layers);
   module.def("with_fewest_savings", &fleet::with_fewest_savings);
-  module.def("offloaded_bytes", &fleet::offloaded_bytes);
   module.def("tile_tokens", &fleet::tile_tokens);
 }
 

@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 from contextlib import nullcontext
-from dataclasses import astuple
+from dataclasses import astuple, replace
 from functools import partial
 from pathlib import Path
 
@@ -31,7 +31,7 @@ from yeto.inference.models import Models, fitting_answers
 from yeto.inference.request import Request
 from yeto.inference.rows import read_rows
 from yeto.inference.server_rows import ServerReader
-from yeto.learner.options import Options
+from yeto.learner.options import parse
 from yeto.rl.engines import hf_decoder
 from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.ports import Sampling
@@ -569,7 +569,9 @@ def test_what_cannot_work_is_refused_before_a_model_loads(adapter, llama_folder,
 def test_long_answers_of_an_8b_model_fit_the_gpu():
     facts = ModelFacts("qwen3", 40960, 151936, False, False, 8.2e9, 2 * 36 * 8 * 128)
     flags = dict(device="cuda", dtype="bf16", rollout_engine="hf", rollout_max_response_len=8192)
-    settings = Settings(Options(model="m", **flags), Path(), facts)
+    settings = Settings(
+        replace(parse(["--model=m", "--data=d", "--check"]), **flags), Path(), facts
+    )
     assert [fitting_answers(settings, 0.85 * size) for size in (24e9, 80e9)] == [1, 18]
 
 

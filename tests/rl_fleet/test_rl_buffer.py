@@ -22,7 +22,7 @@ from yeto.rl.transport.buffer import (
     BufferReader,
     BufferSettings,
     BufferWriter,
-    read_ledger,
+    read_counts,
     read_segments,
 )
 
@@ -200,7 +200,7 @@ def test_nothing_is_generated_ahead_of_the_age_bound_or_beyond_the_last_round(tm
     assert [run.train(), run.train(), run.train()] == [[5, 7], [9, 11], None]
     assert run.generate() == []
     assert run.ledger() == {"trained": 6, "received": 6}
-    assert read_ledger(run.store) == run.trainer.status().ledger
+    assert read_counts(run.store)[0] == run.trainer.status().ledger
 
 
 def test_a_round_waits_for_its_slowest_prompt(tmp_path):
@@ -456,4 +456,4 @@ def test_a_state_that_does_not_fit_is_refused(tmp_path):
     with pytest.raises(YetoError, match="island 0 of 1"):
         BufferReader(run.store, replace(SETTINGS, seats=2), state)
     with pytest.raises(YetoError, match="has no ledger"):
-        read_ledger(run.store)
+        read_counts(run.store)

@@ -33,7 +33,7 @@ from yeto.learner.base import open_base
 from yeto.learner.checks import check
 from yeto.learner.dataset import open_dataset, plan
 from yeto.learner.options import parse
-from yeto.media.images import MediaError, checked_size, read_image
+from yeto.media.images import MediaError, check_image, read_image
 from yeto.text.conversation import RowRefused, with_parts
 from yeto.text.images import ImageReader, prompt_images
 from yeto.text.render import Renderer
@@ -215,9 +215,9 @@ def test_the_check_warns_of_long_rows_and_large_data(model, flags, dataset, monk
 def test_the_fast_check_of_a_jpeg_agrees_with_reading_it(orientation, progressive):
     (exif := Image.Exif())[0x0112] = orientation
     picture(67, 65).save(file := io.BytesIO(), "JPEG", exif=exif, progressive=progressive)
-    assert checked_size(file.getvalue()) == read_image(file.getvalue()).size
+    assert check_image(file.getvalue())[0] == read_image(file.getvalue()).size
     with pytest.raises(MediaError, match="truncated"):
-        checked_size(file.getvalue()[:-50])
+        check_image(file.getvalue()[:-50])
 
 
 @VARIANT

@@ -213,25 +213,6 @@ class Boundary:
     def close(self) -> None:
         """Ends everything at once. May be called again."""
 
-class StaticSplit:
-    """The positions that leave `seat` when divided by `seats`, without the syncer.
-
-    `epochs` 0: without end; `done`: where to go on, in positions of this seat.
-    """
-
-    def __init__(
-        self, rows: int, seat: int, seats: int, epochs: int = 0, done: int = 0
-    ) -> None: ...
-    def next(self, most: int) -> tuple[int, int, int, int]:
-        """(epoch, first, count, stride) of at most `most` positions of one epoch; count 0: end."""
-
-class LeasedRows:
-    """The positions that the syncer leases to this learner, behind the same call."""
-
-    def __init__(self, boundary: Boundary, rows: int) -> None: ...
-    def next(self, most: int) -> tuple[int, int, int, int]:
-        """As `Boundary.request_rows`."""
-
 # An order to all ranks: its fragment, the bytes of one value, and what only RankSlices read.
 SliceOrder = tuple[int, int, int, int, bool, int, int, int, float, bool]
 

@@ -5,7 +5,6 @@ import functools
 import gc
 import importlib
 import sys
-from pathlib import Path
 from typing import Any
 
 from yeto.bridge.rpc import serve
@@ -22,8 +21,6 @@ PARTS = {
     "store": "yeto.bridge.stores",
     "wandb": "yeto.bridge.wandb.methods",
 }
-# An environment with SkyPilot that is used if it has the SDKs; see sky_environment.py.
-LAUNCHER = Path(sys.prefix, "launcher", "bin", "python")
 
 
 @functools.cache

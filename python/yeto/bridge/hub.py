@@ -85,7 +85,6 @@ MODEL_FILES = ["*.safetensors", "*.json", "*.jinja", "*.txt", "*.model", "*.py",
 SILENCE_S = 300  # without a byte either way; a head is paid for while it delivers
 _FREE_PRIVATE_BYTES = 100 * 10**9
 
-WEIGHTS_NAME = re.compile(r"\.safetensors(\.index\.json)?$")
 # Xet's client has only this text for a refused token. A refused block can be an outdated link.
 _XET_REFUSAL = re.compile(r"\b(40[13]) (Unauthorized|Forbidden)\b.*/xet-(read|write)-token/")
 _MODEL_CARD = "MODEL_CARD.md"

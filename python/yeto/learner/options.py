@@ -96,20 +96,10 @@ class Options(OptionValues):
 
     None means that the flag was not given, or is `auto` in place of a number. Percentages are
     fractions. `epochs` may be "auto". yeto/learner/automatic.py decides those that depend on the
-    data. `_derive` sets the few values that
-    are more than the row's type.
+    data. `_derive` sets the few values that are more than the row's type.
     """
 
     recipe: dict[str, Any]  # The given flags of the token cache, for `yeto._core.data.build`.
-
-    def __init__(self, **named: Any) -> None:
-        """A flag that is left out has its default, so a new flag breaks no caller."""
-        if "model" in named and self.__dataclass_fields__.keys() - named.keys():
-            defaults = _values_of(parse_learner([b"--model=model", b"--data=data"]))
-            _derive(defaults)
-            named = defaults | {"recipe": {"model": named["model"]}} | named
-            _resolve_auto(named)
-        super().__init__(**named)
 
     def for_algorithm(self, importance_sampling: str) -> "Options":
         """These options with the automatic policy age for this setting of an RL algorithm."""

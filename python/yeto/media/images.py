@@ -66,14 +66,9 @@ def read_image(path: Path | bytes, on_white: bool = True) -> Image.Image:
         return in_srgb(ImageOps.exif_transpose(stored), on_white)
 
 
-def checked_size(path: Path | bytes) -> tuple[int, int]:
-    """The size and the errors of `read_image`. A JPEG is decoded at an eighth of its size and keeps
-    its colors, which is many times faster."""
-    return check_image(path)[0]
-
-
 def check_image(path: Path | bytes) -> tuple[tuple[int, int], str]:
-    """`checked_size`, and what the image loses in conversion, if anything."""
+    """The size and the errors of `read_image`, and what the image loses in conversion, if anything.
+    A JPEG is decoded at an eighth of its size and keeps its colors, which is many times faster."""
     with opened(path) as stored:
         if stored.format not in ("JPEG", "MPO"):
             image, losses = converted_image(stored)

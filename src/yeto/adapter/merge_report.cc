@@ -12,7 +12,7 @@ Result<LogitCheck> check_logits(const std::string& python, const MergeJob& job,
                                 const MergeOptions& options, std::int64_t prompts) {
   std::vector<std::string> words = {python,
                                     "-m",
-                                    "yeto.learner.compare",
+                                    "yeto.tasks.causal_lm.compare",
                                     "--base=" + job.base.path().string(),
                                     "--adapter=" + options.adapter.string(),
                                     "--merged=" + options.out.string(),

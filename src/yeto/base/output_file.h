@@ -16,9 +16,8 @@ struct OutputMark {
   std::string_view text;
   bool is_on_every_line = false;  // Otherwise it is in the first 4 KiB.
 };
-// python/yeto/report/_output_file.py has the same two.
+// python/yeto/report/_output_file.py has the same.
 inline constexpr OutputMark kPageMark{R"(<meta name="generator" content="Yeto">)"};
-inline constexpr OutputMark kImageMark{"Drawn by Yeto"};
 
 // Where the links at the end of `path` lead. That place need not exist.
 std::filesystem::path follow_links(std::filesystem::path path);

@@ -19,8 +19,8 @@ from moto.server import DomainDispatcherApplication, create_backend_app
 from werkzeug import Request, Response
 
 from shared.paths import PYTHON_SOURCES
-from yeto.bridge.__main__ import LAUNCHER
 
+LAUNCHER = Path(sys.prefix, "launcher", "bin", "python")
 PYTHON = str(LAUNCHER) if LAUNCHER.exists() else sys.executable
 SECRET = "seeded-secret-5d1c"
 # Region, zone, instance type and card; each costs 2 $/h, or 1 as spot.

@@ -18,7 +18,7 @@ from yeto.bridge import store as bridge
 from yeto.errors import YetoError
 from yeto.learner.snapshots import snapshot
 from yeto.learner.snapshots.snapshot_store import Copies
-from yeto.rl.stores import check_store, open_store, trainer_store
+from yeto.rl.stores import open_store, trainer_store
 
 __all__ = ["s3"]  # a fixture
 REMOTE = ["s3", "oss", "modal-v1", "modal-v2"]
@@ -85,8 +85,11 @@ def code_of(call, *arguments):
     return caught.value.code
 
 
+def write_to(place):
+    open_store(place).put("key", b"value")
+
+
 def test_objects_are_written_replaced_listed_and_deleted(url, tmp_path):
-    check_store(url)
     store = open_store(url)
     assert store.keys() == store.child("missing").keys() == []
     (tmp_path / "file").write_bytes(b"from a file")
@@ -150,7 +153,10 @@ def test_snapshots_are_copied_and_fetched(url, tmp_path):
 
 
 def test_oss_gets_its_own_credentials(oss):
-    check_store("oss://runs/check")
+    store = open_store("oss://runs/check")
+    store.put("key", b"value")
+    assert store.keys() == ["key"] and store.get("key", 5) == b"value"
+    store.delete("key")
     assert oss.refused == []
     for headers in oss.requests:
         assert "Credential=LTAIoss/" in headers["Authorization"]
@@ -171,7 +177,7 @@ def test_oss_creates_an_object_only_once(oss, tmp_path, size):
 
 def test_the_oss_front_refuses_a_plain_s3_client(oss, environment, tmp_path):
     environment(AWS_ENDPOINT_URL_S3=f"http://{OSS_ENDPOINT}")
-    assert code_of(check_store, "s3://runs/path-style") == "E_IO"
+    assert code_of(write_to, "s3://runs/path-style") == "E_IO"
     assert oss.refused == ["SecondLevelDomainForbidden"] * 2  # The first asks for the region.
 
 
@@ -206,7 +212,7 @@ def test_a_silent_s3_server_ends_the_call(environment, monkeypatch):
 
 
 def test_a_missing_volume_and_a_silent_modal_are_reported(modal_service, monkeypatch):
-    assert code_of(check_store, "modal://missing/a") == "E_CONFIG"
+    assert code_of(write_to, "modal://missing/a") == "E_CONFIG"
     assert code_of(open_store, "modal://not a name/a") == "E_CONFIG"
     store = open_store("modal://v1/silent")
     store.put("k", b"1")
@@ -246,7 +252,7 @@ def test_places_that_are_no_store_are_refused(tmp_path):
             open_store(place)
         assert caught.value.code == "E_CONFIG" and "secret" not in caught.value.text()
     (tmp_path / "file").touch()
-    assert code_of(check_store, tmp_path / "file" / "store") == "E_IO"
+    assert code_of(write_to, tmp_path / "file" / "store") == "E_IO"
 
 
 def test_runs_that_share_a_store_have_their_own_folders(tmp_path):

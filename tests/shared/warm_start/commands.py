@@ -11,7 +11,8 @@ TRAINING = (
     "yeto.rl.trainers.native", "yeto.rl.engines.hf_decoder",
 )  # fmt: skip
 MODULES = {
-    "yeto.gguf", "yeto.learner", "yeto.learner.compare", "yeto.learner.evaluation.eval_worker",
+    "yeto.gguf", "yeto.learner", "yeto.tasks.causal_lm.compare",
+    "yeto.learner.evaluation.eval_worker",
     "yeto.preflight", "yeto.rl.commands", "yeto.rl.engines.hf_server", "yeto.rl.export",
     "yeto.rl.rollout", "yeto.rl.teacher_island", "yeto.self_test", "yeto.self_test.megatron",
     "yeto.self_test.rl", "yeto.tasks.diffusion",

@@ -215,13 +215,9 @@ def read_segments(store: Store, newest_first: bool = False) -> Iterator[tuple[st
             break
 
 
-def read_ledger(store: Store) -> Mapping[str, int]:
-    """The ledger as the newest trainer last wrote it. E_NOT_FOUND if none has started."""
-    return read_counts(store)[0]
-
-
 def read_counts(store: Store) -> tuple[Mapping[str, int], Mapping[str, int] | None]:
-    """Groups by fate, and episodes by outcome if the ledger has them."""
+    """Groups by fate, and episodes by outcome if the ledger has them, as the newest trainer last
+    wrote them. E_NOT_FOUND if none has started."""
     keys = store.keys()
     newest = max((key for key in keys if key.startswith("control.")), default=None)
     if newest is None:

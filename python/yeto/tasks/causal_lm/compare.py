@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The logits of a merged model beside those of its base with the adapter, as it was trained.
 
-    python -m yeto.learner.compare --base DIR --adapter DIR --merged DIR [--prompts N]
+    python -m yeto.tasks.causal_lm.compare --base DIR --adapter DIR --merged DIR [--prompts N]
 
 Prints one JSON object. `yeto merge --check N` runs it.
 """
@@ -124,7 +124,9 @@ def compare(base: Path, adapter: Path, merged: Path, prompts: int) -> dict[str, 
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m yeto.learner.compare", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m yeto.tasks.causal_lm.compare", description=__doc__
+    )
     for name in ("base", "adapter", "merged"):
         parser.add_argument(f"--{name}", type=Path, required=True)
     parser.add_argument("--prompts", type=int, default=8, choices=range(1, len(PROMPTS) + 1))

@@ -38,7 +38,6 @@ class Checkpoint:
 
     paths: list[Path] = field(default_factory=list)
     parts: dict[str, dict[str, Stored]] = field(default_factory=dict)
-    redundant: list[str] = field(default_factory=list)
     unused: list[str] = field(default_factory=list)
     prediction_type: str | None = None
     zero_terminal_snr: bool = False
@@ -84,8 +83,8 @@ def _add_file(out: Checkpoint, path: Path, denoiser: str, family: Family) -> Non
         prefix = next((p for p in prefixes if name.startswith(p)), "")
         has_no_projection = "CLIPTextModel" in family.index.get(prefixes.get(prefix, ""), ())
         if _REDUNDANT.fullmatch(name) or (has_no_projection and ".text_projection" in name):
-            out.redundant.append(name)
-        elif prefixes.get(prefix) in wanted:
+            continue
+        if prefixes.get(prefix) in wanted:
             out.parts.setdefault(prefixes[prefix], {})[name.removeprefix(prefix)] = one
         else:
             out.unused.append(name)

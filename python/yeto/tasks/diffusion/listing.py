@@ -56,7 +56,7 @@ class Listing:
             self.unread = [one for one in self.unread if one != name]
 
 
-def local_listing(options: Options, place: Path, names: list[str]) -> Listing:
+def local_listing(place: Path, names: list[str]) -> Listing:
     named = place.name if place.is_file() else ""
     folder = place.parent if named else place
     paths = {name: Path(os.path.normpath(folder / name)) for name in names}

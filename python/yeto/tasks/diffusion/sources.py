@@ -562,7 +562,7 @@ def list_media(
         return hub_listing(options, place, word["config"] or "", word["split"] or "", held_out)
     if word["config"]:
         raise YetoError("E_CONFLICT", "config= is for Hub datasets", text, "pass that subfolder")
-    return local_listing(options, Path(place), names) if names else bucket_listing(options, place)
+    return local_listing(Path(place), names) if names else bucket_listing(options, place)
 
 
 def _endings(path: str) -> list[str]:

@@ -99,14 +99,6 @@ class YetoActor:
                 return self._run(current, plan[group.rank :: group.size], temperature)
         return self._run(current, plan[group.rank :: group.size], temperature)
 
-    def leak_between_samples(self) -> float:
-        """How much the log-probs of a packed sample change with the sample before it."""
-        ids = np.arange(1, 25, dtype=np.int32).reshape(3, 8)
-        samples = [Sample(row, np.arange(8) > 0, np.zeros(8, np.float32), ()) for row in ids]
-        untrained = [TrainingSample(one, np.zeros(7)) for one in samples]
-        one, other = (self._run(Pass(untrained, None), [[k, 2]], 1.0).scores for k in (0, 1))
-        return float(np.abs(one[2].logprobs - other[2].logprobs).max())
-
     def step(self, loss: float, denominator: float, lr: float) -> StepResult:
         self._awaits_step = False
         loss, norm = loss / denominator, self.gradient_norm() / denominator

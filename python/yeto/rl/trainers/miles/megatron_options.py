@@ -1,15 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
 """A model's config.json and Yeto's flags as options of Megatron."""
 
+from dataclasses import replace
+
 from yeto._model_config import describe
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
-from yeto.rl.trainers.megatron_layout import check_layout
+from yeto.rl.trainers.choice import choose_backend
 from yeto.rl.trainers.miles.passthrough import Values
 
 
 def megatron_options(options: Options, base: BaseFolder, recompute: bool, on_cpu: bool) -> Values:
-    check_layout(options, base)
+    # That refuses an unknown kind of model, or a size that cannot be split evenly.
+    name = "verl" if options.rl_backend == "verl" else "miles"
+    choose_backend(replace(options, rl_backend=name, island_backend="megatron"), base)
     lora = options.tuning == "lora"
     return _model(base) | {
         "custom-model-provider-path": f"{__package__}.megatron_model.provide",
