@@ -5,6 +5,7 @@ import json
 
 import pytest
 from shared.models.chat_fixtures import make_model, talk, write_rows
+from shared.models.family_fixtures import make_published
 from shared.training.scripted_island import handlers
 
 from yeto.learner.cli import main, run_check
@@ -69,3 +70,11 @@ def test_a_resume_takes_the_values_of_its_snapshot(inputs, tmp_path, capsys):
     assert (flags["local_steps"], flags["batch_examples"], flags["inner_lr"]) == (4, 5, 0.0125)
     assert main([*inputs, f"--out-dir={tmp_path}", "--max-steps=6", "--grad-accum=3"]) == 64
     assert "--batch-examples: 5 → 3" in capsys.readouterr().err
+
+
+def test_a_mixture_of_experts_reports_its_targets_and_the_experts_rank(inputs, tmp_path):
+    line = [f"--model={make_published(tmp_path, 'qwen3_moe')}", *inputs[1:], "--max-steps=2"]
+    found = resolved(line, [])
+    assert (found["lora-targets"], found["lora-expert-r"]) == ("attention", "2")
+    typed = ["--lora-targets=attention", "--lora-expert-r=2"]
+    assert train(line, tmp_path / "typed", typed) == train(line, tmp_path / "auto", [])

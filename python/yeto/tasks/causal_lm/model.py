@@ -177,7 +177,7 @@ def automatic_lora(options: Options, base: BaseFolder) -> tuple[str, int]:
     model = _meta_model(base)
     rank = max(experts.adapted_parameters(model, options).values(), default=0)
     if options.lora_targets == "auto":
-        for preset in "all-linear", "attention":
+        for preset in "attention", "all-linear":
             with suppress(YetoError):
                 if layers.choose_targets(model, preset) == layers.choose_targets(model, "auto"):
                     return preset, rank
