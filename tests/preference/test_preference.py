@@ -90,7 +90,8 @@ def parent(llama_folder, rows_file, tmp_path_factory):
 
 def start(words, parent=None):
     """A trainer that sums gradients, and all its rows as one step."""
-    trainer = TorchTrainer(replace(parse([*words, "--epochs=1"]), exchange="gradients"), Ranks())
+    options = replace(parse([*words, "--epochs=1"]), exchange="gradients", batch_examples=100)
+    trainer = TorchTrainer(options, Ranks())
     trainer.prepare(lambda event: None)
     stored = parent and load_file(parent / "adapter_model.safetensors")
     adapter = parent and [stored[name].numpy() for name in trainer.parameters().names]

@@ -6,12 +6,13 @@ values from the learner's check and records them, so its islands find nothing le
 learner that is started by hand calls the same functions, or takes the values of its snapshot.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
 from yeto._core._model import ModelShape
 from yeto._core.flags import TrainingFacts, automatic_training
+from yeto._model_config import describe
 from yeto.learner.data.training import Epoch, Training
 from yeto.learner.options import Options, flag_texts
 
@@ -112,6 +113,26 @@ def resolved_flags(options: Options, has_heldout: bool = False) -> dict[str, str
     texts = {name: _text(value) for name, value in values.items() if value is not None}
     removed = {name: None for name in _BATCH_FLAGS if getattr(options, name)}
     return {name.replace("_", "-"): text for name, text in (texts | removed).items()}
+
+
+def resolved_lora(
+    options: Options,
+    config: Mapping[str, Any],
+    ask_model: Callable[[], tuple[str, int]] | None = None,
+) -> dict[str, str]:
+    """The same for the LoRA targets and the experts' rank of a language model with this
+    config.json. In a mixture of experts, only the built model tells them, by `ask_model`."""
+    if options.tuning == "full" or not options.is_new_run:
+        return {}
+    shape = describe(config)
+    if shape.layers and not shape.experts:
+        targets, rank = "all-linear", 0
+    elif ask_model:
+        targets, rank = ask_model()
+    else:
+        return {}
+    resolved = {"lora-targets": targets} if options.lora_targets == "auto" else {}
+    return resolved | ({"lora-expert-r": str(rank)} if options.lora_expert_r is None else {})
 
 
 def _text(value: float | str) -> str:

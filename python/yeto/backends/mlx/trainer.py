@@ -21,6 +21,7 @@ from yeto.backends.serving import (
     stop_token_notes,
 )
 from yeto.errors import YetoError, install_hint
+from yeto.learner.automatic import resolved_lora
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.batches import Step
 from yeto.learner.checks.capabilities import limits_of
@@ -83,6 +84,7 @@ class MlxTrainer(Trainer):
         tokenizer = load_tokenizer(base, config=config)
         check_text_files(base)
         findings = check_inputs(options, base)
+        findings["resolved"] |= resolved_lora(options, base.config)
         read_config(replace(options, seq_len=findings["seq_len"]), base)
         findings["warnings"] += stop_token_notes(base, tokenizer, findings["stop_ids"])
         findings["warnings"] += choose_stop_rows(

@@ -7,10 +7,10 @@ from importlib.util import find_spec
 from typing import Any
 
 from yeto import _core
-from yeto._model_config import describe
 from yeto.backends.pretrained import load_config, load_tokenizer, quiet_libraries
 from yeto.backends.serving import check_text_files, stop_token_notes
 from yeto.errors import YetoError
+from yeto.learner.automatic import resolved_lora
 from yeto.learner.base import BaseFolder, open_model, stored_tensor_names
 from yeto.learner.checks.check import check_inputs
 from yeto.learner.model import targets
@@ -66,38 +66,23 @@ def check_model(options: Options) -> CheckedModel:
     chosen: list[str] = []
     notes: list[str] = []
     if find_spec("torch"):
-        from yeto.tasks.causal_lm.model import check_targets, target_notes
+        from yeto.tasks.causal_lm.model import automatic_lora, check_targets, target_notes
 
         config = load_config(base)
         chosen = check_targets(options, base)
         notes = target_notes(options, base)
+        resolved = resolved_lora(options, base.config, lambda: automatic_lora(options, base))
     else:
         config, notes = _config_without_torch(base)
         notes += _unchecked_targets(options, base)
+        resolved = resolved_lora(options, base.config)
     notes += _parent_notes(options, base)
     if options.untie and (warning := _core.untied_head_warning(base.config.get("model_type", ""))):
         notes.append(warning)
     tokenizer = load_tokenizer(base, options.trains_vocabulary, config)
     check_text_files(base)
     notes += _tensor_notes(options, base)
-    return CheckedModel(base, config, tokenizer, chosen, notes, _resolved_lora(options, base))
-
-
-def _resolved_lora(options: Options, base: BaseFolder) -> dict[str, str]:
-    """The values of `auto`. For a mixture of experts, only the built model tells them."""
-    if options.tuning == "full" or not options.is_new_run:
-        return {}
-    shape = describe(base.config)
-    if shape.layers and not shape.experts:
-        chosen, rank = "all-linear", 0
-    elif find_spec("torch"):
-        from yeto.tasks.causal_lm.model import automatic_lora
-
-        chosen, rank = automatic_lora(options, base)
-    else:
-        return {}
-    resolved = {"lora-targets": chosen} if options.lora_targets == "auto" else {}
-    return resolved | ({"lora-expert-r": str(rank)} if options.lora_expert_r is None else {})
+    return CheckedModel(base, config, tokenizer, chosen, notes, resolved)
 
 
 def _parent_notes(options: Options, base: BaseFolder) -> list[str]:
