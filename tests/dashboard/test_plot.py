@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 from shared.dashboard_checks import content_of
 
-from yeto.report.chart import smooth
-from yeto.report.loss import color_of, load_picture, loss_figure, main
+from yeto.report.chart import PALETTE, run_figure, smooth
+from yeto.report.dashboard.export import result_document
+from yeto.report.loss import main
 from yeto.report.records import read_metrics
 
 
@@ -49,81 +50,35 @@ def make_run(folder: Path, steps: int = 40) -> tuple[Path, list[Path]]:
     return tape, metrics
 
 
-def test_the_picture_holds_curves_evaluations_and_marks(tmp_path: Path) -> None:
-    tape, metrics = make_run(tmp_path)
-    picture = load_picture(tape, metrics)
-    assert [curve.seat for curve in picture.curves] == [0, 1]
-    assert picture.curves[1].points[-1] == (4000.0, pytest.approx(2.05))
-    assert picture.evals == [(0.0, 4.0, "before"), (4000.0, 2.5, "after")]
-    assert [(m.event, m.seat, m.x) for m in picture.marks] == [("join", 0, 0.0), ("lost", 1, 1100)]
-
-
-def test_the_tape_alone_is_enough(tmp_path: Path) -> None:
-    tape, _ = make_run(tmp_path)
-    picture = load_picture(tape, [])
-    assert [(c.seat, c.points) for c in picture.curves] == [(0, [(5.0, 1.0)])]
-
-
-def test_tokens_go_on_over_a_restart(tmp_path: Path) -> None:
-    path = tmp_path / "metrics.jsonl"
-    path.write_text(
-        "".join(
-            json.dumps({"step": s, "tokens": t, "loss": 1.0}) + "\n"
-            for s, t in ((1, 10), (2, 20), (1, 10), (2, 20))
-        )
-    )
-    (curve,) = load_picture(None, [path]).curves
-    assert [x for x, _ in curve.points] == [10, 20, 30, 40]
-
-
-def test_a_resumed_island_continues_to_the_right_after_a_gap(tmp_path: Path) -> None:
-    rows = [
-        {"step": step, "tokens": 10 * step, "loss": 1.0, "lr": 0.5 / step} for step in (1, 2, 3)
-    ]
-    resume = {"event": "resume", "from_step": 1, "tokens": 10, "lost_steps": 2, "lost_tokens": 20}
-    score = {"event": "eval", "when": "during", "loss": 2.0, "tokens_global": 15}
-    path = tmp_path / "metrics.jsonl"
-    path.write_text("".join(json.dumps(row) + "\n" for row in (*rows, resume, score, *rows[1:])))
-    picture = load_picture(None, [path])
-    assert [x for x, _ in picture.curves[0].points] == [10, 20, 30, 40, 50]
-    assert picture.curves[0].breaks == [3]
-    assert picture.evals == [(15.0, 2.0, "during")]
-    losses, rates = loss_figure(picture).axes
-    assert losses.lines[-1].get_xydata().tolist() == [[15, 2]]
-    assert [max(line.get_ydata()) for line in rates.lines] == [0.5, 0.25]
-
-
-def write_islands(folder: Path, *islands: list[dict]) -> list[Path]:
-    paths = [folder / f"{seat}.jsonl" for seat in range(len(islands))]
-    for path, rows in zip(paths, islands, strict=True):
+def charts_of(folder, *islands):
+    paths = {seat: folder / f"{seat}.jsonl" for seat in range(len(islands))}
+    for path, rows in zip(paths.values(), islands, strict=True):
         path.write_text("".join(json.dumps(row) + "\n" for row in rows))
-    return paths
+    return run_figure(result_document(None, paths, folder / "none")).axes
 
 
-def step_at(ts: float, step: int, run_tokens: int) -> dict:
-    return {"ts": ts, "step": step, "tokens": 10 * step, "tokens_global": run_tokens, "loss": 1.0}
+def test_the_image_has_each_island_and_the_evaluations(tmp_path: Path) -> None:
+    tape, metrics = make_run(tmp_path)
+    losses, _ = run_figure(result_document(tape, dict(enumerate(metrics)), tmp_path / "none")).axes
+    drawn = {line.get_label(): line.get_xydata().tolist() for line in losses.lines}
+    assert drawn["island 0"][-1] == drawn["island 1"][-1] == [40, pytest.approx(2.05)]
+    assert drawn["validation loss"] == [[0, 4.0], [40, 2.5]]
 
 
-def test_no_line_crosses_the_absence_of_an_island(tmp_path: Path) -> None:
-    present = [step_at(t, t, 20 * t) for t in range(1, 91)]
-    paused = [step_at(t, n, 20 * t) for n, t in enumerate([*range(1, 31), *range(61, 91)], 1)]
-    picture = load_picture(None, write_islands(tmp_path, present, paused))
-    assert [curve.breaks for curve in picture.curves] == [[], [30]]
-    lines = loss_figure(picture).axes[0].lines
-    crossing = {one.get_color() for one in lines if one.get_xdata()[0] < 900 < one.get_xdata()[-1]}
-    assert crossing == {color_of(0)}
+def test_steps_that_were_trained_again_get_a_line_of_their_own(tmp_path: Path) -> None:
+    rows = [{"step": n, "tokens": 10 * n, "loss": 1.0, "lr": 0.5 / n} for n in (1, 2, 3)]
+    resume = {"event": "resume", "from_step": 1, "tokens": 10}
+    _, rates = charts_of(tmp_path, [*rows, resume, *rows[1:]])
+    assert [list(line.get_xdata()) for line in rates.lines[::2]] == [[1, 2, 3], [2, 3]]
 
 
-def test_a_restart_from_an_older_snapshot_sets_no_curve_and_no_mark_back(tmp_path: Path) -> None:
-    resume = {"ts": 10.6, "event": "resume", "tokens": 20, "lost_tokens": 80}
-    steady = [step_at(t, t, 20 * t - (80 if t > 10 else 0)) for t in range(1, 21)]
-    restarted = [*steady[:10], resume, *(step_at(t, t - 8, 20 * t - 80) for t in range(11, 21))]
-    tape = tmp_path / "tape.jsonl"
-    tape.write_text(json.dumps({"ts": 11.5, "event": "join", "seat": 1}))
-    picture = load_picture(tape, write_islands(tmp_path, steady, restarted))
-    assert [x for x, _ in picture.curves[1].points] == list(range(20, 401, 20))
-    assert [x for x, _ in picture.curves[0].points] == list(range(10, 400, 20))
-    assert picture.marks[0].x == 220
+def test_no_line_crosses_the_pause_of_an_island(tmp_path: Path) -> None:
+    def steps(times):
+        return [{"ts": ts, "step": n, "loss": 1.0} for n, ts in enumerate(times, 1)]
+
+    losses, _ = charts_of(tmp_path, steps(range(60)), steps([*range(30), *range(900, 930)]))
+    crossing = [one for one in losses.lines if one.get_xdata()[0] < 30.5 < one.get_xdata()[-1]]
+    assert {one.get_color() for one in crossing} == {PALETTE[0]}
 
 
 def test_files_are_written(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from shared.dashboard_checks import content_of
 from shared.models.chat_fixtures import make_tokenizer
 
 from yeto.report import loss
-from yeto.report.reward import load_rewards, reward_figure
+from yeto.report.chart import run_figure
 from yeto.rl import commands
 from yeto.rl.ports import Probe
 from yeto.rl.releases import Publisher
@@ -162,7 +162,7 @@ def test_the_reward_plot_leaves_out_rounds_that_were_trained_again(tmp_path):
     assert (series["step"], series["values"]["reward"]) == ([1, 2, 3], [-0.25, 0.75, None])
     assert [(one["value"], one["k"]) for one in run["evaluations"]] == [(0.5, 4), (0.875, 4)]
     assert run["best"]["value"] == 0.875
-    _, trained, heldout = reward_figure(load_rewards(rows)).axes[0].lines
-    assert trained.get_xydata().tolist() == [[1, -0.25], [2, 0.75]]
+    first, _, again, _, heldout = run_figure(run).axes[0].lines
+    assert [*first.get_ydata(), *again.get_ydata()] == [-0.25, 0.75]
     assert heldout.get_xydata().tolist() == [[0, 0.5], [3, 0.875]]
     assert (tmp_path / "reward.png").read_bytes().startswith(b"\x89PNG")

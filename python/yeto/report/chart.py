@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the images of a run have in common. matplotlib is optional, and imported on first use."""
+"""loss.png and reward.png, from the same data as the dashboard. matplotlib is optional."""
 
 import io
-from collections.abc import Sequence
 from itertools import accumulate
 from typing import TYPE_CHECKING
 
 from yeto.report._output_file import IMAGE_MARK
+from yeto.report.dashboard.native import Json
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -16,46 +16,63 @@ Point = tuple[float, float]
 
 # These hues stay distinct for red-green color-blind readers.
 PALETTE = ("#2f6fde", "#e0762c", "#1c9a7c", "#b0469c", "#c29a12", "#5a68c8", "#c8443c", "#3f9fc4")
-INK, SOFT = "#1d2330", "#667085"
+# The charts from top to bottom, by their keys in an island's series.
+_LOSS_CHARTS = {"loss": "loss", "lr": "learning rate"}
+_REWARD_CHARTS = {
+    "reward": "reward",
+    "response_len": "response length (tokens)",
+    "policy_lag": "policy lag (rounds)",
+}
+_LEGEND_ISLANDS_MAX = 12
 _SMOOTH_SHARE = 0.06
 _SMOOTH_MIN_POINTS = 24
 
 
-def new_figure(title: str, x_label: str, heights: dict[str, float]) -> "Figure":
-    """One chart below the other, for each label of a y axis. Heights are in inches."""
+def run_figure(run: Json) -> "Figure":
+    """`run` is a document of the dashboard. Raises ImportError without matplotlib."""
     from matplotlib.figure import Figure
 
-    figure = Figure(figsize=(12, sum(heights.values())), layout="constrained")
-    figure.subplots(len(heights), sharex=True, height_ratios=list(heights.values()))
-    for axes, label in zip(figure.axes, heights, strict=True):
+    is_rl = run["kind"] == "rl"
+    charts = _REWARD_CHARTS if is_rl else _LOSS_CHARTS
+    heights = [5] + [2] * (len(charts) - 1)
+    figure = Figure(figsize=(12, sum(heights)), layout="constrained")
+    figure.subplots(len(charts), sharex=True, height_ratios=heights)
+    for axes, (key, label) in zip(figure.axes, charts.items(), strict=True):
         axes.set_ylabel(label)
         axes.grid(axis="y", alpha=0.3)
         axes.spines[["top", "right"]].set_visible(False)
-    figure.axes[0].set_title(title, loc="left")
-    figure.axes[-1].set_xlabel(x_label)
+        for island in run["islands"]:
+            _draw_island(axes, island, key)
+    top, bottom = figure.axes[0], figure.axes[-1]
+    scores = [(one["step"], one["value"]) for one in run["evaluations"]]
+    if scores:
+        label = "held-out reward" if is_rl else "validation loss"
+        top.plot(*zip(*scores, strict=True), "D", color="black", label=label)
+        for point in {scores[0], scores[-1]}:
+            top.annotate(f"{point[1]:.3f}", point, (0, 8), textcoords="offset points", ha="center")
+    top.legend(loc="lower right" if is_rl else "upper right")
+    bottom.set_xlabel("round" if is_rl else "step of the island")
+    bottom.locator_params("x", integer=True)
     return figure
-
-
-def draw_curve(axes: "Axes", points: list[Point], color: str, label: str = "") -> None:
-    """The smoothed values over a thin line of the raw ones."""
-    if points:
-        marker = "o" if len(points) == 1 else ""
-        axes.plot(*zip(*points, strict=True), color=color, linewidth=1, alpha=0.28)
-        axes.plot(*zip(*smooth(points), strict=True), color=color, marker=marker, label=label)
-
-
-def draw_scores(axes: "Axes", points: Sequence[Point], label: str) -> None:
-    """Held-out scores, of which the first and the last show their value."""
-    if points:
-        axes.plot(*zip(*points, strict=True), "D", color=INK, label=label)
-        for point in {points[0], points[-1]}:
-            axes.annotate(f"{point[1]:.3f}", point, (0, 8), textcoords="offset points", ha="center")
 
 
 def png_of(figure: "Figure") -> bytes:
     out = io.BytesIO()
     figure.savefig(out, format="png", dpi=120, metadata={"Software": IMAGE_MARK})
     return out.getvalue()
+
+
+def _draw_island(axes: "Axes", island: Json, key: str) -> None:
+    """The smoothed values over a thin line of the raw ones. No line crosses a restart or pause."""
+    series, color = island["series"], PALETTE[island["id"] % len(PALETTE)]
+    points = list(zip(series["step"], series["values"].get(key, ()), strict=False))
+    label = f"island {island['id']}" if island["id"] < _LEGEND_ISLANDS_MAX else ""
+    for begin, end in zip([0, *series["gaps"]], [*series["gaps"], None], strict=True):
+        if part := [point for point in points[begin:end] if point[1] is not None]:
+            marker = "o" if len(part) == 1 else ""
+            axes.plot(*zip(*part, strict=True), color=color, linewidth=1, alpha=0.28)
+            axes.plot(*zip(*smooth(part), strict=True), color=color, marker=marker, label=label)
+            label = ""
 
 
 def smooth(points: list[Point]) -> list[Point]:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The dashboard as one file. Both functions raise YetoError (E_SETUP) without Chart.js."""
+"""The dashboard as one file. A page raises YetoError (E_SETUP) without Chart.js."""
 
 import json
 from collections import deque
@@ -36,11 +36,10 @@ def export_page(native: Native, folders: Sequence[Path]) -> str:
     return render({"runs": documents}).html
 
 
-def result_page(tape: Path | None, metrics: Mapping[int, Path], summary: Path | None = None) -> str:
-    """loss.html or reward.html. It has no logs, rollouts, paths or host names, because it is
+def result_document(tape: Path | None, metrics: Mapping[int, Path], summary: Path) -> Json:
+    """For a result's page and image. It has no logs, rollouts, paths or host names, because it is
     delivered with the result. Files outside a run folder give only their curves and rounds.
     `summary` is the summary.json of a result that is being delivered."""
-    chart_library()
     folder = tape.resolve().parent.parent if tape else None
     overview: Json | None = None
     if folder and (folder / "run.json").is_file() and (program := find_executable()):
@@ -48,7 +47,7 @@ def result_page(tape: Path | None, metrics: Mapping[int, Path], summary: Path | 
             overview = Native(str(program)).overview(folder)
     if overview and overview["status"]["phase"] == "DELIVERING":
         overview["active"] = False  # Whoever opens the file does so after the end.
-    if overview and summary and overview["status"]["exit"] is None:
+    if overview and overview["status"]["exit"] is None:
         with suppress(OSError, ValueError, KeyError):  # Only the summary knows how the run ends.
             ended = json.loads(summary.read_bytes())
             if ended["run_id"] == overview["status"]["run_id"]:
@@ -57,7 +56,7 @@ def result_page(tape: Path | None, metrics: Mapping[int, Path], summary: Path | 
     remove_private_parts(document)
     if folder:
         embed_images(document, folder)
-    return render({"runs": [document]}).html
+    return document
 
 
 def _read(tape: Path | None, metrics: Mapping[int, Path], island_count: int) -> History:
