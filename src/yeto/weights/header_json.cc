@@ -25,7 +25,9 @@ class HeaderHandler final : public nlohmann::json_sax<Json> {
   std::string problem;  // of the first refusal
   std::string tensor;   // being read
 
-  bool null() override { return unexpected("null"); }
+  bool null() override {  // MLX writes that for no metadata.
+    return (place_ == Place::kTop && key_ == kMetadataKey) || unexpected("null");
+  }
   bool boolean(bool) override { return unexpected("a boolean"); }
   bool number_integer(number_integer_t) override { return unexpected("a negative number"); }
   bool number_float(number_float_t, const string_t&) override {

@@ -208,6 +208,14 @@ TEST(Safetensors, EachRuleOfTheHeaderIsKeptAndTheTensorNamed) {
   }
 }
 
+TEST(Safetensors, MetadataMayBeNullAndOtherDtypesCanBeAskedFor) {
+  const std::string json =
+      R"({"__metadata__":null,"a":{"dtype":"U32","shape":[2],"data_offsets":[0,8]}})";
+  EXPECT_TRUE(parse_header(as_bytes_view(json), 8, "mlx", Dtypes::kAny));
+  EXPECT_FALSE(parse_header(as_bytes_view(json), 9, "mlx", Dtypes::kAny));
+  EXPECT_FALSE(parse_header(as_bytes_view(json), 8, "mlx"));
+}
+
 TEST(Safetensors, DeepNestingIsRefusedBeforeItIsFollowed) {
   std::string json = R"({"a":{"shape":)";
   json.append(1'000'000, '[');
