@@ -136,14 +136,14 @@ def test_a_corrected_run_continues_at_the_same_share_of_its_data(islands, name):
     then, now, epochs = DATA[name]
     stored = json.loads((run.original / "run.json").read_text())["check"]
     states = run.original.glob("islands/*/snapshots/step-*/state.json")
-    tokens = [json.loads(path.read_text())["tokens"] for path in states]
+    tokens = [json.loads(path.read_text())["tokens"] for path in sorted(states)]
     share = sum(tokens) / (epochs * stored["tokens"])
 
     assert run.resume().count(NOTICE) == 1
     check = json.loads((run.folder / "resumed.json").read_text())["check"]
     assert (stored["trainable_rows"], check["trainable_rows"]) == (then, now)
     steps = [run.new_steps(seat) for seat in range(len(tokens))]
-    trained = sum(one[-1]["tokens"] for one in steps if one) - sum(tokens)
+    trained = sum(one[-1]["tokens"] - old for one, old in zip(steps, tokens, strict=True) if one)
     remaining, trained = 1 - share, trained / (epochs * check["tokens"])
     if name == "splits":  # Its islands repeat the rows of pushes that came too late.
         rows = json.loads((run.original / "syncer/MANIFEST.json").read_text())["data"]["settled"]
@@ -196,5 +196,5 @@ def test_a_new_run_takes_only_the_last_recipe_version(islands):  # noqa: F811
     line = "shape", "--offline", "--gpu=aws:1xh100", "--model=llama31-8b", "--tokens=60M"
     pinned, refused = (islands(*line, f"--recipe-version={number}") for number in (5, 4))
     assert (pinned.returncode, pinned.stdout) == (0, islands(*line).stdout)
-    assert refused.returncode == 64
+    assert refused.returncode == 65
     assert "remove the flag" in refused.stderr
