@@ -103,8 +103,9 @@ def check_cpp(name: str, text: str) -> Iterator[Breach]:
     if name.endswith(".h") and "#pragma once" not in text and not name.startswith("include/"):
         yield Breach(name, 1, "a header needs '#pragma once'")
     for number, line in enumerate(text.splitlines(), 1):
-        # These are the inside of their modules, seen by their own .cc files only.
-        inside = name.startswith(("src/yeto/net/", "src/yeto/model/")) and name.endswith("_impl.h")
+        # Only .cc files include these.
+        modules = "src/yeto/net/", "src/yeto/model/", "src/yeto/fleet/run/", "src/yeto/fleet/spec/"
+        inside = name.startswith(modules) and name.endswith("_impl.h")
         if name.endswith(".h") and not inside and HEAVY.search(line):
             yield Breach(name, number, "a heavy header belongs into a .cc file behind a facade")
         if JSON_LIBRARY.search(line) and name != f"src/{JSON_HEADER}":

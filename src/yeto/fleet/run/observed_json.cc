@@ -4,7 +4,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_text.h"
-#include "yeto/fleet/run/json_fields.h"
+#include "yeto/fleet/run/json_fields_impl.h"
 #include "yeto/fleet/run/observed.h"
 
 namespace yeto::fleet {

@@ -9,7 +9,7 @@
 #include "yeto/fleet/run/anomalies.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/journal.h"
-#include "yeto/fleet/run/json_fields.h"
+#include "yeto/fleet/run/json_fields_impl.h"
 #include "yeto/fleet/run/link_check.h"
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/version_check.h"

@@ -9,11 +9,11 @@
 #include "yeto/base/json_text.h"
 #include "yeto/base/process.h"
 #include "yeto/fleet/run/fast_paths.h"
-#include "yeto/fleet/run/json_fields.h"
+#include "yeto/fleet/run/json_fields_impl.h"
 #include "yeto/fleet/run/link_check.h"
 #include "yeto/fleet/run/run_record.h"
 #include "yeto/fleet/spec/child_flags.h"
-#include "yeto/fleet/spec/flags_json.h"
+#include "yeto/fleet/spec/flags_json_impl.h"
 #include "yeto/migrate/record.h"
 
 namespace yeto::fleet {

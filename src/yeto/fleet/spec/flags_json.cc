@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/fleet/spec/flags_json.h"
+#include "yeto/fleet/spec/flags_json_impl.h"
 
 #include "yeto/fleet/spec/child_flags.h"
 

@@ -15,7 +15,7 @@
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/rent/ledger.h"
 #include "yeto/fleet/run/bucket_places.h"
-#include "yeto/fleet/run/json_fields.h"
+#include "yeto/fleet/run/json_fields_impl.h"
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/problems_json.h"
 #include "yeto/fleet/spec/cost_limit.h"
