@@ -24,7 +24,8 @@ std::pair<std::size_t, bool> verdict_on(const FlagValues& flags) {
 bool decides_training(const config::FlagSpec& spec) {
   return (spec.verbs & config::kLaunch) != 0 &&
          (spec.affects > config::Affects::kRounding || spec.role == config::Role::kContract ||
-          is_among("resume-from model-revision data-revision teacher-revision eval-every",
+          is_among("resume-from model-revision data-revision teacher-revision eval-every "
+                   "freeze-stop-tokens base-tokenizer",
                    spec.name));
 }
 
