@@ -11,8 +11,8 @@ from shared.runs.islands import islands
 
 assert islands  # a fixture
 
-STEPS, BATCH, FROZEN = 100, 6, 2
-TRAINING = f"--global-batch-size {BATCH} --micro-batch-size 1 --epochs 25 --lr 0.001 --lora-r 4"
+STEPS, BATCH, FROZEN = 100, 12, 2
+TRAINING = f"--batch-examples {BATCH} --micro-batch-size 1 --epochs 25 --lr 0.001 --lora-r 4"
 
 
 def test_a_frozen_island_is_shown_and_taken_back_and_changes_no_weight(islands):

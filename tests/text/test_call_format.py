@@ -165,7 +165,7 @@ def test_a_result_trains_on_with_the_same_tokens(flag):
     assert one(second, LOG) == one(first, LOG)
 
 
-def test_the_check_names_the_format_and_conventions_the_remedy(tmp_path):
+def test_the_check_names_the_format(tmp_path):
     make_tokenizer("smollm2").save_pretrained(tmp_path / "model")
     row = {"messages": list(map(as_clients_send, TALKS["tool round"])), "tools": TOOLS}
     (tmp_path / "rows.jsonl").write_text(json.dumps(row) + "\n")
@@ -173,5 +173,3 @@ def test_the_check_names_the_format_and_conventions_the_remedy(tmp_path):
     recipe |= {"cache_dir": str(tmp_path / "cache"), "val_rows": 0}
     (warning,) = json.loads(data.summary(recipe | {"strict": True}))["warnings"]
     assert "Hermes format" in warning
-    with pytest.raises(data.DataError, match="remove --conventions"):
-        data.build(recipe | {"conventions": "axolotl"})

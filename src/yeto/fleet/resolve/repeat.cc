@@ -25,7 +25,7 @@ bool decides_training(const config::FlagSpec& spec) {
   return (spec.verbs & config::kLaunch) != 0 &&
          (spec.affects > config::Affects::kRounding || spec.role == config::Role::kContract ||
           is_among("resume-from model-revision data-revision teacher-revision eval-every "
-                   "freeze-stop-tokens base-tokenizer",
+                   "freeze-stop-tokens base-tokenizer rl-max-policy-age rl-prompt-sampling",
                    spec.name));
 }
 
@@ -35,6 +35,10 @@ FlagValues repeating_flags(const RunRecord& record) {
   FlagValues recorded = record.flags;
   if (!config::is_rl(recorded) && record.seats() > 1) {
     config::set_exchange(recorded, config::exchange_of(recorded));
+  }
+  if (recorded.has("warmup-steps") && !recorded.given("warmup-steps")) {
+    // It must be pinned before --warmup, which would otherwise switch it off.
+    recorded.set("warmup-steps", {recorded.text("warmup-steps"), "", "rule"});
   }
   FlagValues out;
   for (const auto& [name, setting] : recorded.all()) {

@@ -42,5 +42,15 @@ TEST(Resolve, TheFlagsThatRepeatARunHaveItsAutomaticValuesButNotItsOutput) {
   EXPECT_FALSE(repeated.given("output"));
 }
 
+TEST(Resolve, TheFlagsThatRepeatAnRlRunHaveItsWarmupAndPolicyAge) {
+  RunRecord record;
+  record.flags = launch_line("--gpu=local:1xcpu --training-mode=rl --reward-function=math");
+  record.flags.set("inner-lr", {"1e-05", "", "rule"});
+  record.flags.set("rl-max-policy-age", {"0", "", "rule"});
+  const FlagValues repeated = repeating_flags(record);
+  EXPECT_TRUE(repeated.given("warmup-steps"));
+  EXPECT_TRUE(repeated.given("rl-max-policy-age"));
+}
+
 }  // namespace
 }  // namespace yeto::fleet
