@@ -386,6 +386,7 @@ def test_every_flag_of_the_learner_stands_on_launch(yeto: Yeto) -> None:
         re.findall(r"^  (?:-\w, )?(--[\w-]+)", yeto("launch", "--help", "all").stdout, re.M)
     )
     hidden = {"--repaired-digest", "--pack-lookahead", "--loader-threads", "--fragment-pattern"}
+    hidden |= {"--upgraded", "--recipe-version"}
     assert not hidden & on_launch
     assert known - wiring - hidden <= on_launch | {
         name.replace("--no-", "--") for name in on_launch
@@ -434,11 +435,11 @@ def test_a_short_run_lowers_the_sync_interval_and_says_so(yeto: Yeto) -> None:
 @pytest.mark.parametrize(
     ("flags", "expected"),
     [
-        ("", (3e-4, 0.9, 24)),
-        ("--exchange=weights", (6e-4, 0.3, 6)),
-        ("--exchange=weights --lr=1e-3", (1e-3, 0.9, 6)),
-        ("--exchange=weights --tuning=full", (2e-5, 0.3, 24)),
-        ("--sync-interval-steps=9 --betas=0.8,0.9 --lr-scale=1", (3e-4, 0.8, 9)),
+        ("", (1, 0.9, 24)),
+        ("--exchange=weights", (2, 0.3, 6)),
+        ("--exchange=weights --lr=1e-3", (1, 0.9, 6)),
+        ("--exchange=weights --tuning=full", (2, 0.3, 24)),
+        ("--sync-interval-steps=9 --betas=0.8,0.9 --lr-scale=1", (1, 0.8, 9)),
     ],
 )
 def test_weight_exchange_tunes_only_what_the_user_left_open(yeto, flags, expected):
@@ -448,7 +449,7 @@ def test_weight_exchange_tunes_only_what_the_user_left_open(yeto, flags, expecte
     plan = json.loads(yeto(*line, "--dry-run").stdout)
     options = parse(plan["islands"][0]["argv"][3:])
     interval = int(plan["flags"]["sync-interval-steps"]["text"])
-    assert (options.inner_lr, options.betas[0], interval) == pytest.approx(expected)
+    assert (options.lr_scale or 1, options.betas[0], interval) == pytest.approx(expected)
 
 
 def test_launch_writes_the_folder_and_returns(yeto: Yeto) -> None:

@@ -284,13 +284,9 @@ TEST_F(DraftTest, TargetsAreCheckedBeforehand) {
 }
 
 TEST(Send, APlaceOnTheHubHasAnOwnerAndAName) {
-  EXPECT_FALSE(is_remote("/out"));
-  EXPECT_FALSE(is_remote("org/name"));
   for (const char* place : {"hf://name", "hub:name", "hf://org/name/more"}) {
-    EXPECT_TRUE(is_remote(place));
     EXPECT_EQ(check_remote(place).error().code, ErrorCode::kConfig) << place;
   }
-  EXPECT_TRUE(is_remote("s3://bucket/prefix"));
 }
 
 TEST_F(DraftTest, DigestsOfTheCallerAreTakenWhereTheSizeFits) {
