@@ -42,6 +42,7 @@ constexpr ConditionCase kConditionCases[] = {
     {kLaunch, "--adam-epsilon=0.1", "--optimizer=sgd", "with --optimizer sgd", ""},
     {kLaunch, "--grad-accum=2", "--batch-tokens=99", "with --batch-tokens 99", ""},
     {kLaunch, "--min-global-batch-size=8", "--grad-accum=2", "with --grad-accum 2", ""},
+    {kLaunch, "--nf4-experts=off", "", "with --base-quantization none", "--base-quantization=nf4"},
     {kLaunch, "--pack-lookahead=8", "--packing=off", "with --packing off", ""},
     {kLaunch, "--keep-empty --train-reasoning=no --train-tool-calls=no", "--train-on=all",
      "with --train-on all", ""},

@@ -436,7 +436,7 @@ TEST(Help, EveryNameIsInTheFullHelpAndInItsGroup) {
       const std::string group = (spec.verbs & verb) != 0 ? help_text(verb, spec.section) : "";
       EXPECT_NE(all.find(group), all.npos) << spec.section;
       for (const std::string& name : group.empty() ? Args{} : names_of(spec)) {
-        EXPECT_NE(group.find("-" + name), group.npos) << name;
+        EXPECT_TRUE(spec.is_hidden || group.find("-" + name) != group.npos) << name;
       }
     }
   }

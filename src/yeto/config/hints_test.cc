@@ -37,7 +37,7 @@ TEST(Hints, AFlagOrValueOfAnotherToolGetsItsEquivalent) {
       {kLaunch, "--lr-scheduler-type cosine_with_restarts", "no such schedule"},
       {kLaunch, "--optimizer paged_adamw_8bit", "use adamw-8bit"},
       {kLaunch, "--optimizer adamw_torch_fused", "use adamw"},
-      {kLaunch, "--per_device_train_batch_size 4", "use --batch-examples"},
+      {kLaunch, "--per_device_train_batch_size 4", "use --micro-batch-size"},
       {kLaunch, "--model_name_or_path m", "use --model"},
       {kLaunch, "--optim adamw_torch", "use --optimizer"},
       {kLaunch, "--save_strategy epoch", "use --save-steps N or --save-epochs N"},

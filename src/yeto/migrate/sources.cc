@@ -24,6 +24,9 @@ std::vector<Sha256> earlier_digests(data::SourceWord word, const std::filesystem
   word.place = std::regex_replace(folder, std::regex(R"([*?\[])"), "[$&]") + "**/*" +
                data::data_suffix(today.files.front().name);
   const data::Source all = find(word);  // Versions 1 and 2 had no splits.
+  if (all.files.empty()) {
+    return {today.digest};
+  }
   std::vector<Sha256> out = {today.digest, all.digest};
   // Version 3 kept only the files with this word in a folder's name, or else in their own.
   const std::string train = "(^|.*[-._ 0-9/])train(ing)?(?=[-._ 0-9/])";

@@ -282,7 +282,7 @@ TEST(Codec, BytesOfPullAndOfferAreAsDocumented) {
   hello.device = "cpu";
   const std::string zeros32(64, '0');
   EXPECT_EQ(hex(encode(hello)),
-            "0200"
+            "0300"
             "010072"
             "00"
             "ffffffff"
