@@ -83,7 +83,7 @@ def gradient_exchange(trainer: Any, options: Options, syncer: Syncer) -> tuple[f
     charge(mirrors.Mirrors, "push", lambda *_: 4 * model.trainable)  # The session fills them.
     syncer.start("--exchange=gradients", "--max-lag=0", learners="1", lease_ms="600000")
     boundary: Any = exchange.connect(
-        options, model, {}, trainer._ranks, exchange.Exchange(), source
+        options, model, {}, trainer._ranks, exchange.SavedSession(), source
     )
     boundary.wait_ready()
 
@@ -162,7 +162,7 @@ def weight_exchange(trainer: Any, options: Options, syncer: Syncer) -> tuple[flo
     receive = Group.receive_  # The other ranks do not exist, so they send zeros.
     Group.receive_ = lambda ranks, values, of: (receive(ranks, values, of), values.fill(0))
     syncer.start("--wire-dtype=bf16", learners="1", lease_ms="600000")  # The default at 8B.
-    boundary = exchange.connect(options, model, {}, trainer._ranks, exchange.Exchange())
+    boundary = exchange.connect(options, model, {}, trainer._ranks, exchange.SavedSession())
     boundary.wait_ready()
     steps = rounds = 0
     with counted() as counts:

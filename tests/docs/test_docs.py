@@ -138,7 +138,8 @@ def test_every_rl_flag_is_in_the_reference_or_an_rl_page() -> None:
     pages = [page for page in PAGES if re.search(r"reference/cli|docs/rl", page_name(page))]
     shown = set(re.findall(r"--([\w-]+)", " ".join(page.read_text() for page in pages)))
     tables = " ".join(one.read_text() for one in (ROOT / "src/yeto/config/flags").glob("rl*.def"))
-    flags = set(re.findall(r'YETO_FLAG\(\.name = "([^"]*)"', tables))
+    rows = re.findall(r'YETO_FLAG\(\.name = "([^"]*)"(.*?)\.help', tables, re.DOTALL)
+    flags = {name for name, fields in rows if ".is_hidden" not in fields}
     assert len(flags) > 50 and flags - shown == set()
 
 

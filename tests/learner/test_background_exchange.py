@@ -133,7 +133,7 @@ def delay_background_work(model):
 def join(flags, model, ranks):
     signal.alarm(120)  # A rank that hangs must not outlive the test.
     options = parse([*flags, "--fragments=3", "--matrix-merge=avg"])
-    boundary = exchange.connect(options, model.trainable, {}, ranks, exchange.Exchange())
+    boundary = exchange.connect(options, model.trainable, {}, ranks, exchange.SavedSession())
     boundary.wait_ready()
     return boundary
 

@@ -238,7 +238,8 @@ def test_muon_updates_each_expert_alone_on_the_island_and_at_the_syncer(base, mo
     make_muon(model, groups, (0.9, 0.99), Ranks()).step()
     torch.testing.assert_close(model.tensors, wanted, rtol=0, atol=1e-5)
 
-    training = SimpleNamespace(size=SimpleNamespace(sequences=1), batch=1, data_tokens=0)
+    training = SimpleNamespace(at_once=1, batch=1, warmup_steps=0, conventions=None)
+    training.epoch, training.total_examples = SimpleNamespace(examples=0), 0
     trainer = SimpleNamespace(data=SimpleNamespace(training=training))
     trainer.tensor_roles = lambda: tensor_roles(model)
     recipe = optimizer_recipe(make_options("m", *flags, "--schedule=constant"), trainer)

@@ -114,9 +114,10 @@ def test_only_the_model_module_reads_sizes():
     ):
         name = path.relative_to(ROOT).as_posix()
         if not name.startswith(allowed) and not name.endswith("_test.cc"):
-            # getattr asks a config object of Transformers, and def_rw names a field.
+            # getattr asks a config object of Transformers, and the others name a binding.
             lines = (one for one in path.read_text().splitlines() if read.search(one))
-            readers += [(name, one) for one in lines if not re.search("[gs]etattr|def_rw", one)]
+            harmless = re.compile("[gs]etattr|def_rw|nb::arg")
+            readers += [(name, one) for one in lines if not harmless.search(one)]
     assert not readers, "ask yeto._model_config.describe or model::describe"
 
 
