@@ -52,13 +52,13 @@ SUBJECTS = {
     ),
     "compat": paths(
         "base config artifact lineage wire data/tokens sync/jobs rl/buffer fleet/run "
-        "data/rows fleet/ops fleet/resolve fleet/shape/exchange",
+        "data/rows fleet/ops fleet/resolve fleet/shape/exchange migrate",
         "migrate api _core py.typed learner/options",
         "python/src include",
     ),
     "configs": paths(
         "translate config/chat_templates",
-        "text learner/data/fixed",
+        "text learner/data/text_order",
         "tests/engines/axolotl tests/engines/llamafactory tests/engines/trl",
     ),
     "dashboard": paths(python="report bridge/wandb"),

@@ -82,6 +82,8 @@ def test_the_snapshot_recipe_has_all_that_the_release_compared():
     options, _ = released_island()
     (path,) = stored_files("cdee151").glob("runs/*/islands/0/snapshots/*/MANIFEST.json")
     old = json.loads(path.read_text())["recipe"]
+    for name in ("pack_lookahead", "grad_accum", "batch_tokens"):
+        del old[name]  # A step depends only on its number of examples.
     new = recipe(options, {name: old[name] for name in (*FACTS, "template_sha256")})
     assert {name: new[name] for name in old} == old
 

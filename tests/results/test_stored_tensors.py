@@ -45,7 +45,7 @@ def test_large_frozen_parts_come_from_the_very_base(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("damage", "cause"),
     [
-        (lambda content: content[:-9], "truncated"),
+        (lambda content: content[:-9], "its tensors need 144000 data bytes, it has 143991"),
         (lambda _: b"", "only 0 bytes"),
         (lambda _: b"version https://git-lfs.github.com/spec/v1\n", "Git LFS pointer"),
         (lambda content: bytes(len(content)), "unfinished download"),

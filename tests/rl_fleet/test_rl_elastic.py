@@ -151,7 +151,8 @@ def test_the_trainer_keeps_the_devices_that_its_memory_needs(gigabytes, ranks, m
     config = dict(model_type="llama", hidden_size=4096, intermediate_size=11008, vocab_size=32000)
     config |= dict(num_hidden_layers=32, num_attention_heads=32)
     model = SimpleNamespace(sharded=True)
-    trainer = SimpleNamespace(base=SimpleNamespace(config=config), parameters=lambda: model)
+    base = SimpleNamespace(config=config, tensors=None)
+    trainer = SimpleNamespace(base=base, parameters=lambda: model)
     options = options_of("--device=cpu --tuning=full --dtype=bf16")
     assert fewest_ranks(options, trainer) == ranks
     config.clear()  # Nothing is known about this model.

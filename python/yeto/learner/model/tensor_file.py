@@ -73,7 +73,7 @@ def parse_header(file: BinaryIO) -> tuple[int, dict[str, Any]]:
     file.seek(0)
     start = 8 + int.from_bytes(file.read(8), "little")
     if start > min(size, _HEADER_BYTES_MAX):
-        raise ValueError("the header is longer than the file")
+        raise ValueError(f"it has only {size} bytes, which is too few for its header")
     text = file.read(start - 8)
     check_safetensors_header(text, size - start)
     entries = json.loads(text)
