@@ -164,7 +164,7 @@ def test_damaged_weights(capsys: pytest.CaptureFixture[str], folder: Path, rows_
     weights.write_bytes(whole[:-4])
     refused(capsys, folder, rows_file, "the weight file is damaged")
     weights.write_bytes(struct.pack("<Q", 1 << 60) + whole[8:])
-    refused(capsys, folder, rows_file, "the header is longer than the file")
+    refused(capsys, folder, rows_file, "which is too few for its header")
     weights.write_bytes(b"")
     refused(capsys, folder, rows_file, "the weight file is damaged")
     weights.unlink()
