@@ -86,7 +86,8 @@ Result<std::string> summary_at_length(const data::FlagTexts& flags, bool publish
   YETO_ASSIGN(const data::FittedData fitted, build(data::build_at_length, flags, publish));
   YETO_ASSIGN(const data::BuildRecipe recipe, data::recipe_of(flags));
   YETO_ASSIGN(const data::BuildSettings settings, data::settings_of(flags));
-  YETO_TRY(settings.strict ? data::check_length(fitted, true) : Unit{});
+  const bool strict = settings.tolerance.is_strict;
+  YETO_TRY(strict || fitted.refusal ? data::check_length(fitted, strict) : Unit{});
   YETO_ASSIGN(const data::DataSummary summary, data::summary_of(fitted.built));
   return data::summary_json(summary, &fitted);
 }
@@ -131,12 +132,13 @@ nb::dict prompt_source(const data::Source& source, std::uint64_t rows) {
   return out;
 }
 
-nb::dict read_prompts(const data::FlagTexts& flags, int fd, const nb::module_& module) {
+nb::dict read_prompts(const data::FlagTexts& flags, int fd, bool has_agent,
+                      const nb::module_& module) {
   const data::BuildRecipe recipe = or_build_error(data::recipe_of(flags), module);
   const data::BuildSettings settings = or_build_error(data::settings_of(flags), module);
   const auto read = [&] {
     const nb::gil_scoped_release free;
-    return data::read_prompt_table(recipe, settings, fd, signalled);
+    return data::read_prompt_table(recipe, settings, fd, has_agent, signalled);
   };
   data::PromptTable table = or_build_error(read(), module);
   nb::list sources;
@@ -195,7 +197,7 @@ Result<std::string> visit_rows(const data::FlagTexts& flags, bool images,
     visit(decoded_text(row->place.text), row->json, row->label == data::Label::kRejected,
           data::held_out_key(row->split_digest(), recipe.val_seed));
   }
-  YETO_TRY(rows->report().judge(settings.strict, settings.dropped_max));
+  YETO_TRY(rows->report().judge(settings.tolerance));
   return rows->report().text(3);
 }
 
@@ -231,15 +233,16 @@ void bind_tables(nb::module_& module) {
       },
       nb::arg("names"), nb::arg("split"), nb::arg("where"), nb::arg("media"),
       nb::arg("held_out") = false);
+  module.def("doubtful_splits", &data::doubtful_splits, nb::arg("chosen"), nb::arg("left_out"));
 }
 
 void bind_prompts(nb::module_& module) {
   module.def(
       "read_prompts",
-      [module](const nb::dict& recipe, int fd) {
-        return read_prompts(flags_of(recipe), fd, module);
+      [module](const nb::dict& recipe, int fd, bool has_agent) {
+        return read_prompts(flags_of(recipe), fd, has_agent, module);
       },
-      nb::arg("recipe"), nb::arg("fd"));
+      nb::arg("recipe"), nb::arg("fd"), nb::arg("has_agent") = false);
   module.def(
       "visit_rows", [module](const nb::dict& recipe, bool images, const nb::callable& visit) {
         return decoded_text(or_build_error(visit_rows(flags_of(recipe), images, visit), module));

@@ -185,7 +185,8 @@ def choose_split(
 ) -> tuple[str, list[str], list[str], list[str]]:
     """The members of `Split` in data/rows/splits.h. Raises `DataError`."""
 
-def read_prompts(recipe: dict[str, Any], fd: int) -> dict[str, Any]:
+def doubtful_splits(chosen: list[str], left_out: list[str]) -> list[str]: ...
+def read_prompts(recipe: dict[str, Any], fd: int, has_agent: bool = False) -> dict[str, Any]:
     """Copies the rows of an RL run into the file `fd`; see data/build/prompt_table.h.
 
     {"sources", "columns", "mappings": [(field, column)], "offsets", "row_keys", "prompt_keys",

@@ -216,12 +216,14 @@ def resolve(id: str, revision: str, config: str, split: str, patterns: str = "")
             failures.append(error)
         else:
             roles = {name: role for role, members in splits.items() for name in members}
-            if not (config or getattr(info.card_data, "configs", None)):
+            is_guessed = not (config or getattr(info.card_data, "configs", None))
+            if is_guessed:
                 roles = dict.fromkeys(_data_names(info, pattern), "") | roles
             return {
                 "commit": info.sha,
                 "split": wanted,
                 "files": [{"name": one} for one in files],
+                "guessed": files if is_guessed else [],  # Chosen by their names alone.
                 "left_out": [
                     {"name": one, "split": roles[one]} for one in sorted(roles.keys() - files)
                 ],

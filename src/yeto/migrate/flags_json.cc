@@ -86,6 +86,8 @@ std::vector<FlagText> kept_flags(const FlagValues& stored, std::string_view mode
       {version < 5 && stored.text("early-stop", "off") != "off" &&
            !stored.has("load-best-model-at-end"),
        {"load-best-model-at-end", "false"}},
+      // Checks that came with the flag --prompt-format, or after it, must not end the training.
+      {!stored.has("prompt-format") || stored.on("accept-inputs"), {"accept-inputs", "true"}},
   };
   std::vector<FlagText> out;
   for (const auto& row : table) {
@@ -135,6 +137,7 @@ void take_kept_flags(std::string_view recipe_json, FlagValues& flags) {
   }
   if (flags.on("allow-weights-only")) {
     flags.forget("upgraded");  // An adapter is read under today's names, with a new optimizer.
+    flags.forget("accept-inputs");
   }
 }
 

@@ -12,8 +12,8 @@
 
 namespace yeto::migrate {
 
-// The key "format" of run.json. Earlier releases wrote none.
-inline constexpr int kRecordFormat = 2;
+// The key "format" of run.json. Release 0.6.0 wrote 2, and those before it none.
+inline constexpr int kRecordFormat = 3;
 
 // A record's flags, and the report of the learner's check that was made with them.
 struct CheckedFlags {

@@ -84,7 +84,7 @@ bool record_batch(FlagValues& flags, const Json& check, const std::vector<int>& 
   return !counted_examples && (recipe_version(flags) < 4 || merges_weights || counted_sequences);
 }
 
-// A default that gave wrong results is dropped, and checks that came later must not end the run.
+// A default that gave wrong results is dropped.
 void take_corrections(FlagValues& flags) {
   if (!flags.given("overlong") && flags.text("overlong") == "drop") {
     flags.forget("overlong");
@@ -92,7 +92,6 @@ void take_corrections(FlagValues& flags) {
   if (!flags.given("rl-limit-reward")) {
     flags.forget("rl-limit-reward");
   }
-  set_flag(flags, "max-dropped", "100");
 }
 
 // No stored check says whether the model has experts, or what its trained resolution is.
@@ -153,13 +152,17 @@ void upgrade_record(int format, CheckedFlags record, const std::vector<int>& dev
     flags.forget("recipe-version");
     return;
   }
+  if (format == 2) {  // It has all its automatic values, and no version.
+    set_if_automatic(flags, "recipe-version", std::to_string(kLastRecipe));
+  }
   const int version = recipe_version(flags);
   const bool is_rl = flags.text("training-mode") == "rl";
   for (const auto& [name, text] : kept_flags(flags, text_in(check, "model_type"))) {
     set_flag(flags, name, text);
   }
+  flags.forget("strict");  // Its checks may have grown.
   record_rate(flags, check);
-  const bool has_other_batches = !is_rl && record_batch(flags, check, devices);
+  const bool has_other_batches = format < 2 && !is_rl && record_batch(flags, check, devices);
   if (const std::optional<double> length = number_in(check, "seq_len")) {
     set_flag(flags, "seq-len", strf("{:.0f}", *length));
   }
@@ -168,7 +171,7 @@ void upgrade_record(int format, CheckedFlags record, const std::vector<int>& dev
     set_if_automatic(flags, "rl-max-policy-age",
                      strf("{:.0f}", number_in(rl, "max_policy_age").value_or(0)));
   }
-  if (version < kLastRecipe) {
+  if (format < 2 && version < kLastRecipe) {
     take_corrections(flags);
   }
   flags.forget("recipe-version");

@@ -63,7 +63,9 @@ class PromptRows:
         self._file = tempfile.TemporaryFile()
         weakref.finalize(self, self._file.close)
         try:
-            self.table = data.read_prompts(options.recipe, self._file.fileno())
+            self.table = data.read_prompts(
+                options.recipe, self._file.fileno(), options.is_multi_turn
+            )
             weights = [one["weight"] for one in self.table["sources"] if one["weight"]]
             self.mixing = data.Mixing(weights) if weights else None
         except data.DataError as error:
@@ -97,9 +99,6 @@ class Prompts:
         if options.system_prompt and options.rl_prompt_format == "text":
             what = "--system-prompt needs the chat template, but --rl-prompt-format is text"
             raise YetoError("E_CONFLICT", what, hint="remove one of these flags")
-        if "strict" in options.recipe:
-            for fault in self._unused_system_prompts():
-                raise fault
         self._ends = ends = np.cumsum([source["rows"] for source in table["sources"]])
         self._datasets = self._dataset_names(False) | self._dataset_names(True)
         self._file_numbers = self._number_files() if options.rl_env else {}
@@ -235,17 +234,7 @@ class Prompts:
             name for name in self._table["columns"] if name not in (*rendered, *self._ignored)
         ]
         readers = "rewards and the agent or environment" if self._multi_turn else "reward functions"
-        notes = [f"columns only for {readers}: {', '.join(others[:30])}"] * bool(others)
-        return notes + [f"{fault.what}; {fault.hint}" for fault in self._unused_system_prompts()]
-
-    def _unused_system_prompts(self) -> list[YetoError]:
-        hint = "pass --data-columns system={0}, or ignore={0}"
-        return [
-            _fault(f"the column `{name}` is not part of the prompt", hint.format(name))
-            for name in self.columns
-            if _SYSTEM_COLUMN.fullmatch(name)
-            and not (self._multi_turn or "system" in self._renamed)
-        ]
+        return [f"columns only for {readers}: {', '.join(others[:30])}"] * bool(others)
 
     def _removed(self) -> str:
         return ", ".join(f"{count:,} {why}" for count, why in self._notes if count)
@@ -279,6 +268,11 @@ class Prompts:
         self._renamed = {_MAPPED[field]: name for field, name in mappings if field in _MAPPED}
         self.maps_answer = "answer" in self._renamed
         self._ignored = {"prompt", *(name for field, name in mappings if field == "ignore")}
+        is_settled = self._options.recipe.keys() & {"accept_inputs", "conventions"}
+        if not (is_settled or self._multi_turn or self._options.system_prompt):
+            for name in filter(_SYSTEM_COLUMN.fullmatch, columns):
+                if name not in self._ignored:
+                    self._renamed.setdefault("system", name)
         # The names in `Prompt.columns`. As in `datasets`, a row that lacks one has None there.
         self.columns = [name for name in [*columns, *self._renamed] if name not in self._ignored]
 

@@ -69,7 +69,7 @@ class Builder {
     options.command = hooks_.worker_command;
     options.still_wanted = [this] { return check_in(); };
     YETO_ASSIGN(rows_, EncodedRows::open(recipe_, std::move(options)));
-    YETO_TRY(settings_.strict ? refuse_doubtful_files(rows_->sources()) : Unit{});
+    YETO_TRY(check_left_out(rows_->sources(), settings_.tolerance));
     YETO_ASSIGN(const std::string recipe_json, find_key_json());
     key_ = sha256(as_bytes_view(recipe_json));
     if (!settings_.store.empty()) {
@@ -158,7 +158,7 @@ class Builder {
   Result<BuiltCache> finished(BuiltCache out) {
     // Rules are judged each time: --strict and --max-dropped are no part of the key.
     if (out.found) {
-      YETO_TRY(out.rules.judge(settings_.strict, settings_.dropped_max));
+      YETO_TRY(out.rules.judge(settings_.tolerance));
     }
     // Only messages need the names; the folder may be somebody else's.
     static_cast<void>(write_file_atomic(names_file(out.path), names_json(out.sources), 0600));
@@ -196,7 +196,7 @@ class Builder {
     if (writer_->counts().targets == 0) {
       return fail(no_target_error(recipe_, rules_));
     }
-    YETO_TRY(rules_.judge(settings_.strict, settings_.dropped_max));
+    YETO_TRY(rules_.judge(settings_.tolerance));
     const std::string meta = meta_json(recipe_json, greeting, tally_, rules_);
     return writer_->publish(meta, validation_rows()).map([](bool) { return Unit{}; });
   }

@@ -157,6 +157,7 @@ Status read_rows(Reader& flags, RowsRecipe& rows) {
   rows.images = {"", {folders.begin(), folders.end()}, flags.on("allow-image-urls")};
   rows.lossy = flags.on("lossy");
   rows.keep_empty = flags.on("keep-empty");
+  rows.has_settled_fields = flags.on("accept-inputs") || !flags.text("conventions").empty();
   const std::string dedup = flags.choice("dedup", {"off", "row", "prompt"});
   rows.dedup = dedup == "row"      ? DedupBy::kRow
                : dedup == "prompt" ? DedupBy::kPrompt
@@ -266,8 +267,9 @@ Result<BuildSettings> settings_of(const FlagTexts& texts) {
   if (Place(out.store).kind() == Place::Kind::kPath) {
     out.store = std::filesystem::absolute(out.store).string();
   }
-  out.strict = flags.on("strict");
-  out.dropped_max = flags.number("max-dropped", out.dropped_max * 100, 100) / 100;
+  const double share = flags.number("max-dropped", kDroppedMaxDefault * 100, 100) / 100;
+  out.tolerance =
+      flags.on("accept-inputs") ? Tolerance{1, false} : Tolerance{share, flags.on("strict")};
   YETO_TRY(flags.status());
   return out;
 }

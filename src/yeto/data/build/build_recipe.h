@@ -63,8 +63,7 @@ struct BuildSettings {
   std::uint64_t cache_bytes_max = 200'000'000'000;
   std::string store;    // URL of caches that machines share; empty: none
   bool publish = true;  // false: that store is only read
-  bool strict = false;
-  double dropped_max = kDroppedMaxDefault;  // a share
+  Tolerance tolerance;
 };
 
 // kUsage for a name that is none of recipe_flags(), kType, kRange, kConflict, kNotFound for a

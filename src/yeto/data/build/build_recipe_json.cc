@@ -145,6 +145,9 @@ std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sourc
     if (recipe.rows.preference != Preference::kNone) {
       list.back()["preference"] = recipe.rows.preference == Preference::kPairs ? "pairs" : "labels";
     }
+    if (!recipe.rows.has_settled_fields) {
+      list.back()["skips_unclear_rows"] = true;
+    }
     for (const ColumnMapping& mapping : recipe.rows.columns) {
       list.back()["columns"].push_back(mapping.field + "=" + mapping.column);
     }

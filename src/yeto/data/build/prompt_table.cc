@@ -8,6 +8,7 @@
 #include "yeto/data/rows/fields.h"
 #include "yeto/data/rows/image_files.h"
 #include "yeto/data/rows/raw_rows.h"
+#include "yeto/data/rows/unclear_rows.h"
 #include "yeto/data/tokens/held_out.h"
 
 namespace yeto::data {
@@ -23,6 +24,28 @@ Field find_prompt(JsonValue row, const RowsRecipe& recipe) {
     return has_name(kPromptColumns, mapping.field);
   });
   return found.match < (mapped ? NameMatch::kMapped : NameMatch::kAlias) ? Field{} : found;
+}
+
+// The columns that look like a part of the task, but that the prompt does not have.
+UnclearRow find_missing_task(JsonValue row, const Field& prompt, const RowsRecipe& recipe,
+                             const SourceWord& word) {
+  Fields fields(row, Level::kRow, recipe);
+  fields.take(kPromptColumns);
+  std::string asked;
+  std::vector<std::string> names;
+  for (const Fields::Member& one : fields.members()) {
+    if (one.used || one.mapped || one.ignored ||
+        !could_affect_training(one.name, one.value, Level::kRow, RowShape::kPrompt)) {
+      continue;
+    }
+    if (asked.empty()) {
+      append_as_written(prompt.value, asked);
+    }
+    if (!is_repeated_in(one.value, asked)) {
+      names.emplace_back(one.name);
+    }
+  }
+  return unclear_row(std::move(names), fields, RowShape::kPrompt, word);
 }
 
 std::uint64_t content_key(JsonValue value, const PromptImages& images, std::uint64_t seed) {
@@ -44,7 +67,8 @@ void add_column_names(JsonValue row, std::set<std::string, std::less<>>& columns
 }  // namespace
 
 Result<PromptTable> read_prompt_table(const BuildRecipe& recipe, const BuildSettings& settings,
-                                      int fd, const std::function<bool()>& cancelled) {
+                                      int fd, bool has_agent,
+                                      const std::function<bool()>& cancelled) {
   const bridge::CancelScope scope(cancelled);
   const RowsRecipe& rows = recipe.rows;
   for (const SourceWord& word : rows.sources) {
@@ -55,7 +79,7 @@ Result<PromptTable> read_prompt_table(const BuildRecipe& recipe, const BuildSett
   }
   PromptTable table;
   YETO_ASSIGN(table.sources, find_sources(rows));
-  YETO_TRY(settings.strict ? refuse_doubtful_files(table.sources) : Unit{});
+  YETO_TRY(check_left_out(table.sources, settings.tolerance));
   table.source_rows.resize(table.sources.size());
   std::string buffer;
   const auto flush = [&]() -> Status {
@@ -66,8 +90,18 @@ Result<PromptTable> read_prompt_table(const BuildRecipe& recipe, const BuildSett
     buffer.clear();
     return Unit{};
   };
+  std::vector<UnclearRows> unclear(table.sources.size());
+  RuleReport skipped;
   const auto add = [&](JsonValue row, const RowPlace& place) -> Status {
     const Field prompt = find_prompt(row, rows);
+    const SourceWord& word = table.sources[place.source].word;
+    if (prompt.value && !has_agent && !rows.has_settled_fields && word.fields.empty()) {
+      if (UnclearRow missing = find_missing_task(row, prompt, rows, word); !missing.names.empty()) {
+        skipped.add(Rule::kUnusedField, Verdict::kDrop, place, missing.text());
+        unclear[place.source].add(std::move(missing), place);
+        return Unit{};
+      }
+    }
     const std::size_t before = buffer.size();
     buffer.append("[\"").append(canonical_text(place.text)).append("\",\"");
     buffer.append(prompt.name).append("\",");
@@ -88,7 +122,11 @@ Result<PromptTable> read_prompt_table(const BuildRecipe& recipe, const BuildSett
   };
   YETO_ASSIGN(table.report, visit_raw_rows(rows, table.sources, add));
   YETO_TRY(flush());
-  YETO_TRY(table.report.judge(settings.strict, settings.dropped_max));
+  for (std::size_t i = 0; i < unclear.size(); ++i) {
+    YETO_TRY(unclear[i].judge(table.source_rows[i] + unclear[i].count()));
+  }
+  table.report.join(skipped);
+  YETO_TRY(table.report.judge(settings.tolerance));
   return table;
 }
 

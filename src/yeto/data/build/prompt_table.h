@@ -30,9 +30,12 @@ struct PromptTable {
 
 // Writes each row to `fd` as the JSON text ["FILE:ROW", "column of the prompt", {row}]. The column
 // is empty if the row has none. A row with images has the JSON of PromptImages as a fourth item.
-// Fails as find_sources() and RuleReport::judge() do, with kIo, and with kClosed once `cancelled`
-// returns true.
+// Without an agent or environment, which may show any column to the model, a row is skipped if its
+// prompt lacks a column that holds the task.
+// Fails as find_sources(), check_left_out() and the judges of rows do, with kIo, and with kClosed
+// once `cancelled` returns true.
 Result<PromptTable> read_prompt_table(const BuildRecipe& recipe, const BuildSettings& settings,
-                                      int fd, const std::function<bool()>& cancelled);
+                                      int fd, bool has_agent,
+                                      const std::function<bool()>& cancelled);
 
 }  // namespace yeto::data

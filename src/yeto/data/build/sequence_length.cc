@@ -140,14 +140,7 @@ Result<FittedData> at_length(std::uint32_t seq_len, const BuiltCache& first, Bui
   return is_given || helps ? parts : whole;
 }
 
-std::string remedy_for(const FittedData& data, const BuildRecipe& recipe) {
-  const std::uint64_t too_long = data.lengths.targets - data.lengths.sample_targets;
-  if (data.overlong == "turns") {
-    return "raise --seq-len";
-  }
-  if (data.meta.dropped_targets > too_long) {
-    return "fix the rows that `yeto data check` lists as dropped";
-  }
+std::string length_remedy(const FittedData& data, const BuildRecipe& recipe) {
   const std::uint32_t needed = length_for_targets(training_rows(*data.built.cache));
   const std::uint32_t context = data.built.model.context;
   std::string out = strf("pass --seq-len {}", context > 0 ? std::min(needed, context) : needed);
@@ -156,6 +149,17 @@ std::string remedy_for(const FittedData& data, const BuildRecipe& recipe) {
   }
   const bool could_split = !splits_long_rows(recipe) && recipe.rows.preference == Preference::kNone;
   return could_split ? out + ", or split long rows with --overlong parts" : out;
+}
+
+std::string remedy_for(const FittedData& data, const BuildRecipe& recipe) {
+  const std::uint64_t too_long = data.lengths.targets - data.lengths.sample_targets;
+  if (data.overlong == "turns") {
+    return "raise --seq-len";
+  }
+  if (data.meta.dropped_targets > too_long) {
+    return "fix the rows that `yeto data check` lists as dropped";
+  }
+  return length_remedy(data, recipe);
 }
 
 // Rounded down, so that 100 % means all.
@@ -194,17 +198,26 @@ Result<FittedData> build_at_length(const BuildRecipe& recipe, const BuildSetting
     out.problem = "only " + trained_share_text(out);
     out.remedy = remedy_for(out, recipe);
   }
+  const double least = std::min(kShareMin, 1 - settings.tolerance.share);
+  if (recipe.overlong.empty() && recipe.conventions.empty() &&
+      static_cast<double>(out.lengths.sample_targets) <
+          least * static_cast<double>(out.lengths.targets)) {
+    out.refusal =
+        Error{ErrorCode::kData, out.problem, "",
+              strf("to train the long rows, {}\nto leave them out, pass --overlong {}\nto "
+                   "train their beginnings, pass --overlong right",
+                   length_remedy(out, recipe), out.overlong)};
+  }
   return out;
 }
 
 Status check_length(const FittedData& data, bool strict) {
+  if (data.refusal) {
+    return fail(*data.refusal);
+  }
   SampleOptions options = sample_options(data.seq_len, data.overlong);
   options.strict = strict;
   YETO_TRY(Samples::make(data.built.cache, options));
-  if (strict && !data.problem.empty()) {
-    return fail(ErrorCode::kData, "--strict: " + data.problem, "",
-                data.remedy + "; or remove --strict");
-  }
   return Unit{};
 }
 

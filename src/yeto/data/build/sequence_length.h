@@ -4,6 +4,7 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <string>
 
 #include "yeto/base/result.h"
@@ -25,6 +26,8 @@ struct FittedData {
   // Both are empty unless less than 95 % of the target tokens are trained.
   std::string problem{};
   std::string remedy{};
+  // Set if long rows cause that, and the user has not said what to do with them.
+  std::optional<Error> refusal{};
 
   // Of the training rows, with those of the rows that the tokenizer workers dropped or shortened.
   std::uint64_t all_targets() const { return lengths.targets + meta.dropped_targets; }

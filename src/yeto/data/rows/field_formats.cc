@@ -31,6 +31,22 @@ JsonValue value_at_path(JsonValue row, std::string_view path) {
   return value;
 }
 
+// Canonical text. A list has a line for each item, and other values are written as JSON.
+std::string text_of(JsonValue value) {
+  if (value.is(JsonKind::kString)) {
+    return std::string(value.text());
+  }
+  std::string out;
+  if (!value.is(JsonKind::kArray)) {
+    append_as_written(value, out);
+    return canonical_text(out);
+  }
+  for (JsonValue item = value.first(); item; item = item.next()) {
+    out += text_of(item) + (item.next() ? "\\n" : "");
+  }
+  return out;
+}
+
 // JSON, or nothing if a column is missing. A column that stands alone keeps its type.
 std::string formatted_value(JsonValue row, const FieldFormat& format) {
   const bool is_copy = format.texts == std::vector<std::string>{"", ""};
@@ -41,10 +57,10 @@ std::string formatted_value(JsonValue row, const FieldFormat& format) {
       append_as_written(value, text);
       return text;
     }
-    if (!value.is(JsonKind::kString) && !value.is(JsonKind::kNumber)) {
+    if (value.absent()) {
       return {};
     }
-    text += format.columns[i].starts_with('?') ? "" : value.text();
+    text += format.columns[i].starts_with('?') ? "" : text_of(value);
     text += format.texts[i + 1];
   }
   return strf("\"{}\"", text);

@@ -27,7 +27,10 @@ inline constexpr Names kSystem = "system system_prompt system_message system_ins
 inline constexpr Names kInstruction = "instruction question query prompt problem user human";
 inline constexpr Names kInput = "input inputs context";
 inline constexpr Names kOutput =
-    "output response completion solution answer target targets outputs assistant reply";
+    "output response completion solution generated_solution answer target targets outputs "
+    "assistant reply";
+inline constexpr Names kReasoning =
+    "reasoning_content reasoning thinking thought chain_of_thought cot complex_cot";
 inline constexpr Names kHistory = "history";
 inline constexpr Names kPrompt = "prompt";
 inline constexpr Names kCompletion = "completion";

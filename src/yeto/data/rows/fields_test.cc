@@ -37,15 +37,21 @@ void expect_same_row(std::string_view row, std::string_view standard,
   EXPECT_EQ(read.report.text(), "") << row;
 }
 
-// The unused fields, with "!" after those that --strict refuses.
+// A row with a question and an answer in columns, and further ones.
+std::string question_with(std::string_view columns) {
+  return strf(R"({{"question":"q","answer":"a",{}}})", columns);
+}
+
+// The unused fields of one row, with "!" after those for which it is refused.
 std::string unused_of(std::string_view rows, const RowsRecipe& recipe = {}) {
   const ReadRows read = read_lines(rows, recipe);
-  EXPECT_FALSE(read.rows.empty()) << rows << read.what() << read.report.text();
   std::string out;
   for (const UnusedField& field : read.report.unused()) {
     out += strf("{}{}{}", out.empty() ? "" : " ", field.name, field.affects_training ? "!" : "");
   }
-  EXPECT_EQ(read.report.judge(true, 0).has_value(), out.find('!') == std::string::npos) << rows;
+  const bool is_clear = out.find('!') == std::string::npos;
+  EXPECT_EQ(read.rows.size(), is_clear ? 1U : 0U) << rows << read.what() << read.report.text();
+  EXPECT_EQ(read.what().starts_with("1 of 1 rows have a field"), !is_clear) << read.what();
   return out;
 }
 
@@ -105,12 +111,13 @@ TEST(RowFields, StructuredToolResultsStayJsonAndListsAreNotGlued) {
 }
 
 TEST(RowFields, ContentIsNotTakenForMetadata) {
-  EXPECT_EQ(unused_of(chat_with(R"("clinical_note":"The patient has had a fever.")")),
+  EXPECT_EQ(unused_of(question_with(R"("clinical_note":"The patient has had a fever.")")),
             "clinical_note!");
-  EXPECT_EQ(unused_of(chat_with(R"("A":"yes")")), "A!");
-  EXPECT_EQ(unused_of(chat_with(R"("column 3":"it is")")), "column 3!");
-  EXPECT_EQ(unused_of(chat_with(R"("column 1":"17")")), "column 1");
-  EXPECT_EQ(unused_of(chat_with(R"("source":"the second edition of our own handbook")")), "source");
+  EXPECT_EQ(unused_of(question_with(R"("A":"yes")")), "A!");
+  EXPECT_EQ(unused_of(question_with(R"("column 3":"it is")")), "column 3!");
+  EXPECT_EQ(unused_of(question_with(R"("column 1":"17")")), "column 1");
+  EXPECT_EQ(unused_of(question_with(R"("source":"the second edition of our own handbook")")),
+            "source");
   EXPECT_EQ(unused_of(R"({"instruction":"q","output":"a","text":"[INST] q [/INST] a </s>"})"),
             "text");
 }
@@ -128,7 +135,7 @@ TEST(RowFields, ASystemColumnIsReadInEveryChatFormat) {
   expect_same_row(chat_with(R"("systemInstruction":{"parts":[{"text":"s"}]})"), standard);
   expect_same_row(R"({"id":"1","system_prompt":"s","question":"q","response":"a"})", standard);
   expect_same_row(R"({"system":"s",)" + standard.substr(1), standard);
-  EXPECT_EQ(unused_of(R"({"system":"other",)" + standard.substr(1)), "system!");
+  EXPECT_EQ(unused_of(R"({"system":"other",)" + standard.substr(1)), "system");
   EXPECT_EQ(unused_of(R"({"system":"s","prompt":"q","completion":"a"})"), "system!");
 }
 
@@ -220,27 +227,64 @@ TEST(RowFields, UnusedFieldsAreFoundAtEveryLevel) {
           R"({{"messages":[{},{{"role":"assistant","content":[{{"text":"a","train":false}}]}}]}})",
           kQuestion)),
       "messages[].content[].train!");
-  EXPECT_EQ(unused_of(R"({"instruction":"q","output":"first","output":"a"})"), "output!");
-  EXPECT_EQ(unused_of(R"({"problem":"q","solution":"a","answer":"4"})"), "answer!");
+  EXPECT_EQ(unused_of(R"({"instruction":"q","output":"first","output":"a"})"), "output");
+  EXPECT_EQ(unused_of(R"({"problem":"q","solution":"a","answer":"4"})"), "answer");
   EXPECT_EQ(unused_of(R"({"input":"q","output":"a","user":"ann"})"), "user");
 }
 
-TEST(RowFields, StrictRefusesOnlyWhatCouldChangeTraining) {
+TEST(RowFields, OnlyWhatCouldChangeTrainingIsRefused) {
   EXPECT_EQ(
       unused_of(chat_with(
           R"("id":1,"source":"a web page that has a long name","prompt_id":"x","metadata":{"a":1},"batch":"b7","prompt_tokens":9,"prompt":"q","context":"")")),
       "id source prompt_id metadata batch prompt_tokens prompt context");
   EXPECT_EQ(
       unused_of(chat_with(
-          R"("weight":0,"sampleWeight":2,"label":1,"documents":[{}],"sytem":"s","body":"The tide is high at noon.","image_url":"u")")),
-      "weight! sampleWeight! label! documents! sytem! body! image_url!");
+          R"("weight":0,"sampleWeight":2,"label":0,"documents":[{}],"sytem":"x","image_url":"v","skip":true)")),
+      "weight! sampleWeight! label! documents! sytem! image_url! skip!");
+  EXPECT_EQ(unused_of(chat_with(R"("weight":1,"label":"sports","skip":false,"in_old_train":false,)"
+                                R"("body":"The tide is high at noon.")")),
+            "weight label skip in_old_train body");
+}
+
+TEST(RowFields, AColumnBesideAQuestionIsRefusedIfItMayHoldTheTask) {
+  constexpr std::string_view kProse = R"("The tide is high at noon.")";
+  for (const char* name : {"passage", "Textstelle", "body", "hint", "original_text", "choices"}) {
+    EXPECT_EQ(unused_of(question_with(strf(R"("{}":{})", name, kProse))), strf("{}!", name));
+  }
+  for (const char* name : {"explanation", "original_question", "seed", "generations", "topic",
+                           "reference_answer", "r1_solution_2", "judge_feedback"}) {
+    EXPECT_EQ(unused_of(question_with(strf(R"("{}":{})", name, kProse))), name);
+  }
+  EXPECT_EQ(unused_of(R"({"question":"red or blue?","answer":"red","choices":["red","blue"]})"),
+            "choices");
+  EXPECT_EQ(unused_of(R"({"text":"t","summary":"The tide is high at noon.","url":"u"})"),
+            "summary! url");
+}
+
+TEST(RowFields, AColumnOfReasoningIsReadUnlessTheFieldsAreSettled) {
+  const std::string row = question_with(R"("Complex_CoT":"First, the tide must turn.")");
+  expect_same_row(row, question_with(R"("reasoning_content":"First, the tide must turn.")"));
+  expect_same_row(question_with(R"("reasoning":"on")"), chat_with(""));
+  const ReadRows settled = read_lines(row, {.has_settled_fields = true});
+  EXPECT_EQ(settled.texts(), read_lines(chat_with("")).texts());
+  EXPECT_EQ(settled.noted(Rule::kUnusedField), 1U);
 }
 
 TEST(RowFields, TheReportHasNameCountAndPlace) {
-  const ReadRows read = read_lines(R"({"instruction":"q","output":"a","id":1}
-{"instruction":"q","imput":"c","output":"a","id":2}
-{"instruction":"q","imput":"d","output":"a"})");
-  EXPECT_EQ(read.noted(Rule::kUnusedField), 2U);
+  std::string rows = R"({"instruction":"q","output":"a","id":1}
+{"instruction":"q","imput":"x","output":"a","id":2}
+{"instruction":"q","imput":"y","output":"a"})";
+  EXPECT_EQ(read_lines(rows).error->hint,
+            "to use it, pass --data-columns input=imput\n"
+            "to leave it out, pass --data-columns ignore=imput");
+  for (int i = 0; i < 37; ++i) {
+    rows +=
+        "\n"
+        R"({"instruction":"q","output":"a"})";
+  }
+  const ReadRows read = read_lines(rows);
+  EXPECT_EQ(read.rows.size(), 38U);
+  EXPECT_EQ(read.dropped(Rule::kUnusedField), 2U);
   EXPECT_NE(read.report.text().find("rows.jsonl:2: unused field `imput` in 2 rows could change "
                                     "what is trained; did you mean `input`?"),
             std::string::npos)
@@ -321,7 +365,7 @@ TEST(RowFields, ColumnsCanBeMapped) {
   const char* const row = R"({"Frage, kurz":"q","Antwort":"a","output":"b","text":"t"})";
   const RowsRecipe both = with_columns("instruction=Frage, kurz,output=antwort");
   EXPECT_EQ(read_lines(row, both).texts(), read_lines(chat_with("")).texts());
-  EXPECT_EQ(unused_of(row, both), "output! text!");
+  EXPECT_EQ(unused_of(row, both), "output text!");
   expect_same_row(R"({"x":"q","y":"a"})", R"({"prompt":"q","completion":"a"})",
                   with_columns("prompt=x, completion=y"));
   expect_same_row(R"({"turns":[{"who":"user","says":"q"},{"who":"assistant","says":"a"}]})",

@@ -104,7 +104,12 @@ bool Normaliser::alpaca(Fields& row) {
     return false;
   }
   add(Role::kAssistant, *answer);
-  return optional_text(row.take("reasoning_content"), chat_.messages.back().reasoning) &&
+  // In some datasets, `reasoning` only says whether the answer has any.
+  const JsonValue alias = row.find(field::kReasoning).value;
+  const bool takes_alias = !recipe_.has_settled_fields && alias.is(JsonKind::kString) &&
+                           !has_name("on off true false low medium high", alias.text());
+  return optional_text(row.take(takes_alias ? field::kReasoning : "reasoning_content"),
+                       chat_.messages.back().reasoning) &&
          system(row, true) && chat_options(row) && finish_chat();
 }
 

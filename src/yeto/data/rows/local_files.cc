@@ -8,10 +8,9 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
-#include "yeto/data/rows/fields.h"
+#include "yeto/data/rows/folder_files.h"
 #include "yeto/data/rows/glob.h"
 #include "yeto/data/rows/json_tree.h"
-#include "yeto/data/rows/media_files.h"
 
 namespace yeto::data {
 namespace {
@@ -32,11 +31,6 @@ constexpr SuffixKind kKinds[] = {
 
 constexpr std::string_view kWorkbookSuffixes[] = {".xlsx", ".xlsm", ".xlsb",
                                                   ".xls",  ".ods",  ".numbers"};
-
-// As plain_name() spells them.
-constexpr Names kDescriptionNames =
-    "readme readme.txt license license.txt -success config.json dataset-info.json "
-    "dataset-infos.json";
 
 // In lower case.
 std::string last_suffix(std::string_view name) {
@@ -172,15 +166,17 @@ std::string fixed_folder(const std::string& pattern, const std::string& path) {
   return same.substr(0, same.rfind('/', same.find_first_of("*?[")) + 1);
 }
 
-// In a clone of a Hub dataset. A card that only describes the usual data/ folder adds nothing.
-void note_card(const fs::path& folder, const std::vector<std::string>& chosen, Source& source) {
-  const std::string card = read_text_file(folder / "README.md").value_or("");
-  const auto is_usual = [](const std::string& name) { return matches_glob("data/*", name); };
-  if (card.starts_with("---") && card.find("\nconfigs:") < card.find("\n---") &&
-      !std::ranges::all_of(chosen, is_usual)) {
-    source.doubts.push_back("the configs in README.md are not applied to a folder; reading " +
-                            name_list(chosen));
+Result<FolderListing> list_folder(const fs::path& folder) {
+  FolderListing out;
+  YETO_ASSIGN(out.names, files_below(folder));
+  for (const std::string& name : out.names) {
+    std::error_code error;
+    const std::uint64_t bytes = fs::file_size(folder / name, error);
+    out.bytes[name] = error ? 0 : bytes;
   }
+  const std::string readme = read_text_file(folder / "README.md").value_or("");
+  out.card = readme.starts_with("---") ? readme.substr(0, readme.find("\n---")) : "";
+  return out;
 }
 
 Status find_files(const std::string& place, Source& source) {
@@ -202,9 +198,8 @@ Status find_files(const std::string& place, Source& source) {
   if (!is_folder(place)) {
     return add_files({place}, source);
   }
-  YETO_ASSIGN(const std::vector<std::string> names, files_below(place));
-  YETO_ASSIGN(std::vector<std::string> chosen, choose_in_folder(names, source));
-  note_card(place, chosen, source);
+  YETO_ASSIGN(const FolderListing folder, list_folder(place));
+  YETO_ASSIGN(std::vector<std::string> chosen, choose_in_folder(folder, source));
   for (std::string& name : chosen) {
     name = (fs::path(place) / name).string();
   }
@@ -294,64 +289,6 @@ std::string name_list(const std::vector<std::string>& names) {
     out += (i == 0 ? "" : ", ") + names[i];
   }
   return names.size() > kNamesMax ? strf("{} and {} more", out, names.size() - kNamesMax) : out;
-}
-
-void note_split(const Split& split, Source& source) {
-  if (!split.other_splits.empty()) {
-    source.notes.push_back(strf("reading the split {}; other splits are left out: {}", split.name,
-                                name_list(split.other_splits)));
-  }
-  if (!split.unassigned.empty()) {
-    source.doubts.push_back("files that belong to no split are left out: " +
-                            name_list(split.unassigned));
-  }
-  std::vector<std::string> held_out;
-  std::ranges::copy_if(split.chosen, std::back_inserter(held_out), is_named_held_out);
-  if (!held_out.empty() && !source.word.held_out &&
-      source.word.split.value_or("train") == "train") {
-    source.doubts.push_back("files named like validation or test data are trained: " +
-                            name_list(held_out));
-  }
-}
-
-Result<std::vector<std::string>> choose_in_folder(const std::vector<std::string>& names,
-                                                  Source& source) {
-  std::vector<std::string> data;
-  std::vector<std::string> descriptions;
-  std::vector<std::string> unsupported;
-  for (const std::string& name : names) {
-    const std::string leaf = plain_name(name.substr(name.rfind('/') + 1));
-    if (leaf.ends_with(".md") || has_name(kDescriptionNames, leaf)) {
-      descriptions.push_back(name);
-    } else {
-      (data_suffix(name).empty() ? unsupported : data).push_back(name);
-    }
-  }
-  if (data.empty()) {
-    return data_files_of(names, source.word.text);
-  }
-  YETO_ASSIGN(const Split split, choose_split(data, source.word));
-  note_split(split, source);
-  if (!descriptions.empty()) {
-    source.notes.push_back("files that describe the data are left out: " + name_list(descriptions));
-  }
-  if (data_suffix(data.front()) != ".txt") {  // Other rows can name the images beside them.
-    std::erase_if(unsupported, is_image_name);
-  }
-  if (!unsupported.empty()) {
-    source.doubts.push_back("files of unsupported types are left out: " + name_list(unsupported));
-  }
-  return data_files_of(split.chosen, source.word.text);
-}
-
-Result<std::vector<std::string>> choose_in_pattern(const std::vector<std::string>& names,
-                                                   Source& source) {
-  Split split{"", names, {}, {}};
-  if (source.word.split) {
-    YETO_ASSIGN(split, choose_split(names, source.word));
-  }
-  note_split(split, source);
-  return split.chosen;
 }
 
 std::string absolute_place(const std::string& place) {

@@ -9,7 +9,6 @@
 
 #include "yeto/base/result.h"
 #include "yeto/data/rows/sources.h"
-#include "yeto/data/rows/splits.h"
 
 namespace yeto::data {
 
@@ -26,14 +25,6 @@ Result<SourceFile> file_named(const std::filesystem::path& path, const std::stri
 Result<std::vector<std::string>> data_files_of(const std::vector<std::string>& names,
                                                const std::string& where);
 
-// Of the names below a folder, or of those that a pattern matches below its fixed folder, the ones
-// to read. The source's notes name the others. Fails as data_files_of() and choose_split() do.
-Result<std::vector<std::string>> choose_in_folder(const std::vector<std::string>& names,
-                                                  Source& source);
-Result<std::vector<std::string>> choose_in_pattern(const std::vector<std::string>& names,
-                                                   Source& source);
-// Adds the notes about a split.
-void note_split(const Split& split, Source& source);
 // "a, b, c and 7 more"
 std::string name_list(const std::vector<std::string>& names);
 

@@ -14,7 +14,6 @@ namespace yeto::data {
 namespace {
 
 constexpr std::size_t kFieldNameBytesMax = 100;
-constexpr std::size_t kFieldsPerNote = 5;
 
 std::string shortened_name(std::string name) {
   if (name.size() <= kFieldNameBytesMax) {
@@ -56,7 +55,7 @@ Normalised Normaliser::run(JsonValue row, RowFormat format) {
     attach_images(out_.row);
     read_session(fields);
     close(fields, "");
-    report_unused();
+    report_unused(fields, shape_of(fields, format));
   }
   return std::move(out_);
 }
@@ -138,7 +137,7 @@ void Normaliser::close(const Fields& fields, std::string_view path) {
   const Level level = path.empty() ? Level::kRow : Level::kNested;
   for (const Fields::Member& member : fields.members()) {
     if (!member.used && !member.value.absent()) {
-      leftovers_.push_back({std::string(path), member.name, member.value, level, member.ignored});
+      leftovers_.push_back({std::string(path), member.name, member.value, level});
     }
   }
 }
@@ -146,19 +145,33 @@ void Normaliser::close(const Fields& fields, std::string_view path) {
 // A column that repeats a message, as `prompt` does beside `messages` in many datasets, or that
 // holds the same example in a prompt template, adds nothing.
 bool Normaliser::repeats_content(const Leftover& leftover) const {
-  const std::string_view text = leftover.value.text();
-  if (leftover.level != Level::kRow || !leftover.value.is(JsonKind::kString) ||
-      chat_.messages.empty()) {
+  if (leftover.level != Level::kRow || is_loss_switch(leftover.name)) {
     return false;
   }
-  if (leftover.name == "text" && ends_with_answer(text, chat_.messages.back().content)) {
-    return true;
-  }
-  return std::ranges::any_of(chat_.messages,
-                             [&](const Message& message) { return message.content == text; });
+  return is_repeated_in(leftover.value, out_.row.json) ||
+         (leftover.name == "text" && !chat_.messages.empty() &&
+          ends_with_answer(leftover.value.text(), chat_.messages.back().content));
 }
 
-void Normaliser::report_unused() {
+RowShape Normaliser::shape_of(const Fields& row, RowFormat format) {
+  if (format == RowFormat::kText) {
+    return RowShape::kText;
+  }
+  const bool is_whole = std::ranges::any_of(row.members(), [&](const Fields::Member& one) {
+    return one.used && !has_name("history tools functions", one.folded) &&
+           (one.value.first() || has_messages(one.value));
+  });
+  return is_whole || format == RowFormat::kOpenai || format == RowFormat::kSharegpt
+             ? RowShape::kConversation
+             : RowShape::kColumns;
+}
+
+void Normaliser::report_unused(const Fields& row, RowShape shape) {
+  const auto is_ignored = [&](std::string_view name) {
+    return std::ranges::any_of(recipe_.columns, [&](const ColumnMapping& one) {
+      return one.field == kIgnoreColumn && folded_name(one.column) == folded_name(name);
+    });
+  };
   // The row's own columns come last in `leftovers_`, and first in the report.
   std::ranges::stable_sort(leftovers_, {}, &Leftover::level);
   std::map<std::string, std::size_t> indexes;
@@ -174,24 +187,17 @@ void Normaliser::report_unused() {
     const bool compare = at->second < kUnusedFieldsMax && added;
     const bool is_lost_image =
         recipe_.images.wanted() && images_.empty() && names_image(leftover.value);
-    if (!field.affects_training && !leftover.ignored &&
-        (is_lost_image || could_affect_training(leftover.name, leftover.value, leftover.level)) &&
-        !(compare && repeats_content(leftover))) {
+    if (!field.affects_training &&
+        (is_lost_image ||
+         could_affect_training(leftover.name, leftover.value, leftover.level, shape)) &&
+        !is_ignored(leftover.name) && !(compare && repeats_content(leftover))) {
       field.affects_training = true;
       field.similar = similar_field(leftover.name);
-      affecting.push_back(field.name);
+      affecting.push_back(shortened_name(std::string(leftover.name)));
     }
   }
-  std::string names;
-  for (std::size_t i = 0; i < std::min(affecting.size(), kFieldsPerNote); ++i) {
-    names += strf("{}`{}`", i == 0 ? "" : ", ", affecting[i]);
-  }
-  if (!affecting.empty()) {
-    out_.row.notes.push_back(
-        {Rule::kUnusedField,
-         strf("{}{} {} not used", names, affecting.size() > kFieldsPerNote ? " and others" : "",
-              affecting.size() == 1 ? "is" : "are")});
-  }
+  out_.unclear =
+      unclear_row(std::move(affecting), row, shape, source_ ? source_->word : SourceWord{});
 }
 
 }  // namespace yeto::data

@@ -24,6 +24,7 @@
 #include "yeto/data/rows/row.h"
 #include "yeto/data/rows/rule_report.h"
 #include "yeto/data/rows/sources.h"
+#include "yeto/data/rows/unclear_rows.h"
 
 namespace yeto::data {
 
@@ -68,6 +69,7 @@ struct Normalised {
   NormalRow row;
   std::optional<Refusal> refusal;
   std::vector<UnusedField> unused;  // Without their place.
+  UnclearRow unclear;
 };
 
 class Normaliser {
@@ -92,7 +94,6 @@ class Normaliser {
     std::string_view name;
     JsonValue value;
     Level level = Level::kRow;
-    bool ignored = false;
   };
 
   struct NamedText {
@@ -188,7 +189,8 @@ class Normaliser {
   void close(const Fields& fields, std::string_view path);
   bool repeats_content(const Leftover& leftover) const;
   void read_session(Fields& fields);
-  void report_unused();
+  RowShape shape_of(const Fields& row, RowFormat format);
+  void report_unused(const Fields& row, RowShape shape);
 
   bool finish_chat();
   bool trained_turns();

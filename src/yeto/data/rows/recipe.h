@@ -119,6 +119,9 @@ struct RowsRecipe {
   std::uint64_t row_bytes_max = kRowBytesMax;
   bool lossy = false;       // --lossy: damaged text is replaced and counted, not refused
   bool keep_empty = false;  // --keep-empty
+  // With --conventions or --accept-inputs, it is settled which fields are trained. A row with
+  // another field is then kept, and no column of reasoning is looked for.
+  bool has_settled_fields = false;
   TrainOn train_on = TrainOn::kAssistant;  // says which empty answers matter
   DedupBy dedup = DedupBy::kOff;
   bool digests = true;  // false: no file is read whole before its rows; digests are then zero

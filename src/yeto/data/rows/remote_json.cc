@@ -16,6 +16,7 @@
 #include "yeto/base/log.h"
 #include "yeto/base/place.h"
 #include "yeto/bridge/cancel_scope.h"
+#include "yeto/data/rows/folder_files.h"
 #include "yeto/data/rows/glob.h"
 #include "yeto/data/rows/local_files.h"
 #include "yeto/data/rows/remote.h"
@@ -83,6 +84,12 @@ bool take_hub_files(const Json& listing, Source& source) {
         .push_back(text_at(entry, "name"));
   }
   note_split(split, source);
+  for (const Json& name : list_at(listing, "guessed")) {
+    split.chosen.push_back(name.get<std::string>());
+  }
+  if (!split.chosen.empty()) {
+    refuse_guessed_split(split, source);
+  }
   return !source.files.empty();
 }
 
@@ -257,16 +264,18 @@ Result<std::vector<Remote::Object>> Remote::list_objects(Source& source) {
   folder = Place(has_glob(url) ? folder : url).without_last_slashes().text();
   YETO_ASSIGN(const std::string text, call(store_, "list_below", Json{{"url", folder}}.dump()));
   std::vector<Object> found;
-  std::vector<std::string> names;
+  FolderListing listing;
   for (const Json& entry : list_at(try_parse_json(text), "objects")) {
     const std::string name = text_at(entry, "name");
     if (matches_glob(pattern, name)) {
-      names.push_back(name);
+      listing.names.push_back(name);
+      listing.bytes[name] = number_at(entry, "bytes");
       found.push_back({folder, name, number_at(entry, "bytes"), text_at(entry, "tag")});
     }
   }
-  YETO_ASSIGN(names,
-              has_glob(url) ? choose_in_pattern(names, source) : choose_in_folder(names, source));
+  YETO_ASSIGN(const std::vector<std::string> names, has_glob(url)
+                                                        ? choose_in_pattern(listing.names, source)
+                                                        : choose_in_folder(listing, source));
   std::erase_if(found, [&](const Object& object) {
     return std::find(names.begin(), names.end(), object.key) == names.end();
   });

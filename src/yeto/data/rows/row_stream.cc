@@ -33,16 +33,24 @@ class Stream final : public RowStream {
         report_.add(made.refusal->rule, Verdict::kDrop, rows_->place(), made.refusal->text);
         continue;
       }
+      for (UnusedField& field : made.unused) {
+        field.first = rows_->place();
+      }
+      report_.add_unused(made.unused);
+      if (!made.unclear.names.empty()) {
+        const Verdict verdict = recipe_.has_settled_fields ? Verdict::kNote : Verdict::kDrop;
+        report_.add(Rule::kUnusedField, verdict, rows_->place(), made.unclear.text());
+        if (verdict == Verdict::kDrop) {
+          unclear_.add(std::move(made.unclear), rows_->place());
+          continue;
+        }
+      }
       if (!made.row.tail.empty()) {
         report_.add(Rule::kTail, Verdict::kNote, rows_->place(), made.row.tail);
       }
       for (const RowNote& note : made.row.notes) {
         report_.add(note.rule, Verdict::kNote, rows_->place(), note.text);
       }
-      for (UnusedField& field : made.unused) {
-        field.first = rows_->place();
-      }
-      report_.add_unused(made.unused);
       made.row.place = rows_->place();
       return std::move(made.row);
     }
@@ -98,6 +106,7 @@ class Stream final : public RowStream {
   Result<bool> next_parsed() {
     for (; source_ < sources_.size(); next_source()) {
       if (!wants_more()) {
+        YETO_TRY(unclear_.judge(read_here_));
         continue;
       }
       if (rows_ == nullptr) {
@@ -119,6 +128,7 @@ class Stream final : public RowStream {
       if (read_here_ == 0) {
         return fail(ErrorCode::kData, "the source has no rows", sources_[source_].word.text);
       }
+      YETO_TRY(unclear_.judge(read_here_));
     }
     return false;
   }
@@ -126,6 +136,7 @@ class Stream final : public RowStream {
   void next_source() {
     rows_.reset();
     read_here_ = 0;
+    unclear_ = {};
     done_ = bytes_of(++source_);
   }
 
@@ -134,6 +145,7 @@ class Stream final : public RowStream {
   const std::vector<RowFormat> formats_;
   Normaliser normaliser_;
   RuleReport report_;
+  UnclearRows unclear_;  // Of this source.
   std::unique_ptr<ParsedRows> rows_;
   bool logs_notices_ = true;
   std::size_t source_ = 0;

@@ -9,7 +9,7 @@
 //     if (!row) break;
 //     …
 //   }
-//   YETO_TRY(rows->report().judge(strict, dropped_max));
+//   YETO_TRY(rows->report().judge(tolerance));
 #pragma once
 
 #include <cstdint>

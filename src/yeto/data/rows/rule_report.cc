@@ -54,6 +54,11 @@ std::string unused_lines(const std::vector<UnusedField>& fields, bool affects_tr
 
 }  // namespace
 
+bool are_few(std::uint64_t count, std::uint64_t all, double share) {
+  return static_cast<double>(count) <= share * static_cast<double>(all) ||
+         (count == 1 && all > 1 && share >= kDroppedMaxDefault);
+}
+
 std::string_view rule_name(Rule rule) { return kInfo[static_cast<std::size_t>(rule)].name; }
 
 std::optional<Rule> rule_of(std::string_view name) {
@@ -140,10 +145,10 @@ std::uint64_t RuleReport::noted() const {
   return sum;
 }
 
-Status RuleReport::judge(bool strict, double dropped_max) const {
+Status RuleReport::judge(const Tolerance& tolerance) const {
   // Templates hide earlier reasoning on purpose, as they do at inference. The other notes
   // also come from the template or the length, and no change to a row would avoid them.
-  if (strict) {
+  if (tolerance.is_strict) {
     RuleReport refused = *this;
     for (const Rule rule :
          {Rule::kEarlierReasoning, Rule::kCallFormat, Rule::kTurnRewrite, Rule::kTooLong}) {
@@ -159,12 +164,24 @@ Status RuleReport::judge(bool strict, double dropped_max) const {
   for (std::size_t i = 0; i < kRules; ++i) {
     broken += kInfo[i].counts ? counts_[i].dropped : 0;
   }
-  const bool tolerated = broken == 1 && read_ > 1 && dropped_max >= kDroppedMaxDefault;
-  if (!tolerated && static_cast<double>(broken) > dropped_max * static_cast<double>(read_)) {
+  if (!are_few(broken, read_, tolerance.share)) {
     return fail(ErrorCode::kData,
                 strf("{} of {} rows are invalid, more than --max-dropped {:.4g}% allows", broken,
-                     read_, dropped_max * 100),
+                     read_, tolerance.share * 100),
                 text(), "fix them, or raise --max-dropped to train on the remaining rows");
+  }
+  if (const RuleCount& omits = of(Rule::kTemplateOmits);
+      !are_few(omits.noted, read_, std::max(tolerance.share, kDroppedMaxDefault))) {
+    const RuleEntry& first = omits.first.front();
+    const bool is_reasoning = first.text.find("reasoning") != std::string::npos;
+    return fail(
+        ErrorCode::kData,
+        strf("{} of {} rows would lose a part: {}", omits.noted, read_, first.text),
+        first.place.text,
+        strf("to train it, choose a model or a --chat-template that renders it\nto train without "
+             "it, pass {}",
+             is_reasoning ? "--reasoning strip"
+                          : strf("--max-dropped {}", (100 * omits.noted + read_ - 1) / read_)));
   }
   return Unit{};
 }
@@ -180,7 +197,7 @@ std::string RuleReport::text(std::size_t listed) const {
       }
       out += strf("{} {} by rule {} ({})\n", rows_text(met),
                   verdict == Verdict::kDrop ? "dropped" : "noted", kInfo[i].name, kInfo[i].words);
-      if (static_cast<Rule>(i) == Rule::kUnusedField) {
+      if (static_cast<Rule>(i) == Rule::kUnusedField && !unused_.empty()) {
         out += unused_lines(unused_, true);
         continue;
       }

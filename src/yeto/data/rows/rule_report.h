@@ -27,8 +27,18 @@ inline constexpr std::size_t kRules = 0
 inline constexpr std::size_t kListedPerRule = 20;
 inline constexpr double kDroppedMaxDefault = 0.05;  // --max-dropped, as a share
 
+// Whether `count` is at most that share of `all`. So is one row of several, unless the share is
+// below the default.
+bool are_few(std::uint64_t count, std::uint64_t all, double share);
+
 std::string_view rule_name(Rule rule);
 std::optional<Rule> rule_of(std::string_view name);
+
+// How much of the data may be left out.
+struct Tolerance {
+  double share = kDroppedMaxDefault;  // --max-dropped; --accept-inputs makes it 1.
+  bool is_strict = false;             // Nothing may be dropped or noted.
+};
 
 // Where a row stands in reading order, and how messages name it.
 struct RowPlace {
@@ -80,10 +90,9 @@ class RuleReport {
   const RuleCount& of(Rule rule) const { return counts_[static_cast<std::size_t>(rule)]; }
   const std::vector<UnusedField>& unused() const { return unused_; }  // In reading order.
 
-  // kData, with the table, if `strict` and anything was noted or dropped, or if more than
-  // `dropped_max` (a share) of the rows read were dropped by rules that speak of broken rows.
-  // One broken row is allowed however few rows there are, unless the share is below the default.
-  Status judge(bool strict, double dropped_max) const;
+  // kData, with the table, if more than a few of the rows were dropped by rules that speak of
+  // broken rows, or lose a part in the chat template.
+  Status judge(const Tolerance& tolerance) const;
   // A head for each rule met, then its first rows: "3 rows dropped by rule role (…)\n  a.jsonl:7:
   // …\n".
   std::string text(std::size_t listed = kListedPerRule) const;

@@ -41,8 +41,8 @@ TEST(RuleReport, TooManyBrokenRowsAreRefusedWithTheTable) {
     report.add(Rule::kTooLong, Verdict::kDrop, place(i + 10), "long");
     report.add(Rule::kDuplicate, Verdict::kDrop, place(i + 20), "equal");
   }
-  EXPECT_TRUE(report.judge(false, 0.05));
-  const Status refused = report.judge(false, 0.01);
+  EXPECT_TRUE(report.judge({0.05, false}));
+  const Status refused = report.judge({0.01, false});
   ASSERT_FALSE(refused);
   EXPECT_EQ(error_exit_code(refused.error().code), 65);
   EXPECT_EQ(refused.error().what, "5 of 100 rows are invalid, more than --max-dropped 1% allows");
@@ -53,20 +53,20 @@ TEST(RuleReport, OneBrokenRowDoesNotRefuseASmallFile) {
   RuleReport report;
   report.count_read(4);
   report.add(Rule::kSchema, Verdict::kDrop, place(1), "odd");
-  EXPECT_TRUE(report.judge(false, kDroppedMaxDefault));
-  EXPECT_FALSE(report.judge(false, 0.01));
-  EXPECT_FALSE(report.judge(true, kDroppedMaxDefault));
+  EXPECT_TRUE(report.judge({kDroppedMaxDefault, false}));
+  EXPECT_FALSE(report.judge({0.01, false}));
+  EXPECT_FALSE(report.judge({kDroppedMaxDefault, true}));
   report.add(Rule::kRole, Verdict::kDrop, place(2), "odd");
-  EXPECT_FALSE(report.judge(false, kDroppedMaxDefault));
+  EXPECT_FALSE(report.judge({kDroppedMaxDefault, false}));
 }
 
 TEST(RuleReport, StrictAllowsNothing) {
   RuleReport report;
   report.count_read(100);
-  EXPECT_TRUE(report.judge(true, 0.05));
+  EXPECT_TRUE(report.judge({0.05, true}));
   report.add(Rule::kTail, Verdict::kNote, place(1), "cut");
-  EXPECT_TRUE(report.judge(false, 0.0));
-  const Status refused = report.judge(true, 0.05);
+  EXPECT_TRUE(report.judge({0.0, false}));
+  const Status refused = report.judge({0.05, true});
   ASSERT_FALSE(refused);
   EXPECT_EQ(error_exit_code(refused.error().code), 65);
 }
@@ -77,9 +77,9 @@ TEST(RuleReport, StrictNeitherRefusesNorListsNotesAboutTheTemplateOrTheLength) {
   for (const Rule rule : {Rule::kCallFormat, Rule::kTurnRewrite, Rule::kTooLong}) {
     report.add(rule, Verdict::kNote, place(1), "");
   }
-  EXPECT_TRUE(report.judge(true, 0.05));
+  EXPECT_TRUE(report.judge({0.05, true}));
   report.add(Rule::kTail, Verdict::kNote, place(1), "cut");
-  const Error error = report.judge(true, 0.05).error();
+  const Error error = report.judge({0.05, true}).error();
   EXPECT_EQ(error.what, "--strict: 0 rows dropped and 1 noted");
   EXPECT_EQ(error.where.find("call-format"), std::string::npos);
 }

@@ -126,9 +126,12 @@ std::vector<std::string> file_notes(const std::vector<Source>& sources) {
   return out;
 }
 
-Status refuse_doubtful_files(const std::vector<Source>& sources) {
+Status check_left_out(const std::vector<Source>& sources, const Tolerance& tolerance) {
   for (const Source& source : sources) {
-    if (!source.doubts.empty()) {
+    if (source.refusal && tolerance.share < 1) {
+      return fail(*source.refusal);
+    }
+    if (tolerance.is_strict && !source.doubts.empty()) {
       return fail(ErrorCode::kData, "--strict: " + source.doubts.front(), source.word.text,
                   "pass the files to read by name, move the others, or remove --strict");
     }

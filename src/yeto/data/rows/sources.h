@@ -6,12 +6,14 @@
 
 #include <cstdint>
 #include <filesystem>
+#include <optional>
 #include <string>
 #include <vector>
 
 #include "yeto/base/digest.h"
 #include "yeto/base/result.h"
 #include "yeto/data/rows/recipe.h"
+#include "yeto/data/rows/rule_report.h"
 
 namespace yeto::data {
 
@@ -51,6 +53,7 @@ struct Source {
   std::string split;                // the one that is read; empty for plain files
   std::vector<std::string> notes;   // They name the files that are rightly left out.
   std::vector<std::string> doubts;  // They name files that may be wrongly read or left out.
+  std::optional<Error> refusal;     // Set if those are more than a few.
 };
 
 // Errors: kNotFound (no such path, data set or split), kConfig (a suffix nobody reads, several
@@ -60,8 +63,8 @@ Result<std::vector<Source>> find_sources(const RowsRecipe& recipe);
 
 // The notes and doubts of all sources, a line each.
 std::vector<std::string> file_notes(const std::vector<Source>& sources);
-// For --strict: kData if a source has doubts.
-Status refuse_doubtful_files(const std::vector<Source>& sources);
+// kData if a guess leaves out much of a source, or with --strict if a source has any doubts.
+Status check_left_out(const std::vector<Source>& sources, const Tolerance& tolerance);
 
 // The part of it that needs no network: names and kinds of the files of source.word. False for an
 // object store and for the Hub.

@@ -137,6 +137,20 @@ std::vector<SplitNames> assign_splits(const std::vector<std::string>& names, Fol
   return out;
 }
 
+// The words of each part of a path, without those that any file may have.
+std::vector<std::vector<std::string>> telling_words(const std::string& name) {
+  std::vector<std::vector<std::string>> out;
+  for (const std::string& part : split(name, '/')) {
+    const bool is_file = name.ends_with(part);
+    out.push_back(
+        words_in_path(is_file ? part.substr(0, part.size() - data_suffix(part).size()) : part));
+    std::erase_if(out.back(), [](const std::string& word) {
+      return has_name("of data set dataset split part v samples examples rows", word);
+    });
+  }
+  return out;
+}
+
 // The files of the validation and test splits, or all files if there are no such splits.
 Split choose_held_out(const std::vector<std::string>& names, FolderKind kind) {
   Split out{"validation", {}, {}, {}};
@@ -173,12 +187,41 @@ Result<Split> choose_split(const std::vector<std::string>& names, const SourceWo
   if (!known.contains(out.name)) {
     return fail(
         ErrorCode::kNotFound, strf("there is no split {}", out.name), word.text,
-        "available splits: " + (known.empty() ? "train" : name_list({known.begin(), known.end()})));
+        strf("available splits: {}; choose one with #split=NAME, or read all files with a pattern "
+             "such as 'FOLDER/**/*.jsonl'",
+             known.empty() ? "train" : name_list({known.begin(), known.end()})));
   }
   for (std::size_t i = 0; i < names.size(); ++i) {
     auto& left_out = assigned[i].empty() ? out.unassigned : out.other_splits;
     (assigned[i].contains(out.name) ? out.chosen : left_out).push_back(names[i]);
   }
+  return out;
+}
+
+std::vector<std::string> doubtful_splits(const std::vector<std::string>& chosen,
+                                         const std::vector<std::string>& left_out) {
+  const auto is_split_word = [](const std::string& word) { return !splits_in(word).empty(); };
+  std::set<std::vector<std::string>> topics = {{}};
+  bool has_train = false;
+  for (const std::string& name : chosen) {
+    for (std::vector<std::string>& words : telling_words(name)) {
+      has_train |= std::ranges::count(words, "train") > 0;
+      std::erase_if(words, is_split_word);
+      topics.insert(std::move(words));
+    }
+  }
+  const auto names_split = [&](std::vector<std::string> words) {
+    const auto is_plain = [](const std::string& word) {
+      return has_name("train test val valid validation eval", word);
+    };
+    const bool is_counterpart = has_train && std::ranges::any_of(words, is_plain);
+    return std::erase_if(words, is_split_word) > 0 && (is_counterpart || topics.contains(words));
+  };
+  std::vector<std::string> out;
+  std::ranges::copy_if(left_out, std::back_inserter(out), [&](const std::string& name) {
+    return splits_by_shard(name, FolderKind::kRows).empty() &&
+           std::ranges::none_of(telling_words(name), names_split);
+  });
   return out;
 }
 

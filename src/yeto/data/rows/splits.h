@@ -28,6 +28,11 @@ enum class FolderKind { kRows, kMedia };
 Result<Split> choose_split(const std::vector<std::string>& names, const SourceWord& word,
                            FolderKind kind = FolderKind::kRows);
 
+// Those of `left_out` whose names may just as well say what they are about, as web_dev.jsonl does
+// beside cooking.jsonl.
+std::vector<std::string> doubtful_splits(const std::vector<std::string>& chosen,
+                                         const std::vector<std::string>& left_out);
+
 // Whether a part of the path has a word for validation or test data.
 bool is_named_held_out(const std::string& name);
 

@@ -2,6 +2,7 @@
 #include "yeto/data/rows/unused_fields.h"
 
 #include <algorithm>
+#include <cstring>
 #include <string>
 #include <vector>
 
@@ -15,15 +16,28 @@ constexpr Names kMetadataWords =
     "categories topic topics subject domain tag tags type kind task language lang locale "
     "difficulty level quality score rating count length len size usage date time timestamp at "
     "created updated version meta metadata info title note notes comment comments signature "
-    "annotations";
-// A name with one of these words, or its plural, holds content or controls the loss.
-constexpr Names kContentWords =
-    "loss mask masked weight train training trainable label skip ignore exclude excluded enabled "
-    "disabled reward correct chosen rejected preferred kto system persona instruction prompt "
-    "question query problem input context passage document history message conversation dialog "
-    "dialogue chat role content text choice option hint output response answer completion "
-    "solution target reply reasoning thinking thought rationale explanation cot tool function "
-    "template kwarg prefix suffix image img audio video position seq segment";
+    "annotations fingerprint";
+// The next lists match any word of a name, also in the plural.
+// What a question is about, which a model cannot answer without.
+constexpr Names kTaskWords =
+    "passage context document article paragraph story choice option history";
+// What a chat template may get beside the messages.
+constexpr Names kTemplateWords = "tool function template kwarg image img audio video";
+constexpr Names kQuestionWords =
+    "system persona instruction prompt question query problem input message conversation dialog "
+    "dialogue chat role content text hint prefix suffix schema table";
+constexpr Names kReasoningWords = "reasoning thinking thought cot";
+// Beside an answer, these name another answer or say something about it.
+constexpr Names kAnswerWords =
+    "output response answer completion solution target reply generation chosen rejected label "
+    "rationale explanation critique feedback evaluation judge judgement judgment reference truth "
+    "distractor test verifier";
+// These say what a row was made from, unless the name also has a word for a task.
+constexpr Names kOriginWords = "original orig raw seed labelling labeling";
+// A name that consists of these words, with at least one of the first two lists, is a switch.
+constexpr Names kSwitchOnWords = "loss weight train training trainable label correct enabled keep";
+constexpr Names kSwitchOffWords = "mask masked skip ignore exclude excluded disabled rejected";
+constexpr Names kSwitchFillers = "is do should use for on in sample example row step scale my";
 // Fields that are long enough for a name one edit away to be a typing error.
 constexpr Names kSpelledFields =
     "messages conversations system instruction question input context output response answer "
@@ -34,6 +48,7 @@ constexpr Names kSpelledFields =
 // is taken for content.
 constexpr std::ptrdiff_t kProseWords = 5;
 constexpr std::ptrdiff_t kProseWideBytes = 30;
+constexpr std::size_t kComparedTextsMax = 100;  // Keeps the time linear in the size of a row.
 
 // "sampleWeight2" gives "sample", "weight" and "2".
 std::vector<std::string> words_of_name(std::string_view name) {
@@ -56,9 +71,15 @@ std::vector<std::string> words_of_name(std::string_view name) {
   return out;
 }
 
-bool is_content_word(std::string_view word) {
-  return has_name(kContentWords, word) ||
-         (word.ends_with('s') && has_name(kContentWords, word.substr(0, word.size() - 1)));
+using Words = std::vector<std::string>;
+
+bool is_listed(Names names, std::string_view word) {
+  return has_name(names, word) ||
+         (word.ends_with('s') && has_name(names, word.substr(0, word.size() - 1)));
+}
+
+bool has_word(const Words& words, Names names) {
+  return std::ranges::any_of(words, [&](const auto& word) { return is_listed(names, word); });
 }
 
 // One character is missing, added or wrong, or two neighbours are swapped.
@@ -87,8 +108,24 @@ bool holds_prose(JsonValue value) {
          std::ranges::count_if(text, is_wide) >= kProseWideBytes;
 }
 
-// A choice (`A`), text under an empty heading (`column 3`), or a sentence named like metadata.
-bool is_disguised_content(const std::vector<std::string>& words, JsonValue value) {
+// The strings and numbers at any depth, and a few more than kComparedTextsMax at most.
+void collect_texts(JsonValue value, std::vector<JsonValue>& out) {
+  const bool is_object = value.is(JsonKind::kObject);
+  for (JsonValue item = value.first(); item && out.size() <= kComparedTextsMax;
+       item = item.next()) {
+    item = is_object ? item.next() : item;
+    collect_texts(item, out);
+  }
+  if (value.is(JsonKind::kString) || value.is(JsonKind::kNumber)) {
+    out.push_back(value);
+  }
+}
+
+// A choice (`A`).
+bool is_choice(const Words& words) { return words.size() == 1 && has_name("a b c d e", words[0]); }
+
+// Text under an empty heading (`column 3`), or a sentence named like metadata.
+bool is_disguised_content(const Words& words, JsonValue value) {
   const std::string_view text = value.text();
   if (words.empty() || text.empty()) {
     return false;
@@ -97,8 +134,37 @@ bool is_disguised_content(const std::vector<std::string>& words, JsonValue value
     return text.find_first_not_of("0123456789") != std::string_view::npos;
   }
   const bool is_sentence = holds_prose(value) && has_name(". ? !", text.substr(text.size() - 1));
-  return (words.size() == 1 && has_name("a b c d e", words.front())) ||
-         (is_sentence && has_name("note notes comment comments source src", words.back()));
+  return is_sentence && has_name("note notes comment comments source src", words.back());
+}
+
+bool is_metadata(std::string_view name, const Words& words, JsonValue value) {
+  // `prompt_tokens` and `image_ratings_min` count something.
+  if (value.is(JsonKind::kNumber) || has_name("sha256 md5 cachecontrol finishreason", name)) {
+    return !has_word(words, "choice option");
+  }
+  return !words.empty() && has_name(kMetadataWords, words.back()) &&
+         !(has_name("image img audio video", words.front()) && value.is(JsonKind::kString));
+}
+
+// A switch that agrees with training a row changes nothing. A message's `train` is left over only
+// if it cannot be obeyed.
+bool switch_has_effect(const Words& words, JsonValue value, Level level) {
+  const bool trains = !has_word(words, kSwitchOffWords);
+  if (has_word(words, "label correct") && !value.is(JsonKind::kArray)) {
+    return boolean_of(value) == false;  // Other values are classes or answers.
+  }
+  return boolean_of(value) != trains || (level != Level::kRow && has_word(words, "train training"));
+}
+
+// For a column beside a question and its answers, or beside plain text.
+bool could_be_content(const Words& words, JsonValue value, RowShape shape) {
+  if (has_word(words, kOriginWords) && !has_word(words, "text content")) {
+    return false;
+  }
+  if (has_word(words, kAnswerWords) && !has_word(words, "text")) {
+    return shape == RowShape::kText || has_word(words, kReasoningWords);
+  }
+  return has_word(words, kQuestionWords) || holds_prose(value);
 }
 
 }  // namespace
@@ -111,26 +177,63 @@ bool is_empty_value(JsonValue value) {
          ((value.is(JsonKind::kArray) || value.is(JsonKind::kObject)) && value.size() == 0);
 }
 
-bool could_affect_training(std::string_view name, JsonValue value, Level level) {
+bool is_loss_switch(std::string_view name) {
+  const Words words = words_of_name(name);
+  const auto belongs = [](const std::string& word) {
+    return is_listed(kSwitchOnWords, word) || is_listed(kSwitchOffWords, word) ||
+           has_name(kSwitchFillers, word);
+  };
+  return has_word(words, "loss mask") ||
+         ((has_word(words, kSwitchOnWords) || has_word(words, kSwitchOffWords)) &&
+          std::ranges::all_of(words, belongs));
+}
+
+bool could_affect_training(std::string_view name, JsonValue value, Level level, RowShape shape) {
   if (is_empty_value(value)) {
     return false;
   }
-  const std::vector<std::string> words = words_of_name(name);
-  const std::string folded = folded_name(name);
-  if (level == Level::kRow && is_disguised_content(words, value)) {
+  const Words words = words_of_name(name);
+  const bool is_column = level == Level::kRow;
+  const bool is_built = is_column && (shape == RowShape::kColumns || shape == RowShape::kText);
+  const bool is_task = has_word(words, kTaskWords) || (is_column && is_choice(words));
+  const bool describes = !is_choice(words) && is_metadata(folded_name(name), words, value);
+  if (shape == RowShape::kPrompt) {
+    return !describes && (is_task || (name == "input" && value.is(JsonKind::kString)));
+  }
+  if (is_column && shape == RowShape::kText && has_name("label labels", name)) {
     return true;
   }
-  // `prompt_tokens` and `num_messages` count something.
-  const bool is_count = value.is(JsonKind::kNumber) && words.size() > 1 &&
-                        (words.back() == "tokens" || has_name("n num", words.front()));
-  if (is_count || has_name("sha256 md5 cachecontrol finishreason", folded) ||
-      (!words.empty() && has_name(kMetadataWords, words.back()) &&
-       !has_name("image img audio video loss mask", words.front()))) {
+  // A `rejected` that holds an answer is no switch.
+  const bool is_answer = name == "rejected" && !boolean_of(value).has_value();
+  if (is_loss_switch(name) && !is_answer) {
+    return switch_has_effect(words, value, level);
+  }
+  const bool is_typo = !similar_field(name).empty() && !has_word(words, kAnswerWords);
+  if (is_typo || name == "seq_lengths" || (is_built && is_disguised_content(words, value))) {
+    return true;
+  }
+  if (describes) {
     return false;
   }
+  if (is_task || has_word(words, kTemplateWords)) {
+    return true;
+  }
+  if (is_column) {
+    return is_built && could_be_content(words, value, shape);
+  }
   // Transformers passes whole messages to a chat template, which may read any of their fields.
-  return level != Level::kRow || std::ranges::any_of(words, is_content_word) ||
-         !similar_field(name).empty() || holds_prose(value);
+  return has_word(words, kQuestionWords) || has_word(words, kReasoningWords) ||
+         (value.is(JsonKind::kString) && holds_prose(value));
+}
+
+bool is_repeated_in(JsonValue value, std::string_view used) {
+  std::vector<JsonValue> texts;
+  collect_texts(value, texts);
+  return !texts.empty() && texts.size() <= kComparedTextsMax &&
+         std::ranges::all_of(texts, [&](JsonValue one) {
+           const std::string_view text = one.text();
+           return ::memmem(used.data(), used.size(), text.data(), text.size()) != nullptr;
+         });
 }
 
 std::string_view similar_field(std::string_view name) {

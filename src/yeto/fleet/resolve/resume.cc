@@ -328,10 +328,6 @@ void take_changes(Draft& run) {
   run.record.link_check.reset();  // It was made for the first machines and limits.
   take_places(run);
   take_limits(given, flags);
-  if (flags.on(
-          "strict")) {  // The inputs are those that it accepted, and its checks may have grown.
-    run.set("strict", "false");
-  }
   const auto is_new = [&](FlagName flag) { return is_typed(given, flag) && is_fleet_flag(flag); };
   run.fleet_changed = std::ranges::any_of(
       given.all(), [&](const auto& entry) { return is_new(FlagName::unchecked(entry.first)); });

@@ -288,9 +288,6 @@ Checked check_same_inputs(const FlagValues& given, const sync::CoreState* checkp
   }
   upgrade_to_check(facts.stored->record, launch, checkpoint != nullptr ? checkpoint->term : 0,
                    tokens);
-  if (recorded.flags.on("strict")) {
-    std::ranges::copy(launch.check.warnings, std::back_inserter(launch.notes));
-  }
   const FlagValues& flags = launch.record.flags;
   // A commit on the Hub stands for its weights, which need not be downloaded.
   const std::string commit = launch.check.model_revision.empty() ? flags.text("model-revision")
