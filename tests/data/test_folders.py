@@ -29,37 +29,64 @@ def read(source, **flags):
 
 
 @pytest.mark.parametrize(
-    ("option", "chosen", "left_out", "doubtful"),
+    ("option", "chosen", "left_out", "refused"),
     [
-        ("", "train.jsonl", "test.jsonl valid.jsonl README.md dataset_infos.json", False),
-        ("#split=valid", "valid.jsonl", "train.jsonl", False),
-        ("/*.jsonl#split=train", "train.jsonl", "test.jsonl", False),
-        ("", "contest.jsonl latest.jsonl", "", False),
-        ("", "data.jsonl", "Test.jsonl", False),
-        ("", "train.jsonl", "test/a.jsonl dev.csv", False),
-        ("#split=x", "data/x-00000-of-00001.jsonl", "data/train-00000-of-00001.jsonl", False),
-        ("", "train/a.jsonl", "more.jsonl", True),
-        ("", "train-01-of-02.jsonl", "more.jsonl", True),
-        ("", "nutrition.jsonl strength_training.jsonl", "", False),
-        ("", "nutrition/a.jsonl strength_training/b.jsonl", "", False),
-        ("", "nutrition.jsonl strength_training.jsonl", "blood_testing.jsonl", False),
-        ("", "chat_train/a.jsonl", "chat_test/b.jsonl more.jsonl", True),
-        ("", "chat_train.jsonl", "chat_test.jsonl more.jsonl", True),
-        ("", "my_training/a.jsonl", "test.jsonl", False),
-        ("", "a.jsonl", "b.xlsx", True),
-        ("", "training/test.jsonl training/train.jsonl", "", True),
-        ("/*.jsonl", "test.jsonl train.jsonl", "", True),
+        ("", "train.jsonl", "test.jsonl valid.jsonl README.md dataset_infos.json", ""),
+        ("#split=valid", "valid.jsonl", "train.jsonl", ""),
+        ("/*.jsonl#split=train", "train.jsonl", "test.jsonl", ""),
+        ("", "contest.jsonl latest.jsonl", "", ""),
+        ("", "data.jsonl", "Test.jsonl", ""),
+        ("", "chats.jsonl", "chats_eval.jsonl dev_set.jsonl", ""),
+        ("", "train_v2.jsonl", "final_test.jsonl", ""),
+        ("", "train.jsonl", "test/a.jsonl dev.csv notes.md", ""),
+        ("#split=x", "data/x-00000-of-00001.jsonl", "data/train-00000-of-00001.jsonl", ""),
+        ("", "train/a.jsonl", "more.jsonl", "always"),
+        ("", "train-01-of-02.jsonl", "more.jsonl", "always"),
+        ("#split=train", "train/a.jsonl", "more.jsonl", "strict"),
+        ("", "nutrition.jsonl strength_training.jsonl", "", ""),
+        ("", "nutrition/a.jsonl strength_training/b.jsonl", "", ""),
+        ("", "nutrition.jsonl strength_training.jsonl", "blood_testing.jsonl", "always"),
+        ("", "chat_train/a.jsonl", "chat_test/b.jsonl more.jsonl", "always"),
+        ("", "chat_train.jsonl", "chat_test.jsonl more.jsonl", "always"),
+        ("", "my_training/a.jsonl", "test.jsonl", ""),
+        ("", "a.jsonl", "b.xlsx", "always"),
+        ("", "a.jsonl", "a.xlsx convert.py", "strict"),
+        ("", "training/test.jsonl training/train.jsonl", "", "strict"),
+        ("/*.jsonl", "test.jsonl train.jsonl", "", "strict"),
     ],
 )
-def test_a_folder_gives_one_split_and_names_the_rest(tmp_path, option, chosen, left_out, doubtful):
+def test_a_folder_gives_one_split_and_names_the_rest(tmp_path, option, chosen, left_out, refused):
     source = f"{folder_with(tmp_path, f'{chosen} {left_out}')}{option}"
-    texts, report = read(source)
+    texts, report = read(source, accept_inputs=True)
     assert texts == chosen and all(name in report for name in left_out.split())
-    if doubtful:
-        with pytest.raises(data.DataError, match="--strict: files"):
-            read(source, strict=True)
-    else:
-        assert read(source, strict=True)[0] == chosen
+    for flags, is_refused in ({}, refused == "always"), ({"strict": True}, bool(refused)):
+        if is_refused:
+            with pytest.raises(data.DataError, match="files"):
+                read(source, **flags)
+        else:
+            assert read(source, **flags)[0] == chosen
+
+
+def test_a_small_file_beside_the_splits_is_only_named(tmp_path):
+    folder_with(tmp_path, "train.jsonl stats.json")
+    (tmp_path / "train.jsonl").write_text('{"text": "a"}\n' * 100)
+    assert "stats.json" in read(tmp_path)[1]
+
+
+def test_documents_beside_text_files_are_no_descriptions(tmp_path):
+    folder_with(tmp_path, "a.txt README.md")
+    assert "README.md" in read(tmp_path)[1]
+    with pytest.raises(data.DataError, match=r"would be left out: b\.md"):
+        read(folder_with(tmp_path, "b.md"))
+
+
+def test_a_clone_from_the_hub_keeps_its_splits_but_needs_one_config(tmp_path):
+    folder_with(tmp_path, "main/train.jsonl raw/more.jsonl")
+    card = "---\nconfigs:\n- config_name: main\n- config_name: hard\n---\n"
+    (tmp_path / "README.md").write_text(card)
+    assert read(tmp_path)[0] == "main/train.jsonl"
+    with pytest.raises(data.DataError, match="configs in README.md"):
+        read(folder_with(tmp_path, "hard/train.jsonl"))
 
 
 def test_a_missing_split_is_named(tmp_path):

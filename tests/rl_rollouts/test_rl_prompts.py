@@ -4,6 +4,7 @@
 import csv
 import gzip
 import json
+import re
 from collections import Counter
 from dataclasses import replace
 from types import SimpleNamespace
@@ -310,12 +311,23 @@ def test_any_row_is_a_prompt_or_is_refused_by_place(tmp_path_factory, prompt, to
         assert "any.jsonl:1" in error.where
 
 
-def test_columns_outside_the_prompt_are_named(read):
-    rows = [{"prompt": "q", "answer": 1, "system_prompt": "Be brief."}]
-    assert "columns only for reward functions: answer, system_prompt" in read(rows).describe()
-    with pytest.raises(YetoError, match="`system_prompt` is not part of the prompt"):
-        read(rows, "--strict")
-    read(rows, "--strict", "--data-columns", "system=system_prompt")
+def test_a_system_column_is_used_and_the_other_columns_are_named(read):
+    prompts = read([{"prompt": ASK, "answer": 1, "system_prompt": "Be brief."}])
+    assert "columns only for reward functions: answer" in prompts.describe()
+    assert prompts.at(0).content == [{"role": "system", "content": "Be brief."}, *ASK]
+
+
+def test_a_column_that_holds_the_task_must_be_in_the_prompt(tmp_path):
+    row = {"passage": "It is on shelf nine.", "question": "Where?", "answer": 9}
+    path = write_jsonl(tmp_path / "reading.jsonl", [row, row])
+    with pytest.raises(YetoError, match="2 of 2 rows .* `passage` is not used") as refused:
+        open_prompts(rl_options(path))
+    used, only_rewards = re.findall(r"--data '(.*)'", refused.value.hint)
+    for source, is_used in (used, True), (only_rewards, False):
+        prompt = open_prompts(rl_options(source)).at(0)
+        assert (row["passage"] in str(prompt.content)) == is_used
+        assert (prompt.columns["passage"], prompt.columns["answer"]) == (row["passage"], 9)
+    assert len(open_prompts(rl_options(write_jsonl(path, [row, *numbered(30)])))) == 30
 
 
 def test_sources_whose_files_have_the_same_name_are_scored_apart(tmp_path):

@@ -32,6 +32,15 @@ TEST(UpgradeRecord, TodaysFormatStaysAsItIs) {
   EXPECT_EQ(record.flags.text("inner-lr"), "auto");
 }
 
+TEST(UpgradeRecord, EarlierFormatsKeepTheInputsThatTheyAccepted) {
+  for (const int format : {0, 2}) {
+    const Record record({{"strict", "true"}, {"batch-examples", "4"}}, "", 1, format);
+    EXPECT_TRUE(record.flags.on("accept-inputs"));
+    EXPECT_FALSE(record.flags.on("strict"));
+    EXPECT_EQ(record.flags.has("upgraded"), format == 0);
+  }
+}
+
 TEST(UpgradeRecord, TheRateIsRecordedBeforeItsScale) {
   const Record record({{"recipe-version", "3"}, {"lr-scale", "1.41421"}},
                       R"("training": "about 1,002 examples (9 tokens) per step; )"

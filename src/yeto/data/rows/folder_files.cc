@@ -26,9 +26,12 @@ constexpr Names kUnreadSuffixes =
     ".md .markdown .rst .pdf .doc .docx .odt .rtf .html .htm .xml .xlsx .xlsm .xls .ods .zip .bz2 "
     ".xz .7z .tar .gz .pkl .feather .avro .orc";
 // The names of documents about a dataset begin so.
-constexpr Names kDescriptionStarts = "readme license licence changelog contributing notice citation";
+constexpr Names kDescriptionStarts =
+    "readme license licence changelog contributing notice citation";
 
-std::string leaf_of(const std::string& name) { return plain_name(name.substr(name.rfind('/') + 1)); }
+std::string leaf_of(const std::string& name) {
+  return plain_name(name.substr(name.rfind('/') + 1));
+}
 
 std::string without_suffixes(const std::string& name) {
   return name.substr(0, name.find('.', name.rfind('/') + 1));
@@ -80,10 +83,10 @@ void check_splits(const Split& split, const FolderListing& folder, Source& sourc
   const std::string all = "**/*" + data_suffix(split.chosen.front());
   source.refusal = guessed_split_error(
       guessed, split, word,
-      has_clear_splits ? strf("pass {} {}{}", data_flag(word, "", "split=" + split.name),
-                              data_flag(word, guessed.front(), ""),
-                              guessed.size() > 1 ? ", and so on" : "")
-                       : "pass " + data_flag(word, all, ""));
+      has_clear_splits
+          ? strf("pass {} {}{}", data_flag(word, "", "split=" + split.name),
+                 data_flag(word, guessed.front(), ""), guessed.size() > 1 ? ", and so on" : "")
+          : "pass " + data_flag(word, all, ""));
 }
 
 // A workbook beside its export is no loss, and neither are notes beside structured rows.
@@ -101,11 +104,11 @@ void check_unread_types(const Files& chosen, const FolderListing& folder, Source
            });
   });
   if (folder.card.empty() && !source.word.split && are_large(unread, chosen, folder)) {
-    source.refusal = Error{
-        ErrorCode::kData, "files of unsupported types would be left out: " + name_list(unread),
-        source.word.text,
-        strf("to train them, save them as {} files\nto leave them out, pass {}", suffix,
-             data_flag(source.word, "", "split=train"))};
+    source.refusal = Error{ErrorCode::kData,
+                           "files of unsupported types would be left out: " + name_list(unread),
+                           source.word.text,
+                           strf("to train them, save them as {} files\nto leave them out, pass {}",
+                                suffix, data_flag(source.word, "", "split=train"))};
   }
 }
 

@@ -60,7 +60,7 @@ std::string pattern_flag(const Columns& names, const Fields& row, RowShape shape
     }
   }
   const std::string asked = question == row.members().end() ? "" : question->folded;
-  const std::string field = shape == RowShape::kPrompt      ? "prompt"
+  const std::string field = shape == RowShape::kPrompt       ? "prompt"
                             : has_name("prompt text", asked) ? asked
                                                              : "instruction";
   const std::string pattern = plain_text("{" + joined(parts, "}\\n\\n{") + "}");

@@ -81,7 +81,7 @@ std::map<std::string, std::string> training_of(const RunRecord& record) {
 
 TEST_F(ResumeTest, AutomaticValuesStayWithAnotherLimitOrFleet) {
   learner_reports(kChosen);
-  const Launch first = written("--gpu 2*local:1xcpu --strict");
+  const Launch first = written("--gpu 2*local:1xcpu");
   EXPECT_EQ(first.record.flags.text("inner-lr"), "0.0003");
   EXPECT_EQ(first.record.flags.find("batch-examples")->origin, "rule");
   leave(first, {.state = RunState::kStopped});
@@ -89,7 +89,6 @@ TEST_F(ResumeTest, AutomaticValuesStayWithAnotherLimitOrFleet) {
   for (const std::string change : {"", " --epochs 9", " --gpu 3*local:1xcpu"}) {
     const RunRecord record = prepared("--resume-run demo" + change).record;
     EXPECT_EQ(training_of(record), training_of(first.record)) << change;
-    EXPECT_FALSE(record.flags.on("strict"));
   }
 }
 
