@@ -6,6 +6,7 @@ import io
 import os
 import random
 import shutil
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -42,6 +43,7 @@ def photos(folder: Path, count: int) -> None:
     profile = ImageCms.ImageCmsProfile(ImageCms.createProfile("sRGB")).tobytes()
     for path in _jpegs(folder, count, image, quality=88, icc_profile=profile):
         path.with_suffix(".txt").write_text(sentence(dice, 8))
+    time.sleep(2)  # Yeto remembers no digest of a file that has only just been written.
 
 
 def thumbnails(folder: Path, count: int) -> None:

@@ -68,7 +68,7 @@ def parse_metrics(run: Path) -> list[object]:
 @case(*_STEPS)
 def run_metrics(work: Work, steps: int) -> Costs:
     run = _run(work, steps)
-    (run / "mirror").unlink()  # Otherwise it first asks the head node for newer lines.
+    (run / "far" / "heard").unlink()  # Otherwise it first asks the head node for newer lines.
     return work.python(run_method, run, "metrics"), work.python(parse_metrics, run)
 
 

@@ -7,6 +7,7 @@ import random
 import subprocess
 import sys
 import unicodedata
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -25,7 +26,7 @@ from shared.hub_server import Hub
 
 from yeto._core.data import DataError
 from yeto.errors import YetoError
-from yeto.tasks.diffusion import media, tables
+from yeto.tasks.diffusion import known_files, media, tables
 from yeto.tasks.diffusion.buckets import Buckets
 from yeto.tasks.diffusion.check import check
 from yeto.tasks.diffusion.data import MediaData
@@ -62,6 +63,36 @@ def test_every_way_to_store_a_picture_gives_that_picture(tmp_path):
         cut_out.convert(mode).save(tmp_path / "alpha.png")
         found = media.read_image(tmp_path / "alpha.png")
         assert (found.getpixel((0, 0)), found.getpixel((4, 4))) == ((0, 0, 255), (255, 255, 255))
+
+
+def test_a_later_check_reads_only_changed_files(read, tmp_path, monkeypatch):
+    (data := tmp_path / "data").mkdir()
+    for number in range(3):
+        Image.effect_noise((512, 512), 50).save(data / f"{number}.jpg", quality=95)
+        (data / f"{number}.txt").write_text("noise")
+    monkeypatch.setattr(known_files, "_SETTLED_NS", 0)
+    hashed, decoded = Mock(wraps=known_files.file_digest), Mock(wraps=media.check_image)
+    monkeypatch.setattr(known_files, "file_digest", hashed)
+    monkeypatch.setattr(media, "check_image", decoded)
+
+    def checked(cache="cache"):
+        hashed.reset_mock(), decoded.reset_mock()
+        examples = read(data, "--max-dropped=50", f"--cache-dir={tmp_path / cache}")
+        paths = [call.args[0] for call in hashed.mock_calls + decoded.mock_calls]
+        return examples, [path.name for path in paths if path.suffix == ".jpg"]
+
+    assert len(checked()[1]) == 6
+    (data / "0.txt").write_text("edited")
+    examples, names = checked()
+    assert names == [] and captions(examples)["0.jpg"] == "edited"
+    assert examples.digest() == checked("empty cache")[0].digest()
+
+    facts, content = (data / "1.jpg").stat(), (data / "1.jpg").read_bytes()
+    (data / "1.jpg").write_bytes(content[: len(content) // 2].ljust(len(content), b"\xff"))
+    os.utime(data / "1.jpg", ns=(facts.st_atime_ns, facts.st_mtime_ns))  # As rsync -t does.
+    examples, names = checked()
+    assert names == ["1.jpg"] * 2
+    assert [(one.place, one.rule) for one in examples.problems] == [("1.jpg", "broken")]
 
 
 def test_captions_are_found_in_any_script_case_and_encoding(read, tmp_path):

@@ -75,7 +75,8 @@ FILES = {
 @pytest.mark.parametrize("name", FILES)
 def test_what_conversion_loses_is_found(name):
     file, expected = FILES[name]
-    _, loss = check_image(file)
+    losses = check_image(file).losses
+    loss = losses.always or losses.on_white
     assert expected in loss and bool(loss) == bool(expected)
 
 

@@ -133,9 +133,10 @@ def names_below(folder: Path) -> Iterator[str]:
             for one in folders
             if one[0] != "." and not real.is_relative_to((real / one).resolve())
         ]
+        below = os.path.relpath(parent, folder)
         for name in names:
-            if name[0] != "." and os.path.isfile(path := os.path.join(parent, name)):
-                yield os.path.relpath(path, folder)
+            if name[0] != "." and os.path.isfile(os.path.join(parent, name)):
+                yield name if below == "." else os.path.join(below, name)
 
 
 def _tables(holder: Any, key: str) -> list[dict[str, Any]]:

@@ -6,6 +6,7 @@ import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import numpy as np
 import pillow_heif
@@ -66,28 +67,30 @@ def read_image(path: Path | bytes, on_white: bool = True) -> Image.Image:
         return in_srgb(ImageOps.exif_transpose(stored), on_white)
 
 
-def check_image(path: Path | bytes) -> tuple[tuple[int, int], str]:
-    """The size and the errors of `read_image`, and what the image loses in conversion, if anything.
-    A JPEG is decoded at an eighth of its size and keeps its colors, which is many times faster."""
+class CheckedImage(NamedTuple):
+    size: tuple[int, int]  # Upright.
+    has_alpha: bool = False
+    losses: _lost_content.Losses = _lost_content.Losses("", "")
+
+
+def check_image(path: Path | bytes) -> CheckedImage:
+    """Raises the errors of `read_image`, but converts only images that can lose content by that.
+    A JPEG is decoded at an eighth of its size, which still reads all of it."""
     with opened(path) as stored:
-        if stored.format not in ("JPEG", "MPO"):
-            image, losses = converted_image(stored)
-            return image.size, losses.always or losses.on_white
-        width, height = stored.size
-        stored.draft(None, (1, 1))
-        ImageOps.exif_transpose(stored)
-        is_turned = stored.getexif().get(ExifTags.Base.Orientation) in (5, 6, 7, 8)
-        return ((height, width) if is_turned else (width, height)), ""
-
-
-def converted_image(stored: Image.Image) -> tuple[Image.Image, _lost_content.Losses]:
-    """As `read_image`, for an image that is open but not loaded yet."""
-    # Pillow keeps only the high bytes of 16-bit color, and forgets that when it loads the image.
-    has_16_bits = any(";16" in str(tile[3]) for tile in getattr(stored, "tile", ()))
-    upright = ImageOps.exif_transpose(stored)
-    image = in_srgb(upright)
-    always = _lost_content.in_values(upright, has_16_bits) or _lost_content.in_frames(stored)
-    return image, _lost_content.Losses(always, _lost_content.on_white(upright, image))
+        if stored.format in ("JPEG", "MPO"):
+            width, height = stored.size
+            is_turned = stored.getexif().get(ExifTags.Base.Orientation) in (5, 6, 7, 8)
+            stored.draft(None, (1, 1))
+            ImageOps.exif_transpose(stored, in_place=True)
+            return CheckedImage((height, width) if is_turned else (width, height))
+        # Pillow keeps only the high bytes of 16-bit color, and forgets that on loading.
+        has_16_bits = any(";16" in str(tile[3]) for tile in getattr(stored, "tile", ()))
+        upright, on_white = ImageOps.exif_transpose(stored), ""
+        if upright.mode not in ("RGB", "L") or upright.has_transparency_data:
+            on_white = _lost_content.on_white(upright, in_srgb(upright))
+        always = _lost_content.in_values(upright, has_16_bits) or _lost_content.in_frames(stored)
+        losses = _lost_content.Losses(always, on_white)
+        return CheckedImage(upright.size, stored.has_transparency_data, losses)
 
 
 def in_8_bits(image: Image.Image) -> Image.Image:

@@ -141,7 +141,8 @@ def checked_image(place: dict[str, Any], expansion: Callable[[tuple[int, int]], 
 
     try:
         data = _load(place)
-        size, loss = check_image(data)
+        size, _, losses = check_image(data)
+        loss = losses.always or losses.on_white
         note = f"the image {place['name']} {loss}" if loss else ""
         return RowImage(data, size, expansion(size), note)
     except MediaError as error:

@@ -21,6 +21,7 @@ class RepeatFolders:
     def __init__(self, media: Iterable[str] = ()) -> None:
         folders = map(PurePosixPath, set(map(posixpath.dirname, media)))
         self._roots = {one.parent for one in folders if REPEATS_FOLDER.fullmatch(one.name)}
+        self._matches: dict[str, re.Match[str] | None] = {}  # By folder.
         self._has_training_root = not all(is_regularization(str(one)) for one in self._roots)
 
     def is_outermost_root(self, folder: str) -> bool:
@@ -29,9 +30,11 @@ class RepeatFolders:
 
     def match(self, name: str) -> re.Match[str] | None:
         """Groups 1 and 2 are the repeats and the caption that a picture's folder gives it."""
-        folder = PurePosixPath(name).parent
-        pattern = _REPEATS if folder.parent in self._roots else REPEATS_FOLDER
-        return pattern.fullmatch(normal(folder.name))
+        if (text := posixpath.dirname(name)) not in self._matches:
+            folder = PurePosixPath(text)
+            pattern = _REPEATS if folder.parent in self._roots else REPEATS_FOLDER
+            self._matches[text] = pattern.fullmatch(normal(folder.name))
+        return self._matches[text]
 
     def is_skipped(self, name: str) -> bool:
         """Below a root, kohya reads only the files that lie directly in a repeat folder."""

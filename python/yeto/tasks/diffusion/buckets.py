@@ -66,13 +66,8 @@ class Buckets:
         """Width and height at each resolution: the bucket with the nearest aspect ratio."""
         if self._fixed or not self._options.bucket_by_shape:
             return [(size.width, size.height) for size in self.largest]
-        aspect = math.log(probe.width / probe.height)
-
-        def distance(shape: tuple[int, int]) -> tuple[float, int]:
-            return round(abs(math.log(shape[0] / shape[1]) - aspect), 9), -shape[0] * shape[1]
-
-        step = self._family.size_multiple
-        return [min(_shapes(size.width, step), key=distance) for size in self.largest]
+        aspect, step = probe.width / probe.height, self._family.size_multiple
+        return [_nearest_shape(size.width, step, aspect) for size in self.largest]
 
     def cuts(self, probe: Probe) -> list[tuple[float, ...]]:
         """For each sample of a clip, the seconds at which its frames are taken."""
@@ -110,6 +105,16 @@ def _resolutions(text: str, multiple: int) -> list[int]:
             nearest = max(1, round(side / multiple)) * multiple
             raise YetoError("E_RANGE", what, hint=f"use {nearest}")
     return sides
+
+
+@cache
+def _nearest_shape(side: int, multiple: int, aspect: float) -> tuple[int, int]:
+    wanted = math.log(aspect)
+
+    def distance(shape: tuple[int, int]) -> tuple[float, int]:
+        return round(abs(math.log(shape[0] / shape[1]) - wanted), 9), -shape[0] * shape[1]
+
+    return min(_shapes(side, multiple), key=distance)
 
 
 @cache

@@ -35,6 +35,7 @@ class ColumnFinder:
         self._options, self._findings = options, findings
         named = options.image_column, options.prompt_column, options.control_column
         self.known = [*_MEDIA, *_CAPTION, *_CONTROL, *_MORE_CONTROL, *_MASK, *filter(None, named)]
+        self._by_names: dict[tuple[str, ...], Columns] = {}
         self._ignored = set()
         for word in options.recipe.get("data_columns", []):
             for pair in re.split(r",(?=[^,]*=)", word):
@@ -46,6 +47,11 @@ class ColumnFinder:
                 self._ignored.add(column)
 
     def find(self, row: dict[str, Any]) -> Columns:
+        if (names := tuple(row)) not in self._by_names:
+            self._by_names[names] = self._find(row)
+        return self._by_names[names]
+
+    def _find(self, row: dict[str, Any]) -> Columns:
         options = self._options
         row = {name: cell for name, cell in row.items() if name not in self._ignored}
         media = find_column(row, options.image_column, _MEDIA)

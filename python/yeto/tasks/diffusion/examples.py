@@ -1,13 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """The examples of a run: every file checked, cut and put into its buckets. Needs no PyTorch."""
 
-import json
+import heapq
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
-from dataclasses import astuple, dataclass, replace
+from dataclasses import dataclass, replace
 from functools import cache, partial
 from pathlib import Path
 from typing import Any
@@ -18,7 +16,7 @@ from yeto.errors import YetoError
 from yeto.learner.options import Options
 from yeto.tasks.diffusion import media
 from yeto.tasks.diffusion.buckets import Buckets
-from yeto.tasks.diffusion.cache import key_of, with_progress
+from yeto.tasks.diffusion.cache import key_of
 from yeto.tasks.diffusion.family import Size
 from yeto.tasks.diffusion.findings import Findings
 from yeto.tasks.diffusion.media import MediaError, Probe
@@ -28,7 +26,6 @@ from yeto.tasks.diffusion.sources import Entry, MediaFile, Problem, Source
 LISTED = 20
 _NAMED = 5  # In one line of a launch's warnings.
 _ENLARGED_MAX = 4  # Per side. A smaller file would teach the model to blur.
-_PROBES = "probes-2.json"  # The number rises when `Probe` gets a field.
 _HINTS = {
     "uncaptioned": "add NAME.txt beside each file, --prompt-column NAME, or --instance-prompt TEXT",
     "tiny": "lower --resolution, or use larger files",
@@ -51,9 +48,10 @@ class Example:
     @property
     def pixels_key(self) -> str:
         """Of all that decides its pixels and those of its control images and mask."""
-        entry = self.entry
+        entry, size = self.entry, self.size
         control, mask = (file and file.digest for file in (entry.control, entry.mask))
-        first = entry.file.digest, control, astuple(self.size), self.times, self.resize_mode
+        shape = size.width, size.height, size.frames
+        first = entry.file.digest, control, shape, self.times, self.resize_mode
         more = [one.digest for one in entry.more_controls], mask, self.is_flipped, self.probe.is_hdr
         return key_of(*first, *more) if any(more) else key_of(*first)
 
@@ -199,8 +197,7 @@ class Examples:
 
     def _check(self, index: int, entries: list[Entry | Problem]) -> list[Example]:
         source = self.sources[index]
-        files = [e for e in entries if isinstance(e, Entry)]
-        probes = self._probe(source, [f for e in files for f in (e.file, e.mask, *e.controls) if f])
+        probes = self._probe(source, [e for e in entries if isinstance(e, Entry)])
         out = []
         for entry in entries:
             if isinstance(entry, Entry):
@@ -219,30 +216,15 @@ class Examples:
             return suffix in media.CLIP_SUFFIXES
         return suffix == ".gif" or self._is_animation(file.path)
 
-    def _probe(self, source: Source, files: list[MediaFile]) -> dict[MediaFile, list[Any]]:
+    def _probe(self, source: Source, entries: list[Entry]) -> dict[MediaFile, list[Any]]:
         """Of each file the fields of its `Probe`, or the rule and text of its problem."""
-        known: dict[str, list[Any]] = {}
-        with suppress(OSError, ValueError):
-            known = json.loads((source.cache.path / _PROBES).read_bytes())
-
-        def key(file: MediaFile) -> str:
-            return f"{file.digest} {'clip' if self._is_clip(file) else 'image'}"
-
-        def probe(file: MediaFile) -> list[Any]:
-            try:
-                if self._is_clip(file):
-                    return list(astuple(media.probe_clip(file.path)))
-                return list(astuple(media.probe_image(file.path)))
-            except MediaError as error:
-                return [error.rule, str(error)]
-
-        if new := {key(file): file for file in files if key(file) not in known}:
-            with ThreadPoolExecutor(8) as pool:
-                found = pool.map(probe, new.values())
-                shown = with_progress(found, len(new), "checking files", self._options.check)
-                known |= zip(new, shown, strict=True)
-            source.cache.put(_PROBES, json.dumps(known).encode())
-        return {file: known[key(file)] for file in files}
+        readers = {file: media.probe_image for e in entries for file in (e.file, *e.controls)}
+        readers |= {e.mask: media.probe_mask for e in entries if e.mask and e.mask != e.file}
+        readers |= dict.fromkeys(filter(self._is_clip, readers), media.probe_clip)
+        keys = [f"{file.digest} {read.__name__}" for file, read in readers.items()]
+        jobs = (partial(_probe_fields, read, file.path) for file, read in readers.items())
+        known = source.known.probes(dict(zip(keys, jobs, strict=True)))
+        return {file: known[key] for file, key in zip(readers, keys, strict=True)}
 
     def _examples(
         self, source: int, entry: Entry, probes: dict[MediaFile, list[Any]]
@@ -300,8 +282,8 @@ class Examples:
         digests = {e.entry.file.digest for e in self.training if not e.entry.is_regularization}
         share = math.ceil(float(recipe.get("val_fraction", 0)) * len(digests))
         seed = int(recipe.get("val_seed", 0))
-        ordered = sorted(digests, key=lambda digest: key_of(seed, digest))
-        chosen = set(ordered[: int(recipe.get("val_rows", 0)) or share])
+        count = int(recipe.get("val_rows", 0)) or share
+        chosen = set(heapq.nsmallest(count, digests, key=lambda digest: key_of(seed, digest)))
         self.heldout += [one for one in self.training if one.entry.file.digest in chosen]
         chosen |= {one.entry.file.digest for one in self.heldout}
         self.training = [one for one in self.training if one.entry.file.digest not in chosen]
@@ -316,10 +298,11 @@ class Examples:
             if not one.entry.is_regularization
         )
         marked = [one for one in self.training if one.entry.is_regularization]
+        if not marked:
+            return
         if not wanted:
             what, hint = "all files are regularization images", "add #reg=false if they are not"
-            if marked:
-                self.findings.refuse(what, marked[0].entry.place, hint)
+            self.findings.refuse(what, marked[0].entry.place, hint)
             return
         sizes = Counter(
             one.entry
@@ -374,6 +357,13 @@ class Examples:
             where = "\n    ".join([recipe["data"][index], *self._finding_lines(_NAMED)])
             raise YetoError("E_DATA", "nothing is left to train on", where, hint)
         self.refuse_warnings_if_strict()
+
+
+def _probe_fields(read: Callable[[Path], Probe], path: Path) -> list[Any]:
+    try:
+        return list(vars(read(path)).values())
+    except MediaError as error:
+        return [error.rule, str(error)]
 
 
 def _report_lost_content(

@@ -59,7 +59,7 @@ class Listing:
 def local_listing(place: Path, names: list[str]) -> Listing:
     named = place.name if place.is_file() else ""
     folder = place.parent if named else place
-    paths = {name: Path(os.path.normpath(folder / name)) for name in names}
+    paths = {name: Path(os.path.normpath(os.path.join(folder, name))) for name in names}
     out = Listing(place.name, "file" if named else "folder", folder.name, paths, named)
     if named.lower().endswith(SUFFIXES):
         out.config, out.config_name = DatasetConfig(place), named

@@ -4,7 +4,7 @@
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from fractions import Fraction
 from pathlib import Path
 from typing import Any
@@ -15,7 +15,7 @@ from PIL import Image, ImageChops, ImageOps, ImageSequence
 from yeto.media import _lost_content, hdr
 from yeto.media.images import PIXELS_MAX as PIXELS_MAX
 from yeto.media.images import MediaError as MediaError
-from yeto.media.images import check_pixels, converted_image, decoding, in_8_bits, in_srgb, opened
+from yeto.media.images import check_image, check_pixels, decoding, in_8_bits, in_srgb, opened
 from yeto.media.images import read_image as read_image
 from yeto.tasks.diffusion.family import Size
 
@@ -35,23 +35,21 @@ class Probe:
     seconds: float = 0  # 0 for a still image.
     is_hdr: bool = False  # A clip in HLG or PQ, which is to be tone-mapped.
     has_alpha: bool = False
-    is_dark: bool = False  # As a mask it would hide everything, as labels of 0 and 1 do.
+    is_dark: bool = False  # A mask that hides everything, as labels of 0 and 1 do.
     loss: str = ""  # What it loses in conversion.
     loss_on_white: str = ""  # The same, only if transparent areas are made white.
 
 
 def probe_image(path: Path) -> Probe:
     """Decodes all of it. Raises MediaError."""
-    with opened(path) as stored:
-        image, losses = converted_image(stored)
-        is_dark = not any(image.getchannel("R").histogram()[_NEAR:])
-        return Probe(
-            *image.size,
-            has_alpha=stored.has_transparency_data,
-            is_dark=is_dark,
-            loss=losses.always,
-            loss_on_white=losses.on_white,
-        )
+    size, has_alpha, losses = check_image(path)
+    return Probe(*size, has_alpha=has_alpha, loss=losses.always, loss_on_white=losses.on_white)
+
+
+def probe_mask(path: Path) -> Probe:
+    """As `probe_image`, and with `is_dark`."""
+    is_dark = not any(read_image(path).getchannel("R").histogram()[_NEAR:])
+    return replace(probe_image(path), is_dark=is_dark)
 
 
 def read_mask(path: Path, only_alpha: bool) -> Image.Image:

@@ -53,18 +53,17 @@ class SideFiles:
         self._folded = {normal(name).casefold(): name for name in digests}
         media = [name for name in digests if not name.lower().endswith(_NOT_MEDIA + self._suffixes)]
         self._stems = set(map(stem_of, media))
-        self._leaves = {
-            posixpath.basename(stem_of(n)).casefold() for n in media if not self._key(n)
-        }
         # By role, the folder that holds the side folder, and the stem below the side folder.
         self._index: dict[tuple[str, str, str], list[str]] = defaultdict(list)
         keys = {name: key for name in media if (key := self._key(name))}
+        plain = [name for name in media if name not in keys]
+        leaves = {posixpath.basename(stem_of(name)).casefold() for name in plain if keys}
         for name, (role, above, stem) in keys.items():
             numbered = _NUMBERED.fullmatch(stem)
-            if numbered and role == "control" and posixpath.basename(stem) not in self._leaves:
+            if numbered and role == "control" and posixpath.basename(stem) not in leaves:
                 stem = numbered[1]
             self._index[role, above, stem].append(name)
-        pictures = self._captioned_masks([name for name in media if name not in keys], keys)
+        pictures = self._captioned_masks(plain, keys) if keys else set()
         for names in self._index.values():
             names[:] = sorted(set(names) - pictures, key=self._order)
         self.media = [name for name in media if name not in keys or name in pictures]

@@ -10,7 +10,6 @@ import struct
 import sys
 from collections import defaultdict
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -18,7 +17,6 @@ from itertools import islice
 from pathlib import Path, PurePosixPath
 from typing import Any
 
-from yeto import version
 from yeto._core import data
 from yeto.bridge.dataset_config import ABSOLUTE_PATH, MEDIA_NAME
 from yeto.bridge.stores import is_url
@@ -30,6 +28,7 @@ from yeto.tasks.diffusion._repeat_folders import RepeatFolders
 from yeto.tasks.diffusion.cache import CacheFolder, key_of
 from yeto.tasks.diffusion.columns import ColumnFinder, Columns
 from yeto.tasks.diffusion.findings import Findings
+from yeto.tasks.diffusion.known_files import KnownFiles
 from yeto.tasks.diffusion.listing import Listing, bucket_listing, hub_listing, local_listing
 from yeto.tasks.diffusion.media import CAPTION_SUFFIXES, TABLE_SUFFIXES, MediaError
 from yeto.tasks.diffusion.side_files import (
@@ -41,7 +40,6 @@ from yeto.tasks.diffusion.side_files import (
     stem_of,
 )
 from yeto.tasks.diffusion.subsets import Subset, read_subsets
-from yeto.text.tokenizer import file_digest
 
 CAPTION_BYTES_MAX = 65536
 TAG_ORDERS = 8  # Of a shuffled caption. Each is encoded and cached.
@@ -117,13 +115,13 @@ class Source:
         self._table_sides: dict[Subset, SideFiles] = {}
         self._listing = listing = list_media(options, word, text, held_out)
         self.name, self.revision = listing.name, listing.revision
-        with ThreadPoolExecutor() as pool:
-            found = dict(zip(listing.paths, pool.map(self._digest, listing.paths), strict=True))
+        place = os.path.abspath(word["place"]) if word["names"] else word["place"]
+        self.known = KnownFiles(options, self.name, os.fsdecode(place))
+        digests = self.known.digests(list(listing.paths.values()))
+        found = dict(zip(listing.paths, digests, strict=True))
         # As data::add_digests computes it, for yeto verify.
         packed = (struct.pack("<Q", size) + bytes.fromhex(one) for size, one in found.values())
         self.digest = hashlib.sha256(b"".join(packed)).hexdigest()
-        decoders = version("pillow"), version("av"), True
-        self.cache = CacheFolder(options, f"files of {self.name}", "files", self.digest, decoders)
         self._unassigned: set[str] = set()
         self._other_splits = set(self._choose_split(word["split"], text, held_out))
         self._generated = self._generated_files()
@@ -334,12 +332,9 @@ class Source:
             else:
                 findings.warn("files that are not read", [name], "convert or remove them")
 
-    def _digest(self, name: str) -> tuple[int, str]:
-        try:
-            return file_digest(self._listing.paths[name])
-        except OSError as error:
-            what, hint = f"the file cannot be read: {error.strerror}", "change its permissions"
-            raise YetoError("E_DATA", what, str(self._listing.paths[name]), hint) from error
+    @cached_property
+    def _embedded_files(self) -> CacheFolder:
+        return CacheFolder(self._options, f"files of {self.name}", "files", self.digest)
 
     def _file(self, name: str) -> MediaFile:
         self._used.add(name)
@@ -389,13 +384,15 @@ class Source:
                     self.findings.warn(what, [place], "remove one of the tables")
                     continue
             try:
-                name, bare = self._row_entry(table, row, columns)
-                place += f" ({name})" if name else ""
-                yield self._completed(replace(bare, place=place, subset=subset), name, sides)
+                name, bare = self._row_entry(table, row, columns, place, subset)
+                place = bare.place
+                yield self._completed(bare, name, sides)
             except MediaError as error:
                 yield Problem(place, error.rule, str(error))
 
-    def _row_entry(self, table: str, row: dict[str, Any], columns: Columns) -> tuple[str, Entry]:
+    def _row_entry(
+        self, table: str, row: dict[str, Any], columns: Columns, place: str, subset: Subset
+    ) -> tuple[str, Entry]:
         name, file = self._cell_file(table, row.get(columns.media or ""))
         controls = []
         for cell in filter(None, (row[column] for column in columns.controls)):
@@ -407,7 +404,9 @@ class Source:
             else None
         )
         caption, control = row.get(columns.caption or "") or "", next(iter(controls), None)
-        return name, Entry("", file, caption, control, 1, tuple(controls[1:]), mask)
+        place += f" ({name})" if name else ""
+        more = tuple(controls[1:])
+        return name, Entry(place, file, caption, control, 1, more, mask, subset=subset)
 
     def _relative(self, table: str, cell: str) -> str:
         """An absolute path counts from the data folder's name on, so that the folder can move."""
@@ -427,10 +426,9 @@ class Source:
             digest = hashlib.sha256(cell).hexdigest()
             is_mp4 = cell[4:8] == b"ftyp" and cell[8:11] not in (b"avi", b"hei", b"mif")
             is_clip = is_mp4 or cell.startswith(b"\x1aE\xdf\xa3") or cell[8:12] == b"AVI "
-            stored = self.cache.path / (digest + (".mp4" if is_clip else ".image"))
-            return "", MediaFile(
-                stored if stored.exists() else self.cache.put(stored.name, cell), digest
-            )
+            cache = self._embedded_files
+            path = cache.path / (digest + (".mp4" if is_clip else ".image"))
+            return "", MediaFile(path if path.exists() else cache.put(path.name, cell), digest)
         if not isinstance(cell, str) or not cell:
             raise MediaError("missing", "the row names no file")
         if (name := self._names.get(self._relative(table, cell))) is None:
