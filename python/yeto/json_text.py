@@ -17,15 +17,17 @@ _SEEN_BYTES = 1 << 10
 # What a line with a missing or mistyped member raises.
 _DAMAGE = (ValueError, TypeError, LookupError, AttributeError, RecursionError)
 DEPTH_MAX = 200
+_TOO_DEEP = f"it is nested too deeply: more than {DEPTH_MAX} levels"
 
 
 def parse_json(text: str | bytes) -> Any:
     """As json.loads, but too much nesting is a ValueError, not a later RecursionError."""
-    too_deep = ValueError(f"it is nested too deeply: more than {DEPTH_MAX} levels")
     try:
         value = json.loads(text)
     except RecursionError:
-        raise too_deep from None
+        raise ValueError(_TOO_DEEP) from None
+    if isinstance(text, str) and text.count("[") + text.count("{") < DEPTH_MAX:
+        return value
     level = [value]
     for _ in range(DEPTH_MAX + 1):
         containers = [item for item in level if isinstance(item, dict | list)]
@@ -34,7 +36,7 @@ def parse_json(text: str | bytes) -> Any:
         level = [
             item for one in containers for item in (one.values() if isinstance(one, dict) else one)
         ]
-    raise too_deep
+    raise ValueError(_TOO_DEEP)
 
 
 class LineFile:

@@ -18,7 +18,7 @@ from yeto.api.command import Json, call, environment, error_of, explained, progr
 from yeto.api.progress import ProgressLine
 from yeto.errors import YetoError
 from yeto.report.dashboard.native import Native
-from yeto.report.records import read_metrics
+from yeto.report.records import read_metrics, tape_parser
 from yeto.terminal import show_controls
 
 if TYPE_CHECKING:
@@ -75,15 +75,20 @@ class Run:
         native = Native(program())
         if (overview := native.overview(self.folder))["heard"] is not None and overview["active"]:
             native.refresh(self.folder)
-        lines = [
-            {"island": one["seat"], **one["data"]}
-            for one in read_metrics(self.folder / "events" / "syncer.jsonl")
-            if one.get("event") == "metric" and one["data"]
-        ]
         # The final evaluation comes after the syncer's end, so only an island's own file has it.
-        for path in self.folder.glob("islands/[0-9]*/metrics.jsonl"):
-            lines += [{"island": int(path.parent.name), **one} for one in read_metrics(path)]
-        unique = {tuple(map(one.get, _LINE_IDENTITY)): one for one in lines}
+        unique: dict[tuple[object, ...], Json] = {}
+        for path in sorted(self.folder.glob("islands/[0-9]*/metrics.jsonl")):
+            island = int(path.parent.name)
+            for one in read_metrics(path):
+                one.setdefault("island", island)
+                unique[tuple(map(one.get, _LINE_IDENTITY))] = one
+        # Each time is skipped only once, since the tape may have more lines with it.
+        known = {identity[:2]: True for identity in unique}
+        parse = tape_parser(lambda *island_and_time: known.pop(island_and_time, False))
+        for sent in read_metrics(self.folder / "events" / "syncer.jsonl", parse):
+            if sent.get("event") == "metric" and sent["data"]:
+                one = {"island": sent["seat"], **sent["data"]}
+                unique.setdefault(tuple(map(one.get, _LINE_IDENTITY)), one)
         return sorted(unique.values(), key=lambda one: one.get("ts", 0))
 
     def stop(self, mode: Literal["finish", "now", "no-relaunch"] = "finish") -> None:

@@ -6,9 +6,9 @@ else()
   set(own_program_source own_program_linux.cc)
 endif()
 yeto_room(base
-  SOURCES capture.cc child_process.cc file_lock.cc files.cc home.cc json_impl.cc
+  SOURCES capture.cc child_process.cc file_lock.cc files.cc home.cc
     non_finite_json.cc output_file.cc place.cc process.cc quantization_json.cc words.cc ${own_program_source}
-  WARM clock.cc log.cc result.cc terminal.cc
+  WARM clock.cc json_impl.cc log.cc result.cc terminal.cc
   HOT bytes.cc digest.cc json_text.cc rng.cc
   # fmt is compiled here, with a macro that must come before its first include.
   SEPARATE format.cc

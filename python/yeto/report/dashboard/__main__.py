@@ -3,7 +3,6 @@
 folders, and starts this module."""
 
 import argparse
-import asyncio
 import sys
 from collections.abc import Sequence
 from importlib.util import find_spec
@@ -31,6 +30,8 @@ def _serve(native: Native, folder: Path | None, port: int) -> None:
     if find_spec("aiohttp") is None:
         hint = f"{install_hint('dashboard')}; yeto dashboard export works without it"
         raise YetoError("E_SETUP", "the live dashboard needs aiohttp", hint=hint)
+    import asyncio
+
     from yeto.report.dashboard.server import serve
 
     def announce(address: str) -> None:

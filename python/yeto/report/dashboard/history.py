@@ -7,6 +7,7 @@ from pathlib import Path
 from yeto.report.dashboard.island import IslandHistory
 from yeto.report.dashboard.lines import LineFile
 from yeto.report.dashboard.tape import TapeHistory
+from yeto.report.records import tape_parser
 
 _POINTS_OF_RUN, _POINTS_MIN, _POINTS_MAX = 16_000, 64, 1000
 _SAMPLED_LINES_OF_RUN, _SAMPLED_LINES_MAX = 3000, 300
@@ -23,7 +24,8 @@ class History:
         self._points_max = min(_POINTS_MAX, max(_POINTS_MIN, _POINTS_OF_RUN // (island_count or 1)))
         self._files: dict[int, LineFile] = {}
         self._islands: dict[int, IslandHistory] = {}
-        self._tape_file = LineFile(tape) if tape else None
+        self._parse_tape = tape_parser(lambda seat, _: seat in self._files)
+        self._tape_file = LineFile(tape, self._parse_tape) if tape else None
         self.tape = TapeHistory(self._files, self._points_max)
 
     @property
@@ -38,7 +40,7 @@ class History:
                 self._files[seat] = LineFile(path)
                 self._islands[seat] = IslandHistory(self._points_max)
         if self._tape_file and self._tape_file.is_replaced():
-            self._tape_file = LineFile(self._tape_file.path)
+            self._tape_file = LineFile(self._tape_file.path, self._parse_tape)
             self.tape = TapeHistory(self._files, self._points_max)
 
     def read(self) -> Iterator[None]:

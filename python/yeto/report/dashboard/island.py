@@ -7,7 +7,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from yeto.report.dashboard.lines import Line, number, required, text
+from yeto.report.dashboard.lines import Line, number, numbers, required, text
 from yeto.report.dashboard.series import Point, Series
 
 SPIKE_FACTOR = 10
@@ -127,8 +127,9 @@ class IslandHistory:
 
     def _take_step(self, line: Line, ts: float) -> None:
         step = required(line["step"])
-        values = {key: v for key in _STEP_VALUES if (v := number(line.get(key))) is not None}
-        values |= self._named("metric:", line.get("metrics"))
+        values = numbers(line, _STEP_VALUES)
+        if "metrics" in line:
+            values |= self._named("metric:", line["metrics"])
         if (rl := line.get("rl")) is not None:
             self._take_round(rl, ts, step, values)
         else:
@@ -176,7 +177,7 @@ class IslandHistory:
         return paused or steps >= 2 * usual_steps
 
     def _take_round(self, rl: Line, ts: float, step: float, values: dict[str, float]) -> None:
-        values |= {key: v for key in _RL_VALUES if (v := number(rl.get(key))) is not None}
+        values |= numbers(rl, _RL_VALUES)
         values |= self._named("component:", rl.get("components"))
         values["waited_s"] = wait_s = number(rl.get("wait_s")) or 0
         if self._colocated:

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks the values in the lines of a run's JSON Lines files."""
 
+from collections.abc import Iterable
 from typing import Any
 
 from yeto.json_text import LINE_BYTES_MAX as LINE_BYTES_MAX
@@ -9,11 +10,21 @@ from yeto.json_text import LineFile as LineFile
 from yeto.json_text import Take as Take
 
 _ISLANDS_MAX = 4096
+_NUMBERS = (float, int)
 
 
 def number(value: Any) -> float | None:
     """None for all but a number that is small enough to be summed."""
-    return value if type(value) in (float, int) and -1e30 < value < 1e30 else None
+    return value if type(value) in _NUMBERS and -1e30 < value < 1e30 else None
+
+
+def numbers(line: Line, keys: Iterable[str]) -> dict[str, float]:
+    """The members with these keys that are a `number`."""
+    return {
+        key: value
+        for key in keys
+        if type(value := line.get(key)) in _NUMBERS and -1e30 < value < 1e30
+    }
 
 
 def required(value: Any) -> float:

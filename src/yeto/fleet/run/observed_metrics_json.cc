@@ -105,7 +105,10 @@ void read_training_losses(const std::filesystem::path& path, RunFacts& out) {
     bytes += std::ssize(head_end) + 1;
   }
   each_line_from_end(path, kMetricsNearBytes, [&](std::string_view line) {
-    return line != head_end && take(line, out.last_losses) < kLastLosses;
+    // One loss that is not above the first shows that the run is not ruined.
+    return line != head_end && take(line, out.last_losses) < kLastLosses &&
+           (out.last_losses.empty() || out.first_losses.empty() ||
+            out.last_losses.back() > out.first_losses.front());
   });
 }
 
