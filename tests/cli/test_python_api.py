@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The Python API with the real executable, and runs on the NumPy backend."""
 
-import base64
+import io
 import json
 import os
 import pickle
@@ -17,8 +17,9 @@ from unittest.mock import Mock
 import numpy as np
 import pytest
 import yaml
-from PIL import Image
+from PIL import Image, ImageOps
 from shared import engine_envs
+from shared.generated_run import GeneratedRun
 from shared.paths import ROOT
 from shared.runs.backend import NUMPY, WITH_NUMPY
 from shared.runs.cli_fakes import until
@@ -189,9 +190,77 @@ def test_rows_keep_their_pixels_and_equal_rows_share_a_file():
     rows = [{"image": Image.open("photo.jpg"), "ids": np.arange(2)}]
     first, second = as_sources("data", [rows, rows])
     row = json.loads(first.read_text())
-    pixels = read_image(base64.b64decode(row["image"].partition(",")[2]))
+    pixels = read_image(first.parent / row["image"])
     assert first == second and row["ids"] == [0, 1] and pixels.size == (4, 6)
     assert pixels.tobytes() == read_image(Path("photo.jpg").read_bytes()).tobytes()
+
+
+def saved_image(image):
+    (rows,) = as_sources("data", [{"image": image}])
+    return rows.parent / json.loads(rows.read_text())["image"]
+
+
+@pytest.mark.parametrize("name", ["photo.jpg", "photo.png", "photo.webp"])
+def test_an_unchanged_image_keeps_its_file(name):
+    Image.effect_noise((32, 16), 50).convert("RGB").save(name)
+    content, waiting, loaded = Path(name).read_bytes(), Image.open(name), Image.open(name)
+    loaded.load()
+    assert saved_image(loaded).read_bytes() == saved_image(waiting).read_bytes() == content
+    if name != "photo.webp":  # Pillow does not tell whether it has decoded one.
+        assert waiting.tile, "it was decoded in the caller's memory"
+        assert saved_image(Image.open(io.BytesIO(content))).read_bytes() == content
+
+
+def replace_file(image):
+    Image.new("RGB", image.size, "blue").save("other", image.format)
+    os.replace("other", image.filename)
+
+
+EDITS = {
+    "one pixel": lambda image: image.putpixel((3, 3), (255, 0, 0)),
+    "pixel access": lambda image: image.load().__setitem__((3, 3), (255, 0, 0)),
+    "thumbnail": lambda image: image.thumbnail((8, 8)),
+    "draft": lambda image: image.draft("L", (8, 4)),
+    "alpha": lambda image: image.putalpha(100),
+    "orientation": lambda image: image.getexif().update({0x0112: 6}),
+    "transparency": lambda image: image.info.update(transparency=(128, 128, 128)),
+    "file replaced": replace_file,
+    "file replaced after loading": lambda image: (image.load(), replace_file(image)),
+}
+
+
+@pytest.mark.parametrize("name", ["photo.jpg", "photo.png"])
+@pytest.mark.parametrize("edit", EDITS)
+def test_an_image_that_differs_from_its_file_is_saved_as_pillow_shows_it(name, edit):
+    Image.effect_noise((32, 16), 5).convert("RGB").save(name)
+    EDITS[edit](image := Image.open(name))
+    found = Image.open(saved_image(image))
+    shown = [ImageOps.exif_transpose(one).convert("RGBA") for one in (found, image)]
+    assert shown[0].size == shown[1].size and shown[0].tobytes() == shown[1].tobytes()
+
+
+def test_the_chosen_frame_and_palette_are_saved():
+    red, blue = (Image.new("RGB", (4, 4), color) for color in ("red", "blue"))
+    red.save("frames.png", save_all=True, append_images=[blue])
+    (frames := Image.open("frames.png")).seek(1)
+    red.quantize().save("palette.png")
+    (recolored := Image.open("palette.png")).putpalette([0, 0, 255])
+    for image in frames, recolored:
+        assert read_image(saved_image(image)).tobytes() == blue.tobytes()
+    with Image.open("palette.png") as closed:
+        pass
+    assert "closed before it was loaded" in error_of(saved_image, closed).what
+
+
+def test_metrics_come_from_the_tape_where_an_islands_file_lacks_them(tmp_path):
+    run = GeneratedRun(tmp_path, "run", 2)
+    run.train(2)
+    (run.folder / "far/heard").unlink()
+    (run.folder / "islands/1/metrics.jsonl").unlink()
+    score = {"ts": run.time_of(2), "event": "eval", "step": 20}  # At the time of the last step.
+    run.tape({"ts": score["ts"], "event": "metric", "seat": 0, "data": score})
+    found = [(m["island"], m["step"], m.get("event")) for m in yeto.Run(run.folder).metrics()]
+    assert found == [(0, 10, None), (1, 10, None), (0, 20, None), (1, 20, None), (0, 20, "eval")]
 
 
 DATASETS = """

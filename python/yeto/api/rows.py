@@ -1,21 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
 """Saves rows from memory as a file. Equal rows get the same one, and so share a token cache."""
 
-import base64
 import datetime
-import io
 import json
 import math
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, TextIO
 
 from yeto.api.saved import saved_folder
 from yeto.errors import YetoError
 
-_BATCH_ROWS = 100  # Few, since they may have images.
+_GROUP_ROWS = 100  # Few, since they may have images.
+_BATCH_BYTES = 16 << 20
+_encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
 
 
 def as_sources(keyword: str, value: Any) -> list[object]:
@@ -76,21 +76,28 @@ def _write_json_lines(rows: Iterable[object], path: Path) -> None:
             if not isinstance(row, Mapping):
                 what, hint = f"the row has the type {type(row).__name__}", "make each row a dict"
                 raise YetoError("E_DATA", what, f"{path.stem}[{number}]", hint)
-            cells = {}
-            what = "the row"
             try:
-                for name, cell in row.items():
-                    what = f"the column `{name}`"
-                    cells[name] = _plain(cell)
-                what = "the row"
-                file.write(json.dumps(cells, ensure_ascii=False) + "\n")
-            except (TypeError, ValueError, RecursionError) as error:
-                what, hint = f"{what} cannot be saved: {error}", "convert or remove that value"
-                raise YetoError("E_DATA", what, f"{path.stem}[{number}]", hint) from None
+                file.write(_encode(row) + "\n")
+            except (TypeError, ValueError, RecursionError):
+                _write_converted(row, file, f"{path.stem}[{number}]")
 
 
-def _plain(value: Any) -> object:
-    """The value in JSON's types. NaN and pandas' other missing values become null."""
+def _write_converted(row: Mapping[str, object], file: TextIO, where: str) -> None:
+    cells, folder, what = {}, Path(file.name).parent, "the row"
+    try:
+        for name, cell in row.items():
+            what = f"the column `{name}`"
+            cells[name] = _plain(cell, folder)
+        what = "the row"
+        file.write(_encode(cells) + "\n")
+    except (TypeError, ValueError, RecursionError) as error:
+        what, hint = f"{what} cannot be saved: {error}", "convert or remove that value"
+        raise YetoError("E_DATA", what, where, hint) from None
+
+
+def _plain(value: Any, folder: Path) -> object:
+    """The value in JSON's types. NaN and pandas' other missing values become null, and an image
+    becomes the name of a file in `folder`."""
     if value is None or isinstance(value, str | int):
         return value
     if isinstance(value, float):
@@ -98,9 +105,9 @@ def _plain(value: Any) -> object:
             raise ValueError("JSON has no infinite numbers")
         return None if math.isnan(value) else value
     if isinstance(value, Mapping):
-        return {key: _plain(one) for key, one in value.items()}
+        return {key: _plain(one, folder) for key, one in value.items()}
     if isinstance(value, list | tuple):
-        return [_plain(one) for one in value]
+        return [_plain(one, folder) for one in value]
     if (pandas := sys.modules.get("pandas")) and (value is pandas.NA or value is pandas.NaT):
         return None
     if isinstance(value, datetime.date | datetime.time):
@@ -108,21 +115,25 @@ def _plain(value: Any) -> object:
     if isinstance(value, os.PathLike):
         return os.path.abspath(os.path.expanduser(value))
     if hasattr(value, "tolist"):  # NumPy and PyTorch.
-        return _plain(value.tolist())
+        return _plain(value.tolist(), folder)
     if not _is_instance(value, "PIL.Image", "Image"):
         raise TypeError(f"JSON has no value of type {type(value).__name__}")
-    png, image = io.BytesIO(), value.convert("RGB") if value.mode in ("CMYK", "YCbCr") else value
-    image.save(png, "PNG", exif=value.getexif())
-    return f"data:image/png;base64,{base64.b64encode(png.getvalue()).decode()}"
+    from yeto.api.images import save_image
+
+    return save_image(value, folder)
 
 
 def _write_parquet(dataset: Any, path: Path) -> None:
     """Unlike `Dataset.to_parquet`, this includes the images that are only paths."""
+    from datasets.features.features import require_storage_embed
     from datasets.table import embed_table_storage
     from pyarrow.parquet import ParquetWriter
 
     if not dataset.format["output_all_columns"]:
         dataset = dataset.select_columns(dataset.format["columns"])
+    groups = 1
+    if not require_storage_embed(dataset.features):  # Otherwise the size of a row is unknown.
+        groups += _BATCH_BYTES * len(dataset.data) // (_GROUP_ROWS * dataset.data.nbytes + 1)
     with ParquetWriter(path, dataset.features.arrow_schema) as writer:
-        for batch in dataset.with_format("arrow").iter(_BATCH_ROWS):
-            writer.write_table(embed_table_storage(batch))
+        for batch in dataset.with_format("arrow").iter(groups * _GROUP_ROWS):
+            writer.write_table(embed_table_storage(batch), _GROUP_ROWS)
