@@ -93,7 +93,9 @@ def _column_rows(path: Path) -> Iterator[dict[str, Any]]:
     try:
         with open(path, "rb") as file:
             if path.suffix.lower() == ".parquet":
-                batches = pyarrow.parquet.ParquetFile(file).iter_batches(batch_size=32)
+                # By default, pyarrow keeps all of the file in memory.
+                table = pyarrow.parquet.ParquetFile(file, buffer_size=1 << 20, pre_buffer=False)
+                batches = table.iter_batches(batch_size=32)
             else:
                 batches = pyarrow.ipc.open_stream(file)
             for batch in batches:
