@@ -77,7 +77,7 @@ def test_a_key_acts_as_in_its_trainer(translate, text, line, expected):
         (OLD_PACKING, "", "max_seq_length dates the file to TRL 0.18 or older"),
         (TRL + "packing: true", "", "pass --overlong split"),
         (TRL + "mine: 1", "--ignore-key=mine", "run.yaml:3: mine is skipped"),
-        (AXOLOTL + "lerning_rate: 1", "", "warning: run.yaml:4: lerning_rate: Axolotl 0.18"),
+        (AXOLOTL + "eta_min: 1", "", "warning: run.yaml:4: eta_min: Axolotl's own examples"),
         (TRL + "system_prompt: Be brief.", "", "open-r1 does not train SFT with it"),
         (TRL + "dataset_configs: [all]", "", "the dataset's default config is trained"),
         (HANDBOOK + "beta: 0.1", "", "Yeto has no rmsprop"),
@@ -183,14 +183,14 @@ print(json.dumps([
 
 
 @pytest.mark.slow(reason="installs and imports Axolotl")
-def test_no_key_of_axolotl_is_taken_for_one_that_it_ignores(translate):
+def test_no_key_of_axolotl_is_taken_for_a_misspelled_one(translate):
     command = [*LOOPBACK_ONLY, engine_python("axolotl"), "-c", AXOLOTL_KEYS]
     printed = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     keys, dataset_keys = json.loads(printed.splitlines()[-1])
     entry = "datasets: [{path: a/b, type: chat_template, %s: 1}]"
     lines = [f"{key}: 1" for key in keys] + [entry % key for key in dataset_keys]
     assert len(lines) > 300
-    assert [line for line in lines if "does not read" in translate(AXOLOTL + line).stdout] == []
+    assert [line for line in lines if "no translation" in translate(AXOLOTL + line).stderr] == []
 
 
 @pytest.mark.slow(reason="trains with PyTorch")

@@ -46,6 +46,8 @@ constexpr Gap kAxolotlDifferences[] = {
     {"fix_untrained_tokens", "the embeddings of untrained tokens start as they are"},
     {"max_packed_sequence_len", "Axolotl no longer has this key, and only sample_packing packs"},
     {"loss_watchdog_threshold", "a high loss is reported, but does not stop the run"},
+    {"adam_eps eta_min full_finetune base_model_ignore_patterns context_parapllel_size",
+     "Axolotl's own examples have this key, but Axolotl does not read it, and neither does Yeto"},
 };
 
 constexpr Names kAxolotlNoEffect =
@@ -119,7 +121,7 @@ void translate_axolotl_model(Translation& job) {
     }
     translate_added_tokens(job, *added, names);
   }
-  job.close(tokens, {.no_effect = "pad_token unk_token", .ignored_by = kAxolotlRelease});
+  job.close(tokens, {"pad_token unk_token sep_token cls_token mask_token"});
   job.close(job.take("model_kwargs overrides_of_model_kwargs"),
             {"dtype torch_dtype attn_implementation use_cache device_map low_cpu_mem_usage"});
   if (const Node& size = job.take("image_size");
@@ -244,7 +246,7 @@ void translate_axolotl(Translation& job) {
   job.set("dedup", job.boolean(job.take("dataset_exact_deduplication")) ? "row" : "");
   translate_validation_size(job, job.take("val_set_size"));
   translate_axolotl_datasets(job);
-  close_training(job, {kAxolotlNoEffect, kAxolotlRefusals, kAxolotlDifferences, kAxolotlRelease});
+  close_training(job, {kAxolotlNoEffect, kAxolotlRefusals, kAxolotlDifferences});
 }
 
 }  // namespace yeto::translate

@@ -238,7 +238,7 @@ void add_axolotl_dataset(Translation& job, FlagName flag, const Node& entry) {
   } else if (type.is_map()) {
     source.add("format", "prompt-completion");
     (is_sft ? add_own_instruction_format : add_own_preference_format)(job, type, source);
-    job.close(type, {.no_effect = "field", .ignored_by = kAxolotlRelease});
+    job.close(type, {"field"});
   } else if (add_named_style(job,
                              type.text == "alpaca_chat"
                                  ? "alpaca:" + job.text(entry.take("conversation"), "chat")
@@ -285,7 +285,7 @@ void add_axolotl_dataset(Translation& job, FlagName flag, const Node& entry) {
       entry,
       {"ds_type trust_remote_code preprocess_shards chat_template* train_on_split "
        "conversation field* shards_idx input_format logprobs_field temperature drop_system_message",
-       kDatasetRefusals, kDatasetDifferences, kAxolotlRelease});
+       kDatasetRefusals, kDatasetDifferences});
 }
 
 // A dataset's own template comes before that of the file, which replaces the tokenizer's.
@@ -357,8 +357,7 @@ void translate_pretraining_dataset(Translation& job, const Node& entries) {
     source.options.push_back(strf("slice={:.0f}:", job.number(skip, 0)));
   }
   emit_dataset(job, "data", entry, source);
-  job.close(entry.is_map() ? entry : Node{},
-            {.no_effect = "trust_remote_code", .ignored_by = kAxolotlRelease});
+  job.close(entry.is_map() ? entry : Node{}, {"trust_remote_code"});
   job.set("overlong", "split");
   job.differ(
       entries,

@@ -116,8 +116,7 @@ void add_factory_columns(Translation& job, const Node& entry, DataSource& source
     source.add_column("label", job.text(columns.take("kto_tag")));
   }
   constexpr Gap kOtherMedia[] = {{"videos audios", "video and audio as input"}};
-  job.close(columns,
-            {"prompt query response history messages kto_tag", kOtherMedia, {}, "LLaMA-Factory"});
+  job.close(columns, {"prompt query response history messages kto_tag", kOtherMedia});
   const Node& tags = entry.take("tags");
   translate_message_key(job, "role", tags.take("role_tag"));
   translate_message_key(job, "content", tags.take("content_tag"));
@@ -126,7 +125,7 @@ void add_factory_columns(Translation& job, const Node& entry, DataSource& source
   }
   check_role_names(job, "tool", tags.take("observation_tag"));
   check_role_names(job, "function_call", tags.take("function_tag"));
-  job.close(tags, {.ignored_by = "LLaMA-Factory"});
+  job.close(tags);
 }
 
 void translate_factory_images(Translation& job, const std::string& folder) {
@@ -179,9 +178,7 @@ void add_factory_dataset(Translation& job, FlagName flag, const Node& entry,
   if (entry.find("columns").find("images")) {
     translate_factory_images(job, folder.string());
   }
-  job.close(entry,
-            {.no_effect = "ms_hub_url om_hub_url script_url cloud_file_name file_name file_sha1",
-             .ignored_by = "LLaMA-Factory"});
+  job.close(entry, {"ms_hub_url om_hub_url script_url cloud_file_name file_name file_sha1"});
 }
 
 // The sampling share of each dataset, or empty texts if they are concatenated.

@@ -9,8 +9,6 @@
 
 namespace yeto::translate {
 
-inline constexpr std::string_view kAxolotlRelease = "Axolotl 0.18";
-
 void translate_axolotl(Translation& job);
 void translate_axolotl_datasets(Translation& job);
 void translate_llama_factory(Translation& job);

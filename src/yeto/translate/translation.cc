@@ -257,23 +257,18 @@ void Translation::close(const Node& map, const KeyTable& table) {
   classify(map, table);
   for (const Node& node : map.children) {
     if (node && !node.was_read) {
-      close_key(node, table);
+      close_key(node);
     }
   }
 }
 
-void Translation::close_key(const Node& node, const KeyTable& table) {
-  // A limit on the cost, or a key in Yeto's own spelling, was not written for the other trainer.
-  const bool is_for_yeto = table.ignored_by.empty() || node.path.find('-') != std::string::npos ||
-                           is_among("max_cost max_hours budget", node.path);
-  if (is_for_yeto && config::find_flag(config::kLaunch, plain_name(node.path)) != nullptr) {
+void Translation::close_key(const Node& node) {
+  if (config::find_flag(config::kLaunch, plain_name(node.path)) != nullptr) {
     refuse(node, strf("this key has no translation; pass Yeto's flags on the command line or in a "
                       "second --config, or skip the key with --ignore-key {}",
                       node.path));
   } else if (node.holds_anchor) {
     differ(node, "this is no setting, so its value counts only where an alias uses it");
-  } else if (!table.ignored_by.empty()) {
-    differ(node, strf("{} does not read this key, and neither does Yeto", table.ignored_by));
   } else {
     refuse(node, strf("this key has no translation, and might change the result; check its "
                       "spelling, or skip it with --ignore-key {}",

@@ -35,8 +35,6 @@ struct KeyTable {
   Names no_effect = {};
   std::span<const Gap> refused = {};
   std::span<const Gap> different = {};  // The run is started, with a warning.
-  // The trainer, if it passes over the keys that it does not know. Any other key is then a warning.
-  std::string_view ignored_by = {};
 };
 
 class Translation {
@@ -81,7 +79,7 @@ class Translation {
 
  private:
   void skip_ignored_keys(Node& document);
-  void close_key(const Node& node, const KeyTable& table);
+  void close_key(const Node& node);
 
   Node root_;
   const config::FlagValues& given_;
