@@ -128,7 +128,9 @@ def test_a_flux_file_of_real_width_is_checked_from_its_header(pipelines, tmp_pat
         make_pipeline("flux").text_encoder_2, {}, "text_encoders.t5xxl.transformer."
     )
     state["model.diffusion_model.extra.weight"] = torch.zeros(2)
-    said = warnings_of(folder, f"--model-file={write_header(tmp_path / 'x', state)}")
+    with pytest.raises(YetoError) as raised:
+        warnings_of(folder, f"--model-file={write_header(tmp_path / 'x', state)}")
+    said = raised.value.what
     assert said == "tensors of the transformer are not used: model.diffusion_model.extra.weight"
 
 
@@ -162,7 +164,9 @@ def test_scales_in_a_pipeline_folder_are_applied(pipelines, tmp_path):
     state = load_file(path) | {"stray": torch.ones(1)}
     del state["transformer_blocks.0.attn.to_q.scale_weight"]
     write_tensors(path, state)
-    assert warnings_of(folder).splitlines() == [
+    with pytest.raises(YetoError, match="have no scale"):
+        warnings_of(folder)
+    assert warnings_of(folder, "--allow-unused-tensors").splitlines() == [
         "FP8 weights of the transformer have no scale: transformer_blocks.0.attn.to_q.weight",
         "tensors of the transformer are not used: stray",
     ]
@@ -213,7 +217,7 @@ def test_an_unsupported_checkpoint_is_refused_with_the_cause(sdxl, changes, caus
 def test_another_architecture_is_refused_without_diffusers_too(sdxl, pipelines, monkeypatch):
     monkeypatch.setattr(model_check, "find_spec", lambda _: None)
     folder, flag = sdxl()
-    assert "only the islands" in warnings_of(folder, flag, "--strict")
+    assert "only the islands" in warnings_of(folder, flag)
     with pytest.raises(YetoError, match="values, and that of --model"):
         warnings_of(pipelines("sd15"), flag)
 

@@ -41,8 +41,8 @@ def test_an_ssh_host_continues_a_kohya_lora_on_a_v_prediction_checkpoint(lab):
         "--training-adapter=frozen", "--local-steps=4", "--lr=1e-7", "--sample-prompt=a",
         "--sample-steps=1", "--sample-every=50", "--name=out", "--output=out",
     )  # fmt: skip
-    assert "lora_te1_x.alpha" in lab(*line, "--strict").stderr
-    assert "since the parent" not in ok(lab(*line))
+    assert "lora_te1_x.alpha" in lab(*line).stderr
+    assert "since the parent" not in ok(lab(*line, "--allow-unused-tensors"))
     run = RunOf(lab, "out", lab.folder / "out")
     run.expect_end("SUCCEEDED")
     assert re.search(r"(?s)v prediction.*images/s", ok(lab("logs", "out")))

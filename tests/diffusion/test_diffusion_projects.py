@@ -184,7 +184,6 @@ def test_caption_files_with_other_spellings_are_read(read, tmp_path):
             {"metadata.csv": "file_name,text\n1.png,a", "a.csv": "image,text\n1.png,b"},
             "a.csv:2",
         ),
-        variant([], {"set.toml": "[[datasets]]\nimage_directory='.'\ncolor_aug=true"}, "color_aug"),
     ],
 )
 def test_what_could_change_the_result_is_named_and_strict_refuses_it(
@@ -261,6 +260,19 @@ def test_a_configs_folder_without_images_is_refused_with_the_cause(read, tmp_pat
     with pytest.raises(YetoError, match="nothing is left") as refused:
         read(tmp_path / "b.toml")
     assert "a subfolder needs its own subset" in refused.value.where
+
+
+def test_a_launch_refuses_a_setting_that_is_not_applied(pipelines, tmp_path):
+    config = "[[datasets]]\nimage_directory='.'\ncolor_aug=true"
+    write(tmp_path, "1.png", texts={"set.toml": config})
+    flags = pipelines("sd15"), tmp_path, "--resolution=64", "--instance-prompt=x"
+    with pytest.raises(YetoError, match="not applied: color_aug"):
+        check(diffusion_options(*flags))
+    for found in (
+        check(diffusion_options(*flags, "--allow-unused-tensors"), tensors=False),
+        check(diffusion_options(*flags), tensors=False, launches=False),
+    ):
+        assert "color_aug" in "\n".join(found["warnings"])
 
 
 def test_a_configs_batch_size_needs_its_flag_only_at_launch(pipelines, tmp_path):

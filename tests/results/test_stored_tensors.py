@@ -10,8 +10,10 @@ from shared.models.model_fixtures import make_family, make_options
 from shared.models.saved_models import edit
 
 from yeto.errors import YetoError
+from yeto.learner.base import open_base
 from yeto.tasks.causal_lm import whole_model
 from yeto.tasks.causal_lm.check import check_model
+from yeto.tasks.causal_lm.tensor_check import check_layer_count, check_tensors
 
 MATRIX = pytest.mark.slow(reason="make test runs one of the families")
 UP = "model.layers.0.mlp.up_proj.weight"
@@ -22,10 +24,7 @@ UP = "model.layers.0.mlp.up_proj.weight"
 )
 def test_a_family_passes_the_check_and_is_exported_without_its_base(family, tmp_path):
     base = make_published(tmp_path / "base", family)
-    notes, unloaded = check_model(make_options(base)).warnings, PUBLISHED[family].unloaded
-    # Transformers expects a spare layer only under the number that it has in the published model.
-    is_named = bool(unloaded) and unloaded.startswith("model.layers.")
-    assert [note.rpartition(": ")[2] for note in notes] == [unloaded] * is_named
+    assert check_model(make_options(base)).warnings == []
     run = FullRun(base, tmp_path)
     base.rename(tmp_path / "gone")
     run.check()
@@ -75,12 +74,34 @@ def test_tensors_that_do_not_fit_are_refused(tmp_path, replace, cause):
         check_model(make_options(tmp_path))
 
 
-def test_unused_tensors_are_named_and_refused_by_strict(tmp_path):
+@pytest.mark.parametrize("check", [check_tensors, check_layer_count])
+def test_an_unused_layer_is_refused_unless_it_is_accepted(tmp_path, check):
     edit(make_family(tmp_path, "llama") / "config.json", num_hidden_layers=1)
-    (note,) = check_model(make_options(tmp_path)).warnings
-    assert "does not use 9 of the stored tensors: model.layers.1." in note
-    with pytest.raises(YetoError, match="--strict"):
-        check_model(make_options(tmp_path, "--strict"))
+    base, said = (
+        open_base(str(tmp_path), False),
+        "does not use 9 of the stored tensors: model.layers.1.",
+    )
+    with pytest.raises(YetoError, match=said) as raised:
+        check(make_options(tmp_path), base)
+    assert "--allow-unused-tensors" in raised.value.hint
+    for flag in ("--allow-unused-tensors", "--accept-inputs"):
+        (note,) = check(make_options(tmp_path, flag), base)
+        assert said in note
+
+
+def test_only_extras_that_do_not_change_the_output_are_accepted(tmp_path):
+    path = make_family(tmp_path, "llama") / "model.safetensors"
+    extras = """model.layers.0.self_attn.rotary_emb.inv_freq v_head.summary.weight mtp.fc.weight
+        model.layers.2.eh_proj.weight model.layers.2.mlp.up_proj.weight model.mm_projector.0.weight
+        model.vision_tower.encoder.layers.7.mlp.fc1.weight"""
+    tensors = {name: tensor.clone() for name, tensor in load_file(path).items()}
+    tensors |= {name: torch.ones(2) for name in extras.split()}
+    save_file(tensors, path)
+    assert check_model(make_options(tmp_path)).warnings == []
+    assert check_layer_count(make_options(tmp_path), open_base(str(tmp_path), False)) == []
+    save_file(tensors | {"model.layers.0.self_attn.q_proj.bias": torch.ones(2)}, path)
+    with pytest.raises(YetoError, match=r"does not use 1 of .*q_proj\.bias"):
+        check_model(make_options(tmp_path))
 
 
 def test_one_missing_expert_is_noticed(tmp_path):

@@ -58,6 +58,8 @@ _RECORDED_ONLY_IF_SET = (
     "rl_prompt_sampling",
     "rl_filter_metric",
     "simpo_gamma",
+    "allow_unused_tensors",
+    "allow_bad_references",
 )
 
 
@@ -129,6 +131,14 @@ class Options(OptionValues):
         return not self.run_dir and not (self.resume_from and not self.allow_weights_only)
 
     @property
+    def accepts_unused_tensors(self) -> bool:
+        return bool(self.allow_unused_tensors) or "accept_inputs" in self.recipe
+
+    @property
+    def accepts_bad_references(self) -> bool:
+        return bool(self.allow_bad_references) or "accept_inputs" in self.recipe
+
+    @property
     def is_multi_turn(self) -> bool:
         return bool(self.tool_config_path) or self._has_rewarding_agent
 
@@ -182,7 +192,7 @@ class Options(OptionValues):
             value = getattr(self, flag.name)
             return self.is_diffusion and value is not None and value is not False
         if flag.name in _RECORDED_ONLY_IF_SET:
-            return getattr(self, flag.name) is not None
+            return (value := getattr(self, flag.name)) is not None and value is not False
         return self.kind.has(flag.name)
 
     @property

@@ -18,6 +18,7 @@ from yeto.learner.model.inheritance import check_with_files
 from yeto.learner.model.parent import find_parent
 from yeto.learner.model.stop_rows import choose_stop_rows, inherited_rows
 from yeto.learner.options import Options
+from yeto.tasks.causal_lm import tensor_check
 
 
 @dataclass(frozen=True)
@@ -81,7 +82,10 @@ def check_model(options: Options) -> CheckedModel:
         notes.append(warning)
     tokenizer = load_tokenizer(base, options.trains_vocabulary, config)
     check_text_files(base)
-    notes += _tensor_notes(options, base)
+    check_stored = (
+        tensor_check.check_tensors if find_spec("torch") else tensor_check.check_layer_count
+    )
+    notes += check_stored(options, base)
     return CheckedModel(base, config, tokenizer, chosen, notes, resolved)
 
 
@@ -97,14 +101,6 @@ def _parent_notes(options: Options, base: BaseFolder) -> list[str]:
 
     inherited = inherit_from_parent(options, base, inherited_rows(options))
     return inherited.notes() if inherited else []
-
-
-def _tensor_notes(options: Options, base: BaseFolder) -> list[str]:
-    if not find_spec("torch"):
-        return [left_to_islands("the use of each stored tensor")] * ("strict" in options.recipe)
-    from yeto.tasks.causal_lm.tensor_check import check_tensors
-
-    return check_tensors(options, base)
 
 
 def left_to_islands(what: str) -> str:

@@ -62,7 +62,7 @@ class CausalModel(TaskBase):
         attention.check_backend(options.attention_backend, *choose_device(options))
         base = open_model(options, fetch_weights=True)
         load_config(base)
-        if "strict" in options.recipe:  # The launch may have lacked PyTorch or the weights.
+        if not options.accepts_unused_tensors:  # The launch may have lacked PyTorch or the weights.
             check_tensors(options, base)
         return base
 

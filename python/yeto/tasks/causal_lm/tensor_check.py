@@ -2,26 +2,35 @@
 """Compares the tensors that a checkpoint's headers list with those of its model."""
 
 import math
+import re
 from collections import Counter
 from collections.abc import Collection
 from types import SimpleNamespace
 from typing import Any
 
-import torch
-
 from yeto.backends.pretrained import auto_class, load_config
 from yeto.errors import YetoError, first_line
 from yeto.learner.base import BaseFolder, stored_tensor_names
 from yeto.learner.options import Options
-from yeto.tasks.causal_lm.layers import in_text_model
 
 _LISTED = 5
 _HINT = "use the config.json that belongs to these weights, or download the model again"
 
+# Published checkpoints hold these beside the language model, whose output does not depend on them.
+_EXTRA = re.compile(
+    r"mtp|nextn|medusa|v_head|value_head|^score\.|vision|visual|image|audio|speech|talker|projector"
+    r"|rotary_emb|inv_freq|masked_bias|(attn|attention)\.(bias|causal_mask|[kv]_scale)$|_extra_state"
+)
+_DECODER_LAYER = re.compile(r"(?:model\.|language_model\.)+layers\.(\d+)\.")
+
 
 def check_tensors(options: Options, base: BaseFolder) -> list[str]:
     """Warnings about tensors that the model would not use. Raises YetoError (E_MODEL) for missing
-    ones and wrong shapes, and with --strict for unused ones that Transformers does not expect."""
+    ones and wrong shapes, and for unused ones unless the options accept them."""
+    import torch
+
+    from yeto.tasks.causal_lm.layers import in_text_model
+
     if base.code or not stored_tensor_names(base):  # A model's own code may load in any way.
         return []
     config = load_config(base)
@@ -41,10 +50,26 @@ def check_tensors(options: Options, base: BaseFolder) -> list[str]:
         what = f"{len(absent)} weights are missing, starting with {absent[0]}"
         what += f"; {unused_text(odd.unexpected_keys)}" if odd.unexpected_keys else ""
         raise YetoError("E_MODEL", what, str(base.path), _HINT)
-    notes = [unused_text(odd.unexpected_keys)] if odd.unexpected_keys else []
-    if notes and "strict" in options.recipe:
-        raise YetoError("E_MODEL", f"--strict: {notes[0]}", str(base.path), _HINT)
-    return notes
+    return _refuse_unused(options, base, odd.unexpected_keys)
+
+
+def check_layer_count(options: Options, base: BaseFolder) -> list[str]:
+    """The part of `check_tensors` that needs no PyTorch: stored layers that the config lacks."""
+    count = (base.config.get("text_config") or base.config).get("num_hidden_layers")
+    if base.code or not isinstance(count, int):
+        return []
+    layers = filter(None, map(_DECODER_LAYER.match, stored_tensor_names(base)))
+    return _refuse_unused(options, base, [one.string for one in layers if int(one[1]) >= count])
+
+
+def _refuse_unused(options: Options, base: BaseFolder, names: Collection[str]) -> list[str]:
+    # A layer for multi-token prediction may be numbered like a further layer of the decoder.
+    predictors = tuple(name.partition("eh_proj")[0] for name in names if ".eh_proj." in name)
+    unused = [name for name in names if not (_EXTRA.search(name) or name.startswith(predictors))]
+    if unused and not options.accepts_unused_tensors:
+        hint = f"{_HINT}; to train without these tensors, pass --allow-unused-tensors"
+        raise YetoError("E_MODEL", unused_text(unused), str(base.path), hint)
+    return [unused_text(unused)] if unused else []
 
 
 def unused_text(names: Collection[str]) -> str:

@@ -118,14 +118,14 @@ def _answer_error(error: YetoError) -> None:
 
 def import_lora(words: list[str]) -> None:
     from yeto.tasks.diffusion.lora_file import read_lora, write_adapter
-    from yeto.tasks.diffusion.model_check import refuse_if_strict
+    from yeto.tasks.diffusion.model_check import refuse_unused
     from yeto.tasks.diffusion.pipeline_folder import Choice, denoiser_shapes, open_pipeline
 
     try:
         own, options = _data_flags(words)
         base = open_pipeline(Choice.of(options), fetch_weights=False, offline=own.offline)
         lora = read_lora(Path(own.lora), base.family, denoiser_shapes(base, own.offline))
-        problems = refuse_if_strict(options, lora.problems)
+        problems = refuse_unused(options, lora.problems)
         summary = f"--branch-from: imported {write_adapter(lora, Path(own.out))}"
         print(json.dumps({"notes": [summary, *map(show_controls, problems)]}))
     except YetoError as error:

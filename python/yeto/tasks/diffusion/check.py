@@ -69,6 +69,8 @@ def check(
     """The yeto.check/1 report. Raises YetoError or DataError if a run would be refused.
     `tensors` compares the weights' names and shapes with the model. `launches` is false for
     `yeto data check`, which has no training flags."""
+    if not launches:  # It has no flag that would accept them.
+        options = replace(options, allow_unused_tensors=True)
     base = open_pipeline(Choice.of(options), fetch_weights=False)
     check_objective(options, base)
     if base.tensors:
@@ -80,6 +82,9 @@ def check(
     for found in (*(source.findings for source in examples.sources), examples.findings):
         if found.refusal and (options.is_new_run or not launches):
             raise found.refusal
+        if keys := ", ".join(dict.fromkeys(found.unapplied)):
+            what = f"these settings of the dataset config are not applied: {keys}"
+            model_check.refuse_unused(options, [what])
     entries = (one.entry for one in examples.training + examples.heldout)
     report_long_captions(options, base, entries, examples.findings)
     batches = {one.entry.subset.batch_size for one in examples.training}

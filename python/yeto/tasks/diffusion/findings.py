@@ -12,6 +12,7 @@ class Findings:
     def __init__(self) -> None:
         self._groups: dict[tuple[str, str, bool], dict[str, None]] = {}
         self.refusal: YetoError | None = None
+        self.unapplied: list[str] = []  # Settings of a dataset config.
 
     def refuse(self, what: str, name: str, hint: str) -> None:
         """For what would train something else than the user means. The check raises the first."""

@@ -20,22 +20,24 @@ _UNDISTILLED = re.compile(r"(?<![a-z])(de|un)-?(turbo|distill)")
 _STEPS_MIN = 250  # The planner keeps to this too.
 
 
-def refuse_if_strict(options: Options, problems: list[str]) -> list[str]:
-    if problems and "strict" in options.recipe:
-        raise YetoError("E_MODEL", "; ".join(problems), hint="remove --strict to train anyway")
+def refuse_unused(options: Options, problems: list[str]) -> list[str]:
+    """Returns these sentences about unused tensors or settings if the options accept them."""
+    if problems and not options.accepts_unused_tensors:
+        hint = "correct the files, or pass --allow-unused-tensors to train with them as they are"
+        raise YetoError("E_MODEL", "; ".join(problems), hint=hint)
     return problems
 
 
 def model_warnings(options: Options, base: PipelineFolder, compare: bool = True) -> list[str]:
     """`compare` checks the tensors against the model classes, which are slow to import. Raises
-    YetoError if they do not fit, and with --strict if something could change the result."""
+    YetoError if they do not fit, and as `refuse_unused` does."""
     notes, problems, checkpoint = _distillation(options, base), [], base.checkpoint
     if checkpoint.unused:
         problems.append(f"tensors of --model-file are not used: {listed(checkpoint.unused)}")
     read = {one.path for tensors in base.stored.values() for one in tensors.values()}
     # A Hub repository may keep the shards of an earlier upload, which its user cannot remove.
     if not base.revision and (left := [n for n in base.weight_files if base.path / n not in read]):
-        problems.append(f"weight files are not used: {listed(left)}")
+        notes.append(f"weight files are not used: {listed(left)}")
     for part, tensors in base.stored.items():
         if unscaled := _without_scale(tensors):
             problems.append(f"FP8 weights of the {part} have no scale: {listed(unscaled)}")
@@ -45,14 +47,16 @@ def model_warnings(options: Options, base: PipelineFolder, compare: bool = True)
         components.import_libraries()
         for part in base.stored:
             if unused := weights.unused_tensors(base, part):
-                problems.append(f"tensors of the {part} are not used: {listed(unused)}")
+                # Encoders are often stored with heads that no pipeline calls.
+                found = problems if part in base.family.denoisers else notes
+                found.append(f"tensors of the {part} are not used: {listed(unused)}")
     elif compare and base.stored:
-        problems += _compare_sizes(base)
+        notes += _compare_sizes(base)
         notes.append("Diffusers is not installed here, so only the islands check the tensor names")
     if options.training_adapter:
         path = Path(options.training_adapter)
         problems += read_lora(path, base.family, denoiser_shapes(base), frozen=True).problems
-    return notes + refuse_if_strict(options, problems)
+    return notes + refuse_unused(options, problems)
 
 
 def describe_model(base: PipelineFolder) -> list[str]:

@@ -110,7 +110,8 @@ def read_subsets(config: DatasetConfig, findings: Findings) -> list[Subset]:
             if key in _BUCKET_LIMITS:
                 findings.note("settings replaced by Yeto's own buckets", [key])
             else:
-                findings.warn("settings of the dataset config that are not applied", [key])
+                findings.note("settings of the dataset config that are not applied", [key])
+                findings.unapplied.append(key)
     _report_confused_paths(config, findings)
     return out
 
