@@ -14,7 +14,7 @@ from shared.rl.reward_workers import Run
 from shared.rl.rl_prompt_fixtures import open_prompts, rl_options, write_jsonl
 
 from yeto.errors import YetoError
-from yeto.rl.rewards import built_in, check_rewards
+from yeto.rl.rewards import built_in
 from yeto.rl.rewards._code_tests import imported_modules
 from yeto.rl.rewards.conventions import Sample
 from yeto.rl.samples import Prompt
@@ -142,12 +142,12 @@ def test_only_fractions_are_compared_with_a_tolerance():
         ({"language": "rust", "test_cases": PAIRS}, "only Python"),
     ],
 )
-def test_a_row_without_usable_tests_is_refused_at_launch(tests, message):
-    rows = [ROW | {"prompt": f"Task {n}"} for n in range(200)] + [ROW | {"tests": tests}]
-    options = rl_options(write_jsonl(Path("p.jsonl"), rows), "--reward-function=code")
-    with pytest.raises(YetoError, match="cannot test 1 of") as raised:
-        check_rewards(options, open_prompts(options))
-    assert "p.jsonl:201" in raised.value.where and message in raised.value.where
+def test_a_row_without_usable_tests_is_skipped_and_named(tests, message):
+    rows = [ROW | {"prompt": f"Add {n}"} for n in range(30)] + [ROW | {"tests": tests}]
+    options = rl_options(write_jsonl(Path("p.jsonl"), rows), "--reward-function=code", "--check")
+    prompts = open_prompts(options)
+    (line,) = (one for one in prompts.describe() if one.startswith("skipped"))
+    assert len(prompts) == 30 and "p.jsonl:31" in line and message in line
 
 
 @pytest.mark.parametrize("name", ["code:0", "code:-1", "code:5x"])

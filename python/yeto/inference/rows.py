@@ -39,6 +39,7 @@ from yeto.rl.prompts.prompts import PromptRows, Prompts
 from yeto.rl.rewards import check_reasoning, check_rewards
 from yeto.rl.rewards.conventions import answer_of
 from yeto.rl.rewards.reasoning import final_answer
+from yeto.rl.rewards.screening import SAMPLED_ROWS, RowScreen, SkippedRow
 from yeto.rl.samples import Prompt
 from yeto.tasks.preference import MODES as PREFERENCE_MODES
 from yeto.text._image_limits import ImageLimits
@@ -125,7 +126,8 @@ class Reader(ABC):
 
     def __init__(self, request: Request, options: Options, was_rl: bool = False) -> None:
         self._request = request
-        self._options: Options = replace(options, eval_rows=2**62)
+        # A model that is not trained does not learn to exploit weak tests.
+        self._options: Options = replace(options, eval_rows=2**62, allow_bad_references=True)
         self._was_rl = was_rl
         recipe = self._options.recipe
         self._held_out = any(float(recipe.get(name, 0)) for name in ("val_rows", "val_fraction"))
@@ -138,7 +140,7 @@ class Reader(ABC):
                 error.code, error.what, error.where, error.hint, error.exit_code
             ) from None
         if self._options.reward_function and rows.kind != "prompts":
-            rows.questions = list(self._with_columns(rows.questions))
+            self._keep_scorable(rows, list(self._with_columns(rows.questions)))
         if self._options.system_prompt and rows.kind != "prompts":
             rows.notes.append("--system-prompt applies only to prompts of RL, not to these rows")
         return rows
@@ -229,6 +231,18 @@ class Reader(ABC):
             query = Query(one.content, one.columns.get("tools"), arguments, images)
             rows.questions.append(Question(one, query, text or None))
         return rows
+
+    def _keep_scorable(self, rows: Rows, questions: list[Question]) -> None:
+        """As `Prompts` does for the rows of RL."""
+        sample = [(one.prompt.content, one.prompt.columns) for one in questions[:SAMPLED_ROWS]]
+        screen, skipped, rows.questions = RowScreen(self._options, lambda _: sample), [], []
+        for one in questions:
+            try:
+                screen.check(one.prompt)
+                rows.questions.append(one)
+            except SkippedRow as error:
+                skipped.append(error)
+        rows.notes += screen.report(skipped, len(questions))
 
     def _with_columns(self, questions: list[Question]) -> Iterator[Question]:
         """Rewards get the row's columns and messages. `answer` defaults to the reference."""

@@ -28,8 +28,9 @@ from yeto.learner.dataset import Dataset
 from yeto.learner.options import Options
 from yeto.rl.prompts.chat import ChatTokenizer, message_text, refuse_media
 from yeto.rl.prompts.images import PromptImages
-from yeto.rl.prompts.starter_code import with_starter_code
+from yeto.rl.prompts.starter_code import with_starter_code, with_tested_function
 from yeto.rl.rewards.built_in import is_code
+from yeto.rl.rewards.screening import SAMPLED_ROWS, RowScreen, SkippedRow
 from yeto.rl.samples import Episode, Group, Message, Prompt
 from yeto.text._image_limits import ImageLimits
 from yeto.text._template_flags import read_overrides
@@ -39,6 +40,7 @@ from yeto.text.images import ImageReader, RowImage, prompt_images
 # Launch has checked all rows, so an island checks only these before it starts.
 ROWS_CHECKED_AT_START = 10_000
 _IMAGE_ROWS_CHECKED_AT_START = 100
+_CODE_ROWS_CHECKED_AT_START = 1000
 _LISTED = 5
 _CHARS_PER_TOKEN_MAX = 256  # A longer text is too long without being tokenized.
 _REDRAWS_MAX = 100_000
@@ -106,9 +108,12 @@ class Prompts:
         settings = self._images.digest.encode() if sees else b""
         self._digest = hashlib.sha256(table["row_keys"][train].tobytes() + settings).hexdigest()
         checked = _IMAGE_ROWS_CHECKED_AT_START if sees else ROWS_CHECKED_AT_START
-        too_long = self._check([*(train if options.check else train[:checked]), *heldout])
-        self._notes.append((len(too_long), f"dropped as longer than {self._limit} tokens"))
-        train, heldout = (rows[~np.isin(rows, too_long)] for rows in (train, heldout))
+        self._screen = RowScreen(options, self._sample_of)
+        self._is_screened = np.zeros(ends[-1], bool)
+        if self._screen.reads_tests:
+            checked = min(checked, _CODE_ROWS_CHECKED_AT_START)
+        dropped = self._check([*(train if options.check else train[:checked]), *heldout])
+        train, heldout = (rows[~np.isin(rows, dropped)] for rows in (train, heldout))
         self.heldout = [replace(self._prompt(row), is_heldout=True) for row in heldout]
         parts = zip(np.split(train, np.searchsorted(train, ends)), table["sources"], strict=False)
         self._sources = [(rows, one["repeat"]) for rows, one in parts if not one["held_out"]]
@@ -146,7 +151,7 @@ class Prompts:
         return self._draw(position, need_ids=False)[1].source
 
     def usable_row_at(self, position: int) -> int:
-        if self._options.overlong == "drop":
+        if self._options.overlong == "drop" or self._screen.may_skip:
             return self._draw(position, need_ids=False)[0]
         return self._row_at(position, 0)
 
@@ -158,7 +163,10 @@ class Prompts:
             except _TooLong:  # It is one of the rows that were not checked at the start.
                 if self._options.overlong != "drop":
                     raise
-        raise YetoError("E_DATA", "nearly all prompts are too long", hint=self._length_hint)
+            except SkippedRow:
+                continue
+        what = "nearly all prompts are too long, or cannot be scored"
+        raise YetoError("E_DATA", what, hint=self._length_hint)
 
     def in_order(self) -> list[Prompt]:
         """Each training prompt once, in the order of the files. It needs `options.check`."""
@@ -215,6 +223,7 @@ class Prompts:
             *self._table["report"].splitlines(),
             f"prompts: {len(self):,} per epoch from {self._table['rows_read']:,} rows; "
             f"{self._removed() or 'none held out'}",
+            *self._skipped_lines,
             f"first prompt: {first.place}, column `{column}`: {len(first.ids)} tokens, {form}",
             *[f"rows with images: {self._table['image_rows']:,}"] * bool(self.processor),
             *self._column_notes(column),
@@ -304,7 +313,8 @@ class Prompts:
         return train, evaluated
 
     def _check(self, rows: Iterable[int]) -> list[int]:
-        """Returns the rows that --overlong drop skips, and refuses all other faulty ones."""
+        """Returns the rows that --overlong drop or the reward skips, and refuses other faults."""
+        skipped: dict[int, YetoError] = {}
         too_long: list[int] = []
         faults: list[YetoError] = []
         count = checked = 0
@@ -315,6 +325,8 @@ class Prompts:
                 checked += 1
                 if drop and isinstance(error, _TooLong):
                     too_long.append(row)
+                elif isinstance(error, SkippedRow):
+                    skipped[row] = error.with_traceback(None)
                 elif error and (count := count + 1) <= _LISTED:
                     faults.append(error)
         if faults:
@@ -325,7 +337,12 @@ class Prompts:
                 "\n    ".join(lines + [f"and {count - _LISTED:,} more"] * (count > _LISTED)),
                 "; ".join(dict.fromkeys(fault.hint for fault in faults if fault.hint)),
             )
-        return too_long
+        self._skipped_lines = self._screen.report(list(skipped.values()), checked)
+        self._notes += [
+            (len(too_long), f"dropped as longer than {self._limit} tokens"),
+            (len(skipped), "skipped because the reward cannot score them reliably"),
+        ]
+        return [*too_long, *skipped]
 
     def _try(self, row: int) -> tuple[int, YetoError | None]:
         try:
@@ -382,6 +399,18 @@ class Prompts:
         shared = os.path.commonprefix(list(names.values())).rfind("/") + 1
         return {number: name[shared:] for number, name in names.items()}
 
+    def _sample_of(self, source: int) -> Iterator[tuple[Any, dict[str, Any]]]:
+        """Evenly spaced rows of a source, each as its prompt's value and its columns."""
+        end, count = int(self._ends[source]), self._table["sources"][source]["rows"]
+        for row in range(end - count, end, -(-count // SAMPLED_ROWS)):
+            _, name, fields, *_ = json.loads(self._read(row))
+            yield fields.get(name), self._columns(fields)
+
+    def _columns(self, fields: dict[str, Any]) -> dict[str, Any]:
+        columns = dict.fromkeys(self.columns) | fields
+        columns |= {field: fields.get(column) for field, column in self._renamed.items()}
+        return {name: value for name, value in columns.items() if name not in self._ignored}
+
     def _prompt(self, row: int, need_ids: bool = True) -> Prompt:
         place = f"row {row}"
         try:
@@ -392,10 +421,7 @@ class Prompts:
                     f"the row has no prompt; its columns are {', '.join([*fields][:10])}",
                     hint="name the prompt's column with --data-columns prompt=COLUMN",
                 )
-            columns = dict.fromkeys(self.columns) | fields
-            columns |= {field: fields.get(column) for field, column in self._renamed.items()}
-            for ignored in self._ignored:
-                columns.pop(ignored, None)
+            columns = self._columns(fields)
             value, files = fields[name], list[RowImage]()
             if found:
                 value, files = prompt_images(value, found[0], self._images)
@@ -404,11 +430,16 @@ class Prompts:
             content = self._content(value, columns)
             if self._adds_starter_code:
                 content = with_starter_code(content, columns.get("starter_code"))
+                if "accept_inputs" not in self._options.recipe:
+                    content = with_tested_function(content, columns)
             source = int(np.searchsorted(self._ends, row, "right"))
             dataset = self._datasets.get(source, "")
             file_number = self._file_numbers.get((source, place.rpartition(":")[0]), 0)
             ids = self._ids(content, columns, need_ids or bool(files))
             prompt = Prompt(ids, content, columns, place, dataset, file_number=file_number)
+            if not self._is_screened[row]:
+                self._screen.check(prompt, source)
+                self._is_screened[row] = True
             return self._expanded(prompt, files) if files else prompt
         except RowRefused as refused:
             raise YetoError("E_DATA", str(refused), place, "fix or remove these rows") from None

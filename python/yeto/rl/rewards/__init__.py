@@ -17,11 +17,10 @@ from typing import TYPE_CHECKING
 
 from yeto.errors import YetoError
 from yeto.learner.log import log
-from yeto.rl.rewards._code_tests import check_rows
 from yeto.rl.rewards._references import check_references
 from yeto.rl.rewards._urls import expanded_url
-from yeto.rl.rewards.built_in import is_code, needs_sandbox, reads_answer, shown_name
 from yeto.rl.rewards.built_in import load as load_built_in
+from yeto.rl.rewards.built_in import needs_sandbox, reads_answer, shown_name
 from yeto.rl.rewards.conventions import ANSWER, Function, Sample, Score, answer_of
 from yeto.rl.rewards.isolation import service
 from yeto.rl.rewards.pool import CallFailed, Pool
@@ -241,7 +240,6 @@ def check_reward_flags(options: Options) -> None:
 
 def check_rewards(options: Options, prompts: Prompts, score_references: bool = False) -> list[str]:
     """Refuses what cannot work, without calling a user's function. Returns lines for the plan."""
-    names = options.reward_function or ()
     if not (options.has_reward or options.teacher):
         hint = "add --reward-function MODULE:NAME, or a built-in one such as math, or a --teacher"
         raise YetoError("E_USAGE", "RL needs a reward", hint=hint)
@@ -254,8 +252,6 @@ def check_rewards(options: Options, prompts: Prompts, score_references: bool = F
     _check_service_at_launch(options)
     if warning := check_reasoning(options, prompts.chat):
         log.warning(warning)
-    if any(map(is_code, names)):
-        check_rows(prompts.each_row())
     rows = [prompts.at(position) for position in range(min(len(prompts), 100))]
     has_answer = any(answer_of(row.columns) is not None for row in rows)
     for row in rows if prompts.maps_answer else ():

@@ -74,20 +74,26 @@ def read_assertions(source: str, entry_point: str) -> Assertions:
     )
 
 
+def tested_names(tests: Assertions) -> set[str]:
+    """What the tests need from the program."""
+    found = names_of_tests(tests.source, "", tests.entry_point)
+    names = set(found.tested) - found.defaults.keys()
+    for statement in parse_python(tests.source).body:
+        match statement:
+            case ast.ImportFrom(module="solution", names=aliases):
+                names.update(filter(None, (n for one in aliases for n in (one.name, one.asname))))
+            case ast.FunctionDef(name) | ast.ClassDef(name):  # The tests bring their own solution.
+                names.discard(name)
+    return names - {"*"}
+
+
 def can_be_cheated(tests: Assertions) -> bool:
     """Whether they run in the program's process, need nothing of the program, or compare only its
     own objects, as in `assert add(Point(1), Point(2)) == Point(3)`."""
     has_own_values = _OTHER_OPERAND.search(tests.source)
     if tests.needs_one_process or (tests.entry_point and has_own_values):
         return tests.needs_one_process
-    found = names_of_tests(tests.source, "", tests.entry_point)
-    names, module = set(found.tested) - found.defaults.keys(), parse_python(tests.source)
-    for statement in module.body:
-        match statement:
-            case ast.ImportFrom(module="solution", names=aliases):
-                names.update(one.asname or one.name for one in aliases if one.name != "*")
-            case ast.FunctionDef(name) | ast.ClassDef(name):  # The tests bring their own solution.
-                names.discard(name)
+    module, names = parse_python(tests.source), tested_names(tests)
     if not names and not re.search(r"\bimport solution\b|[ \t]from solution ", tests.source):
         return True
     conditions = [one.test for one in ast.walk(module) if isinstance(one, ast.Assert)]

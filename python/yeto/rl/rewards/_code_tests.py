@@ -15,8 +15,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 
 from yeto.errors import YetoError
-from yeto.learner.log import log
-from yeto.rl.rewards._assertions import Assertions, can_be_cheated, read_assertions
+from yeto.rl.rewards._assertions import Assertions, read_assertions, tested_names
 from yeto.rl.rewards.conventions import answer_of
 
 if TYPE_CHECKING:
@@ -32,7 +31,6 @@ _SOLUTIONS = """canonical_solution reference_solution gold_standard_solution sol
 _PYTHON_3 = (3, "PYTHON3")  # Among the languages of CodeContests.
 _COMPRESSED = re.compile(r"eJ[\w+/]+=*")  # Base64 of zlib's header and data.
 _DECOMPRESSED_BYTES_MAX = 1 << 30
-_LISTED_ROWS = 5
 
 
 @dataclass(frozen=True)
@@ -87,47 +85,13 @@ def solutions_of(columns: Mapping[str, Any]) -> list[str]:
     return []
 
 
-def check_rows(prompts: Iterable[Prompt]) -> None:
-    """Refuses rows without usable tests. Warns of tests that a wrong program can pass, or that
-    call a function whose name the policy cannot know."""
-    faults, exposed, unnamed = [], [], []
-    for prompt in prompts:
-        try:
-            tests = tests_of(prompt.columns)
-        except YetoError as error:
-            faults.append(f"{prompt.place}: {error.what}")
-            continue
-        if isinstance(tests, Assertions):
-            if can_be_cheated(tests):
-                exposed.append(prompt.place)
-        elif isinstance(tests[0], CallTest) and tests[0].function not in str(prompt.content):
-            unnamed.append(prompt.place)
-    if faults:
-        raise YetoError(
-            "E_DATA",
-            f"the reward code cannot test {len(faults):,} of the prompts",
-            "\n    ".join(faults[:_LISTED_ROWS]),
-            "remove these rows, or give them a column `tests` with assert statements or with "
-            'pairs such as [{"input": "1 2", "output": "3"}]',
-        )
-    if exposed:
-        log.warning(
-            f"a wrong program could pass the tests of {len(exposed):,} of the prompts: "
-            f"{listed(exposed)}. These tests must run in the program's process (they use mocks, "
-            "files or objects of packages), compare only the program's own objects, or never call "
-            "the program. Remove these rows, or make their tests compare plain values."
-        )
-    if unnamed:
-        log.warning(
-            f"{len(unnamed):,} of the prompts do not name the function that their tests call, so "
-            f"right answers will probably score 0: {listed(unnamed)}. Add the function's signature "
-            "to these prompts."
-        )
-
-
-def listed(places: list[str]) -> str:
-    more = len(places) - _LISTED_ROWS
-    return ", ".join(places[:_LISTED_ROWS]) + (f" and {more:,} more" if more > 0 else "")
+def lacks_function(prompt: str, tests: Tests) -> bool:
+    """Whether the prompt names nothing of what the tests call."""
+    if isinstance(tests, Assertions):
+        names = tested_names(tests)
+    else:
+        names = {one.function for one in tests[:1] if isinstance(one, CallTest)}
+    return bool(names) and not any(name.lower() in prompt.lower() for name in names)
 
 
 def imported_modules(prompts: Iterable[Prompt]) -> dict[str, str]:

@@ -1,22 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The rewards that need no code: math[:COLUMN], code[:SECONDS], regex:PATTERN, json-schema:FILE,
+"""The rewards that need no code: math, code[:SECONDS], regex:PATTERN, json-schema:FILE,
 a URL, and those of cybergym.py and _trl_rewards.py."""
 
-import ast
 import asyncio
 import json
-import logging
 import re
 import signal
-import warnings
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 from yeto.errors import YetoError, first_line, install_hint
 from yeto.json_text import parse_json
 from yeto.rl.rewards import _code, _trl_rewards
+from yeto.rl.rewards._math import MathReward
 from yeto.rl.rewards._urls import expanded_url
 from yeto.rl.rewards._urls import shown_name as shown_name
 from yeto.rl.rewards.conventions import ANSWER, Call, Function, Sample, answer_of, short_name
@@ -63,7 +60,7 @@ def load(name: str, bounded: bool = False) -> tuple[Function, Call]:
         raise YetoError("E_SETUP", what, hint=install_hint("rl-rollout")) from error
     if kind in makers and bounded:
         reward = _bounded(reward, _ANSWER_CPU_SECONDS)
-    columns = [value or ANSWER] if kind == "math" else []
+    columns = [MathReward.named(value).column or ANSWER] if kind == "math" else []
     function = Function(short_name(name), "built in", columns, is_async=kind not in makers)
     return function, lambda samples, _: reward(samples[0])
 
@@ -105,53 +102,8 @@ def _cybergym(kind: str, url: str) -> tuple[Function, Call]:
     return function, lambda samples, _: score(samples[0].columns, _response(samples[0]))
 
 
-def _math(column: str) -> _Reward:
-    from math_verify import parse, verify
-
-    # The library's own time limits count wall time, unlike `_bounded`; it warns without them.
-    logging.getLogger("math_verify").setLevel(logging.ERROR)
-
-    def reward(sample: Sample) -> float:
-        answer = math_reference(sample.columns, column)
-        golds = [
-            parse(f"${text}$" if is_bare_math(text) else text, parsing_timeout=None)
-            for text in math_answers(answer)
-        ]
-        if not any(golds):
-            raise YetoError("E_DATA", f"the reference answer {answer!r:.80} cannot be read")
-        given = parse(sample.final_answer, parsing_timeout=None)
-        return float(any(verify(gold, given, timeout_seconds=None) for gold in golds))
-
-    return reward
-
-
-def math_reference(columns: Mapping[str, Any], column: str) -> Any:
-    answer = columns[column] if column else answer_of(columns)
-    if not column and isinstance(answer, list) and answer is columns.get("solution"):
-        return columns.get("final_answer") or answer  # OlympiadBench has both.
-    return answer
-
-
-def math_answers(reference: Any) -> list[str]:
-    """Each one is right. A list of several numbers has none, because it may be one vector."""
-    if isinstance(reference, str) and re.match(r"""\[["']""", reference):  # A list in a CSV file.
-        with suppress(ValueError, SyntaxError), warnings.catch_warnings(action="ignore"):
-            reference = ast.literal_eval(reference)
-    answers = reference if isinstance(reference, list) else [reference]
-    if not all(isinstance(one, str if answers[1:] else str | int | float) for one in answers):
-        return []
-    # In LaTeX, 1e-05 would be e minus 5. GSM8K ends its solutions with "#### ANSWER".
-    return [
-        f"{one:.15f}".rstrip("0").rstrip(".")
-        if isinstance(one, float)
-        else str(one).rpartition("####")[2].strip()
-        for one in answers
-    ]
-
-
-def is_bare_math(text: str) -> bool:
-    """Whether it is a formula without delimiters, and no text that contains one."""
-    return not re.search(r"\\boxed|\\\[|\\\(|\$.+\$", text)
+def _math(value: str) -> _Reward:
+    return MathReward.named(value).load()
 
 
 def _regex(pattern: str) -> _Reward:

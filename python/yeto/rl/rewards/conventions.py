@@ -19,6 +19,7 @@ ANSWER = "<answer>"  # In `Function.columns`: any column that `answer_of` finds.
 # In an episode's metadata: all turns and tool results, which verl and Miles give to their rewards.
 WHOLE_RESPONSE = "whole_response"
 MILES_LABEL = "miles_label"  # There too: the label of the sample that a generate function returned.
+_ANSWER_COLUMNS = "ground_truth label answer solution final_answer expected_answer".split()
 MilesSample = stand_ins.MilesSample
 _SIGNATURES = (
     "use fn(sample) for Yeto, fn(completions, **kwargs) for TRL, fn(data_source, solution_str, "
@@ -77,7 +78,7 @@ def answer_of(columns: Mapping[str, Any]) -> Any:
     columns = {name.strip().lower(): value for name, value in columns.items()} | dict(columns)
     nested = columns.get("reward_model")
     found = [nested.get("ground_truth")] if isinstance(nested, dict) else []
-    found += [columns.get(name) for name in ("ground_truth", "label", "answer", "solution")]
+    found += map(columns.get, _ANSWER_COLUMNS)
     return next((answer for answer in found if answer is not None), None)
 
 
