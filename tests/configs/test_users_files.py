@@ -44,7 +44,7 @@ MIXED = FACTORY + "dataset: a,b\ndataset_dir: mixed\n"
         (AXOLOTL + "optimizer: muon", "", {"optimizer": "muon", "betas": "0.95,0.95"}),
         (TRL + "do_train: false", "", {"tuning": "full"}),
         (AXOLOTL + "datasets: [{path: a/b, type: pretrain}]", "", {"data": ["a/b#format=tokens"]}),
-        (AXOLOTL + "epochs: 5", "", {"epochs": 1}),
+        (AXOLOTL + "epochs: 5", "--ignore-key=epochs", {"epochs": 1}),
         (
             AXOLOTL + "datasets:\npretraining_dataset: [{path: json, data_files: a.jsonl}]",
             "",

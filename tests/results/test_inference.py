@@ -231,6 +231,14 @@ def test_a_label_beside_a_response_is_not_the_answer(base, tmp_path, label):
     assert first["label"] == label and first["solution"] is None
 
 
+@pytest.mark.parametrize("column", ["completion", "answer"])
+def test_an_ambiguous_reference_is_named_and_not_asked(base, tmp_path, column):
+    rows = [{"prompt": f"q{n}=", column: one} for n, one in enumerate(("1e-05", "2,5", "7"))]
+    found = read_rows(models_of(base, tmp_path, rows, "--reward-function=math"))
+    assert [answer_of(one.prompt.columns) for one in found.questions] == ["1e-05", "7"]
+    assert ":2: the reference `2,5` may be 2.5 or a list" in "\n".join(found.notes)
+
+
 @slow
 def test_rows_that_were_trained_get_a_note(base, tmp_path):
     own, rows = trained_with(base, tmp_path), [{"text": f"row {n}"} for n in range(9)]

@@ -78,7 +78,7 @@ def test_tensors_that_do_not_fit_are_refused(tmp_path, replace, cause):
 def test_an_unused_layer_is_refused_unless_it_is_accepted(tmp_path, check):
     edit(make_family(tmp_path, "llama") / "config.json", num_hidden_layers=1)
     base, said = (
-        open_base(str(tmp_path), False),
+        open_base(str(tmp_path), fetch_weights=False),
         "does not use 9 of the stored tensors: model.layers.1.",
     )
     with pytest.raises(YetoError, match=said) as raised:
@@ -98,7 +98,10 @@ def test_only_extras_that_do_not_change_the_output_are_accepted(tmp_path):
     tensors |= {name: torch.ones(2) for name in extras.split()}
     save_file(tensors, path)
     assert check_model(make_options(tmp_path)).warnings == []
-    assert check_layer_count(make_options(tmp_path), open_base(str(tmp_path), False)) == []
+    assert (
+        check_layer_count(make_options(tmp_path), open_base(str(tmp_path), fetch_weights=False))
+        == []
+    )
     save_file(tensors | {"model.layers.0.self_attn.q_proj.bias": torch.ones(2)}, path)
     with pytest.raises(YetoError, match=r"does not use 1 of .*q_proj\.bias"):
         check_model(make_options(tmp_path))

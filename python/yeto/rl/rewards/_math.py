@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from decimal import Decimal
+from fractions import Fraction
 from functools import partial
 from typing import Any
 
@@ -27,7 +28,6 @@ from yeto.rl.rewards.conventions import Sample, answer_of
 
 _MARKS = {"": "", "point": ".", "comma": ","}
 _DECIMALS = 6  # That Math-Verify compares by default.
-_FLOATS_EXACT_BELOW = 10**9  # To these decimals.
 _LIST = re.compile(r"\(?[-−]?[\d.]+(?:,(?!0\d)[\d.]+)+\)?")
 _WITH_UNIT = re.compile(r"([-−]?\d+,\d+)\s+[^\W\d][^\d,]*")
 # Errors and dates of spreadsheets, missing values, and digits that are no number.
@@ -36,6 +36,7 @@ _UNUSABLE = re.compile(
     r"|\d\d?-(?:Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)"
 )
 _NO_ANSWER = "is no number or formula"
+_BRACKETED = re.compile(r"\([\d.,]+\)")
 _BOX = re.compile(r"(?<=\\boxed\{)(?:[^{}]|\{,\})+(?=\})")
 # What a question says if its answer may be a list, a tuple, or a formula with Euler's number.
 _ASKS_FOR_LIST = re.compile(
@@ -59,6 +60,10 @@ class Reference:
     mark: str = ""  # The decimal mark that its spelling shows or suggests.
     doubt: str = ""
     needs_mark: bool = False  # Naming the decimal mark would end the doubt.
+
+    @property
+    def number(self) -> Fraction:
+        return Fraction(self.value or 0) / (100 if self.is_percent else 1)
 
 
 @dataclass(frozen=True)
@@ -149,19 +154,28 @@ class MathReward:
                 raise YetoError("E_DATA", f"the reference answer {text!r:.80} cannot be read")
             return bool(verify(gold, parse(with_plain_numbers(sample.final_answer))))
 
-        def plain_box(box: re.Match[str]) -> str:
-            has_comma = "," in box[0] and "," in (self.decimal, reference.mark)
-            found = read_reference(box[0].strip(), _question(sample.prompt), "," * has_comma)
-            return box[0] if found.value is None else as_latex(found)
-
-        given = parse(with_plain_numbers(_BOX.sub(plain_box, sample.final_answer), has_euler=False))
-        if abs(reference.value) >= _FLOATS_EXACT_BELOW and given and isinstance(given[0], Basic):
-            floats = given[0].atoms(Float)
-            given.append(given[0].xreplace({one: Rational(str(one)) for one in floats}))
+        given = parse(self._with_plain_answer(sample, reference))
+        if given and isinstance(given[0], Basic):  # Floats are too coarse for 6.02e+23.
+            exact = given[0].xreplace({one: Rational(str(one)) for one in given[0].atoms(Float)})
+            if verify(Rational(reference.number), exact):
+                return True
         # Small numbers are compared to five significant digits. 12.5 is an answer for 12.5%.
         decimals = max(_DECIMALS, 4 - reference.value.adjusted() + 2 * reference.is_percent)
         texts = {as_latex(reference), plain(reference.value)}
         return any(verify(parse(f"${text}$"), given, float_rounding=decimals) for text in texts)
+
+    def _with_plain_answer(self, sample: Sample, reference: Reference) -> str:
+        """The response's answer, with its numbers as Math-Verify reads them."""
+
+        def plain_box(box: re.Match[str]) -> str:
+            if _BRACKETED.fullmatch(box[0]) and "(" not in reference.text:
+                return box[0]  # Outside of accounts, (3) is 3.
+            has_comma = "," in box[0] and "," in (self.decimal, reference.mark)
+            found = read_reference(box[0].strip(), _question(sample.prompt), "," * has_comma)
+            return box[0] if found.value is None else as_latex(found)
+
+        text = _BOX.sub(plain_box, sample.final_answer).replace(r"\$", "")
+        return with_plain_numbers(text, has_euler=False)
 
 
 def as_latex(reference: Reference) -> str:

@@ -195,7 +195,7 @@ def _math_trial(references: Sequence[Reference]) -> _Trial:
     first, *others = references
     if first.value is None or others:
         return _Trial(own, wrong=[boxed(Fraction(-7919, 104729))])
-    value = Fraction(first.value) / (100 if first.is_percent else 1)
+    value = first.number
     return _Trial(own, [boxed(value)], [boxed(value + 1), boxed(-value or Fraction(-1))])
 
 

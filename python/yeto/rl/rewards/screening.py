@@ -84,7 +84,9 @@ class RowScreen:
                 "E_DATA",
                 f"the reward cannot score {len(skipped):,} of {total:,} prompts reliably",
                 "\n    ".join(lines),
-                "; ".join([*hints, *[f"or skip them with --max-dropped {percent}"] * (percent < 100)]),
+                "; ".join(
+                    [*hints, *[f"or skip them with --max-dropped {percent}"] * (percent < 100)]
+                ),
             )
         return [f"skipped: {line}" for line in lines]
 
