@@ -182,17 +182,17 @@ def test_a_second_weight_file_in_a_component_is_reported_and_not_read(pipelines,
     )
 
 
-def test_unused_tensors_are_named_and_strict_refuses_them(sdxl):
+def test_unused_tensors_are_refused_or_named(sdxl):
     owners = (
         "control_model",
         "model.diffusion_model",
         "conditioner.embedders.0.transformer.text_model",
     )
     extra = {f"{owner}.x.weight": torch.ones(1) for owner in owners}
-    said = warnings_of(*sdxl(extra))
+    said = warnings_of(*sdxl(extra), "--allow-unused-tensors")
     assert [name for name in extra if name not in said] == []
     with pytest.raises(YetoError, match="control_model.x.weight"):
-        warnings_of(*sdxl(extra), "--strict")
+        warnings_of(*sdxl(extra))
 
 
 @pytest.mark.parametrize(

@@ -92,7 +92,9 @@ def test_launch_names_rows_none_of_whose_solutions_pass(warnings):
 
 @pytest.mark.parametrize("reward", ["open-r1:accuracy", "trl:reasoning_accuracy_reward"])
 def test_launch_names_solutions_that_another_trainers_accuracy_cannot_read(warnings, reward):
-    rows = [{"solution": one} for one in (r"So it is $\boxed{\frac{1}{2}}$.", "12", "Unknown.")]
+    rows = [
+        {"solution": one} for one in (r"So it is $\boxed{\frac{1}{2}}$.", "12", "Unknown.", None)
+    ]
     assert launch(reward, rows) == f"references: 2 of 3 sampled score 1 with {reward}"
     assert "p.jsonl:3;" in warnings[-1]
 

@@ -35,6 +35,7 @@ def folder(rl):  # noqa: F811
 @pytest.mark.slow(reason="a whole run, in which programs loop")
 def test_a_looping_program_is_trained_with_reward_zero(rl, folder):  # noqa: F811
     flags = "--model=./toy --data=tasks.jsonl --reward-function=code:0.3 --total-steps=1"
+    flags += " --allow-bad-references"  # The toy's prompts cannot name the function.
     run = rl.start(
         "code", *flags.split(), "--rollout-max-response-len=8", "--rl-keep-samples", "--wait"
     )

@@ -146,11 +146,12 @@ class MathReward:
 
         parse = partial(math_verify.parse, parsing_timeout=None)
         verify = partial(math_verify.verify, timeout_seconds=None)
-        if reference.doubt:
+        if reference.doubt and reference.doubt != _NO_ANSWER:
             return False
         if reference.value is None:
             text = with_plain_numbers(reference.text)
-            if not (gold := parse(f"${text}$" if is_bare_math(text) else text)):
+            gold = parse(f"${text}$" if is_bare_math(text) else text)
+            if reference.doubt or not gold:
                 raise YetoError("E_DATA", f"the reference answer {text!r:.80} cannot be read")
             return bool(verify(gold, parse(with_plain_numbers(sample.final_answer))))
 

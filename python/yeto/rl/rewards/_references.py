@@ -172,7 +172,9 @@ def _trial(name: str, row: Prompt) -> _Trial:
         blocks = [one if "```" in one else f"```python\n{one}\n```" for one in found]
         return _Trial(found if kind == "code" else blocks, wrong=["```python\npass\n```"])
     if kind in _ACCURACIES:
-        solution = str(columns.get("solution"))
+        if columns.get("solution") in (None, ""):  # A row of another task, which these pass over.
+            return _Trial([])
+        solution = str(columns["solution"])
         trial = _math_trial([read_reference(solution, str(row.content))])
         parts = [solution, f"\\boxed{{{solution}}}"], trial.respelled, trial.wrong
         return _Trial(*([f"</think>{one}" for one in part] for part in parts))
