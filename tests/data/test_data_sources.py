@@ -76,6 +76,15 @@ def test_rows_of_a_store_and_of_the_hub_are_trained_as_local_ones(
     assert build(environment, tmp_path, f"org/set@{commit}") == of_hub
 
 
+def test_a_hub_dataset_gives_its_main_config_and_the_split_of_the_mode(environment, hub, tmp_path):
+    splits = [{"split": name, "path": f"{name}.jsonl"} for name in ("train_gen", "train_sft")]
+    configs = [{"config_name": "small", "data_files": "small.jsonl"}]
+    configs += [{"config_name": "main", "data_files": splits}]
+    names = "small.jsonl", "train_gen.jsonl", "train_sft.jsonl"
+    hub.add("org/set", dict.fromkeys(names, b'{"text": "a"}'), {"configs": configs})
+    assert "org/set/train_sft.jsonl:1" in read(environment, tmp_path, "data preview", "org/set")
+
+
 def test_files_selects_files_of_a_hub_dataset(environment, hub, tmp_path):
     hub.add("org/set", {"en/a.csv": b"text\nyes\n", "train.jsonl": b'{"text": "ja"}'})
     shown = read(environment, tmp_path, "data preview", "org/set#files=en/**")

@@ -74,7 +74,7 @@ def test_a_small_file_beside_the_splits_is_only_named(tmp_path):
 
 
 def test_documents_beside_text_files_are_no_descriptions(tmp_path):
-    folder_with(tmp_path, "a.txt README.md")
+    (folder_with(tmp_path, "README.md") / "a.txt").write_text("A document.")
     assert "README.md" in read(tmp_path)[1]
     with pytest.raises(data.DataError, match=r"would be left out: b\.md"):
         read(folder_with(tmp_path, "b.md"))

@@ -93,7 +93,7 @@ def test_long_rows_are_not_left_out_unless_the_user_says_so(data):
 
 def test_reasoning_that_the_template_omits_is_not_lost_unasked(data):
     row = {"question": "Where?", "reasoning": "It was moved.", "answer": "nine"}
-    common = "--model", data.model("llama"), "--data", data.rows(row, row, row)
+    common = "--model", data.model("llama"), "--data", data.rows(row)
     (strip,) = offered_flags(data, *common)
     assert strip == ["--reasoning", "strip"]
     assert data.json("check", *common, *strip)["rules"] == []

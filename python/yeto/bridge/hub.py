@@ -78,6 +78,7 @@ SPLIT_WORDS = {
     "validation": ("validation", "valid", "val", "dev"),
     "test": ("testing", "test", "evaluation", "eval"),
 }
+_USUAL_CONFIGS = "default", "main", "all"
 CONVERTED = "refs/convert/parquet"
 # Weights, configuration, tokenizer and code of a model.
 MODEL_FILES = ["*.safetensors", "*.json", "*.jinja", "*.txt", "*.model", "*.py", "LICENSE*"]
@@ -131,7 +132,7 @@ def chosen_config(configs: list[dict[str, Any]], wanted: str, where: str) -> dic
             return config
     if not wanted:
         marked = [config for config in configs if config.get("default")]
-        marked += [config for config, name in zip(configs, names, strict=True) if name == "default"]
+        marked += [configs[names.index(name)] for name in _USUAL_CONFIGS if name in names]
         if marked or len(configs) == 1:
             return (marked or configs)[0]
     what = f"there is no config {wanted}" if wanted else "the dataset has several configs"

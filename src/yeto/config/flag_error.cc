@@ -4,6 +4,7 @@
 #include <algorithm>
 
 #include "yeto/base/format.h"
+#include "yeto/base/words.h"
 
 namespace yeto::config {
 namespace {
@@ -34,7 +35,9 @@ std::string FlagError::text() const {
     out += is_place ? strf("  where: {}\n", why.substr(3)) : strf("  why: {}\n", why);
   }
   for (const std::string& hint : hints) {
-    out += strf("  hint: {}\n", hint);
+    for (const std::string& line : split(hint, '\n')) {
+      out += strf("{}{}\n", hint.starts_with(line) ? "  hint: " : "        ", line);
+    }
   }
   return out;
 }

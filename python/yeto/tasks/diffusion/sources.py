@@ -6,6 +6,7 @@ import os
 import posixpath
 import random
 import re
+import shlex
 import struct
 import sys
 from collections import defaultdict
@@ -44,6 +45,7 @@ from yeto.tasks.diffusion.subsets import Subset, read_subsets
 CAPTION_BYTES_MAX = 65536
 TAG_ORDERS = 8  # Of a shuffled caption. Each is encoded and cached.
 # Documents, settings, and what other trainers cache.
+_LEFT_OUT_MAX = 0.05  # Of the images and clips.
 _NO_DATA = re.compile(
     r"\.(md|npz|safetensors|pt|toml|ya?ml|py|sh|bat|db|ini|log)$"
     r"|(^|/)((readme|license)[^/]*|(dataset_infos?|dataset_dict|state|metadata_cache)\.json)$",
@@ -244,6 +246,8 @@ class Source:
         if listing.kind != "hub" and not (listing.named or listing.config):
             split = tables.choose_split(list(listing.paths), wanted, text, held_out)
             others, unassigned = split.other_splits, split.unassigned
+            if not wanted:
+                self._refuse_guess(split, text)
         elif listing.kind != "hub" and wanted not in (None, "train"):
             raise YetoError("E_CONFLICT", "this source has no splits", text, "remove split=")
         self._unassigned = set(unassigned)
@@ -251,6 +255,19 @@ class Source:
             self._unassigned -= {name for name in unassigned if is_regularization(name)}
         self.findings.note("files of other splits, not read", others)
         return others
+
+    def _refuse_guess(self, split: tables.Split, text: str) -> None:
+        """Refuses a folder of which the names of its subfolders would leave out much."""
+        has_tables = any(name.lower().endswith(TABLE_SUFFIXES) for name in split.chosen)
+        guessed = tables.doubtful_splits(split) + ([] if has_tables else split.unassigned)
+        generated = self._generated_files()
+        lost = [name for name in guessed if _is_media(name) and name not in generated]
+        lost = [name for name in lost if not is_regularization(name)]
+        if len(lost) > max(1, _LEFT_OUT_MAX * (len(lost) + sum(map(_is_media, split.chosen)))):
+            what = f"it is unclear whether {len(lost):,} files belong to the split {split.name}"
+            flag = shlex.quote(f"{text}{',' if '#' in text else '#'}split={split.name}")
+            hint = "to train them too, give each subfolder its own --data\n"
+            self.findings.refuse(what, lost[0], f"{hint}to leave them out, pass --data {flag}")
 
     def _generated_files(self) -> set[str]:
         """ai-toolkit's depth maps and the like, and the samples of Yeto or a kohya project."""

@@ -39,6 +39,15 @@ def choose_split(
     return Split(name, *([spelled[one] for one in part] for part in (chosen, others, unassigned)))
 
 
+def doubtful_splits(split: Split) -> list[str]:
+    """The files of other splits whose names may just as well say what they show."""
+    chosen, others = (
+        {name.encode(errors="replace").decode(): name for name in part}
+        for part in (split.chosen, split.other_splits)
+    )
+    return [others[name] for name in data.doubtful_splits(list(chosen), list(others))]
+
+
 def decode(content: bytes) -> str:
     """Honours a byte order mark. Raises UnicodeDecodeError."""
     return content.decode(json.detect_encoding(content))

@@ -172,8 +172,10 @@ Status read_rows(Reader& flags, RowsRecipe& rows) {
 Status read_preference(const Reader& flags, BuildRecipe& recipe) {
   const std::string mode = flags.text("training-mode");
   if (mode != "dpo" && mode != "kto") {
+    recipe.rows.mode_split = mode == "rl" ? "train_gen" : "train_sft";
     return Unit{};
   }
+  recipe.rows.mode_split = "train_prefs";
   for (const auto& [name, conflicts] :
        {std::pair{FlagName("train-on"), flags.text("train-on") == "all"},
         {FlagName("reasoning"), flags.text("reasoning") == "expand"},

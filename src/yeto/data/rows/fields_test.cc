@@ -338,7 +338,7 @@ TEST(RowFields, PreferenceDataIsRefusedAsSuch) {
   // The chosen conversation, repeated for supervised fine-tuning.
   EXPECT_EQ(
       unused_of(chat_with(strf(R"("chosen":[{0},{1}],"rejected":[{0}])", kQuestion, kAnswer))),
-      "chosen! rejected!");
+      "chosen rejected");
   EXPECT_EQ(unused_of(R"({"text":"t","label":true})"), "label!");
   expect_same_row(R"({"prompt":"q","chosen":"a","rejected":"b"})", chat_with(""),
                   with_columns("output=chosen,ignore=rejected"));
@@ -362,7 +362,7 @@ TEST(RowFields, ARefusedFormatNamesWhatElseIsWrong) {
 }
 
 TEST(RowFields, ColumnsCanBeMapped) {
-  const char* const row = R"({"Frage, kurz":"q","Antwort":"a","output":"b","text":"t"})";
+  const char* const row = R"({"Frage, kurz":"q","Antwort":"a","output":"b","text":"more"})";
   const RowsRecipe both = with_columns("instruction=Frage, kurz,output=antwort");
   EXPECT_EQ(read_lines(row, both).texts(), read_lines(chat_with("")).texts());
   EXPECT_EQ(unused_of(row, both), "output text!");

@@ -155,7 +155,8 @@ bool Normaliser::repeats_content(const Leftover& leftover) const {
 
 RowShape Normaliser::shape_of(const Fields& row, RowFormat format) {
   if (format == RowFormat::kText) {
-    return RowShape::kText;
+    const bool is_named = recipe_.format == format || (source_ && source_->word.format == format);
+    return is_named ? RowShape::kConversation : RowShape::kText;
   }
   const bool is_whole = std::ranges::any_of(row.members(), [&](const Fields::Member& one) {
     return one.used && !has_name("history tools functions", one.folded) &&

@@ -131,6 +131,8 @@ struct RowsRecipe {
   std::string tokenizer_sha256{};
   ImageOptions images{};
   Preference preference = Preference::kNone;
+  // Read of a Hub dataset that has no split `train`, but one for each kind of training.
+  std::string mode_split = "train_sft";
 };
 
 }  // namespace yeto::data

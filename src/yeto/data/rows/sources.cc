@@ -64,6 +64,12 @@ class Finder {
       return remote_->find_objects(source);
     }
     ++hub_sources_;
+    Status found = remote_->find_hub(source, recipe_.revision);
+    if (found || source.word.split || source.word.held_out ||
+        found.error().hint.find(recipe_.mode_split) == std::string::npos) {
+      return found;
+    }
+    source.word.split = recipe_.mode_split;  // The hint lists the splits that there are.
     return remote_->find_hub(source, recipe_.revision);
   }
 

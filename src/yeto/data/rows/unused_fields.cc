@@ -158,7 +158,9 @@ bool switch_has_effect(const Words& words, JsonValue value, Level level) {
 
 // For a column beside a question and its answers, or beside plain text.
 bool could_be_content(const Words& words, JsonValue value, RowShape shape) {
-  if (has_word(words, kOriginWords) && !has_word(words, "text content")) {
+  // Whole conversations beside them are the same example in another format.
+  if ((has_word(words, kOriginWords) && !has_word(words, "text content")) ||
+      (words.size() == 1 && has_name("messages conversations", words.front()))) {
     return false;
   }
   if (has_word(words, kAnswerWords) && !has_word(words, "text")) {

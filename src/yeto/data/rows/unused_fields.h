@@ -12,7 +12,7 @@ namespace yeto::data {
 
 // What the used fields of a row give, and so what the others may still hold.
 enum class RowShape : std::uint8_t {
-  kConversation,  // Whole messages, which their author has put together.
+  kConversation,  // Whole messages, or a text that the user has named as the example.
   kColumns,       // A question and its answers, each from a column.
   kText,          // No answer.
   kPrompt,        // An RL prompt. Reward functions read the other columns.
