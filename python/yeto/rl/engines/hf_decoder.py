@@ -2,8 +2,9 @@
 """Continuous batching for the `hf` server: requests join and leave between any two tokens.
 
 A row of a batch is a distinct token sequence, so the samples of a prompt share one row until they
-draw different tokens. Rows are padded on the left. A model that allows no padding gets one batch
-per prompt length, and no prefix cache. A prompt with images is prefilled alone.
+draw different tokens. Rows are padded on the left, and those of very different lengths are kept
+apart. A model that allows no padding gets one batch per prompt length, and no prefix cache. A
+prompt with images is prefilled alone.
 """
 
 import random
@@ -21,6 +22,9 @@ from yeto.rl.engines.hf_model import Model
 from yeto.rl.ports import Sampling
 from yeto.text.processor import ImageInput
 
+# So much padding costs less than another pass of the model, in a prefill and in a decoding step.
+_PREFILL_PADDING, _DECODING_PADDING = 256, 4096
+
 
 @dataclass(eq=False)
 class Request:
@@ -34,8 +38,6 @@ class Request:
     def draw(self) -> float:
         """A number in [0, 1) that depends only on the seed and the position, so that neither the
         batch nor an interruption changes a response."""
-        if self.sampling.top_k == 1:  # In 16 bits, logits often tie. Greedy takes the first.
-            return 0.0
         seed = self.sampling.seed
         return (random if seed is None else random.Random(f"{seed}:{len(self.ids)}")).random()
 
@@ -79,6 +81,11 @@ class _Batch:
             for layer in self.cache.layers:
                 layer.keys = pad(layer.keys, (0, 0, more, 0))
                 layer.values = pad(layer.values, (0, 0, more, 0))
+
+    def padding_with(self, other: "_Batch") -> tuple[int, int]:
+        """The padded and the real positions that the two would have as one batch."""
+        lengths = [len(row[0].ids) for row in self.rows + other.rows]
+        return len(lengths) * max(lengths) - sum(lengths), sum(lengths)
 
     def join(self, other: "_Batch") -> None:
         length = max(self.mask.shape[1], other.mask.shape[1])
@@ -143,25 +150,38 @@ class Decoder:
         mask = [[0] * (length - len(row[0].ids)) + [1] * len(row[0].ids) for row in rows]
         batch = _Batch(rows, cache, torch.tensor(mask, device=self._model.device))
         tokens = self._advance(batch, prompts)
-        if self._batches and self._model.allows_padding:
-            self._batches[0].join(batch)
+        nearest = min(self._batches, key=batch.padding_with, default=None)
+        if nearest and self._can_join(nearest, batch):
+            nearest.join(batch)
         else:
             self._batches.append(batch)
         return tokens
+
+    def _can_join(self, running: _Batch, new: _Batch) -> bool:
+        """A GPU always gains from one batch. A CPU attends to padding so slowly that a second pass
+        is faster once the padding has a quarter as many values as the weights."""
+        if not self._model.allows_padding or self._model.device.type != "cpu":
+            return self._model.allows_padding
+        padding, real = running.padding_with(new)
+        values = sum(2 * layer.keys[0, :, 0].numel() for layer in new.cache.layers)
+        return padding <= max(_DECODING_PADDING, 2 * real, self._model.parameters / (4 * values))
 
     def _admit(self, free: int) -> list[list[Request]]:
         """Takes the oldest waiting requests that fit into one prefill, grouped by prompt."""
         rows: dict[object, list[Request]] = {}
         left: list[Request] = []
-        longest = 0
+        longest = tokens = 0
         for request in self._waiting:
             if request.done:
                 continue
             prompt = tuple(request.ids) if free > 0 else ()
             length = max(longest, len(prompt))
-            fits = (len(rows) + 1) * length <= self._prefill_tokens
+            real = tokens + len(prompt)
+            limit = min(self._prefill_tokens, real + max(_PREFILL_PADDING, real // 4))
+            fits = (len(rows) + 1) * length <= limit
             fits &= self._model.allows_padding or len(prompt) == longest
             if free > 0 and (not rows or (prompt, request.images) in rows or fits):
+                tokens = tokens if (prompt, request.images) in rows else real
                 rows.setdefault((prompt, request.images), []).append(request)
                 free, longest = free - 1, length
             else:
@@ -181,9 +201,15 @@ class Decoder:
         return [token for members in alike.values() for token in _sample(logits, members)]
 
 
-def _sample(logits: torch.Tensor, members: list[tuple[int, Request]]) -> list[Token]:
-    """Draws a token for requests with equal sampling settings, each from its row of the logits."""
+def _draw(
+    logits: torch.Tensor, members: list[tuple[int, Request]]
+) -> tuple[list[int], list[float]]:
+    """For each request, a token from its row of the logits, and that token's log-prob."""
     sampling = members[0][1].sampling
+    if sampling.top_k == 1:  # In 16 bits, logits often tie. Greedy takes the first.
+        highest, best = logits.max(-1)
+        _require_finite(highest)
+        return best[[row for row, _ in members]].tolist(), [0.0] * len(members)
     scores = logits / sampling.temperature
     if sampling.top_k:
         scores = TopKLogitsWarper(sampling.top_k)(None, scores)
@@ -193,14 +219,22 @@ def _sample(logits: torch.Tensor, members: list[tuple[int, Request]]) -> list[To
     # Row r's cumulative distribution is moved to [r, r + 1], so that one search serves all rows.
     cumulative = logprobs.exp().cumsum(-1, dtype=torch.float64)
     totals = cumulative[:, -1:].clone()
-    if not totals.isfinite().all():
-        raise FloatingPointError("the model's logits are not finite")
+    _require_finite(totals)
     cumulative.div_(totals).add_(torch.arange(len(totals), device=totals.device)[:, None])
     draws = cumulative.new_tensor([row + request.draw() * (1 - 1e-9) for row, request in members])
     places = torch.searchsorted(cumulative.flatten(), draws, right=True)
-    ids, chosen = (places % logits.shape[1]).tolist(), logprobs.flatten()[places].tolist()
+    return (places % logits.shape[1]).tolist(), logprobs.flatten()[places].tolist()
+
+
+def _require_finite(values: torch.Tensor) -> None:
+    if not values.isfinite().all():
+        raise FloatingPointError("the model's logits are not finite")
+
+
+def _sample(logits: torch.Tensor, members: list[tuple[int, Request]]) -> list[Token]:
+    """Appends a token to each of these requests, which have equal sampling settings."""
     tokens = []
-    for (_, request), token, logprob in zip(members, ids, chosen, strict=True):
+    for (_, request), token, logprob in zip(members, *_draw(logits, members), strict=True):
         request.ids.append(token)
         request.generated += 1
         limits = request.sampling

@@ -80,6 +80,7 @@ class Model:
                 if type(layer) is torch.nn.Linear:
                     layer.weight.data = layer.weight.t().contiguous().t()
         self.vocabulary = int(module.get_input_embeddings().weight.shape[0])
+        self.parameters = int(module.num_parameters())
         layers = {type(layer) for layer in DynamicCache(config=config).layers}
         # Only attention can mask padding. It would change a recurrent state.
         attends = layers <= {DynamicLayer, DynamicSlidingWindowLayer}
@@ -98,7 +99,7 @@ class Model:
         layers = [name.removesuffix(".lora_A.weight") for name in tensors if ".lora_A." in name]
         if len(tensors) != 2 * len(layers) or config.get("alpha_pattern"):
             raise YetoError("E_MODEL", "the adapter is not plain LoRA", str(folder))
-        is_small = self._module.num_parameters() <= _MERGED_PARAMETERS_MAX
+        is_small = self.parameters <= _MERGED_PARAMETERS_MAX
         for name in layers:
             a, b = tensors[f"{name}.lora_A.weight"], tensors[f"{name}.lora_B.weight"]
             scale = config["lora_alpha"] / len(a) ** (0.5 if config.get("use_rslora") else 1)
