@@ -63,6 +63,7 @@ def train(folder: Path, name: str, *flags: str) -> float:
     home = str(folder / "home")
     run(
         YETO, "launch", "--training-mode=rl", "--gpu=local:1xcpu", f"--name={name}",
+        "--prompt-format=text",
         f"--model={folder}/model", f"--data={folder}/train.jsonl", f"--output={folder}/{name}",
         f"--val-data={folder}/test.jsonl", f"--reward-function={folder}/reward.py:score",
         "--rollout-max-response-len=4", "--total-steps=1000", "--lr=3e-4", *flags, YETO_HOME=home,

@@ -74,6 +74,9 @@ artifact::SourcePart source_part(nb::handle source) {
   assign(out.rows, source["rows"]);
   assign(out.weight, source["weight"]);
   assign(out.others["files"], source["files"]);
+  if (const nb::object form = source.attr("get")("prompt_format"); !form.is_none()) {
+    assign(out.others["prompt_format"], form);
+  }
   return out;
 }
 

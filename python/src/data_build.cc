@@ -25,6 +25,7 @@
 #include "yeto/data/plan/order.h"
 #include "yeto/data/rows/json_tree.h"
 #include "yeto/data/rows/media_files.h"
+#include "yeto/data/rows/prompt_format.h"
 #include "yeto/data/rows/raw_rows.h"
 #include "yeto/data/rows/row_stream.h"
 #include "yeto/data/rows/sources.h"
@@ -66,13 +67,22 @@ bool signalled() {
   return PyErr_CheckSignals() != 0;
 }
 
+using Keys = std::optional<std::vector<std::uint64_t>>;
+
+// From yeto.text.chat_model.ChatModel.
+data::ChatModel chat_model_of(nb::handle model) {
+  return {nb::cast<std::string>(model.attr("refusal")),
+          nb::cast<std::vector<std::string>>(model.attr("markers"))};
+}
+
 // `make` is build_cache() or build_at_length().
 template <class Built>
 Result<Built> build(Result<Built> (*make)(const data::BuildRecipe&, const data::BuildSettings&,
                                           const data::BuildHooks&),
-                    const data::FlagTexts& flags, bool publish = true) {
+                    const data::FlagTexts& flags, bool publish = true, const Keys& keys = {}) {
   const nb::gil_scoped_release free;
-  YETO_ASSIGN(const data::BuildRecipe recipe, data::recipe_of(flags));
+  YETO_ASSIGN(data::BuildRecipe recipe, data::recipe_of(flags));
+  recipe.only_keys = keys;
   YETO_ASSIGN(data::BuildSettings settings, data::settings_of(flags));
   settings.publish = publish;
   data::ProgressPrinter printer(stderr, ::isatty(STDERR_FILENO) != 0);
@@ -82,8 +92,9 @@ Result<Built> build(Result<Built> (*make)(const data::BuildRecipe&, const data::
   return make(recipe, settings, hooks);
 }
 
-Result<std::string> summary_at_length(const data::FlagTexts& flags, bool publish) {
-  YETO_ASSIGN(const data::FittedData fitted, build(data::build_at_length, flags, publish));
+Result<std::string> summary_at_length(const data::FlagTexts& flags, bool publish,
+                                      const Keys& keys) {
+  YETO_ASSIGN(const data::FittedData fitted, build(data::build_at_length, flags, publish, keys));
   YETO_ASSIGN(const data::BuildRecipe recipe, data::recipe_of(flags));
   YETO_ASSIGN(const data::BuildSettings settings, data::settings_of(flags));
   const bool strict = settings.tolerance.is_strict;
@@ -175,10 +186,11 @@ nb::object decoded_text(const std::string& text) {
   return nb::steal(PyUnicode_DecodeUTF8(text.data(), std::ssize(text), "replace"));
 }
 
-Result<std::string> visit_rows(const data::FlagTexts& flags, bool images,
+Result<std::string> visit_rows(const data::FlagTexts& flags, bool images, nb::handle model,
                                const nb::callable& visit) {
   YETO_ASSIGN(data::BuildRecipe recipe, data::recipe_of(flags));
   YETO_ASSIGN(const data::BuildSettings settings, data::settings_of(flags));
+  recipe.rows.model = chat_model_of(model);
   if (!images) {
     recipe.rows.images = {};
   }
@@ -199,6 +211,26 @@ Result<std::string> visit_rows(const data::FlagTexts& flags, bool images,
   }
   YETO_TRY(rows->report().judge(settings.tolerance));
   return rows->report().text(3);
+}
+
+Result<nb::list> prompt_formats(const data::FlagTexts& flags, nb::handle model,
+                                const nb::callable& sample) {
+  YETO_ASSIGN(data::BuildRecipe recipe, data::recipe_of(flags));
+  recipe.rows.model = chat_model_of(model);
+  const auto prompts = [&](std::size_t source) {
+    std::vector<data::StringPrompt> out;
+    for (const nb::handle prompt : sample(source)) {
+      out.push_back({nb::cast<std::string>(prompt), ""});
+    }
+    return out;
+  };
+  const std::vector formats(recipe.rows.sources.size(), data::RowFormat::kPromptCompletion);
+  YETO_ASSIGN(const auto chosen, data::choose_prompt_formats(recipe.rows, formats, prompts));
+  nb::list out;
+  for (const data::PromptFormat& one : chosen) {
+    out.append(nb::make_tuple(one.is_chat, one.reason.empty() ? "" : prompt_format_text(one)));
+  }
+  return out;
 }
 
 nb::tuple table_of(const data::Table& table) {
@@ -243,10 +275,15 @@ void bind_prompts(nb::module_& module) {
         return read_prompts(flags_of(recipe), fd, has_agent, module);
       },
       nb::arg("recipe"), nb::arg("fd"), nb::arg("has_agent") = false);
-  module.def(
-      "visit_rows", [module](const nb::dict& recipe, bool images, const nb::callable& visit) {
-        return decoded_text(or_build_error(visit_rows(flags_of(recipe), images, visit), module));
-      });
+  module.def("visit_rows", [module](const nb::dict& recipe, bool images, nb::handle model,
+                                    const nb::callable& visit) {
+    return decoded_text(or_build_error(visit_rows(flags_of(recipe), images, model, visit), module));
+  });
+  module.attr("PROMPTS_SAMPLED") = data::kPromptsSampled;
+  module.def("prompt_formats",
+             [module](const nb::dict& recipe, nb::handle model, const nb::callable& sample) {
+               return or_build_error(prompt_formats(flags_of(recipe), model, sample), module);
+             });
   module.def(
       "shuffled",
       [](std::uint64_t count, std::uint64_t position, std::uint64_t seed, std::uint32_t source) {
@@ -326,10 +363,10 @@ void bind_data_build(nb::module_& module) {
       nb::arg("recipe"));
   data.def(
       "summary",
-      [data](const nb::dict& recipe, bool publish) {
-        return or_build_error(summary_at_length(flags_of(recipe), publish), data);
+      [data](const nb::dict& recipe, bool publish, const Keys& keys) {
+        return or_build_error(summary_at_length(flags_of(recipe), publish, keys), data);
       },
-      nb::arg("recipe"), nb::arg("publish") = true);
+      nb::arg("recipe"), nb::arg("publish") = true, nb::arg("keys").none() = nb::none());
 }
 
 }  // namespace yeto::python

@@ -182,9 +182,9 @@ def test_the_mixtures_of_the_alignment_handbook_are_sources(translate):
 
 
 def test_evaluation_in_another_prompt_format_is_noted():
-    plain, chat = [{"format": "prompt-completion"}], [{"format": "alpaca"}]
-    assert "chat template" in _other_prompts(plain, chat)[0]
-    assert _other_prompts(plain, plain) == _other_prompts(chat, chat) == []
+    plain, chat = [{"prompt_format": "text"}], [{"prompt_format": "chat"}]
+    assert "chat template" in _other_prompts("text", chat)[0]
+    assert _other_prompts("text", plain) == _other_prompts("chat", chat) == []
 
 
 def test_other_data_does_not_lose_the_format_silently(translate):

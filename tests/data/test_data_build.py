@@ -14,7 +14,7 @@ from yeto.text.selftest import TALKS
 
 @pytest.fixture
 def recipe(tmp_path: Path) -> dict[str, Any]:
-    make_tokenizer("llama3", joins_newlines=False).save_pretrained(tmp_path / "model")
+    make_tokenizer("llama3").save_pretrained(tmp_path / "model")
     rows = write_rows(tmp_path / "rows.jsonl", [talk(f"{i}?", f"{i}!") for i in range(9)])
     return {
         "model": str(tmp_path / "model"),
@@ -116,13 +116,18 @@ def test_refusals_are_data_errors(recipe: dict[str, Any]) -> None:
     assert (refused.value.code, refused.value.exit_code) == ("E_DATA", 65)
 
 
-def test_prompts_with_other_tokens_alone_are_named(recipe):
-    rows = [{"prompt": "Say:", "completion": " this"}, {"prompt": "Say: ", "completion": "this"}]
-    Path(recipe["data"][0]).write_text("\n".join(map(json.dumps, rows)))
+def test_a_prompt_is_tokenized_alone_except_in_stored_work_and_other_trainers(recipe):
+    Path(recipe["data"][0]).write_text(json.dumps({"prompt": "Say: ", "completion": "this"}))
     recipe = {**recipe, "val_rows": 0}
-    new = json.loads(data.summary(recipe))
-    warning = new["warnings"][-1]
-    assert warning.startswith("1 row whose prompt is tokenized differently alone")
-    assert 'rows.jsonl:2: the prompt ends in "Say: "' in warning and "move the white" in warning
-    with pytest.raises(data.DataError, match="prompt-boundary"):
-        data.build(recipe | {"strict": True})
+    tokenizer = make_tokenizer("llama3")
+    alone, together = tokenizer.encode("Say: "), tokenizer.encode("Say: this")
+    assert together[: len(alone)] != alone
+    for flags, start in [
+        ({"strict": True}, alone),
+        ({"accept_inputs": True}, together),
+        ({"conventions": "trl"}, together),
+    ]:
+        summary = json.loads(data.summary(recipe | flags))
+        assert data.TokenCache(summary["cache"]).row(0)[0].tolist()[: len(start)] == start
+        assert bool(summary["warnings"]) == ("conventions" in flags)
+    assert "rule prompt-boundary" in summary["warnings"][0]

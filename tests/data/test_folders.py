@@ -154,7 +154,7 @@ def test_the_check_says_how_files_and_answers_are_read(tmp_path):
     (folder / "train.jsonl").write_text("\n".join(map(json.dumps, rows)))
     recipe = {"model": tmp_path / "model", "data": folder, "cache_dir": tmp_path / "cache"}
     warnings = "\n".join(json.loads(data.summary(recipe))["warnings"])
-    for text in ("left out: test.jsonl", "empty-prompt", "json-answer", "--data-format alpaca"):
+    for text in ("left out: test.jsonl", "empty-prompt", "json-answer"):
         assert text in warnings
     ids, _ = data.TokenCache(data.build(recipe | {"data_format": "alpaca"})).row(0)
     assert 'assistant\n{"b":1.0,"a":["\\"é"]}<|im_end|>' in tokenizer.decode(ids)

@@ -92,7 +92,13 @@ def test_the_command_needs_no_model_and_keeps_the_key_to_itself(server, tmp_path
             "preference",
             {"messages": talk("q")},
         ),
-        ({"prompt": "q", "completion": "yes", "label": True}, "preference", {"prompt": "q"}),
+        (
+            {"prompt": "q", "completion": "yes", "label": True},
+            "preference",
+            {"messages": talk("q")},
+        ),
+        ({"prompt": "q=", "completion": "yes", "label": True}, "preference", {"prompt": "q="}),
+        ({"prompt": "q", "ground_truth": "yes"}, "prompts", {"messages": talk("q")}),
         ({"prompt": talk("q"), "ground_truth": "yes"}, "prompts", {"messages": talk("q")}),
     ],
 )

@@ -25,12 +25,13 @@ from transformers import AutoModelForCausalLM, AutoTokenizer
 
 from yeto.api.command import program
 from yeto.errors import YetoError
-from yeto.inference.chat import reply_of
+from yeto.inference.chat import Conversation, reply_of
 from yeto.inference.eval import answer_limits, is_match
 from yeto.inference.models import Models, fitting_answers
 from yeto.inference.request import Request
 from yeto.inference.rows import read_rows
 from yeto.inference.server_rows import ServerReader
+from yeto.learner.dataset import open_dataset, plan
 from yeto.learner.options import parse
 from yeto.rl.engines import hf_decoder
 from yeto.rl.engines.settings import ModelFacts, Settings
@@ -260,7 +261,43 @@ def test_a_completion_is_asked_with_the_tokens_of_its_prompt_alone(llama_folder,
     tokenizer = AutoTokenizer.from_pretrained(llama_folder)
     asked = [(one.prompt.ids, one.reference) for one in found.questions]
     assert asked == [(tokenizer.encode(prompt), answer) for prompt, answer in parts]
+    assert not any("than in training" in note for note in found.notes)
+    found = read_rows(models_of(llama_folder, tmp_path, rows, "--conventions=trl"))
+    assert [(one.prompt.ids, one.reference) for one in found.questions] == asked
     assert "than in training: 2, such as" in found.notes[-1] and "jsonl:2" in found.notes[-1]
+
+
+def test_only_held_out_rows_are_rendered_and_they_are_those_of_training(base, tmp_path):
+    template = tmp_path / "template.jinja"
+    refusal = "{% if messages[0].content == 'bad' %}{{ raise_exception('no') }}{% endif %}"
+    template.write_text(refusal + (base / "chat_template.jinja").read_text())
+    rows = [{"messages": talk("bad" if n % 3 else f"q{n}", f"a{n}")} for n in range(90)]
+    flags = "--val-rows=4", f"--chat-template={template}", "--max-dropped=100"
+    models = models_of(base, tmp_path, rows, *flags)
+    found = read_rows(models)
+    options = replace(models.options, training_mode="sft", seq_len=400)
+    whole = open_dataset(options)
+    held_out = plan(options, whole, validation=True).at(range(4))
+    places = {whole.cache.place(row) for one in held_out for row in one.rows}
+    assert {one.prompt.place for one in found.questions} == places and len(places) == 4
+    assert found.scored[0][0].data.cache.rows < whole.cache.rows / 2
+
+
+def test_eval_and_chat_use_the_form_that_was_trained(base, tmp_path):
+    own, tokenizer = shutil.copytree(base, tmp_path / "own"), AutoTokenizer.from_pretrained(base)
+    in_template = tokenizer.apply_chat_template(talk("Why?"), add_generation_prompt=True)
+    forms = {"text": tokenizer.encode("Why?"), "chat": in_template.input_ids}
+    row = {"prompt": "Why?", "completion": "So."}
+    for recipe, source, flags, in_eval, in_chat in [
+        ({"prompt_format": "text"}, {"prompt_format": "text"}, [], "text", "text"),
+        ({"prompt_format": "text"}, {"prompt_format": "chat"}, [], "chat", "chat"),
+        ({}, {"prompt_format": "text"}, ["--prompt-format=chat"], "chat", "chat"),
+        ({"tuning": "lora", "recipe_version": "5"}, {}, [], "text", "chat"),  # Of 0.6.0.
+    ]:
+        write(own / "yeto_manifest.json", {"recipe": recipe, "data": [source]})
+        models = models_of(own, tmp_path, [row], *flags)
+        assert read_rows(models).questions[0].prompt.ids == forms[in_eval]
+        assert Conversation(models)._prompt(talk("Why?")) == forms[in_chat]
 
 
 @slow

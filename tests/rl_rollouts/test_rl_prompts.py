@@ -80,6 +80,25 @@ def test_ids_equal_those_of_transformers(read, shape, monkeypatch):
         )
 
 
+def test_string_prompts_get_the_template_and_stay_strings_for_rewards(read):
+    theirs, rows = make_tokenizer("chatml"), [{"prompt": "hello there"}]
+    prompts = read(rows)
+    prompt = prompts.at(0)
+    assert prompt.ids == theirs.apply_chat_template(ASK, add_generation_prompt=True).input_ids
+    assert prompt.content == "hello there" and prompts.common_format == "chat"
+    assert prompts.sources()[0]["prompt_format"] == "chat"
+    assert any("because the model is instruction-tuned" in line for line in prompts.describe())
+    assert read(rows, "--prompt-format=chat").digests() == prompts.digests()
+    for plain in (
+        read(rows, "--prompt-format=text"),
+        read(rows, "--rl-prompt-format=text"),
+        read([{"prompt": "2+2="}, {"prompt": "The sky is"}, *rows]),
+    ):
+        assert all(one.ids == theirs.encode(one.content) for one in plain.in_order())
+        assert plain.common_format == plain.sources()[0]["prompt_format"] == "text"
+        assert plain.digests() != prompts.digests()
+
+
 def test_generation_stops_at_the_templates_end_of_turn():
     chat = ChatTokenizer(tokenizer_folder("llama3"))
     assert chat.decode(chat.stop_ids, special=True) == "<|end_of_text|><|eot_id|>"
@@ -244,7 +263,7 @@ def parts(*content):
 )
 def test_a_bad_prompt_is_refused_with_count_and_place(read, row, message):
     with pytest.raises(YetoError) as refused:
-        read([*numbered(2), *[row] * 7])
+        read([*numbered(2), *[row] * 7], "--prompt-format=text")
     text = refused.value.text()
     assert "7 of 9 prompts" in text and "p.jsonl:3: " in text and "and 2 more" in text
     assert message in text and refused.value.hint
@@ -283,7 +302,7 @@ def test_launch_checks_every_row_and_an_island_never_serves_a_long_one(read, mon
     with pytest.raises(YetoError, match="1 of 7"):
         read(rows, check=True)
     with pytest.raises(YetoError, match="2,000 tokens"):
-        epoch(read(rows))
+        epoch(read(rows, "--prompt-format=text"))
     island, checked = (read([long, *rows], overlong="drop", check=flag) for flag in (False, True))
     assert set(epoch(island)) == short and sorted(epoch(checked)) == sorted(short)
     assert "2 dropped as longer than 1024 tokens" in "\n".join(checked.describe())

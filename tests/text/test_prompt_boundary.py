@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A row is noted exactly if Transformers gives its prompt other tokens than training does."""
+"""A trained row starts with the tokens that Transformers gives its prompt alone."""
 
 from itertools import product
 
 import pytest
 from shared.data.encoders import chat
 from shared.models.chat_fixtures import CHATML, QWEN3, talk
-from tokenizers import Tokenizer, models, pre_tokenizers, trainers
+from tokenizers import Tokenizer, decoders, models, pre_tokenizers, trainers
 from transformers import PreTrainedTokenizerFast
 
 from yeto.text.sample import Encoder, TextOptions
@@ -15,46 +15,60 @@ from yeto.text.tokenizer import adopt
 ENDINGS = ["", ":", ": ", ":  ", "\n", "\n\n", " go"]
 ANSWERS = ["good", " good", "\ngood", "od", "7"]
 SPLITTERS = {
-    "bytes": pre_tokenizers.ByteLevel(add_prefix_space=False),
-    "words": pre_tokenizers.Metaspace(),
+    "bytes": (pre_tokenizers.ByteLevel(add_prefix_space=False), decoders.ByteLevel()),
+    "words": (pre_tokenizers.Metaspace(), decoders.Metaspace()),
 }
 
 
 @pytest.fixture(params=SPLITTERS)
 def tokenizer(request):
     backend = Tokenizer(models.BPE())
-    backend.pre_tokenizer = SPLITTERS[request.param]
+    backend.pre_tokenizer, backend.decoder = SPLITTERS[request.param]
     texts = [f"the mood{end}{answer}" for end, answer in product(ENDINGS, ["", *ANSWERS])]
     special = ["<|im_start|>", "<|im_end|>", "<think>", "</think>"]
     trainer = trainers.BpeTrainer(special_tokens=special, show_progress=False)
-    backend.train_from_iterator([*texts, "user assistant"], trainer)
+    backend.train_from_iterator([*texts, "user assistant 0"], trainer)
     return PreTrainedTokenizerFast(tokenizer_object=backend, eos_token="<|im_end|>")
 
 
-def is_noted(encoder, row, prompt_ids):
+def is_cut(tokenizer, encoder, row, prompt_ids, text):
+    """Checks the row. Returns whether it has other tokens than its text as a whole."""
     (result,) = encoder.encode([row])
-    differs = result.samples[0].ids[: len(prompt_ids)] != prompt_ids
-    assert ("prompt-boundary" in dict(result.notes)) == differs, row
-    return differs
+    (sample,) = result.samples
+    together = tokenizer.encode(text)
+    assert not result.notes and sample.ids[: len(prompt_ids)] == prompt_ids, row
+    assert tokenizer.decode(sample.ids) == tokenizer.decode(together), row
+    assert sample.spans[0].begin == len(prompt_ids), row
+    assert (sample.ids == together) == (together[: len(prompt_ids)] == prompt_ids), row
+    return sample.ids != together
 
 
 def test_completions(tokenizer):
     encoder = Encoder(adopt(tokenizer), TextOptions())
     verdicts = set()
     for ending, answer in product(ENDINGS, ANSWERS):
-        row = {"kind": "completion", "prompt": f"the mood{ending}", "completion": answer}
-        verdicts.add(is_noted(encoder, row, tokenizer.encode(row["prompt"])))
+        prompt = f"the mood{ending}"
+        row = {"kind": "completion", "prompt": prompt, "completion": answer}
+        text = f"{prompt}{answer}<|im_end|>"
+        verdicts.add(is_cut(tokenizer, encoder, row, tokenizer.encode(prompt), text))
     assert verdicts == {True, False}
 
 
 def test_conversations(tokenizer):
-    templates = [CHATML, QWEN3, CHATML.replace("\n", "\n\n"), CHATML.replace("\n", ": ")]
-    # The space before an answer is not part of this generation prompt.
-    templates.append(templates[-1].replace("assistant: ", "assistant:"))
     verdicts = set()
-    for template in templates:
+    for template in [CHATML, CHATML.replace("\n", "\n\n"), CHATML.replace("\n", ": ")]:
         tokenizer.chat_template = template
         encoder = Encoder(adopt(tokenizer), TextOptions())
         prompt = tokenizer.apply_chat_template(talk("mood"), add_generation_prompt=True).input_ids
-        verdicts |= {is_noted(encoder, chat(talk("mood", one)), prompt) for one in ANSWERS}
+        for answer in ANSWERS:
+            messages = talk("mood", answer)
+            text = tokenizer.apply_chat_template(messages, tokenize=False)
+            verdicts.add(is_cut(tokenizer, encoder, chat(messages), prompt, text))
     assert verdicts == {True, False}
+
+
+def test_an_empty_reasoning_block_stays_as_a_server_tokenizes_it(tokenizer):
+    opening = "assistant\n{% endif %}"
+    tokenizer.chat_template = QWEN3.replace(opening, opening.replace("\n", "\n<think>\n"))
+    (result,) = Encoder(adopt(tokenizer), TextOptions()).encode([chat(talk("mood", "7"))])
+    assert result.samples[0].ids == tokenizer.apply_chat_template(talk("mood", "7")).input_ids

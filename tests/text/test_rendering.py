@@ -182,18 +182,13 @@ def test_tools_that_a_template_would_leave_out_are_rendered_another_way(source, 
     assert list(dict(result.notes)) == [rule] and result.samples
 
 
-def notes_of(result):
-    """The tiny tokenizers join the line breaks at the end of some generation prompts."""
-    return [note for note in result.notes if note[0] != "prompt-boundary"]
-
-
 @pytest.mark.parametrize("shape", ["qwen", "glm", "llama", "mistral"])
 def test_text_that_a_template_strips_or_escapes_is_not_missing(shape):
     messages = json.loads(json.dumps(TALKS["null content"]))
     messages[0]["content"] = "  How far?\n"
     messages[2]["content"] = '{"miles": 2,\n"via": "Orléans"}'
     messages[2]["name"] = "distance"
-    assert not notes_of(single(encoder(shape), chat(messages, TOOLS))[0])
+    assert not single(encoder(shape), chat(messages, TOOLS))[0].notes
 
 
 def test_hidden_earlier_reasoning_has_a_rule_of_its_own():
@@ -256,7 +251,7 @@ def test_template_arguments_of_a_row_replace_those_of_the_flag():
     ):
         result, sample = single(made, {**chat(messages), "template_args": arguments})
         assert sample.ids == reference(tokenizer, messages, **{"effort": "low", **arguments})
-        assert turns(made, sample) == ["a<|im_end|>"] and not notes_of(result)
+        assert turns(made, sample) == ["a<|im_end|>"] and not result.notes
         assert result.differing == ("enable_thinking" not in arguments)
 
 
@@ -273,7 +268,7 @@ def test_spelled_special_tokens_stay_text(shape):
     _, harmless = single(made, chat(talk("x", "x", "q", "a")))
     assert [i for i in sample.ids if i in special] == [i for i in harmless.ids if i in special]
     assert decoded(made, sample.ids).count(text) == 2 and text in turns(made, sample)[0]
-    ((rule, said),) = notes_of(result)
+    ((rule, said),) = result.notes
     assert rule == "special-token" and "--allow-special-tokens" in said
 
 

@@ -6,12 +6,13 @@ import json
 import pytest
 from shared.data.encoders import chat, decoded, encoder, one, run, text_tokenizer, turns
 from shared.data.messages import call, says, single
-from shared.models.chat_fixtures import CHATML, LLAMA3, talk
+from shared.models.chat_fixtures import CHATML, LLAMA3, make_tokenizer, talk
 
 from yeto.errors import YetoError
 from yeto.text.sample import Encoder, Sample, TextOptions
 from yeto.text.selftest import TOOLS
 from yeto.text.spans import ANSWER, CALL, REASONING, TEXT
+from yeto.text.tokenizer import adopt
 
 THOUGHTFUL = [
     *talk("q1"),
@@ -235,7 +236,7 @@ def test_the_begin_token_stands_once_each_way(shape: str) -> None:
     results = made.encode(rows)
     for result in results:
         assert result.samples[0].ids.count(begin) == 1 and result.samples[0].ids[0] == begin
-        assert dict(result.notes).keys() <= {"prompt-boundary"}
+        assert not result.notes
     assert results[1].samples == results[2].samples
 
 
@@ -288,12 +289,11 @@ def test_text_needs_no_chat_template() -> None:
 # -- characters and tokens -----------------------------------------------------------------------
 
 
-def test_a_header_token_that_reaches_into_the_answer_is_trained() -> None:
-    # The line break of the header and the first one of the answer are one token.
-    row = chat(talk("a", "\n\nb"))
-    made = encoder("chatml")
-    _, sample = single(made, row)
-    assert turns(made, sample) == ["\n\n\nb<|im_end|>"]
+def test_no_token_reaches_from_the_header_into_the_answer() -> None:
+    # Together, the line break of the header and the first one of the answer are one token.
+    made = Encoder(adopt(make_tokenizer("chatml", joins_newlines=True)), TextOptions())
+    _, sample = single(made, chat(talk("a", "\n\nb", "<|im_end|>", "\n\nc")))
+    assert turns(made, sample) == ["\n\nb<|im_end|>", "\n\nc<|im_end|>"]
 
 
 @pytest.mark.parametrize(
@@ -305,8 +305,10 @@ def test_a_header_token_that_reaches_into_the_answer_is_trained() -> None:
         ("chatml", "he", "llo", "llo<|im_end|>"),  # Nothing would predict the joint token.
     ],
 )
-def test_a_token_of_both_prompt_and_completion_is_trained(shape, prompt, completion, trained):
-    made = encoder(shape)
+def test_in_stored_work_a_token_of_both_prompt_and_completion_is_trained(
+    shape, prompt, completion, trained
+):
+    made = Encoder(text_tokenizer(shape), TextOptions(joins_prompts=True))
     _, sample = single(made, {"kind": "completion", "prompt": prompt, "completion": completion})
     assert parts(made, sample) == [(TEXT, trained)]
     assert prompt + completion in decoded(made, sample.ids)

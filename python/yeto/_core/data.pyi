@@ -2,10 +2,20 @@
 """Token caches, and the plan of what is trained."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 import numpy as np
 from numpy.typing import NDArray
+
+PROMPTS_SAMPLED: int
+
+class ChatModel(Protocol):
+    """As in data/rows/recipe.h."""
+
+    @property
+    def refusal(self) -> str: ...
+    @property
+    def markers(self) -> Sequence[str]: ...
 
 class DataError(RuntimeError):
     """The data cannot be used. Its text begins with `error[CODE]` and says what to do."""
@@ -40,10 +50,10 @@ def build(recipe: Mapping[str, Any]) -> str:
     data would be refused.
     """
 
-def summary(recipe: Mapping[str, Any], publish: bool = True) -> str:
+def summary(recipe: Mapping[str, Any], publish: bool = True, keys: list[int] | None = None) -> str:
     """As build(); what `yeto data stats -o json` says about it, with the path as `cache`.
     That cache is the one for the length in `at_seq_len`. Without `publish` a --cache-store is
-    only read."""
+    only read. With `keys`, which are sorted, it has only the rows with these held-out keys."""
 
 class TokenCacheWriter:
     """Makes a token cache; `yeto data build` does it for rows of text."""
@@ -194,8 +204,18 @@ def read_prompts(recipe: dict[str, Any], fd: int, has_agent: bool = False) -> di
     Raises `DataError`.
     """
 
+def prompt_formats(
+    recipe: dict[str, Any], model: ChatModel, sample: Callable[[int], list[str]], /
+) -> list[tuple[bool, str]]:
+    """For each source of an RL run, whether its string prompts get the chat template, and a line
+    for the plan, which may be empty. `sample(source)` gives the strings of its first rows."""
+
 def visit_rows(
-    recipe: dict[str, Any], images: bool, visit: Callable[[str, str, bool, int], None], /
+    recipe: dict[str, Any],
+    images: bool,
+    model: ChatModel,
+    visit: Callable[[str, str, bool, int], None],
+    /,
 ) -> str:
     """Calls `visit(place, JSON, is_rejected, held-out key)` for each row of data/rows/row.h, and
     of a pair for its chosen side. It needs no tokenizer. Rows with images are dropped unless

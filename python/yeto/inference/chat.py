@@ -28,6 +28,19 @@ def reply_of(text: str) -> dict[str, str]:
     return {"role": "assistant", "content": answer.lstrip(), "reasoning_content": thought}
 
 
+def _why_plain(models: Models) -> str:
+    """Why messages get no chat template; empty if they do."""
+    flags = models.request.learner_flags
+    if "--prompt-format=text" in flags:
+        return "the model gets --prompt-format text"
+    if "--prompt-format=chat" in flags:
+        return ""
+    if not models.chat.has_template:
+        return "the model has no chat template"
+    is_trained_so = models.result.prompt_format == "text"
+    return "the result was trained on prompts without the chat template" * is_trained_so
+
+
 class Conversation:
     """Each side continues from its own earlier answers."""
 
@@ -65,7 +78,7 @@ class Conversation:
 
     def _prompt(self, messages: list[Message]) -> list[int]:
         chat, limit = self._chat, self._models.length_max
-        is_plain = not chat.has_template and self._request.system is None
+        is_plain = bool(_why_plain(self._models)) and self._request.system is None
         ids = chat.encode_plain(messages[-1]["content"]) if is_plain else chat.encode_chat(messages)
         if len(ids) > limit:
             what = f"the conversation has {len(ids):,} tokens, and the limit is {limit:,}"
@@ -127,8 +140,8 @@ def run(request: Request, scratch: Path) -> None:
         if not piped.strip():
             hint = "pipe a message into yeto chat, or run it in a terminal"
             raise YetoError("E_USAGE", "the input is empty", hint=hint)
-    if not models.chat.has_template:
-        models.notes.append("the model has no chat template, so it continues each message as text")
+    if (why := _why_plain(models)) and request.system is None:
+        models.notes.append(f"{why}, so it continues each message as text")
     for note in models.notes:
         say(f"note: {note}")
     conversation = Conversation(models)

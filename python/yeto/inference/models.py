@@ -60,7 +60,7 @@ class Models:
         self.notes: list[str] = []
         self._plain_copies: dict[Path, BaseFolder] = {}
         self.result = open_result(request.result)
-        self.options = learner_options(request, self.result.recipe)
+        self.options = learner_options(request, self.result.inherited)
         own = self._side("result", self.result)
         recipe = self.options.recipe
         folder = own.model.path

@@ -15,6 +15,7 @@ from yeto.json_text import parse_json
 from yeto.rl.agents.replies import Call
 from yeto.rl.samples import Prompt
 from yeto.text._splitting import fit_prompt
+from yeto.text.chat_model import ChatModel
 from yeto.text.conversation import (
     THINK_CLOSE,
     THINK_OPEN,
@@ -174,11 +175,14 @@ def turn_name(place: str, turn: int | None) -> str:
 
 
 def visit_rows(
-    recipe: dict[str, Any], images: ImageReader, visit: Callable[[str, str, bool, int], None]
+    recipe: dict[str, Any],
+    images: ImageReader,
+    model: ChatModel,
+    visit: Callable[[str, str, bool, int], None],
 ) -> list[str]:
     """See `visit_rows` in _core/data.pyi. Returns the lines of the data check."""
     os.environ.setdefault("YETO_PYTHON", sys.executable)  # It reads Parquet and CSV files.
-    return data.visit_rows(recipe, not images.refusal, visit).splitlines()
+    return data.visit_rows(recipe, not images.refusal, model, visit).splitlines()
 
 
 def file_and_line(place: str) -> str:

@@ -14,6 +14,7 @@ from yeto.inference.request import Request
 from yeto.learner.base import BaseFolder, open_base
 from yeto.learner.options import Options, parse
 from yeto.learner.private_text import kept_folder, kept_text
+from yeto.migrate.kept import kept_options
 from yeto.migrate.results import base_in_record
 from yeto.text.tokenizer import file_digests, optional_json
 
@@ -21,7 +22,7 @@ _MANIFEST = "yeto_manifest.json"
 # None of these may name code or a file, because a manifest can come from anyone.
 _INHERITED = """template_arg reasoning train_on train_reasoning train_tool_calls val_seed
     allow_special_tokens image_max_tokens image_max_pixels rl_prompt_format rollout_stop
-    conventions special_token""".split()
+    conventions special_token prompt_format""".split()
 
 
 @dataclass(frozen=True)
@@ -42,6 +43,20 @@ class Result:
     @property
     def recipe(self) -> dict[str, Any]:
         return self.manifest.get("recipe") or {}
+
+    @property
+    def prompt_format(self) -> str | None:
+        """The form in which all its prompts were trained: "chat" or "text". None if they had
+        several, or if the manifest does not say."""
+        forms = {one.get("prompt_format") for one in self.manifest.get("data") or ()} - {None}
+        return forms.pop() if len(forms) == 1 else None
+
+    @property
+    def inherited(self) -> dict[str, Any]:
+        """Its recipe, with the form that string prompts get by default."""
+        kept = kept_options(self.recipe).get("prompt_format")
+        form = self.prompt_format or kept or self.recipe.get("prompt_format")
+        return self.recipe | {"prompt_format": form}
 
     def base(self, given: str, code: bool) -> BaseFolder | None:
         """None for a model whose base is not known. It is downloaded if necessary."""

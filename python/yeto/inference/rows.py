@@ -2,9 +2,12 @@
 """What `yeto eval` scores and asks. For the loss, rows are rendered and masked as in training.
 For an answer, the prompt is rendered and tokenized alone, as a server does it."""
 
+import heapq
 import json
+import math
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from array import array
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -43,6 +46,7 @@ from yeto.rl.rewards.screening import SAMPLED_ROWS, RowScreen, SkippedRow
 from yeto.rl.samples import Prompt
 from yeto.tasks.preference import MODES as PREFERENCE_MODES
 from yeto.text._image_limits import ImageLimits
+from yeto.text.chat_model import ChatModel
 from yeto.text.conversation import THINK_CLOSE, RowRefused
 from yeto.text.images import ImageReader, RowImage
 from yeto.text.processor import ImageProcessor
@@ -110,27 +114,45 @@ def read_rows(models: Models) -> Rows:
     return rows
 
 
-def _other_prompts(trained: list[dict[str, Any]], scored: list[dict[str, Any]]) -> list[str]:
-    """A note if rows get the chat template although the result may never have seen it."""
-    was_plain = {one.get("format") for one in trained} == {"prompt-completion"}
-    if not was_plain or all(one["format"] != "alpaca" for one in scored):
+def _other_prompts(trained: str | None, scored: list[dict[str, Any]]) -> list[str]:
+    """A note if rows get the chat template although the result has not seen it."""
+    if trained != "text" or all(one["prompt_format"] != "chat" for one in scored):
         return []
     return [
-        "these rows get the chat template, but the result was trained on prompts and completions; "
-        "for its prompt format, give --data the # options that yeto launch --print-config shows"
+        "these rows get the chat template, but the result was trained on prompts without it; for "
+        "its prompt format, give --data the # options that yeto launch --print-config shows"
     ]
+
+
+def _by_row(examples: Iterable[Example]) -> list[list[Example]]:
+    return [list(row) for _, row in groupby(examples, lambda one: one.place)]
+
+
+def _examples_of(data: Dataset, indices: Iterable[int] | None = None) -> list[Example]:
+    indices = range(data.cache.rows) if indices is None else indices
+    return [Example(data, index, *data.cache.row(index)) for index in indices]
 
 
 class Reader(ABC):
     """Finds out which kind the rows are. Subclasses read them with or without a tokenizer."""
 
-    def __init__(self, request: Request, options: Options, was_rl: bool = False) -> None:
+    def __init__(
+        self,
+        request: Request,
+        options: Options,
+        images: ImageReader,
+        model: ChatModel,
+        was_rl: bool = False,
+    ) -> None:
         self._request = request
         # A model that is not trained does not learn to exploit weak tests.
         self._options: Options = replace(options, eval_rows=2**62, allow_bad_references=True)
+        self._images, self._model = images, model
         self._was_rl = was_rl
-        recipe = self._options.recipe
-        self._held_out = any(float(recipe.get(name, 0)) for name in ("val_rows", "val_fraction"))
+        self._val_rows = int(options.recipe.get("val_rows", 0))
+        self._val_fraction = float(options.recipe.get("val_fraction", 0))
+        self._held_out = bool(self._val_rows or self._val_fraction)
+        self._keys = array("Q")  # The held-out key of each row.
 
     def read(self) -> Rows:
         try:
@@ -149,12 +171,23 @@ class Reader(ABC):
     def _open_prompts(self) -> Prompts: ...
 
     @abstractmethod
-    def _check_mode(self, mode: str) -> None:
-        """Raises E_DATA if no row suits this --training-mode."""
-
-    @abstractmethod
     def _examples(self, kind: str, mode: str) -> Rows:
         """Follows a successful `_check_mode`."""
+
+    def _check_mode(self, mode: str) -> None:
+        """Raises E_DATA if no row suits this --training-mode. It renders no row."""
+        self._keys = keys = array("Q")
+        recipe = self._recipe(mode, max_dropped="100")
+        lines = visit_rows(recipe, self._images, self._model, lambda *row: keys.append(row[-1]))
+        if not keys:
+            hint = "check --data, --data-format and --data-columns"
+            raise YetoError("E_DATA", "no row can be used", "\n".join(lines), hint)
+
+    def _last_key(self, count: int) -> float:
+        """Training holds out the `count` rows with the smallest keys, or else a fraction."""
+        if count:
+            return heapq.nsmallest(count, self._keys)[-1]
+        return self._val_fraction * 2.0**64 or math.inf
 
     def _overlap(self, sources: list[dict[str, Any]]) -> list[str]:
         """Without a result, nothing is known about what was trained."""
@@ -228,7 +261,7 @@ class Reader(ABC):
             text = answer if is_text else json.dumps(answer, ensure_ascii=False)
             images = one.images.files if one.images else ()
             arguments = one.columns.get("chat_template_kwargs")
-            query = Query(one.content, one.columns.get("tools"), arguments, images)
+            query = Query(one.rendered, one.columns.get("tools"), arguments, images)
             rows.questions.append(Question(one, query, text or None))
         return rows
 
@@ -272,18 +305,15 @@ class _ModelReader(Reader):
             rollout_max_response_len=1,  # The context may cut an answer, but drops no prompt.
         )
         was_rl = models.result.recipe.get("training_mode") == "rl"
-        super().__init__(models.request, options, was_rl)
+        images = ImageReader(models.text.path, *ImageLimits.of(options.recipe))
+        super().__init__(models.request, options, images, models.chat.model, was_rl)
         self._models = models
         self._chat = models.chat
         self._strips_reasoning = options.recipe.get("reasoning") == "strip"
         self._refused: list[str] = []  # The prompts that cannot be asked, each with the reason.
-        self._images = ImageReader(models.text.path, *ImageLimits.of(options.recipe))
 
     def _open_prompts(self) -> Prompts:
         return Prompts(self._options, self._models.text)
-
-    def _check_mode(self, mode: str) -> None:
-        self._dataset(mode, max_dropped="100")
 
     def _overlap(self, sources: list[dict[str, Any]]) -> list[str]:
         """A note if the rows may have been trained. Only a manifest's first source is certain to
@@ -303,42 +333,79 @@ class _ModelReader(Reader):
             note += f"; for its held-out rows, select rows only with {' '.join(flags)}"
         return [note]
 
-    def _dataset(self, mode: Any, overlong: Any = "drop", **changes: str) -> Dataset:
-        recipe = self._recipe(mode, **changes)
+    def _dataset(
+        self,
+        mode: Any,
+        only: Mapping[str, VisitedRow] | None = None,
+        overlong: Any = "drop",
+        **changes: str,
+    ) -> Dataset:
+        """If rows are held out, only those with the keys of `only` are rendered."""
+        recipe, keys = self._recipe(mode, **changes), None
+        if only and self._held_out:
+            keys = sorted({row.session for row in only.values()})
+            recipe |= {"val_rows": None, "val_fraction": None}
         options = replace(self._options, training_mode=mode, overlong=overlong, recipe=recipe)
-        return open_dataset(options, self._models.text.path)
+        return open_dataset(options, self._models.text.path, keys)
 
-    def _select(self, data: Dataset) -> list[list[Example]]:
-        """Each row once, whatever its source's weight."""
-        indices: list[int] = list(range(data.cache.rows))
-        if self._held_out:
+    def _select(self, mode: str) -> tuple[list[Example], dict[str, VisitedRow]]:
+        """The examples of each asked row, once whatever its source's weight, and these rows."""
+        if self._held_out and "conventions" not in self._options.recipe:
+            return self._select_by_keys(mode)
+        data, indices = self._dataset(mode), None
+        if self._held_out:  # Another trainer's split depends on all rows.
             options = replace(self._options, seq_len=max(8, data.cache.longest))
             heldout = plan(options, data, validation=True)
             indices = sorted(row for one in heldout.at(range(heldout.rows)) for row in one.rows)
-        examples = (Example(data, index, *data.cache.row(index)) for index in indices)
-        return [list(row) for _, row in groupby(examples, lambda one: one.place)]
+        examples = _examples_of(data, indices)
+        places = {one.place for one in examples}
+        return examples, self._visit(mode, lambda place, _: place in places)
+
+    def _select_by_keys(self, mode: str) -> tuple[list[Example], dict[str, VisitedRow]]:
+        """A row that cannot be rendered is not held out, so more rows are tried in its place."""
+        count = self._val_rows
+        wanted = count * (2 if mode == "dpo" else 1)  # Examples.
+        while True:
+            found = self._visit(mode, partial(_has_key_up_to, self._last_key(count)))
+            if not found:
+                what = f"--val-fraction holds out none of the {len(self._keys):,} rows"
+                raise YetoError("E_DATA", what, hint="raise it, or use --val-rows N")
+            is_last_try = not 0 < count < len(self._keys)
+            try:
+                examples = _examples_of(self._dataset(mode, found))
+            except DataError as error:
+                if is_last_try or error.code != "E_DATA":
+                    raise
+                examples = []
+            if is_last_try or len(examples) >= wanted:
+                break
+            count *= 2
+        keys = [_found_again(found, one.place).session for one in examples]
+        last = max(heapq.nsmallest(wanted or len(keys), keys), default=0)
+        return [one for one, key in zip(examples, keys, strict=True) if key <= last], found
 
     def _fits(self, example: Example) -> bool:
         return len(example.ids) <= self._options.seq_len
 
     def _examples(self, kind: str, mode: str) -> Rows:
-        data = self._dataset(mode)
+        examples, found = self._select(mode)
+        data, selected = examples[0].data, _by_row(examples)
         if data.images and self._request.engine != "hf":
             what = f"{self._request.engine} cannot score the answers of rows with images"
             raise YetoError("E_CONFLICT", what, hint="use --engine hf")
-        selected = self._select(data)
-        visited = self._visit(selected, mode)
+        chosen = (row[0].place for row in selected if not row[0].is_rejected)
+        visited = {place: _found_again(found, place) for place in chosen}
         sample = self._sample_turns(visited, mode)
         scored = [row for row in selected if all(map(self._fits, row))]
         left_out, unit = len(selected) - len(scored), "rows"
         if left_out and sample.total and mode == "sft":  # The loss covers long sessions too.
-            data = self._dataset(mode, overlong="parts")
-            parts = self._select(data)
+            data = self._dataset(mode, visited, overlong="parts")
+            parts = _by_row(one for one in _examples_of(data) if one.place in visited)
             scored = [fitting for row in parts if (fitting := list(filter(self._fits, row)))]
             left_out, unit = sum(map(len, parts)) - sum(map(len, scored)), "rows or parts"
         limit = f"longer than {self._options.seq_len:,} tokens (--seq-len, or the model's context)"
         notes = data.lines() + [f"{unit} left out as {limit}: {left_out:,}"] * bool(left_out)
-        notes += _other_prompts(self._models.result.manifest.get("data") or [], data.sources())
+        notes += _other_prompts(self._models.result.prompt_format, data.sources())
         rows = Rows(kind, notes + self._overlap(data.sources()), data.processor, scored)
         rows.sessions = sample.sessions(visited)
         if not self._request.loss_only:
@@ -348,27 +415,25 @@ class _ModelReader(Reader):
                     "unknown format; serve the result, and evaluate it with --url alone"
                 )
                 sample = TurnSample()
-            others = {at: row.json for at, row in visited.items() if at not in sample.places}
-            self._add_last_answers(rows, others, mode)
+            asked = (visited.keys() & {row[0].place for row in scored}) - sample.places
+            others = {place: visited[place] for place in asked}
+            self._add_last_answers(rows, others, self._last_answers(examples, others, mode))
             self._add_turns(rows, sample)
             self._add_notes(rows)
         if not (scored or rows.questions):
             raise YetoError("E_DATA", f"all rows are {limit}")
         return rows
 
-    def _visit(self, selected: list[list[Example]], mode: str) -> dict[str, VisitedRow]:
-        """The normalised rows by place, and of a pair its chosen side."""
-        wanted = {row[0].place for row in selected if not row[0].is_rejected}
+    def _visit(self, mode: str, is_wanted: Callable[[str, int], bool]) -> dict[str, VisitedRow]:
+        """The normalised rows by place, and of a pair its chosen side. `is_wanted` gets the place
+        and the held-out key."""
         found: dict[str, VisitedRow] = {}
 
         def add(place: str, row_json: str, is_rejected: bool, key: int) -> None:
-            if (place := file_and_line(place)) in wanted and not is_rejected:
+            if is_wanted(place := file_and_line(place), key):
                 found.setdefault(place, VisitedRow(row_json, key))
 
-        visit_rows(self._recipe(mode), self._images, add)
-        if missing := wanted - found.keys():
-            what = "a row was not found again; did the data change while it was read?"
-            raise YetoError("E_DATA", what, min(missing), "run the command again")
+        visit_rows(self._recipe(mode), self._images, self._model, add)
         return found
 
     @contextmanager
@@ -385,20 +450,31 @@ class _ModelReader(Reader):
                 row = split_turn(turn.row, turn.index, self._images, self._strips_reasoning)
                 rows.questions.append(self._fitted_question(turn.place, row))
 
-    def _add_last_answers(self, rows: Rows, row_jsons: dict[str, str], mode: str) -> None:
-        places = row_jsons.keys() & {row[0].place for row in rows.scored}
-        if not places:
-            return
-        data = self._dataset(mode, **_LAST_ANSWER)
-        indices = (i for i in range(data.cache.rows) if str(data.cache.place(i)) in places)
-        examples = (Example(data, index, *data.cache.row(index)) for index in indices)
+    def _last_answers(
+        self, examples: list[Example], asked: dict[str, VisitedRow], mode: str
+    ) -> dict[str, Example]:
+        """By place, each asked row with all of its last answer trained, and no earlier one."""
+
+        def by_place(some: list[Example]) -> dict[str, Example]:
+            return {one.place: one for one in some if one.place in asked and not one.is_rejected}
+
+        found, recipe = by_place(examples), self._recipe(mode)
+        masks = {recipe.get(name) for name in (*_LAST_ANSWER, "conventions")}
+        has_whole_answers = masks <= {*_LAST_ANSWER.values(), "assistant", None}
+        if not found or (has_whole_answers and all(len(one.spans) == 1 for one in found.values())):
+            return found
+        return by_place(_examples_of(self._dataset(mode, asked, **_LAST_ANSWER)))
+
+    def _add_last_answers(
+        self, rows: Rows, asked: dict[str, VisitedRow], examples: dict[str, Example]
+    ) -> None:
         differing: list[Question] = []
-        for place, example in {one.place: one for one in examples if not one.is_rejected}.items():
+        for place, example in examples.items():
             with self._noting_refusal(place):
                 if not self._fits(example):  # Its loss is of its parts.
-                    if row := split_row(row_jsons[place], self._images, self._strips_reasoning):
+                    if row := split_row(asked[place].json, self._images, self._strips_reasoning):
                         rows.questions.append(self._fitted_question(place, row))
-                elif question := self._question(example, row_jsons[place]):
+                elif question := self._question(example, asked[place].json):
                     rows.questions.append(question)
                     if question.prompt.ids != example.ids[: len(question.prompt.ids)].tolist():
                         differing.append(question)
@@ -485,6 +561,17 @@ class _ModelReader(Reader):
             return chat.encode_plain(row.prompt)
         messages = chat.dialect.messages(row.prompt)
         return chat.encode_chat(messages, row.tools, arguments=row.template_args, expand=expand)
+
+
+def _has_key_up_to(last: float, place: str, key: int) -> bool:
+    return key <= last
+
+
+def _found_again(found: Mapping[str, VisitedRow], place: str) -> VisitedRow:
+    if place not in found:
+        what = "a row was not found again; did the data change while it was read?"
+        raise YetoError("E_DATA", what, place, "run the command again")
+    return found[place]
 
 
 def _before_answer(value: Any) -> list[Any] | None:

@@ -1,9 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reads the rows for `yeto eval --url` without a result, where there is no model or tokenizer."""
 
-import heapq
-import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
@@ -17,16 +15,20 @@ from yeto.inference.questions import (
     split_turn,
     visit_rows,
 )
+from yeto.inference.request import Request
 from yeto.inference.rows import Reader, Rows
 from yeto.inference.turns import VisitedRow
+from yeto.learner.options import Options
 from yeto.rl.prompts.chat import message_text
 from yeto.rl.prompts.images import PromptImages
 from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.samples import Prompt
+from yeto.text.chat_model import ChatModel
 from yeto.text.conversation import RowRefused, with_parts
 from yeto.text.images import ImageReader, RowImage, checked_image
 
 _BYTES_PER_TOKEN = 3  # A low estimate, which only sets the default of --max-new-tokens.
+_SERVED_MODEL = ChatModel()  # It is taken to be instruction-tuned.
 
 
 class _ImageFiles(ImageReader):
@@ -47,10 +49,13 @@ class _UntokenizedPrompts(Prompts):
         self.processor = None
         self.chat = None  # type: ignore[assignment]
 
+    def _chat_model(self) -> ChatModel:
+        return _SERVED_MODEL
+
     def _set_limit(self, base: object) -> None:
         self._limit = 0
 
-    def _ids(self, content: str | list[Any], columns: object, need: bool) -> list[int]:
+    def _ids(self, content: str | Sequence[Any], columns: object, need: bool) -> list[int]:
         for message in [] if isinstance(content, str) else content:
             message_text(message)  # It refuses video and audio.
         return []
@@ -61,41 +66,27 @@ class _UntokenizedPrompts(Prompts):
         return replace(short, content=with_parts(messages), images=images)
 
     def describe(self) -> list[str]:
-        notes: list[str] = self._table["report"].splitlines()
-        if isinstance(self.at(0).content, str):
-            notes.append("prompts are sent as plain text; --rl-prompt-format chat sends messages")
-        return notes + [f"{fault.what}; {fault.hint}" for fault in self._unused_system_prompts()]
+        return [*self._table["report"].splitlines(), *self._format_lines]
 
 
 class ServerReader(Reader):
+    def __init__(self, request: Request, options: Options) -> None:
+        super().__init__(request, options, _ImageFiles(), _SERVED_MODEL)
+
     def _open_prompts(self) -> Prompts:
         return _UntokenizedPrompts(self._options, None)  # type: ignore[arg-type]
 
-    def _check_mode(self, mode: str) -> None:
-        keys: list[int] = []
-        recipe = self._recipe(mode, max_dropped="100", train_on="last")
-        lines = visit_rows(recipe, _ImageFiles(), lambda *row: keys.append(row[-1]))
-        if not keys:
-            hint = "check --data, --data-format and --data-columns"
-            raise YetoError("E_DATA", "no row can be used", "\n".join(lines), hint)
-        self._last_key = self._last_selected_key(keys)
-
-    def _last_selected_key(self, keys: list[int]) -> float:
-        """Training holds out the rows with the smallest keys."""
-        recipe = self._options.recipe
-        if count := int(recipe.get("val_rows", 0)):
-            return heapq.nsmallest(count, keys)[-1]
-        return float(recipe.get("val_fraction", 0)) * 2.0**64 or math.inf
-
     def _examples(self, kind: str, mode: str) -> Rows:
-        images = _ImageFiles()
+        images, last_key = self._images, self._last_key(self._val_rows)
         visited: dict[str, VisitedRow] = {}
 
         def add(place: str, row_json: str, is_rejected: bool, key: int) -> None:
-            if not is_rejected and key <= self._last_key:
+            if not is_rejected and key <= last_key:
                 visited[file_and_line(place)] = VisitedRow(row_json, key)
 
-        rows = Rows(kind, visit_rows(self._recipe(mode, train_on="last"), images, add), None)
+        rows = Rows(
+            kind, visit_rows(self._recipe(mode, train_on="last"), images, self._model, add), None
+        )
         sample = self._sample_turns(visited, mode)
         for place, (row_json, _) in visited.items():
             if place not in sample.places:

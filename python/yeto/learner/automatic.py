@@ -89,17 +89,24 @@ def with_saved_values(options: Options, saved: Mapping[str, Any]) -> Options:
             names.remove("batch_examples")  # It is converted anew, and then compared.
         elif not saved.get("batch_examples"):
             names.append("batch_tokens")
-    return replace(options, **{name: saved[name] for name in names if saved.get(name) is not None})
+    values = {name: saved[name] for name in names if saved.get(name) is not None}
+    if options.recipe.get("prompt_format") == "auto" and "prompt_format" in saved:
+        values["recipe"] = options.recipe | {"prompt_format": saved["prompt_format"]}
+    return replace(options, **values)
 
 
-def resolved_flags(options: Options, has_heldout: bool = False) -> dict[str, str | None]:
+def resolved_flags(
+    options: Options, has_heldout: bool = False, prompt_format: str | None = None
+) -> dict[str, str | None]:
     """The `resolved` key of yeto.check/1: the flag values that repeat this training, as they are
-    typed. None removes a flag."""
+    typed. None removes a flag. `prompt_format` is the form of all sources' string prompts, if they
+    have the same."""
     assert options.inner_lr is not None
     values = {
         "inner_lr": options.inner_lr / (options.lr_scale or 1),
         "weight_decay": options.weight_decay,
         "epochs": options.epochs,
+        "prompt_format": prompt_format,
     }
     if options.is_rl:
         values["rl_max_policy_age"] = options.rl_max_policy_age

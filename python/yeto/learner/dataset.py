@@ -105,6 +105,7 @@ class Dataset:
                 "revision": source["revision"],
                 "content_sha256": kept["digest"],
                 "format": source["format"],
+                "prompt_format": source["prompt_format"],
                 "rows": source["rows"],
                 "weight": source["weight"],
                 "files": source["files"],
@@ -118,8 +119,8 @@ class Dataset:
         return names[index] if names.count(names[index]) == 1 else f"{names[index]}#{index}"
 
     def lines(self) -> list[str]:
-        """What the rules did, with the first rows of each."""
-        out = []
+        """What becomes of string prompts, and what the rules did, with the first rows of each."""
+        out = list(self.summary["prompt_lines"])
         for rule in self.summary["rules"]:
             counts = f"{rule['dropped']} rows dropped, {rule['noted']} flagged"
             out.append(f"data check {rule['rule']}: {counts}")
@@ -158,15 +159,18 @@ def _place(source: dict[str, Any]) -> str:
     return place if is_url(place) else Path(place).name
 
 
-def open_dataset(options: Options, model_folder: Path | None = None) -> Dataset:
+def open_dataset(
+    options: Options, model_folder: Path | None = None, keys: list[int] | None = None
+) -> Dataset:
     """Makes the token cache if it is not there yet; its progress goes to stderr. Raises DataError
-    or YetoError. `model_folder` has the tokenizer of the very commit that is trained."""
+    or YetoError. `model_folder` has the tokenizer of the very commit that is trained. With `keys`,
+    which are sorted, only the rows with these held-out keys are rendered."""
     from yeto._core import data
 
     os.environ.setdefault("YETO_PYTHON", sys.executable)  # for the processes that tokenise
     recipe = options.recipe | {"model": str(model_folder or options.model)}
     recipe |= options.given_length_flags
-    summary = json.loads(retrying(lambda: data.summary(recipe, publish=not options.check)))
+    summary = json.loads(retrying(lambda: data.summary(recipe, not options.check, keys)))
     cache = data.TokenCache(summary["cache"])
     config = optional_json(Path(recipe["model"], "config.json"))
     images = None

@@ -163,7 +163,8 @@ def _findings(options: Options) -> dict[str, Any]:
     findings = {
         "schema": "yeto.check/1",
         **model,
-        "resolved": resolved_flags(options) | model.get("resolved", {}),
+        "resolved": resolved_flags(options, prompt_format=prompts.common_format)
+        | model.get("resolved", {}),
         "rows": len(prompts) + len(prompts.heldout),
         "trainable_rows": len(prompts),
         "heldout_rows": len(prompts.heldout),

@@ -25,6 +25,12 @@ class Prompt:
     images: PromptImages | None = None
     is_heldout: bool = False
     file_number: int = 0  # With --rl-env, how many earlier files have the name of its file.
+    is_message: bool = False  # `content` is a string, which `ids` have as the user's message.
+
+    @property
+    def rendered(self) -> str | Sequence[Message]:
+        """What `ids` were made of: messages in the chat template, or plain text."""
+        return [{"role": "user", "content": self.content}] if self.is_message else self.content
 
     @property
     def source(self) -> str:

@@ -8,26 +8,25 @@ That happens in two ways. A token may reach from the prompt into the answer, as 
 from collections.abc import Sequence
 from typing import Any
 
-from yeto.text.render import to_json
 from yeto.text.spans import Located
 from yeto.text.tokens import Tokens, tokenize
 
-RULE = "prompt-boundary"
 _CONTEXT_CHARACTERS = 128
-_SHOWN_CHARACTERS = 16
 _CACHED_ENDINGS_MAX = 1 << 16
 
 
 def prompt_ends(row: Located, generation_prompt: str) -> list[int]:
-    """The character at which generation starts, for each trained turn of a conversation."""
+    """The character at which generation starts, for each trained turn of a conversation. A turn
+    that follows an empty reasoning block has none, as that block ends its prompt on a server."""
     ends = []
     previous_turn_end = 0
     starts_turn = True
     for piece in row.pieces:
         if starts_turn:
             found = row.text.rfind(generation_prompt, previous_turn_end, piece.begin)
-            if found >= 0:
-                ends.append(found + len(generation_prompt))
+            end = found + len(generation_prompt)
+            if found >= 0 and not row.text[end : piece.begin].strip():
+                ends.append(end)
         previous_turn_end = piece.end
         starts_turn = piece.closes
     return ends
@@ -40,12 +39,9 @@ class PromptBoundary:
         self._backend = backend
         self._differs: dict[tuple[int, ...], bool] = {}  # By the last ids of the prompt.
 
-    def check(self, text: str, tokens: Tokens, ends: Sequence[int], is_chat: bool) -> str | None:
-        """The note for the first prompt that differs. `tokens` has an edge at each of `ends`."""
-        for end in ends:
-            if end and self._differs_alone(text, tokens, end):
-                return _note(text, end, is_chat)
-        return None
+    def differing(self, text: str, tokens: Tokens, ends: Sequence[int]) -> list[int]:
+        """Those of `ends` whose prompt differs. `tokens` has an edge at each of them."""
+        return [end for end in ends if end and self._differs_alone(text, tokens, end)]
 
     def _differs_alone(self, text: str, tokens: Tokens, end: int) -> bool:
         edge = tokens.edges[end]
@@ -60,16 +56,3 @@ class PromptBoundary:
             alone = tokenize(self._backend, text[max(0, end - _CONTEXT_CHARACTERS) : end], ())
             self._differs[ending] = tuple(alone.ids[-1:]) != ending[-1:]
         return self._differs[ending]
-
-
-def _note(text: str, end: int, is_chat: bool) -> str:
-    ending = text[max(0, end - _SHOWN_CHARACTERS) : end]
-    if is_chat and text[end : end + 1].isspace():
-        fix = "remove the white space at the start of the answer"
-    elif is_chat:
-        fix = "pass a --chat-template whose generation prompt ends in one line break"
-    elif ending[-1].isspace():
-        fix = "move the white space at its end to the start of the completion"
-    else:
-        fix = "start the completion with a space"
-    return f"the prompt ends in {to_json(ending)}, which gets other tokens on a server; {fix}"

@@ -2,7 +2,8 @@
 """Turns normalised rows into token ids with spans of targets, each row checked.
 
 The text of a row is tokenised once, with character offsets and without added special tokens. A
-token is a target if it holds a character of a trained piece.
+token is a target if it holds a character of a trained piece. A prompt that has other tokens alone,
+as a server sees it, is tokenized apart from its answer.
 """
 
 import json
@@ -55,6 +56,7 @@ class TextOptions:
     image_max_pixels: int | None = None
     conventions: str | None = None
     special_token: Sequence[str] = ()  # NAME=TOKEN
+    joins_prompts: bool = False  # No prompt is tokenized apart from its answer.
     training_mode: str = "sft"  # With "dpo", each chosen row is followed by its rejected one.
     turns_cutoff: int | None = None  # --seq-len, with --overlong turns.
     parts_cutoff: int | None = None  # --seq-len, with --overlong parts.
@@ -391,7 +393,7 @@ class Encoder:
     # -- from texts to samples -------------------------------------------------------------------
 
     def _tokens(self, item: Rendered) -> Tokens:
-        backend, text = self.tokenizer.backend, item.text
+        encode, text = partial(tokenize, self.tokenizer.backend), item.text
         places = {place for piece in item.pieces for place in (piece.begin, piece.end)}
         places.update(item.prompt_ends, *item.answers)
         if item.images:
@@ -399,27 +401,21 @@ class Encoder:
         if item.ids is not None:
             return Tokens(item.ids, {place: Edge(place, place) for place in places})
         if item.splits:
-            return tokenize_parts(backend, text, item.splits, places)
+            return tokenize_parts(encode, text, item.splits, places)
         if item.hidden:
-            return self._special.tokenize(item.hidden, text, places)
-        tokens = tokenize(backend, text, places)
-        if item.end is None or self.tokenizer.begin_id is not None:
+            encode = partial(self._special.tokenize, item.hidden)
+        tokens = encode(text, places)
+        if not (ends := self._boundary.differing(text, tokens, item.prompt_ends)):
             return tokens
-        start = item.pieces[0].begin
-        if not tokens.edges[start].holding == 0 < tokens.edges[start].after:
-            return tokens
-        # The whole prompt and the start of the completion are one token, which nothing predicts.
-        return tokenize_parts(backend, text, [start], places)
-
-    def _note_boundary(self, item: Rendered, tokens: Tokens, result: Result) -> None:
-        note = self._boundary.check(item.text, tokens, item.prompt_ends, is_chat=item.end is None)
-        if note and _prompt_boundary.RULE not in dict(result.notes):
-            result.notes.append((_prompt_boundary.RULE, note))
+        if not self.options.joins_prompts:
+            return tokenize_parts(encode, text, ends, places, continues=True)
+        # Nothing predicts a first token that holds the whole prompt and the completion's start.
+        is_first = self.tokenizer.begin_id is None and tokens.edges[ends[0]].holding == 0
+        return tokenize_parts(encode, text, ends, places) if is_first else tokens
 
     def _sample(self, item: Rendered, result: Result) -> Sample:
         tokens = self._tokens(item)
         result.notes += [note for note in item.notes if note[0] not in dict(result.notes)]
-        self._note_boundary(item, tokens, result)
         ids = tokens.ids
         spans = self._spans(item, tokens)
         if item.end is not None and (not ids or ids[-1] != item.end):

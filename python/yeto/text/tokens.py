@@ -7,7 +7,7 @@ tokenized in overlapping windows. Two windows are joined only where both give th
 
 from array import array
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, MutableSequence
+from collections.abc import Callable, Iterable, Iterator, MutableSequence
 from itertools import pairwise
 from typing import Any, NamedTuple
 
@@ -28,6 +28,10 @@ class Edge(NamedTuple):
 class Tokens(NamedTuple):
     ids: MutableSequence[int]  # An array for a long text.
     edges: dict[int, Edge]
+
+
+# `tokenize` for one tokenizer.
+Tokenize = Callable[[str, Iterable[int]], Tokens]
 
 
 class _Window(NamedTuple):
@@ -58,19 +62,37 @@ def tokenize(backend: Any, text: str, places: Iterable[int]) -> Tokens:
     return Tokens(ids, edges | dict.fromkeys(waiting, Edge(len(ids), len(ids))))
 
 
-def tokenize_parts(backend: Any, text: str, splits: Iterable[int], places: Iterable[int]) -> Tokens:
-    """As `tokenize`, but the parts between `splits` are tokenized separately."""
+def tokenize_parts(
+    encode: Tokenize,
+    text: str,
+    splits: Iterable[int],
+    places: Iterable[int],
+    continues: bool = False,
+) -> Tokens:
+    """As `encode`, but the parts between `splits` are tokenized separately. With `continues`, the
+    later ones get no space before them, which SentencePiece adds to the start of a text."""
     ids = array("I")
     edges = {}
     ordered = sorted(places)
     for begin, end in pairwise(sorted({0, *splits, len(text)})):
         inside = ordered[bisect_left(ordered, begin) : bisect_left(ordered, end)]
-        part = tokenize(backend, text[begin:end], [place - begin for place in inside])
+        own = text[begin:end], [place - begin for place in inside]
+        part = _continuation(encode, *own) if continues and begin else encode(*own)
         for place, edge in part.edges.items():
             edges[begin + place] = Edge(len(ids) + edge.holding, len(ids) + edge.after)
         ids.extend(part.ids)
     edges[len(text)] = Edge(len(ids), len(ids))
     return Tokens(ids if len(text) > WINDOW else ids.tolist(), edges)
+
+
+def _continuation(encode: Tokenize, text: str, places: list[int]) -> Tokens:
+    """Tokenizes the text after a character that does not merge with it, and removes that again."""
+    for lead in "\n0":
+        ids, edges = encode(lead + text, [1, *(place + 1 for place in places)])
+        if (count := edges[1].holding) == edges[1].after:
+            moved = {at: Edge(*(token - count for token in edges[at + 1])) for at in places}
+            return Tokens(ids[count:], moved)
+    return encode(text, places)
 
 
 def _encode(backend: Any, text: str) -> Any:

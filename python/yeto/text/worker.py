@@ -217,6 +217,7 @@ def _encoder(options: Any) -> Encoder:
 
 
 def _facts(encoder: Encoder) -> bytes:
+    from yeto.text.chat_model import chat_model
     from yeto.text.sample import RENDERER
     from yeto.text.tokenizer import context_length, optional_json
 
@@ -234,6 +235,7 @@ def _facts(encoder: Encoder) -> bytes:
             "image_refusal": encoder.images.refusal,
             "processor_sha256": encoder.images.digest,
             "method": template.method if template else "none",
+            "chat_model": chat_model(tokenizer, template)._asdict(),
             "begin_id": tokenizer.begin_id,
             "stop_ids": stops,
             # Those of them that end generation; the others only close earlier turns.

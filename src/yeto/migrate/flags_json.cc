@@ -86,6 +86,7 @@ std::vector<FlagText> kept_flags(const FlagValues& stored, std::string_view mode
       {version < 5 && stored.text("early-stop", "off") != "off" &&
            !stored.has("load-best-model-at-end"),
        {"load-best-model-at-end", "false"}},
+      {is_text && !stored.has("prompt-format"), {"prompt-format", "text"}},
       // Checks that came with the flag --prompt-format, or after it, must not end the training.
       {!stored.has("prompt-format") || stored.on("accept-inputs"), {"accept-inputs", "true"}},
   };

@@ -72,6 +72,12 @@ TEST(UpgradeRecord, ExpertsKeepHavingNoAdapter) {
   EXPECT_EQ(rank({{"recipe-version", "5"}, {"lora-dropout", "0.1"}}), "auto");
 }
 
+TEST(UpgradeRecord, StringPromptsStayPlainText) {
+  EXPECT_EQ(Record({{"recipe-version", "5"}}, "").flags.text("prompt-format"), "text");
+  EXPECT_FALSE(Record({{"model-kind", "diffusion"}}, "").flags.has("prompt-format"));
+  EXPECT_EQ(Record({{"prompt-format", "auto"}}, "").flags.text("prompt-format"), "auto");
+}
+
 TEST(UpgradeRecord, EarlyStoppingKeepsDeliveringTheLastWeights) {
   const auto best = [](const char* version) {
     return Record({{"recipe-version", version}, {"early-stop", "patience=2"}}, "")

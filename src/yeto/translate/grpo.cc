@@ -295,6 +295,7 @@ void translate_prompts(Translation& job, bool is_open_r1) {
   job.set("system-prompt", job.text(system), system);
   const Node& column = job.take("dataset_prompt_column");
   if (!is_open_r1 && !column) {
+    job.set("prompt-format", "text");  // TRL gives a string no template.
     return;
   }
   job.set("rl-prompt-format", "chat");

@@ -27,7 +27,7 @@ class Data:
     def model(self, shape: str) -> Path:
         folder = self.folder / shape
         if not folder.exists():
-            tokenizer = make_tokenizer(shape, joins_newlines=False)
+            tokenizer = make_tokenizer(shape)
             tokenizer.save_pretrained(folder)
             ends = tokenizer.convert_tokens_to_ids(list(SHAPES[shape].ends))
             (folder / "generation_config.json").write_text(json.dumps({"eos_token_id": ends}))

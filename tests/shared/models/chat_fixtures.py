@@ -136,9 +136,9 @@ for _name, _shape in SHAPES.items():
     _FAMILIES[_name] = {**vars(_shape), "bos": _shape.bos if _shape.begins else None}
 
 
-def make_tokenizer(shape: str, joins_newlines: bool = True) -> PreTrainedTokenizerFast:
+def make_tokenizer(shape: str, joins_newlines: bool = False) -> PreTrainedTokenizerFast:
     """A byte-level tokenizer with the special tokens and the template of `shape`. With
-    `joins_newlines`, a prompt that ends in a blank line is noted by the rule prompt-boundary."""
+    `joins_newlines`, a prompt that ends in a blank line has other tokens alone."""
     family = _FAMILIES[shape.split("-")[0]]
     vocabulary = {
         symbol: index for index, symbol in enumerate(sorted(pre_tokenizers.ByteLevel.alphabet()))

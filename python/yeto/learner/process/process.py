@@ -50,7 +50,9 @@ def run_process(
         if rate := ranks.bandwidth(options.device):  # early: GPUs that cannot communicate fail here
             log.info(f"all-reduce bandwidth of {ranks.size} ranks: {rate / 1e6:,.0f} MB/s")
         if not options.run_dir:  # A launched run has these in its record.
-            options = replace(options, **ranks.share(kept_options(saved_flags(options))))
+            kept = ranks.share(kept_options(saved_flags(options)))
+            of_cache = {name: kept.pop(name) for name in kept.keys() - vars(options).keys()}
+            options = replace(options, **kept, recipe=options.recipe | of_cache)
         train(options, Process(ranks, stop, metrics))
         failed = False
         return 0

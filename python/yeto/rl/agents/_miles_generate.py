@@ -144,7 +144,7 @@ class GeneratePlayer:
             client = sys.modules.get(f"{package}.utils.http_utils")
             getattr(client, "init_http_client", lambda args: None)(args)
         content = deepcopy(prompt.content)
-        if args.apply_chat_template and not isinstance(content, str):
+        if args.apply_chat_template and not isinstance(prompt.rendered, str):
             content = self._chat.decode(prompt.ids, special=True)
         label = prompt.columns[args.label_key] if args.label_key else answer_of(prompt.columns)
         sample = stand_ins.miles_sample_type()(

@@ -12,6 +12,7 @@ from yeto.json_text import parse_json
 from yeto.rl.prompts.reasoning import PROBE, find_format, unknown_markers
 from yeto.rl.samples import Message
 from yeto.text._template_flags import Overrides
+from yeto.text.chat_model import chat_model
 from yeto.text.conversation import THINK_CLOSE, THINK_OPEN, RowRefused
 from yeto.text.dialect import find_dialect
 from yeto.text.render import Renderer
@@ -54,6 +55,7 @@ class ChatTokenizer:
             sources = [source, tokenizer.tool_template if template is None else None]
             self._renderers = [Renderer(one, tokenizer.named | given) for one in sources if one]
             self.dialect = find_dialect(self._renderers[-1])
+        self.model = chat_model(tokenizer, self.template)
         markers = self.template.markers if self.template else ()
         self._special = None if allow_special_tokens else SpecialText(tokenizer, markers)
         probed = self._renderers[0].try_text(self.dialect.messages(PROBE)) if source else ""

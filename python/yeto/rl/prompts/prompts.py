@@ -10,8 +10,9 @@ import tempfile
 import weakref
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -34,6 +35,7 @@ from yeto.rl.rewards.screening import SAMPLED_ROWS, RowScreen, SkippedRow
 from yeto.rl.samples import Episode, Group, Message, Prompt
 from yeto.text._image_limits import ImageLimits
 from yeto.text._template_flags import read_overrides
+from yeto.text.chat_model import ChatModel
 from yeto.text.conversation import RowRefused, with_parts
 from yeto.text.images import ImageReader, RowImage, prompt_images
 
@@ -102,10 +104,12 @@ class Prompts:
             what = "--system-prompt needs the chat template, but --rl-prompt-format is text"
             raise YetoError("E_CONFLICT", what, hint="remove one of these flags")
         self._ends = ends = np.cumsum([source["rows"] for source in table["sources"]])
+        self._choose_formats()
         self._datasets = self._dataset_names(False) | self._dataset_names(True)
         self._file_numbers = self._number_files() if options.rl_env else {}
         train, heldout = self._split()
         settings = self._images.digest.encode() if sees else b""
+        settings += b"chat" * any(map(all, zip(self._strings, self._is_chat, strict=True)))
         self._digest = hashlib.sha256(table["row_keys"][train].tobytes() + settings).hexdigest()
         checked = _IMAGE_ROWS_CHECKED_AT_START if sees else ROWS_CHECKED_AT_START
         self._screen = RowScreen(options, self._sample_of)
@@ -138,6 +142,41 @@ class Prompts:
             json.loads(self._table["template_args"]),
             "allow_special_tokens" in options.recipe,
         )
+
+    def _chat_model(self) -> ChatModel:
+        return self.chat.model
+
+    def _choose_formats(self) -> None:
+        """Decides for each source whether its prompts that stay strings get the chat template."""
+        sources = self._table["sources"]
+        self._strings: list[list[str]] = []
+        for source, end in zip(sources, map(int, self._ends), strict=True):
+            rows = range(end - source["rows"], end)[: data.PROMPTS_SAMPLED]
+            self._strings.append([text for row in rows if (text := self._string_at(row))])
+        recipe = self._options.recipe
+        if self._options.rl_prompt_format == "text":
+            recipe = recipe | {"prompt_format": "text"}
+        chosen = data.prompt_formats(recipe, self._chat_model(), self._strings.__getitem__)
+        self._is_chat = [is_chat for is_chat, _ in chosen]
+        self._format_lines = [
+            f"{source['source']}: " * (len(sources) > 1) + line
+            for source, strings, (_, line) in zip(sources, self._strings, chosen, strict=True)
+            if strings and line
+        ]
+
+    def _string_at(self, row: int) -> str:
+        """Empty if the prompt becomes messages anyway, or has a fault that `_check` reports."""
+        with suppress(YetoError, RowRefused, ValueError):
+            _, name, fields, *images = json.loads(self._read(row))
+            if name and not images:
+                content = self._content(fields[name], self._columns(fields))
+                return content if isinstance(content, str) else ""
+        return ""
+
+    @property
+    def common_format(self) -> str | None:
+        """The --prompt-format that gives each source its form; None if they differ."""
+        return None if len(set(self._is_chat)) > 1 else "chat" if self._is_chat[0] else "text"
 
     def __len__(self) -> int:
         """The positions of one epoch."""
@@ -206,7 +245,11 @@ class Prompts:
 
     def sources(self) -> list[dict[str, Any]]:
         """The manifest's `data` list."""
-        found = [source | {"format": "prompts"} for source in self._table["sources"]]
+        sources = zip(self._table["sources"], self._strings, self._is_chat, strict=True)
+        found = [
+            one | {"format": "prompts", "prompt_format": "text" if strings and not chat else "chat"}
+            for one, strings, chat in sources
+        ]
         return Dataset(None, {"sources": found}, {"recipe": {"sources": found}}).sources()
 
     def describe(self) -> list[str]:
@@ -214,10 +257,9 @@ class Prompts:
         row = self._row_at(0, 0)
         first, column = self.at(0), json.loads(self._read(row))[1]
         form = "rendered with the chat template"
-        if isinstance(first.content, str):
+        if isinstance(content := first.rendered, str):
             form = "plain text"
-            form += " (--rl-prompt-format chat applies the chat template)" * self.chat.has_template
-        elif (system := self._options.system_prompt) and first.content[0].get("content") == system:
+        elif (system := self._options.system_prompt) and content[0].get("content") == system:
             form += " and --system-prompt"
         return [
             *self._table["report"].splitlines(),
@@ -225,6 +267,7 @@ class Prompts:
             f"{self._removed() or 'none held out'}",
             *self._skipped_lines,
             f"first prompt: {first.place}, column `{column}`: {len(first.ids)} tokens, {form}",
+            *self._format_lines,
             *[f"rows with images: {self._table['image_rows']:,}"] * bool(self.processor),
             *self._column_notes(column),
             *self._image_lines(),
@@ -435,8 +478,14 @@ class Prompts:
             source = int(np.searchsorted(self._ends, row, "right"))
             dataset = self._datasets.get(source, "")
             file_number = self._file_numbers.get((source, place.rpartition(":")[0]), 0)
-            ids = self._ids(content, columns, need_ids or bool(files))
-            prompt = Prompt(ids, content, columns, place, dataset, file_number=file_number)
+            # Rewards and agents get a string as the row has it, also if it gets the template.
+            is_message = isinstance(content, str) and self._is_chat[source]
+            prompt = Prompt(
+                (), content, columns, place, dataset, file_number=file_number, is_message=is_message
+            )
+            prompt = replace(
+                prompt, ids=self._ids(prompt.rendered, columns, need_ids or bool(files))
+            )
             if not self._is_screened[row]:
                 self._screen.check(prompt, source)
                 self._is_screened[row] = True
@@ -504,7 +553,9 @@ class Prompts:
                 columns[name] = _typed(columns[name], kind, f"`{name}`")
         return messages
 
-    def _ids(self, content: str | list[Message], columns: dict[str, Any], need: bool) -> list[int]:
+    def _ids(
+        self, content: str | Sequence[Message], columns: dict[str, Any], need: bool
+    ) -> list[int]:
         """Unless the ids are needed, a text that is clearly short enough is not tokenized."""
         tools, arguments = columns.get("tools"), columns.get("chat_template_kwargs")
         chat, limit = self.chat, self._limit

@@ -26,7 +26,7 @@ def check_teacher(
         raise YetoError("E_CONFLICT", what, hint=hint)
     chat = ChatTokenizer(teacher.path)
     _compare_tokens(prompts.chat, chat)
-    _compare_stop_tokens(prompts.chat, chat, not isinstance(prompts.at(0).content, str))
+    _compare_stop_tokens(prompts.chat, chat, not isinstance(prompts.at(0).rendered, str))
     settings = teacher_settings(options, teacher.path)
     longest = Settings(options, student.path, ModelFacts.read(student.path)).context
     if settings.context <= longest:

@@ -219,6 +219,13 @@ Result<BuildRecipe> recipe_of(const FlagTexts& texts) {
   YETO_TRY(read_split(flags, out));
   out.model = flags.text("model");
   out.conventions = flags.choice("conventions", {"", "axolotl", "llama-factory", "trl"});
+  if (const std::string form = flags.choice("prompt-format", {"auto", "chat", "text"});
+      form != "auto") {
+    out.rows.prompt_format = {form == "chat", "of --prompt-format " + form};
+  } else if (!out.conventions.empty()) {
+    out.rows.prompt_format = {false, "of --conventions " + out.conventions};
+  }
+  out.joins_prompts = flags.on("accept-inputs");
   if (const std::string value = flags.text("chat-template"); !value.empty()) {
     YETO_ASSIGN(out.chat_template, config::read_template_flag(value, out.conventions));
   }

@@ -54,6 +54,9 @@ struct BuildRecipe {
   std::string overlong;
   std::uint64_t image_max_tokens = 0;  // 0: the default of the model
   std::uint64_t image_max_pixels = 0;  // 0: no limit
+  bool joins_prompts = false;          // A token may reach from a prompt into its answer.
+  // If set, only the rows whose held_out_key() is among these sorted ones are rendered.
+  std::optional<std::vector<std::uint64_t>> only_keys;
 };
 
 // What changes no byte of the cache.

@@ -42,6 +42,9 @@ Json source_json(const Source& source, RowFormat format) {
   for (const FieldFormat& one : source.word.fields) {
     out["fields"].push_back(Json::array({one.field, one.texts, one.columns}));
   }
+  if (source.prompt_format.is_chat) {
+    out["prompt_format"] = "chat";
+  }
   if (source.word.held_out) {
     out["held_out"] = true;
   }
@@ -60,6 +63,9 @@ Json masks_json(const BuildRecipe& recipe) {
            {"train_tool_calls", recipe.train_tool_calls}};
   if (recipe.allow_special_tokens) {
     out["allow_special_tokens"] = true;
+  }
+  if (recipe.joins_prompts) {
+    out["joins_prompts"] = true;
   }
   if (!recipe.conventions.empty()) {
     out["conventions"] = recipe.conventions;
@@ -97,7 +103,7 @@ void mark_rules(Json& key) {
   Json& masks = key["masks"];
   masks[masks.contains("conventions") ? "tool_defaults" : "standard_tool_calls"] = true;
   masks["count_dropped_targets"] = true;
-  masks["check_prompt_boundary"] = true;
+  masks["prompts_alone"] = true;
   for (Json& source : key["sources"]) {
     if (source["format"] == "alpaca" || source["format"] == "prompt-completion") {
       source["recipe_version"] = 3;  // An answer may be a JSON object.
@@ -174,6 +180,9 @@ std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sourc
   }
   if (images) {
     out["images"] = {{"files", hex(*images)}, {"processor", greeting.processor_sha256}};
+  }
+  if (recipe.only_keys) {
+    out["only_keys"] = hex(sha256(as_bytes_view(Json(*recipe.only_keys).dump())));
   }
   mark_rules(out);
   return canonical_json(out);

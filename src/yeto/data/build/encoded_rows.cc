@@ -8,6 +8,7 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/base/process.h"
 #include "yeto/data/build/digest_set.h"
+#include "yeto/data/tokens/held_out.h"
 
 namespace yeto::data {
 namespace {
@@ -146,7 +147,9 @@ Result<std::unique_ptr<EncodedRows>> EncodedRows::open(const BuildRecipe& recipe
   }
   rows.vocabulary = out->greeting_.vocabulary;
   rows.tokenizer_sha256 = out->greeting_.tokenizer_sha256;
+  rows.model = out->greeting_.chat_model;
   YETO_ASSIGN(out->stream_, RowStream::open(rows, out->sources_));
+  out->sources_ = out->stream_->sources();
   out->bytes_total_ = out->stream_->bytes_total();
   return out;
 }
@@ -156,6 +159,8 @@ EncodedRows::EncodedRows(const BuildRecipe& recipe, EncodeOptions options, PoolO
       needs_one_prompt_(recipe.rows.preference == Preference::kPairs),
       train_reasoning_(recipe.train_reasoning),
       train_tool_calls_(recipe.train_tool_calls),
+      only_keys_(recipe.only_keys),
+      val_seed_(recipe.val_seed),
       pool_(std::move(pool)),
       repeats_(std::make_unique<Repeats>(recipe.rows.dedup)),
       queue_(kBatchesRead) {}
@@ -184,6 +189,10 @@ Status EncodedRows::read_batches() {
       return row ? Status(Unit{}) : Status(fail(std::move(row).error()));
     }
     if (repeats_->drops(**row, sources_[(*row)->place.source].word.held_out)) {
+      continue;
+    }
+    if (only_keys_ &&
+        !std::ranges::binary_search(*only_keys_, held_out_key((*row)->split_digest(), val_seed_))) {
       continue;
     }
     const std::size_t size = (*row)->json.size() + (*row)->image_bytes +

@@ -86,6 +86,8 @@ class EncodedRows {
   const bool needs_one_prompt_;  // Whether a pair's tokens must be equal until they are scored.
   const bool train_reasoning_;
   const bool train_tool_calls_;
+  const std::optional<std::vector<std::uint64_t>> only_keys_;
+  const std::uint64_t val_seed_;
   WorkerPool pool_;
   Greeting greeting_;
   std::vector<Source> sources_;

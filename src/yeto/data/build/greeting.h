@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "yeto/base/result.h"
+#include "yeto/data/rows/recipe.h"
 
 namespace yeto::data {
 
@@ -39,6 +40,7 @@ struct Greeting {
   std::vector<SelfTest> self_test;
   std::string image_refusal;     // Why the model takes no images; empty if it does.
   std::string processor_sha256;  // Of its image processor's settings.
+  ChatModel chat_model;
 };
 
 // kProtocol for a text that is none; the worker's own refusal keeps its code, place and hint.

@@ -36,6 +36,10 @@ Greeting read_greeting(const Json& json) {
   out.inference_flag = text("inference_flag");
   out.image_refusal = json.value("image_refusal", "only text is supported");
   out.processor_sha256 = text("processor_sha256");
+  if (const Json model = json.value("chat_model", Json()); model.is_object()) {
+    out.chat_model = {model.at("refusal").get<std::string>(),
+                      model.at("markers").get<std::vector<std::string>>()};
+  }
   out.folder = text("folder");
   out.renderer = json.at("renderer").get<std::uint32_t>();
   if (const Json begin = json.value("begin_id", Json()); !begin.is_null()) {

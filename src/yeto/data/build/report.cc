@@ -3,9 +3,11 @@
 
 #include <algorithm>
 #include <optional>
+#include <set>
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/data/rows/prompt_format.h"
 
 namespace yeto::data {
 namespace {
@@ -118,6 +120,26 @@ std::vector<std::string> mixture_of(const std::vector<SourceSums>& sources) {
   return out;
 }
 
+// The sources with rows of plain prompts are marked as "text" already.
+void add_prompt_formats(const std::vector<Source>& sources, DataSummary& out) {
+  std::set<bool> choices;
+  for (std::size_t i = 0; i < sources.size(); ++i) {
+    SourceSums& sums = out.sources[i];
+    const PromptFormat& chosen = sources[i].prompt_format;
+    if (!chosen.reason.empty() && chosen.is_chat == sums.prompt_format.empty()) {
+      const std::string name = sources.size() > 1 ? sums.word.text + ": " : "";
+      out.prompt_lines.push_back(name + prompt_format_text(chosen));
+    }
+    if (sums.prompt_format.empty() && sums.format != "text" && sums.format != "tokens") {
+      sums.prompt_format = "chat";
+    }
+    if (sums.format == format_name(RowFormat::kPromptCompletion)) {
+      choices.insert(chosen.is_chat);
+    }
+  }
+  out.prompt_format = choices.size() != 1 ? "" : *choices.begin() ? "chat" : "text";
+}
+
 }  // namespace
 
 Result<DataSummary> summary_of(const BuiltCache& built) {
@@ -136,10 +158,11 @@ Result<DataSummary> summary_of(const BuiltCache& built) {
     out.sources.push_back(
         {source.word, out.meta.formats.at(i), source.revision, std::move(fetched), 0, 0, 0, {}});
   }
-  bool joins_text = false;
   for (const RowEntry& row : built.cache->rows()) {
-    joins_text |= (row.flags & kCompletionRow) != 0;
     SourceSums& source = out.sources.at(row.source);
+    if ((row.flags & kCompletionRow) != 0) {
+      source.prompt_format = "text";
+    }
     const bool rejected = (row.flags & kRejectedRow) != 0;
     (rejected ? out.rejected : out.chosen) += (row.flags & kPreferenceRow) != 0 ? 1 : 0;
     const std::uint32_t count = rejected && built.cache->has_pairs() ? 0 : 1;
@@ -163,11 +186,7 @@ Result<DataSummary> summary_of(const BuiltCache& built) {
   mix(out.sources);
   out.mixture = mixture_of(out.sources);
   out.source_notes = file_notes(built.sources);
-  if (joins_text && !built.model.template_sha256.empty()) {
-    out.source_notes.emplace_back(
-        "prompts and completions are joined as plain text; --data-format alpaca applies the "
-        "model's chat template");
-  }
+  add_prompt_formats(built.sources, out);
   out.warnings = warnings_of(out);
   return out;
 }
@@ -203,6 +222,9 @@ std::string summary_text(const DataSummary& summary) {
     out +=
         strf("source    {} ({}): {} rows, {} tokens, {} trained\n", source.word.text, source.format,
              grouped(source.rows), grouped(source.tokens), grouped(source.targets));
+  }
+  for (const std::string& line : summary.prompt_lines) {
+    out += strf("prompts   {}\n", line);
   }
   for (const std::string& line : summary.mixture) {
     out += strf("epoch     {}\n", line);
@@ -266,8 +288,10 @@ void ProgressPrinter::clear() {
 std::string check_text(const DataSummary& summary) {
   const std::string rules = summary.meta.rules.text();
   std::string notes;
-  for (const std::string& note : summary.source_notes) {
-    notes += note + "\n";
+  for (const auto& lines : {summary.source_notes, summary.prompt_lines}) {
+    for (const std::string& line : lines) {
+      notes += line + "\n";
+    }
   }
   return strf("{}{}{}{} of {} rows can be trained{}\n", notes, rules,
               summary.meta.rules.metadata_text(), summary.source_rows, summary.rows_read,

@@ -34,7 +34,8 @@ struct SourceSums {
   std::uint64_t rows = 0;
   std::uint64_t tokens = 0;
   std::uint64_t targets = 0;
-  EpochShare share;  // 0 for held-out rows
+  EpochShare share;             // 0 for held-out rows
+  std::string prompt_format{};  // "chat" or "text"; empty for rows without prompts.
 };
 
 struct DataSummary {
@@ -54,6 +55,8 @@ struct DataSummary {
   CacheMeta meta;
   std::vector<SourceSums> sources;
   std::vector<std::string> mixture;       // a line for each source of an epoch that has several
+  std::vector<std::string> prompt_lines;  // What becomes of string prompts, and why.
+  std::string prompt_format;  // The --prompt-format that gives all sources their form, or empty.
   std::vector<std::string> source_notes;  // How the sources are read. `warnings` has them too.
   std::vector<std::string> warnings;
 

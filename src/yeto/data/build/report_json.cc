@@ -90,6 +90,7 @@ std::string summary_json(const DataSummary& summary, const FittedData* fitted) {
     sources.push_back(
         {{"source", word.text},
          {"format", source.format},
+         {"prompt_format", or_null(source.prompt_format)},
          {"revision", or_null(source.revision)},
          {"files", fetched_json(source.fetched)},
          {"held_out", word.held_out},
@@ -125,6 +126,8 @@ std::string summary_json(const DataSummary& summary, const FittedData* fitted) {
            {"straddling_tokens", 0},
            {"sources", std::move(sources)},
            {"mixture", summary.mixture},
+           {"prompt_format", or_null(summary.prompt_format)},
+           {"prompt_lines", summary.prompt_lines},
            {"rules", rules_json(summary.meta.rules)},
            {"unused_fields", unused_json(summary.meta.rules)},
            {"warnings", summary.warnings}};

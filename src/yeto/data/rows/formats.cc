@@ -201,12 +201,27 @@ bool Normaliser::prompt_completion(Fields& row) {
                        prompt.name, completion.name, json_kind_name(prompt.value.kind()),
                        json_kind_name(completion.value.kind())));
   }
-  if (!listed_images_.empty()) {  // Only the chat template knows how to write an image.
-    add(Role::kUser, *before);
-    add(Role::kAssistant, *answer);
-    return system(row, true) && chat_options(row) && finish_chat();
+  // Only the chat template knows how to write an image.
+  return gets_template() || !listed_images_.empty()
+             ? finish_question(row, *before, *answer)
+             : finish_completion({prompt.name, *before}, {completion.name, *answer});
+}
+
+// A string prompt and its answer as a conversation.
+bool Normaliser::finish_question(Fields& row, std::string_view prompt, std::string_view answer) {
+  chat_ = {};
+  const bool is_transcript = gets_template() && prompt.starts_with(canonical_text(kHumanTurn));
+  if (is_transcript) {
+    add_transcript_prompt(prompt);
+  } else {
+    add(Role::kUser, prompt);
   }
-  return finish_completion({prompt.name, *before}, {completion.name, *answer});
+  const bool has_separator = gets_template() && answer.find_first_not_of(' ') == 1;
+  add(Role::kAssistant, answer.substr(has_separator ? 1 : 0));
+  for (std::size_t i = 0; is_transcript && i < chat_.messages.size(); ++i) {
+    chat_.messages[i].train = i + 1 == chat_.messages.size();
+  }
+  return system(row, true) && chat_options(row) && finish_chat();
 }
 
 bool Normaliser::finish_completion(const NamedText& prompt, const NamedText& answer) {

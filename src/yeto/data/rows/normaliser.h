@@ -28,6 +28,9 @@
 
 namespace yeto::data {
 
+// What starts a turn in the transcripts of Anthropic's hh-rlhf.
+inline constexpr std::string_view kHumanTurn = "\n\nHuman:", kAssistantTurn = "\n\nAssistant:";
+
 enum class Role { kSystem, kDeveloper, kUser, kAssistant, kTool };
 std::string_view role_name(Role role);
 
@@ -113,6 +116,8 @@ class Normaliser {
   bool question(Fields& row, const std::array<Field, 2>& parts);
   bool history(const Field& found);
   bool prompt_completion(Fields& row);
+  bool gets_template() const { return source_ != nullptr && source_->prompt_format.is_chat; }
+  bool finish_question(Fields& row, std::string_view prompt, std::string_view answer);
   bool finish_completion(const NamedText& prompt, const NamedText& answer);
   bool continued_chat(Fields& row, const Field& prompt, const Field& completion);
   bool text(Fields& row);
@@ -144,6 +149,7 @@ class Normaliser {
   bool has_transcript_prompt(const Fields& row) const;
   bool has_messages(JsonValue value);
   void add_transcript(std::string_view text);
+  void add_transcript_prompt(std::string_view text);
   bool pair_prompt(Fields& row, bool lists_only);
   bool both_sides(const PairFields& answers, const std::function<bool(std::size_t)>& finish);
 

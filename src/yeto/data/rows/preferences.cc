@@ -13,8 +13,6 @@ constexpr std::string_view kNoPrompt =
     "the pair has no prompt, and its two sides do not start with the same one; name its column "
     "with --data-columns prompt=COLUMN";
 constexpr std::string_view kSameAnswers = "the chosen and the rejected answer are the same";
-// What starts a turn in the transcripts of Anthropic's hh-rlhf.
-constexpr std::string_view kHumanTurn = "\n\nHuman:", kAssistantTurn = "\n\nAssistant:";
 
 // pandas writes a message, or a list of them, into a CSV file as Python prints it.
 bool is_python_message(std::string_view text) {
@@ -116,8 +114,14 @@ bool Normaliser::pair(Fields& row, RowFormat format) {
   if (!media(row, listed_images_)) {
     return false;
   }
+  const auto starts_with_turn = [](const Field& found) {
+    return found.value.text().starts_with(canonical_text(kHumanTurn));
+  };
+  const bool is_transcript = gets_template() && (starts_with_turn(answers[0]) ||
+                                                 starts_with_turn(row.find(field::kPrompt)));
   const bool plain = listed_images_.empty() && format == RowFormat::kPromptCompletion &&
-                     is_text(row.find(field::kPrompt)) && std::ranges::all_of(answers, is_text);
+                     !is_transcript && is_text(row.find(field::kPrompt)) &&
+                     std::ranges::all_of(answers, is_text);
   if (plain ? !text_pair(row, answers) : !chat_pair(row, answers)) {
     return false;
   }
@@ -171,8 +175,12 @@ bool Normaliser::text_pair(Fields& row, const PairFields& answers) {
       text.remove_prefix(before.text.size());
     }
   }
+  const Fields unread = row;
   return both_sides(answers, [&](std::size_t side) {
-    return finish_completion(before, {answers[side].name, texts[side]});
+    row = unread;
+    return gets_template() && !prompt.value.absent()
+               ? finish_question(row, before.text, texts[side])
+               : finish_completion(before, {answers[side].name, texts[side]});
   });
 }
 
@@ -260,6 +268,14 @@ void Normaliser::add_transcript(std::string_view text) {
   }
 }
 
+void Normaliser::add_transcript_prompt(std::string_view text) {
+  add_transcript(plain_text(text));
+  if (const Message& last = chat_.messages.back();
+      last.role == Role::kAssistant && is_blank(last.content)) {
+    chat_.messages.pop_back();  // The turn that the answer fills.
+  }
+}
+
 // Reads the prompt and one answer. Sets `context` to the prompt's messages, unless the answer is a
 // conversation.
 bool Normaliser::pair_side(Fields& row, const Field& answer, std::size_t& context,
@@ -339,11 +355,7 @@ bool Normaliser::pair_prompt(Fields& row, bool lists_only) {
     return true;
   }
   if (has_transcript_prompt(row)) {
-    add_transcript(plain_text(row.take(field::kInstruction).value.text()));
-    if (const Message& last = chat_.messages.back();
-        last.role == Role::kAssistant && is_blank(last.content)) {
-      chat_.messages.pop_back();  // The turn that the answers fill.
-    }
+    add_transcript_prompt(row.take(field::kInstruction).value.text());
     return true;
   }
   const Field instruction = row.take(field::kInstruction);

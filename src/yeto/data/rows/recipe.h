@@ -110,6 +110,18 @@ struct ImageOptions {
   bool wanted() const { return refusal.empty(); }
 };
 
+// Whether a source's prompts that are plain strings get the chat template, and why.
+struct PromptFormat {
+  bool is_chat = false;
+  std::string reason{};  // Empty if there is nothing to tell, as for rows of messages.
+};
+
+// What that choice needs to know of the model.
+struct ChatModel {
+  std::string refusal = "the model is not known";  // Empty if it is instruction-tuned.
+  std::vector<std::string> markers{};              // What its template writes between turns.
+};
+
 struct RowsRecipe {
   std::vector<SourceWord> sources{};        // --data, in the order given
   std::string revision{};                   // --data-revision, for a single Hub source
@@ -133,6 +145,8 @@ struct RowsRecipe {
   Preference preference = Preference::kNone;
   // Read of a Hub dataset that has no split `train`, but one for each kind of training.
   std::string mode_split = "train_sft";
+  std::optional<PromptFormat> prompt_format{};  // Set if a flag decides it for all sources.
+  ChatModel model{};
 };
 
 }  // namespace yeto::data

@@ -9,6 +9,7 @@
 #include "yeto/data/rows/local_files.h"
 #include "yeto/data/rows/normaliser.h"
 #include "yeto/data/rows/parsed_rows.h"
+#include "yeto/data/rows/prompt_format.h"
 #include "yeto/data/rows/raw_rows.h"
 
 namespace yeto::data {
@@ -57,6 +58,7 @@ class Stream final : public RowStream {
   }
   const RuleReport& report() const override { return report_; }
   const std::vector<RowFormat>& formats() const override { return formats_; }
+  const std::vector<Source>& sources() const override { return sources_; }
   std::uint64_t bytes_read() const override {
     return done_ + (rows_ == nullptr ? 0 : rows_->bytes_read());
   }
@@ -209,7 +211,15 @@ Result<std::unique_ptr<RowStream>> RowStream::open(const RowsRecipe& recipe,
                 find_format(sources[i], static_cast<std::uint32_t>(i), recipe));
     formats.push_back(format);
   }
-  return std::make_unique<Stream>(recipe, sources, std::move(formats));
+  const auto sample = [&](std::size_t i) {
+    return first_string_prompts(sources[i], static_cast<std::uint32_t>(i), recipe);
+  };
+  YETO_ASSIGN(const auto chosen, choose_prompt_formats(recipe, formats, sample));
+  std::vector<Source> decided = sources;
+  for (std::size_t i = 0; i < decided.size(); ++i) {
+    decided[i].prompt_format = chosen[i];
+  }
+  return std::make_unique<Stream>(recipe, decided, std::move(formats));
 }
 
 }  // namespace yeto::data

@@ -42,6 +42,8 @@ class RowStream {
   virtual const RuleReport& report() const = 0;
   // The formats found, one per source.
   virtual const std::vector<RowFormat>& formats() const = 0;
+  // The sources, each with its `prompt_format`.
+  virtual const std::vector<Source>& sources() const = 0;
   // Bytes of the files behind the rows given so far, as they lie on disk, for progress bars.
   virtual std::uint64_t bytes_read() const = 0;
   virtual std::uint64_t bytes_total() const = 0;

@@ -54,6 +54,7 @@ struct Source {
   std::vector<std::string> notes;   // They name the files that are rightly left out.
   std::vector<std::string> doubts;  // They name files that may be wrongly read or left out.
   std::optional<Error> refusal;     // Set if those are more than a few.
+  PromptFormat prompt_format{};     // RowStream chooses it.
 };
 
 // Errors: kNotFound (no such path, data set or split), kConfig (a suffix nobody reads, several

@@ -42,7 +42,7 @@ struct LearnerCheck {
   std::string json{};  // The whole report.
   std::shared_ptr<exporting::TemporaryFolder>
       code{};            // The check of a new RL run packs code/ into it.
-  Notes length_lines{};  // The share of the target tokens that is trained, and what was split.
+  Notes length_lines{};  // The trained share of the targets, what was split, the prompts' form.
 };
 
 // The adapter or snapshot of --resume-from or --branch-from.

@@ -56,6 +56,10 @@ void take_automatic_values(const lineage::Parent& parent, Draft& run) {
     }
   };
   take("inner-lr", told_number(parent, "lr-scale").value_or(1));
+  if (std::string form = told_by(parent, "prompt_format").value_or("");
+      std::erase(form, '"') > 0 && flags.text("prompt-format") == "auto") {
+    run.set("prompt-format", form);
+  }
   if (config::is_rl(flags)) {
     take("rl-max-policy-age");
     take("warmup-steps");

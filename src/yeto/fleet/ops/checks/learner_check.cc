@@ -368,6 +368,7 @@ LearnerCheck parse_learner_check(const std::string& text) {
       out.length_lines.push_back(std::move(line));
     }
   }
+  std::ranges::move(texts_of(member(json, "prompt_lines")), std::back_inserter(out.length_lines));
   add_row_findings(json, out);
   if (const Json resolved = member(json, "resolved"); resolved.is_object()) {
     for (const auto& [flag, value] : resolved.items()) {

@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells instruction-tuned models from base models, many of which ship a chat template too."""
+
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from yeto.text.template import ChatTemplate
+from yeto.text.tokenizer import TextTokenizer
+
+# A folder's name says nothing, because users choose it.
+_NAME_IN_HUB_CACHE = re.compile(r"/models--[^/]+?--([^/]+)/snapshots/")
+
+
+class ChatModel(NamedTuple):
+    """What src/yeto/data/rows/prompt_format.h needs to know of a model."""
+
+    refusal: str = ""  # Why string prompts get no template; empty for an instruction-tuned model.
+    markers: Sequence[str] = ()  # A prompt that has one of these is in the template already.
+
+
+def chat_model(tokenizer: TextTokenizer, template: ChatTemplate | None) -> ChatModel:
+    """A template other than the tokenizer's own is the user's choice, and is always used."""
+    if template is None:
+        return ChatModel("the model has no chat template")
+    if template.source == tokenizer.template and (sign := _sign_of_base(tokenizer, template)):
+        return ChatModel(f"this is a base model: {sign}")
+    markers = {*template.markers, template.generation_prompt.strip()}
+    return ChatModel("", sorted(marker for marker in markers if len(marker) > 2))
+
+
+def _sign_of_base(tokenizer: TextTokenizer, template: ChatTemplate) -> str:
+    name = _NAME_IN_HUB_CACHE.search(tokenizer.place)
+    words = set(re.split("[-_]", name[1].lower())) if name else set()
+    if words & {"instruct", "it", "chat", "sft", "dpo"}:
+        return ""
+    if words & {"base", "pt"}:
+        return "its name says so"
+    if unknown := template.stop_ids - tokenizer.end_ids:
+        return f"it does not stop at {tokenizer.text_of(min(unknown))}"
+    return ""
