@@ -194,8 +194,10 @@ def read_reference(
     text: str, question: str, decimal: str = "", notation: Callable[[], Notation] = Notation
 ) -> Reference:
     """`decimal` is the decimal mark, if it is known."""
+    if not is_bare_math(text):
+        return _read_latex(text)
     digits = with_unit[1] if (with_unit := _WITH_UNIT.fullmatch(text)) else text
-    number = read_number(digits) if is_bare_math(text) else None
+    number = read_number(digits)
     if number is None or (with_unit and "," not in number.values):
         return Reference(text, doubt=_NO_ANSWER * bool(_UNUSABLE.fullmatch(text)))
     if EULER.fullmatch(text) and _HAS_EULER.search(question):
@@ -211,6 +213,16 @@ def read_reference(
         doubt = f"may be {both}, since other references have a decimal comma"
         return Reference(text, doubt=doubt, needs_mark=True)
     return Reference(text, values[decimal or "."], number.is_percent)
+
+
+def _read_latex(text: str) -> Reference:
+    """In a box or between dollar signs, 2,5 is a list, (12) is 12, and e is Euler's number."""
+    boxes = _BOX.findall(text) if text.count(r"\boxed") == 1 else []
+    inner = boxes[0] if boxes else text[1:-1] if text[0] == text[-1] == "$" else ""
+    if inner and is_bare_math(inner) and "(" not in inner and not EULER.fullmatch(inner):
+        if (found := read_reference(inner, "", ".")).value is not None:
+            return replace(found, mark="")
+    return Reference(text)
 
 
 def _other_reading(
