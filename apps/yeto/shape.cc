@@ -88,14 +88,17 @@ ops::Outcome<int> run_shape(const VerbLine& line) {
   if (flags.on("apply") && flags.has("gpu") && !flags.has("uplink") && !flags.has("downlink")) {
     return launch_with(fleet::with_planned_layouts(flags));
   }
-  YETO_ASSIGN(fleet::ShapeAnswer answer, ops::plan_run(flags, terminal()));
+  ops::Context context = terminal();
+  context.check_outputs = std::make_shared<ops::Context::CheckOutputs>();
+  context.samples_rows = !flags.on("apply");
+  YETO_ASSIGN(fleet::ShapeAnswer answer, ops::plan_run(flags, context));
   std::ranges::copy(line.warnings, std::back_inserter(answer.chosen.notes));
   const std::vector<FlagError>& errors = answer.chosen.errors;
   if (flags.on("apply")) {
     terminal().say(errors.empty() && !line.json ? alternatives_text(answer) : "");
     return errors.empty() ? launch_with(fleet::launch_flags(answer)) : report(errors, line.json);
   }
-  ops::check_as_launch(answer, terminal());
+  ops::check_as_launch(answer, context);
   if (answer.launch.has("gpu") && fleet::planned_work_at_risk(answer).empty()) {
     answer.chosen.notes.push_back(fleet::work_at_risk(answer));
   }

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from importlib import import_module
 from importlib.util import find_spec
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from yeto import ascend
 from yeto._file_lock import cover_libraries
@@ -54,6 +54,9 @@ def _run(argv: Sequence[str] | None) -> int:
     options = parse(argv)
     cover_libraries()
     os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
+    if options.only_data:
+        print(_report_text(_check_data(options)))
+        return 0
     arguments = sys.argv[1:] if argv is None else argv
     with _importing():  # after parsing, so that --help and usage errors need no NumPy
         if not options.check:
@@ -130,6 +133,17 @@ def run_check(options: Options) -> str:
         import_module("yeto.backends.megatron.check").refuse_cpu()
     if is_native and options.island_backend in ("torch", "fsdp"):
         report["cuda_packages"] = cuda_packages.report(options)
+    return _report_text(report)
+
+
+def _check_data(options: Options) -> dict[str, Any]:
+    from yeto.learner.base import open_model
+    from yeto.learner.checks.check import check_inputs
+
+    return check_inputs(options, open_model(options, fetch_weights=False))
+
+
+def _report_text(report: dict[str, Any]) -> str:
     return json.dumps(report, ensure_ascii=False).encode(errors="replace").decode()
 
 

@@ -122,6 +122,7 @@ class Result:
     images: list[list[tuple[int, int, RowImage]]] = field(default_factory=list)
     # These are 0 unless the samples are the parts of a conversation.
     whole_tokens: int = 0
+    whole_differing: int = 0
     shortened_outputs: int = 0
     shortened_others: int = 0  # Messages that are not tool outputs.
     dropped_targets: int = 0  # Those that no sample has. It is an estimate for a dropped row.
@@ -234,6 +235,7 @@ class Encoder:
             images = (next(iter(part.encoded.images), []) for part in parts)
             pairs = zip(parts, images, strict=True)
             result.images = [some for part, some in pairs for _ in part.encoded.samples]
+        result.whole_differing = result.differing
         result.differing = sum(part.encoded.differing for part in parts)
         result.whole_tokens = whole
         shortened = {index for part in fitting for index in part.shortened}

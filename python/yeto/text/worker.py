@@ -3,7 +3,8 @@
 
 A frame is a u32 of its length and that many bytes, little-endian. The first frame is a JSON object
 of options and is answered by what is known of tokenizer and template. Each further frame is a batch
-of rows, answered in order. `src/yeto/data/build` is the other end.
+of rows, answered in order, or the options with another `parts_cutoff`, which get no answer.
+`src/yeto/data/build` is the other end.
 """
 
 from __future__ import annotations
@@ -57,7 +58,11 @@ def main(arguments: list[str]) -> int:
         gc.freeze()
         gc.set_threshold(_OBJECTS_BETWEEN_LOOKS, 20, 100)
         while (frame := _read_frame(requests)) is not None:
-            _write_frame(replies, answer(encoder, frame))
+            if frame.startswith(b'{"'):
+                cutoff = json.loads(frame).get("parts_cutoff")
+                encoder.options = dataclasses.replace(encoder.options, parts_cutoff=cutoff)
+            else:
+                _write_frame(replies, answer(encoder, frame))
     except YetoError as error:
         sys.stderr.write(error.text())
         return error.exit_code
@@ -151,8 +156,8 @@ def _packed(result: Result) -> list[bytes | memoryview]:
 def _packed_verdict(result: Result) -> bytes:
     verdict = _DROPPED if result.dropped is not None else _WITH_IMAGES if result.images else 0
     shortened = result.shortened_outputs, result.shortened_others
-    counts = result.whole_tokens, *shortened, result.dropped_targets
-    return struct.pack("<B4I", verdict + _WITH_COUNTS, *counts) if any(counts) else bytes([verdict])
+    counts = result.whole_tokens, *shortened, result.whole_differing, result.dropped_targets
+    return struct.pack("<B5I", verdict + _WITH_COUNTS, *counts) if any(counts) else bytes([verdict])
 
 
 def _packed_sample(sample: Sample) -> list[bytes | memoryview]:

@@ -57,6 +57,7 @@ class Builder {
  public:
   Builder(const BuildRecipe& recipe, const BuildSettings& settings, const BuildHooks& hooks)
       : recipe_(recipe),
+        may_sample_(std::exchange(recipe_.is_sampled, false)),
         settings_(settings),
         hooks_(hooks),
         folder_(settings.cache_dir),
@@ -68,29 +69,50 @@ class Builder {
     options.workers = settings_.workers;
     options.command = hooks_.worker_command;
     options.still_wanted = [this] { return check_in(); };
+    if (recipe_.only_keys) {
+      options.is_wanted = [keys = *recipe_.only_keys,
+                           seed = recipe_.val_seed](const NormalRow& row) {
+        return std::ranges::binary_search(keys, held_out_key(row.split_digest(), seed));
+      };
+    }
+    options.pool = hooks_.kept_workers != nullptr ? *hooks_.kept_workers : nullptr;
     YETO_ASSIGN(rows_, EncodedRows::open(recipe_, std::move(options)));
+    if (hooks_.kept_workers != nullptr) {
+      *hooks_.kept_workers = rows_->pool();
+    }
     YETO_TRY(check_left_out(rows_->sources(), settings_.tolerance));
-    YETO_ASSIGN(const std::string recipe_json, find_key_json());
-    key_ = sha256(as_bytes_view(recipe_json));
+    YETO_ASSIGN(images_, find_images());
+    const Sha256 key = key_of(recipe_);
     if (!settings_.store.empty()) {
-      store_.emplace(settings_.store, folder_, key_);
+      store_.emplace(settings_.store, folder_, key);
     }
     BuiltCache out;
-    out.path = folder_.path_of(key_);
+    out.path = folder_.path_of(key);
     out.sources = rows_->sources();
     out.model = rows_->greeting();
     if (!store_ && find(out)) {  // with a store processes take turns, so that one of them uploads
       return finished(std::move(out));
     }
     progress_.waiting = true;
-    YETO_ASSIGN(const BuildLock lock, folder_.lock(key_, [this] { return check_in(); }));
+    YETO_ASSIGN(const BuildLock lock, folder_.lock(key, [this] { return check_in(); }));
     progress_.waiting = false;
     if (!find(out) && store_) {
       YETO_TRY(store_->fetch());
       find(out);
     }
+    if (!out.found && !reuse_whole_rows() && may_sample_ &&
+        rows_->bytes_total() > RowSample::kExactBytes) {
+      recipe_.is_sampled = true;
+      rows_->render_only_sample();
+      store_.reset();
+      out.path = folder_.path_of(key_of(recipe_));
+      if (!find(out)) {
+        reuse_whole_rows();
+      }
+    }
     if (!out.found) {  // else another process or machine has made it
-      YETO_TRY(make(out.path, recipe_json));
+      YETO_TRY(make(out.path));
+      remove_estimate();
       YETO_ASSIGN(out.cache, TokenCache::open(out.path));
       out.rules = std::move(rules_);
     }
@@ -98,24 +120,53 @@ class Builder {
   }
 
  private:
+  std::string key_json_of(const BuildRecipe& recipe) const {
+    return key_json(recipe, rows_->sources(), rows_->formats(), rows_->greeting(), images_);
+  }
+
+  Sha256 key_of(const BuildRecipe& recipe) const {
+    return sha256(as_bytes_view(key_json_of(recipe)));
+  }
+
   // The key covers the image files, which only the rows name. A cache under the key without them
   // shows that there are none, and saves reading the rows.
-  Result<std::string> find_key_json() const {
-    const std::vector<Source>& sources = rows_->sources();
-    std::string text_only = key_json(recipe_, sources, rows_->formats(), rows_->greeting());
+  Result<std::optional<Sha256>> find_images() const {
     if (!recipe_.rows.images.wanted() || !rows_->greeting().image_refusal.empty()) {
-      return text_only;
+      return std::nullopt;
     }
-    if (const auto cache = TokenCache::open(folder_.path_of(sha256(as_bytes_view(text_only))))) {
-      const Result<CacheMeta> meta = parse_meta((*cache)->meta(), sources);
+    if (const auto cache = TokenCache::open(folder_.path_of(key_of(recipe_)))) {
+      const Result<CacheMeta> meta = parse_meta((*cache)->meta(), rows_->sources());
       if (meta && meta->rules.of(Rule::kMedia).dropped == 0) {
-        return text_only;
+        return std::nullopt;
       }
     }
-    YETO_ASSIGN(const ImageFiles images, find_image_files(recipe_.rows, sources));
-    return images.mentioned
-               ? key_json(recipe_, sources, rows_->formats(), rows_->greeting(), images.digest)
-               : text_only;
+    YETO_ASSIGN(const ImageFiles images, find_image_files(recipe_.rows, rows_->sources()));
+    return images.mentioned ? std::optional(images.digest) : std::nullopt;
+  }
+
+  // --overlong parts changes only long rows, so the others can come from the cache of whole rows.
+  // False if there is none.
+  bool reuse_whole_rows() {
+    BuildRecipe recipe = recipe_;
+    recipe.overlong.clear();
+    BuiltCache whole;
+    whole.path = folder_.path_of(key_of(recipe));
+    whole.sources = rows_->sources();
+    if (recipe_.overlong != "parts" || !find(whole)) {
+      return false;
+    }
+    whole_ = parse_meta(whole.cache->meta(), whole.sources).value();
+    tally_.differing_turns = whole_->differing_turns;
+    rows_->reuse(whole.cache, recipe_.seq_len.value_or(kDefaultSeqLen));
+    return true;
+  }
+
+  // An exact cache takes its place.
+  void remove_estimate() const {
+    BuildRecipe estimate = recipe_;
+    if (!std::exchange(estimate.is_sampled, true)) {
+      folder_.remove(folder_.path_of(key_of(estimate)));
+    }
   }
 
   // Tells how far it is, and whether to go on.
@@ -174,10 +225,10 @@ class Builder {
     return out;
   }
 
-  Status make(const std::filesystem::path& path, const std::string& recipe_json) {
+  Status make(const std::filesystem::path& path) {
     const Greeting& greeting = rows_->greeting();
     CacheOptions options;
-    options.key = key_;
+    options.key = key_of(recipe_);
     options.vocabulary = greeting.vocabulary;
     options.begin_id = greeting.begin_id;
     options.processor = sha256(as_bytes_view(greeting.processor_sha256));
@@ -193,11 +244,18 @@ class Builder {
       YETO_TRY(check_in());
     }
     rules_.join(rows_->report());
+    if (whole_) {  // Reused rows come without notes, and splitting changes only these rules.
+      for (const Rule rule : {Rule::kTooLong, Rule::kTooShort}) {
+        whole_->rules.replace(rule, rules_.of(rule));
+      }
+      rules_ = whole_->rules;
+    }
+    tally_.imputed_rows = rows_->imputed_rows();
     if (writer_->counts().targets == 0) {
       return fail(no_target_error(recipe_, rules_));
     }
     YETO_TRY(rules_.judge(settings_.tolerance));
-    const std::string meta = meta_json(recipe_json, greeting, tally_, rules_);
+    const std::string meta = meta_json(key_json_of(recipe_), greeting, tally_, rules_);
     return writer_->publish(meta, validation_rows()).map([](bool) { return Unit{}; });
   }
 
@@ -231,7 +289,10 @@ class Builder {
     tally_.source_rows += trained ? 1 : 0;
     tally_.chat_rows += trained && row.row.kind == RowKind::kChat ? 1 : 0;
     tally_.unexpanded_tokens += trained ? whole_tokens(row.encoded) : 0;
-    tally_.differing_turns += row.encoded.differing_turns;
+    if (!whole_ || row.encoded.split.whole_tokens > 0) {
+      tally_.differing_turns += row.encoded.differing_turns;
+      tally_.differing_turns -= whole_ ? row.encoded.split.whole_differing_turns : 0;
+    }
     if (!rows_->sources()[row.row.place.source].word.held_out) {
       tally_.dropped_targets += row.encoded.dropped_targets;
     }
@@ -366,13 +427,15 @@ class Builder {
         "raise --cache-max, point --cache-dir at a larger disk, or use fewer rows (--max-rows)");
   }
 
-  const BuildRecipe& recipe_;
+  BuildRecipe recipe_;
+  const bool may_sample_;
   const BuildSettings& settings_;
   const BuildHooks& hooks_;
   const CacheFolder folder_;
   const bool has_pairs_;
   std::unique_ptr<EncodedRows> rows_;
-  Sha256 key_{};
+  std::optional<Sha256> images_;    // The digest of ImageFiles, if a row has any.
+  std::optional<CacheMeta> whole_;  // Of the cache whose rows are reused.
   std::optional<CacheStore> store_;
   std::unique_ptr<TokenCacheWriter> writer_;
   SmallestKeys held_out_;

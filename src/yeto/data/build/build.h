@@ -20,6 +20,8 @@
 
 namespace yeto::data {
 
+class WorkerPool;
+
 struct BuildProgress {
   std::uint64_t bytes = 0;  // of the source files
   std::uint64_t bytes_total = 0;
@@ -36,6 +38,8 @@ struct BuildHooks {
   std::vector<std::string> worker_command;  // empty: Python's
   // As CacheOptions::before_step.
   std::function<Status(std::string_view step)> before_step;
+  // If set, it keeps the text workers for a next build, which may differ only in --overlong parts.
+  std::shared_ptr<WorkerPool>* kept_workers = nullptr;
 };
 
 struct BuiltCache {

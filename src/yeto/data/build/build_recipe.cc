@@ -64,7 +64,8 @@ class Reader {
  public:
   explicit Reader(const FlagTexts& flags) : flags_(flags) {
     for (const auto& [name, values] : flags) {
-      if (std::find(std::begin(kFlags), std::end(kFlags), name) == std::end(kFlags)) {
+      if (name != kSampleRows &&
+          std::find(std::begin(kFlags), std::end(kFlags), name) == std::end(kFlags)) {
         refuse(ErrorCode::kUsage, name, "not a data flag");
       }
     }
@@ -246,6 +247,7 @@ Result<BuildRecipe> recipe_of(const FlagTexts& texts) {
   out.image_max_tokens = flags.count("image-max-tokens", 0);
   out.image_max_pixels = flags.count("image-max-pixels", 0);
   out.allow_special_tokens = flags.on("allow-special-tokens");
+  out.is_sampled = texts.contains(kSampleRows);
   YETO_TRY(read_preference(flags, out));
   out.rows.cache = flags.text("cache-dir", CacheFolder::default_dir().string()) + "/downloads";
   YETO_TRY(flags.status());

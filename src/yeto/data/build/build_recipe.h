@@ -26,6 +26,9 @@ namespace yeto::data {
 // that may repeat have several.
 using FlagTexts = std::map<std::string, std::vector<std::string>, std::less<>>;
 
+// The learner's flag that sets BuildRecipe::is_sampled. The `yeto data` commands lack it.
+inline constexpr std::string_view kSampleRows = "sample-rows";
+
 // Names that recipe_of() and settings_of() read.
 std::span<const config::FlagName> recipe_flags();
 
@@ -46,7 +49,8 @@ struct BuildRecipe {
   bool train_reasoning = true;
   bool train_tool_calls = true;
   bool allow_special_tokens = false;
-  std::string conventions;                  // Empty for Yeto's own.
+  std::string conventions;  // Empty for Yeto's own.
+  bool is_sampled = false;  // For a plan: large data without a cache is estimated (RowSample).
   std::vector<std::string> special_tokens;  // NAME=TOKEN
   // These are empty if they are not given. A cache does not record where untrained turns begin, so
   // --overlong turns and parts are applied before rows are stored.

@@ -172,6 +172,9 @@ std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sourc
             {"masks", masks_json(recipe)},
             {"renderer", greeting.renderer},
             {"versions", parse_json(greeting.versions)}});
+  if (recipe.is_sampled) {
+    out["sampled"] = true;
+  }
   const auto is_plain = [](RowFormat format) {
     return format == RowFormat::kText || format == RowFormat::kTokens;
   };

@@ -106,6 +106,65 @@ TEST_F(Build, APreviewShowsTheSelectedRows) {
   EXPECT_EQ(preview({.row = 4}).error().code, ErrorCode::kNotFound);
 }
 
+TEST_F(Build, APreviewRendersOnlyTheRowThatIsAskedFor) {
+  std::vector<std::string> lines(10'000, text_row("DIE"));
+  lines[9'000] = text_row("wanted");
+  EncodeOptions options;
+  options.command = fake_worker_command();
+  const Result<std::string> totals =
+      read_preview(recipe_of(flags(write("a.jsonl", lines))).value(), options, {.row = 9'001},
+                   [](const PreviewRow&, const std::string&) {});
+  EXPECT_TRUE(totals.value().starts_with("1 row: "));
+}
+
+TEST_F(Build, OnlyLongConversationsAreRenderedAgainForParts) {
+  // A worker that gets such a row makes the file.
+  const auto chat = [&](const std::string& file, std::size_t padding) {
+    return strf(R"({{"messages": [{{"role": "user", "content": "DIE-ONCE:{};{}"}}, )"
+                R"({{"role": "assistant", "content": "yes"}}]}})",
+                (dir_ / file).string(), std::string(padding, 'x'));
+  };
+  const std::string data = write("a.jsonl", {chat("short", 0), chat("long", 3000)});
+  write("short", {});
+  write("long", {});
+  const Sha256 whole = build(flags(data)).value().cache->digest();
+  fs::remove(dir_ / "short");
+  fs::remove(dir_ / "long");
+  const BuiltCache parts = build(flags(data, {{"overlong", {"parts"}}})).value();
+  EXPECT_FALSE(parts.found);
+  EXPECT_EQ(parts.cache->digest(), whole);  // This worker splits nothing.
+  EXPECT_FALSE(fs::exists(dir_ / "short"));
+  EXPECT_TRUE(fs::exists(dir_ / "long"));
+}
+
+TEST_F(Build, ASampleEstimatesLargeDataUntilItIsCounted) {
+  std::vector<std::string> lines;
+  for (std::size_t i = 0; i < 30'000; ++i) {  // Sorted by length, with a bad stretch near the end.
+    lines.push_back(
+        text_row(strf("{} {}{}", i, i / 1000 == 27 ? "DROP" : "", std::string(100 + i / 30, 'x'))));
+  }
+  lines[25'001] = text_row(std::string(5'000, 'x'));
+  const std::string data = write("a.jsonl", lines);
+  const FlagTexts sampled = flags(data, {{std::string(kSampleRows), {"true"}}});
+  const DataSummary estimate = summary_of(build(sampled).value()).value();
+  EXPECT_GT(estimate.meta.imputed_rows, 15'000U);
+  FlagTexts intolerant = sampled;
+  intolerant["max-dropped"] = {"2"};
+  EXPECT_EQ(build(intolerant).error().code, ErrorCode::kData);
+
+  const DataSummary exact = summary_of(build(flags(data)).value()).value();
+  EXPECT_FALSE(exact.found);
+  EXPECT_EQ(exact.meta.imputed_rows, 0U);
+  EXPECT_EQ(estimate.rows_read, exact.rows_read);
+  EXPECT_EQ(estimate.longest(), exact.longest());
+  EXPECT_NEAR(static_cast<double>(estimate.source_rows), 29'000, 100);
+  EXPECT_NEAR(
+      static_cast<double>(estimate.counts.tokens) / static_cast<double>(exact.counts.tokens), 1,
+      0.01);
+  EXPECT_EQ(caches().size(), 1U);
+  EXPECT_EQ(build(sampled).value().path, exact.cache);
+}
+
 TEST_F(Build, TheFileIsTheSameForAnyNumberOfWorkers) {
   std::vector<std::string> lines = rows(3000);
   lines[77] = text_row("NOTE");

@@ -36,6 +36,7 @@ struct Tally {
   std::map<std::uint32_t, std::uint64_t> ends;  // how often each id that ends generation is trained
   SplitCounts split{};
   std::uint64_t dropped_targets = 0;  // Of the training rows, as in EncodedRow.
+  std::uint64_t imputed_rows = 0;     // They have the tokens of a sampled row.
 };
 
 // The smallest length that at least `share` of the rows do not exceed.
@@ -57,6 +58,7 @@ struct CacheMeta {
   std::uint64_t chat_rows = 0;
   SplitCounts split{};
   std::uint64_t dropped_targets = 0;
+  std::uint64_t imputed_rows = 0;
 };
 
 std::string meta_json(std::string_view recipe_json, const Greeting& greeting, const Tally& tally,

@@ -137,6 +137,9 @@ std::string meta_json(std::string_view recipe_json, const Greeting& greeting, co
   if (tally.dropped_targets > 0) {
     out["dropped_targets"] = tally.dropped_targets;
   }
+  if (tally.imputed_rows > 0) {
+    out["imputed_rows"] = tally.imputed_rows;
+  }
   return canonical_json(out);
 }
 
@@ -161,6 +164,7 @@ Result<CacheMeta> parse_meta(std::string_view text, const std::vector<Source>& s
     }
     out.chat_rows = json.value("chat_rows", std::uint64_t{0});
     out.dropped_targets = json.value("dropped_targets", std::uint64_t{0});
+    out.imputed_rows = json.value("imputed_rows", std::uint64_t{0});
     if (const auto split = json.find("split"); split != json.end()) {
       out.split = {split->at("rows").get<std::uint64_t>(), split->at("parts").get<std::uint64_t>(),
                    split->at("longest").get<std::uint32_t>(),

@@ -8,13 +8,13 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/base/process.h"
 #include "yeto/data/build/digest_set.h"
-#include "yeto/data/tokens/held_out.h"
 
 namespace yeto::data {
 namespace {
 
 constexpr std::size_t kBatchBytes = std::size_t{1} << 20;
-constexpr std::size_t kBatchesRead = 8;  // that may wait for the pool
+constexpr std::size_t kBatchesRead = 8;         // that may wait for the pool
+constexpr std::size_t kSkippedPerBatch = 4096;  // Batches also carry progress and cancellation.
 constexpr Nanos kSlice = 20 * kMillisecond;
 
 // A row of ready ids, in the form in which workers answer. As in rows of text, the begin token
@@ -129,18 +129,20 @@ class EncodedRows::Repeats {
 
 Result<std::unique_ptr<EncodedRows>> EncodedRows::open(const BuildRecipe& recipe,
                                                        EncodeOptions options) {
-  PoolOptions pool;
-  pool.command = options.command;
-  if (pool.command.empty()) {
-    YETO_ASSIGN(const std::string python, find_python());
-    pool.command = {python, "-m", "yeto.text", "worker"};
+  if (options.pool) {
+    options.pool->change_settings(worker_settings(recipe));
+  } else {
+    if (options.command.empty()) {
+      YETO_ASSIGN(const std::string python, find_python());
+      options.command = {python, "-m", "yeto.text", "worker"};
+    }
+    options.pool = std::make_shared<WorkerPool>(
+        PoolOptions{options.command, worker_settings(recipe), options.workers});
   }
-  pool.settings = worker_settings(recipe);
-  pool.workers = options.workers;
-  std::unique_ptr<EncodedRows> out(new EncodedRows(recipe, std::move(options), std::move(pool)));
-  YETO_TRY(out->pool_.begin());  // it starts up while files are looked at
+  std::unique_ptr<EncodedRows> out(new EncodedRows(recipe, std::move(options)));
+  YETO_TRY(out->pool_->begin());  // it starts up while files are looked at
   YETO_ASSIGN(out->sources_, find_sources(recipe.rows));
-  YETO_ASSIGN(out->greeting_, out->pool_.greeting());
+  YETO_ASSIGN(out->greeting_, out->pool_->greeting());
   RowsRecipe rows = recipe.rows;
   if (rows.images.wanted()) {
     rows.images.refusal = out->greeting_.image_refusal;
@@ -154,14 +156,12 @@ Result<std::unique_ptr<EncodedRows>> EncodedRows::open(const BuildRecipe& recipe
   return out;
 }
 
-EncodedRows::EncodedRows(const BuildRecipe& recipe, EncodeOptions options, PoolOptions pool)
+EncodedRows::EncodedRows(const BuildRecipe& recipe, EncodeOptions options)
     : options_(std::move(options)),
       needs_one_prompt_(recipe.rows.preference == Preference::kPairs),
       train_reasoning_(recipe.train_reasoning),
       train_tool_calls_(recipe.train_tool_calls),
-      only_keys_(recipe.only_keys),
-      val_seed_(recipe.val_seed),
-      pool_(std::move(pool)),
+      pool_(options_.pool),
       repeats_(std::make_unique<Repeats>(recipe.rows.dedup)),
       queue_(kBatchesRead) {}
 
@@ -177,6 +177,7 @@ void EncodedRows::read() {
 Status EncodedRows::read_batches() {
   Batch batch;
   std::size_t bytes = 0;
+  std::size_t skipped = 0;
   const auto hand_over = [&] {
     batch.bytes_read = stream_->bytes_read();
     bytes = 0;
@@ -188,20 +189,19 @@ Status EncodedRows::read_batches() {
       hand_over();  // also what stands before a row that cannot be read
       return row ? Status(Unit{}) : Status(fail(std::move(row).error()));
     }
-    if (repeats_->drops(**row, sources_[(*row)->place.source].word.held_out)) {
+    if (repeats_->drops(**row, sources_[(*row)->place.source].word.held_out) ||
+        (options_.is_wanted && !options_.is_wanted(**row))) {
+      if (++skipped % kSkippedPerBatch == 0 && !hand_over()) {
+        return Unit{};
+      }
       continue;
     }
-    if (only_keys_ &&
-        !std::ranges::binary_search(*only_keys_, held_out_key((*row)->split_digest(), val_seed_))) {
-      continue;
-    }
-    const std::size_t size = (*row)->json.size() + (*row)->image_bytes +
-                             ((*row)->partner.empty() ? 0 : (*row)->partner.front().json.size());
+    const std::size_t size = worker_bytes(**row);
     if (!batch.rows.empty() && bytes + size > kBatchBytes && !hand_over()) {
       return Unit{};
     }
     bytes += size;
-    batch.rows.push_back(std::move(**row));
+    batch.rows.push_back({std::move(**row)});
     if (batch.rows.size() >= options_.batch_rows && !hand_over()) {
       return Unit{};
     }
@@ -217,7 +217,7 @@ Result<std::optional<TokenRow>> EncodedRows::next() {
   }
   while (ready_.empty()) {
     fill_pool();
-    if (pool_.idle()) {
+    if (pool_->idle()) {
       finish();
       YETO_TRY(read_status_);
       return std::nullopt;
@@ -235,27 +235,42 @@ Result<std::optional<TokenRow>> EncodedRows::next() {
 
 // Waits for the reading thread only where there is nothing else to do.
 void EncodedRows::fill_pool() {
-  while (!all_read_ && !pool_.full()) {
-    std::optional<Batch> batch = pool_.idle() ? queue_.pop() : queue_.try_pop();
+  while (!all_read_ && !pool_->full()) {
+    std::optional<Batch> batch = pool_->idle() ? queue_.pop() : queue_.try_pop();
     if (!batch) {
-      all_read_ = pool_.idle();
+      all_read_ = pool_->idle();
       return;
     }
     std::vector<std::string> texts;
-    for (NormalRow& row : batch->rows) {
-      if (!row.partner.empty()) {
-        batch->needs_one_prompt.push_back(needs_one_prompt_ && !has_unscored_content(row) &&
-                                          !has_unscored_content(row.partner.front()));
-      }
-      if (row.kind != RowKind::kTokens) {
-        texts.push_back(std::exchange(row.json, {}));
-      }
-      for (NormalRow& rejected : row.partner) {
-        texts.push_back(std::exchange(rejected.json, {}));
-      }
+    for (PendingRow& pending : batch->rows) {
+      prepare(pending, texts);
     }
-    pool_.submit(std::move(texts));
+    pool_->submit(std::move(texts));
     at_work_.push_back(std::move(*batch));
+  }
+}
+
+// Finds the row's tokens, or adds its sides to the `texts` for a worker.
+void EncodedRows::prepare(PendingRow& pending, std::vector<std::string>& texts) {
+  NormalRow& row = pending.row;
+  if (row.kind == RowKind::kTokens) {
+    pending.known = encoded(row, greeting_.begin_id);
+    return;
+  }
+  pending.draw = sample_ ? sample_->draw(row) : RowSample::Draw{};
+  if (!pending.draw.is_sampled) {
+    return;
+  }
+  pending.known = unsplit_ ? unsplit_->find(row) : std::nullopt;
+  if (pending.known) {
+    return;
+  }
+  pending.needs_one_prompt = needs_one_prompt_ && !row.partner.empty() &&
+                             !has_unscored_content(row) &&
+                             !has_unscored_content(row.partner.front());
+  texts.push_back(std::exchange(row.json, {}));
+  for (NormalRow& rejected : row.partner) {
+    texts.push_back(std::exchange(rejected.json, {}));
   }
 }
 
@@ -276,7 +291,7 @@ bool EncodedRows::has_unscored_content(const NormalRow& side) const {
 }
 
 Status EncodedRows::take_batch() {
-  YETO_ASSIGN(std::optional<std::vector<EncodedRow>> done, pool_.next(kSlice));
+  YETO_ASSIGN(std::optional<std::vector<EncodedRow>> done, pool_->next(kSlice));
   if (!done) {
     return Unit{};
   }
@@ -284,15 +299,20 @@ Status EncodedRows::take_batch() {
   at_work_.pop_front();
   bytes_read_ = batch.bytes_read;
   std::size_t next = 0;
-  std::size_t pair = 0;
-  for (NormalRow& row : batch.rows) {
-    EncodedRow tokens = row.kind == RowKind::kTokens ? encoded(row, greeting_.begin_id)
-                                                     : std::move((*done)[next++]);
+  for (auto& [row, known, draw, needs_one_prompt] : batch.rows) {
+    if (!draw.is_sampled) {
+      ready_.push_back({std::move(row), sample_->impute(draw.stratum)});
+      continue;
+    }
+    EncodedRow tokens = std::move(known ? *known : (*done)[next++]);
     if (!row.partner.empty()) {
       add_rejected(tokens, std::move((*done)[next++]), row.kind);
-      if (batch.needs_one_prompt[pair++]) {
-        require_one_prompt(tokens);
-      }
+    }
+    if (needs_one_prompt) {
+      require_one_prompt(tokens);
+    }
+    if (sample_ && row.kind != RowKind::kTokens) {
+      sample_->keep(draw.stratum, row.place, tokens);
     }
     ready_.push_back({std::move(row), std::move(tokens)});
   }

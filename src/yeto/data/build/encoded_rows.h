@@ -18,6 +18,7 @@
 #include "yeto/base/result.h"
 #include "yeto/base/thread.h"
 #include "yeto/data/build/build_recipe.h"
+#include "yeto/data/build/known_rows.h"
 #include "yeto/data/build/worker_pool.h"
 #include "yeto/data/rows/row.h"
 #include "yeto/data/rows/row_stream.h"
@@ -39,6 +40,9 @@ struct EncodeOptions {
   std::size_t batch_rows = 256;          // less, where the first row is waited for
   std::vector<std::string> command;      // of a worker; empty: Python's
   std::function<Status()> still_wanted;  // asked while it waits; an error ends next()
+  // Other rows are neither rendered nor given out. It is called on the reading thread.
+  std::function<bool(const NormalRow&)> is_wanted;
+  std::shared_ptr<WorkerPool> pool;  // That of earlier rows, as for WorkerPool::change_settings().
 };
 
 class EncodedRows {
@@ -50,9 +54,17 @@ class EncodedRows {
   EncodedRows(const EncodedRows&) = delete;
   EncodedRows& operator=(const EncodedRows&) = delete;
 
+  const std::shared_ptr<WorkerPool>& pool() const { return pool_; }
   const Greeting& greeting() const { return greeting_; }
   const std::vector<Source>& sources() const { return sources_; }
   const std::vector<RowFormat>& formats() const { return stream_->formats(); }
+
+  // These two are called before the first next().
+  void reuse(std::shared_ptr<const TokenCache> whole, std::uint32_t seq_len) {
+    unsplit_.emplace(std::move(whole), seq_len);
+  }
+  void render_only_sample() { sample_.emplace(); }
+  std::uint64_t imputed_rows() const { return sample_ ? sample_->imputed() : 0; }
 
   // The next row; nothing at the end. kData where reading stops, or for a row that kills workers.
   Result<std::optional<TokenRow>> next();
@@ -64,19 +76,25 @@ class EncodedRows {
   // Text of pieces of a sample, for people.
   Result<std::vector<std::string>> decode(std::span<const std::uint32_t> ids,
                                           std::span<const std::uint32_t> cuts) {
-    return pool_.decode(ids, cuts);
+    return pool_->decode(ids, cuts);
   }
 
  private:
+  struct PendingRow {
+    NormalRow row;
+    std::optional<EncodedRow> known{};  // Its tokens, if it is in the sample and needs no worker.
+    RowSample::Draw draw{};
+    bool needs_one_prompt = false;
+  };
   struct Batch {
-    std::vector<NormalRow> rows;
-    std::vector<bool> needs_one_prompt;  // For each pair among the rows.
+    std::vector<PendingRow> rows;
     std::uint64_t bytes_read = 0;
   };
-  EncodedRows(const BuildRecipe& recipe, EncodeOptions options, PoolOptions pool);
+  EncodedRows(const BuildRecipe& recipe, EncodeOptions options);
   void read();  // the reading thread
   Status read_batches();
   void fill_pool();
+  void prepare(PendingRow& pending, std::vector<std::string>& texts);
   bool has_unscored_content(const NormalRow& side) const;
   Status take_batch();
   Status judge(const TokenRow& row);
@@ -86,9 +104,7 @@ class EncodedRows {
   const bool needs_one_prompt_;  // Whether a pair's tokens must be equal until they are scored.
   const bool train_reasoning_;
   const bool train_tool_calls_;
-  const std::optional<std::vector<std::uint64_t>> only_keys_;
-  const std::uint64_t val_seed_;
-  WorkerPool pool_;
+  const std::shared_ptr<WorkerPool> pool_;
   Greeting greeting_;
   std::vector<Source> sources_;
   std::uint64_t bytes_total_ = 0;
@@ -102,6 +118,8 @@ class EncodedRows {
   BoundedQueue<Batch> queue_;
   bool started_ = false;
   bool all_read_ = false;
+  std::optional<UnsplitRows> unsplit_;
+  std::optional<RowSample> sample_;
   std::deque<Batch> at_work_;  // as the pool's batches
   std::deque<TokenRow> ready_;
   RuleReport report_;

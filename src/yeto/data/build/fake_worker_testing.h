@@ -58,7 +58,9 @@ class FakeWorker {
       if (mode_ == "slow") {
         ::usleep(static_cast<useconds_t>(random_u64() % 3000));
       }
-      write_frame(answer(frame));
+      if (!frame.starts_with(R"({")")) {  // Changed settings get no reply.
+        write_frame(answer(frame));
+      }
     }
     return 0;
   }

@@ -101,7 +101,8 @@ bool read_verdict(ByteReader& in, std::uint8_t& verdict, EncodedRow& row) {
   }
   verdict -= kWithCounts;
   return in.number(row.split.whole_tokens) && in.number(row.split.shortened_outputs) &&
-         in.number(row.split.shortened_others) && in.number(row.dropped_targets);
+         in.number(row.split.shortened_others) && in.number(row.split.whole_differing_turns) &&
+         in.number(row.dropped_targets);
 }
 
 bool read_row(ByteReader& in, EncodedRow& row) {

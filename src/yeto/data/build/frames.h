@@ -43,6 +43,7 @@ struct RowSplit {
   std::uint32_t whole_tokens = 0;
   std::uint32_t shortened_outputs = 0;
   std::uint32_t shortened_others = 0;  // Messages that are not tool outputs.
+  std::uint32_t whole_differing_turns = 0;
 };
 
 // A row as a worker gives it back.

@@ -50,9 +50,6 @@ class PreviewReader {
 
   bool is_wanted(const TokenRow& row) const {
     const auto is_rule = [&](const RuleNote& note) { return note.rule == rule_; };
-    if (!is_row(row.row.place)) {
-      return false;
-    }
     return rule_.empty() || (rule_ == "order" && !row.row.odd_order.empty()) ||
            (rule_ == "tail" && !row.row.tail.empty()) ||
            std::ranges::any_of(
@@ -156,6 +153,12 @@ Result<std::string> read_preview(BuildRecipe recipe, EncodeOptions options,
                                  const PreviewSelection& selection, const ShowRow& show) {
   recipe.rows.digests = false;  // A digest would need the whole file.
   options.batch_rows = 4;       // The user is waiting for the first row.
+  if (const std::optional<std::int64_t> number = selection.row) {
+    options.batch_rows = 1;
+    options.is_wanted = [number](const NormalRow& row) {
+      return std::cmp_equal(row.place.number, *number);
+    };
+  }
   YETO_ASSIGN(const auto rows, EncodedRows::open(recipe, std::move(options)));
   return PreviewReader(*rows, selection, show).run();
 }

@@ -51,6 +51,14 @@ Json fetched_json(const std::vector<SourceFile>& files) {
   return out.empty() ? Json() : out;
 }
 
+std::string estimate_text(const CacheMeta& meta) {
+  if (meta.imputed_rows == 0) {
+    return "";
+  }
+  return strf("token counts are an estimate from a sample of {} of {} rows; a launch counts all",
+              meta.rules.read() - meta.imputed_rows, meta.rules.read());
+}
+
 Json lengths_json(const FittedData& data) {
   const LengthReport& report = data.lengths;
   const SplitCounts& split = data.meta.split;
@@ -76,6 +84,7 @@ Json lengths_json(const FittedData& data) {
           {"shortened_others", split.shortened_others},
           {"share_text", trained_share_text(data)},
           {"split_text", or_null(split_text(split))},
+          {"estimate_text", or_null(estimate_text(data.meta))},
           {"problem", or_null(data.problem)},
           {"remedy", or_null(data.remedy)}};
 }

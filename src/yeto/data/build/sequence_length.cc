@@ -178,7 +178,10 @@ double FittedData::trained_share() const {
 }
 
 Result<FittedData> build_at_length(const BuildRecipe& recipe, const BuildSettings& settings,
-                                   const BuildHooks& hooks) {
+                                   const BuildHooks& given_hooks) {
+  std::shared_ptr<WorkerPool> workers;
+  BuildHooks hooks = given_hooks;
+  hooks.kept_workers = &workers;
   BuildRecipe first_recipe = recipe;
   if (!recipe.seq_len && recipe.overlong == "parts") {
     first_recipe.overlong.clear();

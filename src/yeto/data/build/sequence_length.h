@@ -37,7 +37,7 @@ struct FittedData {
 // Builds one cache, or more if conversations must be split. Data that loses its targets to the
 // length is no error here.
 Result<FittedData> build_at_length(const BuildRecipe& recipe, const BuildSettings& settings,
-                                   const BuildHooks& hooks = {});
+                                   const BuildHooks& given_hooks = {});
 
 // kData if training would refuse the data at that length.
 Status check_length(const FittedData& data, bool strict);

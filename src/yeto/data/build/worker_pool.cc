@@ -37,6 +37,14 @@ Result<Greeting> WorkerPool::greeting() {
   return *greeting_;
 }
 
+void WorkerPool::change_settings(std::string settings) {
+  YETO_CHECK(idle(), "the settings of a busy pool were changed");
+  options_.settings = std::move(settings);
+  for (Worker& worker : workers_) {
+    worker.process->send(frame_of(options_.settings));
+  }
+}
+
 std::vector<pid_t> WorkerPool::pids() const {
   std::vector<pid_t> out;
   for (const Worker& worker : workers_) {

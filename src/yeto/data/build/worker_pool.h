@@ -44,6 +44,9 @@ class WorkerPool {
   // its code, place and hint; kSetup if workers end without a word.
   Result<Greeting> greeting();
 
+  // For an idle pool. Only `parts_cutoff` may differ from the earlier settings.
+  void change_settings(std::string settings);
+
   bool full() const { return batches_.size() >= options_.workers * kBatchesPerWorker; }
   bool idle() const { return batches_.empty(); }
   // Rows as canonical JSON. YETO_CHECKs !full().
@@ -87,7 +90,7 @@ class WorkerPool {
   Status bury(std::size_t index, Nanos grace);
   void retry(Piece piece);
 
-  const PoolOptions options_;
+  PoolOptions options_;
   std::vector<Worker> workers_;
   std::optional<Greeting> greeting_;
   std::string greeting_text_;

@@ -83,6 +83,9 @@ class RuleReport {
   void add_unused(const std::vector<UnusedField>& fields);
   void count_read(std::uint64_t rows = 1) { read_ += rows; }
   void join(const RuleReport& other);
+  void replace(Rule rule, const RuleCount& count) {
+    counts_[static_cast<std::size_t>(rule)] = count;
+  }
 
   std::uint64_t read() const { return read_; }  // rows looked at
   std::uint64_t dropped() const;                // by all rules

@@ -26,7 +26,8 @@ namespace fs = std::filesystem;
 
 constexpr std::size_t kStampBytesMost = 1 << 16;
 constexpr std::size_t kNamesBytesMost = std::size_t{1} << 28;
-constexpr std::size_t kStampLinesMost = 32;  // machines that share a folder; the oldest goes
+constexpr std::size_t kCheckedAtOnce = 4 << 20;  // Bytes.
+constexpr std::size_t kStampLinesMost = 32;      // machines that share a folder; the oldest goes
 
 // A section as values; its place and size were checked against the file.
 template <class T>
@@ -229,9 +230,18 @@ Status TokenCache::check_content() const {
   if (!header) {
     return fail(damaged(std::move(header.error().what)));
   }
+  const auto in_pieces = [this](ByteView bytes, const auto& look) {
+    for (std::size_t at = 0; at < bytes.size(); at += kCheckedAtOnce) {
+      look(bytes.subspan(at, std::min(kCheckedAtOnce, bytes.size() - at)));
+      release_pages();
+    }
+  };
   for (std::size_t i = 0; i < header->sections.size(); ++i) {
     const Section& section = header->sections[i];
-    if (sha256(file_.subspan(section.offset, section.bytes)) != section.sha256) {
+    Sha256Stream digest;
+    in_pieces(file_.subspan(section.offset, section.bytes),
+              [&](ByteView piece) { digest.update(piece); });
+    if (digest.finish() != section.sha256) {
       return fail(damaged(strf("section {} does not match its checksum", i + 1)));
     }
   }
@@ -240,8 +250,11 @@ Status TokenCache::check_content() const {
       return fail(damaged(strf("row {} has {}", i, fault)));
     }
   }
-  const std::uint32_t highest =
-      id_bytes_ == 2 ? highest_id<std::uint16_t>(ids_) : highest_id<std::uint32_t>(ids_);
+  std::uint32_t highest = 0;
+  in_pieces(ids_, [&](ByteView ids) {
+    highest = std::max(
+        highest, id_bytes_ == 2 ? highest_id<std::uint16_t>(ids) : highest_id<std::uint32_t>(ids));
+  });
   if (highest >= vocabulary_) {
     return fail(
         damaged(strf("token id {} is outside the vocabulary of {} tokens", highest, vocabulary_)));
@@ -264,6 +277,10 @@ Result<std::shared_ptr<const TokenCache>> TokenCache::open(const fs::path& path)
     }
   }
   return std::shared_ptr<const TokenCache>(cache);
+}
+
+void TokenCache::release_pages() const {
+  ::madvise(const_cast<std::uint8_t*>(file_.data()), file_.size(), MADV_DONTNEED);
 }
 
 void TokenCache::copy_ids(const RowEntry& row, std::uint32_t first,

@@ -49,6 +49,8 @@ class TokenCache {
   }
   // Copies ids [first, first + out.size()) of a row.
   void copy_ids(const RowEntry& row, std::uint32_t first, std::span<std::int32_t> out) const;
+  // Takes the pages that were read out of this process's memory. They can be read again.
+  void release_pages() const;
   // "FILE:ROW" of a row, with the names in names_file(); without it "source 2, file 0, row 17".
   std::string place(const RowEntry& row) const;
 

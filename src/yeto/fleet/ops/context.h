@@ -5,9 +5,11 @@
 #include <functional>
 #include <initializer_list>
 #include <map>
+#include <memory>
 #include <string>
 #include <vector>
 
+#include "yeto/base/capture.h"
 #include "yeto/config/flags.h"
 #include "yeto/data/build/build.h"
 #include "yeto/fleet/node/hardware.h"
@@ -35,8 +37,11 @@ struct Context {
   std::function<bool()> interrupted = [] { return false; };
   std::function<void(double)> sleep = sleep_seconds;
   Provider* provider = nullptr;  // If set, it takes the place of the real clouds and hosts.
-  // If set, the reports of the learner's check by its command line, so that none runs twice.
-  std::map<std::vector<std::string>, std::string>* check_reports = nullptr;
+  // What the learner's check has printed, by its command line, so that none runs twice. Copies of
+  // the context share it.
+  using CheckOutputs = std::map<std::vector<std::string>, Captured>;
+  std::shared_ptr<CheckOutputs> check_outputs = {};
+  bool samples_rows = false;  // The check may estimate large data, which only a plan can use.
 
   Provider& provider_or(Provider& real) const { return provider != nullptr ? *provider : real; }
   // Says the text and asks for confirmation, unless --yes has given it.

@@ -231,20 +231,27 @@ Outcome<std::string> printed_report(const Result<Captured>& ran, const std::stri
   return ran->out;
 }
 
-// Runs the learner's check for one group, and returns its report.
-Outcome<std::string> check_group(const RunRecord& record, const CheckedIslands& group,
-                                 const std::string& folder_flag, const Context& context) {
-  std::vector<std::string> argv = record.programs.learner;
-  argv.emplace_back("--check");
-  add_group_flags(record, group, argv);
-  if (!folder_flag.empty()) {
-    argv.push_back(folder_flag);
+// Of the same check, or of one that has itself chosen this longer --seq-len.
+const Captured* earlier_output(std::vector<std::string> argv, std::int64_t seq_len,
+                               const Context::CheckOutputs& outputs) {
+  if (outputs.contains(argv)) {
+    return &outputs.at(argv);
   }
-  if (context.check_reports != nullptr && context.check_reports->contains(argv)) {
-    return context.check_reports->at(argv);
+  std::erase(argv, strf("--seq-len={}", seq_len));
+  const auto found = outputs.find(argv);
+  const bool is_same = found != outputs.end() && seq_len > data::kDefaultSeqLen &&
+                       member(try_parse_json(found->second.out), "seq_len") == seq_len;
+  return is_same ? &found->second : nullptr;
+}
+
+Result<Captured> run_check_once(const std::vector<std::string>& argv, std::int64_t seq_len,
+                                const Context& context) {
+  if (const Captured* const earlier =
+          context.check_outputs ? earlier_output(argv, seq_len, *context.check_outputs) : nullptr) {
+    return *earlier;
   }
   std::string pending;
-  const Result<Captured> ran = run_captured(argv, [&](std::string_view piece) {
+  Result<Captured> ran = run_captured(argv, [&](std::string_view piece) {
     pending += piece;
     for (std::size_t end = pending.find('\n'); end != pending.npos; end = pending.find('\n')) {
       if (const auto progress = data::parse_progress(std::string_view(pending).substr(0, end))) {
@@ -253,11 +260,32 @@ Outcome<std::string> check_group(const RunRecord& record, const CheckedIslands& 
       pending.erase(0, end + 1);
     }
   });
+  if (ran && context.check_outputs) {
+    context.check_outputs->emplace(argv, *ran);
+  }
+  return ran;
+}
+
+// Runs the learner's check for one group, and returns its report.
+Outcome<std::string> check_group(const RunRecord& record, const CheckedIslands& group,
+                                 const std::string& folder_flag, CheckScope scope,
+                                 const Context& context) {
+  std::vector<std::string> argv = record.programs.learner;
+  argv.emplace_back("--check");
+  const bool is_text = !config::is_rl(record.flags) && !config::is_diffusion(record.flags);
+  if (is_text && context.samples_rows) {
+    argv.emplace_back("--sample-rows");
+  }
+  if (is_text && scope == CheckScope::kData) {
+    argv.emplace_back("--only-data");
+  }
+  add_group_flags(record, group, argv);
+  if (!folder_flag.empty()) {
+    argv.push_back(folder_flag);
+  }
+  const Result<Captured> ran = run_check_once(argv, record.flags.integer("seq-len"), context);
   YETO_ASSIGN(std::string report, printed_report(ran, argv.front()));
   YETO_TRY(refuse_local_islands(record, group, try_parse_json(report)));
-  if (context.check_reports != nullptr) {
-    context.check_reports->emplace(argv, report);
-  }
   return report;
 }
 
@@ -399,8 +427,8 @@ Status check_inputs_are_here(const FlagValues& flags) {
 }
 
 Outcome<LearnerCheck> run_learner_check(const RunRecord& record,
-                                        const std::filesystem::path& folder,
-                                        const Context& context) {
+                                        const std::filesystem::path& folder, const Context& context,
+                                        CheckScope scope) {
   // By its folder the learner recognizes a stored run, and loads the packed copy of its code.
   std::string folder_flag = folder.empty() ? "" : "--run-dir=" + folder.string();
   std::vector<CheckedIslands> groups = group_trainers(record);
@@ -418,7 +446,7 @@ Outcome<LearnerCheck> run_learner_check(const RunRecord& record,
     context.say(groups.size() == 1 ? "checking model and data\n"
                                    : strf("checking model and data for the {} backend\n",
                                           group.flags.text("island-backend")));
-    YETO_ASSIGN(const std::string report, check_group(record, group, folder_flag, context));
+    YETO_ASSIGN(const std::string report, check_group(record, group, folder_flag, scope, context));
     YETO_TRY(check_cuda_packages(group, try_parse_json(report), warnings));
     const LearnerCheck check = parse_learner_check(report);
     std::ranges::copy_if(check.warnings, std::back_inserter(warnings), [&](const std::string& one) {

@@ -7,10 +7,15 @@
 
 namespace yeto::fleet::ops {
 
+enum class CheckScope {
+  kAll,
+  kData  // A language model is not checked, which saves the seconds of importing PyTorch.
+};
+
 // It also builds the token cache. `folder` is that of a stored run, and empty for a new one.
 Outcome<LearnerCheck> run_learner_check(const RunRecord& record,
-                                        const std::filesystem::path& folder,
-                                        const Context& context);
+                                        const std::filesystem::path& folder, const Context& context,
+                                        CheckScope scope = CheckScope::kAll);
 LearnerCheck parse_learner_check(const std::string& text);
 
 // Fails if the check would need the network. The paths are absolute.

@@ -10,7 +10,7 @@ namespace yeto::fleet::ops {
 class Gatherer {
  public:
   Gatherer(const FlagValues& given, const Context& context) : given_(given), context_(context) {
-    context_.check_reports = &check_reports_;
+    context_.check_outputs = std::make_shared<Context::CheckOutputs>();
   }
 
   // Gives `launch` what follows from the facts so far. Its notes stay those of the gathering.
@@ -33,7 +33,6 @@ class Gatherer {
 
   const FlagValues& given_;
   Context context_;
-  std::map<std::vector<std::string>, std::string> check_reports_;
   Notes decisions_;
 };
 

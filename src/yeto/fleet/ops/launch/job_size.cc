@@ -118,12 +118,12 @@ bool data_sets_length(const FlagValues& flags) { return flags.has("data") && cou
 bool needs_count(const FlagValues& flags) { return flags.has("data") && !config::is_rl(flags); }
 
 // Gives the plan the size of its data. `facts` gain the learner's check if that can run.
-Checked count_for_plan(const FlagValues& flags, Facts& facts, ShapeAnswer& answer,
+Checked count_for_plan(const FlagValues& flags, Facts& facts, ShapeAnswer& answer, CheckScope scope,
                        const Context& context) {
   const Checked prepared = prepare_check(flags, facts);
   YETO_ASSIGN(const Resolved run, resolve(flags, facts, Stage::kLearner));
   const Outcome<LearnerCheck> check =
-      prepared ? run_learner_check(run.record, {}, context) : fail(prepared.error());
+      prepared ? run_learner_check(run.record, {}, context, scope) : fail(prepared.error());
   if (check) {
     facts.check = *check;
     answer.data = data_size_of(*check, run.record.flags, answer.model.shape);
@@ -131,12 +131,15 @@ Checked count_for_plan(const FlagValues& flags, Facts& facts, ShapeAnswer& answe
     if (const std::string problem = text_in(length, "problem"); !problem.empty()) {
       answer.chosen.notes.push_back(strf("{}; {}", problem, text_in(length, "remedy")));
     }
+    if (std::string estimate = text_in(length, "estimate_text"); !estimate.empty()) {
+      answer.chosen.notes.push_back(std::move(estimate));
+    }
     return Unit{};
   }
   // The other errors are about files and packages, which may be there by the time of the launch.
   const FlagError& error = check.error().errors.front();
   if (prepared && (error.code == ErrorCode::kConflict || error.code == ErrorCode::kType ||
-                   error.code == ErrorCode::kRange)) {
+                   error.code == ErrorCode::kRange || error.code == ErrorCode::kData)) {
     return fail(check.error());
   }
   answer.data = estimate_data(run.record.flags, answer.model.shape);
@@ -147,7 +150,7 @@ Checked count_for_plan(const FlagValues& flags, Facts& facts, ShapeAnswer& answe
 }
 
 // Resolves a launch of `answer.launch`, with the facts that need no network.
-Checked try_launch(ShapeAnswer& answer, Stage until, const Context& context) {
+Checked try_launch(ShapeAnswer& answer, Stage until, CheckScope scope, const Context& context) {
   const FlagValues flags = answer.launch;
   Located sources;  // The data itself need not exist yet.
   locate_sources(without_flags(flags, {"data", "val-data"}), sources);
@@ -162,7 +165,7 @@ Checked try_launch(ShapeAnswer& answer, Stage until, const Context& context) {
   }
   YETO_TRY(check_learner_flags(run.record));
   if ((data_sets_length(flags) || needs_count(flags)) && answer.plan.figures.egress_usd_h) {
-    YETO_TRY(count_for_plan(flags, facts, answer, context));
+    YETO_TRY(count_for_plan(flags, facts, answer, scope, context));
   }
   if (run.cannot_connect || until != Stage::kRun) {
     return Unit{};
@@ -207,7 +210,9 @@ DataSize count_data(const FlagValues& flags, const Context& context) {
   }
   Context quiet = context;
   quiet.say = [](const std::string&) {};
-  return try_launch(*smallest, Stage::kLearner, quiet) ? smallest->data : out;
+  // With given islands this is usually the final check too, whose output is then reused.
+  const CheckScope scope = slots.empty() ? CheckScope::kData : CheckScope::kAll;
+  return try_launch(*smallest, Stage::kLearner, scope, quiet) ? smallest->data : out;
 }
 
 }  // namespace
@@ -239,7 +244,8 @@ void check_as_launch(ShapeAnswer& answer, const Context& context) {
     return;
   }
   answer.launch = launch_flags(answer);
-  if (const Checked checked = try_launch(answer, Stage::kRun, context); !checked) {
+  if (const Checked checked = try_launch(answer, Stage::kRun, CheckScope::kAll, context);
+      !checked) {
     answer.chosen.errors = checked.error().errors;
     answer.launch = {};
   } else if (answer.data.seq_len > answer.asked.integer("seq-len")) {
