@@ -314,6 +314,14 @@ def test_one_split_and_one_table_count_but_a_resumed_run_keeps_its_data(load, tm
     assert list(captions(load(f"{tmp_path}#split=test", *flags))) == ["test/2.png"]
 
 
+def test_many_images_beside_a_train_folder_are_refused_until_the_split_is_named(read, tmp_path):
+    write(tmp_path, "train/1.png", "new/2.png", "new/3.png")
+    flags = "--resolution=64", "--instance-prompt=x"
+    refusal = read(tmp_path, *flags).sources[0].findings.refusal
+    assert "whether 2 files belong" in refusal.what and "#split=train" in refusal.hint
+    assert not read(f"{tmp_path}#split=train", *flags).sources[0].findings.refusal
+
+
 def test_a_topic_is_no_split_and_held_out_images_need_no_train_split(load, tmp_path):
     write(tmp_path, "a/strength_training/1.png", "a/yoga/2.png", "b/val/3.png", "b/test/4.png")
     flags = "--resolution=64", "--instance-prompt=x", f"--val-data={tmp_path}/b"

@@ -375,5 +375,10 @@ def test_a_system_prompt_goes_before_each_prompt_without_one(read):
 
 @pytest.mark.parametrize("more", [{}, {"messages": [*ASK, {"role": "assistant", "content": "4"}]}])
 def test_the_rows_of_open_r1_may_have_solved_messages_beside_the_problem(read, more):
-    prompts = read([{"problem": "2+2"} | more], "--data-columns=ignore=messages")
+    prompts = read([{"problem": "2+2"} | more])
     assert prompts.at(0).content == "2+2"
+
+
+@pytest.mark.parametrize("column", ["problem_statement", "instruction"])
+def test_other_names_of_a_prompt(read, column):
+    assert read([{column: "2+2"}]).at(0).content == "2+2"

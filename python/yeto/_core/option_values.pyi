@@ -34,6 +34,7 @@ class OptionValues:
     rslora: bool
     dora: bool
     train_modules: tuple[str, ...]
+    allow_unused_tensors: bool
     freeze_stop_tokens: bool
     untie: bool
     micro_batch_size: int | None
@@ -132,6 +133,7 @@ class OptionValues:
     reward_env: list[str] | None
     sandbox_url: str | None
     requirements: str | None
+    allow_bad_references: bool
     reward_max_failures: float
     teacher: str | None
     teacher_revision: str | None
@@ -232,6 +234,8 @@ class OptionValues:
     discard_checkpoint: bool
     preempt_grace: float
     check: bool
+    sample_rows: bool
+    only_data: bool
     out_dir: str
     run_dir: str | None
     threads: int | None

@@ -43,6 +43,7 @@ class LaunchFlags(TypedDict, total=False):
     lossy: bool | None
     keep_empty: bool | None
     strict: bool | None
+    accept_inputs: bool | None
     max_dropped: float | str | None
     val_data: Text | Iterable[Any] | None
     val_rows: int | None
@@ -53,6 +54,7 @@ class LaunchFlags(TypedDict, total=False):
     train_reasoning: Literal["yes", "no"] | None
     train_tool_calls: Literal["yes", "no"] | None
     chat_template: Text | None
+    prompt_format: Literal["auto", "chat", "text"] | None
     special_token: Text | Sequence[Text] | Mapping[str, Any] | None
     conventions: Literal["axolotl", "llama-factory", "trl"] | None
     template_arg: Text | Sequence[Text] | Mapping[str, Any] | None
@@ -93,6 +95,7 @@ class LaunchFlags(TypedDict, total=False):
     rslora: bool | None
     dora: bool | None
     train_modules: Text | Sequence[Text] | None
+    allow_unused_tensors: bool | None
     freeze_stop_tokens: bool | None
     untie: bool | None
     micro_batch_size: int | Literal["auto"] | None
@@ -216,6 +219,7 @@ class LaunchFlags(TypedDict, total=False):
     sandbox_url: Text | None
     sandbox_fusion_url: Text | None
     requirements: Text | None
+    allow_bad_references: bool | None
     reward_max_failures: float | str | None
     teacher: Text | None
     teacher_revision: Text | None
@@ -461,6 +465,7 @@ class EvalFlags(TypedDict, total=False):
     dedup: Literal["off", "row", "prompt"] | None
     lossy: bool | None
     keep_empty: bool | None
+    accept_inputs: bool | None
     max_dropped: float | str | None
     val_rows: int | None
     val_fraction: float | None
@@ -470,6 +475,7 @@ class EvalFlags(TypedDict, total=False):
     train_reasoning: Literal["yes", "no"] | None
     train_tool_calls: Literal["yes", "no"] | None
     chat_template: Text | None
+    prompt_format: Literal["auto", "chat", "text"] | None
     special_token: Text | Sequence[Text] | Mapping[str, Any] | None
     conventions: Literal["axolotl", "llama-factory", "trl"] | None
     template_arg: Text | Sequence[Text] | Mapping[str, Any] | None

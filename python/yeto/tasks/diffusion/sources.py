@@ -44,8 +44,8 @@ from yeto.tasks.diffusion.subsets import Subset, read_subsets
 
 CAPTION_BYTES_MAX = 65536
 TAG_ORDERS = 8  # Of a shuffled caption. Each is encoded and cached.
-# Documents, settings, and what other trainers cache.
 _LEFT_OUT_MAX = 0.05  # Of the images and clips.
+# Documents, settings, and what other trainers cache.
 _NO_DATA = re.compile(
     r"\.(md|npz|safetensors|pt|toml|ya?ml|py|sh|bat|db|ini|log)$"
     r"|(^|/)((readme|license)[^/]*|(dataset_infos?|dataset_dict|state|metadata_cache)\.json)$",

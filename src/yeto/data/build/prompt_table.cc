@@ -14,16 +14,32 @@
 namespace yeto::data {
 namespace {
 
-constexpr Names kPromptColumns = "prompt messages question problem query text";
+constexpr Names kPromptColumns =
+    "prompt messages question problem query text problem_statement instruction";
 constexpr std::size_t kPromptBufferBytes = std::size_t{1} << 20;
+
+bool is_solved(JsonValue messages) {
+  JsonValue last;
+  for (JsonValue one = messages.first(); one; one = one.next()) {
+    last = one;
+  }
+  return messages.is(JsonKind::kArray) && last.find("role").text() == "assistant";
+}
 
 // A column that --data-columns names has no substitute.
 Field find_prompt(JsonValue row, const RowsRecipe& recipe) {
-  const Field found = Fields(row, Level::kRow, recipe).find(kPromptColumns);
-  const bool mapped = std::ranges::any_of(recipe.columns, [](const ColumnMapping& mapping) {
-    return has_name(kPromptColumns, mapping.field);
-  });
-  return found.match < (mapped ? NameMatch::kMapped : NameMatch::kAlias) ? Field{} : found;
+  Fields fields(row, Level::kRow, recipe);
+  const Field found = fields.take(kPromptColumns);
+  if (std::ranges::any_of(recipe.columns, [](const ColumnMapping& mapping) {
+        return has_name(kPromptColumns, mapping.field);
+      })) {
+    return found.match == NameMatch::kMapped ? found : Field{};
+  }
+  // Some datasets have a solved conversation for fine-tuning beside the question.
+  if (const Field next = fields.find(kPromptColumns); next.value && is_solved(found.value)) {
+    return next;
+  }
+  return found.match == NameMatch::kNone ? Field{} : found;
 }
 
 // The columns that look like a part of the task, but that the prompt does not have.

@@ -40,6 +40,33 @@ void alias_file_name(std::vector<Fields::Member>& members) {
   }
 }
 
+// HelpSteer numbers its answers, and rates them from -3 (the first is better) to 3. A tie becomes a
+// pair of equal answers.
+void alias_rated_answers(std::vector<Fields::Member>& members) {
+  const auto find = [&](Names names) {
+    return std::ranges::find_if(members, [&](const Fields::Member& one) {
+      return has_name(names, one.folded) && !one.ignored;
+    });
+  };
+  auto better = find("response1");
+  if (better == members.end()) {
+    return;
+  }
+  auto worse = find("response2");
+  const auto rating = find("overallpreference preferencestrength");
+  if (worse == members.end() || rating == members.end() ||
+      !has_name("-3 -2 -1 0 1 2 3", rating->value.text())) {
+    return;
+  }
+  if (rating->value.text() == "0") {
+    worse->value = better->value;
+  } else if (!rating->value.text().starts_with('-')) {
+    std::swap(better, worse);
+  }
+  better->folded = "chosen";
+  worse->folded = "rejected";
+}
+
 }  // namespace
 
 std::string_view next_name(Names& names) {
@@ -115,6 +142,10 @@ Fields::Fields(JsonValue object, Level level, const RowsRecipe& recipe) : level_
   }
   if (level == Level::kRow) {
     alias_file_name(members_);
+  }
+  if (level == Level::kRow && recipe.preference != Preference::kNone &&
+      !recipe.has_settled_fields) {
+    alias_rated_answers(members_);
   }
 }
 

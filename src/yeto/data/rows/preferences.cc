@@ -12,7 +12,8 @@ namespace {
 constexpr std::string_view kNoPrompt =
     "the pair has no prompt, and its two sides do not start with the same one; name its column "
     "with --data-columns prompt=COLUMN";
-constexpr std::string_view kSameAnswers = "the chosen and the rejected answer are the same";
+constexpr std::string_view kSameAnswers =
+    "the chosen and the rejected answer are the same, or are rated equally";
 
 // pandas writes a message, or a list of them, into a CSV file as Python prints it.
 bool is_python_message(std::string_view text) {

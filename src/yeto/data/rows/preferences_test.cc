@@ -41,6 +41,9 @@ std::string scored_text(const NormalRow& row) {
 TEST(PreferenceRows, PairsOfOtherToolsAreRead) {
   const std::pair<std::string_view, std::string_view> cases[] = {
       {R"({"prompt":[@q],"chosen":[#a],"rejected":[#b]})", "q[a] q[b]"},
+      {R"({"context":[@q],"response1":"a","response2":"b","overall_preference":-2})", "q[a] q[b]"},
+      {R"({"context":[@q],"response_1":"a","response_2":"b","preference_strength":1})",
+       "q[b] q[a]"},
       {R"({"prompt":[@p,#x,@q],"chosen":"a","rejected":"b"})", "pxq[a] pxq[b]"},
       {R"({"prompt":[@q],"chosen":[#x,@r,#a],"rejected":[#x,@r,#b]})", "q[x]r[a] q[x]r[b]"},
       {R"({"chosen":[@p,#x,@q,#a],"rejected":[@p,#x,@q,#b]})", "pxq[a] pxq[b]"},
