@@ -10,8 +10,7 @@ from hypothesis import given, seed, strategies
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import parse
-from yeto.rl.trainers import choose_backend
-from yeto.rl.trainers.miles import FRAMEWORK
+from yeto.rl.trainers import choose_backend, miles
 
 CONFIG = dict(
     model_type="llama", vocab_size=320, hidden_size=32, intermediate_size=48, num_hidden_layers=2,
@@ -23,7 +22,7 @@ FIXED = "--model=m --data=d --out-dir=o --training-mode=rl --device=cuda --rl-ba
 def command_line(flags="", extras=None, code=False, **changes):
     options = replace(parse(f"{FIXED} {flags}".split()), rl_backend_arg=extras)
     base = BaseFolder(Path("/models/m"), "local", "m", None, CONFIG | changes, (), {}, code)
-    return FRAMEWORK.command_line(options, base, choose_backend(options).island_backend)
+    return miles.command_line(options, base, choose_backend(options).island_backend)
 
 
 @pytest.mark.parametrize(

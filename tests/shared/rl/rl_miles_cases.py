@@ -14,7 +14,7 @@ from shared.rl.rl_trainer_fixtures import rl_options
 from yeto.errors import YetoError
 from yeto.learner.base import open_model
 from yeto.rl.trainers import choose_backend
-from yeto.rl.trainers.miles import FRAMEWORK, trainer
+from yeto.rl.trainers.miles import command_line, trainer
 from yeto.rl.trainers.miles.actors import Actors, start_actors
 from yeto.rl.trainers.miles.job import Rank, parse
 from yeto.rl.trainers.miles.versions import miles_module
@@ -27,7 +27,7 @@ def import_miles():
     os.environ["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = "0"  # Ray reads it when it is imported.
     os.environ["CUDA_DEVICE_MAX_CONNECTIONS"] = "1"
     miles_module("utils.arguments")
-    for backend in FRAMEWORK.limits:
+    for backend in ("fsdp", "megatron"):
         import_module(f"yeto.rl.trainers.miles.{backend}")
     trainer.start_actors = lambda o: _Forks(count=o.ranks) if o.ranks > 1 else start_actors(o)
 
@@ -95,7 +95,7 @@ def miles_releases_without_float32(flags, base, folder):
 def _command_line(flags, base):
     options = rl_options(base, *flags)
     kind = choose_backend(options).island_backend
-    return options, FRAMEWORK.command_line(options, open_model(options, fetch_weights=True), kind)
+    return options, command_line(options, open_model(options, fetch_weights=True), kind)
 
 
 def miles_parses(flags, base):

@@ -5,37 +5,19 @@ on a machine that has none."""
 import os
 import re
 import shlex
-from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from importlib import import_module
-from typing import Any
 
 from yeto.backends.megatron import layout
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder, open_model
-from yeto.learner.checks.capabilities import facts_of, limits_of, trainer_of
+from yeto.learner.checks.capabilities import facts_of, trainer_of
 from yeto.learner.model.stop_rows import inherited_rows
 from yeto.learner.options import Options
 from yeto.rl.algorithms import load_spec
 from yeto.rl.engines.settings import device_of
 from yeto.rl.environments import Environment
 from yeto.text.tokenizer import optional_json
-
-# Options that a backend limits, with the values that it supports.
-Limits = Mapping[str, Sequence[Any]]
-
-DATA_PARALLEL_ONLY: Limits = limits_of("unsplit")
-
-
-@dataclass(frozen=True)
-class Framework:
-    """The `FRAMEWORK` of a package beside this file, whose trainer.py has the `TRAINER`."""
-
-    # By --island-backend, for information: the table of capabilities decides.
-    limits: Mapping[str, Limits]
-    # The framework's own options for a run with this --island-backend, with those of
-    # --rl-backend-arg. Raises YetoError if these contradict Yeto's, or the model cannot be trained.
-    command_line: Callable[[Options, BaseFolder, str], list[str]]
 
 
 @dataclass(frozen=True)
@@ -55,7 +37,10 @@ class Backend:
                 layout.check_model(options, base)
                 line += " with megatron"
             return [line + (f", because {self.reason}" if self.reason else "")]
-        words = _framework(self.name).command_line(options, base, self.island_backend)
+        # The framework's own options, with those of --rl-backend-arg. This raises YetoError if they
+        # contradict Yeto's, or the model cannot be trained.
+        framework = import_module(f"yeto.rl.trainers.{self.name}")
+        words = framework.command_line(options, base, self.island_backend)
         return [
             f"trainer: {self.name} with {self.island_backend}",
             f"{self.name} arguments: {shlex.join(words)}",
@@ -98,8 +83,3 @@ def check_images(options: Options, has_images: bool, base: BaseFolder | None = N
         if is_used:
             hint = "images need --rl-backend native, a reward function and responses of one turn"
             raise YetoError("E_CONFLICT", f"{flag} does not take prompts with images", hint=hint)
-
-
-def _framework(name: str) -> Framework:
-    framework: Framework = import_module(f"yeto.rl.trainers.{name}").FRAMEWORK
-    return framework

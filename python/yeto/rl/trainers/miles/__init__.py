@@ -1,15 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""--rl-backend miles: what it can do, and Miles' command line. This imports neither PyTorch nor
-Miles."""
+"""--rl-backend miles: Miles' command line. This imports neither PyTorch nor Miles."""
 
 from dataclasses import replace
 
 from yeto.learner.base import BaseFolder
-from yeto.learner.checks.capabilities import limits_of
 from yeto.learner.options import Options
 from yeto.rl.algorithms import load_spec
 from yeto.rl.engines.settings import device_of
-from yeto.rl.trainers.choice import Framework, choose_backend
+from yeto.rl.trainers.choice import choose_backend
 from yeto.rl.trainers.miles.megatron_options import megatron_options
 from yeto.rl.trainers.miles.passthrough import Values, words_with_extras
 
@@ -17,7 +15,7 @@ _ATTENTION = {"flash-attn-2": "flash_attention_2", "flex": "flex_attention"}
 _PASS_TOKENS_MIN = 2048
 
 
-def _command_line(options: Options, base: BaseFolder, island_backend: str) -> list[str]:
+def command_line(options: Options, base: BaseFolder, island_backend: str) -> list[str]:
     """`options.ranks` counts the trainer's devices on all nodes."""
     trusted = replace(options, trust_remote_code=base.code)
     choose_backend(replace(trusted, rl_backend="miles", island_backend=island_backend), base)
@@ -67,9 +65,3 @@ def _command_line(options: Options, base: BaseFolder, island_backend: str) -> li
         "distributed-timeout-minutes": 1440,  # The ranks wait while the first loads the model.
     }
     return words_with_extras(ours, defaults, options.rl_backend_arg or ())
-
-
-FRAMEWORK = Framework(
-    limits={kind: limits_of(f"miles-{kind}") for kind in ("fsdp", "megatron")},
-    command_line=_command_line,
-)

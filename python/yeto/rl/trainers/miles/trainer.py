@@ -13,7 +13,7 @@ from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import StepResult
 from yeto.rl.algorithms import AlgorithmSpec
 from yeto.rl.trainers.framework import FrameworkTrainer, NamedTensors
-from yeto.rl.trainers.miles import FRAMEWORK
+from yeto.rl.trainers.miles import command_line
 from yeto.rl.trainers.miles.actors import Actors, start_actors
 from yeto.rl.trainers.miles.job import Job, as_tensors, in_chunks
 from yeto.rl.trainers.port import Scores, TrainingSample
@@ -51,7 +51,7 @@ class MilesTrainer(FrameworkTrainer):
 
     def start(self) -> None:
         options, kind = self.options, self.backend.island_backend
-        words = FRAMEWORK.command_line(options, self.start_base, kind)
+        words = command_line(options, self.start_base, kind)
         shapes = {name: tuple(tensor.shape) for name, tensor in self._tensors.items()}
         rounded = frozenset(self._servable.whole.rounded() if self._copies_on_demand else ())
         self._actors.start(

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""--rl-backend verl: its limits, and Yeto's flags as Hydra overrides of verl's configuration. This
-imports neither PyTorch nor verl."""
+"""--rl-backend verl: Yeto's flags as Hydra overrides of verl's configuration. This imports neither
+PyTorch nor verl."""
 
 import re
 from dataclasses import replace
@@ -9,10 +9,9 @@ from typing import Any
 from yeto._model_config import describe
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
-from yeto.learner.checks.capabilities import limits_of
 from yeto.learner.options import Options
 from yeto.rl.engines.settings import device_of
-from yeto.rl.trainers.choice import Framework, choose_backend
+from yeto.rl.trainers.choice import choose_backend
 
 _TOKEN_BUDGET = "data.max_token_len_per_gpu"
 _BRIDGE = "engine.vanilla_mbridge"
@@ -184,9 +183,3 @@ def _check_argument(argument: str, fixed: dict[str, Any]) -> None:
 
 def _same(value: str, ours: str) -> bool:
     return value == ours or (ours in ("true", "false", "null") and value.lower() == ours)
-
-
-FRAMEWORK = Framework(
-    limits={kind: limits_of(f"verl-{kind}") for kind in ("fsdp", "megatron")},
-    command_line=command_line,
-)
