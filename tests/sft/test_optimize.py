@@ -383,11 +383,8 @@ def test_the_micro_batch_is_what_fits_with_the_longest_rows(
         now.update(room=room, light=False)
         assert passes.find_size(optimizer, longest) == size
         assert now["light"] == lightened
-    # M-3: the estimate says where to begin, and whether blocks are computed again.
-    now.update(room=8 * length, light=False)
-    assert passes.find_size(optimizer, longest[:6], lambda rows: rows <= 5) == 3
-    assert not now["light"]
-    assert passes.find_size(optimizer, longest, lambda rows: now["light"] and rows <= 2) == 2
+    now.update(room=5 * length, light=False)
+    assert passes.find_size(optimizer, longest[:6]) == 3 and not now["light"]
     now.update(room=1, light=False)
     with pytest.raises(YetoError, match="out of memory with micro-batch size 1"):
         passes.find_size(optimizer, longest)

@@ -224,8 +224,9 @@ def test_tokens_and_pixels_equal_those_of_the_saved_processor(models, family, tm
                 with pytest.raises(ValueError, match="too narrow"):
                     ours.expansion(size)
                 continue
-            assert ours.expansion_ids(size) == expected["input_ids"][0].tolist(), size
-            assert ours.tokens(size) == ours.expansion_ids(size).count(ours.token_id)
+            ids = theirs.tokenizer.encode(ours.expansion(size), add_special_tokens=False)
+            assert ids == expected["input_ids"][0].tolist(), size
+            assert ours.tokens(size) == ids.count(ours.token_id)
             for name, array in ours.pixels(picture(*size)).items():
                 np.testing.assert_array_equal(array, expected[name].numpy())
         largest = (

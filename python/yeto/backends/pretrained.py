@@ -8,7 +8,7 @@ from typing import Any
 
 from yeto.errors import YetoError, first_line
 from yeto.learner.base import BaseFolder
-from yeto.text.tokenizer import cut_as_in_file, load_error, optional_json
+from yeto.text.tokenizer import cut_as_in_file, load_error
 
 # Transformers has no causal class for these, but their image-text class trains on text alone.
 _IMAGE_TEXT_ONLY = """idefics3 kimi_k25 llava mistral3 qwen2_vl qwen2_5_vl qwen3_vl qwen3_vl_moe
@@ -98,17 +98,6 @@ def auto_class(config: Any, tensor_names: Iterable[str]) -> Any:
         and not type(config).__module__.startswith("transformers_modules")  # custom code
     )
     return transformers.AutoModelForImageTextToText if whole else transformers.AutoModelForCausalLM
-
-
-def stop_ids(base: BaseFolder, tokenizer: Any) -> set[int]:
-    """End tokens named by the generation config, the config and the tokenizer."""
-    found: set[int] = set()
-    for source in (base.config, optional_json(base.path / "generation_config.json")):
-        ids = source.get("eos_token_id")
-        found.update(i for i in (ids if isinstance(ids, list) else [ids]) if isinstance(i, int))
-    if tokenizer.eos_token_id is not None:
-        found.add(tokenizer.eos_token_id)
-    return {token_id for token_id in found if 0 <= token_id < len(tokenizer)}
 
 
 def quiet_libraries() -> None:

@@ -324,10 +324,6 @@ class ImageProcessor:
         layout = self._family.layout(self._processor, self._resize_steps(size)[-1])
         return str(self._processor.replace_image_token(layout, image_idx=0))
 
-    def expansion_ids(self, size: Size) -> list[int]:
-        text = self.expansion(size)
-        return list(self._processor.tokenizer.encode(text, add_special_tokens=False))
-
     def tokens(self, size: Size) -> int:
         """How many tokens of the expansion are `token_id`. The others are delimiters."""
         return self.expansion(size).count(self._token)

@@ -152,27 +152,19 @@ class MicroBatches:
             except torch.OutOfMemoryError as error:
                 self.handle_out_of_memory(error)
 
-    def find_size(
-        self,
-        optimizer: Optimizer,
-        fullest: Sequence[Any],
-        may_fit: Callable[[int], bool] = lambda _: True,
-    ) -> int:
+    def find_size(self, optimizer: Optimizer, fullest: Sequence[Any]) -> int:
         """The size that gives a step of the `fullest` rows, longest first, the fewest passes that
-        fit into memory; only those that `may_fit` are tried. Parameters, gradients and random
-        numbers are afterwards as before, and the device's peak is that of the size."""
+        fit into memory. Parameters, gradients and random numbers are afterwards as before, and the
+        device's peak is that of the size."""
         if optimizer.device.type == "cpu":
             length = fullest[0].tokens
             return _power(max(1, min(len(fullest), _HOST_POSITIONS // length)))
-        if not may_fit(1):
-            self._lighten()
         sizes = {math.ceil(len(fullest) / passes) for passes in range(1, len(fullest) + 1)}
         while True:
             for size in sorted(sizes, reverse=True):
-                if size == 1 or may_fit(size):
-                    problem = self.try_pass(optimizer, fullest[:size])
-                    if problem is None:
-                        return size
+                problem = self.try_pass(optimizer, fullest[:size])
+                if problem is None:
+                    return size
             if not self._lighten():
                 raise _too_small(str(problem))
 

@@ -459,21 +459,14 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
 
 
 def heldout_loss(
-    adapted: TrainableModel,
-    loss: Loss,
-    batches: Iterable[MicroBatch],
-    between: Callable[[], None] = lambda: None,
+    adapted: TrainableModel, loss: Loss, batches: Iterable[MicroBatch]
 ) -> tuple[float, int]:
-    """(mean loss by weight, targets) over `batches`, without dropout.
-
-    `between` is called before each batch and may raise to end the evaluation.
-    """
+    """(mean loss by weight, targets) over `batches`, without dropout."""
     adapted.model.eval()
     total, weight, targets = 0.0, 0.0, 0
     try:
         with torch.no_grad():
             for batch in batches:
-                between()
                 total += float(loss(batch.to(adapted.device)))
                 weight += batch.weight_sum
                 targets += batch.targets
