@@ -15,9 +15,15 @@ from typing import Any
 from yeto import _core
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
+from yeto.learner.dataset import Dataset
 from yeto.learner.log import log
-from yeto.learner.model.stop_tokens import GENERATION_CONFIG, generation_config, missing_stop_ids
-from yeto.text._call_format import with_call_format
+from yeto.learner.model.stop_tokens import (
+    GENERATION_CONFIG,
+    generation_config,
+    missing_stop_ids,
+    trained_stop_ids,
+)
+from yeto.text._call_format import RULE, with_call_format
 from yeto.text._template_flags import Overrides, adds_bos_to_chats, read_overrides, template_arg
 from yeto.text.tokenizer import TextTokenizer, open_tokenizer, optional_json
 
@@ -66,6 +72,14 @@ class ServingFiles:
         object.__setattr__(self, "_overrides", read_overrides(self.base.path, self.recipe))
         check_text_files(self.base)
 
+    @classmethod
+    def trained_on(
+        cls, dataset: Dataset, base: BaseFolder, tokenizer: Any, recipe: Mapping[str, Any]
+    ) -> "ServingFiles":
+        chat, call_format = bool(dataset.meta["chat_rows"]), RULE in dataset.meta.get("rules", {})
+        arguments = recipe.get("template_arg", ())
+        return cls(base, tokenizer, trained_stop_ids(dataset), chat, arguments, recipe, call_format)
+
     def write(self, folder: Path) -> None:
         """Writes the files into a folder, replacing those that it has."""
         for name, content in self._files.items():
@@ -108,9 +122,9 @@ class ServingFiles:
         if "bos_token" in self._overrides.tokens:
             generation["bos_token_id"] = tokenizer.bos_token_id
             generation.pop("_from_model_config", None)
-        _write_json(folder / GENERATION_CONFIG, generation)
+        write_json(folder / GENERATION_CONFIG, generation)
         settings = self._changed_settings(trained)
-        _write_json(folder / _TOKENIZER_CONFIG, settings)
+        write_json(folder / _TOKENIZER_CONFIG, settings)
         return settings
 
     def _changed_settings(self, trained: TextTokenizer) -> dict[str, Any]:
@@ -232,6 +246,6 @@ def _rules(backend: Any) -> Any:
     )
 
 
-def _write_json(path: Path, value: dict[str, Any]) -> None:
+def write_json(path: Path, value: dict[str, Any]) -> None:
     text = json.dumps(value, indent=2, sort_keys=True, ensure_ascii=False)
     path.write_text(text + "\n", encoding="utf-8")

@@ -8,11 +8,10 @@ none. So the layout of the trained template becomes a Go template.
 import json
 from collections.abc import Mapping
 
-from jinja2 import Environment, StrictUndefined
-
 from yeto.gguf.chat import renders_calls
 from yeto.gguf.layout import Layout, Prober
 from yeto.rl.prompts.chat import ChatTokenizer
+from yeto.text._template_jinja import SKELETONS
 
 _DEFAULT_CONTEXT = 4096  # Ollama's, with less than 24 GB of GPU memory.
 
@@ -121,15 +120,7 @@ def _call_tag(layout: Layout) -> str:
 
 
 def _go_template(layout: Layout) -> str:
-    environment = Environment(
-        block_start_string="<%",
-        block_end_string="%>",
-        variable_start_string="«",
-        variable_end_string="»",
-        line_statement_prefix="@",
-        undefined=StrictUndefined,
-    )
-    text = environment.from_string(_SKELETON).render(
+    text = SKELETONS.from_string(_SKELETON).render(
         separators=layout.separators,
         tools=layout.tools,
         tag=layout.tools and _call_tag(layout),

@@ -10,8 +10,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from jinja2 import Environment, StrictUndefined
-
+from yeto.text._template_jinja import SKELETONS
 from yeto.text.conversation import Message
 from yeto.text.dialect import find_dialect
 from yeto.text.render import Renderer
@@ -210,15 +209,7 @@ def _preamble(renderer: Renderer) -> str:
         text = renderer.try_text(list(messages))
         return all(message["content"] in text for message in messages)
 
-    environment = Environment(
-        block_start_string="<%",
-        block_end_string="%>",
-        variable_start_string="«",
-        variable_end_string="»",
-        line_statement_prefix="@",
-        keep_trailing_newline=True,
-        undefined=StrictUndefined,
-    )
+    environment = SKELETONS.overlay(keep_trailing_newline=True)
     second_question = {"role": "user", "content": "Kq81Zx"}
     return environment.from_string(_PREAMBLE).render(
         opening=TOOLS_OPENING,

@@ -14,6 +14,18 @@ from jinja2 import Environment, StrictUndefined
 from yeto.text._template_formats import Format
 from yeto.text.render import to_json
 
+# For templates that write templates, so its delimiters are neither Jinja's usual ones nor Go's.
+SKELETONS = Environment(
+    block_start_string="<%",
+    block_end_string="%>",
+    variable_start_string="«",
+    variable_end_string="»",
+    comment_start_string="<#",
+    comment_end_string="#>",
+    line_statement_prefix="@",
+    undefined=StrictUndefined,
+)
+
 # The instructions that these model families were trained with.
 _TOOL_PROMPTS = {
     "qwen": "# Tools\n\nYou may call one or more functions to assist with the user query.\n\n"
@@ -240,17 +252,7 @@ def write_template(name: str, format: Format, llama_factory: bool, last_only: bo
         terms = [known.get(one, to_json(one)) for one in re.split(r"(\{\w+\})", pattern) if one]
         return " ~ ".join(filter(None, terms)) or '""'
 
-    environment = Environment(
-        block_start_string="<%",
-        block_end_string="%>",
-        variable_start_string="«",
-        variable_end_string="»",
-        comment_start_string="<#",
-        comment_end_string="#>",
-        line_statement_prefix="@",
-        undefined=StrictUndefined,
-    )
-    return environment.from_string(_SKELETON).render(
+    return SKELETONS.from_string(_SKELETON).render(
         name=name,
         format=format,
         llama_factory=llama_factory,

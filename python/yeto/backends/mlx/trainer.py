@@ -33,7 +33,7 @@ from yeto.learner.model.inheritance import Inheritance, TrainedModules, split_pa
 from yeto.learner.model.parent import find_parent
 from yeto.learner.model.start_model import start_model
 from yeto.learner.model.stop_rows import choose_stop_rows
-from yeto.learner.model.stop_tokens import trained_stop_ids, uses_call_format, uses_chat_template
+from yeto.learner.model.stop_tokens import trained_stop_ids
 from yeto.learner.model.targets import follows_tool
 from yeto.learner.options import Options
 from yeto.learner.parameters import Parameters
@@ -128,16 +128,7 @@ class MlxTrainer(Trainer):
         rows = choose_stop_rows(options, base, tokenizer, stops)
         for note in stop_token_notes(base, tokenizer, stops) + rows.notes:
             log.info(note)
-        arguments = options.recipe.get("template_arg", ())
-        self._serving = ServingFiles(
-            base,
-            tokenizer,
-            stops,
-            uses_chat_template(dataset),
-            arguments,
-            options.recipe,
-            uses_call_format(dataset),
-        )
+        self._serving = ServingFiles.trained_on(dataset, base, tokenizer, options.recipe)
         inherited = _inherit(options, base, config)
         start = start_model(options, base, inherited, choose_device(options)[1] == mx.float32)
         self.engine = Engine(options, start, read_config(options, start))

@@ -7,21 +7,10 @@ from typing import Any
 from yeto._model_config import text_part
 from yeto.learner.base import BaseFolder
 from yeto.learner.dataset import Dataset
-from yeto.text import _call_format
 from yeto.text.tokenizer import optional_json
 
 GENERATION_CONFIG = "generation_config.json"
 _STOPS = "eos_token_id"
-
-
-def uses_chat_template(dataset: Dataset) -> bool:
-    """Whether some rows are conversations."""
-    return bool(dataset.meta["chat_rows"])
-
-
-def uses_call_format(dataset: Dataset) -> bool:
-    """Whether some rows were rendered with the standard format for tool calls."""
-    return _call_format.RULE in dataset.meta.get("rules", {})
 
 
 def trained_stop_ids(dataset: Dataset) -> list[int]:

@@ -23,7 +23,7 @@ from yeto.learner.fast_paths import FastPath, is_on
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
 from yeto.learner.model.stop_rows import choose_stop_rows
-from yeto.learner.model.stop_tokens import trained_stop_ids, uses_call_format, uses_chat_template
+from yeto.learner.model.stop_tokens import trained_stop_ids
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.learner.token_data import TokenData
@@ -178,16 +178,7 @@ class CausalLM(CausalModel, Task):
         model = self.model
         for note in stop_token_notes(base, tokenizer, stops) + rows.notes:
             log.info(note)
-        arguments = options.recipe.get("template_arg", ())
-        serving = ServingFiles(
-            base,
-            tokenizer,
-            stops,
-            uses_chat_template(dataset),
-            arguments,
-            options.recipe,
-            uses_call_format(dataset),
-        )
+        serving = ServingFiles.trained_on(dataset, base, tokenizer, options.recipe)
         self._saver = artifact.Saver(model, options, base, serving)
         data = TokenData(options, dataset, self.packing)
         self.data, self.longest = data, data.longest

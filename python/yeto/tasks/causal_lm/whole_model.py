@@ -22,6 +22,7 @@ import torch
 from yeto import _core
 from yeto._model_config import text_part
 from yeto.backends.pretrained import load_config
+from yeto.backends.serving import write_json
 from yeto.backends.torch._quantized_checkpoint import dequantize, dtype_of, quantized_weights
 from yeto.backends.torch._rounding import ResultRounding
 from yeto.backends.torch.model import TrainableModel
@@ -337,7 +338,7 @@ class _WeightFiles:
             places.update(dict.fromkeys(names, f"{stem}.safetensors"))
         if count > 1:
             index_file = {"metadata": {"total_size": self._total_bytes}, "weight_map": places}
-            _write_json(self._folder / "model.safetensors.index.json", index_file)
+            write_json(self._folder / "model.safetensors.index.json", index_file)
 
     def _flush(self) -> None:
         from safetensors import safe_open
@@ -354,11 +355,6 @@ class _WeightFiles:
                     raise YetoError("E_DAMAGED", what, str(path))
         self._written.append(list(self._waiting))
         self._waiting, self._waiting_bytes = {}, 0
-
-
-def _write_json(path: Path, value: dict[str, Any]) -> None:
-    text = json.dumps(value, indent=2, sort_keys=True, ensure_ascii=False) + "\n"
-    path.write_text(text, encoding="utf-8")
 
 
 def check_tensor(path: Path, name: str, saved: torch.Tensor, trained: torch.Tensor | None) -> None:
