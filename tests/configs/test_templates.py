@@ -133,7 +133,12 @@ def test_another_eos_token_gets_another_cache(data):
 )
 def test_both_sides_of_a_long_pair_keep_one_prompt(data, overlong, sides):
     pair = {"prompt": "01234567", "chosen": "ABCDEFGHIJKLMNOPQRST", "rejected": "XY"}
-    flags = ["--training-mode=dpo", "--seq-len=10", f"--overlong={overlong}"]
+    flags = [
+        "--training-mode=dpo",
+        "--prompt-format=text",
+        "--seq-len=10",
+        f"--overlong={overlong}",
+    ]
     assert planned(data, data.model("qwen"), pair, *flags) == sides
 
 
