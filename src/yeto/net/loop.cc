@@ -9,35 +9,16 @@
 #include "yeto/net/loop_impl.h"
 
 namespace yeto::net {
-namespace {
-
-// Names the running thread for the time of a run().
-class Running {
- public:
-  explicit Running(std::atomic<std::thread::id>& runner) : runner_(runner) {
-    runner_ = std::this_thread::get_id();
-  }
-  ~Running() { runner_ = std::thread::id(); }
-  Running(const Running&) = delete;
-  Running& operator=(const Running&) = delete;
-
- private:
-  std::atomic<std::thread::id>& runner_;
-};
-
-}  // namespace
 
 Loop::Loop() : impl_(std::make_unique<Impl>()) {}
 Loop::~Loop() = default;
 
 void Loop::run() {
-  const Running running(impl_->runner);
   impl_->io.run();
   impl_->io.restart();
 }
 
 bool Loop::run_until(const std::function<bool()>& done, Nanos limit) {
-  const Running running(impl_->runner);
   const auto end = std::chrono::steady_clock::now() + std::chrono::nanoseconds(limit);
   while (!done()) {
     if (impl_->io.run_one_until(end) == 0) {
@@ -53,8 +34,6 @@ bool Loop::run_until(const std::function<bool()>& done, Nanos limit) {
 void Loop::stop() { impl_->io.stop(); }
 
 void Loop::post(std::function<void()> task) { asio::post(impl_->io, std::move(task)); }
-
-bool Loop::in_loop_thread() const { return impl_->runner == std::this_thread::get_id(); }
 
 void Loop::share_tls_work(int threads) {
   YETO_CHECK(impl_->shared_work == nullptr, "share_tls_work() twice");

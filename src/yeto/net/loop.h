@@ -2,9 +2,9 @@
 // Loop: one event loop, run by the thread that calls run() or run_until(). All callbacks of timers,
 // listeners and connections of this loop run on that thread, one after the other.
 //
-// Threads: post(), stop() and in_loop_thread() may be called from any thread; everything else from
-// the loop thread, or from any one thread while nobody runs the loop. Listeners, connections and
-// timers must be destroyed on that thread too, and before the loop. A callback must not throw.
+// Threads: post() and stop() may be called from any thread; everything else from the loop thread,
+// or from any one thread while nobody runs the loop. Listeners, connections and timers must be
+// destroyed on that thread too, and before the loop. A callback must not throw.
 #pragma once
 
 #include <cstdint>
@@ -34,7 +34,6 @@ class Loop {
   void stop();
   // Calls `task` on the loop thread, never inside this call. Tasks of one thread keep their order.
   void post(std::function<void()> task);
-  bool in_loop_thread() const;
   // Large reads and writes of different TLS connections then run on so many threads, the loop's
   // among them. Callbacks stay on the loop thread. Call it at most once.
   void share_tls_work(int threads);

@@ -5,9 +5,7 @@
 #include <asio/executor_work_guard.hpp>
 #include <asio/io_context.hpp>
 #include <asio/steady_timer.hpp>
-#include <atomic>
 #include <memory>
-#include <thread>
 #include <unordered_map>
 
 #include "yeto/net/loop.h"
@@ -22,7 +20,6 @@ struct Loop::Impl {
   TimerId last_timer = 0;
   asio::io_context io{1};
   asio::executor_work_guard<asio::io_context::executor_type> work{io.get_executor()};
-  std::atomic<std::thread::id> runner;
   std::unique_ptr<SharedWork> shared_work;  // Null with one thread. Its tasks own sockets of `io`.
 };
 
