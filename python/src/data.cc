@@ -191,15 +191,6 @@ class PyBin {
     return out;
   }
   const std::shared_ptr<const Samples>& shared_samples() const { return samples_; }
-  std::uint32_t longest() const {
-    std::uint32_t out = 0;
-    for (const data::Piece& piece : bin_.pieces) {
-      for (const data::Sample& sample : samples_->sequences(piece.sample)) {
-        out = std::max(out, sample.tokens);
-      }
-    }
-    return out;
-  }
 
   std::vector<std::int32_t> ids_;
   std::vector<float> weights_;
@@ -261,7 +252,6 @@ void bind_bin(nb::module_& module) {
       .def_prop_ro("tokens", [](const PyBin& self) { return self.bin().tokens; })
       .def_prop_ro("targets", [](const PyBin& self) { return self.bin().targets; })
       .def_prop_ro("weight_sum", [](const PyBin& self) { return self.bin().weight_sum; })
-      .def_prop_ro("max_seqlen", &PyBin::longest)
       .def_prop_ro("ids", bin_array(&PyBin::ids_))
       .def_prop_ro("weights", bin_array(&PyBin::weights_))
       .def_prop_ro("position_ids", bin_array(&PyBin::positions_))

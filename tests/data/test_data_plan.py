@@ -54,7 +54,8 @@ def test_bins_hold_whole_rows_that_can_be_told_apart(tmp_path: Path) -> None:
     cache = write(tmp_path / "a.ytc", [5, 4, 7])
     plan = data.Plan(cache, seed=1, seq_len=16)
     (packed,) = plan.packed()
-    assert (packed.tokens, packed.targets, packed.weight_sum, packed.max_seqlen) == (16, 9, 9.0, 7)
+    assert (packed.tokens, packed.targets, packed.weight_sum) == (16, 9, 9.0)
+    assert np.diff(packed.cu_seqlens).max() == 7
     ends = packed.cu_seqlens.tolist()
     for row, begin, end in zip(packed.rows, ends, ends[1:], strict=False):
         length = end - begin

@@ -411,7 +411,7 @@ def test_a_pair_is_one_sample_whatever_is_cut(line):
         for one in planned.packed():
             chosen, rejected = np.split(one.ids, one.cu_seqlens[1:-1])
             prompt = slice(one.weights.argmax())
-            assert one.weight_sum == len(one.positions) == 1 and one.max_seqlen <= 48
+            assert one.weight_sum == len(one.positions) == 1 and np.diff(one.cu_seqlens).max() <= 48
             assert list(chosen[prompt]) == list(rejected[prompt])
     with pytest.raises(DataError, match="cannot be split"):
         plan(replace(options, overlong="split"), dataset)
