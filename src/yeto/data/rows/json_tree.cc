@@ -3,8 +3,8 @@
 
 #include <algorithm>
 #include <bit>
+#include <charconv>
 #include <cstring>
-#include <utility>
 
 #include "yeto/base/utf8.h"
 
@@ -27,28 +27,14 @@ std::uint64_t special_bytes(const char* at) {
   return (equal('"') | equal('\\') | ((word - repeat(0x20)) & ~word) | word) & repeat(0x80);
 }
 
-int hex_digit(char c) {
-  if (c >= '0' && c <= '9') {
-    return c - '0';
-  }
-  const char lower = static_cast<char>(c | 0x20);
-  return lower >= 'a' && lower <= 'f' ? lower - 'a' + 10 : -1;
-}
-
 // The four digits after \u at `at`, or nothing.
 std::optional<std::uint32_t> hex4(std::string_view text, std::size_t at) {
   if (text.size() < at + 4) {
     return std::nullopt;
   }
   std::uint32_t value = 0;
-  for (std::size_t i = at; i < at + 4; ++i) {
-    const int digit = hex_digit(text[i]);
-    if (digit < 0) {
-      return std::nullopt;
-    }
-    value = value << 4 | static_cast<std::uint32_t>(digit);
-  }
-  return value;
+  const char* const end = text.data() + at + 4;
+  return std::from_chars(end - 4, end, value, 16).ptr == end ? std::optional(value) : std::nullopt;
 }
 
 bool is_high(std::uint32_t unit) { return unit >= 0xD800 && unit < 0xDC00; }
