@@ -109,9 +109,6 @@ std::string read_chat_template(const std::filesystem::path& folder) {
   }
   const Json config = try_parse_json(
       quote_non_finite(read_text_file(folder / "tokenizer_config.json").value_or("")));
-  const auto member = [](const Json& object, const char* key) {
-    return object.is_object() ? object.value(key, Json()) : Json();
-  };
   const Json all = member(config, "chat_template");
   Json one = all;
   for (const Json& entry : all) {

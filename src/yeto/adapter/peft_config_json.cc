@@ -179,9 +179,7 @@ class ModuleFilter {
 
 PeftConfig config_of(const Json& json) {
   const auto field = [&](const char* name) { return json.value(name, Json()); };
-  const auto text = [&](const char* name) {
-    return field(name).is_string() ? field(name).get<std::string>() : "";
-  };
+  const auto text = [&](const char* name) { return text_in(json, name); };
   PeftConfig out;
   out.base = text("base_model_name_or_path");
   out.revision = text("revision");

@@ -35,28 +35,24 @@ Result<Json> read_settings(const fs::path& path) {
   return json;
 }
 
-Json member_of(const Json& object, const char* key) {
-  return object.is_object() ? object.value(key, Json()) : Json();
-}
-
 // Empty if the folder names none.
 std::string end_token_of(const fs::path& folder) {
   const Json token =
-      member_of(read_settings(folder / "tokenizer_config.json").value_or(Json()), "eos_token");
-  const Json text = token.is_object() ? member_of(token, "content") : token;
+      member(read_settings(folder / "tokenizer_config.json").value_or(Json()), "eos_token");
+  const Json text = token.is_object() ? member(token, "content") : token;
   return text.is_string() ? text.get<std::string>() : "";
 }
 
 // Null if the token is not among the added ones.
 Result<Json> id_of_token(const fs::path& folder, const std::string& token) {
   YETO_ASSIGN(const Json tokenizer, read_settings(folder / "tokenizer.json"));
-  for (const Json& added : member_of(tokenizer, "added_tokens")) {
-    if (member_of(added, "content") == Json(token)) {
-      return member_of(added, "id");
+  for (const Json& added : member(tokenizer, "added_tokens")) {
+    if (member(added, "content") == Json(token)) {
+      return member(added, "id");
     }
   }
   YETO_ASSIGN(const Json added, read_settings(folder / "added_tokens.json"));
-  return member_of(added, token.c_str());
+  return member(added, token.c_str());
 }
 
 // Without the file, Transformers takes the token ids from config.json.
@@ -65,9 +61,9 @@ Result<Json> base_generation(const fs::path& base) {
   if (generation.is_null()) {
     YETO_ASSIGN(const Json model, read_settings(base / "config.json"));
     generation = Json::object();
-    for (const Json& part : {member_of(model, "text_config"), model}) {
+    for (const Json& part : {member(model, "text_config"), model}) {
       for (const char* key : {"bos_token_id", kStopIds, "pad_token_id"}) {
-        if (!member_of(part, key).is_null()) {
+        if (!member(part, key).is_null()) {
           generation[key] = part[key];
         }
       }
@@ -86,7 +82,7 @@ Result<Generation> add_stop_token(const fs::path& adapter, const fs::path& base,
   }
   YETO_ASSIGN(Json generation, base_generation(base));
   Json ids = Json::array({id});
-  for (const Json& other : member_of(generation, kStopIds)) {  // A number, or a list of them.
+  for (const Json& other : member(generation, kStopIds)) {  // A number, or a list of them.
     if (other == id) {
       return Generation{};
     }

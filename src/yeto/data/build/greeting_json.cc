@@ -15,12 +15,6 @@ ErrorCode worker_error_code(std::string_view name) {
   return ErrorCode::kInternal;
 }
 
-// Empty for anything but a string in an object.
-std::string text_or_empty(const Json& object, const char* key) {
-  const Json value = object.is_object() ? object.value(key, Json()) : Json();
-  return value.is_string() ? value.get<std::string>() : std::string();
-}
-
 // Throws Json::exception for a field that is missing or has the wrong type.
 Greeting read_greeting(const Json& json) {
   const auto text = [&](const char* key) {
@@ -49,7 +43,7 @@ Greeting read_greeting(const Json& json) {
   out.end_ids = json.value("end_ids", out.stop_ids);
   for (const Json& test : json.at("self_test").get_ref<const Json::array_t&>()) {
     const bool ok = test.is_object() && test.value("ok", Json()) == true;
-    out.self_test.push_back({text_or_empty(test, "name"), ok, text_or_empty(test, "text")});
+    out.self_test.push_back({text_in(test, "name"), ok, text_in(test, "text")});
   }
   out.versions = canonical_json(json.at("versions"));
   return out;
@@ -61,8 +55,8 @@ Result<Greeting> parse_greeting(std::string_view text) {
   const Json json = try_parse_json(text);
   if (json.contains("error")) {
     const Json& error = json["error"];
-    return fail(worker_error_code(text_or_empty(error, "code")), text_or_empty(error, "what"),
-                text_or_empty(error, "where"), text_or_empty(error, "hint"));
+    return fail(worker_error_code(text_in(error, "code")), text_in(error, "what"),
+                text_in(error, "where"), text_in(error, "hint"));
   }
   const auto invalid =
       fail(ErrorCode::kProtocol, "a tokenizer worker sent an invalid startup message",

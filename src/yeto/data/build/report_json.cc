@@ -151,10 +151,7 @@ std::optional<BuildProgress> parse_progress(std::string_view line) {
   if (!json.is_object() || json.value("event", Json()) != "data") {
     return std::nullopt;
   }
-  const auto number = [&](const char* key) {
-    const Json value = json.value(key, Json());
-    return value.is_number() ? value.get<double>() : 0.0;
-  };
+  const auto number = [&](const char* key) { return number_in(json, key).value_or(0); };
   const auto count = [&](const char* key) {
     return whole_number<std::uint64_t>(json.value(key, Json())).value_or(0);
   };
@@ -188,10 +185,8 @@ std::string source_names(const std::filesystem::path& cache) {
   }
   const Json json = try_parse_json(read_text_file(names_file(cache)).value_or(""));
   std::vector<std::string> names;
-  for (const Json& source :
-       json.is_object() ? json.value("sources", Json::array()) : Json::array()) {
-    for (const Json& name :
-         source.is_object() ? source.value("files", Json::array()) : Json::array()) {
+  for (const Json& source : member(json, "sources")) {
+    for (const Json& name : member(source, "files")) {
       names.push_back(name.is_string() ? name.get<std::string>() : "?");
     }
   }

@@ -72,12 +72,8 @@ ErrorCode code_of(std::string_view name) {
 
 tl::unexpected<Error> told_error(std::string_view text) {
   const Json told = try_parse_json(text);
-  const auto part = [&](const char* name) {
-    return told.is_object() && told.contains(name) && told[name].is_string()
-               ? told[name].get<std::string>()
-               : std::string();
-  };
-  return fail(code_of(part("code")), part("what"), part("where"), part("hint"));
+  return fail(code_of(text_in(told, "code")), text_in(told, "what"), text_in(told, "where"),
+              text_in(told, "hint"));
 }
 
 }  // namespace

@@ -32,22 +32,12 @@ constexpr int kChangesMax = 3;
 
 std::string name_of(std::string_view text) { return hex(sha256(as_bytes_view(text))); }
 
-std::string text_at(const Json& object, const char* name) {
-  const auto found = object.is_object() ? object.find(name) : object.end();
-  return object.is_object() && found != object.end() && found->is_string()
-             ? found->get<std::string>()
-             : std::string();
-}
-
 std::uint64_t number_at(const Json& object, const char* name) {
-  const auto found = object.is_object() ? object.find(name) : object.end();
-  return object.is_object() && found != object.end() && found->is_number_unsigned()
-             ? found->get<std::uint64_t>()
-             : 0;
+  return whole_number<std::uint64_t>(member(object, name)).value_or(0);
 }
 
 Json list_at(const Json& object, const char* name) {
-  const Json list = object.is_object() ? object.value(name, Json()) : Json();
+  const Json& list = member(object, name);
   return list.is_array() ? list : Json::array();
 }
 
@@ -69,19 +59,19 @@ bool has_size(const fs::path& path, std::uint64_t bytes) {
 bool take_hub_files(const Json& listing, Source& source) {
   source.files.clear();
   for (const Json& entry : list_at(listing, "files")) {
-    const fs::path path = text_at(entry, "path");
-    Result<SourceFile> file = file_named(path, text_at(entry, "name"));
+    const fs::path path = text_in(entry, "path");
+    Result<SourceFile> file = file_named(path, text_in(entry, "name"));
     if (!file || !has_size(path, number_at(entry, "bytes"))) {
       return false;
     }
     source.files.push_back(std::move(*file));
   }
-  source.revision = text_at(listing, "commit");
-  source.split = text_at(listing, "split");
+  source.revision = text_in(listing, "commit");
+  source.split = text_in(listing, "split");
   Split split{source.split, {}, {}, {}};
   for (const Json& entry : list_at(listing, "left_out")) {
-    (text_at(entry, "split").empty() ? split.unassigned : split.other_splits)
-        .push_back(text_at(entry, "name"));
+    (text_in(entry, "split").empty() ? split.unassigned : split.other_splits)
+        .push_back(text_in(entry, "name"));
   }
   note_split(split, source);
   for (const Json& name : list_at(listing, "guessed")) {
@@ -165,14 +155,14 @@ Status Remote::find_hub(Source& source, const std::string& revision) {
   }
   YETO_ASSIGN(const std::string text, call(hub_, "resolve", request.dump()));
   Json listing = try_parse_json(text);
-  const std::string commit = text_at(listing, "commit");
+  const std::string commit = text_in(listing, "commit");
   std::vector<std::string> names;
   for (const Json& entry : list_at(listing, "files")) {
-    names.push_back(text_at(entry, "name"));
+    names.push_back(text_in(entry, "name"));
   }
   YETO_TRY(data_files_of(names, source.word.text));
   for (Json& entry : listing["files"]) {
-    const std::string name = text_at(entry, "name");
+    const std::string name = text_in(entry, "name");
     const Json params{{"id", id}, {"commit", commit}, {"name", name}};
     YETO_ASSIGN(const std::string fetched, call(hub_, "fetch", params.dump()));
     entry = try_parse_json(fetched);
@@ -248,7 +238,7 @@ Result<Remote::Object> Remote::look_at(const std::string& url) {
       call(store_, "head", Json{{"url", object.store}, {"key", object.key}}.dump(), look_timeout_));
   const Json found = try_parse_json(text);
   object.bytes = number_at(found, "bytes");
-  object.tag = text_at(found, "tag");
+  object.tag = text_in(found, "tag");
   return object;
 }
 
@@ -266,11 +256,11 @@ Result<std::vector<Remote::Object>> Remote::list_objects(Source& source) {
   std::vector<Object> found;
   FolderListing listing;
   for (const Json& entry : list_at(try_parse_json(text), "objects")) {
-    const std::string name = text_at(entry, "name");
+    const std::string name = text_in(entry, "name");
     if (matches_glob(pattern, name)) {
       listing.names.push_back(name);
       listing.bytes[name] = number_at(entry, "bytes");
-      found.push_back({folder, name, number_at(entry, "bytes"), text_at(entry, "tag")});
+      found.push_back({folder, name, number_at(entry, "bytes"), text_in(entry, "tag")});
     }
   }
   YETO_ASSIGN(const std::vector<std::string> names, has_glob(url)

@@ -7,14 +7,11 @@ namespace yeto::data {
 std::optional<std::string> file_name(std::string_view names, std::uint32_t source,
                                      std::uint32_t file) {
   const auto json = try_parse_json(names);
-  const auto at = [](const Json* list, std::uint32_t index) -> const Json* {
-    return list != nullptr && list->is_array() && index < list->size() ? &(*list)[index] : nullptr;
+  const auto at = [](const Json& list, std::uint32_t index) -> const Json* {
+    return list.is_array() && index < list.size() ? &list[index] : nullptr;
   };
-  const auto member = [](const Json* object, const char* key) -> const Json* {
-    return object != nullptr && object->is_object() && object->contains(key) ? &(*object)[key]
-                                                                             : nullptr;
-  };
-  const Json* name = at(member(at(member(&json, "sources"), source), "files"), file);
+  const Json* entry = at(member(json, "sources"), source);
+  const Json* name = entry != nullptr ? at(member(*entry, "files"), file) : nullptr;
   return name != nullptr && name->is_string() ? std::optional(name->get<std::string>())
                                               : std::nullopt;
 }
