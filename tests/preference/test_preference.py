@@ -398,7 +398,7 @@ def test_a_pair_is_one_sample_whatever_is_cut(line):
     long = "na " * 100
     texts = [("q", "a", "b"), (long, "a", "b c"), ("q", long + "a", long + "b"), ("q", "a", long)]
     rows = [dict(zip(("instruction", "chosen", "rejected"), one, strict=True)) for one in texts]
-    options = parse(line(rows, "--seq-len 48 --epochs 1"))
+    options = parse(line(rows, "--seq-len 48 --epochs 1 --overlong drop"))
     dataset = open_dataset(options)
     for overlong, expected in {
         "drop": {"too-long": "234"},
