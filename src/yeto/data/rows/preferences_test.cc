@@ -95,6 +95,7 @@ TEST(PreferenceRows, BrokenPairsAreReportedWithTheirPlace) {
       {R"({"prompt":"q","chosen":"a","rejected":{"x":1}})", "`rejected` must be"},
       {R"({"prompt":"q","chosen":"a","rejected":"a"})", "the chosen and the rejected"},
       {R"({"chosen":[@q,#a],"rejected":[@q,#a]})", "the chosen and the rejected"},
+      {R"({"prompt":"q","response1":"a","response2":"b","overall_preference":0})", "the chosen"},
       {R"({"prompt":"q","chosen":"{'role': 'assistant', 'content': 'a'}","rejected":"b"})",
        "`chosen` must be a list of messages, it is a Python literal"},
       {R"({"conversations":"[{'from': 'human', 'value': 'q'}]","chosen":"a","rejected":"b"})",
