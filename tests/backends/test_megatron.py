@@ -356,7 +356,7 @@ EXPERT = "model.layers.1.mlp.experts.9.up_proj.weight"
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        (lambda found: {k: v for k, v in found.items() if k != EXPERT}, "is missing"),
+        (lambda found: {k: v for k, v in found.items() if k != EXPERT}, "are missing"),
         (lambda found: found | {EXPERT: found[EXPERT].to(torch.float8_e4m3fn)}, "is F8_E4M3"),
         (lambda found: found | {EXPERT: found[EXPERT].repeat(2, 1)}, "has the shape"),
     ],

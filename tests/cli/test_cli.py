@@ -380,7 +380,7 @@ def test_every_flag_of_the_learner_stands_on_launch(yeto: Yeto) -> None:
         "--threads", "--resume-from", "--allow-weights-only", "--rl-rounds", "--rollout-device",
         "--rollout-remote", "--trainer-remote", "--rl-trainer-seat", "--trainer-shape",
         "--teacher-shape",
-        "--code-host",
+        "--code-host", "--accept-inputs", "--sample-rows", "--only-data",
     }  # fmt: skip
     on_launch = set(
         re.findall(r"^  (?:-\w, )?(--[\w-]+)", yeto("launch", "--help", "all").stdout, re.M)

@@ -118,11 +118,11 @@ def test_stats_prints_lengths_and_a_remedy_if_nothing_is_left(data):
 
 
 @pytest.mark.parametrize("overlong", ["right", "turns"])
-def test_strict_refuses_truncation_that_loses_many_targets(data, overlong):
+def test_truncation_that_was_asked_for_reports_its_lost_targets(data, overlong):
     flags = ["--model", data.model("qwen"), "--data", data.rows(session(0, calls=30)), "--strict"]
     flags += ["--seq-len=2048", f"--overlong={overlong}"]
     done = data("stats", *flags)
-    assert done.returncode != 0 and "--strict: only " in done.stderr and "median" in done.stdout
+    assert done.returncode == 0 and "problem: only " in done.stdout
 
 
 def test_targets_of_a_row_that_the_template_refuses_count_as_lost(data):

@@ -33,7 +33,11 @@ def chats(count, word="q"):
     ("mode", "row", "task"),
     [
         ("sft", {"passage": PASSAGE, "question": "Where?", "answer": "nine"}, PASSAGE),
-        ("sft", {"question": "Where?", "choices": ["one", "nine"], "answer": "9"}, "one\nnine"),
+        (
+            "sft",
+            {"question": "Where?", "choices": ["one", "nine"], "answer": "9"},
+            "?\n\none\nnine",
+        ),
         ("sft", {"Prompt": "Where?", "A": "one", "B": "two", "Completion": "B"}, "one\n\ntwo"),
         ("sft", {"text": "Where?", "summary": PASSAGE}, PASSAGE),
         ("dpo", {"a, b": PASSAGE, "prompt": "Where?", "chosen": "9", "rejected": "1"}, PASSAGE),
@@ -60,6 +64,16 @@ def test_a_few_misspelled_switches_are_skipped_and_more_are_refused(data):
     sources = "--data", data.rows(*chats(100)), "--data", data.rows(bad, bad, name="bad.jsonl")
     use, _ = offered_flags(data, *model, *sources)
     assert use == ["--data-columns", "train=wieght"]
+    refused = data("check", *model, "--data", data.rows(*chats(6), bad, bad), *use)
+    assert "raise --max-dropped to 25 " in refused.stderr
+
+
+@pytest.mark.parametrize("lost", [{}, {"prompt": None}])
+def test_a_pair_that_has_lost_its_prompt_is_skipped(data, lost):
+    pair = {"chosen": "It is Paris.", "rejected": "It is Rome."}
+    rows = data.rows(pair | {"prompt": "Where?"}, pair | {"prompt": "Which?"}, pair | lost)
+    checked = data("check", "--model", data.model("qwen"), "--training-mode=dpo", "--data", rows)
+    assert "the pair has no prompt" in checked.stdout and "2 of 3 rows" in checked.stdout
 
 
 @pytest.mark.parametrize(
@@ -89,6 +103,14 @@ def test_long_rows_are_not_left_out_unless_the_user_says_so(data):
     drop, truncate = offered_flags(data, *common)
     assert data.json("check", *common, *drop)["at_seq_len"]["samples"] == 2
     assert data.json("check", *common, *truncate)["at_seq_len"]["samples"] == 8
+
+
+@pytest.mark.parametrize(("others", "code"), [(30, 0), (15, 65)])
+def test_one_long_row_is_skipped_unless_it_has_a_tenth_of_the_targets(data, others, code):
+    model = data.model("qwen")
+    (model / "config.json").write_text(json.dumps({"max_position_embeddings": 2048}))
+    rows = [{"messages": talk("q?", "x" * size)} for size in [2500] + [1000] * others]
+    assert data("check", "--model", model, "--data", data.rows(*rows)).returncode == code
 
 
 def test_reasoning_that_the_template_omits_is_not_lost_unasked(data):

@@ -15,6 +15,7 @@ from shared.releases import stored_files
 from yeto.learner.manifest import Contents, Provenance, seal, trained_by
 from yeto.learner.options import FLAGS, parse
 from yeto.learner.snapshots.recipe import contract, recipe
+from yeto.migrate.kept import kept_options
 
 NEEDED = ["--model=m", "--data=d", "--out-dir=o"]
 FACTS = {"base": "b", "tokenizer": "t", "data": "d", "targets": "q_proj", "mixture": "[]"}
@@ -132,3 +133,8 @@ def test_nothing_that_is_stored_holds_the_path_of_a_secret(tmp_path):
         contract(options, FACTS),
     ):
         assert "private.pem" not in json.dumps(stored)
+
+
+@pytest.mark.parametrize("mode", ["sft", "dpo", "kto", "rl"])
+def test_a_recipe_of_today_keeps_no_earlier_default(mode):
+    assert kept_options(trained_by(parse([*NEEDED, f"--training-mode={mode}"]))) == {}

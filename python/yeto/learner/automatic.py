@@ -90,7 +90,7 @@ def with_saved_values(options: Options, saved: Mapping[str, Any]) -> Options:
         elif not saved.get("batch_examples"):
             names.append("batch_tokens")
     values = {name: saved[name] for name in names if saved.get(name) is not None}
-    if options.recipe.get("prompt_format") == "auto" and "prompt_format" in saved:
+    if options.recipe.get("prompt_format", "auto") == "auto" and "prompt_format" in saved:
         values["recipe"] = options.recipe | {"prompt_format": saved["prompt_format"]}
     return replace(options, **values)
 

@@ -17,7 +17,8 @@ from yeto.text.tokenizer import file_digest, listing_digest
 
 def trained_by(options: Options) -> dict[str, Any]:
     """The flags whose role in the flag table says that they describe what was trained."""
-    values = asdict(options) | options.recipe
+    # A recipe without `prompt_format` would count as one with plain-text prompts.
+    values = asdict(options) | {"prompt_format": "auto"} | options.recipe
     flags = [flag for flag in FLAGS if options.records(flag)]
     names = [flag.name for flag in flags if flag.role in ("recipe", "contract")]
     return {name: values[name] for name in names if name in values} | RECIPE_MARK

@@ -77,8 +77,8 @@ class RowScreen:
         """Lines for the plan. In a check, raises YetoError (E_DATA) if there are too many."""
         lines = [f"{one.where}: {one.what}" for one in skipped[:_LISTED]]
         lines += [f"and {len(skipped) - _LISTED:,} more"] * (len(skipped) > _LISTED)
+        hints = dict.fromkeys(one.hint for one in skipped)
         if self._options.check and are_too_many(self._options, len(skipped), total):
-            hints = dict.fromkeys(one.hint for one in skipped)
             percent = -(-100 * len(skipped) // total)
             raise YetoError(
                 "E_DATA",
@@ -88,7 +88,7 @@ class RowScreen:
                     [*hints, *[f"or skip them with --max-dropped {percent}"] * (percent < 100)]
                 ),
             )
-        return [f"skipped: {line}" for line in lines]
+        return [f"skipped: {line}" for line in lines] + [f"to use them, {hint}" for hint in hints]
 
 
 def are_too_many(options: Options, count: int, total: int) -> bool:

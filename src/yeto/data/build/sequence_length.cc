@@ -17,6 +17,7 @@ constexpr double kShareMin = 0.95;     // Less is a problem.
 constexpr std::uint32_t kSeqLenMax = 1U << 20;
 // Outliers are the longest row, or the longest of each thousand, if all others are less than half
 // as long. In very little data, no length is unusual.
+constexpr double kShareMinWithoutOneRow = 0.9;  // Small data often has one very long row.
 constexpr std::size_t kRowsPerOutlier = 1000;
 constexpr std::size_t kRowsForOutliersMin = 10;
 
@@ -201,7 +202,8 @@ Result<FittedData> build_at_length(const BuildRecipe& recipe, const BuildSetting
     out.problem = "only " + trained_share_text(out);
     out.remedy = remedy_for(out, recipe);
   }
-  const double least = std::min(kShareMin, 1 - settings.tolerance.share);
+  const double least = std::min(out.lengths.above == 1 ? kShareMinWithoutOneRow : kShareMin,
+                                1 - settings.tolerance.share);
   if (recipe.overlong.empty() && recipe.conventions.empty() &&
       static_cast<double>(out.lengths.sample_targets) <
           least * static_cast<double>(out.lengths.targets)) {

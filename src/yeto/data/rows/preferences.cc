@@ -168,7 +168,9 @@ bool Normaliser::text_pair(Fields& row, const PairFields& answers) {
   if (prompt.value.absent() && texts[0] != texts[1]) {
     const std::array whole{plain_text(texts[0]), plain_text(texts[1])};
     const std::size_t size = common_text(whole[0], whole[1]);
-    if (size == 0) {
+    // Among rows with a prompt, this one has lost its own.
+    const bool lacks_prompt = prompt.value || (gets_template() && !recipe_.prompt_format);
+    if (size == 0 || (lacks_prompt && !recipe_.has_settled_fields)) {
       return refuse(Rule::kPreference, std::string(kNoPrompt));
     }
     before.text = keep(canonical_text(whole[0].substr(0, size)));

@@ -160,6 +160,7 @@ Status RuleReport::judge(const Tolerance& tolerance) const {
                   refused.text(), "fix these rows, or remove --strict");
     }
   }
+  const auto percent_of = [&](std::uint64_t rows) { return (100 * rows + read_ - 1) / read_; };
   std::uint64_t broken = 0;
   for (std::size_t i = 0; i < kRules; ++i) {
     broken += kInfo[i].counts ? counts_[i].dropped : 0;
@@ -168,7 +169,9 @@ Status RuleReport::judge(const Tolerance& tolerance) const {
     return fail(ErrorCode::kData,
                 strf("{} of {} rows are invalid, more than --max-dropped {:.4g}% allows", broken,
                      read_, tolerance.share * 100),
-                text(), "fix them, or raise --max-dropped to train on the remaining rows");
+                text(),
+                strf("fix them, or raise --max-dropped to {} to train on the remaining rows",
+                     percent_of(broken)));
   }
   if (const RuleCount& omits = of(Rule::kTemplateOmits);
       !are_few(omits.noted, read_, std::max(tolerance.share, kDroppedMaxDefault))) {
@@ -181,7 +184,7 @@ Status RuleReport::judge(const Tolerance& tolerance) const {
         strf("to train it, choose a model or a --chat-template that renders it\nto train without "
              "it, pass {}",
              is_reasoning ? "--reasoning strip"
-                          : strf("--max-dropped {}", (100 * omits.noted + read_ - 1) / read_)));
+                          : strf("--max-dropped {}", percent_of(omits.noted))));
   }
   return Unit{};
 }

@@ -43,14 +43,22 @@ std::string source_flag(const SourceWord& word, const Columns& kept, const std::
   return "--data " + shell_quote(word.text + separator + joined(options, ","));
 }
 
-// Puts the columns before the question. RL keeps all other columns, for its reward functions.
+bool holds_choices(const std::string& name) {
+  const std::string folded = folded_name(name);
+  return has_name("a b c d e", folded) || folded.starts_with("choice") ||
+         folded.starts_with("option");
+}
+
+// Puts choices after the question, and other columns before it. RL keeps all other columns, for its
+// reward functions.
 std::string pattern_flag(const Columns& names, const Fields& row, RowShape shape,
                          const SourceWord& word) {
   const auto is_question = [](const Fields::Member& one) {
     return one.used && (has_name(field::kInstruction, one.folded) || one.folded == "text");
   };
   const auto question = std::ranges::find_if(row.members(), is_question);
-  Columns parts = names;
+  Columns parts;
+  std::ranges::remove_copy_if(names, std::back_inserter(parts), holds_choices);
   Columns kept;
   for (auto member = row.members().begin(); member != row.members().end(); ++member) {
     if (member == question) {
@@ -59,6 +67,7 @@ std::string pattern_flag(const Columns& names, const Fields& row, RowShape shape
       kept.emplace_back(member->name);
     }
   }
+  std::ranges::copy_if(names, std::back_inserter(parts), holds_choices);
   const std::string asked = question == row.members().end() ? "" : question->folded;
   const std::string field = shape == RowShape::kPrompt       ? "prompt"
                             : has_name("prompt text", asked) ? asked
@@ -113,9 +122,13 @@ std::string way_to_use(const Columns& names, const Fields& row, RowShape shape,
   const bool has_messages = std::ranges::any_of(row.members(), [](const Fields::Member& one) {
     return one.used && one.value.is(JsonKind::kArray);
   });
-  return shape == RowShape::kConversation || has_messages
-             ? "to use it, write it into a message's content"
-             : "to put it before the question, pass " + pattern_flag(names, row, shape, word);
+  if (shape == RowShape::kConversation || has_messages) {
+    return "to use it, write it into a message's content";
+  }
+  const std::string use =
+      "to add it to the question, pass " + pattern_flag(names, row, shape, word);
+  return names.size() == 1 ? use
+                           : use + "\nbut remove any {column} there that gives the answer away";
 }
 
 }  // namespace
