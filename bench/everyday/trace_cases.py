@@ -18,7 +18,7 @@ def _items(dice: random.Random, calls: int, pages: list[str]) -> Iterator[Row]:
     yield message("user", "input_text")
     for number in range(calls):
         call = {"call_id": f"call_{number}"}
-        arguments = json.dumps({"cmd": f"cat /home/ada/notes/{number}.md"})
+        arguments = json.dumps({"cmd": f"cat /srv/notes/{number}.md"})
         yield call | {"type": "function_call", "name": "exec_command", "arguments": arguments}
         yield call | {"type": "function_call_output", "output": dice.choice(pages)}
     yield message("assistant", "output_text")
@@ -29,7 +29,7 @@ def codex_logs(folder: Path, logs: int, calls: int) -> None:
     dice = random.Random(0)
     pages = ["\n".join(sentence(dice, 10) for _ in range(40)) for _ in range(500)]
     for number in range(logs):
-        head = {"type": "session_meta", "payload": {"id": str(number), "cwd": "/home/ada/notes"}}
+        head = {"type": "session_meta", "payload": {"id": str(number), "cwd": "/srv/notes"}}
         items = ({"type": "response_item", "payload": one} for one in _items(dice, calls, pages))
         write_lines(folder / f"{number}.jsonl", [head, *items])
 

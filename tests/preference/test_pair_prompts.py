@@ -93,7 +93,8 @@ def test_other_forms_are_trained_like_their_messages(data):
     pairs = preview(data, rows)
     for index in range(0, len(rows), 2):
         assert pairs[index] == pairs[index + 1], rows[index]
-    assert preview(data, rows[:1], "--data-format=prompt-completion")[0][0][0]["text"] == "Peru?"
+    plain = "--data-format=prompt-completion", "--data-columns=ignore=system"
+    assert preview(data, rows[:1], *plain)[0][0][0]["text"] == "Peru?"
 
 
 def test_strict_names_and_refuses_doubtful_pairs(data):

@@ -114,6 +114,7 @@ def test_rows_beyond_the_context_do_not_reach_the_model(tmp_path):
     base = make_family(tmp_path / "base", "gpt2", n_positions=64, max_position_embeddings=64)
     rows = write_rows(tmp_path / "rows.jsonl", [talk("q", "a"), talk("q", "z " * 99)])
     line = [f"--model={base}", f"--data={rows}", f"--out-dir={tmp_path}/out", "--device=cpu"]
+    line.append("--overlong=drop")
     report = check(parse(line))
     assert (report["max_length"], report["seq_len"], report["trainable_rows"]) == (64, 64, 1)
     assert main([*line, "--local-steps=2"]) == 0

@@ -56,7 +56,8 @@ class _UntokenizedPrompts(Prompts):
         self._limit = 0
 
     def _ids(self, content: str | Sequence[Any], columns: object, need: bool) -> list[int]:
-        for message in [] if isinstance(content, str) else content:
+        messages: Sequence[Any] = [] if isinstance(content, str) else content
+        for message in messages:
             message_text(message)  # It refuses video and audio.
         return []
 

@@ -54,7 +54,7 @@ def _run(argv: Sequence[str] | None) -> int:
     options = parse(argv)
     cover_libraries()
     os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
-    if options.only_data:
+    if options.check and options.only_data:
         print(_report_text(_check_data(options)))
         return 0
     arguments = sys.argv[1:] if argv is None else argv

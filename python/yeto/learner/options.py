@@ -348,7 +348,7 @@ def _values_of(line: Mapping[str, Any]) -> dict[str, Any]:
 def _derive(values: dict[str, Any]) -> None:
     """Sets the values that the type of a row cannot express."""
     cache = {flag.name: values.pop(flag.name) for flag in FLAGS if flag.builds_token_cache}
-    cache["sample_rows"] = values["sample_rows"]
+    cache["sample_rows"] = values["sample_rows"] and values["check"]
     if values["rl_episode_timeout"] is None:  # A large model may generate only 10 tokens a second.
         values["rl_episode_timeout"] = 1800 + values["rollout_max_response_len"] / 10
     modules = values["train_modules"]

@@ -104,6 +104,7 @@ constexpr ConditionCase kConditionCases[] = {
      "--fragments=2 --fragment-pattern=strided --matrix-merge=avg --streams=1 --max-alone=9 "
      "--run-id=r --token-file=f --tls-cert=f --tls-key=f --tls-ca=f --insecure",
      "", "without --syncer", "--syncer=a:1"},
+    {kLearner, "--sample-rows --only-data", "", "without --check", "--check"},
     {kDataBuild, "--val-seed=1", "", "without --val-rows or --val-fraction", "--val-rows=2"},
     {kSweep, "--older-than=1h --any-owner", "", "without --terminate", "--terminate"},
     {kDoctor, "--on-demand", "", "without --gpu", "--gpu=aws:1xl4"},

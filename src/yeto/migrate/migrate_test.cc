@@ -108,7 +108,8 @@ TEST(AcceptTodaysRules, OtherTokensNeedTheSameFilesAndOptionsAndAnEarlierRule) {
 
 TEST(KeptFlags, AnotherTrainersAdapterAndTodaysResultsHaveNone) {
   EXPECT_TRUE(kept_flags("{}").empty());
-  EXPECT_TRUE(kept_flags(R"({"tuning": "lora", "base_quantization": "nf4", "recipe_version": "5"})")
+  EXPECT_TRUE(kept_flags(R"({"tuning": "lora", "base_quantization": "nf4", "recipe_version": "5",)"
+                         R"("prompt_format": "auto"})")
                   .empty());
 }
 

@@ -23,7 +23,7 @@ def numbers(line: Line, keys: Iterable[str]) -> dict[str, float]:
     return {
         key: value
         for key in keys
-        if type(value := line.get(key)) in _NUMBERS and -1e30 < value < 1e30
+        if type(value := line.get(key, "")) in _NUMBERS and -1e30 < value < 1e30
     }
 
 

@@ -8,6 +8,7 @@ from collections.abc import Collection
 from types import SimpleNamespace
 from typing import Any
 
+from yeto._model_config import describe
 from yeto.backends.pretrained import auto_class, load_config
 from yeto.errors import YetoError, first_line
 from yeto.learner.base import BaseFolder, stored_tensor_names
@@ -55,8 +56,8 @@ def check_tensors(options: Options, base: BaseFolder) -> list[str]:
 
 def check_layer_count(options: Options, base: BaseFolder) -> list[str]:
     """The part of `check_tensors` that needs no PyTorch: stored layers that the config lacks."""
-    count = (base.config.get("text_config") or base.config).get("num_hidden_layers")
-    if base.code or not isinstance(count, int):
+    count = describe(base.config).layers
+    if base.code or not count:
         return []
     layers = filter(None, map(_DECODER_LAYER.match, stored_tensor_names(base)))
     return _refuse_unused(options, base, [one.string for one in layers if int(one[1]) >= count])

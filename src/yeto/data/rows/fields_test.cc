@@ -364,7 +364,7 @@ TEST(RowFields, ARefusedFormatNamesWhatElseIsWrong) {
 TEST(RowFields, ColumnsCanBeMapped) {
   const char* const row = R"({"Frage, kurz":"q","Antwort":"a","output":"b","text":"more"})";
   const RowsRecipe both = with_columns("instruction=Frage, kurz,output=antwort");
-  EXPECT_EQ(read_lines(row, both).texts(), read_lines(chat_with("")).texts());
+  expect_same_row(R"({"Frage, kurz":"q","Antwort":"a","output":"b"})", chat_with(""), both);
   EXPECT_EQ(unused_of(row, both), "output text!");
   expect_same_row(R"({"x":"q","y":"a"})", R"({"prompt":"q","completion":"a"})",
                   with_columns("prompt=x, completion=y"));

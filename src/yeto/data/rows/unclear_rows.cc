@@ -116,7 +116,7 @@ std::string way_to_use(const Columns& names, const Fields& row, RowShape shape,
            "\"train\": false";
   }
   if (const std::string_view field = likely_field(first, row, shape);
-      names.size() == 1 && !field.empty() && shape != RowShape::kPrompt) {
+      names.size() == 1 && !field.empty() && field != first && shape != RowShape::kPrompt) {
     return "to use it, pass " + mapping_flag(field, names);
   }
   const bool has_messages = std::ranges::any_of(row.members(), [](const Fields::Member& one) {
