@@ -2,15 +2,18 @@
 """Goal: every guide starts with a command, which prints what the guide shows.
 
 Method: the first console block of each page is typed in an empty folder, in a network that has only
-loopback. A tiny random model stands in for SmolLM2, in the Hub's cache and as ./model.
+loopback. A tiny random model stands in for SmolLM2, in the Hub's cache and as ./model, unless
+the example needs a reward.
 """
 
 import re
 import shutil
+from pathlib import Path
 
 import pytest
 from shared.engine_envs import LOOPBACK_ONLY
 from shared.models.chat_fixtures import make_model
+from shared.models.published import download
 from shared.paths import ROOT
 from shared.runs.doc_page import DocPage, commands_of, matches
 from shared.runs.lab import kill_all
@@ -20,6 +23,8 @@ MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 GUIDES = sorted(
     f"{topic}/{page.name}" for topic in ("data", "guide", "rl") for page in DOCS.glob(f"{topic}/*")
 )
+# A run fails if no response earns a reward, so these pages get the real model.
+NEEDS_REWARDS = {"rl/from_trl.md", "rl/guide.md", "rl/inspection.md"}
 TUTORIAL_RUN = re.compile(r" sft(-adapter)?\b(?!\.)")
 IMPORTS_PYTORCH = re.compile(
     r"--wait|--self-test|\./pipeline|--dry-run \| grep -m|yeto (chat|eval|rl)\b"
@@ -52,7 +57,9 @@ def open_page(tmp_path_factory):
 
     def make(name, folder=None):
         folder = folder or tmp_path_factory.mktemp("page") / "work"
-        page = DocPage(name, folder, MODEL=MODEL, HF_HOME=str(hub), HF_HUB_OFFLINE="1")
+        cache = Path(download(MODEL)).parents[2] if name in NEEDS_REWARDS else hub / "hub"
+        variables = {"HF_HOME": str(hub), "HF_HUB_CACHE": str(cache), "HF_HUB_OFFLINE": "1"}
+        page = DocPage(name, folder, MODEL=MODEL, **variables)
         page.wrapper = LOOPBACK_ONLY
         page.write_files()
         if not (folder / "examples").exists():
