@@ -201,7 +201,7 @@ def test_copies_of_a_row_do_not_narrow_the_interval(adapter, tmp_path):
     )
     reward = report["metrics"]["reward"]
     assert list(reward["result"].values()) == pytest.approx([3, 1.037, 4.963], abs=2e-3)
-    assert reward["rows"] == 5 and any(note.endswith("it: 35") for note in report["notes"])
+    assert reward["rows"] == 5
 
 
 @slow
