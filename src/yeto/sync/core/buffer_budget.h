@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // The budget of buffers: how many bytes of pushes and images the syncer may hold. Pure arithmetic;
-// who uses what is told by Core.
+// who uses what is told by Rounds.
 //
 // Counted: the pushes that open rounds have asked for (reserved at launch, whether they have come
 // or not), late pushes (on the way or carried), and images that only slow readers keep alive. Not
@@ -8,6 +8,7 @@
 // fragment with its deltas, the donor's initial values, the final values.
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <string>
 
@@ -31,6 +32,28 @@ std::uint64_t automatic_buffer(const BufferSizes& sizes, std::uint32_t learners)
 // empty if they are enough. 0 (auto) always is.
 std::string buffer_objection(std::uint64_t max_buffer, const BufferSizes& sizes,
                              std::uint32_t learners);
+
+// The budget of one run. The automatic one grows with the most members that were present at once.
+class BufferBudget {
+ public:
+  explicit BufferBudget(const CoreOptions& options)
+      : max_buffer_(options.max_buffer), members_(options.learners) {}
+  void set_sizes(const BufferSizes& sizes) { sizes_ = sizes; }
+  void note_members(std::uint32_t present) { members_ = std::max(members_, present); }
+
+  const BufferSizes& sizes() const { return sizes_; }
+  std::uint64_t cap() const {
+    return max_buffer_ != 0 ? max_buffer_ : automatic_buffer(sizes_, members_);
+  }
+  std::string objection(std::uint32_t members) const {
+    return buffer_objection(max_buffer_, sizes_, members);
+  }
+
+ private:
+  const std::uint64_t max_buffer_;
+  std::uint32_t members_;
+  BufferSizes sizes_;
+};
 
 struct BufferUse {
   std::uint64_t reserved = 0;  // for pushes of open rounds

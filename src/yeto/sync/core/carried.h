@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // CarriedPushes: late work that waits for the next merge of its fragment. A push is late when its
 // round has closed without it. Per fragment and seat one is kept, the one with the newest base.
-// Not thread-safe; owned by Core. It holds buffer ids, never values.
+// Not thread-safe; owned by Pushes. It holds buffer ids, never values.
 #pragma once
 
 #include <algorithm>

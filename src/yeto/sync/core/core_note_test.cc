@@ -6,7 +6,7 @@
 namespace yeto::sync {
 namespace {
 
-struct FleetNote : ::testing::Test {
+struct FleetNoteTest : ::testing::Test {
   using Text = std::vector<std::uint8_t>;
   void send(Seat seat, wire::Note note = {}) {
     world.give(MessageArrived{islands[seat]->conn, std::move(note)});
@@ -16,7 +16,7 @@ struct FleetNote : ::testing::Test {
   std::vector<TestLearner*> islands = world.start(3);
 };
 
-TEST_F(FleetNote, TheLowestSubscriberWritesUntilItIsGone) {
+TEST_F(FleetNoteTest, TheLowestSubscriberWritesUntilItIsGone) {
   send(2);
   send(1);
   EXPECT_EQ(islands[0]->note.term, 0U);
@@ -25,14 +25,14 @@ TEST_F(FleetNote, TheLowestSubscriberWritesUntilItIsGone) {
   EXPECT_EQ(islands[2]->note.writer, 2U);
 }
 
-TEST_F(FleetNote, OnlyTheNextRevisionOfThisTermReplacesIt) {
+TEST_F(FleetNoteTest, OnlyTheNextRevisionOfThisTermReplacesIt) {
   send(0, {.term = 1, .revision = 1, .text = {1}});
   send(1, {.term = 1, .revision = 1, .text = {2}});
   send(1, {.term = 7, .revision = 2, .text = {3}});
   EXPECT_EQ(islands[1]->note.text, Text{1});
 }
 
-TEST_F(FleetNote, ItIsDurableOnlyAfterItsCheckpoint) {
+TEST_F(FleetNoteTest, ItIsDurableOnlyAfterItsCheckpoint) {
   world.hold_checkpoints = true;
   send(0, {.term = 1, .revision = 1, .durable = 1, .text = {1}});
   EXPECT_EQ(islands[0]->note.durable, 0);

@@ -388,6 +388,25 @@ std::uint64_t Roster::run_tokens() const {
   return sum;
 }
 
+std::uint32_t Roster::present_count() const {
+  return static_cast<std::uint32_t>(
+      std::ranges::count_if(members_, [](const auto& entry) { return entry.second.present(); }));
+}
+
+bool Roster::all_reached_limit() const {
+  bool anyone = false;
+  for (const auto& [seat, member] : members_) {
+    if (!member.present() || member.done) {
+      continue;
+    }
+    if (!member.limit) {
+      return false;
+    }
+    anyone = true;
+  }
+  return anyone;
+}
+
 // 0: none any more.
 Nanos Roster::deadline_of(const Member& member, Nanos now) const {
   if (!member.present() || member.done) {

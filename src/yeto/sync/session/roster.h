@@ -8,6 +8,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <map>
 #include <optional>
 #include <set>
@@ -72,6 +73,8 @@ struct Member {
   // It has said on this connection that it has not begun to train.
   bool is_loading() const { return beat_tokens && phase == wire::Phase::kLoad; }
 };
+
+using LiveTest = std::function<bool(const Member&)>;
 
 // Admitted. `replaced` is the connection that this one takes the place of.
 struct Admission {
@@ -138,6 +141,9 @@ class Roster {
   // Steps since this process joined.
   static std::uint64_t steps_since_join(const Member& member);
   std::uint64_t run_tokens() const;
+  std::uint32_t present_count() const;
+  // Some members have yet to take the final weights, and each of them has reached its own limit.
+  bool all_reached_limit() const;
   Nanos next_deadline() const;  // of any lease or stall limit
   // Raised whenever a member may have become live or ceased to be, goes by another phase, or has
   // made the steps to be captured: what was found about members holds until then. A lease or stall
