@@ -9,6 +9,7 @@
 #include "yeto/config/config.h"
 #include "yeto/fleet/ops/launch/job_size.h"
 #include "yeto/fleet/ops/offline.h"
+#include "yeto/fleet/shape/exchange.h"
 #include "yeto/fleet/shape/work_at_risk.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/spec/rl_rules.h"
@@ -42,7 +43,11 @@ std::vector<FlagError> refusals(const FlagValues& flags) {
     const fleet::FleetParse parse = fleet::parse_islands(flags);
     out.insert(out.end(), parse.errors.begin(), parse.errors.end());
     for (const fleet::Slot& slot : parse.fleet.slots) {
-      if (slot.gpu.empty() && !flags.on("apply")) {
+      if (slot.gpu.empty() && !flags.on("apply") && slot.joins()) {
+        refuse("the GPUs of the islands that join are unknown",
+               "yeto shape cannot plan machines that are not described",
+               "list them, such as --gpu '2*join:1xrtx-4090[uplink=20,downlink=200]'");
+      } else if (slot.gpu.empty() && !flags.on("apply")) {
         refuse("--gpu: the GPU type of an SSH island is missing",
                "yeto shape does not connect to hosts to detect their GPUs",
                strf("use ssh:COUNTxGPU@{}", slot.hosts.front()));
@@ -80,12 +85,13 @@ std::string explanation(const fleet::ShapeAnswer& answer) {
 
 ops::Outcome<int> run_shape(const VerbLine& line) {
   const FlagValues& flags = line.values;
-  YETO_TRY(ops::fail_if_any({refusals(flags)}));
+  YETO_TRY(ops::fail_if_any({refusals(fleet::with_joining_islands(flags))}));
   if (flags.on("apply") ? ops::contacts_nothing(flags) : flags.on("offline")) {
     ops::keep_children_offline();
   }
   // A launch makes the same plan, except for slow links between own machines.
-  if (flags.on("apply") && flags.has("gpu") && !flags.has("uplink") && !flags.has("downlink")) {
+  if (flags.on("apply") && fleet::with_joining_islands(flags).has("gpu") &&
+      !fleet::describes_links(flags)) {
     return launch_with(fleet::with_planned_layouts(flags));
   }
   ops::Context context = terminal();

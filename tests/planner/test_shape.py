@@ -74,7 +74,10 @@ def test_worth_is_shown_and_does_not_cut_speed_time_or_cost(model: str) -> None:
     speed = sum(island["tokens_per_s"] for island in plan["islands"])
     assert plan["tokens_per_s"] == pytest.approx(speed)
     job = plan["cost"]["job"]
-    assert plan["hours"] == pytest.approx(job["start_hours"] + 1e9 / speed / 3600)
+    waits = (
+        job["start_hours"] + job["transfers"]["newcomer_hours"] + job["transfers"]["final_hours"]
+    )
+    assert plan["hours"] == pytest.approx(waits + 1e9 / speed / 3600)
     assert plan["worth"]["tokens_per_s"] == pytest.approx(speed * 5.04 / 8, rel=0.01)
     assert plan["worth"]["share"] == pytest.approx(5.04 / 8, rel=0.01)
     (worth,) = [one for one in shape(*line).stdout.splitlines() if one.startswith("efficiency ")]
@@ -346,4 +349,5 @@ def test_links_are_capped_by_streams_and_known_traffic_counts(model: str) -> Non
     usd = found["hours"] * (usd_h + found["cost"]["backups_usd_h"]) + found["backups"]["first_usd"]
     usd += found["hours"] * found["cost"]["storage_usd_h"]
     usd += found["cost"]["job"]["usd_parts"]["last_download"]
+    usd += found["cost"]["job"]["transfers"]["usd"]
     assert found["cost_total"] == pytest.approx(usd)

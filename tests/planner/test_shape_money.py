@@ -172,12 +172,15 @@ def test_each_host_of_a_pool_has_its_own_price(tmp_path):
 def test_the_whole_job_ends_at_its_first_limit():
     plan = answer(*TWO_CLOUDS, "--tokens=2B")
     cost, job = plan["cost"], plan["cost"]["job"]
-    training_h = 2e9 / plan["tokens_per_s"] / 3600
-    assert job["hours"] == pytest.approx(job["start_hours"] + training_h)
-    idle = job["start_hours"] * cost["traffic_usd_h"]
+    transfers = job["transfers"]
+    training_h = 2e9 / plan["tokens_per_s"] / 3600 + transfers["newcomer_hours"]
+    idle_h = job["start_hours"] + transfers["final_hours"]
+    assert job["hours"] == pytest.approx(idle_h + training_h)
+    idle = idle_h * cost["traffic_usd_h"]
     assert job["usd"] == pytest.approx(
         job["hours"] * cost["total_usd_h"]
         - idle
+        + transfers["usd"]
         + plan["backups"]["first_usd"]
         + job["usd_parts"]["last_download"]
     )

@@ -225,6 +225,12 @@ class Island:
         """A feed that continues from the newest state: the snapshot's or the syncer's."""
         options, data, state = self._options, self._trainer.data, self._state
         leases = self._exchange.leases(ready)
+        if leases is None and (options.seat or 0) >= options.seats:
+            raise YetoError(
+                "E_RANGE",
+                f"--seat {options.seat} has no share of the data with --seats {options.seats}",
+                hint="raise --seats, or start the syncer with --data-leases",
+            )
         share = (ready.seat % options.seats, options.seats)
         feed = data.feed(share, leases)
         self._exchange.catch_up(ready, feed)

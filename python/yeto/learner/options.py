@@ -316,8 +316,9 @@ def _resolve_auto(values: dict[str, Any]) -> None:
 
 def _check_seat(values: dict[str, Any]) -> None:
     seat, seats = values["seat"], values["seats"]
-    may_be_rollout = values["training_mode"] == "rl" and not values["syncer"]
-    if seat is not None and seat >= seats and not may_be_rollout:  # --seats counts the trainers.
+    # --seats counts neither rollout islands nor, in supervised training, islands that join.
+    may_be_extra = (values["training_mode"] == "rl") != bool(values["syncer"])
+    if seat is not None and seat >= seats and not may_be_extra:
         raise YetoError(
             "E_RANGE",
             f"--seat {seat} is out of range with --seats {seats}",

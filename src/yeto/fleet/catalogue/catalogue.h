@@ -40,7 +40,7 @@ std::string unlisted_gpu_name(double memory_gb);
 constexpr bool is_unlisted_gpu(std::string_view name) { return name.starts_with("cuda"); }
 
 constexpr bool is_rented(std::string_view cloud) {
-  return cloud != "local" && cloud != "ssh" && cloud != "slurm";
+  return cloud != "local" && cloud != "ssh" && cloud != "slurm" && cloud != "join";
 }
 
 struct Cloud {

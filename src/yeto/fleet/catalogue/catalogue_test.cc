@@ -15,7 +15,7 @@ TEST(Catalogue, ThisBuildsTablesFitTogether) {
   const Result<Catalogue> read = read_catalogue(catalogue_texts());
   ASSERT_TRUE(read) << read.error().text();
   EXPECT_GE(read->cards.size(), 50u);
-  EXPECT_EQ(read->clouds.size(), 11u);
+  EXPECT_EQ(read->clouds.size(), 12u);
   for (const Card& card : read->cards) {
     const bool sure = card.confidence == "datasheet";
     EXPECT_TRUE(!sure || (card.tflops && card.memory_gb)) << card.name;

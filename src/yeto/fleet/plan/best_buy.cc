@@ -9,6 +9,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/fleet/plan/gradients.h"
+#include "yeto/fleet/plan/head.h"
 #include "yeto/fleet/plan/one_island.h"
 #include "yeto/fleet/plan/rl_planner.h"
 
@@ -117,6 +118,7 @@ struct Shortlist {
         one.plan.islands.size() > 1) {
       searched.request.goal = asked.goal;
       searched.request.job.islands = one.request.job.islands;
+      size_head(searched.request, searched.plan);
       one = {searched.request, replanned(searched.request, searched.plan)};
     }
     if (keeps_limits(one.request, one.plan) &&
@@ -332,7 +334,8 @@ void add_costs(const PlanRequest& request, const Plan& plan, JobTotal& out) {
     late_snapshots_usd = rest_h * plan.islands.front().snapshots_usd_h;
   }
   const double traffic_usd = traffic_h * figures.training_traffic_usd_h() + late_snapshots_usd +
-                             figures.first_upload_usd + figures.ending.upload_usd;
+                             figures.first_upload_usd + figures.ending.upload_usd +
+                             figures.transfers.usd(out.training_hours);
   CostParts& parts = out.parts;
   parts.islands = out.hours * figures.usd_h.value_or(0);
   parts.head = out.hours * request.head_usd_h;
@@ -396,15 +399,16 @@ std::optional<JobTotal> job_total(const PlanRequest& request, const Plan& plan, 
   if (out.unit.empty()) {
     return std::nullopt;
   }
-  training_h *= time_ratio;
+  const WeightTransfers& transfers = figures.transfers;
+  training_h *= time_ratio * (1 + transfers.newcomers_share);
   out.start_hours = std::ranges::max_element(plan.islands, {}, &Island::start_s)->start_s() / kHour;
   int encoders = total_gpus(plan);
   for (const Island& island : plan.islands) {
     encoders = size.shares_encodings ? encoders : std::min(encoders, island.slot.count);
   }
-  out.start_hours += size.encoding_s / std::max(1, encoders) / kHour;
+  out.start_hours += (size.encoding_s / std::max(1, encoders) + transfers.first_s) / kHour;
   out.training_hours = training_h;
-  out.hours = out.start_hours + training_h + figures.ending.upload_s / kHour;
+  out.hours = out.start_hours + training_h + (transfers.final_s + figures.ending.upload_s) / kHour;
   if (figures.usd_h) {
     add_costs(request, plan, out);
   }

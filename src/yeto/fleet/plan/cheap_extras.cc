@@ -4,6 +4,8 @@
 #include <algorithm>
 #include <utility>
 
+#include "yeto/fleet/plan/head.h"
+
 namespace yeto::fleet {
 namespace {
 
@@ -34,6 +36,11 @@ void compress_less(Purchase& purchase) {
   for (const FloatCodec& codec : kFloatCodecs) {
     PlanRequest trial = purchase.request;
     trial.job.exchange.bytes_up = trial.job.exchange.bytes_down = codec.bytes;
+    size_head(trial, purchase.plan);
+    if (const double gib = trial.job.exchange.head.memory_gib;
+        gib > 0 && gib * kGb < trial.job.syncer_bytes()) {
+      continue;
+    }
     const Together steps = replanned(trial, purchase.plan).figures.together.value_or(Together{});
     if (steps.round_trip_s <= kRoundTripShareMax * steps.interval_s &&
         take_if_cheap(std::move(trial), kUncompressedWorthMin, purchase)) {

@@ -5,6 +5,8 @@
 #include <cmath>
 #include <utility>
 
+#include "yeto/sync/core/buffer_budget.h"
+
 namespace yeto::fleet {
 namespace {
 
@@ -25,15 +27,14 @@ double speed_up_on(double cores, const Priors& priors) {
   return 1 + priors.thread_gain * std::max(0.0, cores - 1);
 }
 
-// What each island gets of its own link and TLS thread, and of the head's network and TLS threads.
-double shared_bytes_s(double link_bit_s, double islands, const Exchange& exchange,
-                      const Priors& priors) {
-  const double threads = std::clamp(head_cores(exchange, priors), 1.0, kIoThreadsMax);
-  const double serial = priors.tls_serial_share;
-  const double head_bit_s = exchange.head.bit_s > 0 ? exchange.head.bit_s : priors.syncer_bit_s;
-  const double head_bytes_s = std::min(priors.syncer_used * head_bit_s / 8,
-                                       priors.tls_bytes_s / (serial + (1 - serial) / threads));
-  return std::min({priors.link_used * link_bit_s / 8, priors.tls_bytes_s, head_bytes_s / islands});
+// No tensor is divided among fragments.
+sync::BufferSizes buffer_sizes_of(const Workload& job) {
+  const Exchange& exchange = job.exchange;
+  const double embedding = job.train.full ? job.model.vocabulary * job.model.hidden : 0;
+  const double share = std::max(1 / exchange.fragments, embedding / std::max(1.0, exchange.values));
+  return {static_cast<std::uint64_t>(share * exchange.values * exchange.bytes_up),
+          static_cast<std::uint64_t>(share * job.image_bytes()),
+          static_cast<std::uint32_t>(std::min(exchange.pipeline, exchange.fragments))};
 }
 
 // A head that holds no tensors need not be fast.
@@ -52,6 +53,46 @@ Purchase with_cheapest_head(PlanRequest request, const TrafficFreedom& freedom, 
 }
 
 }  // namespace
+
+// A step of the syncer's optimizer writes all state anew, beside the previous one, one that is
+// being checkpointed, and the sum of the gradients. A lone island's state arrives beside the
+// previous one.
+double Workload::syncer_state_bytes() const {
+  if (exchanges_gradients(exchange.mode)) {
+    return 3 * checkpoint_bytes() + 4 * exchange.values;
+  }
+  const bool holds_state = trains_alone(exchange.mode) && !exchange.to_bucket;
+  return (holds_state ? 2 * exchange.bytes_up : 12) * exchange.values;
+}
+
+// The pushes of a single island fit in the reserve, and it is no slow reader.
+double Workload::syncer_buffer_bytes() const {
+  const auto seats = static_cast<std::uint32_t>(trainers + open_seats);
+  return trains_alone(exchange.mode) || (seats < 2 && merges_weights(exchange.mode))
+             ? 0
+             : static_cast<double>(sync::automatic_buffer(buffer_sizes_of(*this), seats));
+}
+
+double Workload::round_buffer_bytes() const {
+  return (trainers + open_seats) * static_cast<double>(buffer_sizes_of(*this).largest_push);
+}
+
+double Workload::syncer_bytes() const {
+  return has_small_head()
+             ? small_head_gb * kGb
+             : std::max(kUsualHeadGb * kGb,
+                        syncer_state_bytes() + syncer_buffer_bytes() + kHeadReserveGb * kGb);
+}
+
+double shared_bytes_s(double link_bit_s, double islands, const Exchange& exchange,
+                      const Priors& priors) {
+  const double threads = std::clamp(head_cores(exchange, priors), 1.0, kIoThreadsMax);
+  const double serial = priors.tls_serial_share;
+  const double head_bit_s = exchange.head.bit_s > 0 ? exchange.head.bit_s : priors.syncer_bit_s;
+  const double head_bytes_s = std::min(priors.syncer_used * head_bit_s / 8,
+                                       priors.tls_bytes_s / (serial + (1 - serial) / threads));
+  return std::min({priors.link_used * link_bit_s / 8, priors.tls_bytes_s, head_bytes_s / islands});
+}
 
 double push_s(const Link& link, double islands, const Exchange& exchange, const Priors& priors) {
   return exchange.values * exchange.bytes_up /
@@ -114,6 +155,12 @@ double head_usd_h(const config::FlagValues& flags, const Workload& job, const st
   });
   const double units = job.has_small_head() && sells_small ? times : std::ceil(times);
   return is_rented(cloud) ? units * PlanRequest{}.head_usd_h : 0;
+}
+
+void size_head(PlanRequest& request, const Plan& fleet) {
+  Job& job = request.job;
+  job.trainers = fleet.figures.rl ? fleet.figures.rl->trainers : fleet.figures.islands;
+  request.head_usd_h = head_usd_h(job.rules.flags(), job, job.syncer_cloud);
 }
 
 Purchase with_best_head(PlanRequest request, const TrafficFreedom& freedom, const Plan& fleet) {

@@ -10,6 +10,10 @@
 
 namespace yeto::fleet {
 
+// What each island gets of its own link and TLS thread, and of the head's network and TLS threads.
+double shared_bytes_s(double link_bit_s, double islands, const Exchange& exchange,
+                      const Priors& priors);
+
 // Seconds until the syncer has received the pushes of so many islands with such a link.
 double push_s(const Link& link, double islands, const Exchange& exchange, const Priors& priors);
 
@@ -22,6 +26,9 @@ std::vector<HeadType> head_types(const Job& job);
 
 // The hourly price of a head node on `cloud` with enough memory for the job.
 double head_usd_h(const config::FlagValues& flags, const Workload& job, const std::string& cloud);
+
+// Plans the head's memory and price for the fleet's islands and the request's codec.
+void size_head(PlanRequest& request, const Plan& fleet);
 
 // The same islands, with the head node in the place and of the type that learn most per dollar.
 Purchase with_best_head(PlanRequest request, const TrafficFreedom& freedom, const Plan& fleet);

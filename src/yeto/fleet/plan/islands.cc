@@ -54,7 +54,7 @@ Route route_of(const Job& job, const Slot& slot) {
 }
 
 // As told; else as measured; else by distance.
-Link link_of(const Job& job, const Route& route, std::optional<Reach> reach) {
+Link link_of(const Job& job, const Slot& slot, const Route& route, std::optional<Reach> reach) {
   const Priors& p = job.priors;
   if (const auto& [island, syncer] = route; island == "local" && syncer == "local") {
     reach = Reach::kRegion;
@@ -70,7 +70,11 @@ Link link_of(const Job& job, const Route& route, std::optional<Reach> reach) {
   for (double* rate : {&known.up_bit_s, &known.down_bit_s}) {
     *rate = *rate * 2 * known.round_trip_s > (32 << 20) ? std::max(*rate, most) : *rate;
   }
-  return {job.up_bit_s.value_or(known.up_bit_s), job.down_bit_s.value_or(known.down_bit_s),
+  const auto rate = [&](const char* name, double bit_s) {
+    return slot.has(name) ? 1e6 * option(slot, name, 0) : bit_s;
+  };
+  return {rate("uplink", job.up_bit_s.value_or(known.up_bit_s)),
+          rate("downlink", job.down_bit_s.value_or(known.down_bit_s)),
           job.round_trip_s.value_or(known.round_trip_s)};
 }
 
@@ -87,12 +91,13 @@ void add_traffic(const Job& job, const Slot& pinned, std::optional<Reach> reach,
   const Reach priced = reach.value_or(Reach::kInternet);
   const auto [link, up, down] = e.to_bucket
                                     ? store_path(job, pinned, job.copies.checkpoint)
-                                    : StorePath{link_of(job, route_of(job, pinned), reach),
+                                    : StorePath{link_of(job, pinned, route_of(job, pinned), reach),
                                                 egress_price(job, pinned.cloud, priced),
                                                 egress_price(job, job.syncer_cloud, priced)};
   out.pace.link = link;
   out.egress_known = up && down;
   out.egress_usd = e.values * (e.bytes_up * up.value_or(0) + e.bytes_down * down.value_or(0)) / kGb;
+  out.upload_usd_gb = up.value_or(0);
   out.download_usd_gb = down.value_or(0);
   out.cut_usd = job.snapshot_bytes() / kGb * up.value_or(0);
   if (job.copies.snapshot.cloud.empty()) {
@@ -428,7 +433,7 @@ StorePath store_path(const Job& job, const Slot& slot, const Bucket& bucket) {
     return {{job.priors.link_region_bit_s, job.priors.link_region_bit_s, 0}, 0, 0};
   }
   const Reach reach = reach_of_bucket(bucket, slot.cloud, slot.region);
-  return {link_of(job, {slot.place(), bucket.cloud},
+  return {link_of(job, slot, {slot.place(), bucket.cloud},
                   slot.is_rented() ? std::optional(reach) : std::nullopt),
           bucket_price(job, slot.cloud, reach), bucket_price(job, bucket.cloud, reach)};
 }
@@ -503,7 +508,7 @@ Island make_island(const Job& job, const Slot& slot, const Offer* offer) {
   if (offer != nullptr && offer->vcpus) {
     out.pace.cores = *offer->vcpus / 2;
   }
-  out.link_records = job.up_bit_s ? 0 : job.history.link_records(route);
+  out.link_records = job.up_bit_s || slot.has("uplink") ? 0 : job.history.link_records(route);
   out.capacity = capacity_of(*job.market, out);
   add_pace(job, card, out.mfu.value * busy, out);
   if (job.rl) {

@@ -96,6 +96,7 @@ struct Island {
   double snapshots_usd_h = 0;    // For their copies to a bucket.
   double snapshot_upload_s = 0;  // Of one such copy; 0 without a bucket.
   double cut_usd = 0;            // For sending one cut of an RL trainer to the head.
+  double upload_usd_gb = 0;      // For what it sends to the syncer.
   double download_usd_gb = 0;    // For sending it a checkpoint.
   double host_need_gb = 0;       // of a node, beside its cards
   std::optional<double> host_gb;  // that it has

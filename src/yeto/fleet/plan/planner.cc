@@ -284,12 +284,18 @@ void add_speed(const PlanRequest& request, const std::vector<const Island*>& isl
   }
   out.egress_usd_h = egress_usd_h;
   out.ending = ending_of(job, islands, out);
+  const WeightTransfers& transfers = out.transfers = weight_transfers(job, islands);
+  const double training_s =
+      request.tokens.value_or(0) / together.tokens_per_s * (1 + transfers.newcomers_share);
   if (request.tokens) {
-    out.hours = (start_s + out.ending.upload_s + *request.tokens / together.tokens_per_s) / kHour;
+    out.hours =
+        (start_s + transfers.first_s + training_s + transfers.final_s + out.ending.upload_s) /
+        kHour;
   }
   if (out.hours && out.usd_h) {
     const double usd = *out.hours * request.budgeted(out) + out.first_upload_usd +
-                       out.ending.upload_usd + out.backups.first_usd;
+                       transfers.usd(training_s / kHour) + out.ending.upload_usd +
+                       out.backups.first_usd;
     out.usd = usd + delivery_usd(request, out, usd);
   }
 }
@@ -402,7 +408,8 @@ void add_bounds(const PlanRequest& request, const std::vector<Island>& islands, 
            a.pace.tokens_per_s >= b.pace.tokens_per_s && (!risky || a.live >= b.live) &&
            a.egress_usd <= b.egress_usd && a.snapshots_usd_h <= b.snapshots_usd_h &&
            a.download_usd_gb <= b.download_usd_gb &&
-           (!request.tokens || a.start_s() <= b.start_s());
+           (!request.tokens || (a.start_s() <= b.start_s() && a.upload_usd_gb <= b.upload_usd_gb &&
+                                a.reclaims.rate_h <= b.reclaims.rate_h));
   };
 }
 

@@ -13,6 +13,7 @@
 #include "yeto/fleet/plan/rl_speed.h"
 #include "yeto/fleet/plan/solver.h"
 #include "yeto/fleet/plan/storage.h"
+#include "yeto/fleet/plan/weight_transfers.h"
 
 namespace yeto::fleet {
 
@@ -64,6 +65,7 @@ struct Figures {
   double first_upload_usd = 0;         // One island's state after its first step.
   BackupFigures backups;
   StorageFigures storage;
+  WeightTransfers transfers;
   Ending ending;
   int islands = 0;
   int quorum = 0;

@@ -94,6 +94,7 @@ void shorten_interval(PlanRequest& request, const TrafficFreedom& freedom, Plan&
     PlanRequest trial = request;
     trial.job.exchange.interval_steps = steps;
     apply(Change::kQ4, freedom, trial.job);
+    size_head(trial, plan);
     Plan then = replanned(trial, plan);
     if (is_worth_it(request, plan, then) && is_acceptable(trial, then) &&
         then.figures.training_traffic_usd_h() <=
@@ -207,9 +208,7 @@ void move_syncer(PlanRequest& request, const TrafficFreedom& freedom, const Plan
   };
   std::tie(request.job.syncer_cloud, request.job.syncer_region) =
       *std::ranges::min_element(places, {}, rank);
-  if (const Job& job = request.job; job.syncer_cloud != usual.first) {
-    request.head_usd_h = head_usd_h(job.rules.flags(), job, job.syncer_cloud);
-  }
+  size_head(request, fleet);
 }
 
 Plan tune_traffic(PlanRequest& request, const TrafficFreedom& freedom, const Plan& fleet) {
@@ -220,6 +219,7 @@ Plan tune_traffic(PlanRequest& request, const TrafficFreedom& freedom, const Pla
     if (!apply(change, freedom, trial.job)) {
       return false;
     }
+    size_head(trial, fleet);
     Plan then = replanned(trial, fleet);
     if (!is_worth_it(request, out, then)) {
       return false;
@@ -250,8 +250,12 @@ Plan plan_with_traffic(PlanRequest& request, const TrafficFreedom& freedom) {
     const bool cheaper = tuned.job.syncer_cloud != request.job.syncer_cloud ||
                          tuned.job.syncer_region != request.job.syncer_region ||
                          tuned.job.exchange.interval_steps > request.job.exchange.interval_steps;
-    if (Plan next = cheaper && searches < kSearchesMax ? search(tuned) : Plan{};
-        !next.islands.empty() && keeps_worth(next)) {
+    // The search did not know how much memory the syncer needs for this fleet.
+    const bool head_is_too_dear =
+        tuned.head_usd_h > request.head_usd_h && !keeps_limits(tuned, same);
+    if (Plan next =
+            (cheaper || head_is_too_dear) && searches < kSearchesMax ? search(tuned) : Plan{};
+        !next.islands.empty() && (head_is_too_dear || keeps_worth(next))) {
       request = std::move(tuned);
       out = std::move(next);
       continue;

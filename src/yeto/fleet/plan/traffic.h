@@ -56,7 +56,7 @@ Plan replanned(const PlanRequest& request, const Plan& fleet);
 // The same in place, for a plan that keeps its candidates and rejections.
 void change_settings(const PlanRequest& request, Plan& plan);
 
-// Puts the syncer where the traffic of these machines costs least.
+// Puts the syncer where the traffic of these machines costs least, on a head that suits them.
 void move_syncer(PlanRequest& request, const TrafficFreedom& freedom, const Plan& fleet);
 
 // Changes the settings in `request.job` to suit these islands, and returns their plan with them. A

@@ -21,6 +21,8 @@ inline constexpr double kUsualHeadGb = 32;
 // gets twice the cores.
 inline constexpr double kSmallHeadGb = 8;
 inline constexpr double kCompilingHeadGb = 16;
+// Of a head's memory, what is left to its system, the controller and the connections.
+inline constexpr double kHeadReserveGb = 8;
 
 // What is copied to buckets while the job trains. An empty cloud means that there is no such copy.
 struct Copies {
@@ -63,7 +65,10 @@ struct Workload {
   double rows = 4;                    // Sequences or examples per GPU and optimizer step.
   std::optional<double> step_tokens;  // Tokens per island and step; overrides `rows`.
   std::optional<double> row_tokens;   // Of one of `rows`, if it is not a full sequence.
-  double islands = 0;  // That share `exchange.batch`. 0 while the solver looks for a fleet.
+  double islands = 0;   // That share `exchange.batch`. 0 while the solver looks for a fleet.
+  double trainers = 1;  // The islands that the syncer's memory is planned for.
+  double open_seats =
+      0;  // More of them: those of --external-learners that --gpu does not describe.
   std::string kernels = "native";
   bool packs = true;  // Examples share sequences.
   BackendWish backend;
@@ -96,25 +101,20 @@ struct Workload {
       return exchange.bytes_both();
     }
     const double moments = exchanges_gradients(exchange.mode) ? 8 : copies.momentum ? 4 : 0;
-    return exchange.values * (4 + std::max(2.0, exchange.bytes_down) + moments);
+    return image_bytes() + exchange.values * (4 + moments);
   }
   // An island's values and their two moments.
   double snapshot_bytes() const {
     return (exchanges_gradients(exchange.mode) ? 4 : 12) * exchange.values;
   }
-  // Memory of the syncer's machine. An optimizer step writes all state anew, beside the previous
-  // one and one that is being checkpointed.
-  double syncer_bytes() const {
-    if (has_small_head()) {
-      return small_head_gb * kGb;
-    }
-    double value_bytes = exchanges_gradients(exchange.mode) ? 56 : 12;
-    if (trains_alone(exchange.mode) &&
-        !exchange.to_bucket) {  // A state arrives beside the previous one.
-      value_bytes = 2 * exchange.bytes_up;
-    }
-    return std::max(kUsualHeadGb * kGb, value_bytes * exchange.values + 8e9);
-  }
+  // The values as an island gets them when it joins.
+  double image_bytes() const { return exchange.values * std::max(2.0, exchange.bytes_down); }
+  // The syncer's memory, in head.cc: its tensors, its buffers for pushes and broadcasts, the pushes
+  // of one round among those, and what its machine needs in all.
+  double syncer_state_bytes() const;
+  double syncer_buffer_bytes() const;
+  double round_buffer_bytes() const;
+  double syncer_bytes() const;
   // An adapter in fp32, or the whole model as it was trained.
   double result_bytes() const {
     return train.full ? (dtype == "fp32" ? 4 : 2) * model.parameters : 4 * exchange.values;

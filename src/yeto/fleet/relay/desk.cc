@@ -309,8 +309,9 @@ Result<Reply> Desk::put(NodePlace node, const Request& request) const {
   const bool lines = name == "log" || name == "metrics";
   const bool again = request.last && request.offset > 0 && !is_there(file) &&
                      size_of(paths_.island(node.seat) / name) == taken.size;
-  // Who has joined has no say in what is delivered.
-  if (lines ? size_of(file) >= kLogBytesMax : again || node.seat >= slots_) {
+  // Who has joined has no say in what is delivered, unless no other island can describe the model.
+  const bool is_heeded = node.seat < slots_ || (slots_ == 0 && name == "description");
+  if (lines ? size_of(file) >= kLogBytesMax : again || !is_heeded) {
     return taken;
   }
   if (name == "metrics" && size_of(file) == 0) {

@@ -73,7 +73,7 @@ Status place_controller(Draft& run) {
   const FlagValues& flags = record.flags;
   const std::vector<Slot> choices = all_machines(record);
   if (flags.text("controller") == "head" && flags.text("syncer-region") == "auto" &&
-      !choices.front().hosts.empty()) {
+      !choices.empty() && !choices.front().hosts.empty()) {
     run.set("syncer-region", "ssh:" + choices.front().hosts.front());
   }
   const std::string place = flags.text("syncer-region");
@@ -99,6 +99,11 @@ Status place_controller(Draft& run) {
     return fail(
         ErrorCode::kCloudRule, "rented machines could not reach the syncer", "",
         "set a public --syncer-public-addr HOST:PORT, or run the syncer on a rented head node");
+  }
+  if (rented_head && choices.empty()) {
+    return fail(
+        ErrorCode::kConflict, "a rented head node would be billed while no island joins", "",
+        "launch on a machine that the islands can reach, or name one: --syncer-region ssh:HOST");
   }
   if (rented_head && flags.text("control-store").starts_with('/')) {
     return fail(ErrorCode::kConflict,

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // The islands of a run: the planner's choice, their roles, and what their shapes mean for other
 // flags.
+#include <functional>
+
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/resolve/rules.h"
@@ -76,7 +78,7 @@ Status fit_flags(Draft& run) {
                   "give each the same number, or remove --eval-worker");
     }
   }
-  if (fewest > 1 && !flags.given("ranks")) {
+  if (!record.islands.empty() && fewest > 1 && !flags.given("ranks")) {
     run.set("ranks", std::to_string(fewest));
   }
   return Unit{};
@@ -84,10 +86,11 @@ Status fit_flags(Draft& run) {
 
 Status choose_start_quorum(Draft& run) {
   const FlagValues& flags = run.flags();
-  const std::vector<Slot> trainers = parse_fleet(flags.text("gpu")).fleet.slots;
+  std::vector<Slot> trainers = parse_fleet(flags.text("gpu")).fleet.slots;
+  std::erase_if(trainers, std::mem_fn(&Slot::joins));
   const auto awaited =
       std::ranges::count_if(trainers, [](const Slot& slot) { return !slot.has("optional"); });
-  if (awaited == 0) {
+  if (awaited == 0 && !trainers.empty()) {
     return fail(ErrorCode::kConflict, "all islands are optional", "",
                 "remove the option from at least one island");
   }
@@ -138,11 +141,12 @@ void settle_expert_rank(Draft& run, const config::Facts& model) {
 
 void assign_roles(RunRecord& record, const ChosenFleet& chosen) {
   record.islands = chosen.slots;
+  std::erase_if(record.islands, std::mem_fn(&Slot::joins));
   record.offers.clear();
   record.specs.clear();
   const auto trainers = std::ssize(parse_fleet(record.flags.text("gpu")).fleet.slots);
-  for (int seat = 0; const Slot& slot : chosen.slots) {
-    const bool teaches = record.flags.has("teacher-island") && &slot == &chosen.slots.back();
+  for (int seat = 0; const Slot& slot : record.islands) {
+    const bool teaches = record.flags.has("teacher-island") && &slot == &record.islands.back();
     if (teaches || seat >= trainers) {
       record.specs[seat] = {
           .role = teaches ? IslandRole::kTeacher : IslandRole::kRollout,
@@ -241,8 +245,14 @@ Checked place_islands(Draft& run) {
   run.estimate = chosen.estimate;
   std::ranges::copy(chosen.notes, std::back_inserter(run.notes));
   assign_roles(run.record, chosen);
+  if (std::ssize(chosen.slots) > run.record.seats()) {
+    return fail(ErrorCode::kConflict, "a resumed run cannot get more islands that join", "",
+                "remove the join: islands from --gpu");
+  }
   if (config::is_rl(run.flags())) {
     set_rl_sync(run);
+  } else if (run.is_new() && run.flags().integer("external-learners") > 0) {
+    run.record.batch_islands = std::max(1, static_cast<int>(run.record.islands.size()));
   }
   YETO_TRY(fit_flags(run));
   YETO_TRY(choose_start_quorum(run));

@@ -15,6 +15,7 @@ double least_useful_limit(const Draft& run, double spent_usd) {
     for (const Island& island : run.estimate->plan.islands) {
       start_s = std::max(start_s, island.start_s());
     }
+    start_s += run.estimate->plan.figures.transfers.first_s;
   }
   return least_to_train_usd(spent_usd, stop_costs(rent_config(run.record)), start_s);
 }

@@ -12,7 +12,7 @@ namespace {
 
 // How many errors and warnings a launch has for these flags, and whether one island would merge.
 std::pair<std::size_t, bool> verdict_on(const FlagValues& flags) {
-  const std::size_t islands = parse_fleet(flags.text("gpu")).fleet.slots.size();
+  const std::size_t islands = parse_fleet(flags.text("gpu")).fleet.started();
   const std::vector<std::string> words = config::launch_arguments(flags);
   const config::ParsedLine line = config::parse_line(config::kLaunch, words);
   return {line.errors.size() + line.warnings.size() +

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/resolve/rules.h"
+#include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/spec/run_place.h"
 
 namespace yeto::fleet {
@@ -7,7 +8,7 @@ namespace {
 
 void resolve_flags(Draft& run) {
   if (run.is_new()) {
-    run.flags() = run.given;
+    run.flags() = with_joining_islands(run.given);
     run.record.name = run.given.text("cluster-prefix");
   } else {
     run.record = run.facts.stored->record;
@@ -111,6 +112,9 @@ Outcome<Resolved> resolve(const FlagValues& flags, const Facts& facts, Stage unt
   if (!run.is_new()) {
     take_check(run, facts.check);
     choose_gradient_codec(run);
+  }
+  if (run.is_placed_anew()) {
+    fit_syncer_buffers(run);
   }
   allow_for_images_and_parent(run);
   keep_repaired_digests(run);

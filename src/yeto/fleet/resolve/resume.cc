@@ -196,7 +196,7 @@ std::string why_not_resizable(const RunRecord& record) {
 // Sets what follows from another number of islands, before they are placed.
 Checked resize_run(const RunRecord& before, const FlagValues& given, Draft& run) {
   FlagValues& flags = run.flags();
-  const auto islands = std::ssize(parse_fleet(flags.text("gpu")).fleet.slots);
+  const auto islands = static_cast<std::int64_t>(parse_fleet(flags.text("gpu")).fleet.started());
   if (islands == std::ssize(before.islands) || config::is_rl(flags)) {
     return Unit{};
   }
@@ -270,7 +270,7 @@ std::vector<FlagError> conflicts_of(const FlagValues& flags, bool with_fleet) {
   const FlagValues own = flags.given("resume-from") || !flags.has("resume-from")
                              ? flags
                              : without_flags(flags, {"branch-from"});
-  const std::size_t islands = parse_fleet(own.text("gpu")).fleet.slots.size();
+  const std::size_t islands = parse_fleet(own.text("gpu")).fleet.started();
   const Checked found =
       with_fleet ? fail_if_any({island_refusals(own), launch_conflicts(own, islands)})
                  : fail_if_any({config::kind_conflicts(config::kLaunch, own), rl_conflicts(own)});

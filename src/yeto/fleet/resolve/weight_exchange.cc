@@ -21,8 +21,9 @@ constexpr const char* kIslandBetas = "0.3,0.999";
 // And a merge averages that noise as momentum would, which then only adds delay.
 void tune_optimizer(Draft& run) {
   FlagValues& flags = run.flags();
-  if (flags.text("inner-lr") == "auto" && !flags.has("lr-scale")) {
-    const double scale = std::min(std::sqrt(run.record.seats()), kRateScaleMax);
+  const int islands = run.record.counted_trainers();
+  if (islands > 1 && flags.text("inner-lr") == "auto" && !flags.has("lr-scale")) {
+    const double scale = std::min(std::sqrt(islands), kRateScaleMax);
     run.set("lr-scale", strf("{:.2g}", scale));
     if (!flags.given("betas") && flags.text("optimizer") != "muon") {
       run.set("betas", kIslandBetas);

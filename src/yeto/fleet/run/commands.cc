@@ -80,11 +80,12 @@ std::vector<std::string> syncer_argv(const RunRecord& record, const RunPaths& pa
     awaited += record.spec(seat++).trains() && !slot.has("optional") ? 1 : 0;
   }
   append(out, proof_of(record, paths, "syncer", paths.run_token()));
-  append(out, {"--bind=" + listen_address(record).text(), "--run-id=" + record.run_id,
-               strf("--learners={}", awaited), "--checkpoint=" + paths.checkpoint().string(),
-               "--endpoint=" + paths.endpoint_json().string(),
-               "--status=" + paths.status_json().string(), "--tape=" + paths.tape().string(),
-               "--description=" + paths.description().string()});
+  append(
+      out,
+      {"--bind=" + listen_address(record).text(), "--run-id=" + record.run_id,
+       strf("--learners={}", std::max(1, awaited)), "--checkpoint=" + paths.checkpoint().string(),
+       "--endpoint=" + paths.endpoint_json().string(), "--status=" + paths.status_json().string(),
+       "--tape=" + paths.tape().string(), "--description=" + paths.description().string()});
   append(out, syncer_flags(record.flags));
   // A fixed roster waits for a lost island as long as the controller tries to bring it back.
   if (record.run_spec().fleet.fixed_roster) {
@@ -127,7 +128,7 @@ std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& p
     out.push_back("--syncer=@" + paths.endpoint_json().string());
   }
   append(out, {"--run-id=" + record.run_id, strf("--seat={}", seat),
-               strf("--seats={}", record.trainer_seats())});
+               strf("--seats={}", record.counted_trainers())});
   if (spec.trains()) {
     append(out, proof_of(record, paths, strf("seat-{}", seat), paths.seat_key(seat)));
   } else if (record.run_spec().is_rl() && record.trainer_seats() > 1 && !spec.teaches()) {

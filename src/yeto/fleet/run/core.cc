@@ -23,7 +23,6 @@ FleetCore::FleetCore(CoreConfig config)
     : config_(std::make_shared<const CoreConfig>(std::move(config))),
       stop_(*config_),
       delivery_(*config_) {
-  YETO_CHECK(config_->islands >= 1, "a run has an island");
   for (int seat = 0; seat < config_->islands; ++seat) {
     islands_.emplace_back(config_, seat);
   }
@@ -278,7 +277,11 @@ void FleetCore::handle(const event::Report& e, Nanos now) {
   const auto connected = [](const SeatReport& seat) {
     return (seat.live && !seat.left) || seat.joining;
   };
-  final_for_nobody_ = e.phase == "final" && e.durable && std::ranges::none_of(e.seats, connected);
+  is_deserted_ = std::ranges::none_of(e.seats, connected);
+  final_for_nobody_ = e.phase == "final" && e.durable && is_deserted_;
+  if (islands_.empty()) {
+    note_joined_work(e, now);
+  }
   for (const SeatReport& report : e.seats) {
     if (report.seat >= 0 && report.seat < config_->islands) {
       Island& island = island_at(report.seat);
@@ -375,13 +378,14 @@ void FleetCore::advance_running(Nanos now) {
   for (int seat = 0; seat < config_->islands && stage_ == Stage::kRunning; ++seat) {
     advance_island(island_at(seat), now);
   }
-  if (stage_ == Stage::kRunning) {
+  const bool has_own_islands = !islands_.empty();
+  if (has_own_islands && stage_ == Stage::kRunning) {
     check_settled(now);
   }
-  if (is_going_on()) {
+  if (has_own_islands && is_going_on()) {
     check_enough(now);
   }
-  if (is_going_on()) {
+  if (has_own_islands && is_going_on()) {
     check_rollouts(now);
   }
   if (stage_ == Stage::kRunning && syncer_.is_start_due(now)) {

@@ -97,6 +97,7 @@ class FleetCore {
   void report_gap_in_exit();
 
   // core_stall.cc
+  void note_joined_work(const event::Report& report, Nanos now);
   void note_state_upload(const SeatReport& report, Nanos now);
   void progress_rose(Nanos now);
   void restart_hung(Island& island, Nanos now, const std::string& why);
@@ -128,6 +129,8 @@ class FleetCore {
   Nanos last_report_ = 0;
   Nanos weights_time_ = 0;  // The time to send or save the trained weights.
   bool training_seen_ = false;
+  bool is_deserted_ = true;        // The syncer's last report had no connected island.
+  std::int64_t joined_work_ = 0;   // It changes while islands that have joined train or push.
   bool final_for_nobody_ = false;  // The final weights are durable, and no island is connected.
 
   // Stall detection.

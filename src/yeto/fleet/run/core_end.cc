@@ -59,9 +59,12 @@ void FleetCore::handle(const event::Down&, Nanos now) {
 
 // A final sync needs the trainer. One without a machine is not waited for: its cut is delivered.
 bool FleetCore::awaits_trainer() const {
+  if (!config_->merges_only_at_end) {
+    return false;
+  }
   const Island& trainer = islands_.front();
-  return config_->merges_only_at_end && (trainer.has_ever_joined() || restored_) &&
-         !trainer.is_settled() && !trainer.is_parked() && !trainer.waits_for_machine() &&
+  return (trainer.has_ever_joined() || restored_) && !trainer.is_settled() &&
+         !trainer.is_parked() && !trainer.waits_for_machine() &&
          !(trainer.process().is_alive() && trainer.has_joined() && !trainer.has_left() &&
            !trainer.is(IslandState::kRecovering));
 }
@@ -109,6 +112,10 @@ void FleetCore::advance_finish(Nanos now) {
     }
     stop_all(now,
              is_final ? "no island is connected" : "the final sync needs an island that is gone");
+    return;
+  }
+  if (islands_.empty() && is_deserted_ && !is_final && syncer_phase_ != "ended") {
+    stop_all(now, "no island is connected");
     return;
   }
   restart_silent_syncer(now);

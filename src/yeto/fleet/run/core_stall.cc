@@ -44,6 +44,20 @@ void FleetCore::note_state_upload(const SeatReport& report, Nanos now) {
   note_progress(island, now);
 }
 
+// A run whose islands all join by themselves waits for them without a limit.
+void FleetCore::note_joined_work(const event::Report& report, Nanos now) {
+  std::int64_t work = 0;
+  for (const SeatReport& seat : report.seats) {
+    work += seat.local_step + seat.bytes_pushed;
+  }
+  if (is_deserted_) {
+    progress_rose(now);
+  } else if (std::exchange(joined_work_, work) != work) {
+    last_work_ = now;
+    stop_.note_progress(now);
+  }
+}
+
 void FleetCore::progress_rose(Nanos now) {
   last_work_ = last_rise_ = setup_wait_since_ = now;
   if (stage_ == Stage::kRunning && !std::exchange(stall_, "").empty()) {

@@ -105,6 +105,9 @@ void fill_record(const Json& json, RunRecord& out) {
   }
   out.store_usd_h = json.value("store_usd_h", 0.0);
   out.last_download_usd = json.value("last_download_usd", 0.0);
+  if (json.contains("batch_islands")) {
+    out.batch_islands = json.at("batch_islands").get<int>();
+  }
   out.resumed = json.value("resumed", 0);
   out.earlier_heads_usd = json.value("earlier_heads_usd", 0.0);
   out.ended_term = json.value("ended_term", std::uint64_t{0});
@@ -187,6 +190,9 @@ std::string run_record_json(const RunRecord& record) {
   if (record.last_download_usd > 0) {
     out["last_download_usd"] = record.last_download_usd;
   }
+  if (record.batch_islands) {
+    out["batch_islands"] = *record.batch_islands;
+  }
   if (record.store_usd_h > 0) {
     out["store_usd_h"] = record.store_usd_h;
   }
@@ -225,7 +231,7 @@ Result<RunRecord> read_run_record(const RunPaths& paths) {
     devices.push_back(slot.nodes * (slot.gpu == "cpu" ? 1 : slot.count));
   }
   migrate::upgrade_record(format, {out.flags, out.check_json}, devices);
-  if (out.islands.empty() || out.programs.syncer.empty() || out.programs.learner.empty()) {
+  if (out.seats() == 0 || out.programs.syncer.empty() || out.programs.learner.empty()) {
     return fail(ErrorCode::kDamaged, "the run record lists no island or no program", path.string());
   }
   // Data is sharded by seat, so the seats of trainers, including those that join, have no gap.

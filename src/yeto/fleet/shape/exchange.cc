@@ -86,7 +86,14 @@ ExchangeSettings settings_with(const FlagValues& given, ExchangeMode mode,
 bool has_known_links(const FlagValues& flags) {
   const auto rents = [](const Slot& slot) { return is_rented(slot.cloud); };
   return !flags.has("gpu") || std::ranges::any_of(possible_slots(flags), rents) ||
-         flags.has("uplink") || flags.has("downlink");
+         describes_links(flags);
+}
+
+bool describes_links(const FlagValues& flags) {
+  return flags.has("uplink") || flags.has("downlink") ||
+         std::ranges::any_of(possible_slots(flags), [](const Slot& slot) {
+           return slot.has("uplink") || slot.has("downlink");
+         });
 }
 
 std::optional<ExchangeChoice> exchange_by_flags(const FlagValues& flags) {

@@ -22,6 +22,8 @@ struct ExchangeChoice {
 
 // Whether machines are rented, or the flags describe the links.
 bool has_known_links(const FlagValues& flags);
+// Whether the command gives a bandwidth, for all islands or for one.
+bool describes_links(const FlagValues& flags);
 // Whether Yeto may send gradients more exactly than in q4, where the links allow it.
 bool chooses_gradient_codec(const FlagValues& flags);
 // Whether they cross no link at all, and so are sent in f32.

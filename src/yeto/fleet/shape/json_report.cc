@@ -294,10 +294,18 @@ Json job_json(const ShapeAnswer& answer, const PlanRequest& request, const Plan&
                            {"traffic", parts.traffic},
                            {"storage", parts.storage},
                            {"last_download", parts.delivery}};
+  const WeightTransfers& transfers = plan.figures.transfers;
+  const double newcomers_h =
+      total->training_hours * transfers.newcomers_share / (1 + transfers.newcomers_share);
   return {{"work", work_text(answer.model, *total)},
           {"hours", total->hours},
           {"start_hours", total->start_hours},
           {"training_hours", total->training_hours},
+          {"transfers",
+           {{"initial_hours", transfers.first_s / kHour},
+            {"newcomer_hours", newcomers_h},
+            {"final_hours", transfers.final_s / kHour},
+            {"usd", transfers.usd(total->training_hours)}}},
           {"download_hours", plan.figures.ending.download_s / kHour},
           {"usd", or_null(total->usd)},
           {"usd_parts", total->usd ? parts_json : Json()},

@@ -110,6 +110,18 @@ std::string parts_line(const JobTotal& total, const Figures& figures) {
   return out + "\n";
 }
 
+std::string transfers_line(const WeightTransfers& transfers) {
+  constexpr double kNoticeableS = 60;
+  if (transfers.first_s + transfers.final_s < kNoticeableS) {
+    return "";
+  }
+  const double usd = transfers.usd(0);
+  return strf(
+      "transfers  the islands wait {} for the initial weights and {} for the final ones{}\n",
+      human_seconds(transfers.first_s), human_seconds(transfers.final_s),
+      usd > 0 ? strf(", whose traffic costs {:.2f} $", usd) : "");
+}
+
 std::string slurm_line(const Plan& plan) {
   return std::ranges::any_of(plan.islands, &Slot::is_slurm, &Island::slot)
              ? "slurm      the cluster's charges and the time in its queue are unknown, and not "
@@ -454,10 +466,10 @@ std::string plan_summary(const ShapeAnswer& answer) {
   std::string out =
       headline(answer) + price_line(answer.request, figures) + slurm_line(answer.plan) +
       total_line(answer) + (answer.chosen.errors.empty() ? cost_limit_lines(answer) : "") +
-      budget_line(answer.request, figures) + data_lines(answer.data) + training_lines(answer) +
-      worth_line(answer.model, answer.plan) + idle_lines(answer) + exchange_lines(answer) +
-      alternatives_text(answer) + risk_line(answer) + savings_lines(answer) +
-      backups_line(answer.plan.figures.backups) + result_wait_line(answer) +
+      transfers_line(figures.transfers) + budget_line(answer.request, figures) +
+      data_lines(answer.data) + training_lines(answer) + worth_line(answer.model, answer.plan) +
+      idle_lines(answer) + exchange_lines(answer) + alternatives_text(answer) + risk_line(answer) +
+      savings_lines(answer) + backups_line(answer.plan.figures.backups) + result_wait_line(answer) +
       controller_lines(answer) + price_age_line(answer.plan) + layout_lines(answer) +
       long_row_lines(answer);
   if (const auto& better = answer.better; better && figures.rl && answer.chosen.errors.empty() &&

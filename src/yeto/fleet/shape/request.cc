@@ -310,12 +310,12 @@ void set_rl_exchange(const FlagValues& flags, Exchange& exchange) {
   exchange.pipeline = several ? exchange.fragments : Exchange{}.pipeline;
 }
 
+}  // namespace
+
 double host_gb() {
   return static_cast<double>(::sysconf(_SC_PHYS_PAGES)) *
          static_cast<double>(::sysconf(_SC_PAGE_SIZE)) / 1e9;
 }
-
-}  // namespace
 
 std::string checkpoint_store(const FlagValues& flags) {
   return flags.text("checkpoint-copy", flags.text("control-store", default_control_store(flags)));
@@ -337,9 +337,11 @@ PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors
   job.dtype = flags.text("dtype");
   job.rows = passes * job.train.micro_batch;
   job.step_tokens = number(flags, "batch-tokens");
-  if (flags.has("gpu") && !config::is_rl(flags)) {
-    job.islands = static_cast<double>(parse_fleet(flags.text("gpu")).fleet.slots.size());
-  }
+  const FleetSpec fleet = parse_fleet(flags.text("gpu")).fleet;
+  job.islands = config::is_rl(flags) ? 0 : static_cast<double>(fleet.slots.size());
+  job.trainers = std::max(1.0, static_cast<double>(fleet.slots.size()));
+  job.open_seats =
+      std::max(0.0, flags.number("external-learners") - static_cast<double>(fleet.joining()));
   job.kernels = flags.text("fast-paths") == "off" ? "plain" : flags.text("kernel-backend");
   job.packs = flags.text("packing") != "off";
   job.host_gb = host_gb();

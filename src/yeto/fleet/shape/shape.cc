@@ -129,8 +129,7 @@ void locate_buckets(const FlagValues& flags, MarketData& clouds, Job& job) {
 // A flag that the user gave stays. A launch on own machines makes no plan, so there the settings
 // change only for a link that was described.
 TrafficFreedom traffic_freedom(const FlagValues& flags, bool rents, Names syncer_clouds) {
-  const bool tunes =
-      !config::is_rl(flags) && (rents || flags.has("uplink") || flags.has("downlink"));
+  const bool tunes = !config::is_rl(flags) && (rents || describes_links(flags));
   // A run keeps its merge settings.
   const bool merges = tunes && !flags.has("resume-from") && !flags.has("resume-run");
   const bool any_codec =
@@ -626,6 +625,12 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
     note_full_host(island, notes);
     note_faster_layout(answer.request.job, island, notes);
   }
+  if (const double seats = answer.request.job.open_seats; seats > 0 && !answer.request.job.rl) {
+    notes.push_back(
+        strf("speed and traffic leave out islands that may join ({:g}); to plan one, add "
+             "for example join:1xrtx-4090[uplink=20,downlink=200] to --gpu",
+             seats));
+  }
   note_rare_merges(answer, notes);
   note_clouds(answer, notes);
   note_orphans(answer.chosen, notes);
@@ -764,15 +769,15 @@ Result<ShapeAnswer> plan_from(const FlagValues& given, bool choose_layouts,
 bool shows_estimate(const FlagValues& flags) { return config::is_rl(flags) && flags.on("dry-run"); }
 
 // Machines of one's own are tried whatever the estimate says: a wrong one would cost the run, and a
-// try costs nothing. Of the plan, the flags take only the backend and layout of RL, and how often
-// one island uploads its state.
-void plan_own_machines(const FlagValues& flags, ChosenFleet& out) {
+// try costs nothing. Of the plan, the flags take only the backend and layout of RL, how often one
+// island uploads its state, and how weights cross links that were described.
+void plan_own_machines(const FlagValues& flags, const DataSize& data, ChosenFleet& out) {
   out.model = local_model_facts(flags);
-  if (!shows_estimate(flags) &&
-      std::ranges::count(out.slots, "cpu", &Slot::gpu) == std::ssize(out.slots)) {
+  const auto has_no_plan = [](const Slot& slot) { return slot.gpu == "cpu" || slot.gpu.empty(); };
+  if (!shows_estimate(flags) && std::ranges::all_of(out.slots, has_no_plan)) {
     return;
   }
-  const Result<ShapeAnswer> answer = plan_from(flags, false);
+  const Result<ShapeAnswer> answer = plan_from(flags, false, data);
   if (!answer) {
     out.notes.push_back("cannot check whether the model fits in GPU memory: " +
                         answer.error().what);
@@ -781,7 +786,11 @@ void plan_own_machines(const FlagValues& flags, ChosenFleet& out) {
   out.model = answer->chosen.model;
   std::ranges::copy(answer->layout_picks, std::back_inserter(out.picks));
   std::ranges::copy_if(answer->picks, std::back_inserter(out.picks), [&](const auto& pick) {
-    return pick.name == "checkpoint-every" && trains_alone(answer->request.job.exchange.mode);
+    const ExchangeMode mode = answer->request.job.exchange.mode;
+    return trains_alone(mode) ? pick.name == "checkpoint-every"
+                              : merges_weights(mode) && !config::exchanges_gradients(flags) &&
+                                    describes_links(flags) &&
+                                    is_among("wire-dtype sync-interval-steps", pick.name);
   });
   std::ranges::move(checkpoint_warnings(*answer), std::back_inserter(out.notes));
   std::ranges::move(gpu_support_notes(*answer), std::back_inserter(out.notes));
@@ -884,7 +893,7 @@ ChosenFleet choose_fleet(const FlagValues& flags, const DataSize& data) {
       out.notes.push_back(
           strf("--exchange auto -> {}: {}", exchange_name(choice.mode), choice.reason));
     }
-    plan_own_machines(with_flags(flags, out.picks), out);
+    plan_own_machines(with_flags(flags, out.picks), data, out);
     return out;
   }
   const Result<ShapeAnswer> answer = plan_from(flags, false, data);

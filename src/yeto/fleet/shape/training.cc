@@ -31,6 +31,15 @@ void add_automatic_weights_batch(const DataSize& data, Workload& job) {
   }
 }
 
+// Islands that join do not share the batch, but add to it.
+double batch_factor(const FlagValues& flags, const Exchange& exchange) {
+  const FleetSpec fleet = parse_fleet(flags.text("gpu")).fleet;
+  return merges_weights(exchange.mode) && fleet.joining() > 0
+             ? static_cast<double>(fleet.slots.size()) /
+                   std::max(1.0, static_cast<double>(fleet.started()))
+             : 1;
+}
+
 std::optional<double> planned_rate(const ShapeAnswer& answer, const Exchange& exchange,
                                    std::optional<double> batch_examples) {
   const FlagValues& flags = answer.asked;
@@ -109,6 +118,7 @@ void add_batch(const FlagValues& flags, const DataSize& data, Workload& job) {
   const double given = flags.number("global-batch-size", flags.number("batch-examples"));
   if (given == 0 && merges_weights(exchange.mode)) {
     add_automatic_weights_batch(data, job);
+    exchange.batch *= batch_factor(flags, exchange);
     return;
   }
   exchange.batch = data.batch.value_or(given);
@@ -117,6 +127,7 @@ void add_batch(const FlagValues& flags, const DataSize& data, Workload& job) {
     exchange.sample_tokens *= exchange.batch / given;
     exchange.batch = given;
   }
+  exchange.batch *= batch_factor(flags, exchange);
 }
 
 std::optional<PlannedTraining> planned_training(const ShapeAnswer& answer,

@@ -100,6 +100,19 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
       out.back().code = ErrorCode::kRange;
     }
   }
+  if (const FleetSpec fleet = parse_islands(values).fleet; fleet.joining() > 0) {
+    if (config::is_rl(values)) {
+      refuse("gpu", "an RL run cannot have join: islands, or consist only of islands that join",
+             "its trainers must be known at the launch",
+             "name the trainers with --gpu, and add others with --external-learners");
+    }
+    for (const FlagName flag : FlagNames{"quorum", "start-quorum", "min-islands"}) {
+      if (fleet.started() == 0 && values.integer(flag) > 1) {
+        refuse(flag, strf("--{} {} counts only islands that Yeto starts", flag, values.text(flag)),
+               "all islands of this run join by themselves", "remove it");
+      }
+    }
+  }
   if (config::trains_alone(values) && islands > 1) {
     refuse("exchange", "--exchange none needs a single island",
            strf("the fleet has {} islands", islands),
@@ -146,6 +159,19 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
   std::ranges::move(rl_conflicts(values), std::back_inserter(out));
   std::ranges::move(config::merge_conflicts(values), std::back_inserter(out));
   return out;
+}
+
+FlagValues with_joining_islands(FlagValues values) {
+  const std::int64_t seats = values.integer("external-learners");
+  if (seats > 0 && std::ranges::none_of(FlagNames{"gpu", "budget", "flops", "tokens"},
+                                        [&](FlagName flag) { return values.has(flag); })) {
+    values.set("gpu", {"join:", "", "rule"});
+  }
+  if (const std::size_t joining = parse_fleet(values.text("gpu")).fleet.joining();
+      std::cmp_greater(joining, seats)) {
+    values.set("external-learners", {std::to_string(joining), "", "rule"});
+  }
+  return values;
 }
 
 FlagValues without_unused_rental_flags(FlagValues values) {

@@ -27,4 +27,8 @@ FlagValues without_unused_rental_flags(FlagValues values);
 // As trainable_id, for the --model-kind of these flags.
 Result<std::string> model_id(const FlagValues& values, std::string_view name);
 
+// For a new run, --gpu and --external-learners imply each other: each join: island gets a seat, and
+// a run that neither names machines nor has them chosen consists of those that join.
+FlagValues with_joining_islands(FlagValues values);
+
 }  // namespace yeto::fleet

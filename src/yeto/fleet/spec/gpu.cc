@@ -138,10 +138,17 @@ class SlotReader {
   }
 
   bool read_choice(Slot& slot) {
-    return read_cloud(slot) &&
-           (slot.cloud == "ssh" && !shape_follows() ? read_hosts(slot)
-                                                    : read_shape(slot) && read_place(slot)) &&
-           read_options(slot) && passes(broken_rule(slot));
+    return read_cloud(slot) && read_machines(slot) && read_options(slot) &&
+           passes(broken_rule(slot));
+  }
+
+  bool read_machines(Slot& slot) {
+    if (slot.joins() && at_ == end_) {
+      slot.gpu.clear();
+      return true;
+    }
+    return slot.cloud == "ssh" && !shape_follows() ? read_hosts(slot)
+                                                   : read_shape(slot) && read_place(slot);
   }
 
   bool read_cloud(Slot& slot) {
@@ -380,6 +387,15 @@ FlagError whole_fleet(ErrorCode code, std::string_view value, std::string what, 
       value);
 }
 
+// Islands that join take the last seats, and the controller cannot try anything in their place.
+bool has_misplaced_join(const std::vector<Slot>& slots) {
+  const auto has_join_among_choices = [](const Slot& slot) {
+    return !slot.others.empty() && (slot.joins() || std::ranges::any_of(slot.others, &Slot::joins));
+  };
+  return !std::ranges::is_sorted(slots, {}, &Slot::joins) ||
+         std::ranges::any_of(slots, has_join_among_choices);
+}
+
 std::string quoted_if_needed(const std::string& value) {
   const bool plain = std::all_of(value.begin(), value.end(), is_plain);
   return plain ? value : "\"" + value + "\"";
@@ -463,6 +479,10 @@ FleetParse parse_fleet(std::string_view value) {
     out.errors.push_back(whole_fleet(ErrorCode::kGpuCount, value,
                                      strf("{} islands exceed the limit of {}", slots, kSlotsMax),
                                      "lower the number of copies"));
+  } else if (out.errors.empty() && has_misplaced_join(out.fleet.slots)) {
+    out.errors.push_back(whole_fleet(ErrorCode::kGpuSyntax, value,
+                                     "join: islands must come last, and have no fallback",
+                                     "write for example --gpu aws:8xh100,join:1xrtx-4090"));
   }
   return out;
 }

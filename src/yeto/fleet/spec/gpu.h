@@ -9,10 +9,12 @@
 //   host   = [ word , "@" ] , ( word | "[" , ipv6 , "]" ) , [ ":" , int ] ;
 //   option = word , [ "=" , value ] ;                             value: quoted, or without , ] |
 //   blank
+// "join:" may lack its shape. Such slots come last, and have no alternatives.
 // Blanks around slots are dropped; case of cloud, card and option names is ignored, and "_" is "-"
 // in them; int has no leading zero. Cards and clouds are those of the catalogue.
 #pragma once
 
+#include <algorithm>
 #include <map>
 #include <string>
 #include <string_view>
@@ -73,6 +75,8 @@ struct Slot {
   bool has(std::string_view option) const { return options.contains(std::string(option)); }
   bool is_rented() const { return fleet::is_rented(cloud); }
   bool is_slurm() const { return cloud == "slurm"; }  // Its region is a partition.
+  // It only describes a machine that is expected to run `yeto join`. Nothing starts it.
+  bool joins() const { return cloud == "join"; }
   // Whether one listing shows the machines of both.
   bool is_listed_with(const Slot& other) const {
     return cloud == other.cloud && hosts == other.hosts &&
@@ -94,6 +98,11 @@ struct FleetSpec {
   std::vector<Slot> slots;
 
   bool operator==(const FleetSpec&) const = default;
+  std::size_t joining() const {
+    return static_cast<std::size_t>(std::ranges::count_if(slots, &Slot::joins));
+  }
+  // The islands that the controller starts.
+  std::size_t started() const { return slots.size() - joining(); }
   // Canonical slots joined by commas; parsing it gives an equal fleet.
   std::string text() const;
 };

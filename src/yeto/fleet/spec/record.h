@@ -67,6 +67,9 @@ struct RunRecord {
   double last_download_usd = 0;              // As planned. It is kept back of --max-cost.
   double earlier_heads_usd = 0;              // What its head nodes had cost when it was resumed.
   std::optional<LinkCheck> link_check = {};  // Until the controller has chosen the exchange.
+  // The islands that batch and learning rate were chosen for, if not all trainer seats. Each island
+  // that joins adds a batch of the same size as theirs.
+  std::optional<int> batch_islands = {};
 
   // Made from the flags on each call.
   RunSpec run_spec() const { return run_spec_of(flags); }
@@ -79,6 +82,8 @@ struct RunRecord {
     }
     return out;
   }
+  // The learners' --seats.
+  int counted_trainers() const { return batch_islands.value_or(trainer_seats()); }
   // The end of the trainers and the rollout islands.
   int seats_before_teacher() const { return seats() - (spec(seats() - 1).teaches() ? 1 : 0); }
   // Slots, then those for `yeto join`.

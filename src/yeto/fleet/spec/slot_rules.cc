@@ -13,11 +13,24 @@
 namespace yeto::fleet {
 namespace {
 
-enum class Form { kFlag, kWhole, kMoney, kText, kName, kBackend, kHost, kPath, kTime, kSbatch };
+enum class Form {
+  kFlag,
+  kWhole,
+  kMoney,
+  kRate,
+  kText,
+  kName,
+  kBackend,
+  kHost,
+  kPath,
+  kTime,
+  kSbatch
+};
 
 // Which clouds know an option.
 enum class For {
   kAll,
+  kStarted,   // all but machines that join, which choose their own settings
   kRented,    // machines that somebody rents out
   kMachines,  // the same, by instance type: not modal
   kSpot,      // where there are spot machines and others
@@ -44,12 +57,12 @@ constexpr OptionRule kOptions[] = {
     {"disk", Form::kWhole, For::kMachines, "disk size in GB"},
     {"cpus", Form::kWhole, For::kSized, "minimum number of CPU cores"},
     {"mem", Form::kWhole, For::kSized, "minimum host memory in GB"},
-    {"backend", Form::kBackend, For::kAll, "torch, megatron or mlx"},
+    {"backend", Form::kBackend, For::kStarted, "torch, megatron or mlx"},
     {"ranks", Form::kWhole, For::kCores, "number of processes per node"},
-    {"tp", Form::kWhole, For::kAll, "the island's --tensor-parallel"},
-    {"pp", Form::kWhole, For::kAll, "the island's --pipeline-parallel"},
-    {"ep", Form::kWhole, For::kAll, "the island's --expert-parallel"},
-    {"micro-batch", Form::kWhole, For::kAll, "sequences per forward pass"},
+    {"tp", Form::kWhole, For::kStarted, "the island's --tensor-parallel"},
+    {"pp", Form::kWhole, For::kStarted, "the island's --pipeline-parallel"},
+    {"ep", Form::kWhole, For::kStarted, "the island's --expert-parallel"},
+    {"micro-batch", Form::kWhole, For::kStarted, "sequences per forward pass"},
     {"threads", Form::kWhole, For::kCores, "number of compute threads"},
     {"exact", Form::kFlag, For::kModal, "do not upgrade to a faster GPU"},
     {"login", Form::kHost, For::kSlurm, "the login node, which is reached by SSH"},
@@ -63,14 +76,18 @@ constexpr OptionRule kOptions[] = {
     {"sbatch", Form::kSbatch, For::kSlurm, "more options for sbatch"},
     {"setup", Form::kPath, For::kSlurm, "a file on the cluster that bash reads before Yeto starts"},
     {"dir", Form::kPath, For::kSlurm, "a folder that login and compute nodes share"},
-    {"optional", Form::kFlag, For::kAll, "the run may start without this island"},
-    {"name", Form::kText, For::kAll, "name of the island"},
+    {"optional", Form::kFlag, For::kStarted, "the run may start without this island"},
+    {"name", Form::kText, For::kStarted, "name of the island"},
+    {"uplink", Form::kRate, For::kAll, "the island's --uplink"},
+    {"downlink", Form::kRate, For::kAll, "the island's --downlink"},
 };
 
 bool is_offered(For place, const Slot& slot, const Cloud& cloud) {
   switch (place) {
     case For::kAll:
       return true;
+    case For::kStarted:
+      return !slot.joins();
     case For::kRented:
       return cloud.is_rented();
     case For::kMachines:
@@ -86,7 +103,7 @@ bool is_offered(For place, const Slot& slot, const Cloud& cloud) {
     case For::kSized:
       return cloud.is_rented() || slot.is_slurm();
     case For::kCores:
-      return slot.gpu == "cpu";
+      return slot.gpu == "cpu" && !slot.joins();
   }
   return false;
 }
@@ -110,6 +127,8 @@ const char* wrong_value(Form form, const std::string& value) {
     case Form::kMoney:
       return number_of(value).value_or(0) > 0 ? nullptr
                                               : "needs a price in dollars per hour, such as 12.5";
+    case Form::kRate:
+      return number_of(value).value_or(0) > 0 ? nullptr : "needs a bandwidth in Mbit/s, such as 20";
     case Form::kText:
       return value.empty() ? "needs a value" : nullptr;
     case Form::kName:
@@ -141,7 +160,7 @@ const char* wrong_value(Form form, const std::string& value) {
 
 // An option that overrides a flag has the range of that flag.
 std::optional<Complaint> broken_range(const std::string& name, const SlotOption& option) {
-  std::string_view flag = name == "ranks" ? "ranks" : "";
+  std::string_view flag = is_among("ranks uplink downlink", name) ? std::string_view(name) : "";
   for (const LayoutOption& layout : kLayoutOptions) {
     flag = name == layout.option ? std::string_view(layout.flag) : flag;
   }
@@ -272,9 +291,11 @@ std::optional<Complaint> broken_nodes(const Slot& slot, const Cloud& cloud, cons
 }
 
 std::optional<Complaint> broken_place(const Slot& slot, const Cloud& cloud) {
-  if (cloud.name == "local" && slot.at_place.length > 0) {
-    return Complaint{ErrorCode::kCloudRule, slot.at_place, "local has no regions",
-                     "its islands run on this machine", "remove the \"@\" and what follows it"};
+  if ((cloud.name == "local" || slot.joins()) && slot.at_place.length > 0) {
+    return Complaint{ErrorCode::kCloudRule, slot.at_place, cloud.name + " has no regions",
+                     slot.joins() ? "its islands run wherever yeto join is run"
+                                  : "its islands run on this machine",
+                     "remove the \"@\" and what follows it"};
   }
   if (slot.is_slurm() && !slot.zone.empty()) {
     return Complaint{ErrorCode::kCloudRule, slot.at_place, "slurm has no zones",

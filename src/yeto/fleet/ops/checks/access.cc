@@ -45,6 +45,9 @@ bool has_local_npus(const Slot& slot) {
 
 // With hosts and shape: from hosts.yaml, or by asking the first host.
 Result<std::vector<Slot>> spelled_out(Slot choice, bool is_needed, int npus_taken) {
+  if (choice.joins()) {
+    return std::vector{choice};
+  }
   if (takes_any_host(choice)) {
     YETO_ASSIGN(const auto hosts, known_hosts());
     std::vector<Slot> out = on_hosts(choice, hosts);

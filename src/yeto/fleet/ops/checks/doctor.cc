@@ -422,6 +422,9 @@ Outcome<DoctorReport> diagnose(const FlagValues& flags, const Context& context) 
   std::vector<Slot> rented;
   for (const Slot& slot : fleet.fleet.slots) {
     for (Slot& choice : choices_of(slot)) {
+      if (choice.joins()) {
+        continue;
+      }
       if (!choice.is_rented()) {
         doctor.look_at_hosts(choice, hosts);
         continue;

@@ -101,6 +101,9 @@ std::vector<CheckedIslands> group_trainers(const RunRecord& record) {
       group.slots.push_back(slot);
     }
   }
+  if (out.empty()) {  // All islands join, and each checks its own devices then.
+    out.push_back({record.flags, {}});
+  }
   return out;
 }
 
@@ -148,7 +151,7 @@ std::string code_host(const RunRecord& record) {
 void add_group_flags(const RunRecord& record, const CheckedIslands& group,
                      std::vector<std::string>& argv) {
   std::ranges::move(learner_flags(group.flags), std::back_inserter(argv));
-  argv.push_back(strf("--seats={}", record.trainer_seats()));
+  argv.push_back(strf("--seats={}", record.counted_trainers()));
   if (!config::is_rl(record.flags)) {
     return;
   }

@@ -32,7 +32,9 @@ std::optional<ModelTraits> model_traits(const FlagValues& flags) {
 
 Status gather_sizes(const Resolved& placed, Facts& facts) {
   const RunRecord& record = placed.record;
-  if (costs_money(record) || record.has_controller_job()) {
+  facts.host_gb = host_gb();
+  if (costs_money(record) || record.has_controller_job() ||
+      (record.has_nodes() && record.seats() > 1 && !record.has_head())) {
     if (const Result<SizedModel> model =
             placed.estimate ? placed.estimate->model : size_model(record.flags)) {
       facts.workload = workload_of(record.flags, *model);

@@ -21,13 +21,13 @@ namespace {
 
 // Reports together all errors that need neither the model nor the network.
 Outcome<FlagTexts> check_line(const config::ParsedLine& line, const Registry& registry) {
-  const FlagValues& flags = line.values;
+  const FlagValues flags = with_joining_islands(line.values);
   if (!line.errors.empty() && flags.has("config") && !flags.has("gpu")) {
     return fail(line.errors);  // The fleet may be in the file that was refused.
   }
   const std::vector<FlagError> refused = island_refusals(flags);
   const std::size_t islands =
-      flags.has("gpu") && refused.empty() ? parse_fleet(flags.text("gpu")).fleet.slots.size() : 0;
+      flags.has("gpu") && refused.empty() ? parse_fleet(flags.text("gpu")).fleet.started() : 0;
   const Located places = locate_places(flags, registry);
   YETO_TRY(fail_if_any({line.errors, refused, launch_conflicts(flags, islands),
                         plan_conflicts(flags), machine_conflicts(flags), places.errors}));

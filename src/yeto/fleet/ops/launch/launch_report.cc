@@ -176,10 +176,13 @@ std::string launched_text(const Launch& launch) {
         "--resume-run {0}\n",
         record.name, record.output);
   }
-  std::string out =
-      strf("run {} ({}) {}: {} island{}{}\n", record.name, record.run_id,
-           launch.kind == Launch::Kind::kNew ? "started" : "resumed", record.islands.size(),
-           record.islands.size() == 1 ? "" : "s", record.offers.empty() ? " on this machine" : "");
+  const std::string islands =
+      record.islands.empty()
+          ? strf("it waits for islands to join (yeto join {} --issue)", record.name)
+          : strf("{} island{}{}", record.islands.size(), record.islands.size() == 1 ? "" : "s",
+                 record.offers.empty() ? " on this machine" : "");
+  std::string out = strf("run {} ({}) {}: {}\n", record.name, record.run_id,
+                         launch.kind == Launch::Kind::kNew ? "started" : "resumed", islands);
   out += "  An island is a group of devices that trains on its part of the data.\n";
   out += strf("  folder    {}\n{}  output    {}\n", launch.paths.root.string(),
               check_text(launch.check),
