@@ -207,7 +207,7 @@ def test_every_row_is_settled_once_despite_nan_and_a_killed_island(islands):
 
 @pytest.mark.slow(reason="a run with several restarts or islands")
 def test_the_batch_stays_the_same_across_a_killed_syncer_and_a_resume(islands):
-    flags = "--epochs 100000 --lr 0.01 --warmup 0 --log-every 1 --global-batch-size 7 --quorum all"
+    flags = "--epochs 100000 --lr 0.01 --warmup 0 --log-every 1 --batch-examples 7 --quorum all"
     run = launch(islands, "2*local:1xcpu", f"{flags} --micro-batch-size 1")
     run.wait_for_step(4)
     os.kill(run.json("status.json")["pid"], signal.SIGKILL)
@@ -247,7 +247,7 @@ def test_status_and_dashboard_show_the_stale_share(islands):
 
 @pytest.mark.slow(reason="a run with several restarts or islands")
 def test_an_island_without_a_quota_delivers_the_result_too(islands):
-    run = launch(islands, "3*local:1xcpu", "--lockstep --global-batch-size 1 --local-steps 2")
+    run = launch(islands, "3*local:1xcpu", "--lockstep --batch-examples 1 --local-steps 2")
     run.expect_end("SUCCEEDED")
     assert [len(events(run, seat, None)) for seat in range(3)] == [1, 1, 0]
     assert run.digest(0) == run.digest(1) == run.digest(2)
@@ -305,9 +305,7 @@ def test_auto_pins_a_batch_that_is_given_per_device_and_a_child_keeps_the_exchan
     child.expect_end("SUCCEEDED")
     assert len(steps_of(child)) == 3
     for name in ("out", "b"):
-        assert (
-            '"global_batch_size": 8,' in (islands.folder / name / "yeto_manifest.json").read_text()
-        )
+        assert '"batch_examples": 8,' in (islands.folder / name / "yeto_manifest.json").read_text()
 
 
 @pytest.mark.slow(reason="a run of one island and a run of three")
