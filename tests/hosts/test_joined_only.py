@@ -63,3 +63,9 @@ def test_a_run_without_islands_does_not_stall_and_can_be_stopped(lab: Lab, place
     assert lab("stop-run", "open").returncode == 0
     run.expect_end("STOPPED")
     run.until((run.output / "adapter_model.safetensors").exists, "the result")
+
+    done = lab("launch", "--resume-run=open")
+    assert done.returncode == 0, done.stderr
+    step = run.status()["global_step"]
+    join(lab)
+    run.until(lambda: (run.status()["global_step"] or 0) > step, "a merge after the resume")

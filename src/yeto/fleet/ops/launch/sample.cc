@@ -100,6 +100,10 @@ Outcome<std::string> sample_remotely(const FlagValues& flags, const Context& con
     return fail(ErrorCode::kConflict, "--gpu names several machines, but sampling uses one", "",
                 "name one, such as --gpu aws:1xl40s");
   }
+  if (fleet.joining() > 0) {
+    return fail(ErrorCode::kConflict, "sampling cannot use a machine that joins", "",
+                "name one that Yeto can start, such as --gpu aws:1xl40s");
+  }
   YETO_ASSIGN(const auto request, exporting::TemporaryFolder::make());
   YETO_ASSIGN(config::ParsedLine line, sampling_line(flags, request.path()));
   YETO_ASSIGN(Launch launch, prepare_launch(std::move(line), context));

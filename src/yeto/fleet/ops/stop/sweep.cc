@@ -111,7 +111,7 @@ Result<Sweep> find_machines(const FlagValues& flags, const Context& context) {
       for (const auto& [login, slot] : known.clusters) {
         places.push_back(slot);
       }
-    } else if (cloud != "local") {
+    } else if (is_rented(cloud)) {
       places.push_back({.cloud = cloud});
     }
   }
