@@ -17,6 +17,7 @@ SCHEME_TEST = re.compile(rf'"://"|"({SCHEMES}):(//?/?)?"|_with\("({SCHEMES})://'
 OTHER_URLS = {
     "src/yeto/data/rows/image_files.cc",  # The addresses of images in rows.
     "src/yeto/data/traces/redactor.cc",  # Passwords in any URL.
+    "src/yeto/net/proxy.cc",  # HTTPS_PROXY.
 }
 
 

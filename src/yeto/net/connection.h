@@ -123,7 +123,7 @@ class Listener {
 // Connects to the first endpoint of `address` that answers within `timeout` over all of them (name
 // resolution and handshake included). `done` gets kUnreachable, kTimeout, and with TLS kPermission
 // or kProtocol, naming the address; it is never called inside this call, and not at all once the
-// returned handle is destroyed.
+// returned handle is destroyed. It goes through the proxy of proxy_for(), if there is one.
 class Connecting {
  public:
   struct Impl;
@@ -138,5 +138,8 @@ class Connecting {
 using ConnectHandler = std::function<void(Result<std::unique_ptr<Connection>>)>;
 std::unique_ptr<Connecting> connect(Loop& loop, const Address& address, Nanos timeout,
                                     ConnectHandler done, std::shared_ptr<const Tls> tls = nullptr);
+
+// The kTimeout of a connection that has just been opened, and on which nothing more arrives.
+Error stalled_connection(const Address& peer);
 
 }  // namespace yeto::net
