@@ -549,6 +549,7 @@ nb::object to_python(const sync::StepReport& report) {
   out["residual_norm"] = report.residual_norm;
   out["push_norm"] = report.push_norm;
   out["pulls_waiting"] = report.pulls_waiting;
+  out["has_unpushed_work"] = report.has_unpushed_work;
   out["samples_wanted"] = report.samples_wanted;
   out["samples_summed"] = report.samples_summed;
   out["lr"] = report.lr;

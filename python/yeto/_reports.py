@@ -55,6 +55,7 @@ class StepReport:
     blocked_ms: float = 0.0
     push_norm: float | None = None
     pulls_waiting: int = 0
+    has_unpushed_work: bool = False  # Leaving now would lose steps.
     state_wanted: bool = False  # With --exchange none: call `send_state`.
     note: Note | None = None
     # With --exchange gradients.

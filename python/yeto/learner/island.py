@@ -188,6 +188,7 @@ class Island:
             self._evaluation.once(lambda: self._finish(final))
             self._checkpointer.finish()
         except Preempted:
+            exchange.push_before_leaving()
             exchange.save_after_signal()
             self._await_snapshot()
             exchange.leave()

@@ -216,6 +216,9 @@ class IslandExchange(ABC):
             while not (self.is_short_of_time() or time.monotonic() > deadline):
                 time.sleep(POLL_S)
 
+    def push_before_leaving(self) -> None:  # noqa: B027
+        """After a signal that leaves time for it, gives the syncer all that was trained."""
+
     def leave(self, reason: str = "preempted") -> None:
         """Ends the session before the run's end. A signal handler may call it."""
         self.boundary.leave(reason)

@@ -2,11 +2,16 @@
 """--exchange weights: the island takes optimizer steps of its own, and tells the syncer of each.
 The boundary then pushes what the syncer has pulled, and applies what it has broadcast."""
 
+import os
+from contextlib import suppress
+
 from yeto._reports import ReadyReport
 from yeto.learner.batches import Step
 from yeto.learner.data.feed import Feed
 from yeto.learner.exchange.base import IslandExchange
 from yeto.learner.exchange.boundary import Alone, Boundary, GradientSource, SavedSession
+from yeto.learner.log import log
+from yeto.learner.process.signals import Preempted
 from yeto.learner.trainer import StepResult
 
 
@@ -21,6 +26,13 @@ class WeightExchange(IslandExchange):
         tokens = 0 if self.is_reproducible else ready.run_tokens
         self._state.schedule.join(tokens, ready.global_step, ready.total_steps)
         self._state.agenda.join(ready.seat, None)
+        if self._pushes_on_interrupt:
+            self._stop.defer_grace_on_interrupt(self.leave)
+
+    @property
+    def _pushes_on_interrupt(self) -> bool:
+        """Under `yeto join`, SIGINT is the user's wish to leave, and no preemption."""
+        return self.merges and "YETO_JOINED" in os.environ
 
     def await_turn(self) -> bool:
         if self.report.draining:
@@ -62,6 +74,23 @@ class WeightExchange(IslandExchange):
             state.schedule.heard(tokens, sum(self.report.versions))
         else:
             state.schedule.heard(self.report.run_tokens, self.report.global_step)
+
+    def push_before_leaving(self) -> None:
+        """The syncer takes only pushes that it has asked for, so this waits for its next round of
+        each fragment."""
+        if not (self._pushes_on_interrupt and self._ranks.share(self._stop.is_deferred)):
+            return
+        log.info("pushing the last steps before leaving; press Ctrl-C again to leave at once")
+        self.pause("wait")  # An island that trains without taking steps would count as stalled.
+        with suppress(RuntimeError, Preempted):  # The session has ended.
+            while self.poll().has_unpushed_work and self.report.connected:
+                pass
+        if self.report.has_unpushed_work:
+            log.warning("the last steps were not pushed: there is no connection to the syncer")
+        else:
+            log.info("the last steps were pushed")
+        if self._stop.is_deferred:
+            self._stop.begin_grace()
 
 
 class WithoutSyncer(WeightExchange):

@@ -12,6 +12,8 @@ from types import FrameType
 PREEMPTED = 81
 # A signal that came before a call leaves it so long: most calls need not wait.
 _SOON_S = 1.0
+# The same while the grace period is deferred, since ending the call loses the unpushed work.
+_DEFERRED_WAKE_S = 10.0
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGUSR1)
 
 
@@ -43,18 +45,34 @@ class StopRequest:
 
     def __init__(self, grace: float = 25.0) -> None:
         self.requested = False
+        self.is_deferred = False  # The grace period waits for `begin_grace`.
         self._grace = grace
         self._deadline = float("inf")
         self._wake: Callable[[], None] | None = None
+        self._leave: Callable[[], None] | None = None
         self._timer: threading.Timer | None = None
+        self._late_wake: threading.Timer | None = None
 
     def install(self, *, ignore: bool) -> None:
         """`ignore`: another rank decides."""
         for number in claim_stop_signals():
             signal.signal(number, signal.SIG_IGN if ignore else self._on_signal)
 
+    def defer_grace_on_interrupt(self, leave: Callable[[], None]) -> None:
+        """Makes SIGINT request the stop without a time limit. A second signal calls `leave`
+        before it ends the process."""
+        self._leave = leave
+
+    def begin_grace(self) -> None:
+        self.is_deferred = False
+        self._deadline = time.monotonic() + self._grace
+        self._timer = threading.Timer(self._grace, os._exit, (PREEMPTED,))
+        self._timer.daemon = True
+        self._timer.start()
+
     def close(self) -> None:
         """The island has ended in time."""
+        self._leave = self._late_wake = None  # They refer to the island, which refers to this.
         if self._timer is not None:
             self._timer.cancel()
 
@@ -73,9 +91,8 @@ class StopRequest:
         RuntimeError the call then raises becomes Preempted. The call is made even if a signal has
         come before: it counts a step that is done, and other ranks are in it."""
         self._wake = wake
-        late = threading.Timer(_SOON_S, wake) if self.requested else None
-        if late is not None:
-            late.start()
+        if self.requested:
+            self._wake_later()
         try:
             yield
         except RuntimeError as error:
@@ -83,17 +100,28 @@ class StopRequest:
                 raise Preempted from error
             raise
         finally:
-            if late is not None:
-                late.cancel()
             self._wake = None
+            if self._late_wake is not None:
+                self._late_wake.cancel()
+
+    def _wake_later(self) -> None:
+        if self._late_wake is not None:
+            self._late_wake.cancel()
+        if self._wake is not None:
+            delay = _DEFERRED_WAKE_S if self.is_deferred else _SOON_S
+            self._late_wake = threading.Timer(delay, self._wake)
+            self._late_wake.start()
 
     def _on_signal(self, number: int, frame: FrameType | None) -> None:
         if self.requested:
+            if self._leave is not None:
+                self._leave()
             os._exit(PREEMPTED)
         self.requested = True
-        self._deadline = time.monotonic() + self._grace
-        self._timer = threading.Timer(self._grace, os._exit, (PREEMPTED,))
-        self._timer.daemon = True
-        self._timer.start()
+        if number == signal.SIGINT and self._leave is not None:
+            self.is_deferred = True
+            self._wake_later()
+            return
+        self.begin_grace()
         if self._wake is not None:
             self._wake()

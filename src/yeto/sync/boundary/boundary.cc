@@ -155,7 +155,7 @@ void Boundary::Impl::leave(wire::LeaveReason reason) {
     Actions back;
     {
       MutexLock lock(mutex_);
-      back = client_.return_rows();
+      back = client_.release_rows();
     }
     for (const client::Action& action : back) {
       carry(action);
@@ -698,6 +698,7 @@ void Boundary::Impl::fill(StepReport& report) {
   report.residual_norm = residuals_.norm();
   report.push_norm = client_.push_norm();
   report.pulls_waiting = client_.pulls_waiting();
+  report.has_unpushed_work = client_.has_unpushed_work();
   report.samples_wanted = client_.samples_wanted();
   report.samples_summed = client_.samples_summed();
   report.note = client_.note();

@@ -187,6 +187,7 @@ struct StepReport {
   double residual_norm = 0.0;          // q4: of the newest rounding errors of all fragments
   std::optional<double> push_norm;     // of the newest deltas of all fragments; none before one
   std::uint64_t pulls_waiting = 0;     // now
+  bool has_unpushed_work = false;      // Leaving now would lose steps.
   // Of an island that pushes gradients.
   std::uint64_t samples_wanted = 0;  // In the next micro-batch. 0: call await_quota().
   std::uint64_t samples_summed = 0;  // In the gradient sum.

@@ -120,6 +120,12 @@ std::uint64_t Client::pulls_waiting() const {
                     [](const FragmentState& f) { return f.pull.has_value(); }));
 }
 
+bool Client::has_unpushed_work() const {
+  const auto has_steps = [](const FragmentState& f) { return sum(f.work, f.returned).steps > 0; };
+  const auto is_live = [](const Push& push) { return push.state == Push::State::kLive; };
+  return std::ranges::any_of(fragments_, has_steps) || std::ranges::any_of(pushes_, is_live);
+}
+
 // ---- the boundary
 // --------------------------------------------------------------------------------
 

@@ -233,6 +233,8 @@ class Client {
   std::uint64_t rows_of_epoch() const;
   // This learner leaves: what was not trained goes back.
   Actions return_rows();
+  // The same before LEAVE, which also confirms the rows that are merged but not yet durable.
+  Actions release_rows();
 
   // ---- state -----------------------------------------------------------------------------------
 
@@ -269,6 +271,8 @@ class Client {
   // Largest distance between the newest version heard of and the anchor's, over all fragments.
   std::uint64_t staleness_max() const;
   std::uint64_t pulls_waiting() const;
+  // Whether leaving now would lose steps: they are in no push, or in one without a verdict.
+  bool has_unpushed_work() const;
   // Of the newest deltas of all fragments together; nothing before the first.
   std::optional<double> push_norm() const;
   // What inherit() takes, between two steps.

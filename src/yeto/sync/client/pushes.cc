@@ -336,6 +336,20 @@ Actions Client::return_rows() {
   return out;
 }
 
+// A checkpoint that lacks a merge also lacks the later message that its rows are complete.
+Actions Client::release_rows() {
+  Actions out;
+  if (connected_) {
+    for (const wire::Data& settled : rows_.settle(~std::uint64_t{0})) {
+      out.push_back(Send{settled});
+    }
+  }
+  for (Action& back : return_rows()) {
+    out.push_back(std::move(back));
+  }
+  return out;
+}
+
 void Client::settle_rows(Actions& out) {
   if (!connected_) {
     return;  // a resumed session grants again what it has not heard of
