@@ -32,9 +32,17 @@ namespace {
 
 constexpr std::size_t kConfigBytesMax = std::size_t{1} << 20;
 
-std::atomic<bool> interrupt_seen = false;  // workers read it too
+// Workers read these too.
+std::atomic<int> ctrl_c_seen = 0;
+std::atomic<bool> termination_seen = false;
 
-void on_interrupt(int) { interrupt_seen = true; }
+void on_interrupt(int signal) {
+  if (signal == SIGINT) {
+    ctrl_c_seen += 1;
+  } else {
+    termination_seen = true;
+  }
+}
 
 bool answers_in_lines = false;    // of the process, as stdout is
 config::FlagValues parsed_flags;  // so that errors can name the aliases that were typed
@@ -285,7 +293,9 @@ void catch_interrupt(std::initializer_list<int> signals) {
   }
 }
 
-bool interrupted() { return interrupt_seen; }
+bool interrupted() { return ctrl_c_seen > 0 || termination_seen; }
+int ctrl_c_count() { return ctrl_c_seen; }
+bool was_terminated() { return termination_seen; }
 
 void wait_seconds(double duration) {
   const Nanos end = monotonic_now() + from_seconds(duration);

@@ -79,6 +79,8 @@ ops::Outcome<int> become_python(std::vector<std::string> arguments,
 inline constexpr int kInterrupted = 130;
 void catch_interrupt(std::initializer_list<int> signals = {SIGINT});
 bool interrupted();
+int ctrl_c_count();
+bool was_terminated();  // By another of those signals than SIGINT.
 // Waits; returns at once after Ctrl-C.
 void wait_seconds(double duration);
 

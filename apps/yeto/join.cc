@@ -53,6 +53,13 @@ void print_node_plan(const fleet::NodeSpec& spec) {
   print_out(out);
 }
 
+// SIGKILL usually follows a SIGTERM soon, so there is no time to push.
+fleet::Urgency join_urgency() {
+  return ctrl_c_count() > 1 ? fleet::Urgency::kAtOnce
+         : was_terminated() ? fleet::Urgency::kAfterSnapshot
+                            : fleet::Urgency::kAfterPush;
+}
+
 Result<int> join_command(const VerbLine& line) {
   YETO_TRY(ops::check_join_flags(line.values));
   if (line.values.on("issue")) {
@@ -60,7 +67,8 @@ Result<int> join_command(const VerbLine& line) {
   }
   YETO_ASSIGN(const fleet::Ticket ticket, read_ticket(line.name));
   catch_interrupt({SIGINT, SIGTERM, SIGHUP});
-  YETO_ASSIGN(const ops::Joined joined, ops::join_run(ticket, line.values, terminal()));
+  YETO_ASSIGN(const ops::Joined joined,
+              ops::join_run(ticket, line.values, terminal(), join_urgency));
   if (joined.plan) {
     print_node_plan(*joined.plan);
   }

@@ -49,6 +49,8 @@ class Lab(Islands):
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
+        for name in ("https_proxy", "HTTPS_PROXY", "no_proxy", "NO_PROXY"):
+            self.env.pop(name, None)  # The lab cannot reach this machine's proxy.
         self._children: list[subprocess.Popen[bytes]] = []
         self._spaces: dict[str, int] = {}
         self.native = self.program
@@ -77,12 +79,16 @@ class Lab(Islands):
         command = ["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(self.folder / name)]
         subprocess.run(command, check=True)
 
-    def add_host(self, name: str, **variables: str) -> None:
-        """It has this yeto on its PATH, unless `variables` say otherwise."""
+    def add_machine(self, name: str) -> None:
+        """On the network, but without an sshd."""
         self._hold(name, [*self.enter("hub"), "unshare", "-n"])
         self.shell("hub", f"ip link add {name} type veth peer name eth0 netns {self._spaces[name]}")
         self.shell("hub", f"ip link set {name} master lan up")
         self.shell(name, f"ip addr add 10.7.0.1{name[-1]}/24 dev eth0; ip link set eth0 up")
+
+    def add_host(self, name: str, **variables: str) -> None:
+        """It has this yeto on its PATH, unless `variables` say otherwise."""
+        self.add_machine(name)
         self.start_sshd(name, name, variables)
 
     def start_sshd(self, name: str, space: str, variables: dict[str, str], *options: str) -> None:

@@ -310,6 +310,8 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   out.stays =
       record.offers.contains(seat) && (spec.fleet.keeps_failed || can_hold_result(record, slot));
   out.secrets = secrets_for(Holder::kNode, spec);
+  out.recover_s = seconds(spec.timeouts.recover);
+  out.max_restarts = spec.fleet.relaunches && out.recover_s > 0 ? spec.fleet.max_recoveries : 0;
   out.orphan_s = slot.is_slurm() && !spec.timeouts.orphan_is_given ? kJobOrphanS
                                                                    : seconds(spec.timeouts.orphan);
   return out;

@@ -400,6 +400,7 @@ void RunMachines::describe(StoredState& state) const {
   state.max_cost_usd = rentals.limit_usd();
   state.stop_at_usd = rentals.stop_at_usd();
   state.state_upload_s = state_upload_s_;
+  state.joined = desk_.joined_islands();
   if (closing_since_ && rentals.keeps_any()) {
     state.phase = run_phase_name(RunPhase::kKept);
   }

@@ -44,6 +44,25 @@ Status link_input(const fs::path& target, const fs::path& link) {
 
 }  // namespace
 
+void InputFetcher::remove_stale_files(const std::vector<FileEntry>& inputs) {
+  std::set<std::string_view> names;
+  for (const FileEntry& input : inputs) {
+    names.insert(input.name);
+  }
+  std::vector<fs::path> stale;
+  std::error_code problem;
+  for (const char* folder : kFolders) {
+    for (const auto& entry : fs::recursive_directory_iterator(folder, problem)) {
+      if (entry.is_symlink() || (!entry.is_directory() && !names.contains(entry.path().native()))) {
+        stale.push_back(entry.path());
+      }
+    }
+  }
+  for (const fs::path& file : stale) {
+    fs::remove(file, problem);
+  }
+}
+
 Result<double> InputFetcher::plan(std::vector<FileEntry> inputs, fs::path shared_folder) {
   inputs_ = std::move(inputs);
   shared_folder_ = std::move(shared_folder);
@@ -51,7 +70,8 @@ Result<double> InputFetcher::plan(std::vector<FileEntry> inputs, fs::path shared
   double bytes = 0;
   for (const FileEntry& input : inputs_) {
     if (shared_folder_.empty() || size_of(shared_folder_ / input.sha256) != input.bytes) {
-      bytes += static_cast<double>(input.bytes);
+      bytes +=
+          static_cast<double>(input.bytes - std::min(input.bytes, size_of(place_of_input(input))));
     }
   }
   return bytes;
@@ -137,6 +157,7 @@ bool InputFetcher::take_copy(const FileEntry& input, const fs::path& copy) {
   }
   std::error_code problem;
   fs::create_directories(place_of_input(input).parent_path(), problem);
+  fs::remove(place_of_input(input), problem);
   // Rows may not name an image through a link that leaves their folder.
   if (constexpr std::uint64_t kImageBytesMax = 256 << 20; input.bytes <= kImageBytesMax) {
     return fs::copy_file(copy, place_of_input(input), problem);
@@ -171,13 +192,14 @@ Status InputFetcher::fetch_all(const fs::path& copies_folder) {
 }
 
 // Fetches as many of the first inputs as fit one message, so that images do not take a round trip
-// each. Returns their number; fetch() is for an input that is large or faulty.
+// each. Returns their number; fetch() is for an input that is large, faulty or already begun.
 Result<std::size_t> InputFetcher::fetch_small(std::span<const FileEntry> inputs) {
   std::string names;
   std::size_t count = 0;
   for (std::uint64_t bytes = 0; count < std::min(inputs.size(), kInputsPerMessage); ++count) {
     bytes += inputs[count].bytes;
-    if (bytes > kChunkBytes || !is_plain_name(inputs[count].name)) {
+    if (bytes > kChunkBytes || !is_plain_name(inputs[count].name) ||
+        size_of(place_of_input(inputs[count])) > 0) {
       break;
     }
     names += (count == 0 ? "" : "\n") + inputs[count].name;
@@ -212,7 +234,6 @@ Status InputFetcher::fetch(const FileEntry& input) {
       return fail(lock.error());
     }
     if (lock && !fs::exists(copy, problem)) {
-      fs::remove(copy + ".part", problem);
       YETO_TRY(download(input, copy + ".part"));
       YETO_TRY(move_file(copy + ".part", copy));
     }
@@ -221,21 +242,38 @@ Status InputFetcher::fetch(const FileEntry& input) {
 }
 
 Status InputFetcher::download(const FileEntry& input, const fs::path& to) {
+  const std::uint64_t kept = size_of(to);
+  if (kept > 0 && kept < input.bytes) {
+    hooks_.say(strf("{}: continuing the download after {}", input.name,
+                    human_bytes(static_cast<double>(kept))));
+  }
   Sha256Stream digest;
+  std::uint64_t done = 0;
   for (bool more = true; more;) {
     if (!hooks_.pulse()) {
       return fail(ErrorCode::kClosed, "the download was interrupted");
     }
-    YETO_ASSIGN(const Reply reply, hooks_.call({"get", input.name, size_of(to)}));
-    YETO_TRY(append_to(to, reply.bytes));
-    digest.update(as_bytes_view(reply.bytes));
-    more = reply.bytes.size() == kChunkBytes;
+    YETO_ASSIGN(const std::string bytes,
+                done < kept ? read_chunk(to, done) : download_chunk(input, to));
+    digest.update(as_bytes_view(bytes));
+    done += bytes.size();
+    more = !bytes.empty() && done < std::max(kept, input.bytes);
   }
-  if (hex(digest.finish()) != input.sha256) {
-    return fail(ErrorCode::kDamaged, "the file has changed since the run was launched", input.name,
-                "restore the file, or start a new run");
+  if (hex(digest.finish()) == input.sha256) {
+    return Unit{};
   }
-  return Unit{};
+  if (std::error_code problem; fs::remove(to, problem) && kept > 0) {
+    hooks_.say(input.name + ": the copy on this machine has another digest; downloading it again");
+    return download(input, to);
+  }
+  return fail(ErrorCode::kDamaged, "the file has changed since the run was launched", input.name,
+              "restore the file, or start a new run");
+}
+
+Result<std::string> InputFetcher::download_chunk(const FileEntry& input, const fs::path& to) {
+  YETO_ASSIGN(Reply reply, hooks_.call({"get", input.name, size_of(to)}));
+  YETO_TRY(append_to(to, reply.bytes));
+  return std::move(reply.bytes);
 }
 
 }  // namespace yeto::fleet

@@ -1,8 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // Puts a run's input files into the node's folder. Files that the node sees where the launch saw
 // them are read in place, and so are the copies of `yeto join --data`. The rest is downloaded.
+// What an earlier process has downloaded is continued, and is kept if its digest is right.
 #pragma once
 
+#include <array>
 #include <filesystem>
 #include <functional>
 #include <map>
@@ -21,6 +23,10 @@ class InputFetcher {
   };
   explicit InputFetcher(Hooks hooks) : hooks_(std::move(hooks)) {}
 
+  static constexpr std::array<const char*, 3> kFolders = {"inputs", "code", "parent"};
+  // In a folder that was used before, removes all links, and the files that are not in `inputs`.
+  static void remove_stale_files(const std::vector<FileEntry>& inputs);
+
   // Finds the inputs that need no download, and returns the bytes of the others. With a
   // `shared_folder`, large files are downloaded there, once for all nodes and jobs.
   Result<double> plan(std::vector<FileEntry> inputs, std::filesystem::path shared_folder);
@@ -35,6 +41,7 @@ class InputFetcher {
   Result<std::size_t> fetch_small(std::span<const FileEntry> inputs);
   Status fetch(const FileEntry& input);
   Status download(const FileEntry& input, const std::filesystem::path& to);
+  Result<std::string> download_chunk(const FileEntry& input, const std::filesystem::path& to);
 
   const Hooks hooks_;
   std::filesystem::path shared_folder_;

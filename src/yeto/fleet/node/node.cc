@@ -9,7 +9,6 @@
 
 #include "yeto/artifact/draft.h"
 #include "yeto/base/capture.h"
-#include "yeto/base/digest.h"
 #include "yeto/base/files.h"
 #include "yeto/base/process.h"
 #include "yeto/base/terminal.h"
@@ -19,8 +18,11 @@
 #include "yeto/fleet/node/cut_uploader.h"
 #include "yeto/fleet/node/hardware.h"
 #include "yeto/fleet/node/input_fetcher.h"
+#include "yeto/fleet/node/learner_restarts.h"
 #include "yeto/fleet/node/neighbours.h"
+#include "yeto/fleet/node/node_credentials.h"
 #include "yeto/fleet/node/node_secrets.h"
+#include "yeto/fleet/node/program_arguments.h"
 #include "yeto/fleet/node/rescue.h"
 #include "yeto/fleet/node/state_keeper.h"
 #include "yeto/fleet/node/version_uploader.h"
@@ -32,7 +34,6 @@
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/spec/preemption.h"
 #include "yeto/fleet/spec/slurm_options.h"
-#include "yeto/net/authority.h"
 
 namespace yeto::fleet {
 namespace {
@@ -43,18 +44,14 @@ constexpr Nanos kBeat = kSecond;
 constexpr Nanos kSignpostPoll = 15 * kSecond;
 constexpr Nanos kRenewal = kNodeCertificateS * kSecond / 24;  // so that it outlasts a long outage
 constexpr Nanos kDrain = 100 * kSecond;                       // within the controller's own limit
-constexpr Nanos kJoinPatience = 15 * kSecond;
-constexpr Nanos kLastCut = 60 * kSecond;        // besides the time for its bytes
-constexpr Nanos kOrphanDelay = 60 * kSecond;    // Of silence, before an island saves its state.
-constexpr Nanos kHostKillDelay = 10 * kSecond;  // From HostProvider's TERM to its KILL.
-constexpr Nanos kShutdownTime = 420 * kSecond;  // For the last rescue and the cloud's idle timer.
+constexpr Nanos kJoinPatience = 15 * kSecond;    // Before it has enrolled, and after the run's end.
+constexpr Nanos kLastPush = 3600 * kSecond;      // It waits for the syncer's next rounds.
+constexpr Nanos kFarewellMessage = 4 * kSecond;  // For a learner that is to leave at once.
+constexpr Nanos kLastCut = 60 * kSecond;         // besides the time for its bytes
+constexpr Nanos kOrphanDelay = 60 * kSecond;     // Of silence, before an island saves its state.
+constexpr Nanos kHostKillDelay = 10 * kSecond;   // From HostProvider's TERM to its KILL.
+constexpr Nanos kShutdownTime = 420 * kSecond;   // For the last rescue and the cloud's idle timer.
 constexpr int kPreempted = 81;
-
-// A notice may be a TERM to every process, at times twice, and a second signal would end the
-// learner without a snapshot. So the program runs with TERM blocked, and the node sends it one INT.
-constexpr const char* kBlockTerm =
-    "import os, signal, sys; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM]); "
-    "os.execvp(sys.argv[1], sys.argv[1:])";
 
 bool is_for_good(const Error& error) {
   return error.code == ErrorCode::kTicket || error.code == ErrorCode::kRefused ||
@@ -75,7 +72,7 @@ class Node {
   explicit Node(const NodeOptions& options) : options_(options) {}
 
   Result<NodeSpec> look() {
-    YETO_TRY(show_ticket());
+    YETO_TRY(credentials_.load());
     YETO_TRY(learn_spec());
     return spec_;
   }
@@ -84,13 +81,14 @@ class Node {
     if (!variable("YETO_JOB_DIR").empty()) {  // The controller may have died while the job waited.
       spec_.orphan_s = kJobOrphanS;
     }
-    YETO_TRY(show_ticket());
+    YETO_TRY(credentials_.load());
     YETO_TRY(start_early());
     YETO_TRY(enrol());
     if (const std::string took = variable("YETO_INSTALL_S"); !took.empty()) {
       say(strf("start-up: installing Yeto took {} s", took));
     }
     Result<int> exit = work();
+    leaving_ = leaving_ || (!exit && options_.offered && options_.must_leave());
     for (const std::optional<Handle>& process : {pip_, download_}) {
       if (process) {
         spawner_.signal(*process, Force::kKill);
@@ -99,8 +97,11 @@ class Node {
     if (rescuer_ && relay_is_away_) {
       rescuer_->keep_state();
     }
+    echo_log();  // The caller prints the error.
     if (!exit) {
       say(exit.error().text());
+      echoed_ = size_of(log_);
+      beat_.failure = options_.offered ? exit.error().what : "";
       beat_.unfit = exit.error().code == ErrorCode::kNodeUnfit ? exit.error().what : "";
     }
     const int code = exit ? *exit : leaving_ ? kPreempted : error_exit_code(exit.error().code);
@@ -114,7 +115,12 @@ class Node {
     if (uploader_) {
       save_last_cut();
     }
+    run_has_ended_ = code == 0 || orders_.drain;
     report_end(code);
+    echo_log();
+    if (options_.offered && run_has_ended_) {
+      credentials_.remove_certificate();
+    }
     if (rescuer_ && relay_is_away_) {
       rescuer_->finish();
     }
@@ -168,9 +174,30 @@ class Node {
     if (uses_bucket() && spec_.rank == 0) {
       bucket_.emplace(spec_, log_);
     }
-    YETO_ASSIGN(const int exit, supervise(island.program.back(), std::move(argv)));
+    is_learner_running_ = true;
+    YETO_ASSIGN(int exit, supervise(island.program.back(), argv));
+    LearnerRestarts restarts(spec_.max_restarts);
+    while (options_.offered && exit != 0 && !leaving_ &&
+           prepare_restart(restarts.after_failure(exit, monotonic_now()))) {
+      YETO_ASSIGN(exit, supervise(island.program.back(), argv));
+    }
     // Only a trainer that is told to leave may still have finished its work.
     return leaving_ && !island.trains() ? kPreempted : exit;
+  }
+
+  // False if the learner, which has failed, is not to be restarted.
+  bool prepare_restart(const LearnerRestarts::Decision& decision) {
+    beat_.failure = decision.failure;
+    if (!decision.pause) {
+      say(decision.failure);
+      return false;
+    }
+    beat_.restarts += 1;
+    say(strf("{}; restarting it in {} s", decision.failure, *decision.pause / kSecond));
+    for (const Nanos end = monotonic_now() + *decision.pause; pulse() && monotonic_now() < end;) {
+      nap();
+    }
+    return true;
   }
 
   bool loads_model() const {
@@ -228,43 +255,25 @@ class Node {
 
   // --- getting in
 
-  Status show_ticket() {
-    const Ticket& ticket = options_.ticket;
-    YETO_TRY(put_file(paths_.certificate("ca"), ticket.ca));
-    YETO_TRY(write_identity(paths_, "ticket", ticket.certificate, ticket.private_key));
-    const auto tls = load_tls(paths_, "ticket");
-    if (!tls) {
-      const std::string& what = tls.error().what;
-      return fail(ErrorCode::kTicket,
-                  "the ticket cannot be used" + what.substr(std::min(what.find(':'), what.size())),
-                  "", "get a new ticket, and check this machine's clock");
-    }
-    tls_ = *tls;
-    return Unit{};
-  }
-
   Status enrol() {
-    YETO_ASSIGN(const Reply reply, insist({.method = "enrol", .bytes = key_.public_key}));
+    YETO_ASSIGN(const Reply reply, insist({.method = "enrol", .bytes = credentials_.public_key()}));
     if (!options_.name.empty()) {
       say("node name: " + options_.name);
     }
     return take_certificate(reply.bytes);
   }
 
-  // Always for the same key, so that the learner never finds a pair that does not fit.
   Status take_certificate(const std::string& certificate) {
     next_renewal_ = monotonic_now() + kRenewal;
-    YETO_TRY(write_identity(paths_, "node", certificate, key_.private_key));
-    YETO_ASSIGN(tls_, load_tls(paths_, "node"));
     client_.reset();
-    const int seat =
-        place_of(tls_->own_uris(), options_.ticket.run_id, "node").value_or(NodePlace{}).seat;
-    return write_identity(paths_, strf("seat-{}", seat), certificate, key_.private_key);
+    return credentials_.take_certificate(certificate);
   }
 
   Status learn_spec() {
     const std::string offered = options_.offered ? options_.offered->text() : "";
-    YETO_ASSIGN(Reply reply, insist({"spec", offered}));
+    // The padding shows a path that drops large packets before the ticket is used.
+    const std::string padding(options_.offered ? 8192 : 0, 'p');
+    YETO_ASSIGN(Reply reply, insist({.method = "spec", .name = offered, .bytes = padding}));
     const double ahead_s = wall_now() - reply.orders.time;
     spec_ = std::move(reply.spec);
     const FleetParse parsed = parse_fleet(spec_.slot);
@@ -282,6 +291,9 @@ class Node {
     slot_ = parsed.fleet.slots.front();
     YETO_TRY(secrets_.take(spec_));
     spec_.env.push_back(secrets_.variable());
+    if (options_.offered) {
+      InputFetcher::remove_stale_files(spec_.inputs);
+    }
     YETO_ASSIGN(const double bytes, inputs_.plan(spec_.inputs, variable("YETO_SHARED_DIR")));
     YETO_ASSIGN(const Hardware hardware, probe_this_machine());
     say(strf("island {}, node {} of {}; {} of input files", spec_.seat, spec_.rank, spec_.slot,
@@ -303,33 +315,13 @@ class Node {
 
   // What only the learner's libraries know: whether the cards work, and what the Hub will send.
   Status ask_python_if_fit(const std::string& python) {
-    std::uint64_t weights_bytes = 0;
-    for (const FileEntry& input : spec_.inputs) {
-      const bool of_model =
-          input.name.ends_with(".safetensors") &&
-          std::ranges::any_of(spec_.flags, [&](const std::string& word) {
-            return ("--model=./" + input.name).starts_with((fs::path(word) / "").string());
-          });
-      weights_bytes += of_model ? input.bytes : 0;
-      if (const fs::path name = "--model=./" + input.name;
-          name.filename() == "config.json" &&
-          std::ranges::count(spec_.flags, name.parent_path().string()) > 0) {
-        YETO_ASSIGN(const Reply config, insist({"get", input.name}));
-        YETO_TRY(put_file("./model-config.json", config.bytes));  // The inputs come only later.
-      }
+    if (const std::string name = model_config_name(spec_); !name.empty()) {
+      YETO_ASSIGN(const Reply config, insist({"get", name}));
+      YETO_TRY(put_file("./model-config.json", config.bytes));  // The inputs come only later.
     }
     const fs::path verdict = "./unfit";
-    std::vector<std::string> argv = {
-        python,
-        "-m",
-        "yeto.preflight",
-        strf("--cards={}", spec_.island.device_on(slot_).accelerator ? slot_.count : 0),
-        strf("--ranks-here={}", spec_.ranks),
-        strf("--weights-bytes={}", weights_bytes),
-        spec_.island.trains() ? "--role=trainer" : "--role=rollout",
-        "--verdict=" + verdict.string()};
-    argv.insert(argv.end(), spec_.flags.begin(), spec_.flags.end());
-    YETO_ASSIGN(const int exit, supervise("yeto.preflight", std::move(argv)));
+    YETO_ASSIGN(const int exit,
+                supervise("yeto.preflight", preflight_argv(python, spec_, slot_, verdict)));
     if (exit == error_exit_code(ErrorCode::kNodeUnfit)) {
       return fail(ErrorCode::kNodeUnfit, read_text_file(verdict).value_or(
                                              "the preflight check failed; see the node's log"));
@@ -352,17 +344,8 @@ class Node {
 
   Status fetch_inputs() { return inputs_.fetch_all(options_.copies); }
 
-  // A cache that the user has put elsewhere stays there, and is not shared.
   void restore_kernels() {
-    const fs::path cache = yeto_home() / "cache/kernels";
-    for (const auto& [name, value] : std::map<std::string, std::string>{
-             {"YETO_KERNEL_CACHE", cache.string()},
-             {"YETO_KERNEL_ARCHIVES", kernels_.folder().string()},
-             {"TRITON_CACHE_DIR", (cache / "triton").string()},
-             {"TRITON_CACHE_AUTOTUNING", "1"},
-             {"TORCHINDUCTOR_CACHE_DIR", (cache / "inductor").string()}}) {
-      spec_.env.push_back(name + "=" + variable(name, value));
-    }
+    std::ranges::move(kernel_cache_env(kernels_.folder()), std::back_inserter(spec_.env));
     const Status fetched = kernels_.fetch_all([this](const Request& request) -> Result<Reply> {
       return pulse() ? call(request) : Reply{};
     });
@@ -481,12 +464,7 @@ class Node {
     std::vector<std::string> out = {python};
     if (several) {
       YETO_ASSIGN(const net::Address master, net::parse_address(orders_.master));
-      out.insert(out.end(),
-                 {"-m", "yeto.backends.torch._rendezvous", strf("--nnodes={}", slot_.nodes),
-                  strf("--node-rank={}", spec_.rank), strf("--nproc-per-node={}", spec_.ranks),
-                  // Nodes may finish their downloads hours apart. --setup-timeout is the limit.
-                  "--rdzv-conf=timeout=86400", "--master-addr=" + master.host,
-                  strf("--master-port={}", master.port)});
+      out = rendezvous_argv(python, spec_, slot_, master);
       // Else gloo takes what the host's name resolves to, which is often loopback. --env comes
       // first.
       spec_.env.push_back("GLOO_SOCKET_IFNAME=" + interface_of(own_host_));
@@ -513,7 +491,7 @@ class Node {
   Result<Handle> spawn(const std::string& name, std::vector<std::string> argv) {
     say("starting " + name);
     if (notice_signals_all(slot_)) {
-      argv.insert(argv.begin(), {argv.front(), "-Sc", kBlockTerm});
+      argv = with_term_blocked(std::move(argv));
     }
     Intent intent{name, std::move(argv), spec_.env, log_};
     intent.env.insert(intent.env.end(), spec_.secrets.begin(), spec_.secrets.end());
@@ -522,21 +500,37 @@ class Node {
 
   int await_exit(Handle handle) {
     SpawnReport report;
-    for (std::optional<Nanos> asked; report.state == SpawnState::kUp; nap()) {
-      if (!pulse() && !asked && !may_have_been_signalled()) {
-        asked = monotonic_now();
-        if (notice_signals_all(slot_)) {
+    std::optional<Urgency> asked;
+    for (Nanos asked_at = 0; report.state == SpawnState::kUp; nap()) {
+      const bool must_end = !pulse() && !may_have_been_signalled();
+      if (must_end && (!asked || urgency() > *asked)) {
+        asked = urgency();
+        asked_at = monotonic_now();
+        if (asked == Urgency::kAfterPush || notice_signals_all(slot_)) {
           ::kill(static_cast<pid_t>(handle.pid), SIGINT);
         } else {
-          spawner_.signal(handle, Force::kAsk);
+          spawner_.signal(handle, Force::kAsk);  // A learner ends at once at its second signal.
         }
-      } else if (asked && monotonic_now() > *asked + (beat_.noticed ? notice_time() : kDrain)) {
+      } else if (asked && monotonic_now() > asked_at + time_to_end(*asked)) {
         spawner_.signal(handle, Force::kKill);
       }
       report = spawner_.observe(handle);
     }
     spawner_.signal(handle, Force::kKill);
     return leaving_ && report.exit != 0 ? kPreempted : report.exit.value_or(128 + report.signal);
+  }
+
+  Urgency urgency() const {
+    const Urgency wanted = options_.urgency();
+    const bool may_push = signalled_ && is_learner_running_;
+    return may_push ? wanted : std::max(wanted, Urgency::kAfterSnapshot);
+  }
+
+  Nanos time_to_end(Urgency how) const {
+    return how == Urgency::kAfterPush ? kLastPush
+           : how == Urgency::kAtOnce  ? kFarewellMessage
+           : beat_.noticed            ? notice_time()
+                                      : kDrain;
   }
 
   // `yeto down` signals every process on a host. A second signal would end the learner before its
@@ -609,6 +603,7 @@ class Node {
         follow_bucket();
       }
     }
+    echo_log();
     return !leaving_;
   }
 
@@ -643,7 +638,7 @@ class Node {
     if (monotonic_now() < next_renewal_) {
       return Unit{};
     }
-    YETO_ASSIGN(const Reply renewed, call({.method = "renew", .bytes = key_.public_key}));
+    YETO_ASSIGN(const Reply renewed, call({.method = "renew", .bytes = credentials_.public_key()}));
     return take_certificate(renewed.bytes);
   }
 
@@ -797,9 +792,6 @@ class Node {
     YETO_ASSIGN(const Reply reply,
                 call({.method = "put", .name = name, .offset = sent, .bytes = text}));
     sent = reply.size;
-    if (options_.offered && name == "log") {
-      print_err(text);
-    }
     return last ? send_lines(name, file, last) : Unit{};
   }
 
@@ -846,7 +838,9 @@ class Node {
              .unfit = unfit,
              .unsaved_bytes = shipped ? of_cuts : beat_.unsaved_bytes,
              .keeps_state = has_result_ && spec_.stays,
-             .state_sent_to = beat_.state_sent_to};
+             .state_sent_to = beat_.state_sent_to,
+             .restarts = beat_.restarts,
+             .failure = beat_.failure};
     if (insist({.method = "beat", .beat = beat_}) && spec_.stays) {
       stay();
     }
@@ -887,7 +881,7 @@ class Node {
     }
     YETO_ASSIGN(const net::Address address, relay_address());
     if (!client_ || client_->address() != address) {
-      client_.emplace(address, tls_, options_.ticket.run_id);
+      client_.emplace(address, credentials_.tls(), options_.ticket.run_id);
     }
     Result<Reply> answer = client_->call(request);
     relay_is_away_ = !answer && !is_for_good(answer.error());
@@ -907,15 +901,24 @@ class Node {
     return reply;
   }
 
+  Nanos patience() const {
+    if (!options_.offered) {
+      return from_seconds(spec_.orphan_s);
+    }
+    return std::max(kJoinPatience, credentials_.is_enrolled() && !run_has_ended_
+                                       ? from_seconds(spec_.recover_s)
+                                       : 0);
+  }
+
   // Whether to try again; it has waited a moment then.
   bool is_patient(const Error& error) {
-    const Nanos patience = options_.offered ? kJoinPatience : from_seconds(spec_.orphan_s);
-    if (is_for_good(error) || options_.must_leave() || monotonic_now() - heard_ > patience ||
+    if (is_for_good(error) || options_.must_leave() || monotonic_now() - heard_ > patience() ||
         is_past_limit()) {
       return false;
     }
     if (std::exchange(trouble_, error.what) != error.what) {
-      print_err(strf("waiting for the relay at {}: {}\n", error.where, error.what));
+      print_err(strf("waiting for the relay at {} for up to {}: {}\n", error.where,
+                     human_seconds(seconds(patience())), error.what));
     }
     ::poll(nullptr, 0, 1000);
     return true;
@@ -930,12 +933,21 @@ class Node {
     static_cast<void>(append_to(
         log_, strf("{} node: {}{}", utc_text(wall_now()), text, text.ends_with('\n') ? "" : "\n")));
   }
+  // Shows the user of `yeto join` what is new in the log.
+  void echo_log() {
+    if (options_.offered) {
+      const std::string text = read_chunk(log_, echoed_).value_or("");
+      echoed_ += text.size();
+      print_err(text);
+    }
+  }
 
   const NodeOptions& options_;
   const RunPaths paths_{"."};
   const fs::path log_ = "./node.log";
-  const net::KeyPair key_ = net::make_key_pair();
-  std::shared_ptr<const net::Tls> tls_;
+  std::uint64_t echoed_ = 0;
+  NodeCredentials credentials_{paths_, options_.ticket, options_.offered.has_value()};
+  bool is_learner_running_ = false, run_has_ended_ = false;
   std::optional<RelayClient> client_;
   LocalSpawner spawner_;
   NodeSpec spec_;

@@ -17,17 +17,25 @@ namespace yeto::fleet {
 // minutes more to open its relay. It has secrets, so the node removes it.
 inline constexpr const char* kEarlySpec = "early-spec";
 
+// How a node that must leave ends its learner.
+enum class Urgency {
+  kAfterPush,      // A learner that exchanges weights first pushes all that it has trained.
+  kAfterSnapshot,  // It has --preempt-grace.
+  kAtOnce,
+};
+
 struct NodeOptions {
   Ticket ticket;
   std::string version;  // of this program
-  // Of a machine that joins by itself: what it offers. Its log is then printed too, and it does not
-  // wait long for a relay that is not there.
+  // Of a machine that joins by itself: what it offers. Its log is then printed too, it restarts its
+  // learner, and it returns with the certificate in its folder, which it deletes when the run ends.
   std::optional<Slot> offered = {};
   bool install = false;  // the Python is ours, and gets what the learner needs
   std::function<bool()> must_leave;
   std::string name = {};  // for the log
   std::filesystem::path copies =
       {};  // absolute; inputs that are found there by digest are not fetched
+  std::function<Urgency()> urgency = [] { return Urgency::kAfterSnapshot; };
 };
 
 // The learner's exit code; 0 if it was told to leave. kTicket, kUnreachable, kNodeUnfit, kDamaged

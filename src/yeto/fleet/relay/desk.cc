@@ -22,6 +22,8 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr Nanos kSeatLapse = 60 * kSecond;
+constexpr Nanos kLostAfter = 20 * kSecond;
+constexpr int kLeftExit = 81;
 constexpr std::uint64_t kLogBytesMax = std::uint64_t{512}
                                        << 20;  // of one node; the rest is dropped
 
@@ -33,6 +35,15 @@ tl::unexpected<Error> not_allowed(const Request& request) {
 bool is_there(const fs::path& file) {
   std::error_code problem;
   return fs::exists(file, problem);
+}
+
+// The record of an enrolment has this line, and then the certificate.
+std::string key_line(const std::string& public_key) {
+  return hex(sha256(as_bytes_view(public_key))) + "\n";
+}
+
+fs::path return_record(const RunPaths& paths, NodePlace node) {
+  return paths.used_ticket("return-" + node.text());
 }
 
 bool is_input(const std::string& name) {
@@ -138,6 +149,14 @@ Result<Reply> Desk::answer_owner(const Request& request) {
 }
 
 Result<Reply> Desk::answer_node(NodePlace node, const Request& request) {
+  if (node.seat >= slots_ && request.method == "enrol") {
+    return enrol_again(node, request.bytes);
+  }
+  if (node.seat >= slots_ && request.method == "spec" && !holds_seat(node) &&
+      !is_there(return_record(paths_, node))) {
+    YETO_ASSIGN(const NodePlace place, free_seat());
+    return spec(place, request);
+  }
   if (!holds_seat(node)) {
     return fail(ErrorCode::kRefused,
                 strf("attempt {} of island {} has ended", node.attempt, node.seat));
@@ -187,7 +206,7 @@ Result<Reply> Desk::answer_node(NodePlace node, const Request& request) {
 
 // Each use of a ticket is bound to its first key, so that who has lost the answer can ask again.
 Result<Reply> Desk::enrol(NodePlace ticket, const std::string& public_key) {
-  const std::string digest = hex(sha256(as_bytes_view(public_key))) + "\n";
+  const std::string digest = key_line(public_key);
   NodePlace use = ticket;
   for (use.rank = ticket.seat == kAnySeat ? 0 : ticket.rank; use.rank <= ticket.rank; ++use.rank) {
     const Result<std::string> used = read_text_file(paths_.used_ticket(use.text()));
@@ -209,10 +228,38 @@ Result<Reply> Desk::enrol(NodePlace ticket, const std::string& public_key) {
   } else if (!holds_seat(node)) {
     return fail(ErrorCode::kTicket, "the ticket is for an attempt that has ended");
   }
+  return admit(node, public_key, paths_.used_ticket(use.text()));
+}
+
+// A machine of `yeto join` returns with its own certificate, which proves that it has the key. Each
+// attempt has one successor, so one use of a ticket never holds two seats.
+Result<Reply> Desk::enrol_again(NodePlace node, const std::string& public_key) {
+  const Result<std::string> used = read_text_file(return_record(paths_, node));
+  if (!used) {
+    YETO_ASSIGN(const NodePlace place, next_place(node));
+    return admit(place, public_key, return_record(paths_, node));
+  }
+  if (const std::string digest = key_line(public_key); used->starts_with(digest)) {
+    return Reply{.bytes = used->substr(digest.size())};
+  }
+  return fail(ErrorCode::kTicket, "another machine has returned with this machine's key", "",
+              "join with a new ticket and another --workdir");
+}
+
+Result<NodePlace> Desk::next_place(NodePlace node) const {
+  if (holds_seat(node) && node.seat < seats_ && !board_.over) {
+    return NodePlace{node.seat, node.attempt + 1, 0};
+  }
+  return free_seat();
+}
+
+Result<Reply> Desk::admit(NodePlace node, const std::string& public_key, const fs::path& record) {
   YETO_ASSIGN(std::string certificate, issue_node(paths_, run_id_, node, public_key));
-  YETO_TRY(put_file(paths_.used_ticket(use.text()), digest + certificate));
+  YETO_TRY(put_file(record, key_line(public_key) + certificate));
   YETO_TRY(append_to(paths_.node_log(node.seat, node.attempt, node.rank), ""));
-  taken_until_[node.seat] = monotonic_now() + kSeatLapse;
+  if (node.seat >= slots_) {
+    joined_[node.seat] = {.attempt = node.attempt, .at = monotonic_now()};
+  }
   log(LogLevel::kInfo, "relay", "node {} has enrolled", node.text());
   return Reply{.bytes = std::move(certificate)};
 }
@@ -227,13 +274,18 @@ int Desk::newest_attempt(int seat) const {
 }
 
 bool Desk::is_taken(int seat) const {
-  return taken_until_.contains(seat) && monotonic_now() < taken_until_.at(seat);
+  const auto found = joined_.find(seat);
+  return found != joined_.end() && found->second.beat.exit < 0 &&
+         monotonic_now() < found->second.at + kSeatLapse;
 }
 
+// Unused seats come first, since a machine that returns has its snapshot only for its own seat.
 Result<NodePlace> Desk::free_seat() const {
-  for (int seat = slots_; seat < seats_ && !board_.over; ++seat) {
-    if (!is_taken(seat)) {
-      return NodePlace{seat, newest_attempt(seat) + 1, 0};
+  for (const bool must_be_unused : {true, false}) {
+    for (int seat = slots_; seat < seats_ && !board_.over; ++seat) {
+      if (!is_taken(seat) && (!must_be_unused || newest_attempt(seat) < 0)) {
+        return NodePlace{seat, newest_attempt(seat) + 1, 0};
+      }
     }
   }
   return fail(ErrorCode::kTicket, "the run has no room for another island", "",
@@ -272,7 +324,9 @@ Result<Reply> Desk::spec(NodePlace node, const Request& request) const {
 Result<Reply> Desk::beat(NodePlace node, const Beat& beat) {
   beats_[node] = beat;
   masters_[node] = beat.master;
-  taken_until_[node.seat] = beat.exit < 0 ? monotonic_now() + kSeatLapse : 0;
+  if (node.seat >= slots_) {
+    joined_[node.seat] = {node.attempt, beat, monotonic_now()};
+  }
   if (beat.finish && node.seat < slots_) {
     const Result<StopRequest> before = read_stop(paths_);
     if (!before || before->mode == StopMode::kNoRelaunch) {
@@ -380,6 +434,25 @@ void Desk::post(Board board) {
 std::map<NodePlace, Beat> Desk::take_beats() {
   const MutexLock lock(mutex_);
   return std::exchange(beats_, {});
+}
+
+std::vector<StoredIsland> Desk::joined_islands() const {
+  const MutexLock lock(mutex_);
+  std::vector<StoredIsland> out;
+  for (const auto& [seat, heard] : joined_) {
+    const Beat& beat = heard.beat;
+    StoredIsland island{.id = seat, .attempt = heard.attempt, .restarts = beat.restarts};
+    if (beat.exit == 0 || beat.exit == kLeftExit) {
+      island.state = "LEFT";
+    } else if (beat.exit < 0 && monotonic_now() > heard.at + kLostAfter) {
+      island.state = "LOST";
+    } else {
+      island.state = beat.exit > 0 ? "FAILED" : beat.restarts > 0 ? "RECOVERING" : "SETUP";
+      island.failure = beat.failure;
+    }
+    out.push_back(std::move(island));
+  }
+  return out;
 }
 
 std::vector<int> Desk::joined() const {

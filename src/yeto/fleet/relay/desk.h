@@ -52,14 +52,26 @@ class Desk {
   std::uint64_t id() const { return id_; }  // Orders::controller
   // Seats of `yeto join` whose nodes are there.
   std::vector<int> joined() const;
+  // The last machine that each of those seats has had, as far as the relay knows.
+  std::vector<StoredIsland> joined_islands() const;
   bool down_requested() const { return down_; }
   bool result_is_fetched() const { return result_is_fetched_; }  // By the launching machine.
   Nanos launcher_silence() const { return monotonic_now() - launcher_heard_; }
 
  private:
+  struct Heard {
+    int attempt = 0;
+    Beat beat = Beat();
+    Nanos at = 0;
+  };
+
   Result<Reply> answer_owner(const Request& request);
   Result<Reply> answer_node(NodePlace node, const Request& request) YETO_REQUIRES(mutex_);
   Result<Reply> enrol(NodePlace ticket, const std::string& public_key) YETO_REQUIRES(mutex_);
+  Result<Reply> enrol_again(NodePlace node, const std::string& public_key) YETO_REQUIRES(mutex_);
+  Result<Reply> admit(NodePlace node, const std::string& public_key,
+                      const std::filesystem::path& record) YETO_REQUIRES(mutex_);
+  Result<NodePlace> next_place(NodePlace node) const YETO_REQUIRES(mutex_);
   Result<NodePlace> free_seat() const YETO_REQUIRES(mutex_);
   bool holds_seat(NodePlace node) const YETO_REQUIRES(mutex_);
   bool is_taken(int seat) const YETO_REQUIRES(mutex_);
@@ -90,7 +102,7 @@ class Desk {
   std::map<std::tuple<int, int, SavedFolder::Kind>, FolderServer> transfers_
       YETO_GUARDED_BY(mutex_);
   std::map<int, std::pair<double, double>> folder_traffic_ YETO_GUARDED_BY(mutex_);
-  std::map<int, Nanos> taken_until_ YETO_GUARDED_BY(mutex_);  // seats of `yeto join`
+  std::map<int, Heard> joined_ YETO_GUARDED_BY(mutex_);  // By seat of `yeto join`.
 };
 
 }  // namespace yeto::fleet

@@ -40,6 +40,9 @@ struct Beat {
   bool keeps_state = false;
   std::uint64_t state_sent_to = 0;  // The Orders::controller that has all of its state.
   std::string backup_problem = {};  // Why its backups keep failing.
+  // A machine of `yeto join` restarts its learner by itself.
+  int restarts = 0;
+  std::string failure = {};  // Why that learner, or the node, last ended.
 };
 
 struct Orders {
@@ -94,6 +97,9 @@ struct NodeSpec {
   bool cuts = false;  // Node 0 fetches the island's newest cut, and uploads later ones.
   RescueSpec rescue = {};
   BucketSpec bucket = {};
+  // For a machine of `yeto join`.
+  double recover_s = 1200;  // How long it waits for the relay.
+  int max_restarts = 0;     // Of its learner, per hour.
 };
 
 struct Request {

@@ -10,13 +10,15 @@ YETO_JSON_FIELDS(LinkRates, up_kbit, down_kbit, rtt_us)
 YETO_JSON_FIELDS(RescueSpec, enabled, output, is_public, snapshots, restores, secrets)
 // A head node may run another version of Yeto than the machine that downloads from it.
 YETO_OPTIONAL_JSON_FIELDS(Beat, exit, unfit, master, finish, link, noticed, heartbeat,
-                          unsaved_bytes, keeps_state, state_sent_to, backup_problem)
+                          unsaved_bytes, keeps_state, state_sent_to, backup_problem, restarts,
+                          failure)
 YETO_OPTIONAL_JSON_FIELDS(Orders, drain, epoch, time, syncer_port, master, signpost, controller,
                           collects_state, backup_every_s, limit_s, syncer_host, secrets_id)
 YETO_OPTIONAL_JSON_FIELDS(BucketSpec, versions, result, versions_kept, delivers_best, is_public,
                           may_replace)
 YETO_OPTIONAL_JSON_FIELDS(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env, secrets,
-                          inputs, orphan_s, stays, island, cuts, rescue, bucket)
+                          inputs, orphan_s, stays, island, cuts, rescue, bucket, recover_s,
+                          max_restarts)
 YETO_JSON_FIELDS(Request, method, name, offset, last, beat)
 YETO_JSON_FIELDS(Reply, spec, orders, files, size)
 YETO_JSON_FIELDS(Ticket, relay, run_id, ca, certificate, private_key)

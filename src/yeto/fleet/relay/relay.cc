@@ -133,7 +133,8 @@ Status RelayClient::connect() {
 }
 
 Result<Reply> RelayClient::call(const Request& request) {
-  if (!channel_) {
+  const bool is_new = !channel_;
+  if (is_new) {
     YETO_TRY(connect());
   }
   received_.reset();
@@ -143,13 +144,21 @@ Result<Reply> RelayClient::call(const Request& request) {
   const auto moved = [&] {
     return channel_->connection().bytes_in() + channel_->connection().bytes_out();
   };
+  Nanos moved_at = monotonic_now();
+  auto is_over = [&, seen = moved()]() mutable {
+    moved_at = std::exchange(seen, moved()) == moved() ? moved_at : monotonic_now();
+    return received_.has_value();
+  };
   for (std::uint64_t before = 0; !received_ && std::exchange(before, moved()) != moved();) {
-    loop_.run_until([&] { return received_.has_value(); }, kGreeting / 2);
+    loop_.run_until(std::ref(is_over), kGreeting / 2);
   }
   if (received_ && *received_) {
     return decode_reply(**received_);
   }
   channel_.reset();
+  if (is_new && monotonic_now() > moved_at + 2 * kSecond) {  // The handshake has just passed.
+    return fail(net::stalled_connection(address_));
+  }
   return received_ ? fail(received_->error())
                    : fail(ErrorCode::kTimeout, "the relay does not respond", address_.text());
 }

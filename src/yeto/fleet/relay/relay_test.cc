@@ -168,6 +168,29 @@ TEST(Relay, S5WhoJoinsGetsAFreeSeatAndNoSecrets) {
   EXPECT_EQ(code_of(first.call({"beat"})), ErrorCode::kRefused);
 }
 
+TEST(Relay, AJoinedMachineReturnsOncePerAttemptAndOnlyToAFreeSeat) {
+  const Served run;
+  RelayClient first = run.node({kAnySeat, 71, 0});
+  const net::KeyPair key = net::make_key_pair();
+  const Request again{.method = "enrol", .bytes = key.public_key};
+  const std::string certificate = first.call(again).value().bytes;
+  EXPECT_EQ(first.call(again).value().bytes, certificate);
+  EXPECT_EQ(code_of(first.call(enrolment())), ErrorCode::kTicket);
+  EXPECT_EQ(code_of(first.call({"beat"})), ErrorCode::kRefused);
+  EXPECT_EQ(code_of(run.guest({kAnySeat, 71, 0}).call(again)), ErrorCode::kTicket);
+
+  ASSERT_TRUE(write_identity(run.paths, "second", certificate, key.private_key));
+  RelayClient second = run.client("second");
+  ASSERT_TRUE(second.call({.method = "beat", .beat = {.exit = 81}}));
+  RelayClient other = run.node({kAnySeat, 72, 0});
+  EXPECT_EQ(code_of(second.call(again)), ErrorCode::kTicket);
+  ASSERT_TRUE(other.call({.method = "beat", .beat = {.exit = 1}}));
+  EXPECT_EQ(run.desk->joined_islands().at(0).state, "FAILED");
+  EXPECT_TRUE(second.call(again));
+  EXPECT_EQ(run.desk->joined_islands().at(0).attempt, 3);
+  EXPECT_EQ(code_of(run.node({}).call(again)), ErrorCode::kRefused) << "an island of --gpu";
+}
+
 TEST(Relay, S5ATicketIsGoodAsOftenAsItSays) {
   const Served run;
   for (int use = 0; use < 2; ++use) {

@@ -663,6 +663,9 @@ void Controller::save_state() {
   for (const StoredIsland& island : state.islands) {
     digest += island.queue;
   }
+  for (const StoredIsland& island : state.joined) {
+    digest += strf(" {} {} {}", island.state, island.attempt, island.restarts);
+  }
   if (digest == saved_) {
     return;
   }

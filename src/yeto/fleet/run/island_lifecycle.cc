@@ -20,9 +20,6 @@ constexpr int kHangsMax = 2;
 constexpr int kFailuresMax = 3;
 constexpr int kLostMachinesMax = 6;
 
-// Exit codes that a restart would repeat: bad flags, refused data or model, non-finite numbers, and
-// a damaged artifact.
-constexpr std::array<int, 4> kIslandFinal = {64, 65, 80, 82};
 // An unreachable syncer and a preemption say nothing about whether the island can start.
 constexpr std::array<int, 2> kNotItsFault = {69, 81};
 
@@ -297,7 +294,7 @@ std::optional<IslandLifecycle::GiveUp> IslandLifecycle::exited(const event::Exit
   if (has_finished(exited, syncer_has_ended)) {
     settle(IslandState::kDone);
   }
-  if (!is_settled() && exited.exit && std::ranges::count(kIslandFinal, *exited.exit) > 0) {
+  if (!is_settled() && exited.exit && would_fail_again(*exited.exit)) {
     return GiveUp{strf("exit {}; a restart would fail in the same way", *exited.exit),
                   IslandState::kFailed};
   }

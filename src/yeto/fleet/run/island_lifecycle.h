@@ -13,6 +13,12 @@
 
 namespace yeto::fleet {
 
+// Exit codes that a restart would repeat: bad flags, refused data or model, non-finite numbers, and
+// a damaged artifact.
+constexpr bool would_fail_again(int exit) {
+  return exit == 64 || exit == 65 || exit == 80 || exit == 82;
+}
+
 class IslandLifecycle {
  public:
   enum class Host { kLocal, kRented, kBatchJob };

@@ -72,6 +72,7 @@ struct StoredState {
   std::optional<RunState> outcome = {};
   std::optional<int> outcome_exit = {};
   std::optional<double> state_upload_s = {};  // Of a lone island, as it was last measured.
+  std::vector<StoredIsland> joined = {};      // Those of `yeto join`, as the relay sees them.
 };
 
 // Keys of the file that this version does not know stay. kConflict if it is of a newer schema.

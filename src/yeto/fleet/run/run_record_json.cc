@@ -295,16 +295,34 @@ CoreConfig core_config(const RunRecord& record) {
   return out;
 }
 
-Status write_state(const RunPaths& paths, const StoredState& state) {
-  Json islands = Json::array();
-  for (const StoredIsland& island : state.islands) {
-    Json& one = islands.emplace_back(Json{{"id", island.id}, {"state", island.state}});
+namespace {
+
+Json stored_islands_json(const std::vector<StoredIsland>& islands) {
+  Json out = Json::array();
+  for (const StoredIsland& island : islands) {
+    Json& one = out.emplace_back(Json{{"id", island.id}, {"state", island.state}});
     YETO_PUT_FIELDS(one, island, attempt, exit, restarts, offer, failure);
     handle_into(one, island.handle);
     if (!island.queue.empty()) {
       one["queue"] = island.queue;
     }
   }
+  return out;
+}
+
+std::vector<StoredIsland> stored_islands_from(const Json& json) {
+  std::vector<StoredIsland> out;
+  for (const Json& one : json) {
+    out.push_back({one.at("id").get<int>(), one.value("state", ""), one.value("attempt", -1),
+                   handle_from(one), int_of(one, "exit"), one.value("restarts", 0),
+                   text_of(one, "offer"), text_of(one, "failure"), text_of(one, "queue")});
+  }
+  return out;
+}
+
+}  // namespace
+
+Status write_state(const RunPaths& paths, const StoredState& state) {
   Json syncer = Json::object();
   handle_into(syncer, state.syncer.handle);
   YETO_PUT_FIELDS(syncer, state.syncer, restarts, failure);
@@ -319,7 +337,8 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
                   {"name", state.name},
                   {"run_id", state.run_id},
                   {"state", run_state_name(state.state)},
-                  {"islands", islands},
+                  {"islands", stored_islands_json(state.islands)},
+                  {"joined", stored_islands_json(state.joined)},
                   {"syncer", syncer},
                   {"usd_per_h", state.usd_h},
                   {"trained_step", or_null(state.steps.trained)},
@@ -342,12 +361,8 @@ Result<StoredState> read_state(const RunPaths& paths) {
     out.error = text_of(json, "error");
     out.artifact = text_of(json, "artifact");
     out.exit = int_of(json, "exit");
-    for (const Json& one : json.at("islands")) {
-      out.islands.push_back({one.at("id").get<int>(), one.value("state", ""),
-                             one.value("attempt", -1), handle_from(one), int_of(one, "exit"),
-                             one.value("restarts", 0), text_of(one, "offer"),
-                             text_of(one, "failure"), text_of(one, "queue")});
-    }
+    out.islands = stored_islands_from(json.at("islands"));
+    out.joined = stored_islands_from(member(json, "joined"));
     out.syncer.handle = handle_from(json.at("syncer"));
     out.syncer.restarts = json.at("syncer").value("restarts", 0);
     out.syncer.failure = text_of(json.at("syncer"), "failure");

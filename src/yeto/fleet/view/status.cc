@@ -126,6 +126,41 @@ void fill_from_record(const RunRecord& record, RunStatus& out) {
   }
 }
 
+// Of an island of `yeto join`. The syncer knows its learner, and the relay knows its machine.
+std::string joined_state(const std::string& at_relay, const std::string& at_syncer, bool is_over) {
+  if (is_over) {
+    return at_relay == "FAILED" || at_relay == "LOST" ? at_relay : "LEFT";
+  }
+  if (at_syncer == "live" || at_syncer == "joining" || at_syncer == "stalled") {
+    return at_syncer == "live" ? "RUNNING" : at_syncer == "joining" ? "JOINING" : "STALLED";
+  }
+  if (at_syncer == "done" || (at_relay == "OPEN" && at_syncer == "left")) {
+    return "LEFT";
+  }
+  return at_relay == "OPEN" || (at_relay == "SETUP" && at_syncer == "suspended") ? "LOST"
+                                                                                 : at_relay;
+}
+
+void fill_joined(const RunLook& look, const std::optional<SyncerStatus>& syncer, RunStatus& out) {
+  const auto machines = look.state ? look.state->joined : std::vector<StoredIsland>();
+  const auto seats = syncer ? syncer->seats : std::vector<SeatStatus>();
+  for (IslandStatus& line : out.islands) {
+    const auto machine = std::ranges::find(machines, line.id, &StoredIsland::id);
+    const auto seat = std::ranges::find(seats, line.id, &SeatStatus::seat);
+    if (line.state != "OPEN" || (machine == machines.end() && seat == seats.end())) {
+      continue;
+    }
+    line.state = joined_state(machine == machines.end() ? "OPEN" : machine->state,
+                              seat == seats.end() ? "" : seat->state, out.over);
+    line.present = line.state == "RUNNING";
+    if (machine != machines.end()) {
+      line.attempt = machine->attempt;
+      line.restarts = machine->restarts;
+      line.failure = line.state == machine->state ? machine->failure : "";
+    }
+  }
+}
+
 void fill_from_syncer(const std::optional<SyncerStatus>& status, RunStatus& out) {
   if (!status) {
     return;
@@ -142,10 +177,6 @@ void fill_from_syncer(const std::optional<SyncerStatus>& status, RunStatus& out)
       }
       line.tokens = seat.tokens;
       line.participation = trains_alone(out.exchange) ? std::nullopt : seat.participation;
-      if (line.state == "OPEN") {  // who has joined is known to the syncer only
-        line.present = !out.over && seat.state == "live";
-        line.state = line.present ? "RUNNING" : seat.state == "joining" ? "JOINING" : "LEFT";
-      }
       line.trains = line.present && seat.state == "live" && !seat.at_limit;
       line.stalled = line.present && seat.state == "stalled";
       line.slow = line.trains ? seat.slow : "";
@@ -445,6 +476,7 @@ RunStatus status_of(const RunLook& look) {
   if (Result<SyncerStatus> read = read_syncer_status(paths.status_json())) {
     syncer = std::move(*read);
   }
+  fill_joined(look, syncer, out);
   fill_from_syncer(syncer, out);
   if (syncer && !syncer->copy_error.empty() && record && bucket_places_of(*record)) {
     out.checkpoint_step = syncer->copied_step;  // The syncer's own folder has no values.

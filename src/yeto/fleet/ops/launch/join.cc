@@ -5,10 +5,11 @@
 
 #include "yeto/base/rng.h"
 #include "yeto/fleet/control/follower.h"
-#include "yeto/fleet/node/node.h"
+#include "yeto/fleet/node/join_folder.h"
 #include "yeto/fleet/resolve/resolve.h"
 #include "yeto/fleet/spec/island_rules.h"
 #include "yeto/fleet/view/run_look.h"
+#include "yeto/net/proxy.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -106,8 +107,11 @@ Result<std::vector<Ticket>> issue_tickets(const RunPaths& paths, const FlagValue
   return out;
 }
 
-Result<Joined> join_run(const Ticket& ticket, const FlagValues& flags, const Context& context) {
+Result<Joined> join_run(const Ticket& ticket, const FlagValues& flags, const Context& context,
+                        std::function<Urgency()> urgency) {
   YETO_ASSIGN(const Slot slot, own_slot(flags));
+  ::setenv(net::kUseProxyVariable, "1", 1);
+  YETO_TRY(net::parse_address(ticket.relay).and_then(net::proxy_for));
   const Nanos end = monotonic_now() + from_seconds(3600 * flags.number("max-hours", 1e5));
   const fs::path below = fs::absolute(flags.text("workdir", (yeto_home() / "nodes").string()));
   std::error_code problem;
@@ -116,16 +120,17 @@ Result<Joined> join_run(const Ticket& ticket, const FlagValues& flags, const Con
     return fail(ErrorCode::kNotFound, "--data: " + problem.message(), flags.text("data"),
                 "remove the flag to download the data from the run");
   }
-  YETO_TRY(create_private_folders(below));
-  std::string folder = (below / "join-XXXXXX").string();
-  if (::mkdtemp(folder.data()) == nullptr || ::chdir(folder.c_str()) != 0) {
-    return fail(io_error("cannot create a working directory", folder, errno));
-  }
+  YETO_ASSIGN(JoinFolder folder, JoinFolder::enter(below, ticket));
   const auto must_leave = [&] { return context.interrupted() || monotonic_now() > end; };
-  const NodeOptions options{ticket,     context.version,    slot,  false,
-                            must_leave, flags.text("name"), copies};
+  const NodeOptions options{ticket,     context.version,    slot,   false,
+                            must_leave, flags.text("name"), copies, std::move(urgency)};
   Result<Joined> joined = join_checked(options, flags.on("dry-run"));
-  fs::remove_all(folder, problem);
+  if (folder.leave() && !flags.on("dry-run")) {
+    context.say(
+        strf("to return to the run, repeat this command; otherwise delete {}, which has this "
+             "machine's key, downloads and snapshot\n",
+             folder.path().string()));
+  }
   return joined;
 }
 

@@ -2,6 +2,7 @@
 // `yeto join`: issues tickets for a run, and adds this machine to a run with a ticket.
 #pragma once
 
+#include "yeto/fleet/node/node.h"
 #include "yeto/fleet/ops/context.h"
 #include "yeto/fleet/relay/messages.h"
 
@@ -18,7 +19,8 @@ struct Joined {
   std::optional<NodeSpec> plan;  // With --dry-run: what the run would ask of this machine.
 };
 // Runs the node daemon until the run ends, --max-hours pass, or the caller is interrupted. The
-// daemon writes its own log, and changes the current directory to a temporary folder.
-Result<Joined> join_run(const Ticket& ticket, const FlagValues& flags, const Context& context);
+// daemon writes its own log, and changes the current directory to its JoinFolder.
+Result<Joined> join_run(const Ticket& ticket, const FlagValues& flags, const Context& context,
+                        std::function<Urgency()> urgency);
 
 }  // namespace yeto::fleet::ops
