@@ -5,7 +5,6 @@
 #include <unistd.h>
 
 #include <algorithm>
-#include <atomic>
 #include <cerrno>
 #include <cstdio>
 #include <cstring>
@@ -31,18 +30,6 @@ namespace yeto::apps {
 namespace {
 
 constexpr std::size_t kConfigBytesMax = std::size_t{1} << 20;
-
-// Workers read these too.
-std::atomic<int> ctrl_c_seen = 0;
-std::atomic<bool> termination_seen = false;
-
-void on_interrupt(int signal) {
-  if (signal == SIGINT) {
-    ctrl_c_seen += 1;
-  } else {
-    termination_seen = true;
-  }
-}
 
 bool answers_in_lines = false;    // of the process, as stdout is
 config::FlagValues parsed_flags;  // so that errors can name the aliases that were typed
@@ -281,27 +268,6 @@ ops::Outcome<int> become_python(std::vector<std::string> arguments,
   arguments.insert(arguments.begin(), python);
   arguments.insert(arguments.end(), flags.begin(), flags.end());
   return become(std::move(arguments));
-}
-
-void catch_interrupt(std::initializer_list<int> signals) {
-  struct sigaction action{};
-  action.sa_handler = on_interrupt;
-  sigemptyset(&action.sa_mask);
-  // No SA_RESTART: a wait ends when Ctrl-C comes.
-  for (const int signal : signals) {
-    ::sigaction(signal, &action, nullptr);
-  }
-}
-
-bool interrupted() { return ctrl_c_seen > 0 || termination_seen; }
-int ctrl_c_count() { return ctrl_c_seen; }
-bool was_terminated() { return termination_seen; }
-
-void wait_seconds(double duration) {
-  const Nanos end = monotonic_now() + from_seconds(duration);
-  for (Nanos now = monotonic_now(); now < end && !interrupted(); now = monotonic_now()) {
-    ops::sleep_seconds(std::min(seconds(end - now) + 0.001, 0.2));
-  }
 }
 
 }  // namespace yeto::apps
