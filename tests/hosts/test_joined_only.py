@@ -54,7 +54,7 @@ def test_a_run_of_joined_machines_waits_for_them_and_delivers(lab: Lab) -> None:
 def test_a_run_without_islands_does_not_stall_and_can_be_stopped(lab: Lab, place: str) -> None:
     lab.add_host("box1")
     run = start(lab, "--gpu=2*join:1xcpu", place, "--stall-timeout=6", *ENDLESS)
-    time.sleep(25)
+    time.sleep(25)  # Several times --stall-timeout.
     guests = [join(lab), join(lab)]
     run.until(lambda: all(run.island(seat)["participation"] for seat in (0, 1)), "their pushes")
     for guest in guests:
