@@ -51,7 +51,6 @@ constexpr Nanos kLastCut = 60 * kSecond;         // besides the time for its byt
 constexpr Nanos kOrphanDelay = 60 * kSecond;     // Of silence, before an island saves its state.
 constexpr Nanos kHostKillDelay = 10 * kSecond;   // From HostProvider's TERM to its KILL.
 constexpr Nanos kShutdownTime = 420 * kSecond;   // For the last rescue and the cloud's idle timer.
-constexpr int kPreempted = 81;
 
 bool is_for_good(const Error& error) {
   return error.code == ErrorCode::kTicket || error.code == ErrorCode::kRefused ||
@@ -104,7 +103,7 @@ class Node {
       beat_.failure = options_.offered ? exit.error().what : "";
       beat_.unfit = exit.error().code == ErrorCode::kNodeUnfit ? exit.error().what : "";
     }
-    const int code = exit ? *exit : leaving_ ? kPreempted : error_exit_code(exit.error().code);
+    const int code = exit ? *exit : leaving_ ? kExitPreempted : error_exit_code(exit.error().code);
     if (code != 0 && has_new_controller_ && trains_alone() && beat_.keeps_state &&
         !slot_.is_slurm() && !relay_is_away_) {
       start_uploader();  // A restarted syncer may not have got the learner's state yet.
@@ -182,7 +181,7 @@ class Node {
       YETO_ASSIGN(exit, supervise(island.program.back(), argv));
     }
     // Only a trainer that is told to leave may still have finished its work.
-    return leaving_ && !island.trains() ? kPreempted : exit;
+    return leaving_ && !island.trains() ? kExitPreempted : exit;
   }
 
   // False if the learner, which has failed, is not to be restarted.
@@ -482,7 +481,7 @@ class Node {
   // Runs a program to its end, with heartbeats meanwhile.
   Result<int> supervise(const std::string& name, std::vector<std::string> argv) {
     if (leaving_) {
-      return kPreempted;
+      return kExitPreempted;
     }
     YETO_ASSIGN(const Handle handle, spawn(name, std::move(argv)));
     return await_exit(handle);
@@ -517,7 +516,8 @@ class Node {
       report = spawner_.observe(handle);
     }
     spawner_.signal(handle, Force::kKill);
-    return leaving_ && report.exit != 0 ? kPreempted : report.exit.value_or(128 + report.signal);
+    return leaving_ && report.exit != 0 ? kExitPreempted
+                                        : report.exit.value_or(128 + report.signal);
   }
 
   Urgency urgency() const {

@@ -14,6 +14,7 @@
 #include "yeto/fleet/relay/renewed_login.h"
 #include "yeto/fleet/run/bucket_places.h"
 #include "yeto/fleet/run/registry.h"
+#include "yeto/fleet/spec/preemption.h"
 #include "yeto/wire/identity.h"
 
 namespace yeto::fleet {
@@ -23,7 +24,6 @@ namespace fs = std::filesystem;
 
 constexpr Nanos kSeatLapse = 60 * kSecond;
 constexpr Nanos kLostAfter = 20 * kSecond;
-constexpr int kLeftExit = 81;
 constexpr std::uint64_t kLogBytesMax = std::uint64_t{512}
                                        << 20;  // of one node; the rest is dropped
 
@@ -442,7 +442,7 @@ std::vector<StoredIsland> Desk::joined_islands() const {
   for (const auto& [seat, heard] : joined_) {
     const Beat& beat = heard.beat;
     StoredIsland island{.id = seat, .attempt = heard.attempt, .restarts = beat.restarts};
-    if (beat.exit == 0 || beat.exit == kLeftExit) {
+    if (beat.exit == 0 || beat.exit == kExitPreempted) {
       island.state = "LEFT";
     } else if (beat.exit < 0 && monotonic_now() > heard.at + kLostAfter) {
       island.state = "LOST";

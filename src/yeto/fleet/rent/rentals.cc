@@ -11,6 +11,7 @@
 #include "yeto/base/transfer_time.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/spec/backups.h"
+#include "yeto/fleet/spec/preemption.h"
 
 namespace yeto::fleet {
 namespace {
@@ -23,8 +24,7 @@ constexpr Nanos kHostPoll = 5 * kSecond;
 constexpr Nanos kHandOver = 1800 * kSecond;  // before a cloud ends the machine by itself
 constexpr int kStartTries = 5;
 constexpr int kFindTries = 2;
-constexpr int kUnfitJobsMax = 3;   // The next job may get other nodes.
-constexpr int kLeftOnNotice = 81;  // exit of a node
+constexpr int kUnfitJobsMax = 3;  // The next job may get other nodes.
 
 // 1 to 60 s, and not the same for all who were refused together.
 Nanos back_off(int tries, std::uint64_t who) {
@@ -657,13 +657,14 @@ void Rentals::lose(Held& held, std::optional<int> exit, const std::string& why, 
   Seat& seat = seats_.at(rental(held).seat);
   seat.wanted = false;
   seat.lost_on = held.drain_until ? "" : rental(held).offer;
-  if (held.slot.is_slurm() && (held.noticed || exit == kLeftOnNotice)) {  // The usual end of a job.
+  if (held.slot.is_slurm() &&
+      (held.noticed || exit == kExitPreempted)) {  // The usual end of a job.
     seat.lost_on.clear();
     standings_[rental(held).offer] = {};
   }
   // Later plans count these: the machine went away, and neither we nor its learner wanted it.
   if (held.phase == Phase::kUp && (held.exit || !held.drain_until) &&
-      held.exit.value_or(exit.value_or(kLeftOnNotice)) == kLeftOnNotice) {
+      held.exit.value_or(exit.value_or(kExitPreempted)) == kExitPreempted) {
     record(held, {.kind = "decision", .what = "reclaimed", .reason = why});
   }
   end(held, why);
@@ -677,7 +678,7 @@ void Rentals::lose(Held& held, std::optional<int> exit, const std::string& why, 
 void Rentals::exited(Held& held, const Heartbeat& beat) {
   const int exit = beat.exit.value_or(0);
   const int code = held.exit.value_or(exit);
-  const bool asked = code == kLeftOnNotice || (held.drain_until && !held.exit);
+  const bool asked = code == kExitPreempted || (held.drain_until && !held.exit);
   const std::string why = strf("node {} exited with code {}", beat.rank, exit);
   if (code == 0 ? config_.keep_done : !asked && config_.keep_failed) {
     record(held, {.kind = "kept", .what = rental(held).address, .reason = why});

@@ -9,7 +9,6 @@
 namespace yeto::fleet::sim {
 namespace {
 
-constexpr int kExitPreempted = 81;
 constexpr Nanos kDefaultGrace = 25 * kSecond;
 constexpr Nanos kHubPatience = 20 * kMinute;
 constexpr Nanos kIdleTimer = 5 * kMinute;      // From the exit of a node to the end of its machine.

@@ -6,6 +6,9 @@
 
 namespace yeto::fleet {
 
+// The exit code of a learner or node that was told to leave.
+inline constexpr int kExitPreempted = 81;
+
 inline constexpr double kNoticePollS = 2;  // Where a node has to ask for the notice.
 
 // 0 for a machine that is not preempted, or gets no known notice.
