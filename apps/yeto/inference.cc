@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// `yeto chat` and `yeto eval`. Python does their work; see python/yeto/inference/request.py.
+// `yeto chat`, `eval` and `serve`. Python does their work; see python/yeto/inference/request.py.
 #include "verbs.h"
 #include "yeto/base/format.h"
 #include "yeto/fleet/ops/results/find_result.h"
@@ -49,5 +49,7 @@ ops::Outcome<int> run_inference(config::Verb verb, const VerbLine& line) {
 ops::Outcome<int> run_chat(const VerbLine& line) { return run_inference(config::kChat, line); }
 
 ops::Outcome<int> run_eval(const VerbLine& line) { return run_inference(config::kEval, line); }
+
+ops::Outcome<int> run_serve(const VerbLine& line) { return run_inference(config::kServe, line); }
 
 }  // namespace yeto::apps

@@ -75,6 +75,7 @@ constexpr VerbRow kVerbs[] = {
     {"sample-diffusion", parsed<config::kSampleRemote, run_sample_remote>},
     {"chat", parsed<config::kChat, run_chat>},
     {"eval", parsed<config::kEval, run_eval>},
+    {"serve", parsed<config::kServe, run_serve>},
     {"merge", parsed<config::kMerge, run_merge>},
     {"sign", parsed<config::kSign, run_sign>},
     {"verify", parsed<config::kVerify, run_verify>},

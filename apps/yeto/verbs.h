@@ -22,6 +22,7 @@ ops::Outcome<int> run_export(const VerbLine& line);
 ops::Outcome<int> run_merge(const VerbLine& line);
 ops::Outcome<int> run_chat(const VerbLine& line);
 ops::Outcome<int> run_eval(const VerbLine& line);
+ops::Outcome<int> run_serve(const VerbLine& line);
 ops::Outcome<int> run_shape(const VerbLine& line);
 ops::Outcome<int> run_codex_traces(const VerbLine& line);
 ops::Outcome<int> run_rl_export(const VerbLine& line);

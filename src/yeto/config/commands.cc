@@ -315,6 +315,18 @@ R"(  yeto chat ./adapter
 )",
 "system compare max-new-tokens temperature template-arg base engine"},
 
+{kServe, "serve", "serve a result to Codex, Claude Code and other API clients",
+"yeto serve RESULT [flags]",
+R"(RESULT is a run, or an adapter or model in a directory or on the Hub (org/name[@revision]). Serves
+the Chat Completions, Responses and Messages APIs on loopback until Ctrl-C, with the prompts and
+tool calls that training used. Prints the commands that connect Codex and Claude Code.
+)",
+R"(  yeto serve ./adapter
+  yeto serve my-run@best --engine vllm
+  yeto serve ./merged --url http://localhost:8080/v1
+)",
+"port engine url seq-len max-new-tokens temperature base"},
+
 {kExport, "export", "export an adapter or model from a run's checkpoint, during or after the run",
 "yeto export NAME --out DIR [flags] | yeto export --checkpoint DIR|URL --out DIR [flags]",
 R"(The checkpoint describes itself, so the run's flags are not needed, and the base model only for

@@ -109,6 +109,7 @@ enum Verb : Verbs {
   kChat = Verbs{1} << 40,
   kEval = Verbs{1} << 41,
   kShell = Verbs{1} << 42,
+  kServe = Verbs{1} << 43,
   kDashboardServe = Verbs{1} << 48,
   kDashboardExport = Verbs{1} << 49,
   kDashboardMirror = Verbs{1} << 50,
@@ -116,7 +117,7 @@ enum Verb : Verbs {
   kDiffusionExport = Verbs{1} << 57,
   kSampleRemote = Verbs{1} << 58,
 };
-inline constexpr Verbs kInference = kChat | kEval;
+inline constexpr Verbs kInference = kChat | kEval | kServe;
 inline constexpr Verbs kDashboard = kDashboardServe | kDashboardExport | kDashboardMirror;
 // The commands of `yeto rl` that only show something, and all of them.
 inline constexpr Verbs kRlInspect = kRlLedger | kRlSamples | kRlReleases;
