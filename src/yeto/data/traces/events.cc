@@ -308,6 +308,7 @@ void TraceReader::item(JsonValue body, std::string_view type) {
   switch (kind) {
     case Kind::kUser:
       log_.broken_off = false;
+      train_ = true;
       say(Said::kUser, content_of(body));
       break;
     case Kind::kAnswer:

@@ -31,6 +31,9 @@ class TraceReader {
   void trajectory(JsonValue root);
   // A line of a Claude Code log that belongs to this conversation.
   void claude_record(JsonValue record);
+  // A record of a Codex log could not be read here. The rest of the user's turn is not trained.
+  // (In a log of Claude Code, the next record shows the loss itself.)
+  void lost_record() { train_ = false; }
   // Whether anything was recognised.
   bool empty() const { return log_.items.empty(); }
   TraceLog take() { return std::move(log_); }
