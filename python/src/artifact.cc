@@ -74,8 +74,10 @@ artifact::SourcePart source_part(nb::handle source) {
   assign(out.rows, source["rows"]);
   assign(out.weight, source["weight"]);
   assign(out.others["files"], source["files"]);
-  if (const nb::object form = source.attr("get")("prompt_format"); !form.is_none()) {
-    assign(out.others["prompt_format"], form);
+  for (const char* name : {"prompt_format", "teachers"}) {
+    if (const nb::object value = source.attr("get")(name); !value.is_none()) {
+      assign(out.others[name], value);
+    }
   }
   return out;
 }

@@ -109,8 +109,9 @@ class Dataset:
                 "rows": source["rows"],
                 "weight": source["weight"],
                 "files": source["files"],
+                "teachers": self.meta.get("teachers", {}).get(str(index)),
             }
-            for source, kept in made_from
+            for index, (source, kept) in enumerate(made_from)
         ]
 
     def source_name(self, index: int) -> str:

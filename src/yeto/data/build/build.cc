@@ -297,7 +297,17 @@ class Builder {
       tally_.dropped_targets += row.encoded.dropped_targets;
     }
     count_split(row.encoded);
+    if (trained && !row.row.teacher.empty()) {
+      count_teacher(row.row);
+    }
     return check_size();
+  }
+
+  void count_teacher(const NormalRow& row) {
+    auto& rows = tally_.teachers[row.place.source];
+    if (rows.size() < kTeachersMax || rows.contains(row.teacher)) {
+      ++rows[row.teacher];
+    }
   }
 
   void count_split(const EncodedRow& row) {

@@ -26,6 +26,8 @@ struct SplitCounts {
   std::uint64_t shortened_others = 0;  // Messages that are not tool outputs.
 };
 
+inline constexpr std::size_t kTeachersMax = 64;
+
 // Counted while a cache is made. Its size depends on the longest row, not on their number.
 struct Tally {
   std::map<std::uint32_t, std::uint64_t> lengths;  // rows by their tokens
@@ -37,6 +39,8 @@ struct Tally {
   SplitCounts split{};
   std::uint64_t dropped_targets = 0;  // Of the training rows, as in EncodedRow.
   std::uint64_t imputed_rows = 0;     // They have the tokens of a sampled row.
+  // Rows by source and by NormalRow::teacher. Only a source's first kTeachersMax are counted.
+  std::map<std::uint32_t, std::map<std::string, std::uint64_t>> teachers;
 };
 
 // The smallest length that at least `share` of the rows do not exceed.

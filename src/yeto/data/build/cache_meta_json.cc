@@ -140,6 +140,9 @@ std::string meta_json(std::string_view recipe_json, const Greeting& greeting, co
   if (tally.imputed_rows > 0) {
     out["imputed_rows"] = tally.imputed_rows;
   }
+  for (const auto& [source, rows] : tally.teachers) {
+    out["teachers"][std::to_string(source)] = rows;
+  }
   return canonical_json(out);
 }
 

@@ -71,6 +71,9 @@ void Normaliser::read_session(Fields& fields) {
   if (const std::string_view id = metadata.find("id").text(); !id.empty()) {
     out_.row.session_digest = sha256(as_bytes_view(id));
   }
+  if (const std::string model = plain_text(metadata.find("model").text()); !model.empty()) {
+    out_.row.teacher = plain_text(metadata.find("format").text()) + "/" + model;
+  }
 }
 
 bool Normaliser::refuse(Rule rule, std::string text) {

@@ -47,6 +47,7 @@ struct NormalRow {
   // The chosen side of a pair holds the rejected one. Its digest, place and notes are the pair's.
   std::vector<NormalRow> partner;
   Sha256 session_digest{};  // Set if the row is of a converted agent session, or of its subagent.
+  std::string teacher;      // Of such a row: "CLIENT/MODEL", if its log names the model.
 
   // Rows that have the same one are on the same side of a validation split.
   const Sha256& split_digest() const {
