@@ -24,7 +24,7 @@ from pathlib import Path
 
 ENGINES = ("vllm", "sglang")
 FRAMEWORKS = ("miles", "verl")
-QUICK_SUITE = ("vllm", *FRAMEWORKS, "megatron", "kernels")
+QUICK_SUITE = ("vllm", *FRAMEWORKS, "megatron", "kernels", "agents")
 CONDA_PACKAGES = {"llama.cpp": "llama.cpp=9222=cpu*", "ollama": "ollama=0.24.0=cpu*"}
 LISTS = Path(__file__).resolve().parent.parent / "engines"
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "yeto" / "test-engines"
