@@ -31,7 +31,8 @@ class Client:
 
 CODEX = Client(
     "codex",
-    batch="exec --skip-git-repo-check --sandbox workspace-write",
+    # With analytics, it waits five seconds for the network before it exits.
+    batch="-c analytics.enabled=false exec --skip-git-repo-check --sandbox workspace-write",
     resume="resume --last",
     logs=".codex/sessions",
 )
