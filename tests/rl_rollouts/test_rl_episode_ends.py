@@ -16,7 +16,7 @@ from shared.combinations import slow_except
 from shared.rl.rl_agent_fixtures import QUESTION, ScriptedEngine, agent_options, make_chat
 
 from yeto.learner.process import outage
-from yeto.rl.agents import open_agent, server
+from yeto.rl.agents import api_server, open_agent
 from yeto.rl.ports import Generation, Sampling
 from yeto.rl.rollouts import serving_clock
 from yeto.rl.rollouts.activity import Activity
@@ -150,7 +150,7 @@ def test_a_reply_outlasts_the_clients_read_timeout(play, engine, monkeypatch, ap
     async def agent(url):
         return {"text": await ask(url, api, stream, timeout=2, max_retries=0)}
 
-    monkeypatch.setattr(server, "_KEEP_ALIVE_SECONDS", 0.05)
+    monkeypatch.setattr(api_server, "_KEEP_ALIVE_SECONDS", 0.05)
     engine.on_wait = threading.Timer(2.3, engine.released.set).start
     episode = play(agent, engine)
     assert (episode.finish, episode.metadata, trained(episode)) == ("stop", {"text": LONG}, [LONG])

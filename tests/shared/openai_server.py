@@ -21,7 +21,8 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self):
         self.server.paths.append(self.path)
-        self.send(200, {"data": [{"id": name} for name in self.server.models]}, {})
+        listed = [{"id": name} | self.server.about for name in self.server.models]
+        self.send(200, {"data": listed}, {})
 
     def do_POST(self):
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
@@ -36,16 +37,17 @@ class Handler(BaseHTTPRequestHandler):
         for name, text in headers.items():
             self.send_header(name, text)
         self.end_headers()
-        self.wfile.write(json.dumps(value).encode())
+        self.wfile.write((value if isinstance(value, str) else json.dumps(value)).encode())
 
 
 class Server(ThreadingHTTPServer):
-    """`respond(body)` returns a status, a JSON value and headers, or None to hang up."""
+    """`respond(body)` returns a status, a JSON value or a text, and headers; or None to hang up."""
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
         self.url = f"http://127.0.0.1:{self.server_port}/v1"
         self.models = ["mine"]
+        self.about = {}  # More fields of each listed model.
         self.respond = lambda body: completion("yes")
         self.paths = []
         self.bodies = []

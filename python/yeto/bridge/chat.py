@@ -31,7 +31,7 @@ def endpoint(url: str) -> str:
     return base if base.endswith("/chat/completions") else f"{base}/chat/completions"
 
 
-def _key(variable: str) -> str:
+def api_key(variable: str) -> str:
     """Errors do not repeat `variable`, because it may be the key itself."""
     key = os.environ.get(variable, "").strip()
     if variable and not key:
@@ -43,7 +43,7 @@ def _key(variable: str) -> str:
     return key
 
 
-def _without_key(text: str, key: str) -> str:
+def without_key(text: str, key: str) -> str:
     """Some servers repeat a wrong key in their error."""
     return text.replace(key, "***").replace(json.dumps(key)[1:-1], "***") if key else text
 
@@ -52,13 +52,13 @@ def _describe(problem: urllib.error.HTTPError, key: str) -> str:
     said = ""
     with suppress(OSError, HTTPException), problem:
         said = problem.read(ANSWER_BYTES_MAX).decode(errors="replace").strip()
-    return _without_key(f"HTTP {problem.code}: {said or problem.reason}", key)[:2000]
+    return without_key(f"HTTP {problem.code}: {said or problem.reason}", key)[:2000]
 
 
 def refusal(url: str, problem: urllib.error.HTTPError, key: str = "") -> YetoError:
     what = f"the endpoint returned {_describe(problem, key)}"
     if 300 <= problem.code < 400:
-        target = _without_key(problem.headers.get("Location", "another URL"), key)
+        target = without_key(problem.headers.get("Location", "another URL"), key)
         hint = "redirects are not followed; give the final URL"
         return YetoError("E_PROTOCOL", f"the endpoint redirects to {target}", url, hint)
     if problem.code in (401, 403):
@@ -81,7 +81,7 @@ def ask(
     """The JSON response to a POST of `body`, or to a GET without one. Temporary failures are
     retried after growing pauses, and `on_retry` is told of each. Raises YetoError."""
     headers = {"Content-Type": "application/json", "User-Agent": "yeto"}
-    if key := _key(key_variable):
+    if key := api_key(key_variable):
         headers["Authorization"] = f"Bearer {key}"
     data = None if body is None else json.dumps(body).encode()
     opener = urllib.request.build_opener(NoRedirect)
@@ -101,7 +101,7 @@ def ask(
         except json.JSONDecodeError:  # A broken connection can look like this too.
             last = "the response is not JSON"
         except (OSError, HTTPException, ValueError) as problem:
-            last = _without_key(str(getattr(problem, "reason", problem)), key)
+            last = without_key(str(getattr(problem, "reason", problem)), key)
         if attempt + 1 < TRIES:
             if on_retry:
                 on_retry(last)

@@ -9,12 +9,11 @@ from pathlib import Path
 from tokenizers.decoders import DecodeStream
 
 from yeto.errors import YetoError
-from yeto.inference.models import LONG_ANSWER_TOKENS, Models, Serving, Side
+from yeto.inference.models import Models, Serving, Side
 from yeto.inference.request import Request, say
 from yeto.rl.samples import Message
 from yeto.terminal import show_controls
 from yeto.text.conversation import THINK_CLOSE, THINK_OPEN
-from yeto.text.tokenizer import optional_json
 
 
 def reply_of(text: str) -> dict[str, str]:
@@ -46,10 +45,7 @@ class Conversation:
 
     def __init__(self, models: Models) -> None:
         self._models, self._request, self._chat = models, models.request, models.chat
-        config = optional_json(models.text.path / "generation_config.json")
-        defaults = config if config.get("do_sample") else {"temperature": 0}
-        limit = self._request.max_new_tokens or LONG_ANSWER_TOKENS
-        self._sampling = models.sampling(limit, defaults)
+        self._sampling = models.interactive_sampling()
         self.serving = Serving(models, self._sampling, models.length_max)
         self.clear()
 

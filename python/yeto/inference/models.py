@@ -29,7 +29,7 @@ from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.text._parent_files import with_parent_files
 from yeto.text._template_flags import read_overrides, template_arg
 from yeto.text.processor import ImageProcessor
-from yeto.text.tokenizer import open_tokenizer
+from yeto.text.tokenizer import open_tokenizer, optional_json
 
 SHORT_ANSWER_TOKENS = 512
 LONG_ANSWER_TOKENS = 8192
@@ -55,8 +55,8 @@ class Side:
 class Models:
     """Loads no weights. Both sides get the tokens of the result's tokenizer and template."""
 
-    def __init__(self, request: Request, scratch: Path) -> None:
-        self.request, self.scratch = request, scratch
+    def __init__(self, request: Request, scratch: Path, fetch_weights: bool = True) -> None:
+        self.request, self.scratch, self._fetch_weights = request, scratch, fetch_weights
         self.notes: list[str] = []
         self._plain_copies: dict[Path, BaseFolder] = {}
         self.result = open_result(request.result)
@@ -95,6 +95,12 @@ class Models:
             values = {"top_k": 1}  # Every engine takes this as greedy.
         seed = self.request.seed
         return Sampling(max_tokens, self.chat.stop_ids, seed=seed, trains=False, **values)
+
+    def interactive_sampling(self) -> Sampling:
+        """By the flags, and else as the result's generation_config.json says."""
+        config = optional_json(self.text.path / "generation_config.json")
+        defaults = config if config.get("do_sample") else {"temperature": 0}
+        return self.sampling(self.request.max_new_tokens or LONG_ANSWER_TOKENS, defaults)
 
     def settings(self, side: Side, options: Options | None = None) -> Settings:
         folder = side.model.path.absolute()
@@ -137,7 +143,7 @@ class Models:
 
     def _side(self, name: str, result: Result) -> Side:
         code = self.options.trust_remote_code
-        if result.adapter and (base := result.base(self.request.base, code)):
+        if result.adapter and (base := result.base(self.request.base, code, self._fetch_weights)):
             return Side(name, base, result)
         return Side(name, open_base(str(result.folder), fetch_weights=True, code=code))
 

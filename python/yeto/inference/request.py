@@ -44,6 +44,7 @@ class Request:
     tasks: str = ""
     num_fewshot: int | None = None
     apply_chat_template: bool = False
+    port: int = 0
     url: str = ""
     api_key_env: str = ""
     served_model: str = ""

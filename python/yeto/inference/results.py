@@ -3,6 +3,7 @@
 
 import io
 import shlex
+from collections import Counter
 from contextlib import redirect_stderr
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -51,6 +52,14 @@ class Result:
         forms = {one.get("prompt_format") for one in self.manifest.get("data") or ()} - {None}
         return forms.pop() if len(forms) == 1 else None
 
+    def teacher(self, client: str) -> str | None:
+        """The model that wrote most of its rows from this client's logs."""
+        rows: Counter[str] = Counter()
+        for source in self.manifest.get("data") or ():
+            rows.update(source.get("teachers") or {})
+        names = (name.partition("/") for name, _ in rows.most_common())
+        return next((model for own, _, model in names if own == client), None)
+
     @property
     def inherited(self) -> dict[str, Any]:
         """Its recipe, with the form that string prompts get by default."""
@@ -58,7 +67,7 @@ class Result:
         form = self.prompt_format or kept or self.recipe.get("prompt_format")
         return self.recipe | {"prompt_format": form}
 
-    def base(self, given: str, code: bool) -> BaseFolder | None:
+    def base(self, given: str, code: bool, fetch_weights: bool = True) -> BaseFolder | None:
         """None for a model whose base is not known. It is downloaded if necessary."""
         name, revision = (given, None) if given else self._recorded_base()
         if not (name or self.adapter):
@@ -67,7 +76,7 @@ class Result:
             if not name:
                 raise YetoError("E_MODEL", "the adapter does not name one")
             revision = None if Path(name).is_dir() else revision
-            base = open_base(name, fetch_weights=True, code=code, revision=revision)
+            base = open_base(name, fetch_weights=fetch_weights, code=code, revision=revision)
             # The base of an adapter is checked when the adapter is applied.
             if not (given or self.adapter) and base.source == "local":
                 digests = (replace(base, code=one).digest() for one in (code, not code))

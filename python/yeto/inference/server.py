@@ -9,6 +9,7 @@ import re
 import threading
 from collections.abc import Iterator, Mapping
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -116,6 +117,14 @@ class Server:
                     "raise --request-timeout or lower --rollout-concurrency"
                 )
             raise
+
+    def context(self) -> int | None:
+        """The longest sequence, if the server lists it as vLLM, SGLang or llama.cpp do."""
+        with suppress(LookupError, TypeError, ValueError, StopIteration):
+            listed = self._send("models", None)["data"]
+            model = next(one for one in listed if one["id"] == self.model)
+            return int(model.get("max_model_len") or model["meta"]["n_ctx"])
+        return None
 
     def _only_model(self) -> str:
         hint = "check the URL, which usually ends in /v1, or name the model with --served-model"

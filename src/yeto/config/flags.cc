@@ -430,7 +430,8 @@ class LineReader {
       refuse(ErrorCode::kUsage, "--adapter",
              strf("both \"{}\" and --adapter name what to merge", out_.positionals.front()))
           .hints = {"yeto merge SOURCE --out DIR"};
-    } else if (!has_word && !out_.values.has("adapter") && !out_.values.has("url")) {
+    } else if (!has_word && !out_.values.has("adapter") &&
+               !(verb_ == kEval && out_.values.has("url"))) {
       refuse(ErrorCode::kUsage, "",
              strf("yeto {} needs a run, a directory or a Hub ID", verb_name(verb_)))
           .hints = {strf("yeto {} ./adapter", verb_name(verb_))};

@@ -130,8 +130,14 @@ def _replies(responses: list[dict]) -> list[Reply]:
     return replies
 
 
-def _serve(command: list, requests: list[dict], setup: Sequence = (), **variables: object) -> list:
-    job = {"command": command, "setup": setup, "requests": requests}
+def _serve(
+    command: list,
+    requests: list[dict],
+    setup: Sequence = (),
+    front: Sequence = (),
+    **variables: object,
+) -> list:
+    job = {"command": command, "setup": setup, "front": front, "requests": requests}
     return _run_job(sys.executable, ask_server.__file__, job, **variables)
 
 

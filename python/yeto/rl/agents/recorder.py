@@ -8,7 +8,6 @@ a generated token has a loss in exactly one sample, even if the client stopped w
 
 import random
 import re
-import string
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -477,9 +476,7 @@ class Recorder:
             parse, tools = self._model.parser.parse, turn.request.callable_tools
             turn.echoes = [parse(turn.prompt, text, tools) for text in texts]
         turn.reply = turn.echoes[0] if turn.echoes else Reply("", turn.text)
-        # Mistral's templates take only ids of nine letters or digits.
-        ids = ["".join(self._random.choices(string.ascii_letters, k=9)) for _ in turn.reply.calls]
-        turn.message = turn.reply.message(ids)
+        turn.message = turn.reply.new_message(self._random)
         if turn in self._turns:  # It has been continued.
             self._remove_from_samples(turn)
         if turn.new.ids:

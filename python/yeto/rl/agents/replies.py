@@ -7,6 +7,8 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from random import Random
+from string import ascii_letters
 from typing import Any, NamedTuple
 
 from yeto.errors import YetoError
@@ -41,6 +43,10 @@ class Reply(NamedTuple):
             call = {"id": call_id, "type": "function", "function": function}
             message.setdefault("tool_calls", []).append(call)
         return message
+
+    def new_message(self, draws: Random) -> dict[str, Any]:
+        """With new ids for the calls. Mistral's templates take only nine letters or digits."""
+        return self.message(["".join(draws.choices(ascii_letters, k=9)) for _ in self.calls])
 
 
 def reply_in(message: Message) -> Reply | None:

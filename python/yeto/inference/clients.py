@@ -1,0 +1,43 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The shell commands that connect Codex and Claude Code to `yeto serve` for one session.
+
+A client chooses its instructions and tools by the model's name. So each command names the model
+whose logs were trained, and the client sends what the result has learned from.
+"""
+
+import json
+import re
+import shlex
+
+from yeto.inference.results import Result
+from yeto.rl.agents.apis.base import MODEL_NAME
+
+# A manifest can come from anyone, and a name must not turn into an option.
+_MODEL_NAME = re.compile(r"\w[\w.:/@\[\]-]{0,199}", re.ASCII)
+
+
+def _model(result: Result, client: str) -> str:
+    name = result.teacher(client) or ""
+    return name if _MODEL_NAME.fullmatch(name) else MODEL_NAME
+
+
+def codex_command(result: Result, root: str, context: int) -> str:
+    """A provider without `env_key` gets none of the user's credentials."""
+    settings = [
+        "model_provider=yeto",
+        f'model_providers.yeto={{name="yeto",base_url="{root}/v1",wire_api="responses"}}',
+        f"model_context_window={context}",
+    ]
+    words = [word for one in settings for word in ("-c", one)]
+    return shlex.join(["codex", *words, "-m", _model(result, "codex")])
+
+
+def claude_command(result: Result, root: str, context: int) -> str:
+    """The user's settings files override variables of the shell, but not `--settings`."""
+    variables = {
+        "ANTHROPIC_BASE_URL": root,
+        "ANTHROPIC_AUTH_TOKEN": "unused",
+        "CLAUDE_CODE_MAX_CONTEXT_TOKENS": str(context),
+    }
+    settings = json.dumps({"env": variables}, separators=(",", ":"))
+    return shlex.join(["claude", "--settings", settings, "--model", _model(result, "claude-code")])

@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Answers one request of `yeto serve`. Its prompt is the whole conversation as the result's
+template renders it, whatever earlier requests there were."""
+
+from contextlib import aclosing
+from dataclasses import dataclass, replace
+from random import Random
+
+from yeto.inference.text_streams import TextStream
+from yeto.rl.agents.api_server import Watcher
+from yeto.rl.agents.apis.base import Json, check
+from yeto.rl.agents.recorder import LimitReached, Request, Turn
+from yeto.rl.agents.replies import Reply, ReplyParser, without_beginning
+from yeto.rl.ports import Sampling
+from yeto.rl.prompts.chat import ChatTokenizer
+
+SAMPLING_SETTINGS = "temperature", "top_p", "top_k", "seed"
+
+
+@dataclass(frozen=True)
+class ServedModel:
+    stream: TextStream
+    chat: ChatTokenizer
+    parser: ReplyParser
+    sampling: Sampling  # For what a request does not say.
+    context: int  # The most tokens of a prompt and its reply.
+
+
+def requested_sampling(body: Json, default: Sampling) -> Sampling:
+    """Raises YetoError (E_DATA) for a value that is out of range."""
+    temperature, top_p, top_k, seed = map(body.get, SAMPLING_SETTINGS)
+    sampling = default
+    if temperature is not None:
+        check("temperature", _is_number(temperature) and 0 <= temperature <= 100, "from 0 to 100")
+        was_greedy = default.top_k == 1
+        sampling = replace(default, temperature=temperature, top_k=default.top_k * (not was_greedy))
+    if top_p is not None:
+        check("top_p", _is_number(top_p) and 0 < top_p <= 1, "above 0 and at most 1")
+        sampling = replace(sampling, top_p=top_p)
+    if top_k is not None:
+        check("top_k", type(top_k) is int and top_k < 2**31, "an integer")
+        sampling = replace(sampling, top_k=max(top_k, 0))
+    if seed is not None:
+        check("seed", type(seed) is int, "an integer")
+        sampling = replace(sampling, seed=seed % 2**31)
+    # Every engine takes this as greedy.
+    return replace(sampling, temperature=1.0, top_k=1) if temperature == 0 else sampling
+
+
+def _is_number(value: object) -> bool:
+    return type(value) in (int, float)
+
+
+class Responder:
+    """Implements `api_server.Responder`."""
+
+    refused = False
+
+    def __init__(self, model: ServedModel, sampling: Sampling) -> None:
+        self._model, self._sampling = model, sampling
+
+    def begin(self, request: Request, is_retry: bool = False) -> Turn:
+        turn, limit = self._turn(request), self._model.context
+        if len(turn.context) >= limit:
+            count = len(turn.context)
+            raise LimitReached(f"the conversation has {count} tokens, and the limit is {limit}")
+        return turn
+
+    def count_tokens(self, request: Request) -> int:
+        return len(self._turn(request).context)
+
+    async def generate(self, turn: Turn, watch: Watcher | None = None) -> None:
+        model, request = self._model, turn.request
+        limits = self._sampling.max_tokens, model.context - len(turn.context), request.max_tokens
+        sampling = replace(self._sampling, max_tokens=min(filter(None, limits)))
+        async with aclosing(model.stream(turn.context, sampling)) as pieces:
+            async for piece in pieces:
+                turn.text, turn.stopped = turn.text + piece.text, piece.has_stopped
+                self._cut_at_stop(turn)
+                if turn.stopped:
+                    break
+                if watch:
+                    await watch(self._beginning(turn))
+        turn.new.ids = model.chat.encode(turn.text)  # For the usage.
+        turn.reply = Reply("", turn.text)
+        if request.text is None:
+            turn.reply = model.parser.parse(turn.prompt, turn.text, request.callable_tools)
+        turn.message = turn.reply.new_message(Random())
+
+    def abandon(self, turn: Turn, streamed: bool) -> None:
+        """Nothing is kept of a reply."""
+
+    def _turn(self, request: Request) -> Turn:
+        chat = self._model.chat
+        if request.text is not None:
+            return Turn(request, request.text, chat.encode_plain(request.text), None)
+        if request.tools:
+            self._model.parser.require_calls()
+        conversation = request.messages, request.tools, True, request.template_arguments
+        return Turn(request, chat.render(*conversation), chat.encode_chat(*conversation), None)
+
+    def _cut_at_stop(self, turn: Turn) -> None:
+        if stop_token := self._model.parser.stop_pattern.search(turn.text):
+            turn.text, turn.stopped = turn.text[: stop_token.start()], True
+        if found := [one for one in turn.request.stop if one in turn.text]:
+            turn.stop_string = min(found, key=turn.text.find)
+            turn.text, turn.stopped = turn.text.partition(turn.stop_string)[0], True
+
+    def _beginning(self, turn: Turn) -> Reply:
+        text = without_beginning(turn.text, turn.request.stop)
+        if turn.request.text is not None:
+            return Reply("", text)
+        return self._model.parser.parse_start(turn.prompt, text, turn.request.callable_tools)

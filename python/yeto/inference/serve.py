@@ -1,0 +1,102 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`yeto serve`: RL's API server in front of an engine, or of a server at a URL."""
+
+import asyncio
+import socket
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+import aiohttp
+from aiohttp import web
+
+from yeto.errors import YetoError
+from yeto.inference.clients import claude_command, codex_command
+from yeto.inference.models import Models, Serving
+from yeto.inference.request import Request, say
+from yeto.inference.responder import SAMPLING_SETTINGS, Responder, ServedModel, requested_sampling
+from yeto.inference.server import Server
+from yeto.inference.text_streams import EngineStream, TextStream, UrlStream
+from yeto.rl.agents.api_server import ApiServer
+from yeto.rl.agents.apis.base import Exchange, Json
+from yeto.rl.agents.replies import ReplyParser
+
+_HOST = "127.0.0.1"
+_BODY_BYTES_MAX = 64 << 20  # Clients send images along, which are left out of the prompt.
+_STORED_MAX = 1000  # Responses and their items that later requests can name; the oldest go first.
+
+
+class _ResultServer(ApiServer):
+    def __init__(self, model: ServedModel, request: Request) -> None:
+        super().__init__()
+        self._model = model
+        # Agents send fixed sampling settings, which the user can change only with our flags.
+        flags = {name: getattr(request, name) for name in SAMPLING_SETTINGS}
+        self._overridden = {name: value for name, value in flags.items() if value is not None}
+        self._stored: Json = {}
+
+    def admit(self, http: web.Request) -> Json:
+        """There is no key, so a web page must not get in by pointing its own name at loopback."""
+        if http.url.host not in (_HOST, "localhost"):
+            raise web.HTTPForbidden(text=f"use the host name {_HOST} or localhost")
+        while len(self._stored) > _STORED_MAX:
+            del self._stored[next(iter(self._stored))]
+        return self._stored
+
+    def responder(self, http: web.Request, exchange: Exchange) -> Responder:
+        sampling = requested_sampling(exchange.body | self._overridden, self._model.sampling)
+        return Responder(self._model, sampling)
+
+
+def _listen(port: int) -> socket.socket:
+    try:
+        return socket.create_server((_HOST, port))
+    except OSError as error:
+        what = f"cannot listen on port {port}: {error.strerror}"
+        hint = "choose another with --port, or pass --port 0 for any free one"
+        raise YetoError("E_CONFIG", what, hint=hint) from None
+
+
+async def _open_model(models: Models, stack: AsyncExitStack) -> ServedModel:
+    request, chat, sampling = models.request, models.chat, models.interactive_sampling()
+    context = models.length_max
+    stream: TextStream
+    if request.url:
+        server = Server(request, models.options)
+        context = min(context, server.context() or context)
+        http = await stack.enter_async_context(aiohttp.ClientSession(trust_env=True))
+        stream = UrlStream(http, server, request, chat)
+    else:
+        serving = Serving(models, sampling, context)
+        stack.push_async_callback(serving.close)
+        await serving.activate(serving.sides[-1])
+        stream = EngineStream(serving.pool, chat)
+    return ServedModel(stream, chat, ReplyParser(chat), sampling, context)
+
+
+def _announce(models: Models, model: ServedModel, port: int) -> None:
+    root = f"http://{_HOST}:{port}"
+    codex = codex_command(models.result, root, model.context)
+    claude = claude_command(models.result, root, model.context)
+    if models.request.o != "table":
+        about = {"schema": "yeto.serve/1", "url": f"{root}/v1", "context": model.context}
+        models.request.print_json(about | {"commands": {"codex": codex, "claude": claude}})
+        return
+    print(f"serving at {root}/v1 with a context of {model.context:,} tokens; Ctrl-C stops")
+    print(f"connect Codex with:\n  {codex}\nconnect Claude Code with:\n  {claude}", flush=True)
+
+
+async def _serve(models: Models, listener: socket.socket) -> None:
+    async with AsyncExitStack() as stack:
+        model = await _open_model(models, stack)
+        server = _ResultServer(model, models.request)
+        await stack.enter_async_context(server.serving(listener, _BODY_BYTES_MAX))
+        _announce(models, model, listener.getsockname()[1])
+        await asyncio.Event().wait()
+
+
+def run(request: Request, scratch: Path) -> None:
+    with _listen(request.port) as listener:
+        models = Models(request, scratch, fetch_weights=not request.url)
+        for note in models.notes:
+            say(f"note: {note}")
+        asyncio.run(_serve(models, listener))

@@ -1,0 +1,209 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The HTTP server of the model APIs, for RL's episodes and for `yeto serve`."""
+
+import asyncio
+import json
+import socket
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Any, Protocol
+
+from aiohttp import web
+
+from yeto.errors import YetoError
+from yeto.json_text import parse_json
+from yeto.rl.agents.apis.base import MODEL_NAME, Exchange, Json
+from yeto.rl.agents.apis.completions import ChatCompletion, Completion
+from yeto.rl.agents.apis.messages import Messages
+from yeto.rl.agents.apis.responses import Responses
+from yeto.rl.agents.recorder import LimitReached, Request, Turn
+from yeto.rl.agents.replies import Reply
+
+Api = Callable[[Json, Json], Exchange]
+Watcher = Callable[[Reply], Awaitable[None]]
+_APIS: dict[str, Api] = {
+    "chat/completions": ChatCompletion,
+    "completions": Completion,
+    "responses": Responses,
+    "messages": Messages,
+}
+_KEEP_ALIVE_SECONDS = 1.0
+
+
+class Responder(Protocol):
+    """What generates the replies. `Recorder` describes the members."""
+
+    refused: bool
+
+    def begin(self, request: Request, is_retry: bool = False) -> Turn: ...
+
+    def count_tokens(self, request: Request) -> int: ...
+
+    async def generate(self, turn: Turn, watch: Watcher | None = None) -> None: ...
+
+    def abandon(self, turn: Turn, streamed: bool) -> None: ...
+
+
+class ApiServer(ABC):
+    """A subclass decides who may ask, and who responds."""
+
+    prefix = ""  # Of all routes.
+
+    def __init__(self, generate: Api | None = None) -> None:
+        """`generate` serves the route of that name, which is not below /v1."""
+        self._generate = generate
+
+    @abstractmethod
+    def admit(self, http: web.Request) -> Json:
+        """What earlier responses have stored for this client. Raises HTTPException to refuse."""
+
+    @abstractmethod
+    def responder(self, http: web.Request, exchange: Exchange) -> Responder: ...
+
+    async def respond(self, http: web.Request, exchange: Exchange) -> web.StreamResponse:
+        return await answer(http, exchange, self.responder(http, exchange), False)
+
+    @asynccontextmanager
+    async def serving(self, listener: socket.socket, body_bytes_max: int) -> AsyncIterator[None]:
+        app = web.Application(client_max_size=body_bytes_max, middlewares=[_api_errors])
+        # Anthropic's client and agents for Miles add /v1 themselves.
+        for base in (f"{self.prefix}/v1", f"{self.prefix}/v1/v1"):
+            for route, api in _APIS.items():
+                app.router.add_post(f"{base}/{route}", partial(self._complete, api))
+            app.router.add_post(f"{base}/messages/count_tokens", self._count_tokens)
+            app.router.add_get(f"{base}/models", self._models)
+        if self._generate:
+            app.router.add_post(f"{self.prefix}/generate", partial(self._complete, self._generate))
+        runner = web.AppRunner(app, access_log=None, handler_cancellation=True, shutdown_timeout=1)
+        await runner.setup()
+        try:
+            await web.SockSite(runner, listener, backlog=4096).start()
+            yield
+        finally:
+            await runner.cleanup()
+
+    async def _models(self, http: web.Request) -> web.Response:
+        self.admit(http)
+        model = {"id": MODEL_NAME, "object": "model", "created": 0, "owned_by": "yeto"}
+        return web.json_response({"object": "list", "data": [model]})
+
+    async def _read(self, api: Api, http: web.Request) -> Exchange:
+        self.admit(http)
+        body = _read_body(await http.read())
+        return api(body, self.admit(http))  # An episode may have ended meanwhile.
+
+    async def _count_tokens(self, http: web.Request) -> web.Response:
+        exchange = await self._read(Messages, http)
+        count = self.responder(http, exchange).count_tokens(exchange.request)
+        return web.json_response({"input_tokens": count})
+
+    async def _complete(self, api: Api, http: web.Request) -> web.StreamResponse:
+        return await self.respond(http, await self._read(api, http))
+
+
+def _read_body(content: bytes) -> dict[str, Any]:
+    try:
+        body = parse_json(content)
+        json.dumps(body, ensure_ascii=False).encode()  # Tokenizers fail on a lone surrogate.
+    except ValueError as error:
+        raise web.HTTPBadRequest(text=f"the body is not valid JSON: {error}") from None
+    if not isinstance(body, dict):
+        raise web.HTTPBadRequest(text="the body must be a JSON object")
+    return body
+
+
+async def answer(
+    http: web.Request, exchange: Exchange, responder: Responder, is_retry: bool
+) -> web.StreamResponse:
+    was_refused = responder.refused
+    try:
+        turn = responder.begin(exchange.request, is_retry)
+    except LimitReached:
+        if was_refused or (empty := exchange.response_at_limit()) is None:
+            raise
+        return web.json_response(empty)
+    kind = "text/event-stream" if exchange.streams else "application/json"
+    response = web.StreamResponse(headers={"Content-Type": kind})
+    filler = b": keep-alive\n\n" if exchange.streams else b" "
+    keep_alive = asyncio.create_task(_keep_alive(http, response, filler))
+    try:
+        if exchange.streams:
+            await response.prepare(http)
+            await _stream(response, exchange, responder, turn)
+        else:
+            await responder.generate(turn)
+            if not response.prepared:
+                return web.json_response(exchange.response(turn))
+            await response.write(json.dumps(exchange.response(turn)).encode())
+    except asyncio.CancelledError:
+        responder.abandon(turn, exchange.streams)
+        raise
+    except ConnectionError:
+        responder.abandon(turn, exchange.streams)
+    except YetoError as error:
+        if not response.prepared:
+            raise
+        body = _error(500, error.what)
+        text = exchange.frame(body) if exchange.streams else json.dumps(body)
+        await response.write(text.encode())
+    finally:
+        keep_alive.cancel()
+    return response
+
+
+async def _keep_alive(http: web.Request, response: web.StreamResponse, filler: bytes) -> None:
+    """Most clients time out only after a silence. They skip comments between events, and white
+    space before JSON."""
+    with suppress(ConnectionError):
+        while True:
+            await asyncio.sleep(_KEEP_ALIVE_SECONDS)
+            await response.prepare(http)
+            await response.write(filler)
+
+
+async def _stream(
+    stream: web.StreamResponse, exchange: Exchange, responder: Responder, turn: Turn
+) -> None:
+    sent = {True: 0, False: 0}
+
+    async def send(events: Iterable[Json], end: str = "") -> None:
+        await stream.write(("".join(map(exchange.frame, events)) + end).encode())
+
+    async def send_text(reply: Reply) -> None:
+        for is_reasoning, text in ((True, reply.reasoning), (False, reply.content)):
+            if len(text) > sent[is_reasoning]:
+                await send(exchange.text_events(text[sent[is_reasoning] :], is_reasoning))
+                sent[is_reasoning] = len(text)
+
+    await send(exchange.first_events(turn))
+    await responder.generate(turn, send_text)
+    await send_text(turn.reply)
+    await send(exchange.last_events(turn), exchange.end_of_stream)
+
+
+def _error(status: int, message: str, code: str | None = None) -> Json:
+    """In a form that the clients of both OpenAI and Anthropic read."""
+    kind = "server_error" if status >= 500 else "invalid_request_error"
+    error = {"message": message, "type": kind, "param": None, "code": code}
+    return {"type": "error", "error": error}
+
+
+@web.middleware
+async def _api_errors(request: web.Request, handler: Any) -> web.StreamResponse:
+    code = None
+    try:
+        return await handler(request)
+    except web.HTTPNotFound:
+        status, message = 404, f"there is no such route; use /{', /'.join(_APIS)} or /models"
+    except web.HTTPException as error:
+        status, message = error.status, error.text or error.reason
+    except LimitReached as error:
+        # Agents recognise a full context by the code, or by one of the vendors' two phrases.
+        status, code = 400, "context_length_exceeded"
+        message = f"{error}, so this prompt is too long and exceeds the configured limit"
+    except YetoError as error:
+        status = 400 if error.code in ("E_DATA", "E_MODEL", "E_RANGE") else 500
+        message = "; ".join(filter(None, [error.what, error.hint]))
+    return web.json_response(_error(status, message, code), status=status)
