@@ -19,7 +19,8 @@ from yeto.inference.models import Models
 from yeto.inference.request import Request
 from yeto.inference.rows import read_rows
 from yeto.inference.server_rows import ServerReader
-from yeto.rl.agents.replies import Call, ReplyParser
+from yeto.rl.agents.call_formats import Call
+from yeto.rl.agents.replies import ReplyParser
 from yeto.rl.scoring.intervals import compare
 
 __all__ = ["server"]

@@ -26,7 +26,8 @@ from shared.rl.rl_agent_fixtures import (
 
 from yeto.errors import YetoError
 from yeto.rl.agents import check_agent
-from yeto.rl.agents.replies import Call, ReplyParser
+from yeto.rl.agents.call_formats import Call
+from yeto.rl.agents.replies import ReplyParser
 from yeto.rl.samples import VersionSpan
 from yeto.rl.user import user_code
 

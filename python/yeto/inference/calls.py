@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
-from yeto.rl.agents.replies import Call, ReplyParser, reply_in
+from yeto.rl.agents.call_formats import Call
+from yeto.rl.agents.replies import ReplyParser, reply_in
 
 _CALL_AS_TEXT = re.compile(r'<tool_call>|\[TOOL_CALLS\]|<function=|\{\s*"name"\s*:')
 

@@ -28,7 +28,8 @@ from yeto.inference.rows import Example, Rows, read_rows
 from yeto.inference.server import PromptTooLong, Server, base_url
 from yeto.inference.server_rows import ServerReader
 from yeto.learner.options import Options
-from yeto.rl.agents.replies import Call, ReplyParser
+from yeto.rl.agents.call_formats import Call
+from yeto.rl.agents.replies import ReplyParser
 from yeto.rl.agents.single_turn import SingleTurn, episode_of, stop_strings
 from yeto.rl.engines.server import Refusal
 from yeto.rl.ports import Generation

@@ -12,7 +12,7 @@ from typing import Any
 
 from yeto._core import data
 from yeto.json_text import parse_json
-from yeto.rl.agents.replies import Call
+from yeto.rl.agents.call_formats import Call
 from yeto.rl.samples import Prompt
 from yeto.text._splitting import fit_prompt
 from yeto.text.chat_model import ChatModel

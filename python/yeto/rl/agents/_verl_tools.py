@@ -17,10 +17,10 @@ from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.process.outage import is_network_error
 from yeto.rl.agents import environments
+from yeto.rl.agents.call_formats import Tools
 from yeto.rl.agents.env_arguments import env_arguments
 from yeto.rl.agents.multi_turn import Outcome, Player
 from yeto.rl.agents.recorder import Turn
-from yeto.rl.agents.replies import Tools
 from yeto.rl.agents.user_threads import UserError, UserLoop, UserThread
 from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.rewards.conventions import WHOLE_RESPONSE

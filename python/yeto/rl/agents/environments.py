@@ -11,10 +11,10 @@ from copy import deepcopy
 from typing import Any, NamedTuple, Protocol
 
 from yeto.errors import YetoError
+from yeto.rl.agents.call_formats import Tools
 from yeto.rl.agents.env_arguments import env_config
 from yeto.rl.agents.multi_turn import Outcome, Player, checked_reward
 from yeto.rl.agents.recorder import LimitReached, Recorder, Request, Turn
-from yeto.rl.agents.replies import Tools
 from yeto.rl.agents.tool_schema import tool_schema
 from yeto.rl.agents.user_threads import UserError, UserThread
 from yeto.rl.samples import Message, Prompt

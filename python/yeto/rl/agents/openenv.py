@@ -10,6 +10,7 @@ from typing import Any
 import aiohttp
 
 from yeto.json_text import parse_json
+from yeto.rl.agents.call_formats import Tools
 from yeto.rl.agents.environments import (
     Settings,
     Step,
@@ -21,7 +22,6 @@ from yeto.rl.agents.environments import (
 )
 from yeto.rl.agents.multi_turn import Outcome, checked_reward
 from yeto.rl.agents.recorder import Turn
-from yeto.rl.agents.replies import Tools
 from yeto.rl.agents.user_threads import UserError
 from yeto.rl.samples import Message, Prompt
 

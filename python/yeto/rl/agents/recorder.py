@@ -18,7 +18,8 @@ from typing import Any
 import numpy as np
 
 from yeto.errors import YetoError
-from yeto.rl.agents.replies import Reply, ReplyParser, Tools, reply_in, without_beginning
+from yeto.rl.agents.call_formats import Tools
+from yeto.rl.agents.replies import Reply, ReplyParser, reply_in, without_beginning
 from yeto.rl.ports import Generation, Generator, Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.rollouts.journal import Call, Journal
