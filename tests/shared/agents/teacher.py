@@ -5,6 +5,7 @@ import json
 import shlex
 import socket
 import threading
+import uuid
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -88,18 +89,19 @@ class Teacher(ScriptedServer):
         if not (stream and body and self.turns):
             return None
         self.requests.append(body)
-        return stream(self.turns.pop(0), len(self.requests), body["model"])
+        # Equal ids in two logs would mean that one is a copy of the other.
+        return stream(self.turns.pop(0), uuid.uuid4().hex, body["model"])
 
 
-def _response_events(turn: Turn, number: int, model: str) -> Iterator[dict]:
-    response = {"id": f"resp_{number}", "model": model}
+def _response_events(turn: Turn, id: str, model: str) -> Iterator[dict]:
+    response = {"id": f"resp_{id}", "model": model}
     yield {"type": "response.created", "response": response}
     if turn.text:
         content = [{"type": "output_text", "text": turn.text}]
-        item = {"type": "message", "id": f"msg_{number}", "role": "assistant", "content": content}
+        item = {"type": "message", "id": f"msg_{id}", "role": "assistant", "content": content}
         yield {"type": "response.output_item.done", "item": item}
     for index, call in enumerate(turn.calls):
-        item = {"call_id": f"call_{number}_{index}", "name": call.name}
+        item = {"call_id": f"call_{id}_{index}", "name": call.name}
         if isinstance(call.input, str):
             item |= {"type": "custom_tool_call", "input": call.input}
         else:
@@ -110,15 +112,15 @@ def _response_events(turn: Turn, number: int, model: str) -> Iterator[dict]:
     yield {"type": "response.completed", "response": response | {"usage": usage}}
 
 
-def _message_events(turn: Turn, number: int, model: str) -> Iterator[dict]:
+def _message_events(turn: Turn, id: str, model: str) -> Iterator[dict]:
     usage = {"input_tokens": turn.context_tokens, "output_tokens": 10}
-    message = {"id": f"msg_{number}", "type": "message", "role": "assistant", "model": model}
+    message = {"id": f"msg_{id}", "type": "message", "role": "assistant", "model": model}
     yield {"type": "message_start", "message": message | {"content": [], "usage": usage}}
     blocks = []
     if turn.text:
         blocks.append(({"type": "text", "text": ""}, {"type": "text_delta", "text": turn.text}))
     for index, call in enumerate(turn.calls):
-        block = {"type": "tool_use", "id": f"toolu_{number}_{index}", "name": call.name}
+        block = {"type": "tool_use", "id": f"toolu_{id}_{index}", "name": call.name}
         delta = {"type": "input_json_delta", "partial_json": json.dumps(call.input)}
         blocks.append((block | {"input": {}}, delta))
     for index, (block, delta) in enumerate(blocks):
