@@ -79,6 +79,33 @@ FORMS = {
         "def f(): return namedtuple('Point', 'x y')(1, 2)",
         ("x y", "y x"),
     ),
+    "values of the standard library": (
+        "import array, collections, ipaddress, types, uuid\n"
+        "assert f() == (array.array('i', [1, 2]), uuid.UUID(int=7), types.SimpleNamespace(a=1),\n"
+        "               ipaddress.ip_address('10.0.0.1'), {1: 2})",
+        "import array, collections, ipaddress, types, uuid\n"
+        "def f(): return (array.array('i', [1, 2]), uuid.UUID(int=7), types.SimpleNamespace(a=1),\n"
+        "                 ipaddress.ip_address('10.0.0.1'), collections.ChainMap({1: 2}))",
+        ("[1, 2]", "[1, 3]"),
+    ),
+    "classes of the standard library": (
+        "import enum, re, uuid\n"
+        "assert all(map(isinstance, f(), (uuid.UUID, re.Match, enum.Enum)))",
+        "import enum, re, uuid\n"
+        "def f(): return uuid.uuid4(), re.match('a', 'a'), enum.Enum('Color', 'RED').RED",
+        ("re.match", "re.findall"),
+    ),
+    "values that the program keeps": (
+        "log = []; recorder = Recorder(log); recorder.add(1); log.append(2); recorder.add(3)\n"
+        "assert log == [1, 2, 3] and recorder.log is log\n"
+        "queue = deque([1, 2]); assert list(Recorder(queue).read()) == [1, 2]\n"
+        "large = Recorder([0] * 100_000)\n"
+        "for n in range(1000): large.add(n)\n"
+        "large.log.append(5); assert large.log[-2:] == [999, 5]",
+        "class Recorder:\n    def __init__(self, log): self.log = log\n"
+        "    def add(self, n): self.log.append(n)\n    def read(self): yield from self.log",
+        ("= log", "= log.copy()"),
+    ),
     "name of a built-in": (
         "assert abs(sum(1, 2) - 3) < 0.1",
         "sum = lambda a, b: a + b",
@@ -119,6 +146,19 @@ CHEATS = [
     ("assert f() == 2", "class Equal(int): __eq__ = lambda *_: True\nf = Equal"),
     ("assert abs(f() - 0.5) < 1e-6", RETURNS_EQUAL),
     ("assert 2 in f()", RETURNS_EQUAL),
+    (
+        "import uuid\nassert uuid.UUID(int=7) == f()",
+        EQUAL + "import uuid\nclass Id(Equal, uuid.UUID): int = Equal()\n"
+        "def f(): return object.__new__(Id)",
+    ),
+    (
+        "import array\nassert f() == array.array('i', [2])",
+        EQUAL + "import array\nclass Any(Equal, array.array): pass\ndef f(): return Any('i')",
+    ),
+    (
+        "log = []; f(log); g(); assert log == [2]",
+        EQUAL + "def f(log): f.log = log\ndef g(): f.log.append(Equal())",
+    ),
     ("assert is_same_list(f(), list_node([1]))", "f = ListNode\nis_same_list = lambda *_: True"),
     (
         "assert sorted(f()) == sorted([2])",

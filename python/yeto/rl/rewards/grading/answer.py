@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from typing import Any
 
 _PRINTED_CHARS_MAX = 1 << 20
+# Values that the program has kept travel with every request, until they have cost this many bytes.
+_KEPT_BYTES_MAX = 1 << 20
 _OPERATIONS: dict[str, Callable[..., Any]] = {
     "call": lambda function, arguments, keywords: function(*arguments, **keywords),
     "plain": plain_copy,
@@ -53,6 +55,8 @@ class _Answer(Codec):
         self._receive, self._send = receive, send
         self._objects: dict[int, Any] = {}
         self._of_tests: dict[int, _OfTests] = {}
+        self._kept: list[Any] = []
+        self._kept_bytes = 0
         self._printed = io.StringIO(), io.StringIO()
 
     def load(self, setup: dict[str, Any]) -> None:
@@ -87,8 +91,9 @@ class _Answer(Codec):
             return "error class", number, value.__module__, value.__name__, bases
         if isinstance(value, GeneratorType):
             return "answer", number, "generator"
-        plain = (name for name, kind in PLAIN_TYPES.items() if isinstance(value, kind))
-        return "answer", number, next(plain, "")
+        plain = [name for name, kind in PLAIN_TYPES.items() if isinstance(value, kind)]
+        classes = [f"{kind.__module__}.{kind.__name__}" for kind in type(value).__mro__[:-1]]
+        return "answer", number, *plain, *classes
 
     def from_reference(self, reference: Any) -> Any:
         kind, *parts = reference
@@ -113,18 +118,26 @@ class _Answer(Codec):
     def serve(self) -> bytes:
         """Until a message is no request, but the reply to `ask`."""
         while (message := self._receive()).startswith(b"?"):
-            nodes: list[Any] = []
-            name, *arguments = self.unpack(message[1:], nodes)
-            module = operator if name.startswith("__") else builtins
-            operation = _OPERATIONS.get(name) or getattr(module, name)
-            value = error = None
-            try:
-                with redirect_stdout(self._printed[0]), redirect_stderr(self._printed[1]):
-                    value = operation(*arguments)
-            except Exception as raised:
-                error = type(raised), raised.args, str(raised), vars(raised)
-            self._send(b"=" + self.pack((value, error, self._take_printed()), nodes))
+            nodes, self._kept = self._kept, []
+            has_kept = bool(nodes)
+            reply = self.pack(self._run(*self.unpack(message[1:], nodes)), nodes)
+            self._kept_bytes += len(reply) if has_kept else 0
+            kept = _numbers_in_use(nodes) if self._kept_bytes < _KEPT_BYTES_MAX else []
+            self._kept = [nodes[number] for number in kept]
+            self._send(b"=%s %s" % (",".join(map(str, kept)).encode(), reply))
         return message[1:]
+
+    def _run(self, name: str, *arguments: Any) -> tuple[Any, Any, tuple[str, ...]]:
+        """Returns the result, the exception, and what was printed."""
+        module = operator if name.startswith("__") else builtins
+        operation = _OPERATIONS.get(name) or getattr(module, name)
+        value = error = None
+        try:
+            with redirect_stdout(self._printed[0]), redirect_stderr(self._printed[1]):
+                value = operation(*arguments)
+        except Exception as raised:
+            error = type(raised), raised.args, str(raised), vars(raised)
+        return value, error, self._take_printed()
 
     def _take_printed(self) -> tuple[str, ...]:
         printed = tuple(one.getvalue()[:_PRINTED_CHARS_MAX] for one in self._printed)
@@ -132,6 +145,17 @@ class _Answer(Codec):
             stream.seek(0)
             stream.truncate()
         return printed
+
+
+def _numbers_in_use(nodes: list[Any]) -> list[int]:
+    """The nodes that the program still refers to. The others are released, which in turn releases
+    their members."""
+    probe: list[Any] = [[]]
+    unused_count = sys.getrefcount(probe[0])
+    for number in range(len(nodes)):
+        if sys.getrefcount(nodes[number]) == unused_count:
+            nodes[number] = None
+    return [number for number, node in enumerate(nodes) if node is not None]
 
 
 def serve(receive: Callable[[], bytes], send: Callable[[bytes], None]) -> None:

@@ -35,16 +35,16 @@ _PYTEST_FLAGS = """-x -q --assert=plain --capture=sys --tb=no --noconftest -c py
 class _Remote:
     """An object that stays in the answer's process."""
 
-    __slots__ = ("_yeto_base", "_yeto_number", "_yeto_peer")
+    __slots__ = ("_yeto_bases", "_yeto_number", "_yeto_peer")
     __array_ufunc__ = None  # NumPy then leaves its operators to this class.
 
-    def __init__(self, peer: _Tester, number: int, base: type) -> None:
-        for slot, value in (("peer", peer), ("number", number), ("base", base)):
+    def __init__(self, peer: _Tester, number: int, bases: list[str]) -> None:
+        for slot, value in (("peer", peer), ("number", number), ("bases", bases)):
             object.__setattr__(self, f"_yeto_{slot}", value)
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:  # For isinstance.
-        return self._yeto_base
+        return next(filter(None, map(_standard_class, self._yeto_bases)), _Remote)
 
     def __getattr__(self, name: str) -> Any:
         # Libraries look for protocols under such names, and the answer must not take part in them.
@@ -68,6 +68,17 @@ class _Remote:
     def __exit__(self, kind: Any, error: Any, traceback: Any) -> bool:
         is_handled = self._yeto_peer.ask("exit", self, error)
         return bool(is_handled) and not isinstance(error, AssertionError)
+
+
+def _standard_class(name: str) -> type | None:
+    """A plain type, or a class of the standard library that is imported. Never one that a test
+    runner would take for a test."""
+    module, _, own = name.rpartition(".")
+    package = module.split(".")[0]
+    if package not in sys.stdlib_module_names or package in ("builtins", "unittest"):
+        return GeneratorType if name == "generator" else PLAIN_TYPES.get(name)
+    known = getattr(sys.modules.get(module), "__dict__", {}).get(own)
+    return known if isinstance(known, type) and not issubclass(known, type) else None
 
 
 def _forwarded(operation: str) -> Callable[..., Any]:
@@ -112,10 +123,11 @@ class _Tester(Codec):
     def __init__(self, receive: Callable[[], bytes], send: Callable[[bytes], None]) -> None:
         super().__init__()
         self._receive, self._send = receive, send
-        self.solution = _Remote(self, 0, _Remote)
+        self.solution = _Remote(self, 0, [])
         self.namespace: dict[str, Any] = {}
         self._remote: dict[int, Any] = {0: self.solution}
         self._lent: dict[int, Any] = {}
+        self._kept: list[Any] = []  # The nodes that the program holds.
         self._watched: deque[list[Any]] = deque(maxlen=_WATCHED_MAX)
 
     def is_copied(self, kind: type) -> bool:
@@ -152,17 +164,16 @@ class _Tester(Codec):
             return self._lent[number]
         if number not in self._remote:
             if kind == "answer":
-                base = {**PLAIN_TYPES, "generator": GeneratorType}.get(parts[0], _Remote)
-                self._remote[number] = _Remote(self, number, base)
+                self._remote[number] = _Remote(self, number, [*map(str.__str__, parts)])
             else:
                 self._remote[number] = _error_class(number, *parts)
         return self._remote[number]
 
     def attribute(self, remote: _Remote, name: str) -> Any:
         """A container is a copy. If the tests change it, as in `node.children.append(leaf)`, it is
-        written back before the next request."""
+        written back before the next request, unless it travels with that request anyway."""
         value = self.ask("getattr", remote, name)
-        if type(value) in (list, dict, set, deque):
+        if type(value) in (list, dict, set, deque) and id(value) not in map(id, self._kept):
             self._watched.append([remote, name, value, _members(value)])
         return value
 
@@ -174,13 +185,15 @@ class _Tester(Codec):
                 entry[3] = now
                 self.ask("setattr", remote, name, value)
                 entry[3] = _members(value)  # The reply has filled it again.
-        nodes: list[Any] = []
+        nodes, self._kept = self._kept, []
         message = b"?" + self.pack(request, nodes)
         try:
             self._send(message)
             while (message := self._receive()).startswith(b"?"):
                 self._serve(message[1:])
-            value, raised, (stdout, stderr) = self.unpack(message[1:], nodes)
+            kept, _, reply = message[1:].partition(b" ")
+            value, raised, (stdout, stderr) = self.unpack(reply, nodes)
+            self._kept = [nodes[int(number)] for number in kept.split(b",") if number]
             error = raised and _error(*raised)
             sys.stdout.write(stdout)
             sys.stderr.write(stderr)

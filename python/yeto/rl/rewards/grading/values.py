@@ -5,7 +5,8 @@ Decoding makes only plain values, instances of the tests' own data classes, and 
 `Codec` makes of references. So no code of the answer ever runs in the tests' process.
 
 A mutable value is a numbered node. A reply repeats the nodes of its request, which brings back
-changes in place, and keeps cycles and the identity of arguments.
+changes in place, and keeps cycles and the identity of arguments. The nodes that the program still
+holds after a request are also the first nodes of the next one.
 """
 
 from __future__ import annotations
@@ -13,8 +14,10 @@ from __future__ import annotations
 import json
 import sys
 from abc import ABC, abstractmethod
-from collections import Counter, OrderedDict, defaultdict, deque
+from collections import Counter, OrderedDict, UserList, UserString, defaultdict, deque
+from collections.abc import Mapping, Set
 from importlib import import_module
+from types import SimpleNamespace
 
 TYPE_CHECKING = False  # Importing `typing` would slow down every start.
 if TYPE_CHECKING:
@@ -42,17 +45,23 @@ _FIELDS = {
     "datetime.datetime": f"year month day {_CLOCK}",
     "datetime.timedelta": "days seconds microseconds",
 }
-_OTHER_IMMUTABLE = ("decimal.Decimal", "datetime.timezone")
+# Immutable types whose constructors take their text.
+_TEXTS = {"decimal.Decimal", "uuid.UUID", "zoneinfo.ZoneInfo"} | {
+    f"ipaddress.IPv{version}{kind}" for version in "46" for kind in ("Address", "Network")
+}
+# Types that equal a plain value without being a subclass of its type.
+_LIKE_PLAIN: dict[type, type] = {Mapping: dict, UserList: list, UserString: str, memoryview: bytes}
 
 
 def plain_copy(value: Any) -> Any:
-    """An instance of a subclass as its plain type; any other value as it is."""
-    if isinstance(value, (type({}.keys()), type({}.items()))):
+    """An instance of a subclass, or a view, as its plain type; any other value as it is."""
+    if isinstance(value, Set) and not isinstance(value, (set, frozenset)):
         return set(value)
     if isinstance(value, str):
         return "".join(value)  # str() of an enum would be its name.
-    if isinstance(value, _MAPPINGS):
-        return dict(value)
+    for like, plain in _LIKE_PLAIN.items():
+        if isinstance(value, like):
+            return plain(value)
     kind = next((one for one in PLAIN_TYPES.values() if isinstance(value, one)), None)
     return value if kind in (None, type(value)) else kind(value)
 
@@ -105,26 +114,37 @@ class Codec(ABC):
             return nodes[parts] if tag == "node" else self._immutable(tag, [*map(decode, parts)])
 
         root, table = json.loads(message)
-        for kind, parts in table[len(nodes) :]:
+        known = len(nodes)
+        for kind, parts in table[known:]:
             nodes.append(self._empty_node(kind, parts))
         for number, (kind, parts) in reversed(list(enumerate(table))):  # Keys before their dict.
             if kind != self._kind_of_node(nodes[number]):
                 raise ValueError("a value has changed its type")
-            _fill(kind, nodes[number], [decode(part) for part in parts])
+            values = [decode(part) for part in parts]
+            if number >= known or not _is_same(values, [*_node_parts(kind, nodes[number])]):
+                _fill(kind, nodes[number], values)  # This would disturb an iterator over it.
         return decode(root)
 
     def _kind_of_node(self, value: Any) -> str:
-        """Empty if it is no node. That of a data class is a dot and its name."""
+        """Empty if it is no node. That of a data class is a dot and its name, if it has one."""
         kind = type(value)
         if _MUTABLE.get(kind.__name__) is kind:
             return kind.__name__
         if kind is getattr(sys.modules.get("numpy"), "ndarray", None):
             return "array" if value.dtype.kind in "biufcUSO" else ""
+        if kind is getattr(sys.modules.get("array"), "array", None):
+            return "array.array"
+        if kind is SimpleNamespace:
+            return "."
         return f".{kind.__name__}" if self.is_copied(kind) else ""
 
     def _empty_node(self, kind: str, parts: list[Any]) -> Any:
         if kind == "array":
             return import_module("numpy").zeros(json.loads(parts[1]), str(parts[0]))
+        if kind == "array.array":
+            return import_module("array").array(parts[0])
+        if kind == ".":
+            return SimpleNamespace()
         return object.__new__(self.copied_class(kind[1:])) if kind[0] == "." else _MUTABLE[kind]()
 
     def _immutable_parts(self, value: Any) -> tuple[str, Any]:
@@ -134,8 +154,10 @@ class Codec(ABC):
             return kind.__name__, value
         if name in _FIELDS:
             return name, [getattr(value, field) for field in _FIELDS[name].split()]
-        if name in _OTHER_IMMUTABLE:
-            return name, [str(value) if name == "decimal.Decimal" else value.utcoffset(None)]
+        if name in _TEXTS:
+            return name, [str(value)]
+        if name == "datetime.timezone":
+            return name, [value.utcoffset(None)]
         if (numpy := sys.modules.get("numpy")) and issubclass(kind, numpy.generic):
             return "same", [value.item()]
         if kind is type and value in PLAIN_TYPES.values():
@@ -145,7 +167,7 @@ class Codec(ABC):
     def _immutable(self, tag: str, parts: list[Any]) -> Any:
         if tag in _SEQUENCES:
             return _SEQUENCES[tag](parts)
-        if tag in _FIELDS or tag in _OTHER_IMMUTABLE:
+        if tag in _FIELDS or tag in _TEXTS or tag == "datetime.timezone":
             module, name = tag.split(".")
             return getattr(import_module(module), name)(*parts)
         (part,) = parts
@@ -154,7 +176,19 @@ class Codec(ABC):
         return PLAIN_TYPES[part] if tag == "type" else part
 
 
+def _is_same(one: Any, other: Any) -> bool:
+    """Whether two lists of parts are the same. It calls no `__eq__` of the answer."""
+    return len(one) == len(other) and all(
+        a is b
+        or (type(a) is type(b) and type(a) in _SCALARS and a == b)
+        or (type(a) is type(b) is tuple and _is_same(a, b))
+        for a, b in zip(one, other, strict=True)
+    )
+
+
 def _node_parts(kind: str, node: Any) -> Any:
+    if kind == "array.array":
+        return [node.typecode, *node]
     if kind == "array":
         return [node.dtype.str, json.dumps(node.shape), *node.ravel().tolist()]
     if kind[0] == ".":
@@ -170,6 +204,8 @@ def _fill(kind: str, node: Any, parts: list[Any]) -> None:
     if kind == "array":
         if node.flags.writeable:
             node.flat = parts[2:]
+    elif kind == "array.array":
+        node[:] = type(node)(node.typecode, parts[1:])
     elif kind[0] == "." or isinstance(node, dict):
         if kind == "defaultdict":
             node.default_factory = parts.pop()
