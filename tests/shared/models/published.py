@@ -12,7 +12,8 @@ def download(name):
     """In another process, since other tests put this one into the Hub's offline mode."""
     call = f"snapshot_download({name!r}, allow_patterns=['*.json', '*.txt', 'model.safetensors'])"
     command = [sys.executable, "-c", f"import huggingface_hub as hub; print(hub.{call})"]
-    online = os.environ | {"HF_HUB_OFFLINE": "0"}
+    # The client cannot connect with a timeout of weeks, which people set to mean no limit.
+    online = os.environ | {"HF_HUB_OFFLINE": "0", "HF_HUB_ETAG_TIMEOUT": "1800"}
     return subprocess.check_output(command, env=online, text=True, timeout=1800).strip()
 
 
