@@ -77,10 +77,14 @@ def help_of(command: str, *topic: str) -> str:
     return "\n".join(line.rstrip() for line in done.stdout.strip().splitlines())
 
 
-def commands() -> list[str]:
-    """The commands that `yeto --help` lists."""
-    listed = "".join(re.findall(r"commands:\n((?:  .*\n)+)", help_of("")))
-    return [line[2:18].strip() for line in listed.splitlines()]
+def commands(group: str = "") -> list[str]:
+    """The commands that `yeto --help` lists, with the subcommands of each group in its place."""
+    text = help_of(group)
+    listed = "".join(re.findall(r"commands:\n((?:  .*\n)+)", text))
+    names = [line[2:18].strip() for line in listed.splitlines()]
+    if not group:
+        return [command for name in names for command in commands(name)]
+    return [group, *names] if not names or "Without a subcommand" in text else names
 
 
 class PrintedFlags:

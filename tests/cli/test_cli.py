@@ -58,6 +58,13 @@ def test_bare_yeto_is_help(yeto: Yeto) -> None:
     assert yeto("--version").stdout.startswith("yeto ")
 
 
+def test_the_overview_lists_a_group_of_commands_once(yeto: Yeto) -> None:
+    lines = "".join(re.findall(r"commands:\n((?:  .*\n)+)", yeto().stdout)).splitlines()
+    names = [line[:18].strip() for line in lines]
+    assert len(set(names)) == len(names) and not [name for name in names if " " in name]
+    assert {"data", "dashboard", "rl", "rl-ssh", "diffusion"} < set(names)
+
+
 def test_a_program_named_after_a_verb_is_that_verb(yeto: Yeto) -> None:
     link = yeto.folder / "yeto-syncer"
     link.symlink_to(yeto.program)

@@ -89,8 +89,7 @@ FORMS = {
         ("[1, 2]", "[1, 3]"),
     ),
     "classes of the standard library": (
-        "import enum, re, uuid\n"
-        "assert all(map(isinstance, f(), (uuid.UUID, re.Match, enum.Enum)))",
+        "import enum, re, uuid\nassert all(map(isinstance, f(), (uuid.UUID, re.Match, enum.Enum)))",
         "import enum, re, uuid\n"
         "def f(): return uuid.uuid4(), re.match('a', 'a'), enum.Enum('Color', 'RED').RED",
         ("re.match", "re.findall"),

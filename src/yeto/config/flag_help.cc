@@ -102,25 +102,48 @@ std::string group_text(Verb verb, std::string_view group) {
   return out;
 }
 
-std::string command_list(Verbs verbs) {
+// Commands that share their first word. `yeto --help` lists only that word.
+struct CommandFamily {
+  std::string_view name;
+  std::string_view purpose;
+  Verbs verbs;
+};
+constexpr CommandFamily kDataFamily{"data", "check, preview and tokenize datasets", kData};
+constexpr CommandFamily kDashboardFamily{"dashboard", "show runs in a browser", kDashboard};
+constexpr CommandFamily kRlFamily{"rl", "inspect and export runs of yeto launch --training-mode rl",
+                                  kRlCommands};
+constexpr CommandFamily kRlSshFamily{
+    "rl-ssh", "run and test RL on SSH hosts; also installed as yeto-rl-ssh", kSshCommands};
+constexpr CommandFamily kDiffusionFamily{"diffusion",
+                                         "use adapters of yeto launch --model-kind diffusion",
+                                         kDiffusionSample | kDiffusionExport};
+
+std::string command_list(Verbs verbs, std::span<const CommandFamily> families = {}) {
   std::string out;
   for (const Command& command : commands()) {
-    if ((command.verb & verbs) != 0 && !command.purpose.empty()) {
-      out += strf("  {:<16} {}\n", command.name, command.purpose);
+    if ((command.verb & verbs) == 0 || command.purpose.empty()) {
+      continue;
     }
+    const auto family = std::ranges::find_if(
+        families, [&](const CommandFamily& one) { return (one.verbs & command.verb) != 0; });
+    const CommandFamily entry = family != families.end()
+                                    ? *family
+                                    : CommandFamily{command.name, command.purpose, command.verb};
+    out += strf("  {:<16} {}\n", entry.name, entry.purpose);
+    verbs &= ~entry.verbs;
   }
   return out;
 }
 
-std::string subcommands_text(std::string_view name, std::string_view purpose, Verbs verbs) {
+std::string subcommands_text(const CommandFamily& family) {
   std::string examples;
   for (const Command& command : commands()) {
-    examples += (command.verb & verbs) != 0 ? command.example : "";
+    examples += (command.verb & family.verbs) != 0 ? command.example : "";
   }
   return strf(
       "yeto {0}: {1}\n\nusage: yeto {0} COMMAND [flags]\n\ncommands:\n{2}\nexamples:\n{3}\n"
       "yeto {0} COMMAND --help describes a command and its flags.\n",
-      name, purpose, command_list(verbs), examples);
+      family.name, family.purpose, command_list(family.verbs), examples);
 }
 
 // What may follow the word `before` on a command line.
@@ -212,31 +235,21 @@ std::string help_text(Verb verb, std::string_view topic) {
          two_columns("  --help GROUP", "show one group: " + joined(groups));
 }
 
-std::string data_overview_text() {
-  return subcommands_text("data", "check, preview and tokenize datasets", kData);
-}
+std::string data_overview_text() { return subcommands_text(kDataFamily); }
 
 std::string rl_overview_text() {
-  return subcommands_text("rl", "inspect and export runs of yeto launch --training-mode rl",
-                          kRlCommands) +
-         "\nWithout a subcommand:\n\n" + help_text(kRlPpo);
+  return subcommands_text(kRlFamily) + "\nWithout a subcommand:\n\n" + help_text(kRlPpo);
 }
 
-std::string rl_ssh_overview_text() {
-  return subcommands_text("rl-ssh", "run and test RL on SSH hosts; also installed as yeto-rl-ssh",
-                          kSshCommands);
-}
+std::string rl_ssh_overview_text() { return subcommands_text(kRlSshFamily); }
 
-std::string diffusion_overview_text() {
-  return subcommands_text("diffusion", "use adapters of yeto launch --model-kind diffusion",
-                          kDiffusionSample | kDiffusionExport);
-}
+std::string diffusion_overview_text() { return subcommands_text(kDiffusionFamily); }
 
-std::string dashboard_overview_text() {
-  return subcommands_text("dashboard", "show runs in a browser", kDashboard);
-}
+std::string dashboard_overview_text() { return subcommands_text(kDashboardFamily); }
 
 std::string overview_text() {
+  static constexpr CommandFamily kFamilies[] = {kDataFamily, kDashboardFamily, kRlFamily,
+                                                kRlSshFamily, kDiffusionFamily};
   // A command is listed in the first group that has it.
   static constexpr std::pair<std::string_view, Verbs> kGroups[] = {
       {"everyday", kLaunch | kStatus | kLogs | kStopRun | kDown | kInference | kMerge},
@@ -248,9 +261,9 @@ std::string overview_text() {
       {"diffusion", kDiffusionCommands},
       {"advanced", ~Verbs{0}}};
   std::string groups;
-  Verbs listed = 0;
+  Verbs listed = kRlPpo;  // It is `yeto rl` without a subcommand.
   for (const auto& [name, verbs] : kGroups) {
-    groups += strf("{} commands:\n{}\n", name, command_list(verbs & ~listed));
+    groups += strf("{} commands:\n{}\n", name, command_list(verbs & ~listed, kFamilies));
     listed |= verbs;
   }
   return strf(
