@@ -65,6 +65,25 @@ std::string progress_line(const RunStatus& run) {
   return out;
 }
 
+// Without a terminal, progress gets a line at each new phase and tenth, or after ten minutes.
+class ProgressLog {
+ public:
+  bool is_due(const RunStatus& run) {
+    const std::string stage =
+        strf("{} {}", run.phase, static_cast<int>(10 * run.progress.value_or(-1)));
+    if (stage == stage_ && monotonic_now() - said_at_ < 600 * kSecond) {
+      return false;
+    }
+    stage_ = stage;
+    said_at_ = monotonic_now();
+    return true;
+  }
+
+ private:
+  std::string stage_;
+  Nanos said_at_ = 0;
+};
+
 }  // namespace
 
 Status stop_for_signal(const RunPaths& paths) {
@@ -81,6 +100,7 @@ Result<int> wait_for_run(Launch launch, double since, const Context& context,
   const Nanos patience = launch.record.run_spec().timeouts.stall;
   LogReader logs(paths, {.since = utc_text(since)});
   std::set<std::string> problems;
+  ProgressLog progress_log;
   std::string warning;
   Context quiet = context;
   quiet.say = [&](const std::string& text) { warning = text; };
@@ -101,8 +121,6 @@ Result<int> wait_for_run(Launch launch, double since, const Context& context,
       if (line.find("warning: ") != line.npos) {
         context.say(strf("{} | {}\n", source.label,
                          config::with_typed_names(std::string(line), launch.record.flags)));
-      } else if (!show_progress) {
-        context.say(strf("{} | {}\n", source.label, line));
       }
     });
     const RunStatus run = status_of(look);
@@ -116,6 +134,8 @@ Result<int> wait_for_run(Launch launch, double since, const Context& context,
     context.say(run.over ? "" : new_problems_text(run, problems));
     if (show_progress) {
       show_progress(progress_line(run));
+    } else if (progress_log.is_due(run)) {
+      context.say(progress_line(run) + "\n");
     }
     // A head is not heard of while another process downloads its result.
     const bool lost = end_on_head(look) ? !warning.empty() : run.phase == "CONTROL_LOST";
