@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/view/problems.h"
 
+#include <sys/stat.h>
+
 #include <algorithm>
 
 #include "yeto/base/clock.h"
@@ -22,6 +24,7 @@ using Problems = std::vector<RunProblem>;
 // The syncer writes its status every second. That of a head node arrives later, and by its clock.
 constexpr double kSilenceS = 15;
 constexpr double kHeadSilenceS = 120;
+constexpr double kStepOverdueS = 300;
 constexpr double kBudgetNearlyUsed = 0.8;
 
 std::string resume_hint(const RunStatus& run) { return resume_advice(run.name); }
@@ -107,6 +110,16 @@ RunProblem slow_island(const RunStatus& run, const IslandStatus& island) {
           island.id};
 }
 
+// The syncer stops waiting for an island after a minute, but a step with long rows may take longer.
+bool is_step_overdue(const RunStatus& run, const IslandStatus& island) {
+  std::optional<double> since = read_last_metrics(run.paths.metrics(island.id)).logged_at;
+  const auto log = run.paths.learner_log(island.id, static_cast<int>(island.attempt.value_or(0)));
+  if (struct stat file{}; !since && ::stat(log.c_str(), &file) == 0) {  // Its first step.
+    since = static_cast<double>(file.st_mtime);
+  }
+  return run.checked_at - since.value_or(0) >= kStepOverdueS;
+}
+
 void add_islands(const RunStatus& run, Problems& out) {
   for (const IslandStatus& island : run.islands) {
     const auto add = [&](const char* code, const char* what) {
@@ -122,7 +135,7 @@ void add_islands(const RunStatus& run, Problems& out) {
       add("island_exited", "has exited and has not been restarted");
     } else if (island.state == "SUSPECT") {
       add("island_silent", "does not answer the syncer; it is restarted after --stall-timeout");
-    } else if (island.stalled) {
+    } else if (island.stalled && is_step_overdue(run, island)) {
       add("island_stalled", "makes no training step; it is restarted after --stall-timeout");
     } else if (!island.failure.empty()) {
       add_failure(run, island, out);

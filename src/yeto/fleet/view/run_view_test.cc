@@ -273,6 +273,17 @@ TEST_F(ProblemTest, OnlyFreshFiguresAreShown) {
   EXPECT_EQ(view_.status().eta_s, std::nullopt);
 }
 
+TEST_F(ProblemTest, ALongStepIsNoProblem) {
+  report(0, "stalled");
+  fs::create_directories(run_.learner_log(0, 0).parent_path());
+  append(run_.learner_log(0, 0), "training starts\n");
+  EXPECT_EQ(shown(), "TRAINING RUNNING -1");
+  append(run_.metrics(0), strf("{{\"step\":10,\"ts\":{}}}\n", wall_now() - 400));
+  EXPECT_EQ(shown(), "DEGRADED RUNNING -1 island_stalled");
+  append(run_.metrics(0), strf("{{\"step\":11,\"ts\":{}}}\n", wall_now() - 100));
+  EXPECT_EQ(shown(), "TRAINING RUNNING -1");
+}
+
 TEST_F(ProblemTest, AnIslandThatResumedFromAnOlderSnapshotShowsItsOwnCount) {
   append(run_.metrics(0), "{\"event\":\"resume\",\"from_step\":4}\n");
   EXPECT_EQ(shown(), "TRAINING RUNNING -1");
