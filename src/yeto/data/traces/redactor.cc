@@ -32,6 +32,32 @@ namespace {
 #define ENV_NAME \
   "(?-i:(?<=SECRET|TOKEN|CREDENTIALS|API_KEY|APIKEY|SECRET_KEY|ACCESS_KEY|PRIVATE_KEY))="
 #define NO_SWITCH "(?!(?:true|false|yes|no|on|off|none|null|[0-9]{1,11})" UNTIL_BARE_END ")"
+// A name and its value in two fields: Kubernetes' `name:` and `value:`, --name and --value.
+#define THEN_VALUE                                                              \
+  "(?:(?:" QUOTE R"()?(?:\\+[rn])+[ ]*value:[ ]+|,ParameterValue=|(?:)" QUOTE   \
+  ")?[ ]--value[ =]|" QUOTE R"(,?(?:[ ]|\\+[rn])*(?:)" QUOTE ")?value(?:" QUOTE \
+  ")?[ ]?[:=][ ]?(?=" QUOTE "))"
+
+// A command is a line for a shell, or a list of strings in JSON, JavaScript or Python.
+#define SPACES R"((?:[ ]++(?:(?:\\\\\\)++n[ ]*+)?))"  // may continue on the next line
+#define COMMA R"(,(?:[ ]|\\++n)*+)"
+#define SHELL_WORD                                                                       \
+  R"((?:(?<=[ =]|[ ]-\w)(?>'.{0,4000}?'|\\++".{0,4000}?"(?=[ ;|&)]|\\+n))|\$\([^)]*+\))" \
+  R"(|[^\s"'\\;&|`()])++)"
+// One of these programs and any of its arguments, up to where the next one begins.
+#define PROGRAM(programs)                                                                      \
+  R"((?:(?<=bin/)|(?<![/.-]|--name[ ]))(?:)" programs R"()(?:\.exe)?(?:(?:)" SPACES SHELL_WORD \
+  "){0,40}" SPACES "|" QUOTE R"(,[^\]]{0,2000}["'](?<=[,\[ \\]["'])))"
+#define NEXT_ARGUMENT "(?:[ ]|" QUOTE COMMA "(?=" QUOTE "))"
+#define SUBCOMMAND(name) NEXT_ARGUMENT "(?:" QUOTE ")?" name
+// The rest of an argument, after `prefix`: in quotes, at the end of a string, or bare. A quote
+// before punctuation ends the string that holds the command.
+#define AFTER(prefix)                                                                              \
+  "(?|(?:" QUOTE prefix "|" prefix QUOTE ")" GIVEN R"((?![ ,;+)\]}])([^"'\\]{3,200}))" UNTIL_QUOTE \
+  "|" prefix GIVEN R"((?!-)(?|([^\s"'\\]{3,200})(?=)" QUOTE R"([,\]])|([^\s"'\\;&|<>`()]{3,}))))"
+#define PASSWORD AFTER("")
+#define TO_VALUE "(?:=|" NEXT_ARGUMENT ")"
+#define USER_AND_PASSWORD(separator) AFTER(R"([^\s"':%,]*+)" separator)
 
 constexpr std::string_view kProviderKeys =
     "(?:sk-(?=[A-Za-z_-]*[0-9])[\\w-]{20,}|gh[pousr]_[A-Za-z0-9]{20,}|github_pat_\\w{20,}"
@@ -48,6 +74,7 @@ enum RuleFlags : unsigned {
   kWordStart = 1,   // no letter or digit may stand before it
   kNameBefore = 2,  // an e-mail address begins before its @
   kRandom = 4,      // only if it looks like drawn at random
+  kAbsolute = 8,    // not within a relative path
 };
 
 struct SecretRule {
@@ -91,11 +118,77 @@ constexpr SecretRule kRedactionRules[] = {
      R"(([^\s"'\\]{6,}))" UNTIL_QUOTE "|" COLON_QUOTED TOKEN_LIKE R"(([^\s"'\\]{6,}))" UNTIL_QUOTE
      "|" EQUALS_BARE TOKEN_LIKE "(" BARE "{6,})" UNTIL_BARE_END "|" COLON_BARE TOKEN_LIKE "(" BARE
      "{12,}))"},
+    {"env", kPlain, "password|passwd|passphrase|_pass|_pwd|secret|token|apikey|_key",
+     "(?i)(?:pass(?:w(?:or)?d|phrase)|_pass|_pwd|secret|token|apikey|(?<=api|secret|access|private)"
+     "_key)" THEN_VALUE NO_SWITCH PASSWORD},
+    // clang-format off
+    // Long options mean the same in every program.
+    {"password", kWordStart, "--",
+     "--(?!no-|ask-|skip-)(?:[a-z]+-){0,3}[a-z]*"
+     "(?:password|passwd|passphrase|(?<=-|require|store)pass|pwd)" TO_VALUE PASSWORD},
+    {"password", kWordStart, "--",
+     "--(?:[a-z]+-){0,3}(?:token|secret|(?:api|access|secret|account)-?key)" NEXT_ARGUMENT
+     AFTER(TOKEN_LIKE R"((?=[\w.+/~-]{6,}+=*+(?![\w=])))")},
+    {"password", kWordStart, "-pass|-storepass|-keypass|-srcstorepass|-deststorepass",
+     "(?<!-)-(?:[Pp]assword|[a-z]+pass|pass(?:in|out)?(?=[^a-z]++pass:))" NEXT_ARGUMENT
+     AFTER("(?:pass:)?+(?!env:|file:)")},
+    // A password by its position, in SQL, or on the standard input.
+    {"password", kWordStart, "mysqladmin|nmcli|machine ",
+     PROGRAM(R"(mysqladmin|nmcli|machine[ ][\w.-]+[ ]login)") "password" NEXT_ARGUMENT PASSWORD},
+    {"password", kWordStart, "htpasswd",  // With -n, it takes no file.
+     R"(htpasswd(?=(?:[ ]-\w+)*[ ]-\w*b)(?:(?=(?:[ ]-\w+)*[ ]-\w*n)(?:[ ]-\w+)++)"
+     R"(|(?:[ ]-\w+)++[ ])" SHELL_WORD ")[ ]" SHELL_WORD "[ ]" PASSWORD},
+    {"password", kWordStart, "set ",
+     R"((?i)set(?<=config.set|configure.set)[ ][\w./:-]*)"
+     "(?:password|requirepass|token|secret|secret_access_key)[ ]" PASSWORD},
+    {"password", kWordStart, "identified |password '",
+     R"((?i)(?:identified(?:[ ]with[ ]\w+)?[ ]by|(?-i:PASSWORD))"
+     "|(?<=with[ ]|login[ ]|encrypted[ ])password)[ ](?=" QUOTE ")" PASSWORD},
+    {"password", kWordStart, "echo |printf ",
+     R"((?:echo(?:[ ]-[ne]+)?|printf(?:[ ]\S*%s\S*)?)[ ](?=[^|]{3,200}+\|[ ]*+)"
+     R"((?:sudo[ ](?:-\w[ ])*-k?S|(?:sudo[ ])?chpasswd)"
+     R"(|[^|;&\\]{0,200}(?:--password-stdin|--with-token|passwd[ ]--stdin))))"
+     AFTER(R"((?:[\w-]+:(?=[^|]*\|[ a-z]*chpasswd))?+)") "(?:" QUOTE R"()?[ ]*\|)"},
+    // Short options mean a password only in some programs.
+    {"password", kWordStart, "mysql|mariadb|7z|rar|unrar",
+     PROGRAM("(?:mysql|mariadb)(?:-?(?:dump|admin|import|check|show|pump|sh|binlog|slap))?"
+             "|7z[azr]?|(?:un)?rar")
+     R"(-p(?!(?:rint[0f]?|rune|erm|ath)\b))" PASSWORD},  // Those are options of `find`.
+    {"password", kWordStart, "sshpass",
+     "sshpass(?:" SUBCOMMAND("-v") ")?" SUBCOMMAND("-p") TO_VALUE "?" PASSWORD},
+    {"password", kWordStart,
+     R"(docker|podman|nerdctl|buildah|skopeo|oras|registry|acr|az |az\|az'|oc |oc\|oc'|cf )",
+     PROGRAM("(?:docker|podman|nerdctl|buildah|skopeo|oras|registry|acr|az|oc|cf)"
+             SUBCOMMAND("login"))
+     "-p" TO_VALUE "?" PASSWORD},
+    {"password", kWordStart, "mongo|cqlsh|cypher-shell|twine",
+     PROGRAM("mongo(?:sh|dump|restore|export|import|stat|top)?|cqlsh|cypher-shell|twine")
+     "-p" TO_VALUE "?" PASSWORD},
+    {"password", kWordStart, "sqlcmd|bcp|ipmitool|mosquitto_|zip|unzip",
+     PROGRAM("sqlcmd|bcp|ipmitool|mosquitto_[ps]ub|(?:un)?zip") "-P" TO_VALUE "?" PASSWORD},
+    {"password", kWordStart, "redis-|valkey-",
+     PROGRAM("(?:redis|valkey)-(?:cli|benchmark)") "-a" TO_VALUE "?" PASSWORD},
+    {"password", kWordStart, "ldap|security",
+     PROGRAM("ldap(?:search|add|modify|delete|passwd|whoami)"
+             "|security" SUBCOMMAND("add-[a-z]+-password"))
+     "-w" TO_VALUE "?" PASSWORD},
+    {"password", kWordStart, "openssl",
+     PROGRAM("openssl" SUBCOMMAND(R"((?:enc|aes[\w-]*))")) "-[kK]" TO_VALUE PASSWORD},
+    {"password", kWordStart, "ssh-keygen", PROGRAM("ssh-keygen") "-[NP]" TO_VALUE "?" PASSWORD},
+    {"password", kWordStart, "curl",
+     PROGRAM("curl") R"((?:-[sSkfviILO]*[uU]|--(?:proxy-)?user\b))" TO_VALUE "?"
+     USER_AND_PASSWORD(":")},
+    {"password", kWordStart, R"(http |https |http\|http'|xh )",
+     PROGRAM("https?|xh") "(?:-a|--auth)" TO_VALUE USER_AND_PASSWORD(":")},
+    {"password", kWordStart, "smbclient|rpcclient|lftp",
+     PROGRAM("smbclient|rpcclient|lftp") "(?:-[uU]|--user)" TO_VALUE "?" USER_AND_PASSWORD("[%,]")},
+    // clang-format on
     {"random", kRandom, "secret|token|password|passwd|credential|key",
-     R"((?i)[a-z]++[^\\]{0,48}?(?<![\w+/=-])([A-Za-z0-9+/_-]{32,}={0,2}))"},
+     R"((?i)[a-z]++[^\\]{0,48}?(?<![\w+/=-])([A-Za-z0-9+/_-]{32,}+={0,2}))"
+     R"((?-i)(?!\.[a-z][a-z0-9]{0,6}(?![\w-])))"},  // not the name of a file
     {"email", kNameBefore, "@", R"(@(?:[A-Za-z0-9][A-Za-z0-9-]{0,62}\.)+[A-Za-z]{2,24}(?![\w-]))"},
-    {"user", kWordStart, "/home/", R"(/home/([\w.-]*\w))"},
-    {"user", kPlain, "/users/", R"(/Users/(?!Shared\b)([\w.-]*\w))"},
+    {"user", kWordStart | kAbsolute, "/home/", R"(/home/([\w.-]*\w))"},
+    {"user", kAbsolute, "/users/", R"(/Users/(?!Shared\b)([\w.-]*\w))"},
     {"user", kPlain, R"(\users\)", R"(\\(?i:users)\\+(?!Public\b|Default\b)([\w.-]*\w))"},
 };
 // Values that such a rule describes by themselves, whatever name they were given.
@@ -118,7 +211,7 @@ struct Harmless {
 #define CLOSING R"([`.)}!]*+)"
 constexpr Harmless kHarmless[] = {
     // ..., sk-xxxx, your-key-here, REDACTED
-    {"env authorization url-password api-key", Seen::kValue,
+    {"env password authorization url-password api-key", Seen::kValue,
      R"((?i)(?:(?:(?:sk|pk|ant|proj|live|test|gh[pousr]|hf|glpat|xox[bp])[-_]){0,3})"
      R"((?:\.{3,}|…|x{3,}|your[-_ ](?:[a-z]{1,12}[-_ ]){0,3})" SECRET_WORD "(?:[-_ ]here)?)"
      "|(?:[a-z]{1,12}[-_ ]){0,2}" SECRET_WORD R"([-_ ](?:goes[-_ ])?here|\[?redacted\]?)"
@@ -143,17 +236,33 @@ constexpr Harmless kHarmless[] = {
      "(?i)(?<=storage|cache|filter|filters|sort|primary|foreign|partition|state|settings|prefs"
      R"(|preferences|theme|history|query|context|metadata)_key[\\"' :=]++)"
      R"((?-i)[a-z]{1,16}+(?:[-_.:/](?:[a-z]{1,16}+(?!\d)|v\d{1,2}))++)"},
+    // What follows an option in a help text or a sentence, and a port that a container publishes
+    {"password", Seen::kValue,
+     R"((?:[A-Z_]*(?:PASSWORD|PASSWD|SECRET|TOKEN|KEY)|PASS|PWD|TEXT|STRING|VALUE)"
+     R"(|\[.*|[\d.]+(?::\d+)+)"
+     "|--[a-z-]+|pass|password|string|value|(?:option|flag|arg|argument|parameter|switch)s?|and|"
+     "the|for|"
+     "with|without|when"
+     "|was|are|not|but|can|may|must|will|via|from|that|which|instead|requires|stdin)[.,:]?"},
+    // Paths: with a word or a date among their parts, and with no part that looks like a key
+    {"env password", Seen::kValue, R"((?:\.{1,2}|~)/[\w./-]+|/?(?:[\w.-]+/)+[\w.-]+\.[a-z]{2,5})"},
     {"random", Seen::kValue, "/(?:Users|home|tmp|var|usr|opt|private)/.*"},
+    {"random", Seen::kValue,
+     R"((?!.*(?<![A-Za-z\d])(?=[a-z\d]*[A-Z])(?=[A-Z\d]*[a-z]))"
+     R"((?=(?:[A-Za-z]*\d+[A-Za-z]){2})[A-Za-z\d]{16}))"
+     R"((?=.*\d{4}-\d\d-\d\d|(?=.*/)(?:.*/)?(?:[a-z]{3,}|[A-Z][a-z]{3,})(?:[/_-]|$))[\w/-]+)"},
     // Nobody's address, and names of files: tool@nightly.rb, icon@2x.png
     {"email", Seen::kValue,
-     R"((?i).*@(?:example\.com|[\w-]+(?:\.\d+)*\.(?:rb|go|[jt]sx?|json|ya?ml|toml|txt|lock|css)"
+     R"((?i).*@(?:example\.com|\d+\.\d+\.\d+\b.*)"
+     R"(|[\w-]+(?:\.\d+)*\.(?:rb|go|[jt]sx?|json|ya?ml|toml|txt|lock|css)"
      "|html|png|jpe?g|gif|svg|webp|tgz|patch|service))"},
 };
 
 // Where else the name of a home folder stands, at the %: in the names of Claude Code's project
-// folders, and in the output of `ls -l`. Anywhere else it may be an ordinary word.
-constexpr std::string_view kNamePlaces[] = {"-Users-%-", "-home-%-", " % % ", " % staff ",
-                                            " %  staff "};
+// folders, in the output of `ls -l`, and in relative paths. Anywhere else it may be an ordinary
+// word.
+constexpr std::string_view kNamePlaces[] = {"-Users-%-",  "-home-%-",  " % % ",   " % staff ",
+                                            " %  staff ", "/Users/%/", "/home/%/"};
 
 constexpr std::string_view kMore = "custom";
 constexpr std::size_t kAloneMin = 8;  // shorter values are words that stand elsewhere too
@@ -179,6 +288,20 @@ bool starts_word(std::string_view text, std::size_t at) {
   }
   return at == 0 || !is_alnum(text[at - 1]) || in_escape(text, at - 1) ||
          (at >= 6 && text.substr(at - 6, 2) == "\\u");
+}
+
+// Whether the slash at `at` continues a path such as src/Users or ../home. Git's a/ and b/, options
+// such as -I, and color codes stand before absolute paths.
+bool in_relative_path(std::string_view text, std::size_t at) {
+  constexpr std::size_t kLookBack = 200;
+  std::size_t begin = at;
+  while (begin > 0 && at - begin < kLookBack && !in_escape(text, begin - 1) &&
+         (is_alnum(text[begin - 1]) ||
+          std::string_view("._-/)]").find(text[begin - 1]) != std::string_view::npos)) {
+    --begin;
+  }
+  const std::string_view start = text.substr(begin, at - begin);
+  return start == "." || (start.size() > 1 && start.find_first_of("/-0123456789") != 0);
 }
 
 // Where the name of an e-mail address begins whose @ is at `at`.
@@ -255,8 +378,10 @@ std::string_view provider_prefix(std::string_view key) {
   return {};
 }
 
+}  // namespace
+
 // A text while marks take the place of some of its spans.
-class Marked {
+class Redactor::Marked {
  public:
   explicit Marked(std::string& text) : text_(text) {}
   std::size_t end() const { return copied_; }  // of the last span; the next one begins behind it
@@ -278,8 +403,6 @@ class Marked {
   std::string out_;
   std::size_t copied_ = 0;
 };
-
-}  // namespace
 
 SecretRules::SecretRules() {
   std::vector<std::string_view> words;
@@ -338,18 +461,22 @@ void Redactor::redact(std::string& text) {
     redact_more(text);
   }
   Marked marked(text);
-  WordFinder::Place from;
+  redact_from(text, {}, marked);
+  marked.finish();
+}
+
+void Redactor::redact_from(std::string_view text, WordFinder::Place from, Marked& marked) {
   while (const std::optional<WordFinder::Place> word = rules_->finder_->next(text, from)) {
     from = {word->at, word->word + 1};
     if (const std::optional<Finding> found = find(text, *word, marked.end())) {
       const Match span = found->span;
-      const std::string_view value =
-          std::string_view(text).substr(span.begin, span.end - span.begin);
-      marked.put(mark(found->kind, value), span);
+      if (word->at < span.begin) {  // the arguments before a password may hold other secrets
+        redact_from(text.substr(0, span.begin), *word, marked);
+      }
+      marked.put(mark(found->kind, text.substr(span.begin, span.end - span.begin)), span);
       from = {span.end, 0};
     }
   }
-  marked.finish();
 }
 
 // What the word's rule finds there, if it lies behind `from`.
@@ -358,6 +485,7 @@ std::optional<Redactor::Finding> Redactor::find(std::string_view text, WordFinde
   const std::size_t index = rules_->word_rules_[word.word];
   const SecretRule& rule = kRedactionRules[index];
   if (((rule.flags & kWordStart) != 0 && !starts_word(text, word.at)) ||
+      ((rule.flags & kAbsolute) != 0 && in_relative_path(text, word.at)) ||
       ((rule.flags & kRandom) != 0 && !has_long_word(text, word.at))) {
     return std::nullopt;
   }

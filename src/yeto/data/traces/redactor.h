@@ -62,6 +62,8 @@ class Redactor {
     std::string_view kind;
     Match span;
   };
+  class Marked;
+  void redact_from(std::string_view text, WordFinder::Place from, Marked& marked);
   void redact_more(std::string& text);
   void learn_known();
   bool may_hold_known(std::string_view text) const;

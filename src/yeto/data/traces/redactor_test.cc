@@ -84,10 +84,44 @@ std::vector<Secret> secrets() {
       {"email", "", "jo@corp.io.json"},
       {"random", "the key was /", drawn(40)},
       {"random", "the key was ", drawn(40)},
+      {"random", "the key was ", drawn(13) + "/" + drawn(7) + "/" + drawn(18)},
+      {"random", "token for ", "hooks/a1B2c3" + drawn(30)},
       {"random", "secret (hex) ", "9f86d081884c7d659a2feaa0c55ad015"},
+      // A name and its value in two fields.
+      {"env", "- name: DB_PASSWORD\n  value: ", "hunter"},
+      {"env", "- name: API_TOKEN\r\n  value: \"", "open sesame", "\""},
+      {"env", R"({"name": "DB_PASSWORD", "value": ")", "hunter", "\"}"},
+      {"env", "{ name: 'SECRET_KEY', value: '", "hunter", "' }"},
+      {"env", "ParameterKey=DbPassword,ParameterValue=", "hunter"},
+      {"env", "aws ssm put-parameter --name /db/password --value ", "hunter"},
+      // Commands.
+      {"password", "curl -sSu deploy:", "hunter", " https://ci.test"},
+      {"password", "curl -H 'Accept: a; b' \\\n  -d \"{\\\"a\\\": 1}\" --user 'bo:", "a b&c",
+       "' x"},
+      {"password", "cd db && /usr/bin/mysqldump -e \"use a; b\" -h $(cat host) -p", "hunter",
+       "|wc"},
+      {"password", "docker exec db mysql -uroot -p'", "a b;c", "' shop"},
+      {"password", "curl -u bo:'", "a b&c", "' x"},
+      {"password", "sshpass -p", "hunter", " ssh -p 2222 box"},
+      {"password", "wget --http-password ", "hunter", " x"},
+      {"password", "tool --pass=", "hunter"},
+      {"password", "openssl rsa -passin pass:", "hunter"},
+      {"password", "echo '", "a b c", "' | sudo -S ls"},
+      {"password", "echo ", "hunter", " | docker login -u bo --password-stdin"},
+      {"password", "echo \"bo:", "hunter", "\" | sudo chpasswd"},
+      {"password", "htpasswd -bc users bo ", "hunter"},
+      {"password", "htpasswd -nb bo ", "hunter"},
+      {"password", "aws configure set aws_secret_access_key ", "hunter"},
+      {"password", "machine ci.test login bo password ", "hunter"},
+      {"password", "CREATE USER bo IDENTIFIED BY '", "hunter", "';"},
+      {"password", "alter role bo with password '", "hunter", "';"},
       {"email", "ask ", "jo.doe+test@mail.example.org", " about it"},
       {"user", "/home/", "nora", "/project"},
       {"user", "cd /Users/", "bob", "/src"},
+      {"user", "/mnt/c/Users/", "bob", "/src"},
+      {"user", "--- a/Users/", "bob", "/src"},
+      {"user", "\x1b[0m/Users/", "bob", "/src"},
+      {"user", "[file](/home/", "nora", "/a.py)"},
       {"user", R"(C:\Users\)", "tina", R"(\AppData)"},
   };
   const std::vector<std::pair<std::string, std::size_t>> keys = {
@@ -104,7 +138,8 @@ std::vector<Secret> secrets() {
 }
 
 Redactor redactor(const std::vector<std::string>& more = {}, std::uint64_t seed = 1) {
-  return Redactor(SecretRules::make(more).value(), seed);
+  static const std::shared_ptr<const SecretRules> built_in = SecretRules::make({}).value();
+  return Redactor(more.empty() ? built_in : SecretRules::make(more).value(), seed);
 }
 
 std::string redacted(const std::string& plain, Redactor& by) {
@@ -123,6 +158,14 @@ bool matches(std::string_view pattern, std::string_view text) {
   return Pattern::compile(strf("(?:{})$", pattern), Pattern::At::kHere)
       ->find(text, 0, space)
       .has_value();
+}
+
+std::string replaced(std::string_view text, char mark, std::string_view with) {
+  std::string out;
+  for (const char& c : text) {
+    out += c == mark ? with : std::string_view(&c, 1);
+  }
+  return out;
 }
 
 TEST(Redactor, SecretsOfEveryKindAreHidden) {
@@ -146,6 +189,51 @@ TEST(Redactor, SecretsOfEveryKindAreHidden) {
       EXPECT_TRUE(depth == 0 || !tree.parse(out)) << out;
     }
   }
+}
+
+TEST(Redactor, PasswordsAreHiddenInCommandLinesAndArgumentLists) {
+  for (const std::string command : {
+           "curl -u deploy:% https://ci.test",
+           "curl https://ci.test -U bo:% --user al:%",
+           "mysql -u root -p% shop",
+           "mariadb-dump shop -p%",
+           "7z x a.7z -p%",
+           "sshpass -p % ssh -p 2222 box",
+           "docker login --password % ci.test",
+           "docker login -u bo -p %",
+           "az login -u bo -p %",
+           "mongosh -u bo -p % shop",
+           "sqlcmd -S db -U sa -P %",
+           "unzip -P % a.zip",
+           "redis-cli -h db -a % ping",
+           "redis-server --requirepass %",
+           "ldapsearch -x -w %",
+           "openssl enc -d -k %",
+           "keytool -list -storepass %",
+           "ssh-keygen -t rsa -N %",
+           "http -a bo:% ci.test",
+           "lftp -u bo,% ci.test",
+           "mysqladmin -u root -p% password %",
+           "vercel deploy --token %",
+       }) {
+    const std::string list = "[\"" + replaced(command, ' ', "\",\"") + "\"]";
+    const std::string script = "await tools.exec_command({cmd: \"" + command + "\"});";
+    for (const std::string& form :
+         {command, "ls\n" + command + "; ls", list,
+          "run(['" + replaced(command, ' ', "', '") + "'])",
+          "[\n  \"" + replaced(command, ' ', "\",\n  \"") + "\"\n]", script,
+          R"({"input":")" + canonical_text(script) + "\"}", canonical_text(list)}) {
+      Redactor by = redactor();
+      const std::string out = redacted(replaced(form, '%', "hunter2"), by);
+      EXPECT_TRUE(matches("\\Q" + replaced(form, '%', "\\E\\w{12}\\Q") + "\\E", out)) << out;
+    }
+  }
+}
+
+TEST(Redactor, SecretsBeforeAPasswordAreHiddenToo) {
+  Redactor by = redactor();
+  redacted("curl -T /home/nora/a -H 'X-Api-Key: " + drawn(16) + "' -u bo:hunter", by);
+  EXPECT_EQ(by.counts(), (Counts{{"env", 1}, {"password", 1}, {"user", 1}}));
 }
 
 TEST(Redactor, OrdinaryTextStays) {
@@ -195,6 +283,35 @@ TEST(Redactor, CodeAndPlaceholdersStay) {
            "mail jo@example.com",
            "Formula/tool@beta.rb and icon@2x.png",
            "no key at /var/cache/lint/9f86d081884c7d659a2feaa0c55ad015",
+           // Relative paths.
+           "jq .token_usage .tool/results/2026-06-18T09-41-22-113Z/index.jsonl",
+           "grep token runs/9f86d081884c7d659a2feaa0c55ad015/out",
+           "grep token 9f86d081884c7d659a2feaa0c55ad015.log",
+           "rg api_key build-2026-06-18T09-41-22-113Z-nightly",
+           "cat patches/@scope%2Fpkg@1.0.0-beta.4.patch",
+           "TOKEN_FILE=./run/token1 KEY_PATH=x SSL_KEY=certs/dev1.pem",
+           "src/Users/List.tsx ./home/page.tsx ../home/Header app/(main)/home/page",
+           // Options that are no passwords.
+           "mkdir -p build/out && ssh -p 2222 box && cp -pr one two",
+           "docker run --name mysql -p3306:3306 -u 1000:1000 mysql",
+           "docker run -d --name mongo -p 27017:27017 mongo",
+           "docker login ci.test && docker run -p 8080 app",
+           "mysql -u root -p shop; mysql -P3306 -p$PASS; tar -pxzf a.tgz",
+           R"(run("mysql -u root"); run("tar -pxzf a.tgz"))",
+           R"([["mysql", "shop"], ["tar", "-pxzf"], ["ssh", "-p", "2222"]])",
+           "find /var/lib/mysql -print; find . -name mysql -prune",
+           "sshpass -e ssh -p 2222 box",
+           "curl -u \"$USER:$PASS\" https://ci.test; curl -u bo https://ci.test",
+           "curl https://ci.test | docker exec -u root:root app sh",
+           "login --password-stdin ci.test --password-file pw.txt --no-password host",
+           "pass --password PASSWORD, or use the --password option with --token instead",
+           "  --password string   the password\n  --password <value>",
+           R"(for name in ["--password", "--proxy"]:)",
+           R"(exec({cmd: "mysql -u root -p", workdir: "/srv"}); run("curl -u bo:"+pw+" x"))",
+           "docker build --secret id=npm1,src=.npmrc --bypass checks .",
+           "echo $PASS | sudo -S ls; echo hello | sudo tee a",
+           "- name: DB_PASSWORD\n  valueFrom:\n- name: PASSWORD_FILE\n  value: here",
+           "{name: 'password', value: form.password}",
        }) {
     for (const std::string& text : {plain, R"({"input":")" + canonical_text(plain) + "\"}"}) {
       Redactor by = redactor();

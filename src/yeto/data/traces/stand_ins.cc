@@ -68,7 +68,7 @@ std::string StandIns::draw(std::string_view kind, std::string_view value, std::s
   }
   // A letter comes first, because a name in source code may have been taken for a secret.
   const std::string first = characters(kKeySmallLetters, 1);
-  return first + characters(kKeyAlphabet, kind == "env" || kind == "url-password" ? 11 : 31);
+  return first + characters(kKeyAlphabet, kind == "env" || kind.ends_with("password") ? 11 : 31);
 }
 
 std::string StandIns::characters(std::string_view alphabet, std::size_t count) {
