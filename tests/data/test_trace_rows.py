@@ -111,7 +111,7 @@ def test_each_instruction_is_in_the_system_message_once(converter):
         says("user", "q"),
         says("assistant", "a"),
     )
-    first_line = {"id": "old", "instructions": "Use spaces."}
+    first_line = {"id": "old", "timestamp": "", "instructions": "Use spaces."}
     converter.write("old", first_line, says("user", "q"), says("assistant", "a"))
     assert [(row["metadata"]["id"], texts(row)[0]) for row in converter.rows()] == [
         (

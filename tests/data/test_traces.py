@@ -173,6 +173,91 @@ def test_refusals_name_what_is_wrong(yeto: Folder) -> None:
     assert sorted(path.name for path in yeto.path.iterdir() if path.name.startswith(".")) == []
 
 
+OTHER_LOGS = {
+    "OpenHands": [{"source": "user", "action": "message", "message": "Run the tests."}],
+    "Copilot CLI": [{"type": "user.message", "data": {"content": "Count the files."}}],
+    "Gemini CLI": [{"sessionId": "s", "projectHash": "0f", "messages": []}],
+    "Qwen Code": [{"sessionId": "s", "parentUuid": None, "type": "user", "message": {"parts": []}}],
+    "OpenCode": [{"info": {"id": "ses_1"}, "messages": []}],
+    "Cline": [{"ts": 1, "type": "say", "say": "text", "text": "Hi."}],
+    "ATIF-v2.0": [{"type": "meta", "meta": {"schema_version": "ATIF-v2.0"}}],
+}
+
+
+@pytest.mark.parametrize("agent", OTHER_LOGS)
+def test_logs_of_other_agents_are_refused_by_name(yeto: Folder, agent: str) -> None:
+    write_log(yeto.path / "logs/a.jsonl", SESSION)
+    write_log(yeto.path / "logs/b.jsonl", OTHER_LOGS[agent])
+    (yeto.path / "c.json").write_text(json.dumps(OTHER_LOGS[agent], indent=1))
+    for source, name in ("logs", "logs/b.jsonl"), ("c.json", "c.json"):
+        done = yeto("codex-traces", source, "--out", "rows.jsonl")
+        assert done.returncode == 65 and not (yeto.path / "rows.jsonl").exists()
+        assert all(text in done.stderr for text in (agent, name, "ATIF v1")), done.stderr
+
+
+def test_an_unknown_format_is_not_guessed(yeto: Folder) -> None:
+    events = [{"type": "message", "role": role, "content": "Hi."} for role in ("user", "assistant")]
+    write_log(yeto.path / "logs/lines.jsonl", events)
+    write_log(yeto.path / "logs/events.json", [{"events": events}])
+    steps = [{"source": source, "message": "Hi."} for source in ("user", "agent")]
+    write_log(yeto.path / "logs/steps.json", [{"steps": steps}])
+    done = yeto("codex-traces", "logs", "--out", "rows.jsonl")
+    assert done.returncode == 65 and "3 not-a-trace" in done.stderr, done.stderr
+
+
+def claude_session() -> list[dict[str, Any]]:
+    texts = ["One?", "One.", "Two?", "Two."]
+    return [
+        {"parentUuid": f"u{n - 1}" if n else None, "uuid": f"u{n}", "sessionId": "s",
+         "type": "assistant" if n % 2 else "user", "message": {"content": text}}
+        for n, text in enumerate(texts)
+    ]  # fmt: skip
+
+
+def test_a_raw_log_as_data_points_to_the_converter(yeto: Folder) -> None:
+    make_tokenizer("qwen").save_pretrained(yeto.path / "model")
+    for log in SESSION, claude_session():
+        write_log(yeto.path / "a.jsonl", log)
+        done = yeto("data", "check", "--model", "model", "--data", "a.jsonl")
+        assert done.returncode == 65 and "yeto codex-traces a.jsonl" in done.stderr, done.stderr
+
+
+def test_a_torn_line_loses_no_whole_record(yeto: Folder) -> None:
+    records = [json.dumps(record) for record in claude_session()]
+    other = json.dumps({"type": "progress", "data": {"list": [{"a": '{"b": "\\'}, {}], "n": 1}})
+    damage = ["", "\0" * 512, *(other[:size] for size in range(1, len(other) + 1))]
+    for number, text in enumerate(damage):
+        (yeto.path / f"start-{number}.jsonl").write_text(text + "\n".join(records))
+        (yeto.path / f"between-{number}.jsonl").write_text(text.join(records) + text)
+    done = yeto("codex-traces", ".", "--out", "rows.jsonl", "--dedup", "off")
+    assert done.returncode == 0, done.stderr
+    whole = [{"role": record["type"], **record["message"]} for record in claude_session()]
+    assert [row["messages"] for row in yeto.rows()] == [whole] * 2 * len(damage)
+
+
+def test_the_rest_of_a_turn_is_not_trained_after_a_cut_record(yeto: Folder) -> None:
+    texts = ["One?", "One.", "Two?", "Two.", "Three?", "Three."]
+    lines = [json.dumps(says("user" if "?" in text else "assistant", text)) for text in texts]
+
+    def trained(*log: str) -> list[str]:
+        (yeto.path / "a.jsonl").write_text("\n".join(log))
+        assert yeto("codex-traces", "a.jsonl", "--out", "rows.jsonl").returncode == 0
+        answers = [one for one in yeto.rows()[0]["messages"] if one["role"] == "assistant"]
+        return [one["content"] for one in answers if one.get("train", True)]
+
+    assert trained("".join(lines)) == ["One.", "Two.", "Three."]
+    assert trained(*lines[:2], lines[2][:-9] + lines[3], *lines[4:]) == ["One.", "Three."]
+
+
+def test_a_huge_record_is_refused_with_its_place(yeto: Folder) -> None:
+    for name, place in ("a.jsonl", "a.jsonl:7"), ("a.json", "a.json:7"):
+        path = write_log(yeto.path / name, SESSION)
+        os.truncate(path, 129 << 20)
+        done = yeto("codex-traces", name, "--out", "rows.jsonl")
+        assert done.returncode == 65 and place in done.stderr and "128 MiB" in done.stderr
+        path.unlink()
+
+
 class Endpoint(ThreadingHTTPServer):
     """Answers as an OpenAI-compatible server does, after saying once that it is busy."""
 

@@ -368,8 +368,8 @@ recorded or not available) or MISMATCH. Exits with 82 on a mismatch.
 
 {kCodexTraces, "codex-traces", "convert agent logs to training data, with secrets redacted",
 "yeto codex-traces LOG... --out ROWS.jsonl [flags]",
-R"(LOG is a file or directory with Codex or Claude Code logs, event lists or ATIF trajectories. The
-output is in the openai format; inspect it with yeto data preview. Also installed as
+R"(LOG is a file or directory with logs of Codex or Claude Code, or with ATIF v1 trajectories of any
+agent. The output is in the openai format; inspect it with yeto data preview. Also installed as
 yeto-codex-traces.
 )",
 "  yeto codex-traces ~/.codex/sessions --out rows.jsonl --report report.json\n"},

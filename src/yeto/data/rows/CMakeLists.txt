@@ -2,9 +2,9 @@
 yeto_room(data/rows
   SOURCES columns_json.cc detect.cc folder_files.cc glob.cc json_hints.cc local_files.cc media_files.cc
     media_files_json.cc prompt_format.cc recipe.cc remote_json.cc rule_report.cc sources.cc splits.cc
-  WARM byte_stream.cc chat.cc field_formats.cc fields.cc formats.cc image_files.cc images.cc messages.cc
-    normaliser.cc parsed_rows.cc preferences.cc row_stream.cc token_rows.cc tools.cc
-    image_placeholders.cc unclear_rows.cc unused_fields.cc
+  WARM agent_logs.cc byte_stream.cc chat.cc field_formats.cc fields.cc formats.cc image_files.cc
+    images.cc messages.cc normaliser.cc parsed_rows.cc preferences.cc row_stream.cc
+    token_rows.cc tools.cc image_placeholders.cc unclear_rows.cc unused_fields.cc
   HOT json_tree.cc records.cc
   DEPS bridge
   PRIVATE_LIBS yeto::dep::json yeto::dep::zlib yeto::dep::zstd

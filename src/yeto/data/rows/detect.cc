@@ -6,6 +6,7 @@
 #include <set>
 
 #include "yeto/base/format.h"
+#include "yeto/data/rows/agent_logs.h"
 #include "yeto/data/rows/image_files.h"
 #include "yeto/data/rows/json_hints.h"
 #include "yeto/data/rows/parsed_rows.h"
@@ -107,6 +108,7 @@ class FormatVotes {
     if (const std::string reason = preference_reason(row); !reason.empty() && ++preferences_ == 1) {
       first_preference_ = strf("{}: {}", place.text, reason);
     }
+    log_format_ = log_format_.empty() ? log_format_of(object) : log_format_;
     renderings_ += text_repeats_output(row) ? 1 : 0;
     const RowFormat pair = recipe.preference == Preference::kNone
                                ? RowFormat::kAuto
@@ -168,6 +170,12 @@ class FormatVotes {
         return is_plain && needs_template_ ? RowFormat::kAlpaca : best.front();
       }
     }
+    if (!log_format_.empty()) {
+      return fail(
+          ErrorCode::kData, strf("this is an agent's log ({}), not training rows", log_format_),
+          source.word.text,
+          strf("convert it first: yeto codex-traces {} --out rows.jsonl", source.word.text));
+    }
     const std::string dropped = unreadable.dropped() > 0 ? "\n" + unreadable.text(kRowsNamed) : "";
     const std::string wrapped =
         rows_ == 1 && !wrapped_hint_.empty() ? wrapped_hint_ + "\nOtherwise, " : "";
@@ -225,7 +233,8 @@ class FormatVotes {
   std::size_t labels_ = 0;
   bool needs_template_ = false;
   std::string first_preference_;
-  std::string wrapped_hint_;  // Set if the first row looks like a whole dataset.
+  std::string_view log_format_;  // Set if a row is a record of an agent's log.
+  std::string wrapped_hint_;     // Set if the first row looks like a whole dataset.
 };
 
 // Text, a message or a list of messages, as opposed to a flag such as "rejected": false.

@@ -219,6 +219,9 @@ class ListRecords final : public Records {
 std::string_view wide_encoding(std::string_view head) {
   const auto begins = [&](std::string_view mark) { return head.starts_with(mark); };
   using namespace std::string_view_literals;
+  if (begins("\0\0\0\0"sv)) {  // What a crash leaves in place of a line.
+    return {};
+  }
   if (begins("\xff\xfe\0\0"sv) ||
       (head.size() >= 4 && head[0] != '\0' && head.substr(1, 3) == "\0\0\0"sv)) {
     return "UTF-32LE";

@@ -5,7 +5,9 @@
 #include <functional>
 #include <utility>
 
+#include "yeto/base/format.h"
 #include "yeto/base/rng.h"
+#include "yeto/data/rows/agent_logs.h"
 #include "yeto/data/rows/json_tree.h"
 #include "yeto/data/rows/records.h"
 #include "yeto/data/traces/trace_reader.h"
@@ -13,13 +15,8 @@
 namespace yeto::data {
 namespace {
 
-constexpr std::uint64_t kLineBytesMax = std::uint64_t{1} << 30;
+constexpr std::uint64_t kRecordBytesMax = std::uint64_t{128} << 20;
 constexpr std::uint64_t kOrdinaryRatio = 50;  // of the compression of a log, at most
-
-bool is_atif(JsonValue value) {
-  return value.find("schema_version").text().starts_with("ATIF") ||
-         value.find("steps").is(JsonKind::kArray);
-}
 
 // Passes each conversation of a file that can be trained to `take`.
 class LogFileReader {
@@ -56,7 +53,7 @@ class LogFileReader {
     YETO_ASSIGN(const std::unique_ptr<ByteStream> stream,
                 open_bytes(file_, expansion_allowance(kRowBytesMax)));
     std::string text;
-    for (std::size_t got = 1; got > 0 && text.size() <= kLineBytesMax;) {
+    for (std::size_t got = 1; got > 0 && text.size() <= kRecordBytesMax;) {
       const std::size_t before = text.size();
       text.resize(before + kPiece);
       const Result<std::size_t> piece =
@@ -70,9 +67,15 @@ class LogFileReader {
         stream->mark_row();
       }
     }
+    if (text.size() > kRecordBytesMax) {  // a list may still be read element by element
+      text = std::string();
+      text.shrink_to_fit();
+      YETO_TRY(read_lines());
+      return format_.empty() ? too_large(file_.name) : Status(Unit{});
+    }
     std::string_view whole = text;
     whole.remove_prefix(whole.starts_with("\xef\xbb\xbf") ? 3 : 0);
-    if (whole.size() > kLineBytesMax || !parse(whole)) {
+    if (!parse(whole)) {
       return read_lines();
     }
     const JsonValue root = tree_.root();
@@ -87,7 +90,7 @@ class LogFileReader {
 
   Status read_lines() {
     const Result<std::unique_ptr<Records>> records =
-        open_records(file_, {kLineBytesMax, expansion_allowance(kRowBytesMax)});
+        open_records(file_, {kRecordBytesMax, expansion_allowance(kRowBytesMax)});
     if (!records) {
       return damaged(records.error(), 1);
     }
@@ -102,12 +105,62 @@ class LogFileReader {
         return Unit{};
       }
       last = record.number;
-      if (record.too_big || !parse(record.text) || !tree_.root().is(JsonKind::kObject)) {
-        bad_line(record.number);
-        continue;
+      if (record.too_big) {
+        return too_large(strf("{}:{}", file_.name, record.number));
       }
-      YETO_TRY(document(tree_.root()));
+      if (!parse(record.text)) {
+        YETO_TRY(read_torn_line(repaired(record.text), record.number));
+      } else if (tree_.root().is(JsonKind::kObject)) {
+        YETO_TRY(document(tree_.root()));
+      } else {
+        bad_line(record.number);
+      }
     }
+  }
+
+  // A client that crashed or met a full disk leaves a cut record, zero bytes, or no line end before
+  // its next record.
+  Status read_torn_line(std::string_view line, std::uint64_t number) {
+    bool is_bad = false;
+    std::size_t done = 0;
+    const auto skip_to = [&](std::size_t end) {
+      if (line.substr(done, end - done).find_first_not_of(" \t\r") != std::string_view::npos) {
+        is_bad = true;
+        log_.lost_record();  // in a log of Claude Code, a missing parent shows the loss
+      }
+    };
+    constexpr std::string_view kRecordStart = "{\"";
+    for (std::size_t at = 0; (at = line.find(kRecordStart, at)) != std::string_view::npos;) {
+      const std::size_t size = parse_first(line.substr(at));
+      const std::size_t before = line.substr(0, at).find_last_not_of(' ');
+      const bool may_be_member =  // of the cut record
+          before != std::string_view::npos &&
+          std::string_view(":,[").find(line[before]) != std::string_view::npos;
+      if (size > 0 && (!may_be_member || !log_format_of(tree_.root()).empty())) {
+        skip_to(at);
+        ++counts().noted["recovered-record"];
+        YETO_TRY(document(tree_.root()));
+        done = at + size;
+      }
+      at += std::max<std::size_t>(size, 1);
+    }
+    skip_to(line.size());
+    if (is_bad) {
+      bad_line(number);
+    }
+    return Unit{};
+  }
+
+  // Parses the value that `text` begins with, and returns its size; 0 if it is not whole.
+  std::size_t parse_first(std::string_view text) {
+    const std::optional<JsonFault> fault = tree_.parse(text);
+    return !fault ? text.size() : tree_.parse(text.substr(0, fault->at)) ? 0 : fault->at;
+  }
+
+  static Status too_large(std::string where) {
+    return fail(ErrorCode::kData,
+                strf("a record of this log is larger than {} MiB", kRecordBytesMax >> 20),
+                std::move(where), "shorten or remove that record, or leave the file out");
   }
 
   // Tools print bytes that are no text; such characters are replaced.
@@ -138,40 +191,19 @@ class LogFileReader {
     }
   }
 
-  // A trajectory, lists of events at the top or one level down, or one event of the file's log.
+  // A trajectory, or one record of the file's log. Not every record shows whose log it is.
   Status document(JsonValue root) {
-    if (is_atif(root)) {
+    const std::string_view format = log_format_of(root);
+    if (format_.empty()) {
+      YETO_TRY(refuse_other_log(root, file_.name));
+      format_ = format;
+    }
+    if (format == kAtifLog) {
       return trajectory(root);
     }
-    if (ClaudeCodeReader::reads(root)) {
+    if (format == kClaudeCodeLog) {
       claude_code_.record(root);
-      return Unit{};
-    }
-    bool any = false;
-    const auto events_of = [&](JsonValue holder) -> Status {
-      const JsonValue events = holder.find("events");
-      if (!events.is(JsonKind::kArray)) {
-        return Unit{};
-      }
-      any = true;
-      TraceReader reader("events", counts());
-      for (JsonValue one = events.first(); one; one = one.next()) {
-        reader.event(one);
-      }
-      reader.about(holder);
-      return finish(reader.take());
-    };
-    YETO_TRY(events_of(root));
-    for (JsonValue name = any ? JsonValue() : root.first(); name && root.is(JsonKind::kObject);
-         name = name.next().next()) {
-      const JsonValue member = name.next();
-      YETO_TRY(events_of(member));
-      for (JsonValue one = member.is(JsonKind::kArray) ? member.first() : JsonValue(); one;
-           one = one.next()) {
-        YETO_TRY(events_of(one));
-      }
-    }
-    if (!any) {
+    } else if (format == kCodexLog || format_ == kCodexLog) {
       log_.event(root);
     }
     return Unit{};
@@ -222,7 +254,8 @@ class LogFileReader {
   const TraceOptions& options_;
   TraceFileReport& report_;
   const Take take_;
-  TraceReader log_;  // of a file that is one log
+  std::string_view format_;  // of the first record that shows one
+  TraceReader log_;          // of Codex
   ClaudeCodeReader claude_code_;
   JsonTree tree_;
   std::string repaired_;

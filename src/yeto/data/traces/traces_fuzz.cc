@@ -27,15 +27,18 @@ constexpr std::string_view kExamples[] = {
     R"({"type":"user","sessionId":"s","uuid":"3","parentUuid":"2","message":{"content":[{"type":"tool_result","tool_use_id":"t","content":[{"type":"image"}]}]}})",
     R"({"type":"user","sessionId":"s","uuid":"4","parentUuid":"1","isMeta":true,"isSidechain":true,"message":{"content":"c"}})",
     R"({"tools":[{"type":"custom","name":"p"},{"name":"n","tools":[{"name":"f","parameters":{}}]}]})",
-    R"({"x":{"events":[{"type":"user_message","content":"q"},{"type":"tool_invocation","name":"f","input":{},"output":1},{"type":"assistant","content":"a"}]}})",
+    R"({"type":"response_item","payload":{"type":"function_call","name":"f","arguments":"{\"cmd\":[\"curl\",\"-u\",\"a:bcd\"]}"}})",
+    R"({"type":"user.message","data":{"content":"q"}})",
 };
 
 Bytes example(Rng& rng) {
   Bytes out{static_cast<std::uint8_t>(rng.next())};
   for (std::uint64_t lines = 1 + rng.below(8); lines > 0; --lines) {
     const std::string_view line = kExamples[rng.below(std::size(kExamples))];
-    out.insert(out.end(), line.begin(), line.end());
-    out.push_back('\n');
+    const bool is_torn = rng.below(8) == 0;
+    const std::string_view written = is_torn ? line.substr(0, rng.below(line.size() + 1)) : line;
+    out.insert(out.end(), written.begin(), written.end());
+    out.insert(out.end(), is_torn ? 0 : 1, '\n');
   }
   return out;
 }
@@ -58,7 +61,10 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
   const TraceTools tools{options, (choice & 16U) != 0 ? nullptr : rules};
   ToolSurvey survey(read_tools_file(path).value_or(std::vector<DeclaredTool>()));
   const Result<FileSurvey> surveyed = survey_file(source, tools);
-  YETO_CHECK(surveyed.has_value(), "a log that can be read can be surveyed");
+  if (!surveyed) {
+    YETO_CHECK(surveyed.error().hint.starts_with("convert it"), "only other formats are refused");
+    return 0;
+  }
   for (std::size_t i = 0; i < surveyed->uses.size() && (choice & 32U) == 0; ++i) {
     survey.add(surveyed->uses[i]);
   }

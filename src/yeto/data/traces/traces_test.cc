@@ -210,48 +210,6 @@ TEST_F(TracesTest, TrajectoriesAreRead) {
   EXPECT_EQ(made.report.total.noted, (Counts{{"call-without-result", 1}, {"media", 1}}));
 }
 
-TEST_F(TracesTest, ListsOfEventsAreReadAtTheTopAndOneLevelDown) {
-  const std::string events =
-      R"([{"type":"user_message","content":"sum?"},)"
-      R"({"type":"tool_invocation","name":"add","input":{"a":1},"output":{"sum":3}},)"
-      R"({"type":"assistant.message","data":{"content":"3"}}])";
-  const std::string expected =
-      row(plain("user", "sum?") +
-          R"(,{"role":"assistant","content":"","tool_calls":[{"type":"function","id":"call_1",)"
-          R"("function":{"name":"add","arguments":"{\"a\":1}"}}]},)"
-          R"({"role":"tool","content":"{\"sum\":3}","tool_call_id":"call_1"},)" +
-          plain("assistant", "3"));
-  write("a.json", strf(R"({{"model":"m","events":{}}})", events));
-  write("b.json", strf(R"({{"session":{{"events":{}}}}})", events));
-  write("c.json", strf(R"({{"sessions":[{{"events":{0}}},{{"events":{0}}}]}})", events));
-  TraceOptions options;
-  options.dedup = false;
-  const Converted made = convert(options);
-  EXPECT_EQ(made.rows, std::vector(4, expected));
-  EXPECT_TRUE(made.metadata[0].starts_with(R"({"format":"events","id":")"));
-  EXPECT_TRUE(made.metadata[0].ends_with(R"(","model":"m","part":1,"parts":1})"));
-}
-
-TEST_F(TracesTest, MessagesMayHoldCallsAndThoughts) {
-  write(
-      "a.jsonl",
-      R"({"type":"user","message":{"role":"user","content":"go"}})"
-      "\n"
-      R"({"type":"assistant","message":{"role":"assistant","content":[{"type":"thinking","thinking":"hm"},)"
-      R"({"type":"text","text":"Going."},{"type":"tool_use","id":"u1","name":"run","input":{}}]}})"
-      "\n"
-      R"({"type":"user","message":{"role":"user","content":[{"type":"tool_result","tool_use_id":"u1",)"
-      R"("content":"ran"}]}})"
-      "\n");
-  TraceOptions options;
-  options.keep_reasoning = true;
-  EXPECT_EQ(convert(options).rows,
-            std::vector{row(
-                plain("user", "go") +
-                R"(,{"role":"assistant","content":"Going.","reasoning_content":"hm","tool_calls":[)"
-                R"({"type":"function","id":"u1","function":{"name":"run","arguments":"{}"}}]})")});
-}
-
 TEST_F(TracesTest, LongOutputsKeepHeadAndTail) {
   std::string text = "ab\\n\u00e4\u20ac\\\"cdefgh";  // 12 characters
   EXPECT_FALSE(shorten(text, 12));
