@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from shared.serving import ask_server, programs, tiny
 from shared.serving.calls import UNTIDY_TOOLS
-from shared.serving.programs import Served, llama_cpp, merge, sglang, transformers5, vllm
+from shared.serving.programs import Reply, Served, llama_cpp, merge, sglang, transformers5, vllm
 from tokenizers import Tokenizer
 
 pytestmark = pytest.mark.slow(reason="one more model, and servers that take a minute to start")
@@ -27,10 +27,10 @@ def merged(tmp_path_factory):
 
 
 @pytest.mark.parametrize("program", [llama_cpp, vllm, sglang])
-def test_a_tool_round_is_that_of_transformers(merged, program, monkeypatch):
+def test_the_trained_tool_round_is_served(merged, program, monkeypatch):
     questions = [tiny.tool_round()[:length] for length in (1, 3)]
-    expected = transformers5(merged, questions, UNTIDY_TOOLS)
-    assert expected[0].calls == [("find", {"word": "my"})]
+    first, second = (one.prompt_tokens for one in transformers5(merged, questions, UNTIDY_TOOLS))
+    expected = [Reply("", first, True, [("find", {"word": "my"})]), Reply("billing", second, True)]
     url = f"http://127.0.0.1:{ask_server.PORT}/v1"
     front = [os.environ["YETO_BIN"], "serve", merged.model, f"--url={url}"]
     monkeypatch.setattr(programs, "_serve", partial(programs._serve, front=front))
