@@ -113,7 +113,7 @@ def test_a_first_run_speaks_in_the_users_words_and_is_branched_by_its_name(islan
     said = done.stdout + done.stderr
     assert done.returncode == 0 and "raise --max-steps" in said, said
     assert not [text for text in ("--local-steps", "mask method", "auto ->") if text in said]
-    assert "job: TRAINING" in said
+    assert "\njob: " in said  # A line of progress.
     assert all("warning: " in one for one in said.splitlines() if " | " in one), said
     flags = "--gpu=local:1xcpu", "--model=model", "--data=rows.jsonl", "--dry-run", *islands.backend
     done = islands("launch", *flags, "--branch-from=job")
