@@ -35,7 +35,7 @@ TEMPLATES = {
     "llama3_1": ["<|eot_id|>"],
     "glm4moe": ["<|endoftext|>", "<|user|>", "<|observation|>"],
 }
-OPTIONS = TextOptions()
+OPTIONS = TextOptions(template_fit=("plain", "keep"))  # As for sessions without reasoning.
 YETO = os.environ.get("YETO_BIN") or str(Path(sys.executable).with_name("yeto"))
 
 Row = dict[str, Any]

@@ -71,12 +71,13 @@ def test_only_affected_rows_cause_warnings_and_fail_a_strict_check(recipe):
     assert json.loads(data.summary(recipe | allowed))["warnings"] == []
 
 
-def test_earlier_reasoning_is_listed_and_passes_a_strict_check(recipe, tmp_path):
+def test_earlier_reasoning_is_trained_and_passes_a_strict_check(recipe, tmp_path):
     make_tokenizer("qwen").save_pretrained(tmp_path / "qwen")
     write_rows(Path(recipe["data"][0]), [TALKS["reasoning"]])
     flags = {"model": str(tmp_path / "qwen"), "val_rows": 0, "strict": True}
-    (rule,) = json.loads(data.summary(recipe | flags))["rules"]
-    assert (rule["rule"], rule["noted"]) == ("earlier-reasoning", 1)
+    for more in ({}, {"reasoning": "keep"}):
+        summary = json.loads(data.summary(recipe | flags | more))
+        assert not summary["rules"] and not summary["warnings"]
 
 
 def test_the_cache_names_the_trained_tokens_that_end_generation(recipe, tmp_path):

@@ -17,7 +17,6 @@ __all__ = ["data"]  # a fixture
 
 
 def dialogue(number, turns):
-    """With Qwen's template, each answer but the last differs from its form at inference."""
     return {"messages": talk(*(f"Turn {turn} of {number}. " * 3 for turn in range(2 * turns)))}
 
 
@@ -33,7 +32,6 @@ def test_a_cache_with_reused_rows_is_the_one_built_from_nothing(data, flags):
     reusing = data.json("stats", *flags, "--seq-len=2048")
     assert reusing["at_seq_len"]["split_rows"] == 2
     assert {"special-token", "too-long", "schema"} <= {one["rule"] for one in reusing["rules"]}
-    assert reusing["differing_turns"] > 0 or "--reasoning=expand" in flags
     fresh = data.json("stats", *flags, *parts, "--cache-dir=empty")
     assert not fresh["found"] and fresh["digest"] == reusing["digest"]
     assert (data.folder / fresh["cache"]).read_bytes() == Path(reusing["cache"]).read_bytes()

@@ -6,6 +6,7 @@ import json
 import pytest
 from shared.data.encoders import (
     ALL,
+    all_turns,
     chat,
     decoded,
     encoder,
@@ -85,7 +86,7 @@ def test_calls_stand_within_the_turn_markers_of_the_template():
 
 @pytest.mark.parametrize("shape", WITHOUT_CALLS)
 def test_transformers_renders_requests_as_training_did(shape):
-    made, tokenizer = encoder(shape), make_tokenizer(shape)
+    made, tokenizer = encoder(shape, template_fit=(), joins_prompts=True), make_tokenizer(shape)
     plain = tokenizer.apply_chat_template(TALKS["two turns"])["input_ids"]
     source = made.templates.tool_source
     assert inner_template(source) == tokenizer.chat_template
@@ -100,8 +101,8 @@ def test_transformers_renders_requests_as_training_did(shape):
 @pytest.mark.parametrize("shape", ALL)
 def test_nothing_of_an_irregular_log_is_lost(shape):
     made = encoder(shape)
-    sample = one(made, LOG)
-    text, trained = decoded(made, sample.ids), "".join(turns(made, sample))
+    text = decoded(made, made.encode([chat(LOG, TOOLS)])[0].samples[-1].ids)
+    trained = "".join(all_turns(made, LOG))
     for message in LOG:
         is_hidden = shape in ("oss", "mistral") and message["content"] == "One moment."
         assert message["content"] in text or is_hidden
@@ -143,12 +144,12 @@ def test_an_answer_that_is_context_is_not_joined_to_a_trained_one():
 @pytest.mark.parametrize("shape", ALL)
 def test_rows_without_tools_are_unchanged(shape):
     rows = [chat(TALKS["system"]), chat(TALKS["reasoning"]), chat(LOG[:5])]
-    assert encoder(shape).encode(rows) == without_call_format(shape).encode(rows)
+    assert encoder(shape, template_fit=()).encode(rows) == without_call_format(shape).encode(rows)
 
 
 def test_a_template_with_calls_keeps_its_format():
     rows = [chat(TALKS[name], TOOLS) for name in ("tool round", "two tools at once")]
-    made = encoder("qwen")
+    made = encoder("qwen", template_fit=())
     assert (
         made.encode(rows) == without_call_format("qwen").encode(rows)
         and not made.templates.tool_source

@@ -3,7 +3,7 @@
 
 import pytest
 from shared.data.conversations import conversation
-from shared.data.encoders import ALL, chat, encoder, text_tokenizer, turns
+from shared.data.encoders import ALL, MIXED, all_turns, chat, encoder, text_tokenizer
 from shared.engine_envs import install
 from shared.models.chat_fixtures import CHATML, talk
 
@@ -38,7 +38,7 @@ def compare_with_the_exact_method(made, seeds):
 
 @pytest.mark.parametrize("shape", ALL)
 def test_masks_equal_those_of_the_exact_method(shape):
-    assert compare_with_the_exact_method(encoder(shape), range(10)) >= 5
+    assert compare_with_the_exact_method(encoder(shape, template_fit=()), range(10)) >= 5
 
 
 @pytest.mark.slow(reason="installs TRL for its copies of published templates")
@@ -61,16 +61,6 @@ def test_masks_of_published_templates_equal_those_of_the_exact_method(name, shap
     assert compare_with_the_exact_method(made, range(100)) >= 50
 
 
-@pytest.mark.parametrize("shape", ["qwen", "glm", "oss", "mistral"])
-def test_turns_that_differ_from_inference_are_counted_alike(shape):
-    template = encoder(shape).template
-    for seed in range(4):
-        messages, _ = template.turn_rewrite.apply(conversation(seed, 7, odd=0), "assistant")
-        trained = trained_turns(messages, "assistant")
-        exact = template.locate_exactly(messages, TOOLS, trained)
-        assert template.locate(messages, TOOLS, trained).differing == exact.differing
-
-
 @pytest.mark.parametrize(
     "header",
     [
@@ -85,7 +75,7 @@ def test_a_template_that_looks_beyond_an_excerpt_gets_the_right_masks(header):
     made = Encoder(text_tokenizer("chatml", source), TextOptions())
     messages = talk(*(f"text {number}" for number in range(20)))
     exact = pieces_or_refusal(made.template.locate_exactly, messages, None)
-    assert len(exact) == 10 and pieces_or_refusal(made.template.locate, messages, None) == exact
+    assert len(exact) == 20 and pieces_or_refusal(made.template.locate, messages, None) == exact
 
 
 def test_a_turn_that_only_probing_finds_is_trained():
@@ -102,9 +92,8 @@ def test_a_turn_that_only_probing_finds_is_trained():
         {"role": "tool", "content": "2"},
         *talk("", "No.", "So?", "Go.")[1:],
     ]
-    rows = [chat(messages, TOOLS)]
     made = Encoder(text_tokenizer("chatml", source), TextOptions())
-    called, *answers = turns(made, made.encode(rows)[0].samples[0])
+    called, *answers = all_turns(made, messages)
     assert "Ulm" in called and answers == ["No.<|im_end|>", "Go.<|im_end|>"]
 
 
@@ -114,7 +103,7 @@ def test_a_turn_that_only_probing_finds_is_trained():
     + [("qwen", "all")],
 )
 def test_the_rendered_messages_grow_linearly(shape, train_on, monkeypatch):
-    made = encoder(shape, train_on=train_on)
+    made = encoder(shape, train_on=train_on, template_fit=MIXED)
     made.encode([chat(conversation(0, 7, odd=0), TOOLS)])
     sizes = []
     text = Renderer.text
@@ -126,4 +115,4 @@ def test_the_rendered_messages_grow_linearly(shape, train_on, monkeypatch):
     monkeypatch.setattr(Renderer, "text", counting)
     (result,) = made.encode([chat(conversation(0, 100, odd=0), TOOLS)])
     assert result.dropped is None
-    assert sum(size > 30 for size in sizes) <= 3 and len(sizes) < 15 * 100
+    assert sum(size > 30 for size in sizes) <= 4 and len(sizes) < 15 * 100

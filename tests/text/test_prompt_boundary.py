@@ -5,7 +5,7 @@ from itertools import product
 
 import pytest
 from shared.data.encoders import chat
-from shared.models.chat_fixtures import CHATML, QWEN3, talk
+from shared.models.chat_fixtures import CHATML, talk
 from tokenizers import Tokenizer, decoders, models, pre_tokenizers, trainers
 from transformers import PreTrainedTokenizerFast
 
@@ -65,10 +65,3 @@ def test_conversations(tokenizer):
             text = tokenizer.apply_chat_template(messages, tokenize=False)
             verdicts.add(is_cut(tokenizer, encoder, chat(messages), prompt, text))
     assert verdicts == {True, False}
-
-
-def test_an_empty_reasoning_block_stays_as_a_server_tokenizes_it(tokenizer):
-    opening = "assistant\n{% endif %}"
-    tokenizer.chat_template = QWEN3.replace(opening, opening.replace("\n", "\n<think>\n"))
-    (result,) = Encoder(adopt(tokenizer), TextOptions()).encode([chat(talk("mood", "7"))])
-    assert result.samples[0].ids == tokenizer.apply_chat_template(talk("mood", "7")).input_ids

@@ -188,15 +188,17 @@ def test_text_that_a_template_strips_or_escapes_is_not_missing(shape):
     messages[0]["content"] = "  How far?\n"
     messages[2]["content"] = '{"miles": 2,\n"via": "Orléans"}'
     messages[2]["name"] = "distance"
-    assert not single(encoder(shape), chat(messages, TOOLS))[0].notes
+    assert not encoder(shape).encode([chat(messages, TOOLS)])[0].notes
 
 
-def test_hidden_earlier_reasoning_has_a_rule_of_its_own():
+def test_only_other_trainers_lose_earlier_reasoning():
     row = chat(TALKS["reasoning"])
-    ((rule, text),) = single(encoder("qwen"), row)[0].notes
+    ((rule, text),) = single(encoder("qwen", template_fit=(), conventions="axolotl"), row)[0].notes[
+        -1:
+    ]
     assert rule == "earlier-reasoning" and "message 2" in text and "--reasoning expand" in text
-    for options in ({"reasoning": "expand"}, {"reasoning": "strip"}, {"train_on": "last"}):
-        assert not encoder("qwen", **options).encode([row])[0].notes
+    for options in ({}, {"reasoning": "strip"}, {"train_on": "last"}):
+        assert not encoder("qwen", template_fit=(), **options).encode([row])[0].notes
 
 
 # -- named templates and template arguments ------------------------------------------------------
@@ -251,8 +253,8 @@ def test_template_arguments_of_a_row_replace_those_of_the_flag():
     ):
         result, sample = single(made, {**chat(messages), "template_args": arguments})
         assert sample.ids == reference(tokenizer, messages, **{"effort": "low", **arguments})
-        assert turns(made, sample) == ["a<|im_end|>"] and not result.notes
-        assert result.differing == ("enable_thinking" not in arguments)
+        block = "" if "enable_thinking" in arguments else "<think>\n\n</think>\n\n"
+        assert turns(made, sample) == [block + "a<|im_end|>"] and not result.notes
 
 
 # -- text that spells a special token ------------------------------------------------------------
@@ -264,8 +266,8 @@ def test_spelled_special_tokens_stay_text(shape):
     added = made.tokenizer.backend.get_added_tokens_decoder()
     special = {i: token.content for i, token in added.items() if token.special}
     text = "𒀀".join(special.values())
-    result, sample = single(made, chat(talk(text, text, "q", "a")))
-    _, harmless = single(made, chat(talk("x", "x", "q", "a")))
+    result, sample = single(made, chat(talk(text, text)))
+    _, harmless = single(made, chat(talk("x", "x")))
     assert [i for i in sample.ids if i in special] == [i for i in harmless.ids if i in special]
     assert decoded(made, sample.ids).count(text) == 2 and text in turns(made, sample)[0]
     ((rule, said),) = result.notes

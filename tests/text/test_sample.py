@@ -4,7 +4,17 @@
 import json
 
 import pytest
-from shared.data.encoders import chat, decoded, encoder, one, run, text_tokenizer, turns
+from shared.data.encoders import (
+    MIXED,
+    all_turns,
+    chat,
+    decoded,
+    encoder,
+    one,
+    run,
+    text_tokenizer,
+    turns,
+)
 from shared.data.messages import call, says, single
 from shared.models.chat_fixtures import CHATML, LLAMA3, make_tokenizer, talk
 
@@ -87,33 +97,27 @@ def test_an_empty_answer_is_dropped_and_kept_by_flag() -> None:
 # -- reasoning -----------------------------------------------------------------------------------
 
 
-def test_an_empty_thinking_block_is_no_target_and_the_turn_is_counted() -> None:
-    made = encoder("qwen")
-    result, sample = single(made, chat(talk("q", "answer")))
-    assert "<think>\n\n</think>\n\nanswer" in decoded(made, sample.ids)
-    assert turns(made, sample) == ["answer<|im_end|>"]
-    assert result.differing == 1
-    assert made.template is not None
-    assert made.template.switch == "--template-arg enable_thinking=false"
-    told = Encoder(text_tokenizer("qwen"), TextOptions(template_args={"enable_thinking": False}))
-    result, sample = single(told, chat(talk("q", "answer")))
-    assert turns(told, sample) == ["answer<|im_end|>"] and result.differing == 0
-
-
-def test_reasoning_as_the_template_renders_it() -> None:
-    made = encoder("qwen")
-    result, sample = single(made, chat(THOUGHTFUL))
-    assert parts(made, sample) == [
-        (ANSWER, "a1<|im_end|>"),
-        (ANSWER, "a2<|im_end|>"),
-        (REASONING, "<think>\nr3\n</think>\n\n"),
-        (ANSWER, "a3<|im_end|>"),
+def test_an_empty_thinking_block_is_trained_only_if_thinking_is_on() -> None:
+    messages = talk("q", "answer")
+    off, on = encoder("qwen"), encoder("qwen", template_fit=MIXED)
+    assert one(off, messages).ids == one(on, messages).ids
+    assert parts(off, one(off, messages)) == [(ANSWER, "answer<|im_end|>")]
+    assert parts(on, one(on, messages)) == [
+        (REASONING, "<think>\n\n</think>\n\n"),
+        (ANSWER, "answer<|im_end|>"),
     ]
-    assert result.differing == 2  # the first two showed their reasoning when they were made
+
+
+@pytest.mark.parametrize("fit, examples", [(("reasoning",), 3), (MIXED, 1)])
+def test_each_turn_is_trained_with_its_reasoning(fit, examples) -> None:
+    made = encoder("qwen", template_fit=fit)
+    assert len(run(made, THOUGHTFUL)[0].samples) == examples
+    wanted = [f"<think>\nr{n}\n</think>\n\na{n}<|im_end|>" for n in (1, 2, 3)]
+    assert all_turns(made, THOUGHTFUL) == wanted
 
 
 def test_reasoning_inside_the_text_is_found_as_well() -> None:
-    made = encoder("qwen")
+    made = encoder("qwen", template_fit=MIXED)
     sample = one(made, talk("q", "<think>\nwhy\n</think>\n\nanswer"))
     assert parts(made, sample) == [
         (REASONING, "<think>\nwhy\n</think>\n\n"),
@@ -133,10 +137,10 @@ def test_strip_removes_reasoning_before_rendering() -> None:
 
 
 def test_expand_gives_each_turn_as_at_inference() -> None:
-    made = encoder("qwen", reasoning="expand")
+    made = encoder("qwen", reasoning="expand", template_fit=("reasoning",))
     assert made.template is not None
     (result,) = run(made, THOUGHTFUL)
-    assert len(result.samples) == 3 and result.differing == 0
+    assert len(result.samples) == 3
     for number, sample in enumerate(result.samples, start=1):
         before = made.template.render(THOUGHTFUL[: 2 * number - 1], None, True)
         answer = f"<think>\nr{number}\n</think>\n\na{number}<|im_end|>"
@@ -144,29 +148,31 @@ def test_expand_gives_each_turn_as_at_inference() -> None:
         assert decoded(made, sample.ids) == before + answer + "\n"
 
 
-def test_keep_needs_a_switch_of_the_template() -> None:
+def test_in_stored_work_keep_needs_a_switch_of_the_template() -> None:
     with pytest.raises(YetoError, match="no option to keep") as caught:
-        encoder("qwen", reasoning="keep")
+        encoder("qwen", reasoning="keep", joins_prompts=True, template_fit=())
     assert caught.value.code == "E_CONFLICT" and "expand" in caught.value.hint
     source = text_tokenizer("qwen").template
     assert source is not None
     switched = source.replace("loop.index0 > ns.asked", "(keep_thinking or loop.index0 > ns.asked)")
-    made = Encoder(text_tokenizer("qwen", switched), TextOptions(reasoning="keep"))
-    result, sample = single(made, chat(THOUGHTFUL))
+    made = Encoder(
+        text_tokenizer("qwen", switched), TextOptions(reasoning="keep", joins_prompts=True)
+    )
+    _, sample = single(made, chat(THOUGHTFUL))
     assert turns(made, sample) == [f"<think>\nr{n}\n</think>\n\na{n}<|im_end|>" for n in (1, 2, 3)]
-    assert result.differing == 0
 
 
 def test_reasoning_and_calls_can_be_context() -> None:
-    made = encoder("qwen", train_reasoning=False)
+    made = encoder("qwen", train_reasoning=False, template_fit=MIXED)
     assert parts(made, one(made, ROUND)) == [
         (CALL, '<tool_call>\n{"name": "sky", "arguments": {"t": 5}}\n</tool_call><|im_end|>'),
         (ANSWER, "It is blue.<|im_end|>"),
     ]
-    made = encoder("qwen", train_tool_calls=False)
+    made = encoder("qwen", train_tool_calls=False, template_fit=MIXED)
     assert parts(made, one(made, ROUND)) == [
         (REASONING, "<think>\nlook\n</think>\n\n"),
         (ANSWER, "<|im_end|>"),  # the stop of a trained turn is always a target
+        (REASONING, "<think>\n\n</think>\n\n"),
         (ANSWER, "It is blue.<|im_end|>"),
     ]
 
@@ -292,8 +298,8 @@ def test_text_needs_no_chat_template() -> None:
 def test_no_token_reaches_from_the_header_into_the_answer() -> None:
     # Together, the line break of the header and the first one of the answer are one token.
     made = Encoder(adopt(make_tokenizer("chatml", joins_newlines=True)), TextOptions())
-    _, sample = single(made, chat(talk("a", "\n\nb", "<|im_end|>", "\n\nc")))
-    assert turns(made, sample) == ["\n\nb<|im_end|>", "\n\nc<|im_end|>"]
+    messages = talk("a", "\n\nb", "<|im_end|>", "\n\nc")
+    assert all_turns(made, messages) == ["\n\nb<|im_end|>", "\n\nc<|im_end|>"]
 
 
 @pytest.mark.parametrize(
@@ -322,7 +328,7 @@ def test_tokens_of_one_character_stay_together() -> None:
 
 def test_rows_are_independent_of_their_batch() -> None:
     rows = [chat(THOUGHTFUL), chat(ROUND, TOOLS), chat(talk("a", "b")), chat(talk("", "</think>"))]
-    together = encoder("qwen").encode(rows)
+    together = encoder("qwen", template_fit=()).encode(rows)
     for row, result in zip(rows, together, strict=True):
         assert Encoder(text_tokenizer("qwen"), TextOptions()).encode([row]) == [result]
 

@@ -32,11 +32,11 @@ def names(texts):
 def test_each_turn_is_trained_once_after_instructions_tools_and_request(shape, reasoning):
     row = normalised(session(1, calls=16))
     made, whole = encode(shape, row)
-    limit = len(whole.samples[0].ids) // 2
+    limit = len(whole.samples[-1].ids) // 2
     _, result = encode(shape, row, parts_cutoff=limit, reasoning=reasoning)
-    assert len(result.samples) > 1 and result.whole_tokens >= len(whole.samples[0].ids) - 2
+    assert len(result.samples) > 1 and result.whole_tokens >= len(whole.samples[-1].ids) - 2
     trained = [turn for sample in result.samples for turn in turns(made, sample)]
-    assert names(trained) == names(turns(made, whole.samples[0]))
+    assert names(trained) == names(turn for one in whole.samples for turn in turns(made, one))
     requests = [one["content"] for one in row["messages"] if one["role"] == "user"]
     declarations = decoded(made, whole.samples[0].ids).count("Runs a command.")
     for sample in result.samples:

@@ -11,6 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from shared.data.encoders import (
     ALL,
+    MIXED,
+    PLAIN,
+    all_turns,
     chat,
     decoded,
     encoder,
@@ -20,7 +23,7 @@ from shared.data.encoders import (
     turns,
     without_call_format,
 )
-from shared.models.chat_fixtures import CHATML, METHODS, QWEN3, make_tokenizer, talk
+from shared.models.chat_fixtures import CHATML, METHODS, make_tokenizer, talk
 
 from yeto.errors import YetoError
 from yeto.text.conversation import trained_turns
@@ -49,41 +52,37 @@ def stop_of(shape: str) -> str:
 
 
 def without_stop(shape: str, text: str) -> str:
-    """gpt-oss closes earlier answers by another token than the last one."""
-    stops = (stop_of(shape), "<|end|>")
-    assert text.endswith(stops), text
-    return text[: -len(next(stop for stop in stops if text.endswith(stop)))]
+    """A model of gpt-oss also generates the name of its channel."""
+    assert text.endswith(stop_of(shape)), text
+    return text.removesuffix(stop_of(shape)).removeprefix("<|channel|>final<|message|>")
+
+
+def answers_of(shape: str, messages: list[dict[str, Any]]) -> list[str]:
+    """Templates may strip an answer, and tokenizers may normalize it."""
+    shown = (without_stop(shape, text) for text in all_turns(encoder(shape), messages))
+    plain = (text.removeprefix("<think>\n\n</think>") for text in shown)
+    return [unicodedata.normalize("NFC", text).strip() for text in plain]
 
 
 @pytest.mark.parametrize("shape", ALL)
 def test_the_method_of_each_shape(shape: str) -> None:
-    template = encoder(shape).template
+    template = encoder(shape, template_fit=()).template
     assert template is not None and template.method == METHODS[shape]
 
 
 @pytest.mark.parametrize("shape", ALL)
-def test_one_turn_has_targets(shape: str) -> None:
-    made = encoder(shape)
-    assert [t.strip() for t in turns(made, one(made, talk("2+2?", "4")))] == ["4" + stop_of(shape)]
-
-
-@pytest.mark.parametrize("shape", ALL)
-def test_every_turn_ends_with_a_stop_token(shape: str) -> None:
-    made = encoder(shape)
-    sample = one(made, talk("one", "two", "three", "four", "five", "six"))
-    shown = [without_stop(shape, text).strip() for text in turns(made, sample)]
-    assert shown == ["two", "four", "six"]
-    assert made.template is not None
-    lasts = {span.message: sample.ids[span.end - 1] for span in sample.spans}
-    assert set(lasts.values()) <= made.template.closing_ids
+@pytest.mark.parametrize("answers", [["4"], ["two", "four", "six"]])
+def test_every_turn_ends_with_the_stop_token(shape: str, answers: list[str]) -> None:
+    messages = talk(*(text for answer in answers for text in ("And?", answer)))
+    assert answers_of(shape, messages) == answers
 
 
 @pytest.mark.parametrize("shape", sorted(set(ALL) - {"strict"}))
 def test_system_text_is_context(shape: str) -> None:
     made = encoder(shape)
-    sample = one(made, talk("hello", "hi", "and", "ho", system="assistant hi"))
-    assert [without_stop(shape, text).strip() for text in turns(made, sample)] == ["hi", "ho"]
-    assert "assistant hi" in decoded(made, sample.ids)
+    messages = talk("hello", "hi", "and", "ho", system="assistant hi")
+    assert answers_of(shape, messages) == ["hi", "ho"]
+    assert "assistant hi" in decoded(made, run(made, messages)[0].samples[-1].ids)
 
 
 @pytest.mark.parametrize("shape", ALL)
@@ -108,17 +107,14 @@ def test_system_text_is_context(shape: str) -> None:
     ],
 )
 def test_unicode_and_odd_answers(shape: str, answer: str) -> None:
-    made = encoder(shape)
-    shown = turns(made, one(made, talk("?" + answer, answer, answer, answer + "!")))
     wanted = [unicodedata.normalize("NFC", text).strip() for text in (answer, answer + "!")]
-    plain = [unicodedata.normalize("NFC", without_stop(shape, text)).strip() for text in shown]
-    assert plain == wanted
+    assert answers_of(shape, talk("?" + answer, answer, answer, answer + "!")) == wanted
 
 
 @pytest.mark.parametrize("shape", ALL)
 def test_spans_mode_finds_the_same_targets(shape: str) -> None:
     messages = talk("a", "bb", "c", "dd")
-    assert one(encoder(shape, mask_mode="spans"), messages) == one(encoder(shape), messages)
+    assert run(encoder(shape, mask_mode="spans"), messages) == run(encoder(shape), messages)
 
 
 def test_spans_mode_never_uses_the_tag() -> None:
@@ -142,14 +138,8 @@ words = st.text(
 @pytest.mark.parametrize("shape", ALL)
 @given(pairs=st.lists(st.tuples(words, words), min_size=1, max_size=4))
 def test_decoded_targets_equal_the_answers(shape: str, pairs: list[tuple[str, str]]) -> None:
-    made = encoder(shape)
-    sample = one(made, talk(*(text for pair in pairs for text in pair)))
-    shown = turns(made, sample)
-    assert len(shown) == len(pairs)
-    for piece, (_, answer) in zip(shown, pairs, strict=True):
-        # Templates may strip an answer; a line break at its head may belong to the header's token.
-        body = unicodedata.normalize("NFC", without_stop(shape, piece)).strip()
-        assert body == unicodedata.normalize("NFC", answer).strip()
+    wanted = [unicodedata.normalize("NFC", answer).strip() for _, answer in pairs]
+    assert answers_of(shape, talk(*(text for pair in pairs for text in pair))) == wanted
 
 
 @st.composite
@@ -180,12 +170,16 @@ def rounds(draw: st.DrawFn) -> list[dict[str, Any]]:
 def test_pieces_make_the_whole_and_the_fast_way_finds_what_the_exact_way_finds(
     shape: str, messages: list[dict[str, Any]]
 ) -> None:
-    made = encoder(shape)
+    made = encoder(shape, template_fit=(), joins_prompts=True)
+    served = encoder(shape, template_fit=MIXED).template
     template = made.template
-    assert template is not None
+    assert template is not None and served is not None
     trained = trained_turns(messages, "assistant")
     exact = template.locate_exactly(messages, TOOLS, trained)
     assert template.locate(messages, TOOLS, trained) == exact
+    assert served.locate(messages, TOOLS, trained) == served.locate_exactly(
+        messages, TOOLS, trained
+    )
     (result,) = made.encode([chat(messages, TOOLS)])
     (sample,) = result.samples
     # One rendering: the ids are those of the whole text, and pieces put together are the text.
@@ -222,7 +216,7 @@ def test_most_rows_are_spared_the_exact_way(monkeypatch: pytest.MonkeyPatch) -> 
 def test_arguments_written_one_by_one_are_no_reason_for_the_exact_way(
     shape: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    made = Encoder(text_tokenizer(shape), TextOptions())
+    made = Encoder(text_tokenizer(shape), TextOptions(template_fit=PLAIN))
     assert made.template is not None
     one(made, TALKS["tool round"])  # The first call has the template probed.
     monkeypatch.setattr(made.template, "locate_exactly", None)
@@ -239,7 +233,7 @@ def test_arguments_written_one_by_one_are_no_reason_for_the_exact_way(
 
 def test_the_self_test_says_what_a_template_cannot_express() -> None:
     def report(shape: str) -> dict[str, str]:
-        template = encoder(shape).template
+        template = encoder(shape, template_fit=()).template
         assert template is not None
         assert [tried.name for tried in template.self_test] == list(TALKS) and len(TALKS) == 8
         return {tried.name: tried.text for tried in template.self_test if not tried.ok}
@@ -302,11 +296,11 @@ def test_a_row_whose_answers_are_not_found_is_dropped() -> None:
 # -- particular frames ---------------------------------------------------------------------------
 
 
-def test_a_template_without_generation_prompt_trains_no_header() -> None:
+def test_a_template_without_generation_prompt_trains_its_header() -> None:
     bare = CHATML.split("{% if add_generation_prompt %}")[0]
     made = Encoder(text_tokenizer("chatml"), TextOptions(chat_template=bare))
     sample = one(made, talk("a", "b", "c", "d"))
-    assert turns(made, sample) == ["b<|im_end|>", "d<|im_end|>"]
+    assert turns(made, sample) == [f"<|im_start|>assistant\n{text}<|im_end|>" for text in "bd"]
 
 
 def test_what_the_generation_prompt_says_is_no_target_though_the_template_marks_it() -> None:
@@ -332,7 +326,8 @@ def test_an_answer_that_looks_like_an_empty_thinking_block_is_told_from_it() -> 
 def test_an_end_mark_that_opens_the_next_header_closes_the_turn() -> None:
     opening = (
         "{% for m in messages %}{{ '<|im_start|>' if m['role'] == 'assistant' else "
-        "'<|im_end|>' }}{{ m['content'] }}{% endfor %}<|im_end|>"
+        "'<|im_end|>' }}{{ m['content'] }}{% endfor %}"
+        "{{ '<|im_start|>' if add_generation_prompt else '<|im_end|>' }}"
     )
     made = Encoder(text_tokenizer("chatml"), TextOptions(chat_template=opening))
     sample = one(made, talk("a", "b", "c", "d"))
@@ -343,7 +338,7 @@ def test_a_last_turn_that_the_template_leaves_open_is_closed() -> None:
     made = encoder("glm")
     assert made.template is not None
     assert made.template.render(talk("a", "b")).endswith("\nb")
-    assert turns(made, one(made, talk("a", "b"))) == ["b<|user|>"]
+    assert turns(made, one(made, talk("a", "b"))) == ["\nb<|user|>"]
     call = {"name": "f", "arguments": {"x": 1}}
     sample = one(made, [*talk("a"), {"role": "assistant", "content": "", "tool_calls": [call]}])
     assert turns(made, sample)[0].endswith("</tool_call><|observation|>")
@@ -375,14 +370,14 @@ def test_a_tokenizer_without_template_needs_one() -> None:
     made = Encoder(adopt(tokenizer), TextOptions())
     (result,) = run(made, talk("a", "b"))
     assert result.dropped is not None and "--chat-template FILE" in result.dropped[1]
-    made = Encoder(adopt(tokenizer), TextOptions(chat_template=QWEN3))
+    made = Encoder(adopt(tokenizer), TextOptions(chat_template=CHATML))
     assert turns(made, one(made, talk("a", "b"))) == ["b<|im_end|>"]
 
 
 @pytest.mark.parametrize("shape", ALL)
 def test_the_text_is_that_of_transformers(shape: str) -> None:
     tokenizer = make_tokenizer(shape)
-    template = encoder(shape).template
+    template = encoder(shape, template_fit=()).template
     assert template is not None
     conversations = [
         talk("a", " b \n", "c", "<|x|>"),

@@ -94,11 +94,7 @@ class Reply:
             for _ in range(self.take("I")):
                 ids = [self.take("I") for _ in range(self.take("I"))]
                 samples.append((ids, [self.take("IIfBI") for _ in range(self.take("I"))]))
-            yield {
-                **row,
-                "samples": samples,
-                "differing": self.take("I"),
-            }
+            yield {**row, "samples": samples}
         assert self.place == len(self.body)
 
 
@@ -118,7 +114,7 @@ def test_a_batch_is_answered_in_order_with_what_the_encoder_finds(folder: Path) 
     assert said["stop_texts"] == ["<|endoftext|>", "<|im_end|>"]
     assert said["tokenizer_sha256"] == tokenizer.digest and len(said["template_sha256"]) == 64
     assert said["folder"] == str(folder) and len(said["self_test"]) == 8
-    assert said["inference_flag"] == "--template-arg enable_thinking=false"
+    assert said["needs_fit"]
     answers = [list(Reply(reply).rows()) for reply in replies]
     assert [len(rows) for rows in answers] == [3, 0, 1]
     expected = Encoder(tokenizer, TextOptions()).encode(rows)
@@ -126,7 +122,6 @@ def test_a_batch_is_answered_in_order_with_what_the_encoder_finds(folder: Path) 
         assert got["notes"] == result.notes and got.get("dropped") == result.dropped
         if result.dropped is None:
             assert got["samples"] == [(s.ids, [tuple(x) for x in s.spans]) for s in result.samples]
-            assert got["differing"] == result.differing
     assert answers[0][1]["dropped"][0] == "empty-answer"
     assert answers[2] == [answers[0][2]]
 

@@ -24,6 +24,7 @@ from yeto.learner.model.stop_tokens import (
     trained_stop_ids,
 )
 from yeto.text._call_format import RULE, with_call_format
+from yeto.text._template_fit import fitted
 from yeto.text._template_flags import Overrides, adds_bos_to_chats, read_overrides, template_arg
 from yeto.text.tokenizer import TextTokenizer, open_tokenizer, optional_json
 
@@ -56,7 +57,8 @@ class ServingFiles:
     """`tokenizer` is that of `load_tokenizer`, and is changed by the first `write`. `stop_ids` are
     the trained ones, and `chat` says whether rows were rendered with the chat template.
     `template_args` are the values of --template-arg, which become the template's defaults.
-    `call_format` says whether rows were rendered with the standard format for tool calls."""
+    `call_format` says whether rows were rendered with the standard format for tool calls, and
+    `template_fit` for which data the template was fitted."""
 
     base: BaseFolder
     tokenizer: Any
@@ -66,6 +68,7 @@ class ServingFiles:
     recipe: Mapping[str, Any] = field(default_factory=dict)  # That of `Options`.
     _overrides: Overrides = field(init=False)
     call_format: bool = False
+    template_fit: Sequence[str] = ()
 
     def __post_init__(self) -> None:
         # A template file may be gone when training ends.
@@ -77,8 +80,9 @@ class ServingFiles:
         cls, dataset: Dataset, base: BaseFolder, tokenizer: Any, recipe: Mapping[str, Any]
     ) -> "ServingFiles":
         chat, call_format = bool(dataset.meta["chat_rows"]), RULE in dataset.meta.get("rules", {})
-        arguments = recipe.get("template_arg", ())
-        return cls(base, tokenizer, trained_stop_ids(dataset), chat, arguments, recipe, call_format)
+        arguments, fit = recipe.get("template_arg", ()), dataset.meta.get("template_fit", ())
+        stop_ids = trained_stop_ids(dataset)
+        return cls(base, tokenizer, stop_ids, chat, arguments, recipe, call_format, fit)
 
     def write(self, folder: Path) -> None:
         """Writes the files into a folder, replacing those that it has."""
@@ -113,8 +117,8 @@ class ServingFiles:
             tokenizer.backend_tokenizer.model = trained.backend.model
             tokenizer.backend_tokenizer.save(str(folder / "tokenizer.json"))
         tokenizer.chat_template = tokenizer.chat_template or trained.template
-        if self.call_format:
-            self._add_call_format(trained)
+        if self.call_format or self.template_fit:
+            self._change_templates(self._overrides.with_tokens(trained))
         if wants_bos and self.chat and adds_bos_to_chats(self.recipe):
             self._begin_templates_with_bos()
         stops = self._end_as_trained() + self._overrides.stop_ids(trained)
@@ -152,14 +156,23 @@ class ServingFiles:
         settings["chat_template"] = tokenizer.chat_template
         return settings
 
-    def _add_call_format(self, trained: TextTokenizer) -> None:
-        """Builds the template as the tokenizer worker did."""
-        variables = trained.named | self._overrides.tokens
-        variables |= dict(map(template_arg, self.template_args))
-        source = with_call_format(self._overrides.template or trained.template or "", variables)
+    def _change_templates(self, trained: TextTokenizer) -> None:
+        """Builds the templates as the tokenizer worker did."""
+        arguments = dict(map(template_arg, self.template_args))
+        given = self._overrides.template
+        source = fitted(given or trained.template or "", trained, arguments, self.template_fit)
+        if self.call_format:
+            source = with_call_format(source, trained.named | arguments)
         templates = self.tokenizer.chat_template
-        is_named = isinstance(templates, dict)
-        self.tokenizer.chat_template = templates | {"default": source} if is_named else source
+        if not isinstance(templates, dict):
+            self.tokenizer.chat_template = source
+            return
+        changed = {"default": source} if source else {}
+        if trained.tool_template and not given:
+            changed["tool_use"] = fitted(
+                trained.tool_template, trained, arguments, self.template_fit
+            )
+        self.tokenizer.chat_template = templates | changed
 
     def _begin_templates_with_bos(self) -> None:
         """Training puts the BOS token before every example, also where the template has none."""

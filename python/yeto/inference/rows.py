@@ -46,6 +46,7 @@ from yeto.rl.rewards.screening import SAMPLED_ROWS, RowScreen, SkippedRow
 from yeto.rl.samples import Prompt
 from yeto.tasks.preference import MODES as PREFERENCE_MODES
 from yeto.text._image_limits import ImageLimits
+from yeto.text._template_fit import is_fitted
 from yeto.text.chat_model import ChatModel
 from yeto.text.conversation import THINK_CLOSE, RowRefused
 from yeto.text.images import ImageReader, RowImage
@@ -342,6 +343,8 @@ class _ModelReader(Reader):
     ) -> Dataset:
         """If rows are held out, only those with the keys of `only` are rendered."""
         recipe, keys = self._recipe(mode, **changes), None
+        if (template := self._chat.template) and is_fitted(template.source):
+            recipe["chat_template"] = template.source  # It must not be fitted to these rows.
         if only and self._held_out:
             keys = sorted({row.session for row in only.values()})
             recipe |= {"val_rows": None, "val_fraction": None}
@@ -377,12 +380,14 @@ class _ModelReader(Reader):
                 if is_last_try or error.code != "E_DATA":
                     raise
                 examples = []
-            if is_last_try or len(examples) >= wanted:
+            is_expanded = mode == "dpo" or self._options.recipe.get("reasoning") == "expand"
+            counted = examples if is_expanded else [row[0] for row in _by_row(examples)]
+            if is_last_try or len(counted) >= wanted:
                 break
             count *= 2
-        keys = [_found_again(found, one.place).session for one in examples]
+        keys = [_found_again(found, one.place).session for one in counted]
         last = max(heapq.nsmallest(wanted or len(keys), keys), default=0)
-        return [one for one, key in zip(examples, keys, strict=True) if key <= last], found
+        return [one for one in examples if found[one.place].session <= last], found
 
     def _fits(self, example: Example) -> bool:
         return len(example.ids) <= self._options.seq_len
@@ -468,7 +473,6 @@ class _ModelReader(Reader):
     def _add_last_answers(
         self, rows: Rows, asked: dict[str, VisitedRow], examples: dict[str, Example]
     ) -> None:
-        differing: list[Question] = []
         for place, example in examples.items():
             with self._noting_refusal(place):
                 if not self._fits(example):  # Its loss is of its parts.
@@ -476,13 +480,6 @@ class _ModelReader(Reader):
                         rows.questions.append(self._fitted_question(place, row))
                 elif question := self._question(example, asked[place].json):
                     rows.questions.append(question)
-                    if question.prompt.ids != example.ids[: len(question.prompt.ids)].tolist():
-                        differing.append(question)
-        if differing:
-            rows.notes.append(
-                f"prompts that have other tokens alone than in training: {len(differing):,}, such "
-                f"as {differing[0].prompt.place}; their answers may be worse than the loss suggests"
-            )
 
     def _add_notes(self, rows: Rows) -> None:
         if refused := self._refused:
@@ -492,9 +489,10 @@ class _ModelReader(Reader):
         plain = [one for one in rows.questions if THINK_CLOSE not in (one.reference or "")]
         chats = [one for one in plain if not isinstance(one.query.content, str)]
         if count := sum(self._chat.reasons_after(one.prompt.ids) for one in chats):
-            switch = self._chat.template.switch if self._chat.template else None
             note = f"thinking is on in {count:,} prompts whose references have no reasoning"
-            rows.notes.append(f"{note}; {switch} turns it off" if switch else note)
+            if self._chat.template and "enable_thinking" in self._chat.template.variables:
+                note += "; --template-arg enable_thinking=false turns it off"
+            rows.notes.append(note)
 
     def _question(self, example: Example, row_json: str) -> Question | None:
         """The last answer is the reference, and all before it the prompt. Plain text has none."""

@@ -31,7 +31,7 @@ TOOLS_CLOSING = (
 _BEGIN = "{# Tool calls in the Hermes format, added by Yeto. #}\n"
 _END = "{# The model's own template follows. #}\n"
 # The defaults that src/yeto/adapter/chat_templates_json.cc writes must stay in front.
-_DEFAULT_LINES = re.compile(r"(\{% set .* %\}\{#yeto#\}\n)*")
+DEFAULT_LINES = re.compile(r"(\{% set .* %\}\{#yeto#\}\n)*")
 _QUESTION = {"role": "user", "content": "Vjq3Lx"}
 _ANSWER = {"role": "assistant", "content": "Wkz5Gx"}
 _SYSTEM = {"role": "system", "content": "Zjx7Qy"}
@@ -199,7 +199,7 @@ def with_call_format(source: str, variables: Mapping[str, Any]) -> str:
     if has_call_format(source):
         return source
     preamble = _preamble(Renderer(source, dict(variables)))
-    defaults = _DEFAULT_LINES.match(source)
+    defaults = DEFAULT_LINES.match(source)
     place = defaults.end() if defaults else 0
     return source[:place] + _BEGIN + preamble + _END + source[place:]
 
@@ -221,7 +221,7 @@ def _preamble(renderer: Renderer) -> str:
         takes_parts=renderer.takes_parts,
         needs_parts=renderer.needs_parts,
         field=find_dialect(renderer).reasoning,
-        quote=_quote,
+        quote=quote,
     )
 
 
@@ -234,7 +234,7 @@ def _default_system(renderer: Renderer) -> str:
     return without[len(before) : len(without) - len(after)]
 
 
-def _quote(text: str) -> str:
+def quote(text: str) -> str:
     """A Jinja string. llama.cpp knows only these escapes."""
     escapes = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "\r": "\\r"}
     return '"' + "".join(escapes.get(letter, letter) for letter in text) + '"'

@@ -13,12 +13,13 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
+from itertools import takewhile
 from typing import Any
 
 from yeto.text.conversation import THINK_CLOSE, THINK_OPEN, Message, RowRefused
 from yeto.text.selftest import TOOLS
 from yeto.text.shapes import Shapes
-from yeto.text.spans import Finder, Located, NoSpan, Piece
+from yeto.text.spans import HEADER_END, PROMPT_END, Finder, Located, NoSpan, Piece
 
 # Gets messages in the template's form, tools, and the indices of the messages to find.
 _Locate = Callable[[list[Message], Any, tuple[int, ...]], Located]
@@ -88,7 +89,7 @@ class QuickFinder:
             return exact(messages, tools, chosen)
         outline = _Outline(messages)
         pieces: list[Piece] = []
-        differing = turn_end = 0
+        turn_end = 0
         for index in chosen:
             found = None
             if index in anchors:
@@ -101,8 +102,21 @@ class QuickFinder:
                 return exact(messages, tools, chosen)
             turn_end = found.pieces[-1].end
             pieces += found.pieces
-            differing += found.differing
-        return Located(text, tuple(pieces), differing)
+        if not self._follows_its_prompt(text, messages, tools, pieces):
+            return exact(messages, tools, chosen)
+        return Located(text, tuple(pieces))
+
+    def _follows_its_prompt(
+        self, text: str, messages: list[Message], tools: Any, pieces: list[Piece]
+    ) -> bool:
+        """An excerpt cannot show that a template rewrites messages far before its turn. So the
+        first of the last turns that seem to follow their prompts is checked with all messages."""
+        marks = (piece for piece in reversed(pieces) if piece.role in (PROMPT_END, HEADER_END))
+        for first in list(takewhile(lambda mark: mark.role == PROMPT_END, marks))[-1:]:
+            with suppress(RowRefused):
+                prompt = self._finder.renderer.text(messages[: first.message], tools, True)
+                return prompt == text[: first.begin]
+        return True
 
     def _anchors(
         self, text: str, messages: list[Message], tools: Any, chosen: tuple[int, ...]
@@ -152,7 +166,7 @@ def _placed(excerpt: Located, text: str, anchor: int, index: int) -> Located | N
         replace(piece, begin=piece.begin + shift, end=piece.end + shift, message=index)
         for piece in excerpt.pieces
     )
-    return Located(text, tuple(pieces), excerpt.differing)
+    return Located(text, tuple(pieces))
 
 
 class _Outline:

@@ -8,28 +8,10 @@ That happens in two ways. A token may reach from the prompt into the answer, as 
 from collections.abc import Sequence
 from typing import Any
 
-from yeto.text.spans import Located
 from yeto.text.tokens import Tokens, tokenize
 
-_CONTEXT_CHARACTERS = 128
+_CONTEXT_CHARACTERS, _ANSWER_CHARACTERS = 128, 32
 _CACHED_ENDINGS_MAX = 1 << 16
-
-
-def prompt_ends(row: Located, generation_prompt: str) -> list[int]:
-    """The character at which generation starts, for each trained turn of a conversation. A turn
-    that follows an empty reasoning block has none, as that block ends its prompt on a server."""
-    ends = []
-    previous_turn_end = 0
-    starts_turn = True
-    for piece in row.pieces:
-        if starts_turn:
-            found = row.text.rfind(generation_prompt, previous_turn_end, piece.begin)
-            end = found + len(generation_prompt)
-            if found >= 0 and not row.text[end : piece.begin].strip():
-                ends.append(end)
-        previous_turn_end = piece.end
-        starts_turn = piece.closes
-    return ends
 
 
 class PromptBoundary:
@@ -42,6 +24,13 @@ class PromptBoundary:
     def differing(self, text: str, tokens: Tokens, ends: Sequence[int]) -> list[int]:
         """Those of `ends` whose prompt differs. `tokens` has an edge at each of them."""
         return [end for end in ends if end and self._differs_alone(text, tokens, end)]
+
+    def changes_tokens(self, text: str, end: int) -> bool:
+        """The same for one prompt in a text that is not tokenized yet."""
+        before = text[max(0, end - _CONTEXT_CHARACTERS) : end]
+        around = before + text[end : end + _ANSWER_CHARACTERS]
+        tokens = tokenize(self._backend, around, [len(before)])
+        return bool(self.differing(around, tokens, [len(before)]))
 
     def _differs_alone(self, text: str, tokens: Tokens, end: int) -> bool:
         edge = tokens.edges[end]

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
-from yeto.text._call_format import has_call_format, inner_template
+from yeto.text._call_format import inner_template
+from yeto.text._template_fit import unfitted
 from yeto.text._template_formats import AXOLOTL, LLAMA_FACTORY, MODELS_OWN, Format
 from yeto.text._template_jinja import write_template
 from yeto.text.tokenizer import TextTokenizer, open_tokenizer
@@ -62,8 +63,9 @@ def resolve(tokenizer: TextTokenizer, flags: Mapping[str, Any]) -> Overrides:
     """`chat_template` is Jinja or a name. Raises YetoError."""
     overrides = _resolve(tokenizer, flags)
     own = tokenizer.template or ""
-    # A result has the template that these flags name, and may have added a call format to it.
-    if overrides.template and has_call_format(own) and overrides.template in inner_template(own):
+    # A result has the template that these flags name, perhaps fitted or with a call format.
+    plain = inner_template(unfitted(own))
+    if overrides.template and plain != own and overrides.template in plain:
         return replace(overrides, template=own)
     return overrides
 

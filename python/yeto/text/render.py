@@ -119,6 +119,11 @@ class Renderer:
         """Names that the template reads and nobody sets."""
         return set(self.read_variables()) - set(self.variables)
 
+    def thinking_switches(self) -> list[dict[str, bool]]:
+        """The unset variables that speak of thinking, each on and off."""
+        chosen = (name for name in self.unset_variables() if "think" in name or "reason" in name)
+        return [{name: value} for name in sorted(chosen) for value in (True, False)]
+
     def text(
         self, messages: list[Message], tools: Any = None, generation_prompt: bool = False
     ) -> str:

@@ -3,22 +3,24 @@
 
 The text of a row is tokenised once, with character offsets and without added special tokens. A
 token is a target if it holds a character of a trained piece. A prompt that has other tokens alone,
-as a server sees it, is tokenized apart from its answer.
+as a server sees it, is tokenized apart from its answer. `_examples.py` cuts conversations.
 """
 
 import json
 from collections.abc import MutableSequence, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
-from itertools import groupby
+from itertools import chain, groupby
 from typing import Any, NamedTuple
 
 from yeto.errors import YetoError
 from yeto.text import _call_format, _prompt_boundary, _truncation, _turn_rewrite, omissions, special
 from yeto.text._conventions import CONVENTIONS, Conventions, Conversation
+from yeto.text._examples import Example, examples
 from yeto.text._image_limits import ImageLimits
 from yeto.text._rendered import Rendered
 from yeto.text._splitting import Splitter, text_of, windows
+from yeto.text._template_fit import depends_on_data, fitted, is_fitted
 from yeto.text._template_flags import is_preference, resolve
 from yeto.text.choice import Templates
 from yeto.text.conversation import (
@@ -56,7 +58,8 @@ class TextOptions:
     image_max_pixels: int | None = None
     conventions: str | None = None
     special_token: Sequence[str] = ()  # NAME=TOKEN
-    joins_prompts: bool = False  # No prompt is tokenized apart from its answer.
+    joins_prompts: bool = False  # Each row is tokenized whole, whatever a server would do.
+    template_fit: Sequence[str] = ()  # What `_template_fit.py` needs to know of all rows.
     training_mode: str = "sft"  # With "dpo", each chosen row is followed by its rejected one.
     turns_cutoff: int | None = None  # --seq-len, with --overlong turns.
     parts_cutoff: int | None = None  # --seq-len, with --overlong parts.
@@ -117,12 +120,10 @@ class Result:
     samples: list[Sample] = field(default_factory=list)
     notes: list[tuple[str, str]] = field(default_factory=list)
     dropped: tuple[str, str] | None = None
-    differing: int = 0  # trained turns that have other ids at inference
     # Empty for a row of text. Otherwise, for each sample, its images and their tokens [begin, end).
     images: list[list[tuple[int, int, RowImage]]] = field(default_factory=list)
     # These are 0 unless the samples are the parts of a conversation.
     whole_tokens: int = 0
-    whole_differing: int = 0
     shortened_outputs: int = 0
     shortened_others: int = 0  # Messages that are not tool outputs.
     dropped_targets: int = 0  # Those that no sample has. It is an estimate for a dropped row.
@@ -153,23 +154,53 @@ class Encoder:
         self.images = ImageReader(tokenizer.place, *limits)
         untrained = [] if options.train_reasoning else [REASONING]
         untrained += [] if options.train_tool_calls else [CALL]
-        self.templates = Templates(
-            tokenizer,
-            TemplateOptions(
-                overrides.template,
-                options.template_args,
-                options.mask_mode,
-                options.reasoning == "keep",
-                untrained,
-                options.train_on != "all" and not options.conventions,
-                standard_tool_calls=not options.conventions,
-            ),
+        # Whether each trained turn gets the tokens that a server builds for it.
+        self._follows_server = not (
+            options.conventions or options.joins_prompts or options.train_on == "all"
         )
-        self.template = self.templates.default
+        self._template_options = TemplateOptions(
+            overrides.template,
+            options.template_args,
+            options.mask_mode,
+            options.reasoning == "keep" and not self._follows_server,
+            untrained,
+            options.train_on != "all" and not options.conventions,
+            standard_tool_calls=not options.conventions,
+            marks_prompts=self._follows_server,
+        )
+        self._use_templates(options.template_fit)
         self._boundary = _prompt_boundary.PromptBoundary(tokenizer.backend)
         self._special = special.SpecialText(
             tokenizer, self.template.markers if self.template else ()
         )
+
+    @property
+    def needs_fit(self) -> bool:
+        """Whether `template_fit` matters. A fitted template in --chat-template stays as it is."""
+        if not self._follows_server or is_fitted(self.options.chat_template or ""):
+            return False
+        own = [self.tokenizer.template, self.tokenizer.tool_template]
+        sources = filter(None, [given] if (given := self._template_options.source) else own)
+        arguments = self.options.template_args
+        return any(depends_on_data(source, self.tokenizer, arguments) for source in sources)
+
+    def change(self, parts_cutoff: int | None, template_fit: Sequence[str]) -> None:
+        """Sets the two options that depend on the data. An empty `template_fit` changes nothing."""
+        self.options = replace(self.options, parts_cutoff=parts_cutoff)
+        if template_fit and template_fit != self.options.template_fit:
+            self.options = replace(self.options, template_fit=template_fit)
+            self._use_templates(template_fit)
+
+    def _use_templates(self, fit: Sequence[str]) -> None:
+        def fit_one(source: str | None) -> str | None:
+            return source and fitted(source, self.tokenizer, self.options.template_args, fit)
+
+        tokenizer, options = self.tokenizer, self._template_options
+        if options.source is None:
+            default, for_tools = fit_one(tokenizer.template), fit_one(tokenizer.tool_template)
+            tokenizer = replace(tokenizer, template=default, tool_template=for_tools)
+        self.templates = Templates(tokenizer, replace(options, source=fit_one(options.source)))
+        self.template = self.templates.default
 
     def encode(self, rows: Sequence[dict[str, Any]]) -> list[Result]:
         """One result for each row, in order."""
@@ -207,9 +238,9 @@ class Encoder:
 
         def encode(messages: list[Message]) -> tuple[Result, int]:
             part = Result()
-            (text,) = self._texts(row | {"messages": messages}, part)
-            part.samples = [self._sample(text, part)]
-            return part, len(part.samples[0].ids)
+            texts = self._texts(row | {"messages": messages}, part)
+            part.samples = [self._sample(text, part) for text in texts]
+            return part, max(len(sample.ids) for sample in part.samples)
 
         messages = row["messages"]
         if not self.options.conventions and _call_format.uses_tools(row):
@@ -224,25 +255,27 @@ class Encoder:
         except RowRefused as refused:
             result.notes.append(("too-long", f"it cannot be split: {refused}"))
             return
-        if any(message.get("tool_calls") for message in messages):
-            for part in parts:
-                part.encoded.samples = _in_windows(part.encoded.samples[0], limit)
-        fitting = [part for part in parts if len(part.encoded.samples[0].ids) <= limit]
+        has_calls = any(message.get("tool_calls") for message in messages)
+        cut = [
+            [_in_windows(one, limit) if has_calls else [one] for one in part.encoded.samples]
+            for part in parts
+        ]
+        pairs = zip(parts, cut, strict=True)
+        fitting = [part for part, some in pairs if any(len(one[0].ids) <= limit for one in some)]
         if not fitting:
             return
-        result.samples = [sample for part in parts for sample in part.encoded.samples]
+        groups_of_windows = list(chain.from_iterable(cut))
+        result.samples = list(chain.from_iterable(groups_of_windows))
         if result.images:
-            images = (next(iter(part.encoded.images), []) for part in parts)
-            pairs = zip(parts, images, strict=True)
-            result.images = [some for part, some in pairs for _ in part.encoded.samples]
-        result.whole_differing = result.differing
-        result.differing = sum(part.encoded.differing for part in parts)
+            images = (part.encoded.images or [[]] * len(part.encoded.samples) for part in parts)
+            with_images = zip(groups_of_windows, chain.from_iterable(images), strict=True)
+            result.images = [some for group, some in with_images for _ in group]
         result.whole_tokens = whole
         shortened = {index for part in fitting for index in part.shortened}
         result.shortened_outputs = sum(messages[index]["role"] == "tool" for index in shortened)
         result.shortened_others = len(shortened) - result.shortened_outputs
         note = f"its {whole} tokens are split into {len(result.samples)} parts"
-        if cut_turns := sum(len(part.encoded.samples) > 1 for part in parts):
+        if cut_turns := sum(len(group) > 1 for group in groups_of_windows):
             note += f", also within {cut_turns} of its turns, which no part can hold"
         result.notes.append(("too-long", note))
 
@@ -314,12 +347,15 @@ class Encoder:
             if changes:
                 notes[_turn_rewrite.RULE] = changes
         for talk, trained in self._talks(messages):
-            found = self._conversation(Conversation(template, talk, tools, trained), result)
-            texts.append(found._replace(hidden=hidden))
-            if images:
-                count = sum(message["content"].count(IMAGE_MARK) for message in talk)
-                texts[-1] = self._expanded(texts[-1], images[:count])
-            notes.update(template.omissions.notes(talk, tools, found.text, trained))
+            chat = Conversation(template, talk, tools, trained)
+            for length, found in self._conversation(chat):
+                texts.append(found._replace(hidden=hidden))
+                if images:
+                    count = sum(message["content"].count(IMAGE_MARK) for message in talk[:length])
+                    texts[-1] = self._expanded(texts[-1], images[:count])
+                own = {piece.message for piece in found.pieces} if self._follows_server else trained
+                notes.update(template.omissions.notes(talk[:length], tools, found.text, own))
+                notes.update(note for note in found.notes if note[0] == omissions.OMITTED)
         if unread:
             reason = f"the chat template does not read the template argument {', '.join(unread)}"
             before = notes.get(omissions.OMITTED)
@@ -327,21 +363,32 @@ class Encoder:
         result.notes += notes.items()
         return texts
 
-    def _conversation(self, chat: Conversation, result: Result) -> Rendered:
+    def _conversation(self, chat: Conversation) -> list[tuple[int, Rendered]]:
+        """The texts of a conversation, each with the number of its messages."""
+        template, messages = chat.template, chat.messages
         if self._conventions:
             rendered = self._conventions.chat(chat)
             if note := self._conventions.excluded_note(chat):
-                return rendered._replace(notes=[*rendered.notes, ("mask", note)])
-            return rendered
-        template = chat.template
-        ends = []
+                rendered = rendered._replace(notes=[*rendered.notes, ("mask", note)])
+            return [(len(messages), rendered)]
+        if self._follows_server and chat.trained:
+            return [(one.length, _rendered(one, template)) for one in self._examples(chat)]
         if self.options.train_on == "all":
-            found = self._everything(template, chat.messages, chat.tools)
+            found = self._everything(template, messages, chat.tools)
         else:
-            found = template.locate(chat.messages, chat.tools, chat.trained)
-            ends = _prompt_boundary.prompt_ends(found, template.generation_prompt)
-        result.differing += found.differing
-        return Rendered(found.text, found.pieces, stops=template.closing_ids, prompt_ends=ends)
+            found = template.locate(messages, chat.tools, chat.trained)
+        return [(len(messages), Rendered(found.text, found.pieces, stops=template.closing_ids))]
+
+    def _examples(self, chat: Conversation) -> list[Example]:
+        changes_tokens = self._boundary.changes_tokens
+        found = [*examples(chat.template, chat.messages, chat.tools, chat.trained, changes_tokens)]
+        if len(found) > 1 and self._is_preference:
+            raise RowRefused(
+                "preference",
+                f"message {found[1].length} has other tokens once the answer continues, so its "
+                "turns cannot be scored together; move all turns but the last into the prompt",
+            )
+        return found[::-1]
 
     def _expanded(self, item: Rendered, images: list[RowImage]) -> Rendered:
         text, ranges = self.images.expand(item.text, images)
@@ -381,7 +428,7 @@ class Encoder:
         excluded = tuple(i for i, message in enumerate(messages) if message.get("train") is False)
         if not excluded:
             text = template.render(messages, tools)
-            return Located(text, (Piece(0, len(text), TEXT, 0),), 0)
+            return Located(text, (Piece(0, len(text), TEXT, 0),))
         located = template.stretches(messages, tools, excluded)
         pieces, begin = [], 0
         for left_out in located.pieces:
@@ -390,7 +437,7 @@ class Encoder:
             begin = left_out.end
         if begin < len(located.text):
             pieces.append(Piece(begin, len(located.text), TEXT, 0))
-        return Located(located.text, tuple(pieces), 0)
+        return Located(located.text, tuple(pieces))
 
     # -- from texts to samples -------------------------------------------------------------------
 
@@ -471,6 +518,15 @@ class Encoder:
             if begin < end:
                 spans.append(Span(begin, end, 1.0, piece.role, piece.message))
         return spans
+
+
+def _rendered(example: Example, template: ChatTemplate) -> Rendered:
+    notes = []
+    if example.lost_reasoning:
+        what = f"thinking is off, so the reasoning of message {example.length} is left out"
+        notes.append((omissions.OMITTED, what))
+    ends, stops = example.prompt_ends, template.closing_ids
+    return Rendered(example.text, example.pieces, stops=stops, prompt_ends=ends, notes=notes)
 
 
 def _answers(spans: list[Span]) -> list[tuple[int, int]]:

@@ -84,7 +84,6 @@ class _Shape:
     pieces: tuple[str, ...]
     holes: tuple[_Hole, ...]
     spans: tuple[tuple[_Edge, _Edge, Piece], ...]
-    differing: int
 
     def transfer(self, text: str, messages: list[Message]) -> Located | None:
         """The turns of a row in `text`, or None if the text is made otherwise."""
@@ -109,7 +108,7 @@ class _Shape:
             )
             for begin, end, piece in self.spans
         )
-        return Located(text, pieces, self.differing)
+        return Located(text, pieces)
 
     def _before(self, number: int, messages: list[Message]) -> str:
         """What stands in front of the hole before piece `number`. The template may write the same
@@ -185,7 +184,6 @@ def _shape(located: Located, pieces: list[tuple[int, int]], holes: list[_Hole]) 
             for begin, end, p in spans
             if begin and end
         ),
-        located.differing,
     )
 
 
@@ -199,6 +197,8 @@ def _key(messages: list[Message], tools: bool, trained: tuple[int, ...]) -> Any:
             return None
         key.append(message["role"])
         key.append(not content)
+        if message["role"] == "assistant":
+            key.append(_outer_space(content))
         if len(message) == 2:
             continue
         for field, value in message.items():
@@ -213,6 +213,11 @@ def _key(messages: list[Message], tools: bool, trained: tuple[int, ...]) -> Any:
             elif field not in ("role", "content"):
                 key.append((field, not value.strip()))
     return tuple(key)
+
+
+def _outer_space(answer: str) -> tuple[str, str]:
+    """The white space before and after it, which a template may strip in earlier turns only."""
+    return answer.removesuffix(answer.lstrip()), answer.removeprefix(answer.rstrip())
 
 
 def _last_kind(arguments: Any) -> str:
@@ -252,6 +257,8 @@ def _stand_ins(messages: list[Message]) -> tuple[list[Message], dict[str, Path]]
                 ]
             elif field != "role" and value.strip():
                 made_up[field] = stand_in(index, field)
+        if message["role"] == "assistant":
+            made_up["content"] = made_up["content"].join(_outer_space(message["content"]))
         out.append(made_up)
     return out, paths
 

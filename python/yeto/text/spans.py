@@ -11,8 +11,8 @@ Places are characters of the text; a turn's end includes its stop token.
 """
 
 import re
-from collections.abc import Collection
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, replace
 from typing import Any
 
 from yeto.text.conversation import IMAGE_MARK, Message, RowRefused, visible_text
@@ -23,6 +23,9 @@ from yeto.text.render import Renderer, to_json
 METHODS = ("tag", "prefix", "probe")
 # What a piece is, as the worker's protocol numbers it.
 TEXT, ANSWER, REASONING, CALL = range(4)
+# With `marks_prompts`, each turn begins with an empty piece. It is a PROMPT_END if the text before
+# it is a server's prompt and the turn is as it was generated, and otherwise a HEADER_END.
+PROMPT_END, HEADER_END = 4, 5
 _ALL = ("content", "reasoning", "calls")
 # Quotes, braces or tags that a template writes around one argument.
 _SIGNS_MAX = 32
@@ -46,12 +49,10 @@ class Piece:
 
 @dataclass(frozen=True, slots=True)
 class Located:
-    """A rendered row: its trained pieces in order, and how many of its trained turns have another
-    text at inference."""
+    """A rendered row, and its trained pieces in order."""
 
     text: str
     pieces: tuple[Piece, ...]
-    differing: int
 
 
 @dataclass(frozen=True)
@@ -72,9 +73,7 @@ class Finder:
     ) -> None:
         self.renderer = renderer
         self.method = "probe"
-        # Whether a thinking block that the template adds by itself could stand in the generation
-        # prompt as well; then a turn without one differs from inference.
-        self.block_is_switched = False
+        self.marks_prompts = False
         self._reasoning = dialect.reasoning or "reasoning_content"
         self._frame = frame
         self._untrained = frozenset(untrained)
@@ -87,18 +86,17 @@ class Finder:
         """Raises NoSpan, or RowRefused where the template refuses the row."""
         talk = self._talk(messages, tools)
         pieces: list[Piece] = []
-        differing = previous = 0
+        previous = 0
         for index in trained:
             begin, end = self._turn(talk, index)
             own = self._own_begin(talk, index, begin, end)
             if not previous <= own < end <= len(talk.text):
                 raise NoSpan("turns overlap or are empty")
             self._check(talk, index, own, end)
-            pieces += self._pieces(talk, index, own, end)
-            block = bool(talk.text[begin:own].strip())
-            differing += self._differs(talk, index, block, end)
+            turn = self._pieces(talk, index, own, end)
+            pieces += self._with_prompt(talk, turn, begin, own) if self.marks_prompts else turn
             previous = end
-        return Located(talk.text, tuple(pieces), differing)
+        return Located(talk.text, tuple(pieces))
 
     def stretches(self, messages: list[Message], tools: Any, chosen: tuple[int, ...]) -> Located:
         """What belongs to the `chosen` messages of any role. Raises as `locate`."""
@@ -110,7 +108,7 @@ class Finder:
             else:
                 begin, end = self._edges(talk, index, _ALL) or (0, 0)
             pieces.append(Piece(begin, end, TEXT, index))
-        return Located(talk.text, tuple(pieces), 0)
+        return Located(talk.text, tuple(pieces))
 
     def _closed(self, text: str, messages: list[Message]) -> str:
         if not self._frame.after_answer or messages[-1]["role"] != "assistant":
@@ -334,18 +332,35 @@ class Finder:
             content = (reasoning[1], content[1])
         return (content[0] if reasoning else begin), (content[1] if calls else end)
 
-    def _differs(self, talk: Talk, index: int, block: bool, end: int) -> bool:
-        """Whether the turn has another text when the conversation ends with it, as at inference."""
-        if block and self.block_is_switched:
-            return True
-        if index == len(talk.messages) - 1:
-            return False
+    def _with_prompt(self, talk: Talk, turn: list[Piece], begin: int, own: int) -> list[Piece]:
+        """The pieces of a turn from where the model starts to generate it. That includes what the
+        template writes between there and `own`, such as an empty thinking block."""
+        index = turn[0].message
+        start, mark = self._prompt_end(talk, index, own, turn[-1].end), PROMPT_END
+        if start is None:
+            start, mark = begin, HEADER_END
+        role = REASONING if "</think>" in talk.text[start:own] else ANSWER
+        if start < own and role == turn[0].role and own == turn[0].begin:
+            turn = [replace(turn[0], begin=start), *turn[1:]]
+        elif start < own and role not in self._untrained:
+            turn = [Piece(start, own, role, index), *turn]
+        return [Piece(start, start, mark, index), *pieces_from(turn, start)]
+
+    def _prompt_end(self, talk: Talk, index: int, own: int, end: int) -> int | None:
+        """None if the text up to `end` is another one when the turn is generated."""
         try:
-            return not self.whole(talk.messages[: index + 1], talk.tools).startswith(
-                talk.text[:end]
-            )
-        except RowRefused:
-            return True
+            prompt = self.renderer.text(talk.messages[:index], talk.tools, True)
+            is_last = index == len(talk.messages) - 1
+            answered = talk.text if is_last else self.whole(talk.messages[: index + 1], talk.tools)
+        except RowRefused:  # No server can ask for this turn.
+            return own
+        is_same = talk.text.startswith(prompt) and answered.startswith(talk.text[:end])
+        return len(prompt) if is_same and len(prompt) < end else None
+
+
+def pieces_from(pieces: Iterable[Piece], start: int) -> list[Piece]:
+    """The pieces without the characters before `start`."""
+    return [replace(one, begin=max(one.begin, start)) for one in pieces if one.end > start]
 
 
 def _replaced_call(call: dict[str, Any], probe: str) -> dict[str, Any]:

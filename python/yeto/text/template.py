@@ -16,8 +16,9 @@ from functools import cached_property
 from typing import Any
 
 from yeto.errors import YetoError
-from yeto.text._call_format import inner_template, uses_tools
+from yeto.text._call_format import inner_template
 from yeto.text._excerpts import QuickFinder
+from yeto.text._template_fit import unfitted
 from yeto.text._turn_rewrite import TurnRewrite
 from yeto.text.conversation import Message, RowRefused, trained_turns
 from yeto.text.dialect import find_dialect
@@ -46,6 +47,7 @@ class TemplateOptions:
     turns_needed: bool = True  # else a template whose turns are not found is taken as well
     # Adds a call format to a template without one, and rewrites turns that a template rejects.
     standard_tool_calls: bool = False
+    marks_prompts: bool = False  # See `PROMPT_END` in `spans.py`.
 
 
 @dataclass(frozen=True)
@@ -87,8 +89,7 @@ class ChatTemplate:
         self.stop_ids = tokenizer.end_ids | _ids(added, {self._frame.answer_stop})
         self.closing_ids = self.stop_ids | _ids(added, set(self.stop_texts))
         self._finder = Finder(renderer, self._dialect, self._frame, options.untrained)
-        self.switch = self._find_switch()
-        self._finder.block_is_switched = self.switch is not None
+        self.untrained = options.untrained
         self.self_test: list[Tried] = []
         self.method = "none"
         try:
@@ -96,6 +97,7 @@ class ChatTemplate:
         except YetoError:
             if options.turns_needed:
                 raise
+        self._finder.marks_prompts = options.marks_prompts
         self._retries_by_probe = options.standard_tool_calls and self.method == "prefix"
         self._make_quick_finders(remembers=True)
         self.omissions = Omissions(self.render)
@@ -129,8 +131,8 @@ class ChatTemplate:
 
     @property
     def digest(self) -> str:
-        """Without an added call format, so that a run and its result have the same."""
-        return hashlib.sha256(inner_template(self.source).encode()).hexdigest()
+        """Without what Yeto has added, so that a run and its result have the same."""
+        return hashlib.sha256(inner_template(unfitted(self.source)).encode()).hexdigest()
 
     def render(
         self, messages: list[Message], tools: Any = None, generation_prompt: bool = False
@@ -144,9 +146,9 @@ class ChatTemplate:
         try:
             return self._quick.locate(talk, tools, trained)
         except NoSpan as problem:
-            # Some templates change an earlier turn only in what agents' logs have, such as
-            # reasoning beside a call before the next question.
-            if self._retries_by_probe and uses_tools({"messages": messages, "tools": tools}):
+            # Some templates change an earlier turn only in rare cases, such as reasoning beside a
+            # call before the next question.
+            if self._retries_by_probe:
                 with suppress(NoSpan):
                     return self._quick_probe.locate(talk, tools, trained)
             raise _no_turn(problem) from problem
@@ -181,7 +183,7 @@ class ChatTemplate:
         """The renderer that shows the reasoning of earlier turns too."""
         talk = self._dialect.messages(TALKS["reasoning"])
         thought = TALKS["reasoning"][1]["reasoning_content"]
-        for variables in [{}, *_switches(renderer)]:
+        for variables in [{}, *renderer.thinking_switches()]:
             changed = renderer.with_variables(variables) if variables else renderer
             if thought in changed.try_text(talk):
                 return changed
@@ -191,24 +193,6 @@ class ChatTemplate:
             f"template {self.digest[:12]}",
             "use --reasoning expand, which trains each turn as it is rendered at inference",
         )
-
-    def _find_switch(self) -> str | None:
-        """The template argument that puts an empty thinking block into the generation prompt.
-
-        Where there is one and it is not set, an answer without reasoning stands behind a block in
-        the row that is not there at inference."""
-        question = self._dialect.messages(TALKS["one turn"][:1])
-        answered = self._renderer.try_text(self._dialect.messages(TALKS["one turn"]))
-        usual = self._renderer.try_text(question, True)
-        place = answered.find(TALKS["one turn"][1]["content"])
-        if not answered.startswith(usual) or not answered[len(usual) : place].strip():
-            return None
-        for variables in _switches(self._renderer):
-            prompt = self._renderer.with_variables(variables).try_text(question, True)
-            if prompt.rstrip() == answered[:place].rstrip():
-                ((name, value),) = variables.items()
-                return f"--template-arg {name}={str(value).lower()}"
-        return None
 
     def _find_method(self, mode: str) -> str:
         """The first method that finds the turns in all conversations in which any method does."""
@@ -309,10 +293,3 @@ def _source(tokenizer: TextTokenizer, options: TemplateOptions) -> str:
 
 def _ids(tokens: dict[int, str], texts: set[str]) -> set[int]:
     return {token_id for token_id, text in tokens.items() if text in texts}
-
-
-def _switches(renderer: Renderer) -> list[dict[str, Any]]:
-    """Variables of the template that speak of thinking, each on and off."""
-    names = renderer.unset_variables()
-    chosen = sorted(name for name in names if "think" in name or "reason" in name)
-    return [{name: value} for name in chosen for value in (True, False)]

@@ -3,8 +3,8 @@
 
 A frame is a u32 of its length and that many bytes, little-endian. The first frame is a JSON object
 of options and is answered by what is known of tokenizer and template. Each further frame is a batch
-of rows, answered in order, or the options with another `parts_cutoff`, which get no answer.
-`src/yeto/data/build` is the other end.
+of rows, answered in order, or the options with another `parts_cutoff` or `template_fit`, which get
+no answer. `src/yeto/data/build` is the other end.
 """
 
 from __future__ import annotations
@@ -54,13 +54,13 @@ def main(arguments: list[str]) -> int:
             _write_frame(replies, _error(error))  # the builder tells the user
             return 0
         _write_frame(replies, _facts(encoder))
+        _change(encoder, first)  # All workers must give the same facts, whenever they start.
         # What is here stays; looking through it again and again costs a tenth of the time.
         gc.freeze()
         gc.set_threshold(_OBJECTS_BETWEEN_LOOKS, 20, 100)
         while (frame := _read_frame(requests)) is not None:
             if frame.startswith(b'{"'):
-                cutoff = json.loads(frame).get("parts_cutoff")
-                encoder.options = dataclasses.replace(encoder.options, parts_cutoff=cutoff)
+                _change(encoder, frame)
             else:
                 _write_frame(replies, answer(encoder, frame))
     except YetoError as error:
@@ -69,6 +69,11 @@ def main(arguments: list[str]) -> int:
     except BrokenPipeError:  # the builder has gone; nobody is left to tell
         return 0
     return 0
+
+
+def _change(encoder: Encoder, frame: bytes) -> None:
+    options = json.loads(frame)
+    encoder.change(options.get("parts_cutoff"), options.get("template_fit", ()))
 
 
 def answer(encoder: Encoder, frame: bytes) -> bytes:
@@ -149,15 +154,14 @@ def _packed(result: Result) -> list[bytes | memoryview]:
             parts.append(struct.pack("<I", len(result.images[number])))
             for begin, end, image in result.images[number]:
                 parts += [struct.pack("<5I", begin, end, *image.size, len(image.data)), image.data]
-    parts.append(struct.pack("<I", result.differing))
     return parts
 
 
 def _packed_verdict(result: Result) -> bytes:
     verdict = _DROPPED if result.dropped is not None else _WITH_IMAGES if result.images else 0
     shortened = result.shortened_outputs, result.shortened_others
-    counts = result.whole_tokens, *shortened, result.whole_differing, result.dropped_targets
-    return struct.pack("<B5I", verdict + _WITH_COUNTS, *counts) if any(counts) else bytes([verdict])
+    counts = result.whole_tokens, *shortened, result.dropped_targets
+    return struct.pack("<B4I", verdict + _WITH_COUNTS, *counts) if any(counts) else bytes([verdict])
 
 
 def _packed_sample(sample: Sample) -> list[bytes | memoryview]:
@@ -209,6 +213,7 @@ def _encoder(options: Any) -> Encoder:
             "known: " + ", ".join(sorted(names)),
         )
     model = options.pop("model")
+    options.pop("template_fit", None)
     if parent := options.pop("parent", None):
         from pathlib import Path
 
@@ -252,8 +257,7 @@ def _facts(encoder: Encoder) -> bytes:
             "self_test": [dataclasses.asdict(t) for t in template.self_test] if template else [],
             # Where the files lie, so that further workers need not ask the hub.
             "folder": tokenizer.place,
-            # The flag that decides about turns that differ from inference.
-            "inference_flag": template.switch if template else None,
+            "needs_fit": encoder.needs_fit,
         }
     )
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// The parsers with which vLLM and SGLang return a model's tool calls as calls, and not as text.
-// They follow from the format in which its chat template writes calls. Thread-safe.
+// The parsers with which vLLM and SGLang return a model's tool calls and reasoning as such, and not
+// as text. They follow from the formats in which its chat template writes them. Thread-safe.
 #pragma once
 
 #include <filesystem>
@@ -9,11 +9,12 @@
 
 namespace yeto::artifact {
 
-// All members are empty for a template without tool calls.
+// All members are empty for a template without tool calls and reasoning.
 struct CallParsers {
   std::string vllm_flags;  // Each flag has a space before it.
   std::string sglang_flags;
-  std::vector<std::string> notes;  // What a server cannot do with this template.
+  std::vector<std::string> notes;   // What a server cannot do with this template.
+  bool turns_thinking_off = false;  // Training has made enable_thinking=false the default.
 };
 
 // For the chat template and tokenizer in `folder`.

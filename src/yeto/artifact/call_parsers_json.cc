@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
+#include <algorithm>
 #include <array>
+#include <regex>
 #include <string_view>
 
 #include "yeto/artifact/call_parsers.h"
@@ -61,6 +63,21 @@ constexpr CallFormat kCallFormats[] = {
      .vllm_token = "<|python_tag|>"},
 };
 
+struct ReasoningFormat {
+  std::string_view marker;  // In the source of a template that writes <think>.
+  std::string_view vllm;
+  std::string_view sglang;
+};
+
+// The first match counts.
+constexpr ReasoningFormat kReasoningFormats[] = {
+    {"<arg_key>", "glm45", "glm45"},
+    {"<minimax:tool_call>", "minimax_m2", "minimax"},
+    {"<|tool_calls_section_begin|>", "kimi_k2", "kimi_k2"},
+    {"<|im_start|>", "qwen3", "qwen3"},
+    {"", "deepseek_r1", "deepseek-r1"},
+};
+
 // The source of the template that servers use for a request with tools.
 std::string tool_template(const std::filesystem::path& folder) {
   for (const char* name : {"additional_chat_templates/tool_use.jinja", "chat_template.jinja"}) {
@@ -90,15 +107,36 @@ CallFormat call_format_of(std::string_view source) {
   return {};
 }
 
-std::string parser_flags(std::string_view calls, std::string_view reasoning) {
-  return strf(" --tool-call-parser {}", calls) +
-         (reasoning.empty() ? "" : strf(" --reasoning-parser {}", reasoning));
+// Whether answers begin with reasoning by default. If they do not, a reasoning parser would wait
+// for </think>, and return the whole answer as reasoning.
+bool thinks_by_default(std::string_view source) {
+  // python/yeto/text/_template_fit.py writes what follows this, to shorten the generation prompt.
+  const std::size_t end = std::min(source.find("{%- endset %}{#yeto"), source.size());
+  const std::string_view own = source.substr(0, end);
+  const std::string_view prompt = own.substr(std::min(own.rfind("add_generation_prompt"), end));
+  if (!has_text(prompt, "<think>") || has_text(source.substr(end), "~ \"<think>")) {
+    return false;
+  }
+  // The first default counts, and those that training adds are in front.
+  static const std::regex kDefault(
+      R"(set (?:enable_)?thinking = (?:(?:enable_)?thinking \| default\()?(true|false))");
+  std::cmatch found;
+  if (std::regex_search(own.data(), own.data() + own.size(), found, kDefault)) {
+    return found[1] == "true";
+  }
+  return !has_text(prompt, "thinking is true");
 }
 
-}  // namespace
+ReasoningFormat reasoning_format_of(std::string_view source) {
+  if (const std::string_view name = call_format_of(source).reasoning; !name.empty()) {
+    return {"", name, name};
+  }
+  const auto matches = [&](const ReasoningFormat& one) { return has_text(source, one.marker); };
+  return thinks_by_default(source) ? *std::ranges::find_if(kReasoningFormats, matches)
+                                   : ReasoningFormat{};
+}
 
-CallParsers call_parsers(const std::filesystem::path& folder) {
-  const std::string source = tool_template(folder);
+CallParsers tool_call_parsers(const std::filesystem::path& folder, std::string_view source) {
   // Yeto's named templates read `tool_calls` also if they only refuse them.
   if (!has_text(source, "tool_calls") ||
       (has_text(source, "cannot render tool calls") && !has_text(source, "</tool_call>"))) {
@@ -114,12 +152,12 @@ CallParsers call_parsers(const std::filesystem::path& folder) {
   if (format.vllm.empty()) {
     without_parser = "vLLM";
   } else {
-    parsers.vllm_flags = " --enable-auto-tool-choice" + parser_flags(format.vllm, format.reasoning);
+    parsers.vllm_flags = strf(" --enable-auto-tool-choice --tool-call-parser {}", format.vllm);
   }
   if (format.sglang.empty()) {
     without_parser += without_parser.empty() ? "SGLang" : " and SGLang";
   } else {
-    parsers.sglang_flags = parser_flags(format.sglang, format.reasoning);
+    parsers.sglang_flags = strf(" --tool-call-parser {}", format.sglang);
   }
   if (!without_parser.empty()) {
     parsers.notes.push_back(strf(
@@ -129,6 +167,19 @@ CallParsers call_parsers(const std::filesystem::path& folder) {
   if (!format.note.empty()) {
     parsers.notes.emplace_back(format.note);
   }
+  return parsers;
+}
+
+}  // namespace
+
+CallParsers call_parsers(const std::filesystem::path& folder) {
+  const std::string source = tool_template(folder);
+  CallParsers parsers = tool_call_parsers(folder, source);
+  if (const ReasoningFormat reasoning = reasoning_format_of(source); !reasoning.vllm.empty()) {
+    parsers.vllm_flags += strf(" --reasoning-parser {}", reasoning.vllm);
+    parsers.sglang_flags += strf(" --reasoning-parser {}", reasoning.sglang);
+  }
+  parsers.turns_thinking_off = has_text(source, "enable_thinking | default(false) %}{#yeto");
   return parsers;
 }
 

@@ -297,7 +297,7 @@ std::string model_card(const fs::path& folder, const Manifest& manifest) {
     return text;
   }
   text += "For llama.cpp and Ollama:\n\n```sh\nyeto merge . --out ../converted --gguf q8_0\n```\n";
-  if (std::ranges::count(template_args_of(manifest), "enable_thinking=false") > 0) {
+  if (usage->parsers.turns_thinking_off) {
     text +=
         "\nIt was trained without thinking. llama-server overrides that default of the chat "
         "template, so start it with `--reasoning off`.\n";

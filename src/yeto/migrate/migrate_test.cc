@@ -87,7 +87,7 @@ TEST(UpgradeRecord, EarlyStoppingKeepsDeliveringTheLastWeights) {
   EXPECT_EQ(best("5"), "");
 }
 
-TEST(AcceptTodaysRules, OtherTokensNeedTheSameFilesAndOptionsAndAnEarlierRule) {
+TEST(AcceptTodaysRules, OtherTokensNeedTheSameFilesAndOptions) {
   const auto accepts = [](const char* version, const char* data, const char* digest) {
     Record stored({{"recipe-version", version}, {"data", "/none/a.jsonl"}},
                   R"("sources": [{"content_sha256": "1"}])");
@@ -103,7 +103,7 @@ TEST(AcceptTodaysRules, OtherTokensNeedTheSameFilesAndOptionsAndAnEarlierRule) {
   EXPECT_TRUE(accepts("4", "/none/moved.jsonl", "1"));
   EXPECT_FALSE(accepts("4", "/none/a.jsonl", "2"));
   EXPECT_FALSE(accepts("4", "/none/a.jsonl#rows=5", "1"));
-  EXPECT_FALSE(accepts("5", "/none/a.jsonl", "1"));
+  EXPECT_TRUE(accepts("5", "/none/a.jsonl", "1"));
 }
 
 TEST(KeptFlags, AnotherTrainersAdapterAndTodaysResultsHaveNone) {

@@ -152,7 +152,7 @@ void upgrade_record(int format, CheckedFlags record, const std::vector<int>& dev
     flags.forget("recipe-version");
     return;
   }
-  if (format == 2) {  // It has all its automatic values, and no version.
+  if (format >= 2) {  // It has all its automatic values, and no version.
     set_if_automatic(flags, "recipe-version", std::to_string(kLastRecipe));
   }
   const int version = recipe_version(flags);
@@ -186,14 +186,14 @@ std::optional<std::string> accept_todays_rules(CheckedFlags stored, const Resume
   const bool had_other_rules = member(mark, "recipe_version") != kLastRecipe;
   const bool has_other_tokens = text_in(then, "cache") != text_in(found, "cache");
   const bool has_same_files = mark.is_object() && has_same_sources(stored, now);
-  if (!mark.is_object() || (has_other_tokens && !(had_other_rules && has_same_files))) {
+  if (!mark.is_object() || (has_other_tokens && !has_same_files)) {
     return std::nullopt;
   }
   record_open_values(stored.flags, member(found, "resolved"));
   if (now.term > 0) {
     set_flag(stored.flags, "upgraded", strf("term={}", now.term));
   }
-  if (had_other_rules) {
+  if (had_other_rules || has_other_tokens) {
     set_flag(stored.flags, "upgraded",
              strf("data={}:{}", text_in(then, "cache"), text_in(found, "cache")));
   }

@@ -13,6 +13,8 @@ from yeto.text.template import TemplateOptions
 from yeto.text.tokenizer import TextTokenizer, adopt
 
 ALL = sorted(TEMPLATES)
+# Values of `template_fit`, for conversations without reasoning and with some.
+PLAIN, MIXED = ("plain", "keep"), ("reasoning", "plain", "keep")
 
 
 def text_tokenizer(shape: str, template: str | None = None) -> TextTokenizer:
@@ -25,7 +27,7 @@ def text_tokenizer(shape: str, template: str | None = None) -> TextTokenizer:
 
 @cache
 def encoder(shape: str, **options: Any) -> Encoder:
-    return Encoder(text_tokenizer(shape), TextOptions(**options))
+    return Encoder(text_tokenizer(shape), TextOptions(**{"template_fit": PLAIN} | options))
 
 
 def chat(messages: list[dict[str, Any]], tools: Any = None) -> dict[str, Any]:
@@ -56,8 +58,15 @@ def turns(made: Encoder, sample: Sample) -> list[str]:
     return [decoded(made, ids) for ids in out.values()]
 
 
+def all_turns(made: Encoder, messages: list[dict[str, Any]]) -> list[str]:
+    """The same for a conversation that may give several examples."""
+    (result,) = run(made, messages)
+    assert result.dropped is None, result.dropped
+    return [turn for sample in result.samples for turn in turns(made, sample)]
+
+
 def without_call_format(shape):
     """An encoder that keeps the model's own template for rows with tools."""
     made = Encoder(text_tokenizer(shape), TextOptions())
-    made.templates = Templates(made.tokenizer, TemplateOptions())
+    made.templates = Templates(made.tokenizer, TemplateOptions(marks_prompts=True))
     return made

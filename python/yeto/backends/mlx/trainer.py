@@ -155,7 +155,8 @@ class MlxTrainer(Trainer):
         return self.engine.evaluate(batches)
 
     def sample(self, prompt: str) -> str:
-        return self.engine.sample(Chat(self.base, self._options.recipe), prompt)
+        chat = Chat(self.base, self._options.recipe, self._serving.template_fit)
+        return self.engine.sample(chat, prompt)
 
     def step_metrics(self, tokens_per_s: float) -> dict[str, Any]:
         memory = {} if self.engine.device == "cpu" else {"mem_bytes": self.engine.peak_bytes}

@@ -137,7 +137,7 @@ class MegatronCausalLM(MegatronCausalModel, CausalLM):
 
     def sample(self, prompt: str) -> str:
         """As `Speaker.answer`."""
-        chat = Chat(self._base, self._options.recipe)
+        chat = Chat(self._base, self._options.recipe, self._saver.serving.template_fit)
         ids = chat.prompt_ids(prompt)
         begin = len(ids)
         self.stage.publish()

@@ -204,7 +204,8 @@ class CausalLM(CausalModel, Task):
         return pack(sequences) if self.packing else pad(sequences)
 
     def sample(self, prompt: str) -> str:
-        return Speaker(self._base, self._options.recipe).answer(self.model, prompt)
+        speaker = Speaker(self._base, self._options.recipe, self._saver.serving.template_fit)
+        return speaker.answer(self.model, prompt)
 
     def _set_loss(self) -> None:
         model = self.model

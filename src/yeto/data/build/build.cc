@@ -156,7 +156,6 @@ class Builder {
       return false;
     }
     whole_ = parse_meta(whole.cache->meta(), whole.sources).value();
-    tally_.differing_turns = whole_->differing_turns;
     rows_->reuse(whole.cache, recipe_.seq_len.value_or(kDefaultSeqLen));
     return true;
   }
@@ -250,6 +249,7 @@ class Builder {
       }
       rules_ = whole_->rules;
     }
+    tally_.template_fit = rows_->template_fit();
     tally_.imputed_rows = rows_->imputed_rows();
     if (writer_->counts().targets == 0) {
       return fail(no_target_error(recipe_, rules_));
@@ -266,7 +266,7 @@ class Builder {
       ++progress_.dropped;
       return Unit{};
     }
-    const bool has_parts = row.encoded.split.whole_tokens > 0 && recipe_.reasoning != "expand";
+    const bool has_parts = !has_pairs_ && recipe_.reasoning != "expand";
     bool trained = false;
     for (std::size_t i = 0; i < row.encoded.samples.size(); ++i) {
       const WorkerSample& sample = row.encoded.samples[i];
@@ -289,10 +289,6 @@ class Builder {
     tally_.source_rows += trained ? 1 : 0;
     tally_.chat_rows += trained && row.row.kind == RowKind::kChat ? 1 : 0;
     tally_.unexpanded_tokens += trained ? whole_tokens(row.encoded) : 0;
-    if (!whole_ || row.encoded.split.whole_tokens > 0) {
-      tally_.differing_turns += row.encoded.differing_turns;
-      tally_.differing_turns -= whole_ ? row.encoded.split.whole_differing_turns : 0;
-    }
     if (!rows_->sources()[row.row.place.source].word.held_out) {
       tally_.dropped_targets += row.encoded.dropped_targets;
     }

@@ -58,7 +58,7 @@ struct BuildRecipe {
   std::string overlong;
   std::uint64_t image_max_tokens = 0;  // 0: the default of the model
   std::uint64_t image_max_pixels = 0;  // 0: no limit
-  bool joins_prompts = false;          // A token may reach from a prompt into its answer.
+  bool joins_prompts = false;          // Each row is tokenized whole, unlike on a server.
   // If set, only the rows whose held_out_key() is among these sorted ones are rendered.
   std::optional<std::vector<std::uint64_t>> only_keys;
 };
@@ -79,7 +79,8 @@ Result<BuildRecipe> recipe_of(const FlagTexts& flags);
 Result<BuildSettings> settings_of(const FlagTexts& flags);
 
 // The first frame of a text worker.
-std::string worker_settings(const BuildRecipe& recipe);
+std::string worker_settings(const BuildRecipe& recipe,
+                            const std::vector<std::string>& template_fit = {});
 
 // Canonical JSON of what a cache is made from; its SHA-256 is the cache's key. `formats`: one per
 // source, as found. `images`: the digest of ImageFiles, if a row has any.

@@ -103,7 +103,7 @@ void mark_rules(Json& key) {
   Json& masks = key["masks"];
   masks[masks.contains("conventions") ? "tool_defaults" : "standard_tool_calls"] = true;
   masks["count_dropped_targets"] = true;
-  masks["prompts_alone"] = true;
+  masks["served_prompts"] = true;
   for (Json& source : key["sources"]) {
     if (source["format"] == "alpaca" || source["format"] == "prompt-completion") {
       source["recipe_version"] = 3;  // An answer may be a JSON object.
@@ -119,7 +119,8 @@ void mark_rules(Json& key) {
 
 }  // namespace
 
-std::string worker_settings(const BuildRecipe& recipe) {
+std::string worker_settings(const BuildRecipe& recipe,
+                            const std::vector<std::string>& template_fit) {
   Json out = masks_json(recipe);
   out["mask_mode"] = recipe.mask_mode;
   out.erase("mode");
@@ -137,6 +138,9 @@ std::string worker_settings(const BuildRecipe& recipe) {
   }
   if (recipe.image_max_pixels > 0) {
     out["image_max_pixels"] = recipe.image_max_pixels;
+  }
+  if (!template_fit.empty()) {
+    out["template_fit"] = template_fit;
   }
   out["keep_empty"] = recipe.rows.keep_empty;
   return canonical_json(out);

@@ -32,13 +32,13 @@ inline constexpr std::size_t kTeachersMax = 64;
 struct Tally {
   std::map<std::uint32_t, std::uint64_t> lengths;  // rows by their tokens
   std::uint64_t source_rows = 0;                   // rows that gave at least one sample
-  std::uint64_t differing_turns = 0;    // ids differ between inference and the whole conversation
   std::uint64_t unexpanded_tokens = 0;  // if each row were one sample: the last of its samples
   std::uint64_t chat_rows = 0;          // source rows that were rendered by a chat template
   std::map<std::uint32_t, std::uint64_t> ends;  // how often each id that ends generation is trained
   SplitCounts split{};
   std::uint64_t dropped_targets = 0;  // Of the training rows, as in EncodedRow.
   std::uint64_t imputed_rows = 0;     // They have the tokens of a sampled row.
+  std::vector<std::string> template_fit{};
   // Rows by source and by NormalRow::teacher. Only a source's first kTeachersMax are counted.
   std::map<std::uint32_t, std::map<std::string, std::uint64_t>> teachers;
 };
@@ -51,9 +51,7 @@ struct CacheMeta {
   RuleReport rules;  // places are named with `names`
   std::string mask_method;
   std::uint64_t source_rows = 0;
-  std::uint64_t differing_turns = 0;
   std::uint64_t unexpanded_tokens = 0;
-  std::string inference_flag;  // as in Greeting
   std::uint32_t p50 = 0;
   std::uint32_t p90 = 0;
   std::uint32_t p99 = 0;

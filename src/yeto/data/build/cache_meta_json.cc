@@ -118,10 +118,7 @@ std::string meta_json(std::string_view recipe_json, const Greeting& greeting, co
             {"source_rows", tally.source_rows},
             {"rules", rule_counts_json(rules)},
             {"unused_fields", unused_meta(rules)},
-            {"differing_turns", tally.differing_turns},
-            {"straddling_tokens", 0},
             {"unexpanded_tokens", tally.unexpanded_tokens},
-            {"inference_flag", greeting.inference_flag},
             {"lengths",
              {{"p50", length_quantile(tally.lengths, 0.5)},
               {"p90", length_quantile(tally.lengths, 0.9)},
@@ -136,6 +133,9 @@ std::string meta_json(std::string_view recipe_json, const Greeting& greeting, co
   }
   if (tally.dropped_targets > 0) {
     out["dropped_targets"] = tally.dropped_targets;
+  }
+  if (!tally.template_fit.empty()) {
+    out["template_fit"] = tally.template_fit;
   }
   if (tally.imputed_rows > 0) {
     out["imputed_rows"] = tally.imputed_rows;
@@ -152,9 +152,7 @@ Result<CacheMeta> parse_meta(std::string_view text, const std::vector<Source>& s
     CacheMeta out;
     out.mask_method = json.at("mask_method").get<std::string>();
     out.source_rows = json.at("source_rows").get<std::uint64_t>();
-    out.differing_turns = json.at("differing_turns").get<std::uint64_t>();
     out.unexpanded_tokens = json.at("unexpanded_tokens").get<std::uint64_t>();
-    out.inference_flag = json.at("inference_flag").get<std::string>();
     out.p50 = json.at("lengths").at("p50").get<std::uint32_t>();
     out.p90 = json.at("lengths").at("p90").get<std::uint32_t>();
     out.p99 = json.at("lengths").at("p99").get<std::uint32_t>();

@@ -8,6 +8,7 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/base/process.h"
 #include "yeto/data/build/digest_set.h"
+#include "yeto/data/build/template_fit.h"
 
 namespace yeto::data {
 namespace {
@@ -52,7 +53,6 @@ void add_rejected(EncodedRow& pair, EncodedRow rejected, RowKind kind) {
     }
   }
   pair.killed_worker |= rejected.killed_worker;
-  pair.differing_turns += rejected.differing_turns;
   pair.dropped_targets += rejected.dropped_targets;
   const auto is_scored = [](const EncodedRow& side) {
     return side.samples.size() == 1 && !side.samples.front().spans.empty();
@@ -143,7 +143,7 @@ Result<std::unique_ptr<EncodedRows>> EncodedRows::open(const BuildRecipe& recipe
   YETO_TRY(out->pool_->begin());  // it starts up while files are looked at
   YETO_ASSIGN(out->sources_, find_sources(recipe.rows));
   YETO_ASSIGN(out->greeting_, out->pool_->greeting());
-  RowsRecipe rows = recipe.rows;
+  RowsRecipe& rows = out->recipe_.rows;
   if (rows.images.wanted()) {
     rows.images.refusal = out->greeting_.image_refusal;
   }
@@ -158,9 +158,7 @@ Result<std::unique_ptr<EncodedRows>> EncodedRows::open(const BuildRecipe& recipe
 
 EncodedRows::EncodedRows(const BuildRecipe& recipe, EncodeOptions options)
     : options_(std::move(options)),
-      needs_one_prompt_(recipe.rows.preference == Preference::kPairs),
-      train_reasoning_(recipe.train_reasoning),
-      train_tool_calls_(recipe.train_tool_calls),
+      recipe_(recipe),
       pool_(options_.pool),
       repeats_(std::make_unique<Repeats>(recipe.rows.dedup)),
       queue_(kBatchesRead) {}
@@ -213,6 +211,7 @@ Status EncodedRows::read_batches() {
 Result<std::optional<TokenRow>> EncodedRows::next() {
   if (!started_) {
     started_ = true;
+    YETO_TRY(fit_template());
     reader_ = JoiningThread([this] { read(); });
   }
   while (ready_.empty()) {
@@ -231,6 +230,19 @@ Result<std::optional<TokenRow>> EncodedRows::next() {
   ready_.pop_front();
   YETO_TRY(judge(out));
   return out;
+}
+
+Status EncodedRows::fit_template() {
+  const auto is_plain = [](RowFormat format) {
+    return format == RowFormat::kText || format == RowFormat::kTokens;
+  };
+  if (!greeting_.needs_fit || std::ranges::all_of(formats(), is_plain)) {
+    return Unit{};
+  }
+  YETO_ASSIGN(const std::unique_ptr<RowStream> rows, RowStream::open(recipe_.rows, sources_));
+  YETO_ASSIGN(template_fit_, find_template_fit(recipe_, *rows, options_.still_wanted));
+  pool_->change_settings(worker_settings(recipe_, template_fit_));
+  return Unit{};
 }
 
 // Waits for the reading thread only where there is nothing else to do.
@@ -265,8 +277,8 @@ void EncodedRows::prepare(PendingRow& pending, std::vector<std::string>& texts) 
   if (pending.known) {
     return;
   }
-  pending.needs_one_prompt = needs_one_prompt_ && !row.partner.empty() &&
-                             !has_unscored_content(row) &&
+  pending.needs_one_prompt = recipe_.rows.preference == Preference::kPairs &&
+                             !row.partner.empty() && !has_unscored_content(row) &&
                              !has_unscored_content(row.partner.front());
   texts.push_back(std::exchange(row.json, {}));
   for (NormalRow& rejected : row.partner) {
@@ -276,7 +288,7 @@ void EncodedRows::prepare(PendingRow& pending, std::vector<std::string>& texts) 
 
 // An answer's unscored reasoning and tool calls are context that the user wants only it to have.
 bool EncodedRows::has_unscored_content(const NormalRow& side) const {
-  if (train_reasoning_ && train_tool_calls_) {
+  if (recipe_.train_reasoning && recipe_.train_tool_calls) {
     return false;
   }
   const Json row = try_parse_json(side.json);
@@ -286,7 +298,8 @@ bool EncodedRows::has_unscored_content(const NormalRow& side) const {
     }
     const bool reasons = message.contains("reasoning_content") ||
                          text_in(message, "content").find("</think>") != std::string::npos;
-    return (reasons && !train_reasoning_) || (message.contains("tool_calls") && !train_tool_calls_);
+    return (reasons && !recipe_.train_reasoning) ||
+           (message.contains("tool_calls") && !recipe_.train_tool_calls);
   });
 }
 

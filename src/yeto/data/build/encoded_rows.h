@@ -64,6 +64,8 @@ class EncodedRows {
     unsplit_.emplace(std::move(whole), seq_len);
   }
   void render_only_sample() { sample_.emplace(); }
+  // Of find_template_fit(), once next() has been called. Empty if the template needs none.
+  const std::vector<std::string>& template_fit() const { return template_fit_; }
   std::uint64_t imputed_rows() const { return sample_ ? sample_->imputed() : 0; }
 
   // The next row; nothing at the end. kData where reading stops, or for a row that kills workers.
@@ -91,6 +93,7 @@ class EncodedRows {
     std::uint64_t bytes_read = 0;
   };
   EncodedRows(const BuildRecipe& recipe, EncodeOptions options);
+  Status fit_template();
   void read();  // the reading thread
   Status read_batches();
   void fill_pool();
@@ -101,11 +104,10 @@ class EncodedRows {
   void finish();
 
   const EncodeOptions options_;
-  const bool needs_one_prompt_;  // Whether a pair's tokens must be equal until they are scored.
-  const bool train_reasoning_;
-  const bool train_tool_calls_;
+  BuildRecipe recipe_;  // Its `rows` have what the greeting says.
   const std::shared_ptr<WorkerPool> pool_;
   Greeting greeting_;
+  std::vector<std::string> template_fit_;
   std::vector<Source> sources_;
   std::uint64_t bytes_total_ = 0;
 

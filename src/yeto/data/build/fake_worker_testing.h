@@ -190,7 +190,6 @@ class FakeWorker {
         put(out, std::uint32_t{1});
       }
     }
-    put(out, std::uint32_t{0});  // differing turns
   }
 
   const std::string_view mode_;

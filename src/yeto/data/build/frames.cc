@@ -101,8 +101,7 @@ bool read_verdict(ByteReader& in, std::uint8_t& verdict, EncodedRow& row) {
   }
   verdict -= kWithCounts;
   return in.number(row.split.whole_tokens) && in.number(row.split.shortened_outputs) &&
-         in.number(row.split.shortened_others) && in.number(row.split.whole_differing_turns) &&
-         in.number(row.dropped_targets);
+         in.number(row.split.shortened_others) && in.number(row.dropped_targets);
 }
 
 bool read_row(ByteReader& in, EncodedRow& row) {
@@ -133,7 +132,7 @@ bool read_row(ByteReader& in, EncodedRow& row) {
       return false;
     }
   }
-  return in.number(row.differing_turns);
+  return true;
 }
 
 }  // namespace

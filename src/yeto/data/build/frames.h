@@ -43,7 +43,6 @@ struct RowSplit {
   std::uint32_t whole_tokens = 0;
   std::uint32_t shortened_outputs = 0;
   std::uint32_t shortened_others = 0;  // Messages that are not tool outputs.
-  std::uint32_t whole_differing_turns = 0;
 };
 
 // A row as a worker gives it back.
@@ -51,7 +50,6 @@ struct EncodedRow {
   std::vector<RuleNote> notes;
   std::optional<RuleNote> dropped;
   std::vector<WorkerSample> samples;  // several for a pair, for parts, or with --reasoning expand
-  std::uint32_t differing_turns = 0;  // ids differ from those at inference
   bool killed_worker = false;         // the worker died of this row, again and alone
   RowSplit split{};
   std::uint32_t dropped_targets = 0;  // Those that no sample has. An estimate for a dropped row.

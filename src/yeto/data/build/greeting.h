@@ -33,10 +33,8 @@ struct Greeting {
   std::vector<std::uint32_t> end_ids;  // those of them that end generation
   std::string versions;                // canonical JSON: {"tokenizers":"…","transformers":"…"}
   std::int64_t renderer = 0;
-  // The flag that puts an empty thinking block into the generation prompt, as the rows have it.
-  // Empty: the template has none, or it is given.
-  std::string inference_flag;
-  std::string folder;  // where the model's files lie on this machine
+  bool needs_fit = false;  // The template depends on the data; see template_fit.h.
+  std::string folder;      // where the model's files lie on this machine
   std::vector<SelfTest> self_test;
   std::string image_refusal;     // Why the model takes no images; empty if it does.
   std::string processor_sha256;  // Of its image processor's settings.

@@ -27,7 +27,7 @@ Greeting read_greeting(const Json& json) {
   out.template_sha256 = text("template_sha256");
   out.tool_template_sha256 = text("tool_template_sha256");
   out.method = text("method");
-  out.inference_flag = text("inference_flag");
+  out.needs_fit = json.value("needs_fit", false);
   out.image_refusal = json.value("image_refusal", "only text is supported");
   out.processor_sha256 = text("processor_sha256");
   if (const Json model = json.value("chat_model", Json()); model.is_object()) {

@@ -63,14 +63,6 @@ std::vector<std::string> warnings_of(const DataSummary& summary) {
         "only {:.2f} % of the tokens contribute to the loss; check the mask with yeto data preview",
         100 * trained));
   }
-  if (summary.meta.differing_turns > 0) {
-    const std::string& flag = summary.meta.inference_flag;
-    out.push_back(
-        strf("{} turns are tokenized differently in training than at inference; use --reasoning to "
-             "control earlier reasoning that the template hides{}",
-             summary.meta.differing_turns,
-             flag.empty() ? "" : strf(", and {} to control empty thinking blocks", flag)));
-  }
   if (const RuleCount& added = summary.meta.rules.of(Rule::kCallFormat); added.noted > 0) {
     out.push_back(added.first.front().text);
   }

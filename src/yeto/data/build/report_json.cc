@@ -131,7 +131,7 @@ std::string summary_json(const DataSummary& summary, const FittedData* fitted) {
              {"p99", summary.meta.p99},
              {"longest", summary.longest()}}},
            {"mask_method", summary.meta.mask_method},
-           {"differing_turns", summary.meta.differing_turns},
+           {"differing_turns", 0},
            {"straddling_tokens", 0},
            {"sources", std::move(sources)},
            {"mixture", summary.mixture},

@@ -44,7 +44,7 @@ class WorkerPool {
   // its code, place and hint; kSetup if workers end without a word.
   Result<Greeting> greeting();
 
-  // For an idle pool. Only `parts_cutoff` may differ from the earlier settings.
+  // For an idle pool. Only `parts_cutoff` and `template_fit` may differ from before.
   void change_settings(std::string settings);
 
   bool full() const { return batches_.size() >= options_.workers * kBatchesPerWorker; }

@@ -26,9 +26,7 @@ Bytes example(Rng& rng) {
   }
   writer.number(1.0F);
   writer.number(std::uint8_t{1});
-  for (const std::uint32_t value : {0U, 0U, 0U}) {
-    writer.number(value);
-  }
+  writer.number(0U);
   return out;
 }
 
