@@ -45,18 +45,6 @@ def test_special_tokens_in_a_row_of_ids_stay(recipe: dict[str, Any], tmp_path: P
     assert kept.tolist() == ids and spans == [(1, len(ids), 1.0)]
 
 
-def test_a_summary_names_the_flags_that_decide_about_turns(
-    recipe: dict[str, Any], tmp_path: Path
-) -> None:
-    make_tokenizer("qwen").save_pretrained(tmp_path / "qwen")
-    recipe = {**recipe, "model": str(tmp_path / "qwen")}
-    (warning,) = (w for w in json.loads(data.summary(recipe))["warnings"] if "inference" in w)
-    assert warning.startswith("9 turns") and "--reasoning" in warning
-    assert "--template-arg enable_thinking=false" in warning
-    told = json.loads(data.summary({**recipe, "template_arg": ["enable_thinking=false"]}))
-    assert not any("inference" in w for w in told["warnings"])
-
-
 def test_only_affected_rows_cause_warnings_and_fail_a_strict_check(recipe):
     recipe = {**recipe, "val_rows": 0}
     assert json.loads(data.summary({**recipe, "strict": True}))["warnings"] == []

@@ -99,8 +99,7 @@ def test_other_forms_are_trained_like_their_messages(data):
 
 def test_strict_names_and_refuses_doubtful_pairs(data):
     answers = {"chosen": reply("a"), "rejected": reply("b")}
-    # A later user message makes the template hide the prompt's reasoning.
-    thought = talk("q") + call("Lima", reasoning_content="hm")
+    unscored = reply("a", train=False) + talk("r", "c")
     cases = {
         "message 3 is a second consecutive assistant": {"prompt": talk("q", "It is"), **answers},
         "message 5 is a second consecutive assistant": {
@@ -110,7 +109,7 @@ def test_strict_names_and_refuses_doubtful_pairs(data):
             "chosen": {"messages": talk("q", "a"), "tools": TOOLS}, "rejected": talk("q", "b"),
         },
         "the two sides have different prompts": {
-            "prompt": thought, "chosen": reply("a") + talk("r", "c"), "rejected": reply("b"),
+            "prompt": talk("q"), "chosen": unscored, "rejected": reply("b"),
         },
     }  # fmt: skip
     done = data("check", *flags(data, cases.values()), "--strict")
@@ -121,9 +120,9 @@ def test_strict_names_and_refuses_doubtful_pairs(data):
 
 @pytest.mark.parametrize("flag", ["reasoning", "tool-calls"])
 def test_only_answers_with_unscored_content_may_have_different_prompts(data, flag):
-    thought = talk("q") + call("Lima", reasoning_content="hm")
+    unscored = reply("a", train=False) + talk("r", "c")
     rows = [
-        {"prompt": thought, "chosen": reply("a") + talk("r", "c"), "rejected": reply("b")},
+        {"prompt": talk("q"), "chosen": unscored, "rejected": reply("b")},
         {"prompt": talk("q"), "chosen": reply("a", reasoning_content="hm"), "rejected": reply("b")},
         {"prompt": talk("q"), "chosen": reply("a"), "rejected": call("Lima") + reply("b")},
     ]

@@ -6,6 +6,7 @@ import json
 import numpy as np
 import pytest
 from safetensors.numpy import save_file
+from shared.data.encoders import MIXED, PLAIN, encoder
 from shared.models.chat_fixtures import make_tokenizer
 from shared.serving.calls import READ, SHELL, TOOLS, calling, generated_text, published_tokenizer
 from shared.serving.programs import card_command, parsed_calls
@@ -75,8 +76,8 @@ def test_the_named_parser_returns_the_trained_call(engine, tmp_path):
         ("chatml", "", ""),
         (
             "qwen",
-            "--enable-auto-tool-choice --tool-call-parser hermes",
-            "--tool-call-parser hermes",
+            "--enable-auto-tool-choice --tool-call-parser hermes --reasoning-parser qwen3",
+            "--tool-call-parser hermes --reasoning-parser qwen3",
         ),
     ],
 )
@@ -85,6 +86,18 @@ def test_the_flags_follow_the_template(shape, vllm_flags, sglang_flags, tmp_path
     assert "Note" not in write_card(tmp_path)
     assert card_command(tmp_path, "vllm serve")[3:] == vllm_flags.split()
     assert card_command(tmp_path, "python -m")[5:] == sglang_flags.split()
+
+
+@pytest.mark.parametrize(("shape", "parser"), [("qwen", "qwen3"), ("glm", "glm45")])
+@pytest.mark.parametrize("fit", [PLAIN, MIXED])
+def test_only_a_result_that_thinks_gets_a_reasoning_parser(shape, parser, fit, tmp_path):
+    tokenizer = make_tokenizer(shape)
+    tokenizer.chat_template = encoder(shape, template_fit=fit).template.source
+    tokenizer.save_pretrained(tmp_path)
+    assert ("--reasoning off" in write_card(tmp_path)) == (fit == PLAIN)
+    for start in STARTS.values():
+        named = flag(card_command(tmp_path, start), "--reasoning-parser")
+        assert named == (None if fit == PLAIN else parser)
 
 
 def test_the_card_says_that_calls_of_an_unknown_format_will_not_work(tmp_path):
