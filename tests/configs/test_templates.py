@@ -59,7 +59,7 @@ def planned(data, model, row, *flags):
 @pytest.mark.parametrize(
     ("conventions", "answer"),
     [
-        (None, EMPTY_THOUGHT + "⟦A<|im_end|>⟧\n"),
+        (None, f"⟦{EMPTY_THOUGHT}A<|im_end|>⟧\n"),
         ("axolotl", EMPTY_THOUGHT + "⟦A<|im_end|>⟧\n"),
         ("llama-factory", f"⟦{EMPTY_THOUGHT}A<|im_end|>\n⟧"),
         ("trl", f"⟦{EMPTY_THOUGHT}A<|im_end|>\n⟧"),

@@ -138,6 +138,23 @@ def test_a_server_at_a_url_gets_the_ids_of_transformers(base, scripted):
     assert claude.messages.count_tokens(**asked).input_tokens == len(ids)
 
 
+def test_messages_that_the_template_rejects_are_rewritten_as_in_training(tmp_path):
+    model = make_model(tmp_path, "llama", max_position_embeddings=9000)
+    function = {"name": "find", "arguments": '{"word": "a"}'}
+    calls = [{"id": name, "type": "function", "function": function} for name in "ab"]
+    results = [{"role": "tool", "tool_call_id": name, "content": "found"} for name in "ab"]
+    messages = [*QUESTION, {"role": "assistant", "content": None, "tool_calls": calls}, *results]
+    with Server() as engine:
+        Thread(target=engine.serve_forever, args=[0.01], daemon=True).start()
+        engine.about, engine.respond = {"max_model_len": CONTEXT}, lambda _: events("Done.")
+        with serving(model, "--url", engine.url) as about:
+            tools = [{"type": "function", "function": FIND}]
+            clients(about)[0].chat.completions.create(model="any", messages=messages, tools=tools)
+        engine.shutdown()
+    prompt = AutoTokenizer.from_pretrained(model).decode(engine.bodies[-1]["prompt"])
+    assert prompt.count("<|start_header_id|>assistant") == 3  # Llama takes one call in a turn.
+
+
 def test_a_flag_overrides_a_request_which_overrides_the_default(scripted):
     engine, about = scripted
     engine.respond = lambda _: events("one two three")

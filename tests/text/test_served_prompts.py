@@ -6,6 +6,7 @@ import random
 import re
 
 import pytest
+from shared.data.encoders import encoder
 from shared.data.served_prompts import Training
 from shared.engine_envs import install
 from shared.models.template_shapes import SHAPES
@@ -15,7 +16,7 @@ from transformers import PreTrainedTokenizerFast
 from yeto.rl.agents.replies import ReplyParser
 from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.text._template_fit import unfitted
-from yeto.text.selftest import TOOLS
+from yeto.text.selftest import TALKS, TOOLS
 
 IM_END, GLM_ENDS = ["<|im_end|>"], ["<|endoftext|>", "<|user|>", "<|observation|>"]
 DEEPSEEK_END, GEMMA4_ENDS = ["<｜end▁of▁sentence｜>"], ["<turn|>", "<|tool_response>"]
@@ -188,6 +189,13 @@ def test_a_session_without_reasoning_is_one_example_with_thinking_off(joins_brea
         enable_thinking=True,
     )
     assert "</think>" not in thinking
+
+
+def test_keeping_turns_does_not_change_how_results_are_written():
+    fitted, own = encoder("qwen").template, encoder("qwen", template_fit=()).template
+    messages = TALKS["two tools at once"]
+    texts = (one.render(messages, TOOLS).partition("<tool_response>")[2] for one in (fitted, own))
+    assert "keep_earlier_turns" in fitted.source and len(set(texts)) == 1
 
 
 def test_a_chat_hides_earlier_reasoning_unless_it_is_kept(tmp_path):

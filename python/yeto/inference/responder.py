@@ -12,7 +12,7 @@ from yeto.rl.agents.apis.base import Json, check
 from yeto.rl.agents.recorder import LimitReached, Request, Turn
 from yeto.rl.agents.replies import Reply, ReplyParser, without_beginning
 from yeto.rl.ports import Sampling
-from yeto.rl.prompts.chat import ChatTokenizer
+from yeto.rl.prompts.chat import ChatTokenizer, message_text
 
 SAMPLING_SETTINGS = "temperature", "top_p", "top_k", "seed"
 
@@ -96,7 +96,11 @@ class Responder:
             return Turn(request, request.text, chat.encode_plain(request.text), None)
         if request.tools:
             self._model.parser.require_calls()
-        conversation = request.messages, request.tools, True, request.template_arguments
+        messages = request.messages
+        if request.tools and chat.template:  # As in training, where rows with tools are rewritten.
+            messages = [{**one, "content": message_text(one)} for one in messages]
+            messages, _ = chat.template.turn_rewrite.apply(messages, "assistant")
+        conversation = messages, request.tools, True, request.template_arguments
         return Turn(request, chat.render(*conversation), chat.encode_chat(*conversation), None)
 
     def _cut_at_stop(self, turn: Turn) -> None:

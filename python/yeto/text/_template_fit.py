@@ -29,7 +29,7 @@ _THINKING_SWITCHES = ("enable_thinking", "thinking")
 # Delivered templates are recognized by these two names, so they never change.
 _MARK, _KEEPS = "{#yeto:fit#}", "keep_earlier_turns"
 # Conditions by which templates treat the latest turns differently from earlier ones.
-_IS_RECENT = re.compile(r"loop\.index0 >=? \w+\.\w+|loop\.last(?= or )")
+_IS_RECENT = re.compile(r"loop\.index0 >=? \w+\.\w+|loop\.last(?= or (?!.*role))")
 _IS_EARLIER = re.compile(r"loop\.index0 <=? \w+\.\w+")
 _HAS_REASONING = re.compile(r"(?<=\) and )reasoning_content(?= -?%\})")
 _CHANGED_CONDITION = re.compile(rf"\((?:{_KEEPS} or|not {_KEEPS} and) ([^()]*)\)")
@@ -92,12 +92,10 @@ def _with_thinking(renderer: Renderer, thinks: bool) -> Renderer:
 
 def _keeping_turns(renderer: Renderer, fit: Collection[str]) -> Renderer:
     """The least changed form of the template that has the fewest breaks."""
-    unchanged = _render_probes(renderer, fit)
-    best, fewest = renderer, _breaks(unchanged)
+    best, fewest = renderer, _breaks(_render_probes(renderer, fit))
     for candidate in _keeping_candidates(renderer) if fewest else ():
         rendered = _render_probes(candidate, fit)
-        first_prompts = ([turns[0].prompt for turns in one] for one in (rendered, unchanged))
-        if next(first_prompts) == next(first_prompts) and _breaks(rendered) < fewest:
+        if _context(candidate) == _context(renderer) and rendered and _breaks(rendered) < fewest:
             best, fewest = candidate, _breaks(rendered)
         if not fewest:
             break
@@ -176,6 +174,18 @@ def _with_line(source: str, statement: str) -> str:
 
 def _first_prompt(renderer: Renderer) -> str:
     return renderer.try_text(TALKS["one turn"][:1], generation_prompt=True)
+
+
+def _context(renderer: Renderer) -> list[str]:
+    """How the template writes what is not an answer: the first prompt, and the results of calls."""
+    texts = [_first_prompt(renderer)]
+    for messages in (TALKS["two tools at once"][:-1], TALKS["null content"][:-1]):
+        with suppress(RowRefused):
+            sent = find_dialect(renderer).messages(messages)
+            texts.append(renderer.text(sent[:1], TOOLS, generation_prompt=True))
+            prompt = renderer.text(sent, TOOLS, generation_prompt=True)
+            texts.append(prompt.rpartition(messages[2]["content"])[2])
+    return texts
 
 
 def _breaks(conversations: list[list[_Turn]]) -> int:
