@@ -20,7 +20,8 @@ void bind_file_lock(nanobind::module_& module);
 void bind_flags(nanobind::module_& module);
 void bind_lineage(nanobind::module_& module);
 void bind_model(nanobind::module_& module);
-void bind_mem(nanobind::module_& module);  // after bind_model
+void bind_mem(nanobind::module_& module);       // after bind_model
+void bind_requests(nanobind::module_& module);  // after bind_data
 void bind_rl_buffer(nanobind::module_& module);
 void bind_sim(nanobind::module_& module);
 void bind_rl_delta(nanobind::module_& module);

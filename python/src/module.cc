@@ -45,6 +45,7 @@ NB_MODULE(_core, module) {
   yeto::python::bind_lineage(module);
   yeto::python::bind_model(module);
   yeto::python::bind_mem(module);
+  yeto::python::bind_requests(module);
   yeto::python::bind_rl_buffer(module);
   yeto::python::bind_sim(module);
   yeto::python::bind_rl_delta(module);

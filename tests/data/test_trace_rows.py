@@ -170,7 +170,95 @@ def test_an_observation_without_a_call_is_a_user_message(converter):
     ]
 
 
+def test_an_older_log_names_its_working_directory_and_what_it_lacks(converter):
+    converter.write("a", session(cwd="/srv/shop"), *talk("q", "a"))
+    context = says("user", "<environment_context>/srv/shop")
+    converter.write(
+        "b", session(cwd="/srv/shop", base_instructions="Go."), context, *talk("q", "b")
+    )
+    log = ClaudeLog(cwd="/srv/shop")
+    log.user("q")
+    log.answer("c")
+    converter.write("c", *log.records)
+    assert [texts(row)[0][1] for row in converter.rows()] == [
+        "Working directory: /srv/shop",
+        "Go.\n\n<environment_context>/srv/shop",
+        "Working directory: /srv/shop",
+    ]
+    assert (converter.report["without_prompt"], converter.report["without_tools"]) == (2, 3)
+    assert converter.printed.count("warning: ") == 2
+
+
+def compacted(**payload):
+    return {"type": "compacted", "payload": payload}
+
+
+def test_an_older_compaction_keeps_the_requests_and_the_summary(converter):
+    summary = says("assistant", "I did one."), compacted(message="Summary: I did one.")
+    head = says("developer", "Rules.")
+    converter.write("a", head, *talk("one", "1"), *summary, *talk("two", "2"))
+    assert [[text for _, text in texts(row)] for row in converter.rows()] == [
+        ["Rules.", "one", "1"],
+        ["Rules.", "one\n\nSummary: I did one.\n\ntwo", "2"],
+    ]
+
+
+def test_turns_after_an_encrypted_summary_are_left_out(converter):
+    request = says("user", "one")["payload"]
+    sealed = compacted(replacement_history=[request, {"type": "compaction"}])
+    clear = compacted(replacement_history=[request, says("user", "Summary")["payload"]])
+    converter.write("a", *talk("one", "1"), sealed, *talk("two", "2"), clear, *talk("three", "3"))
+    assert [trained(row)[1] for row in converter.rows()] == [["1"], ["3"]]
+    assert converter.report["noted"]["after-encrypted-summary"] == 1
+
+
 # ---- tools
+
+
+def offers(*tools):
+    return item(type="additional_tools", role="developer", tools=list(tools))
+
+
+def test_each_turn_is_trained_with_the_tools_that_it_had(converter):
+    script = {
+        "type": "namespace",
+        "name": "functions",
+        "tools": [{"type": "custom", "name": "run"}],
+    }
+    clock = {"type": "namespace", "name": "clock", "tools": [{"type": "function", "name": "now"}]}
+    converter.write("a", offers(script), *talk("one", "1"), offers(clock), *talk("two", "2"))
+    converter.write("older", says("user", "q"), *calls("shell", command=["ls"]))
+    assert [(list(declared(row)), trained(row)[1]) for row in converter.rows()] == [
+        (["run"], ["1"]),
+        (["run", "clock__now"], ["2"]),
+        (["shell"], ["shell"]),
+    ]
+    request = {"input": [offers(script, clock, {"type": "web_search"})["payload"]]}
+    (converter.path / "request.json").write_text(json.dumps(request))
+    older = converter.rows("--tools", "request.json")[-1]
+    assert list(declared(older)) == ["run", "clock__now", "shell"]
+
+
+@pytest.mark.parametrize(
+    ("name", "arguments", "output"),
+    [
+        ("shell", '{"command": ["ls"', "failed to parse function arguments: EOF"),
+        ("shell", '{"line": "ls"}', "failed to parse function arguments: missing field"),
+        ("shell", '{"command": ["rm"], "why": "x"}', "exec command rejected by user"),
+        ("invented", "{}", "unsupported call: invented"),
+    ],
+)
+def test_a_rejected_call_is_context_and_shapes_no_declaration(converter, name, arguments, output):
+    failed = calls("shell", "Exit code: 2", command=["ls"])
+    converter.write("a", says("user", "a"), *failed)
+    (alone,) = converter.rows()
+    call = item(type="function_call", name=name, arguments=arguments, call_id="r")
+    result = item(type="function_call_output", call_id="r", output=output)
+    converter.write("b", says("user", "b"), call, result, *failed)
+    rows = converter.rows()
+    assert [(row["tools"], trained(row)[1]) for row in rows] == [(alone["tools"], ["shell"])] * 2
+    assert rows[1]["messages"][1]["train"] is False and len(calls_of(rows[1])) == 2
+    assert converter.report["noted"] == {"rejected-call": 1}
 
 
 def test_sessions_of_one_client_declare_the_same_tools(converter):
@@ -252,7 +340,7 @@ def test_given_tools_come_first_and_replace_the_others(converter):
         ('{"name": "a"}', "must be a list"),
         ("[]", "the list is empty"),
         ('["shell"]', "tool 1 must be an object"),
-        ('[{"name": "a"}, {"type": "web_search"}]', "tool 2 has no name"),
+        ('[{"name": "a"}, {"type": "function"}]', "tool 2 has no name"),
         ('[{"name": "a", "tools": [{}]}]', "tool 1 is a namespace with a tool that has no name"),
         ('[{"name": "a", "description": 1}]', "tool 1 has a description that is not a string"),
         ('[{"name": "a", "parameters": {"path": "string"}}]', "not a JSON Schema"),
@@ -285,6 +373,7 @@ def test_stand_ins_are_the_same_in_a_session_and_differ_between_sessions(convert
         assert not re.search("quentin|redacted", json.dumps(row))
         (name,) = set(re.findall(r"/Users/(\w+)", json.dumps(row)))
         names.add(name)
+        assert row["metadata"]["replacements"] == sum(converter.report["redacted"].values()) / 12
     assert len(names) > 8
 
 
@@ -346,7 +435,7 @@ def test_one_request_is_split_between_calls_and_a_missed_size_is_reported(conver
     instructions = session(base_instructions="i" * 1000)
     converter.write("a", instructions, says("user", "Go."), *events, says("assistant", "Done."))
     rows = converter.rows("--max-tokens-hint", "1600")
-    assert 5 < len(rows) < 20 and "warning" not in converter.printed
+    assert 5 < len(rows) < 20 and "too small" not in converter.printed
     assert all(sum(len(text) for _, text in texts(row)) < 3 * 1600 for row in rows)
     assert all(row["messages"][2]["train"] is False for row in rows[1:])
     assert len({row["metadata"]["id"] for row in rows} - {""}) == 1
@@ -421,7 +510,7 @@ def test_a_row_starts_with_a_request_and_ends_with_a_trained_turn(converter):
     converter.write("a", says("assistant", "Resumed."), *answers, *calls("f"))
     (row,) = converter.rows()
     assert texts(row)[0] == ("user", "(no request recorded)")
-    assert trained(row)[1] == ["Resumed.", "One.", "Two.", "    code", "f"]
+    assert trained(row)[1] == ["One.", "Two.", "    code", "f"]
     assert row["messages"][-1]["role"] == "assistant"
 
 
@@ -479,17 +568,18 @@ def test_the_blocks_of_a_claude_code_response_are_one_turn(converter):
     converter.write("a", {"type": "summary", "summary": "A title"}, *log.records, *log.records[:3])
     (row,) = converter.rows("--reasoning", "keep")
     assert texts(row) == [
-        ("user", "Compare."),
+        ("user", "Compare.\n\n(media left out)"),
         ("assistant", "Reading."),
         ("tool", "a\n(media left out)"),
-        ("tool", '[{"type":"tool_reference","tool_name":"x"}]'),
+        ("tool", "x\n\nTool loaded."),
         ("assistant", "Same."),
     ]
     assert row["messages"][1]["reasoning_content"] == "Both at once."
-    assert row["metadata"] == dict(format="claude-code", id="s", model="claude", part=1, parts=1)
+    names = {"format": "claude-code", "id": "s", "model": "claude"}
+    assert row["metadata"] == names | {"part": 1, "parts": 1, "replacements": 0}
     assert_calls_fit_their_tools(row)
     assert converter.report["tools"] == {"given": 0, "known": 1, "inferred": 1}
-    assert (converter.report["noted"], converter.report["encrypted_reasoning"]) == ({"media": 2}, 1)
+    assert (converter.report["noted"]["media"], converter.report["encrypted_reasoning"]) == (2, 1)
 
 
 def test_what_claude_code_writes_itself_is_context_and_never_a_target(converter):
@@ -507,16 +597,50 @@ def test_what_claude_code_writes_itself_is_context_and_never_a_target(converter)
     log.add("attachment", attachment=dict(type="queued_command", commandMode="prompt", prompt="Go"))
     log.answer("Going.")
     converter.write("a", *log.records)
-    assert texts(converter.rows()[0]) == [
+    before, after = converter.rows()
+    assert texts(before) == [
         ("user", "Review."),
         ("assistant", ""),
         ("tool", "Launching\n\nHow to review"),
         ("assistant", "Fine."),
-        ("user", "[Request interrupted by user]\n\nThe summary\n\nGo"),
-        ("assistant", "Going."),
     ]
-    noted = {"attachment": 1, "client-message": 1, "compacted": 1, "moved-context": 2}
+    assert texts(after) == [("user", "The summary\n\nGo"), ("assistant", "Going.")]
+    noted = {"attachment": 1, "client-message": 1, "compacted": 1, "moved-context": 1}
     assert converter.report["noted"] == noted
+
+
+def test_the_tools_of_claude_code_may_follow_its_first_response(converter):
+    log = ClaudeLog()
+    snapshot = {"type": "prompt_snapshot", "systemPrompt": ["Be brief.", "Be kind."]}
+    log.user("q")
+    log.add("attachment", attachment=snapshot)
+    log.call("m1", "t1", "Read", file_path="a")
+    log.result("t1", "text")
+    log.add("attachment", attachment=snapshot | {"tools": [{"schema": {"name": "Read"}}]})
+    log.answer("a")
+    converter.write("a", *log.records)
+    (row,) = converter.rows()
+    assert (texts(row)[0], list(declared(row))) == (("system", "Be brief.\n\nBe kind."), ["Read"])
+    assert "warning" not in converter.printed
+
+
+@pytest.mark.parametrize(
+    ("lost", "said"),
+    [(2, ["1", "3"]), (3, ["1", "3"]), (4, ["1", "Bash", "3"]), (5, ["1", "Bash", "3"])],
+)
+def test_the_rest_of_a_turn_is_not_trained_after_a_missing_parent(converter, lost, said):
+    log = ClaudeLog()
+    log.user("one")
+    log.answer("1")
+    log.user("two")
+    log.call("m1", "t1", "Bash", command="ls")
+    log.result("t1", "a")
+    log.answer("2")
+    log.user("three")
+    log.answer("3")
+    del log.records[lost]
+    converter.write("a", *log.records)
+    assert trained(converter.rows()[0])[1] == said
 
 
 def test_a_rewind_in_claude_code_removes_the_abandoned_turns(converter):

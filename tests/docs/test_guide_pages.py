@@ -8,6 +8,7 @@ import json
 import re
 
 import pytest
+from shared.data.agent_logs import says
 from shared.models.chat_fixtures import make_model
 from shared.paths import ROOT
 from shared.runs.backend import NUMPY, NUMPY_ONLY
@@ -63,8 +64,7 @@ def test_an_agent_log_becomes_a_model_that_transformers_loads(open_page, tmp_pat
     page = open_page("data/traces.md", MODEL=str(make_model(tmp_path / "model", "smollm2")))
     events = [{"type": "session_meta", "payload": {"id": "hello"}}]
     for question in ("Who?", "What?", "Where?", "When?", "Reply to me@example.org.", "Greet me."):
-        for kind, message in (("user_message", question), ("agent_message", "Hello, world!")):
-            events.append({"type": "event_msg", "payload": {"type": kind, "message": message}})
+        events += [says("user", question), says("assistant", "Hello, world!")]
     (page.folder / "session.jsonl").write_text("".join(f"{json.dumps(one)}\n" for one in events))
     convert = "yeto codex-traces session.jsonl --out rows.jsonl --max-tokens-hint 1"
     page.expect(convert, "…session.jsonl\n…total\n…redacted: 1 email\n…too small for 6 of 6 rows…")

@@ -142,10 +142,25 @@ def test_responses_takes_the_tools_and_roles_of_coding_agents(play, stream, caps
         cut = respond(client, stream, input=items, tools=tools, max_output_tokens=2)
         assert (cut.output_text, cut.incomplete_details.reason) == ("he", "max_output_tokens")
 
-    calls = call('{"input": "+a"}', "patch") + call("{}", "math.twice")
+    calls = call('{"input": "+a"}', "patch") + call("{}", "math__twice")
     assert play(agent, [calls + END, f"hello{END}"]).finish == "length"
     assert len(play.texts) == 1 and "system\nBe brief." in play.texts[0]
     assert capsys.readouterr().err.count("web_search is ignored") == 1
+
+
+@streams
+def test_a_tool_search_of_the_client_adds_tools(play, stream):
+    tools = [{"type": "tool_search", "execution": "client", "parameters": SCHEMA}]
+
+    def agent(client):
+        (search,) = respond(client, stream, input=QUESTION, tools=tools).output
+        assert (search.type, search.arguments) == ("tool_search_call", {"a": 1})
+        found = {"type": "tool_search_output", "call_id": search.call_id, "tools": [FUNCTION]}
+        (twice,) = respond(client, stream, input=[*QUESTION, search, found], tools=tools).output
+        assert twice.name == "twice"
+
+    play(agent, [call('{"a": 1}', "tool_search") + END, call("{}") + END])
+    assert ["Doubles." in text for text in play.texts] == [False, True]
 
 
 @streams
@@ -238,7 +253,9 @@ BODIES = {
         (Completion, {"logprobs": 0}, "logprobs must be left out"),
         (Responses, {"previous_response_id": "other"}, "an id from this episode"),
         (Responses, {"text": {"format": {"type": "json_schema"}}}, "text.format must be"),
-        (Responses, {"input": [{"role": "user", "content": [{"type": "input_image"}]}]}, "image"),
+        (Responses, {"input": [{"role": "user", "content": [{"type": "input_text"}]}]}, "a text"),
+        (Responses, {"input": [{"type": "compaction"}]}, "encrypted summary"),
+        (Responses, {"tools": [{"type": "function"}]}, "tool 1 has no name"),
         (Messages, {"tool_choice": {"type": "any"}}, "tool_choice.type must be"),
         (Messages, {"messages": [{"role": "assistant", "content": "{"}]}, "cannot be prefilled"),
         (Messages, {"messages": [{"role": "user", "content": [RESULT]}]}, "an earlier call"),
@@ -247,6 +264,17 @@ BODIES = {
 def test_what_cannot_be_served_is_refused(api, change, problem):
     with pytest.raises(YetoError, match=problem):
         api(BODIES[api] | change, {})
+
+
+def test_an_image_is_a_placeholder_that_training_refuses():
+    request = Responses(
+        {"input": [{"role": "user", "content": [{"type": "input_image"}]}]}, {}
+    ).request
+    assert request.messages == [{"role": "user", "content": "(media left out)"}]
+    chat = make_chat("qwen")
+    model = Model(None, chat, ReplyParser(chat), 9999, 9999)
+    with pytest.raises(YetoError, match="not an image"):
+        Recorder(model, Prompt([], "", {}, ""), Sampling(9999, chat.stop_ids)).begin(request)
 
 
 def mutations(value):

@@ -2,6 +2,7 @@
 """Token caches, and the plan of what is trained."""
 
 from collections.abc import Callable, Mapping, Sequence
+from enum import Enum
 from typing import Any, Protocol
 
 import numpy as np
@@ -25,6 +26,26 @@ class DataError(RuntimeError):
     what: str
     where: str
     hint: str
+
+class RequestApi(Enum):
+    RESPONSES = 0
+    MESSAGES = 1
+
+class DeclaredTool:
+    name: str  # That the model calls.
+    json: str  # An element of a row's `tools`.
+    namespace: str  # The client's, or empty.
+    own_name: str  # The name in that namespace.
+    call_type: str  # Of its calls in the Responses API.
+
+class ChatRequest:
+    messages: str  # A JSON list, as in a row.
+    tools: list[DeclaredTool]
+    vendor_tools: list[str]  # The types of the tools that are left out.
+    has_media: bool  # Each is a placeholder in `messages`.
+
+def read_request(api: RequestApi, body: str, /) -> ChatRequest:
+    """Reads a request as `yeto codex-traces` reads a log. Raises ValueError if it is invalid."""
 
 class FileBytes:
     """The decompressed bytes of a text file, with the limits that JSON files have.

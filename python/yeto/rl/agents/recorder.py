@@ -62,6 +62,7 @@ class Request:
     text: str | None = None  # A prompt that is continued as it is, in place of `messages`.
     hides_reasoning: bool = False  # The client is not given the reasoning, so cannot send it back.
     ids: Sequence[int] | None = None  # Those of `text`, if the client has tokenized it.
+    has_media: bool = False  # `messages` have a placeholder for each image, recording or file.
 
     @property
     def callable_tools(self) -> Tools | None:
@@ -337,6 +338,8 @@ class Recorder:
     def _chat_turn(self, request: Request) -> Turn:
         """Continues the latest turn of the conversation whose text the template has kept."""
         model = self._model
+        if request.has_media:
+            raise YetoError("E_DATA", "content must be text in training, not an image or a file")
         if request.tools:
             model.parser.require_calls()
         settings = request.tools, True, {**self._arguments, **request.template_arguments}

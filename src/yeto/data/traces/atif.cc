@@ -12,7 +12,7 @@ void TraceReader::trajectory(JsonValue root) {
   if (std::string name = text_of(agent, {"name"}); !name.empty()) {
     log_.client = std::move(name);
   }
-  log_.declared = declared_tools(agent.find("tool_definitions"));
+  declare(agent.find("tool_definitions"), agent.find("tool_definitions").size() > 0);
   const JsonValue steps = root.find("steps");
   for (JsonValue one = steps.is(JsonKind::kArray) ? steps.first() : JsonValue(); one;
        one = one.next()) {

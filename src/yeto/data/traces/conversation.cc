@@ -4,7 +4,6 @@
 #include <algorithm>
 #include <optional>
 #include <unordered_map>
-#include <unordered_set>
 #include <utility>
 
 #include "yeto/base/format.h"
@@ -19,57 +18,22 @@ constexpr std::string_view kNoRequest = "(no request recorded)";
 constexpr std::uint64_t kBytesPerToken = 3;  // code and paths take more tokens than prose
 constexpr std::size_t kMarkerBytes = 40;     // what a template writes around a message or a call
 
-void join(std::string& to, std::string text) {
-  if (to.empty()) {
-    to = std::move(text);
-  } else if (!text.empty()) {
-    to += kBlankLine;
-    to += text;
-  }
-}
-
-// ---- echoes
-
 std::string trimmed(std::string_view canonical) {
   const std::string plain = plain_text(canonical);
   const std::size_t begin = std::min(plain.find_first_not_of(" \t\r\n"), plain.size());
   return plain.substr(begin, plain.find_last_not_of(" \t\r\n") + 1 - begin);
 }
 
-// Programs write some messages twice, once for the model and once for the screen.
-void drop_echoes(std::vector<TraceItem>& items) {
-  const auto is_echo = [](const TraceItem& item) { return item.echo; };
-  const auto echoes = static_cast<std::size_t>(std::count_if(items.begin(), items.end(), is_echo));
-  if (echoes > 0 && echoes < items.size()) {
-    std::unordered_set<std::string> known;
-    for (const TraceItem& item : items) {
-      if (!item.echo && item.said != Said::kCall && item.said != Said::kResult) {
-        known.insert(trimmed(item.text));
-      }
-    }
-    std::erase_if(items, [&](const TraceItem& item) {
-      return item.echo && item.said != Said::kUndo && known.contains(trimmed(item.text));
-    });
-  }
-  std::erase_if(items, [](const TraceItem& item) { return item.said == Said::kKnown; });
-}
-
-// The instructions of the log's settings, without those that the system message gets anyway. A
-// later message that repeats them, as after a change of model, is too late for the turns before it.
-std::string unsaid_instructions(const TraceLog& log) {
-  const auto first_turn = std::ranges::find_if(log.items, [](const TraceItem& item) {
-    return item.said != Said::kSystem && item.said != Said::kContext;
-  });
+// The prompt's instructions, unless the first messages repeat them, and then these messages.
+std::string system_message(const TracePrompt& prompt, const std::string& first_messages) {
   std::string out;
-  for (const std::string& text : log.instructions) {
+  for (const std::string& text : prompt.instructions) {
     const std::string core = canonical_text(trimmed(text));
-    const bool said = std::any_of(log.items.begin(), first_turn, [&](const TraceItem& item) {
-      return item.said == Said::kSystem && item.text.find(core) != std::string::npos;
-    });
-    if (!said && out.find(core) == std::string::npos) {
-      join(out, text);
+    if (first_messages.find(core) == std::string::npos && out.find(core) == std::string::npos) {
+      join_paragraph(out, text);
     }
   }
+  join_paragraph(out, first_messages);
   return out;
 }
 
@@ -91,32 +55,90 @@ void trim_answer(std::string& text) {
   }
 }
 
+bool is_target(const TraceTurn& turn) { return !turn.user && turn.train; }
+
+// Interrupted while it thought. For one empty answer data/rows would refuse the whole row.
+bool is_empty_answer(const TraceTurn& turn) {
+  return !turn.user && turn.calls.empty() && trimmed(turn.text).empty();
+}
+
+// Many templates want the sides to take turns.
+std::vector<TraceTurn> tidied(std::vector<TraceTurn> turns, std::string_view no_output) {
+  std::vector<TraceTurn> out;
+  for (TraceTurn& turn : turns) {
+    for (TraceCall& call : turn.calls) {
+      call.output.insert(0, call.answered ? "" : no_output);
+    }
+    if (!turn.user) {
+      trim_answer(turn.text);
+    }
+    if (turn.user && !out.empty() && out.back().user) {
+      join_paragraph(out.back().text, std::move(turn.text));
+    } else if (!is_empty_answer(turn)) {
+      out.push_back(std::move(turn));
+    }
+  }
+  return out;
+}
+
 class Assembler {
  public:
-  Assembler(TraceChat& chat, TraceCounts& counts) : chat_(chat), counts_(counts) {}
+  Assembler(TraceLog log, TraceCounts& counts) : log_(std::move(log)), counts_(counts) {}
+
+  std::vector<TraceChat> conversations() {
+    std::ranges::for_each(log_.items, [&](TraceItem& item) { take(std::move(item)); });
+    drop_waiting();
+    if (log_.broken_off) {
+      drop_unfinished();
+    }
+    close(std::move(turns_), true);
+    if (std::ranges::any_of(chats_, is_row)) {
+      std::erase_if(chats_, [](const TraceChat& chat) { return !is_row(chat); });
+    } else {
+      chats_.resize(1);
+    }
+    return std::move(chats_);
+  }
+
+  TraceChat request() {
+    for (TraceItem& item : log_.items) {
+      item.prompt = prompt_;  // There is only one conversation, whatever its tools were.
+      take(std::move(item));
+    }
+    place_waiting();
+    std::erase_if(turns_,
+                  [](const TraceTurn& turn) { return turn.user && turn.text == kNoRequest; });
+    TraceChat chat;
+    chat.system = std::move(first_messages_);
+    chat.turns = tidied(std::move(turns_), no_output());
+    return chat;
+  }
+
+ private:
+  struct Place {
+    std::size_t turn = 0;
+    std::size_t call = 0;
+  };
 
   void take(TraceItem item) {
     switch (item.said) {
       case Said::kSystem:
-        if (chat_.turns.empty()) {
-          join(chat_.system, std::move(item.text));
+        if (turns_.empty()) {
+          join_paragraph(first_messages_, std::move(item.text));
           break;
         }
         [[fallthrough]];
       case Said::kContext:
         waiting_.push_back(std::move(item.text));
         break;
-      case Said::kUser: {
-        std::string text = take_waiting();
-        join(text, std::move(item.text));
-        chat_.turns.push_back({.user = true, .text = std::move(text)});
+      case Said::kUser:
+        user(std::move(item.text));
         break;
-      }
       case Said::kAnswer:
-        join(answering(item).text, std::move(item.text));
+        join_paragraph(answering(item).text, std::move(item.text));
         break;
       case Said::kReasoning:
-        join(answering(item).reasoning, std::move(item.text));
+        join_paragraph(answering(item).reasoning, std::move(item.text));
         break;
       case Said::kCall:
         call(std::move(item));
@@ -127,98 +149,102 @@ class Assembler {
       case Said::kUndo:
         undo(item.turns);
         break;
-      case Said::kKnown:
+      case Said::kLost:
+        lost_ = true;
+        break;
+      case Said::kCompaction:
+        compact();
+        break;
+      case Said::kEncryptedSummary:
+        lacks_summary_ = true;
         break;
     }
   }
 
-  void finish(bool broken_off) {
-    drop_waiting();
-    if (broken_off) {
-      drop_unfinished();
+  void user(std::string request) {
+    if (!turns_.empty() && !turns_.back().calls.empty()) {
+      place_waiting();
     }
-    // Interrupted while it thought. For one empty answer data/rows would refuse the whole row.
-    const std::size_t silent = std::erase_if(chat_.turns, [](const TraceTurn& turn) {
-      return !turn.user && turn.calls.empty() && trimmed(turn.text).empty();
-    });
-    if (silent > 0) {
-      counts_.noted["empty-answer"] += silent;
-    }
-    for (TraceTurn& turn : chat_.turns) {
-      if (!turn.user) {
-        trim_answer(turn.text);
-      }
-      for (TraceCall& call : turn.calls) {
-        if (!call.answered) {
-          ++counts_.noted["call-without-result"];
-          call.output.insert(0, kNoOutput);
-        }
-      }
-    }
-    while (!chat_.turns.empty() && chat_.turns.back().user) {
-      chat_.turns.pop_back();
-      ++counts_.noted["unanswered"];
-    }
-    join_users();
-    // The log of a resumed session may begin in the middle of a turn.
-    if (is_row(chat_) && !chat_.turns.front().user) {
-      chat_.turns.insert(chat_.turns.begin(),
-                         {.user = true, .by_client = true, .text = std::string(kNoRequest)});
-      ++counts_.noted["answer-without-request"];
-    }
+    std::string text = take_waiting();
+    join_paragraph(text, std::move(request));
+    turns_.push_back({.user = true, .text = std::move(text)});
+    lost_ = false;
   }
-
- private:
-  struct Place {
-    std::size_t turn = 0;
-    std::size_t call = 0;
-  };
 
   // The assistant's turn that the item belongs to. What follows a call's output is a new one, and
   // so is text after a call, for the output stands between them. But a client may run the first
   // calls of a response while it receives the others.
   TraceTurn& answering(const TraceItem& item) {
     const bool is_call = item.said == Said::kCall;
+    const bool train = item.train && !lost_ && !lacks_summary_;
     const auto continues = [&](const TraceTurn& turn) {
-      if (turn.user || turn.train != item.train) {
-        return false;
-      }
-      if (!item.response.empty() && item.response == turn.response) {
+      if (!turn.user && !item.response.empty() && item.response == turn.response) {
         return true;
       }
-      return waiting_.empty() &&
+      return !turn.user && train == was_trainable_ && waiting_.empty() &&
              std::none_of(turn.calls.begin(), turn.calls.end(),
                           [&](const TraceCall& call) { return call.answered || !is_call; });
     };
-    if (chat_.turns.empty() || !continues(chat_.turns.back())) {
-      place_waiting();
-      chat_.turns.push_back({.train = item.train});
+    if (turns_.empty() || !continues(turns_.back())) {
+      begin_answer(item);
     }
-    chat_.turns.back().response = item.response;
-    return chat_.turns.back();
+    was_trainable_ = item.train && !lost_ && !lacks_summary_;
+    turns_.back().train &= was_trainable_;
+    turns_.back().response = item.response;
+    return turns_.back();
+  }
+
+  void begin_answer(const TraceItem& item) {
+    place_waiting();
+    if (item.train && log_.prompts[item.prompt] != log_.prompts[prompt_]) {
+      if (std::ranges::any_of(turns_, is_target)) {
+        ++counts_.noted["changed-prompt"];
+        close(turns_, false);
+        std::ranges::for_each(turns_, [](TraceTurn& turn) { turn.train = false; });
+      }
+      prompt_ = item.prompt;
+    }
+    // The log of a resumed session may begin in the middle of a turn.
+    lost_ |= turns_.empty();
+    // Claude Code answers every call, and no record needs to name a parallel call's result.
+    lost_ |= log_.format == kClaudeCode && !turns_.empty() &&
+             !std::ranges::all_of(turns_.back().calls, &TraceCall::answered);
+    if (lost_ && (turns_.empty() || (!turns_.back().user && turns_.back().calls.empty()))) {
+      turns_.push_back({.user = true, .by_client = true, .text = std::string(kNoRequest)});
+    }
+    if (item.train && (lost_ || lacks_summary_)) {
+      ++counts_.noted[lacks_summary_ ? "after-encrypted-summary" : "after-lost-record"];
+    }
+    turns_.emplace_back();
+    last_result_.reset();
   }
 
   std::string take_waiting() {
     std::string text;
     for (std::string& context : waiting_) {
-      join(text, std::move(context));
+      join_paragraph(text, std::move(context));
       ++counts_.noted["moved-context"];
     }
     waiting_.clear();
     return text;
   }
 
-  // Before an assistant turn. A user turn between two calls would pass for a new request.
+  // A user turn between two calls would pass for a new request. So there, context joins the output
+  // that came last, as it does in the requests of Claude Code.
   void place_waiting() {
     if (waiting_.empty()) {
       return;
     }
-    if (chat_.turns.empty() || chat_.turns.back().calls.empty()) {
-      chat_.turns.push_back({.user = true, .by_client = true, .text = take_waiting()});
+    if (turns_.empty() || turns_.back().calls.empty()) {
+      turns_.push_back({.user = true, .by_client = true, .text = take_waiting()});
+      return;
+    }
+    std::vector<TraceCall>& calls = turns_.back().calls;
+    TraceCall& call = calls[last_result_.value_or(calls.size() - 1)];
+    if (call.answered) {
+      join_paragraph(call.output, take_waiting());
     } else {
-      std::string& output = chat_.turns.back().calls.back().output;
-      output += kBlankLine;
-      output += take_waiting();
+      call.output += std::string(kBlankLine) + take_waiting();
     }
   }
 
@@ -235,56 +261,86 @@ class Assembler {
     if (item.id.empty()) {
       item.id = strf("call_{}", calls_);
     }
-    open_[item.id] = {chat_.turns.size() - 1, turn.calls.size()};
-    turn.calls.push_back(
-        {std::move(item.id), std::move(item.name), std::move(item.text), "", false});
+    places_[item.id] = {turns_.size() - 1, turn.calls.size()};
+    turn.calls.push_back({std::move(item.id), std::move(item.name), std::move(item.text), ""});
+    if (item.rejected) {
+      reject(turn, turn.calls.back());
+    }
+  }
+
+  void reject(TraceTurn& turn, TraceCall& call) {
+    turn.train = false;
+    if (!std::exchange(call.rejected, true)) {
+      ++counts_.noted["rejected-call"];
+    }
   }
 
   void result(TraceItem item) {
-    TraceCall* const call = item.id.empty() ? last_open() : find_open(item.id);
-    if (call == nullptr) {
+    const std::optional<Place> place = place_of(item.id);
+    if (!place && !item.id.empty()) {
       ++counts_.dropped["result-without-call"];
+      if (lost_ && !turns_.empty() && turns_.back().calls.empty()) {
+        turns_.back().train = false;  // Without its call, it would pass for a final answer.
+      }
       return;
     }
-    call->output = std::move(item.text) + call->output;  // context may have come first
-    call->answered = true;
-    open_.erase(call->id);
+    if (!place || turns_[place->turn].calls[place->call].answered) {  // a running tool's notice
+      waiting_.push_back(std::move(item.text));
+      return;
+    }
+    TraceCall& call = turns_[place->turn].calls[place->call];
+    call.output = std::move(item.text) + call.output;  // context may have come first
+    call.answered = true;
+    if (item.rejected) {
+      reject(turns_[place->turn], call);
+    }
+    if (place->turn + 1 == turns_.size()) {
+      last_result_ = place->call;
+    }
   }
 
-  TraceCall* find_open(const std::string& id) {
-    const auto found = open_.find(id);
-    return found == open_.end() ? nullptr
-                                : &chat_.turns[found->second.turn].calls[found->second.call];
-  }
-  // Of the last turn: results without a name follow their calls.
-  TraceCall* last_open() {
-    if (chat_.turns.empty()) {
-      return nullptr;
+  // Results without an id follow the calls of the last turn.
+  std::optional<Place> place_of(const std::string& id) const {
+    if (const auto found = places_.find(id); found != places_.end()) {
+      return found->second;
     }
-    std::vector<TraceCall>& calls = chat_.turns.back().calls;
-    const auto found = std::find_if(calls.begin(), calls.end(),
-                                    [](const TraceCall& call) { return !call.answered; });
-    return found == calls.end() ? nullptr : &*found;
+    for (std::size_t i = 0; id.empty() && !turns_.empty() && i < turns_.back().calls.size(); ++i) {
+      if (!turns_.back().calls[i].answered) {
+        return Place{turns_.size() - 1, i};
+      }
+    }
+    return std::nullopt;
   }
 
   void undo(std::uint64_t turns) {
     drop_waiting();
-    std::size_t cut = chat_.turns.size();
-    for (std::size_t i = chat_.turns.size(); i > 0 && turns > 0; --i) {
-      if (chat_.turns[i - 1].user && !chat_.turns[i - 1].by_client) {
+    std::size_t cut = turns_.size();
+    for (std::size_t i = turns_.size(); i > 0 && turns > 0; --i) {
+      if (turns_[i - 1].user && !turns_[i - 1].by_client) {
         cut = i - 1;
         --turns;
         ++counts_.noted["taken-back"];
       }
     }
-    chat_.turns.resize(cut);
-    std::erase_if(open_, [&](const auto& entry) { return entry.second.turn >= cut; });
+    turns_.resize(cut);
+    last_result_.reset();
+    std::erase_if(places_, [&](const auto& entry) { return entry.second.turn >= cut; });
+  }
+
+  void compact() {
+    ++counts_.noted["compacted"];
+    close(std::exchange(turns_, {}), false);
+    first_messages_.clear();
+    places_.clear();
+    waiting_.clear();
+    lost_ = false;
+    lacks_summary_ = false;
   }
 
   // An answer would teach the model to stop where it was interrupted.
   void drop_unfinished() {
-    while (!chat_.turns.empty() && !chat_.turns.back().user) {
-      std::vector<TraceCall>& calls = chat_.turns.back().calls;
+    while (!turns_.empty() && !turns_.back().user) {
+      std::vector<TraceCall>& calls = turns_.back().calls;
       const auto open = std::erase_if(calls, [](const TraceCall& call) { return !call.answered; });
       if (open > 0 || calls.empty()) {
         ++counts_.noted["interrupted"];
@@ -292,27 +348,68 @@ class Assembler {
       if (!calls.empty()) {
         return;
       }
-      chat_.turns.pop_back();
+      turns_.pop_back();
     }
   }
 
-  // Many templates want the sides to take turns.
-  void join_users() {
-    std::vector<TraceTurn> joined;
-    for (TraceTurn& turn : chat_.turns) {
-      if (turn.user && !joined.empty() && joined.back().user) {
-        join(joined.back().text, std::move(turn.text));
-      } else {
-        joined.push_back(std::move(turn));
+  // Codex sends this text for such a call.
+  std::string_view no_output() const { return log_.format == kCodex ? "aborted" : kNoOutput; }
+
+  void close(std::vector<TraceTurn> turns, bool is_last) {
+    for (const TraceTurn& turn : turns) {
+      const auto open = std::ranges::count(turn.calls, false, &TraceCall::answered);
+      if (turn.train && open > 0) {
+        counts_.noted["call-without-result"] += static_cast<std::uint64_t>(open);
+      } else if (turn.train && is_empty_answer(turn)) {
+        ++counts_.noted["empty-answer"];
       }
     }
-    chat_.turns = std::move(joined);
+    const TracePrompt& prompt = log_.prompts[prompt_];
+    TraceChat& chat = chats_.emplace_back();
+    chat.format = log_.format;
+    chat.client = log_.client;
+    chat.id = log_.id;
+    chat.links = log_.links;
+    chat.model = log_.model;
+    chat.declared = prompt.tools;
+    chat.has_all_tools = prompt.has_all_tools;
+    chat.system = system_message(prompt, first_messages_);
+    // The first messages of an older log of Codex are only context.
+    const bool is_older = log_.format == kCodex && !prompt.has_all_tools;
+    chat.has_instructions = is_older ? !prompt.instructions.empty() : !chat.system.empty();
+    chat.turns = tidied(std::move(turns), no_output());
+    if (!chat.turns.empty() && chat.turns.back().user) {
+      chat.turns.pop_back();
+      if (is_last) {
+        ++counts_.noted["unanswered"];
+      }
+    }
+    add_working_directory(chat);
   }
 
-  TraceChat& chat_;
+  // Without it, the model would learn to invent absolute paths.
+  void add_working_directory(TraceChat& chat) const {
+    const std::string& folder = log_.working_directory;
+    const bool is_known = chat.system.find(folder) != std::string::npos ||
+                          (!chat.turns.empty() && chat.turns[0].text.find(folder) != folder.npos);
+    if (!is_known && !chat.has_all_tools) {
+      join_paragraph(chat.system, "Working directory: " + folder);
+    }
+  }
+
+  TraceLog log_;
   TraceCounts& counts_;
-  std::unordered_map<std::string, Place> open_;  // calls whose output is still to come
-  std::vector<std::string> waiting_;             // context that has no turn yet
+  std::vector<TraceChat> chats_;  // that are closed
+  // The conversation that is open:
+  std::size_t prompt_ = 0;
+  std::string first_messages_;  // of the system, before the first turn
+  std::vector<TraceTurn> turns_;
+  std::unordered_map<std::string, Place> places_;  // of its calls, by id
+  std::optional<std::size_t> last_result_;         // the call of the last turn that got it
+  std::vector<std::string> waiting_;               // context that has no turn yet
+  bool lost_ = false;                              // a record is missing since the last request
+  bool lacks_summary_ = false;  // which replaced the turns before this conversation
+  bool was_trainable_ = true;   // the assistant's last item
   std::uint64_t calls_ = 0;
 };
 
@@ -361,6 +458,11 @@ void append_trace_message(std::string_view role, std::string_view text, std::str
   append_trace_field("content", text, out);
 }
 
+void append_text_message(std::string_view role, std::string_view text, std::string& out) {
+  append_trace_message(role, text, out);
+  out += '}';
+}
+
 void append_assistant(const TraceTurn& turn, bool train, std::string& out) {
   append_trace_message("assistant", turn.text, out);
   if (!turn.reasoning.empty()) {
@@ -405,8 +507,6 @@ std::size_t bytes_of(const TraceTurn& turn) {
 std::size_t instruction_bytes(const TraceChat& chat) {
   return chat.system.size() + chat.tools.size();
 }
-
-bool is_target(const TraceTurn& turn) { return !turn.user && turn.train; }
 
 // The last user turn before the assistant turn `at`, if there is one.
 std::optional<std::size_t> request_of(const TraceChat& chat, std::size_t at) {
@@ -509,22 +609,45 @@ class Chain {
 
 }  // namespace
 
-TraceChat converse(TraceLog log, TraceCounts& counts) {
-  TraceChat chat;
-  chat.format = log.format;
-  chat.id = std::move(log.id);
-  chat.model = std::move(log.model);
-  chat.client = std::move(log.client);
-  chat.declared = std::move(log.declared);
-  chat.links = std::move(log.links);
-  drop_echoes(log.items);
-  chat.system = unsaid_instructions(log);
-  Assembler assembler(chat, counts);
-  for (TraceItem& item : log.items) {
-    assembler.take(std::move(item));
+void join_paragraph(std::string& to, std::string text) {
+  if (text.empty()) {
+    return;
   }
-  assembler.finish(log.broken_off);
-  return chat;
+  // In canonical text, an escape has an odd number of backslashes before its letter.
+  const auto ends_with_escape = [&] {
+    const bool is_letter = to.size() > 1 && std::string_view("nrt").find(to.back()) != to.npos;
+    return is_letter && (to.size() - 2 - to.find_last_not_of('\\', to.size() - 2)) % 2 == 1;
+  };
+  while (to.ends_with(' ') || ends_with_escape()) {
+    to.resize(to.size() - (to.ends_with(' ') ? 1 : 2));
+  }
+  if (to.empty()) {
+    to = std::move(text);
+  } else {
+    to += kBlankLine;
+    to += text;
+  }
+}
+
+std::vector<TraceChat> converse(TraceLog log, TraceCounts& counts) {
+  return Assembler(std::move(log), counts).conversations();
+}
+
+std::string request_messages(TraceLog log, TraceCounts& counts) {
+  const TraceChat chat = Assembler(std::move(log), counts).request();
+  std::string out = "[";
+  if (!chat.system.empty()) {
+    append_text_message("system", chat.system, out);
+  }
+  for (const TraceTurn& turn : chat.turns) {
+    if (turn.user) {
+      append_text_message("user", turn.text, out);
+    } else {
+      append_assistant(turn, true, out);
+      append_outputs(turn, out);
+    }
+  }
+  return out + "]";
 }
 
 bool shorten(std::string& text, std::size_t chars_max) {
@@ -560,8 +683,7 @@ TraceRow row_of(const TraceChat& chat, Part part, std::size_t number, std::size_
   std::string& out = row.json;
   out = R"({"messages":[)";
   if (!chat.system.empty()) {
-    append_trace_message("system", chat.system, out);
-    out += '}';
+    append_text_message("system", chat.system, out);
     ++row.messages;
   }
   std::size_t bytes = instruction_bytes(chat);
@@ -571,8 +693,7 @@ TraceRow row_of(const TraceChat& chat, Part part, std::size_t number, std::size_
     ++row.messages;
     bytes += bytes_of(turn);
     if (turn.user) {
-      append_trace_message("user", turn.text, out);
-      out += '}';
+      append_text_message("user", turn.text, out);
       return;
     }
     const bool train = turn.train && i >= part.begin;
@@ -596,7 +717,7 @@ TraceRow row_of(const TraceChat& chat, Part part, std::size_t number, std::size_
   out += strf(R"(,"metadata":{{"format":"{}")", chat.format);
   append_trace_field("id", chat.id, out);
   append_trace_field("model", chat.model, out);
-  out += strf(R"(,"part":{},"parts":{})", number, parts);
+  out += strf(R"(,"part":{},"parts":{},"replacements":{})", number, parts, chat.replacements);
   if (chat.synthetic_reasoning) {
     append_trace_field("reasoning", "synthetic", out);
   }

@@ -19,6 +19,7 @@ struct TraceCall {
   std::string arguments;
   std::string output;
   bool answered = false;  // the log has its output
+  bool rejected = false;  // the client did not run it
 };
 
 struct TraceTurn {
@@ -38,18 +39,27 @@ struct TraceChat {
   std::vector<SessionLink> links;
   std::string model;
   std::vector<DeclaredTool> declared;  // by the log
-  std::string tools;                   // of its rows: a JSON list, or empty
-  std::string system;                  // what stands before the first user turn
+  bool has_all_tools = false;          // whether the client had no others
+  bool has_instructions = false;
+  std::string tools;   // of its rows: a JSON list, or empty
+  std::string system;  // what stands before the first user turn
   std::vector<TraceTurn> turns;
   bool synthetic_reasoning = false;
+  std::uint64_t replacements = 0;  // that redaction made
 };
 
-// Joins calls with their outputs, and what one side said without a pause; leaves out echoes, turns
-// that were taken back, user turns at the end that nobody answered, and what follows the last
-// completed call of a turn that was broken off. Many templates reject a later system message, so
-// later context joins the user turn or tool output beside it. If there is a user turn, one is
-// first.
-TraceChat converse(TraceLog log, TraceCounts& counts);
+// Joins calls with their outputs, and what one side said without a pause. Many templates reject a
+// later system message, so later context joins the user turn or tool output beside it. Leaves out
+// turns that were taken back, user turns at the end that nobody answered, and what follows the last
+// completed call of a turn that was broken off.
+// A compaction, or a change of the instructions or tools, starts another conversation. The result
+// has those that is_row(), each with a user turn first, or else one that is not.
+std::vector<TraceChat> converse(TraceLog log, TraceCounts& counts);
+// The messages that a row would have before an answer to this conversation, as a JSON list.
+std::string request_messages(TraceLog log, TraceCounts& counts);
+
+// Appends a text after exactly one blank line.
+void join_paragraph(std::string& to, std::string text);
 
 // Keeps the head and the tail of a text of more than `chars_max` characters, with a mark between
 // them. Whether it did.

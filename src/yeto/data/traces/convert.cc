@@ -180,6 +180,8 @@ class Conversion {
     to.messages += from.messages;
     to.calls += from.calls;
     to.encrypted += from.encrypted;
+    to.without_prompt += from.without_prompt;
+    to.without_tools += from.without_tools;
     to.bad_lines += from.bad_lines;
     for (const auto& [counts, sums] :
          {std::pair(&from.dropped, &to.dropped), std::pair(&from.noted, &to.noted),
@@ -303,6 +305,12 @@ std::string report_text(const TracesReport& report) {
   more("redacted", counts_text(report.total.redacted));
   more("encrypted reasoning",
        report.total.encrypted == 0 ? "" : strf("{}", report.total.encrypted));
+  const auto warn = [&](std::uint64_t count, std::string_view what) {
+    out += count == 0 ? "" : strf("warning: {}: {}\n", what, count);
+  };
+  warn(report.total.without_prompt, "conversations whose log lacks the client's system prompt");
+  warn(report.total.without_tools,
+       "conversations whose log lacks the client's tools (give them with --tools)");
   if (report.longest.tokens > 0) {
     out += strf(
         "warning: --max-tokens-hint is too small for {} of {} rows; the longest has about {} "

@@ -22,8 +22,8 @@ struct TraceOptions {
   std::filesystem::path tools{};      // a JSON list of tools that all rows declare; empty: none
   bool keep_reasoning = false;
   bool include_failures = false;
-  std::uint64_t output_chars_max = 4000;  // of each tool output; 0: no limit
-  std::uint64_t part_tokens = 0;          // about; 0: conversations stay whole
+  std::uint64_t output_chars_max = 0;  // of each tool output; 0: no limit
+  std::uint64_t part_tokens = 0;       // about; 0: conversations stay whole
   bool redact = true;
   std::vector<std::string> redact_also{};  // regular expressions
   bool dedup = true;
@@ -38,7 +38,7 @@ struct TraceOptions {
 
 struct TraceFileReport {
   std::string name;    // the path as found
-  std::string format;  // "codex", "claude-code", "events", "atif"; empty if it is none
+  std::string format;  // "codex", "claude-code", "atif"; empty if it is none
   TraceCounts counts;
 };
 

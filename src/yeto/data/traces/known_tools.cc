@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// The standard tools of Codex and Claude Code, which their logs do not declare. The descriptions
-// are not the clients' own. Rare parameters are left out: calls that use them add them.
+// The standard tools of Codex and Claude Code, for older logs, which do not declare them. This list
+// must not grow. The descriptions are not the clients' own. Rare parameters are left out: calls
+// that use them add them.
 #include "yeto/data/traces/tool_catalog.h"
 
 namespace yeto::data {

@@ -13,6 +13,8 @@ Json counts_json(const TraceCounts& counts) {
           {"noted", Json(counts.noted)},
           {"redacted", Json(counts.redacted)},
           {"encrypted_reasoning", counts.encrypted},
+          {"without_prompt", counts.without_prompt},
+          {"without_tools", counts.without_tools},
           {"bad_lines", counts.bad_lines}};
 }
 

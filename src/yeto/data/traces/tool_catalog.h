@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// Which tools a row declares. A list of only the tools that a session calls would tell the model
-// what to call, so the sessions of one client share their list. Internal to this module.
+// Which tools a row declares if its log does not list them all. A list of only the tools that a
+// session calls would tell the model what to call, so such sessions of one client share their list.
+// Internal to this module.
 #pragma once
 
 #include <filesystem>
@@ -22,7 +23,8 @@ inline constexpr std::size_t kSharedToolsMax = 32;
 struct ToolUse {
   std::string client;
   std::vector<DeclaredTool> declared;
-  std::map<std::string, std::vector<std::string>> arguments;  // of the calls, by tool
+  bool has_all_tools = false;
+  std::map<std::string, std::vector<std::string>> arguments;  // of the accepted calls, by tool
 };
 ToolUse tool_use(const TraceChat& chat);
 
@@ -54,7 +56,7 @@ class ToolSurvey {
   std::unique_ptr<State> state_;
 };
 
-// The file of --tools. kNotFound, kIo; kConfig if it is no list of tools.
+// The file of --tools. kNotFound, kIo; kConfig if it is neither a list of tools nor a request.
 Result<std::vector<DeclaredTool>> read_tools_file(const std::filesystem::path& path);
 
 // A JSON object with the standard tools of each client: {client: {name: {description, properties,

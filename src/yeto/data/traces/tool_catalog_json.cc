@@ -7,6 +7,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/data/traces/tool_catalog.h"
+#include "yeto/data/traces/tool_mapping.h"
 #include "yeto/data/traces/trace_reader.h"
 
 namespace yeto::data {
@@ -122,36 +123,6 @@ std::set<std::string> shared_tools(const ToolCatalog::Client& client, const Tool
   return names;
 }
 
-// What is wrong with an element of the file of --tools; empty if nothing is.
-std::string tool_fault(JsonValue tool) {
-  if (!tool.is(JsonKind::kObject)) {
-    return strf("must be an object, but is {}", json_kind_name(tool.kind()));
-  }
-  const JsonValue body = tool_body(tool);
-  if (text_of(body, {"name"}).empty()) {
-    return "has no name";
-  }
-  const JsonValue description = body.find("description");
-  if (!description.absent() && !description.is(JsonKind::kString)) {
-    return "has a description that is not a string";
-  }
-  const JsonValue parameters = tool_parameters(body);
-  const bool is_schema = parameters.find("type").is(JsonKind::kString) ||
-                         parameters.find("properties") ||
-                         (parameters.is(JsonKind::kObject) && parameters.size() == 0);
-  if (!parameters.absent() && !is_schema) {
-    return "has parameters that are not a JSON Schema";
-  }
-  const JsonValue members = body.find("tools");
-  for (JsonValue one = members.is(JsonKind::kArray) ? members.first() : JsonValue(); one;
-       one = one.next()) {
-    if (const std::string fault = tool_fault(one); !fault.empty()) {
-      return "is a namespace with a tool that " + fault;
-    }
-  }
-  return {};
-}
-
 }  // namespace
 
 // A tool that is called without a declaration. A standard tool starts with its known parameters,
@@ -175,11 +146,12 @@ class CalledTool {
         arguments = Json::object();
       }
       widen_schema(inferred_, arguments, 0);
-      if (!description_.empty()) {
+      const auto is_given = [&](const Json& parameter) {
+        return arguments.contains(parameter.get<std::string>());
+      };
+      if (!description_.empty() && std::all_of(required_.begin(), required_.end(), is_given)) {
         widen_schema(known_, arguments, 0);
-        is_known_ |= std::all_of(required_.begin(), required_.end(), [&](const Json& parameter) {
-          return arguments.contains(parameter.get<std::string>());
-        });
+        is_known_ = true;
       }
     }
     ++sessions_;
@@ -205,10 +177,12 @@ class CalledTool {
 };
 
 ToolUse tool_use(const TraceChat& chat) {
-  ToolUse use{chat.client, chat.declared, {}};
+  ToolUse use{chat.client, chat.declared, chat.has_all_tools, {}};
   for (const TraceTurn& turn : chat.turns) {
     for (const TraceCall& call : turn.calls) {
-      use.arguments[call.name].push_back(call.arguments);
+      if (!call.rejected) {
+        use.arguments[call.name].push_back(call.arguments);
+      }
     }
   }
   return use;
@@ -231,7 +205,7 @@ std::string ToolCatalog::tools_for(const ToolUse& use) const {
   static const Client kNoTools;
   const auto found = clients.find(use.client);
   const Client& client = found == clients.end() ? kNoTools : found->second;
-  std::set<std::string> others = shared_tools(client, use);
+  std::set<std::string> others = shared_tools(use.has_all_tools ? kNoTools : client, use);
   for (const auto& [name, calls] : use.arguments) {
     others.insert(name);
   }
@@ -307,26 +281,30 @@ Result<std::vector<DeclaredTool>> read_tools_file(const std::filesystem::path& p
     const auto line = 1 + std::ranges::count(text.substr(0, fault->at), '\n');
     return refuse(strf("line {} is not valid JSON: {}", line, fault->what));
   }
-  // A request to a model and the reply of an MCP server have the list in `tools`.
-  const JsonValue list = tree.root().find("tools") ? tree.root().find("tools") : tree.root();
-  if (!list.is(JsonKind::kArray)) {
-    return refuse(strf("the tools must be a list, but are {}", json_kind_name(list.kind())));
-  }
-  std::size_t number = 1;
-  for (JsonValue tool = list.first(); tool; tool = tool.next(), ++number) {
-    if (const std::string fault = tool_fault(tool); !fault.empty()) {
-      return refuse(strf("tool {} {}", number, fault));
+  // A request and the reply of an MCP server have a list in `tools`. Codex's may be in `input`.
+  const JsonValue root = tree.root();
+  std::vector<JsonValue> lists{first_of(root, {"tools", "input"}) ? root.find("tools") : root};
+  for (const JsonValue item : elements(root.find("input"))) {
+    if (text_of(item, {"type"}) == "additional_tools") {
+      lists.push_back(item.find("tools"));
     }
   }
-  std::vector<DeclaredTool> tools = declared_tools(list);
+  std::vector<DeclaredTool> tools;
+  for (const JsonValue list : lists) {
+    ToolList read = read_tools(list);
+    if (!read.fault.empty()) {
+      return refuse(read.fault);
+    }
+    std::set<std::string> names;
+    for (const DeclaredTool& tool : read.tools) {
+      if (!names.insert(tool.name).second) {
+        return refuse(strf("two tools have the name `{}`", tool.name));
+      }
+    }
+    merge_tools(std::move(read.tools), tools);
+  }
   if (tools.empty()) {
     return refuse("the list is empty");
-  }
-  std::set<std::string> names;
-  for (const DeclaredTool& tool : tools) {
-    if (!names.insert(tool.name).second) {
-      return refuse(strf("two tools have the name `{}`", tool.name));
-    }
   }
   return tools;
 }

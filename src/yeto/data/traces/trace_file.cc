@@ -226,21 +226,21 @@ class LogFileReader {
     const bool failed = log.success == false && !options_.include_failures;
     const bool cut = log.broken_off && !options_.include_failures;
     log.broken_off = cut;
-    TraceChat chat = converse(std::move(log), counts());
-    if (const std::string_view reason = reason_against(chat, failed, cut); !reason.empty()) {
-      ++counts().dropped[std::string(reason)];
-      return Unit{};
+    for (TraceChat& chat : converse(std::move(log), counts())) {
+      if (const std::string_view reason = reason_against(chat, failed, cut); !reason.empty()) {
+        ++counts().dropped[std::string(reason)];
+        continue;
+      }
+      for (TraceTurn& turn : chat.turns) {
+        turn.reasoning = options_.keep_reasoning ? std::move(turn.reasoning) : std::string();
+      }
+      YETO_TRY(take_(std::move(chat)));
     }
-    for (TraceTurn& turn : chat.turns) {
-      turn.reasoning = options_.keep_reasoning ? std::move(turn.reasoning) : std::string();
-    }
-    return take_(std::move(chat));
+    return Unit{};
   }
 
   static std::string_view reason_against(const TraceChat& chat, bool failed, bool cut) {
-    const bool answered =
-        std::any_of(chat.turns.begin(), chat.turns.end(),
-                    [](const TraceTurn& turn) { return !turn.user && turn.train; });
+    const bool answered = !chat.turns.empty() && chat.turns.front().by_client;
     return failed         ? "failed"
            : is_row(chat) ? ""
            : cut          ? "failed"
@@ -329,6 +329,7 @@ bool redact_chat(TraceChat& chat, const std::string& own_id, const TraceTools& t
   }
   for (const auto& [kind, count] : redactor.counts()) {
     counts.redacted[kind] += count;
+    chat.replacements += count;
   }
   if (redactor.gave_up() || !is_row(chat)) {
     ++counts.dropped[redactor.gave_up() ? "redaction-gave-up" : "no-assistant-text"];
@@ -372,6 +373,8 @@ Status convert_chat(TraceChat chat, const TraceTools& tools, const ToolCatalog& 
   if (tools.rationales != nullptr) {
     YETO_TRY(tools.rationales->fill(chat, counts));
   }
+  counts.without_prompt += chat.has_instructions ? 0 : 1;
+  counts.without_tools += chat.has_all_tools || !catalog.given.empty() ? 0 : 1;
   chat.tools = catalog.tools_for(tool_use(chat));
   const std::vector<Part> parts = split_chat(chat, options.part_tokens);
   for (std::size_t i = 0; i < parts.size(); ++i) {

@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// TraceReader: what one agent session said, from the events or steps of its log. Names of types and
-// fields that mean the same are taken as the same, so logs of several programs and years can be
-// read. Not thread-safe. Internal to this room.
+// TraceReader: what was said in one conversation, from the records of a log or from a request. Logs
+// hold the items of OpenAI's Responses API or the messages of Anthropic's, so the same code reads
+// both. Not thread-safe. Internal to this module.
 #pragma once
 
+#include <algorithm>
 #include <initializer_list>
+#include <span>
 #include <string>
 #include <string_view>
 #include <unordered_map>
@@ -23,61 +25,81 @@ class TraceReader {
     log_.format = format;
     log_.client = format;
   }
-  // A line of a Codex log, or an element of a list of events.
+  // A line of a Codex log.
   void event(JsonValue event);
-  // Fields beside a list of events: tools, success, names.
-  void about(JsonValue root);
   // A whole ATIF trajectory.
   void trajectory(JsonValue root);
   // A line of a Claude Code log that belongs to this conversation.
   void claude_record(JsonValue record);
-  // A record of a Codex log could not be read here. The rest of the user's turn is not trained.
-  // (In a log of Claude Code, the next record shows the loss itself.)
-  void lost_record() { train_ = false; }
+  // The body of a request to the Responses API, or to the Messages API.
+  void responses_request(JsonValue body);
+  void messages_request(JsonValue body);
+  // A record could not be read here. The rest of the user's turn is not trained.
+  void lost_record();
   // Whether anything was recognised.
   bool empty() const { return log_.items.empty(); }
   TraceLog take() { return std::move(log_); }
 
  private:
-  enum class Kind;
-  static Kind kind_of(std::string_view type);
+  struct ItemRange {
+    std::size_t begin = 0;
+    std::size_t end = 0;
+  };
 
+  // codex.cc
   void session(JsonValue meta);
-  void link(SessionLink link);
   void turn_settings(JsonValue settings);
   void add_instructions(JsonValue value);
-  void item(JsonValue body, std::string_view type);
+  void codex_item(JsonValue body, JsonValue metadata);
+  void codex_compaction(JsonValue compaction);
+  // atif.cc
   void step(JsonValue step);
   void observation(JsonValue step, bool has_calls);
+  // claude_code.cc
   void claude_user(JsonValue record);
-  void claude_assistant(JsonValue message);
-  void claude_attachment(JsonValue attachment);
+  void claude_assistant(JsonValue record);
+  void claude_attachment(JsonValue record);
+  void claude_snapshot(JsonValue snapshot);
+  void claude_compaction(JsonValue record);
+  void restore_preserved();
   void rewind_to(const std::string& uuid);
-  // A text, a list of parts (which may hold calls and results), or an object that has one of these.
+
+  // An item of the Responses API.
+  void item(JsonValue body);
+  // A text, or a list of parts, which may hold reasoning, calls and results.
   void say(Said said, JsonValue content);
-  void part(JsonValue one, Said said, std::string& text);
+  void part(JsonValue one, Said said);
   void reasoning(JsonValue body);
   void call(JsonValue body);
   void calls(JsonValue list);
   void result(JsonValue body);
-  std::string output_text(JsonValue value);
+  std::vector<std::string> output_parts(JsonValue value);
+  void add_result(JsonValue body, const std::vector<std::string>& parts);
+  // Adds tools to the prompt. The first list that `is_all` of the client's replaces the others.
+  void declare(JsonValue list, bool is_all);
+  void set_prompt(TracePrompt prompt);
+  void link(SessionLink link);
+  void unreadable(std::string problem);
   void add(TraceItem item);
 
   TraceCounts& counts_;
   TraceLog log_;
-  bool echo_ = false;     // of what is being read
-  bool train_ = true;     // likewise
-  std::string response_;  // likewise
+  bool train_ = true;        // of what is being read
+  std::string response_;     // likewise
+  JsonValue wire_inputs_;    // likewise: arguments as the model wrote them, by the id of the call
+  int launched_skills_ = 0;  // by the results of this message; their texts are still to come
   bool has_session_ = false;
   bool has_turn_settings_ = false;
-  std::unordered_map<std::string, std::size_t> items_up_to_;  // by the uuid of a Claude Code record
+  std::vector<DeclaredTool> session_tools_;            // those that a compaction does not remove
+  std::unordered_map<std::string, ItemRange> ranges_;  // by the uuid of a Claude Code record
+  ItemRange preserved_;  // by the last compaction; they continue after the record `anchor_`
+  std::string anchor_;
 };
 
 // A Claude Code log has the main conversation, those of subagents ("sidechains"), or both.
 class ClaudeCodeReader {
  public:
   explicit ClaudeCodeReader(TraceCounts& counts) : counts_(counts) {}
-  static bool reads(JsonValue record);
   void record(JsonValue record);
   // In the order in which they begin.
   std::vector<TraceLog> take();
@@ -99,15 +121,21 @@ class ClaudeCodeReader {
   std::unordered_map<std::string, std::size_t> sidechains_;  // by agentId, or else by uuid
 };
 
+// Stands for an image, a recording or a file.
+inline constexpr std::string_view kMediaPlaceholder = "(media left out)";
+
 // The first of these fields that is neither missing nor null.
 JsonValue first_of(JsonValue object, std::initializer_list<std::string_view> names);
 // Its text; empty if it is no text.
 std::string text_of(JsonValue object, std::initializer_list<std::string_view> names);
-// The tools of a list in the format of OpenAI, Anthropic or MCP. Tools in a namespace get the name
-// that their calls get, and those without a name are skipped.
-std::vector<DeclaredTool> declared_tools(JsonValue list);
-// The object that has the name and the parameters of an element of such a list.
-JsonValue tool_body(JsonValue tool);
-JsonValue tool_parameters(JsonValue body);
+// Empty if the value is no list.
+std::vector<JsonValue> elements(JsonValue list);
+bool starts_with_any(std::string_view text, std::span<const std::string_view> beginnings);
+
+// Whether Claude Code wrote this text of a user message itself.
+bool is_claude_notice(std::string_view text);
+// Whether a tool's output says that the client did not run the call.
+bool is_codex_rejection(std::string_view output);
+bool is_claude_rejection(std::string_view output);
 
 }  // namespace yeto::data

@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-// Any bytes as a log and as a list of tools. The first byte chooses suffix and options. Every row
-// that comes out is one that data/rows reads, whatever was hidden in it.
+// Any bytes as a log, a request and a list of tools. The first byte chooses suffix and options.
+// Every row that comes out is one that data/rows reads, whatever was hidden in it.
 #include "yeto/base/fuzz_testing.h"
 #include "yeto/data/rows/local_files.h"
 #include "yeto/data/rows/normaliser.h"
+#include "yeto/data/traces/request.h"
 #include "yeto/data/traces/trace_file.h"
 
 namespace {
@@ -26,6 +27,13 @@ constexpr std::string_view kExamples[] = {
     R"({"type":"assistant","sessionId":"s","uuid":"2","parentUuid":"1","message":{"id":"m","content":[{"type":"tool_use","id":"t","name":"Read","input":{"file_path":[1,{"a":null}]}}]}})",
     R"({"type":"user","sessionId":"s","uuid":"3","parentUuid":"2","message":{"content":[{"type":"tool_result","tool_use_id":"t","content":[{"type":"image"}]}]}})",
     R"({"type":"user","sessionId":"s","uuid":"4","parentUuid":"1","isMeta":true,"isSidechain":true,"message":{"content":"c"}})",
+    R"({"type":"response_item","payload":{"type":"additional_tools","tools":[{"type":"custom","name":"f"}]}})",
+    R"({"type":"response_item","payload":{"type":"function_call_output","call_id":"1","output":["äöü äöü","b"]},"metadata":{"fallback_token_limit_override":1}})",
+    R"({"type":"compacted","payload":{"message":"done"}})",
+    R"({"type":"compacted","payload":{"replacement_history":[{"role":"user","content":"s"}]}})",
+    R"({"type":"attachment","sessionId":"s","uuid":"5","parentUuid":"1","attachment":{"type":"prompt_snapshot","systemPrompt":["p"],"tools":[{"name":"Read"}]}})",
+    R"({"type":"attachment","sessionId":"s","uuid":"6","parentUuid":"3","rendered":[{"content":"r\n"}],"renderedRole":"system"})",
+    R"({"type":"system","subtype":"compact_boundary","sessionId":"s","uuid":"7","parentUuid":null,"compactMetadata":{"preservedSegment":{"headUuid":"1","tailUuid":"2","anchorUuid":"7"}}})",
     R"({"tools":[{"type":"custom","name":"p"},{"name":"n","tools":[{"name":"f","parameters":{}}]}]})",
     R"({"type":"response_item","payload":{"type":"function_call","name":"f","arguments":"{\"cmd\":[\"curl\",\"-u\",\"a:bcd\"]}"}})",
     R"({"type":"user.message","data":{"content":"q"}})",
@@ -57,6 +65,10 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
   options.include_failures = true;
   const std::string path =
       folder.write((choice & 1U) != 0 ? "log.json" : "log.jsonl", input.rest()).string();
+  const Result<ChatRequest> request =
+      read_request((choice & 1U) != 0 ? RequestApi::kResponses : RequestApi::kMessages,
+                   read_text_file(path).value_or(""));
+  YETO_CHECK(!request || !JsonTree().parse(request->messages), "messages that are no JSON");
   const SourceFile source = *file_named(path, path);
   const TraceTools tools{options, (choice & 16U) != 0 ? nullptr : rules};
   ToolSurvey survey(read_tools_file(path).value_or(std::vector<DeclaredTool>()));

@@ -129,8 +129,9 @@ TEST_F(TracesTest, ACodexLogIsReadInTheOrderOfTheConversation) {
           R"({"role":"tool","content":"done","tool_call_id":"c2"},)"
           R"({"role":"tool","content":"/tmp/x","tool_call_id":"c3"},)" +
           plain("assistant", "Two files.")));
-  EXPECT_EQ(made.metadata[0],
-            R"({"format":"codex","id":"s-1","model":"gpt-5-codex","part":1,"parts":1})");
+  EXPECT_EQ(
+      made.metadata[0],
+      R"({"format":"codex","id":"s-1","model":"gpt-5-codex","part":1,"parts":1,"replacements":0})");
   EXPECT_EQ(made.report.total.calls, 3U);
   EXPECT_EQ(made.report.total.messages, 8U);
   EXPECT_EQ(made.report.total.encrypted, 1U);
@@ -140,7 +141,7 @@ TEST_F(TracesTest, ACodexLogIsReadInTheOrderOfTheConversation) {
   EXPECT_EQ(silent.rows[0].find("gAAAA"), std::string::npos);
 }
 
-TEST_F(TracesTest, LogsOfTheFirstVersionsAndLogsForTheScreenAreRead) {
+TEST_F(TracesTest, LogsOfTheFirstVersionsAreRead) {
   write("old.jsonl",
         R"({"id":"old","timestamp":"2025-05-01T00:00:00Z","instructions":null})"
         "\n"
@@ -150,11 +151,7 @@ TEST_F(TracesTest, LogsOfTheFirstVersionsAndLogsForTheScreenAreRead) {
         "\n"
         R"({"type":"message","role":"assistant","content":[{"type":"output_text","text":"a!"}]})"
         "\n");
-  write("screen.jsonl", shown(R"({"type":"user_message","message":"b?"})") +
-                            shown(R"({"type":"agent_message","message":"b!"})"));
-  const Converted made = convert();
-  EXPECT_EQ(made.rows, (std::vector{row(plain("user", "a?") + "," + plain("assistant", "a!")),
-                                    row(plain("user", "b?") + "," + plain("assistant", "b!"))}));
+  EXPECT_EQ(convert().rows, std::vector{row(plain("user", "a?") + "," + plain("assistant", "a!"))});
 }
 
 TEST_F(TracesTest, TurnsThatWereTakenBackAreLeftOut) {
@@ -193,7 +190,8 @@ TEST_F(TracesTest, TrajectoriesAreRead) {
   ASSERT_EQ(made.rows.size(), 1U) << made.error->text();
   EXPECT_EQ(
       made.rows[0],
-      R"({"messages":[)" + plain("system", "Be brief.") + "," + plain("user", "weather?") +
+      R"({"messages":[)" + plain("system", "Be brief.") + "," +
+          plain("user", R"(weather?\n\n(media left out))") +
           R"(,{"role":"assistant","content":"Let me see.","reasoning_content":"need a tool","tool_calls":[)"
           R"({"type":"function","id":"t1","function":{"name":"weather","arguments":"{\"city\":\"Oslo\"}"}},)"
           R"({"type":"function","id":"t2","function":{"name":"clock","arguments":"{}"}}]},)"
@@ -205,7 +203,8 @@ TEST_F(TracesTest, TrajectoriesAreRead) {
   EXPECT_TRUE(made.tools[0].starts_with(
       R"(,"tools":[{"type":"function","function":{"name":"weather","description":"d",)"
       R"("parameters":{"type":"object"}}},{"type":"function","function":{"name":"clock",)"));
-  EXPECT_EQ(made.metadata[0], R"({"format":"atif","id":"r","model":"m","part":1,"parts":1})");
+  EXPECT_EQ(made.metadata[0],
+            R"({"format":"atif","id":"r","model":"m","part":1,"parts":1,"replacements":0})");
   EXPECT_EQ(made.report.total.dropped, (Counts{{"result-without-call", 1}}));
   EXPECT_EQ(made.report.total.noted, (Counts{{"call-without-result", 1}, {"media", 1}}));
 }
@@ -226,7 +225,7 @@ TEST_F(TracesTest, LongOutputsKeepHeadAndTail) {
             item(strf(R"({{"type":"function_call_output","call_id":"1","output":"{}"}})",
                       std::string(5000, 'x'))) +
             says("assistant", std::string(5000, 'y')));
-  const Converted made = convert();
+  const Converted made = convert({.output_chars_max = 4000});
   ASSERT_EQ(made.rows.size(), 1U);
   const std::string kept(2000, 'x');
   EXPECT_NE(made.rows[0].find('"' + kept + "\\n[1000 characters left out]\\n" + kept + '"'),
@@ -244,7 +243,8 @@ TEST_F(TracesTest, LongConversationsAreSplitAtUserTurns) {
   ASSERT_EQ(made.rows.size(), 3U);
   for (std::size_t i = 0; i < 3; ++i) {
     EXPECT_TRUE(made.rows[i].starts_with(R"({"messages":[{"role":"system","content":"S"},)"));
-    EXPECT_TRUE(made.metadata[i].ends_with(strf(R"("part":{},"parts":3}})", i + 1)));
+    EXPECT_TRUE(
+        made.metadata[i].ends_with(strf(R"("part":{},"parts":3,"replacements":0}})", i + 1)));
   }
   EXPECT_NE(made.rows[0].find("2 xx"), std::string::npos);
   EXPECT_NE(made.rows[1].find("3 xx"), std::string::npos);
@@ -309,19 +309,19 @@ TEST_F(TracesTest, EqualRowsAndBeginningsOfOthersAreLeftOut) {
 }
 
 TEST_F(TracesTest, BrokenLinesAreCountedNamedAndSkipped) {
-  write("a.jsonl", says("user", "q") + "{\"type\":\n[1]\n" + says("assistant", "a\\u0000b") +
-                       "{\"timestamp\":\"2026");
+  write("a.jsonl",
+        kSession + "{\"type\":\n[1]\n" + talk("q", "a\\u0000b") + "{\"timestamp\":\"2026");
   const Converted made = convert();
   ASSERT_EQ(made.rows.size(), 1U);
   EXPECT_NE(made.rows[0].find("a\uFFFDb"), std::string::npos);
-  EXPECT_EQ(made.report.files[0].counts.first_bad_lines, (std::vector<std::uint64_t>{2, 3, 5}));
+  EXPECT_EQ(made.report.files[0].counts.first_bad_lines, (std::vector<std::uint64_t>{3, 4, 7}));
   EXPECT_EQ(made.report.total.noted.at("repaired-text"), 1U);
   TraceOptions options;
   options.strict = true;
   const Converted refused = convert(options);
   ASSERT_TRUE(refused.error);
   EXPECT_EQ(refused.error->code, ErrorCode::kData);
-  EXPECT_TRUE(refused.error->where.ends_with("a.jsonl:2"));
+  EXPECT_TRUE(refused.error->where.ends_with("a.jsonl:3"));
 }
 
 TEST_F(TracesTest, DamagedFilesAreNamedAndTheOthersConverted) {
@@ -377,7 +377,7 @@ TEST_F(TracesTest, RowsAreRedactedBeforeTheyAreCompared) {
 // A conversation drawn at random, as Codex logs it, with all that is written twice.
 std::string random_log(Rng& rng, std::string& expected) {
   std::string log = kSession;
-  expected = plain("system", "Be exact.");
+  expected = plain("system", R"(Be exact.\n\nWorking directory: /tmp/x)");
   const std::uint64_t turns = 1 + rng.below(5);
   for (std::uint64_t turn = 0; turn < turns; ++turn) {
     const std::string question = strf("q{} {}", turn, std::string(rng.below(9), '?'));

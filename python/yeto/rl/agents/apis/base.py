@@ -8,6 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from yeto._core.data import DeclaredTool, RequestApi, read_request
 from yeto.errors import YetoError
 from yeto.rl.agents.recorder import Request, Turn
 
@@ -28,6 +29,7 @@ class Exchange(ABC):
         self.body, self.stored = body, stored
         self.id, self.created = secrets.token_hex(12), int(time.time())
         self.vendor_tools: list[str] = []  # The types of the tools that are left out.
+        self.tools: dict[str, DeclaredTool] = {}  # By the name that the model calls.
         self.streams = member(body, "stream", bool, False)
         self.template_arguments = member(body, "chat_template_kwargs", dict, {})
         for name, values in self.fixed.items():
@@ -61,6 +63,20 @@ class Exchange(ABC):
     def frame(self, event: Json) -> str:
         name = f"event: {event['type']}\n" if "type" in event else ""
         return f"{name}data: {json.dumps(event)}\n\n"
+
+    def read_conversation(self, api: RequestApi, body: Json) -> Request:
+        """By the rules of `yeto codex-traces`, so that the prompt is one that was trained."""
+        try:
+            chat = read_request(api, json.dumps(body))
+        except ValueError as error:
+            raise YetoError("E_DATA", str(error)) from None
+        self.tools, self.vendor_tools = {one.name: one for one in chat.tools}, chat.vendor_tools
+        return Request(
+            json.loads(chat.messages),
+            [json.loads(one.json) for one in chat.tools] or None,
+            template_arguments=self.template_arguments,
+            has_media=chat.has_media,
+        )
 
     def max_tokens(self, *names: str) -> int | None:
         for name in names:
@@ -96,59 +112,7 @@ def objects(owner: Json, name: str) -> list[Json]:
     return values
 
 
-def parts(owner: Json, name: str) -> list[Json]:
-    """Of content that is a string or a list of typed parts."""
-    value = owner.get(name)
-    return [{"type": "text", "text": value}] if isinstance(value, str) else objects(owner, name)
-
-
-def text_of(content: list[Json]) -> str:
-    for part in content:
-        kind = member(part, "type", str, "text")
-        check("content", kind.rpartition("_")[2] == "text", f"text, not {kind:.40}")
-    return "\n".join(member(part, "text", str) for part in content)
-
-
 def role_of(message: Json) -> str:
     """Most templates would silently leave out a message of the role `developer`."""
     role = member(message, "role", str)
     return "system" if role == "developer" else role
-
-
-def function_tool(name: str, tool: Json, parameters: Json) -> Json:
-    described = {"name": name, "description": member(tool, "description", str, "")}
-    return {"type": "function", "function": described | {"parameters": parameters}}
-
-
-class Conversation:
-    """Builds chat messages for an API that lists the parts of a turn one by one."""
-
-    def __init__(self) -> None:
-        self.messages: list[Json] = []
-        self._names: dict[str, str] = {}  # Of the tools, by the ids of their calls.
-
-    def add_text(self, role: str, text: str, key: str = "content") -> None:
-        check("role", role in ("system", "user", "assistant"), "system, user or assistant")
-        message = self._message(role)
-        message[key] = "\n\n".join(filter(None, [message.get(key), text]))
-
-    def add_reasoning(self, text: str) -> None:
-        self.add_text("assistant", text, "reasoning_content")
-
-    def add_call(self, call_id: str, name: str, arguments: str | Json) -> None:
-        if not isinstance(arguments, str):
-            arguments = json.dumps(arguments, ensure_ascii=False)
-        function = {"name": name, "arguments": arguments}
-        call = {"id": call_id, "type": "function", "function": function}
-        self._message("assistant").setdefault("tool_calls", []).append(call)
-        self._names[call_id] = name
-
-    def add_result(self, call_id: str, text: str) -> None:
-        check("the id of a tool's result", call_id in self._names, "that of an earlier call")
-        result = {"tool_call_id": call_id, "name": self._names[call_id], "content": text}
-        self.messages.append({"role": "tool", **result})
-
-    def _message(self, role: str) -> Json:
-        if not self.messages or self.messages[-1]["role"] != role:
-            self.messages.append({"role": role, "content": ""})
-        return self.messages[-1]

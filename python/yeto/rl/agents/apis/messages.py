@@ -3,20 +3,10 @@
 
 import json
 from collections.abc import Iterator
+from dataclasses import replace
 
-from yeto.rl.agents.apis.base import (
-    MODEL_NAME,
-    Conversation,
-    Exchange,
-    Json,
-    check,
-    function_tool,
-    member,
-    objects,
-    parts,
-    role_of,
-    text_of,
-)
+from yeto._core.data import RequestApi
+from yeto.rl.agents.apis.base import MODEL_NAME, Exchange, Json, check, member, objects
 from yeto.rl.agents.recorder import Request, Turn
 
 _SIGNATURE = "unsigned"  # Clients may drop a thinking block that has none.
@@ -32,33 +22,18 @@ class Messages(Exchange):
     _index, _open = -1, ""  # The stream's current block and its type.
 
     def read(self) -> Request:
-        conversation = Conversation()
-        if system := text_of(parts(self.body, "system")):
-            conversation.add_text("system", system)
-        for message in objects(self.body, "messages"):
-            for block in parts(message, "content"):
-                _add_block(conversation, role_of(message), block)
-        roles = [one["role"] for one in conversation.messages if one["role"] != "system"]
+        roles = [one.get("role") for one in objects(self.body, "messages")]
+        roles = [role for role in roles if role != "system"]
         expected = "a list that ends with the user's message; a reply cannot be prefilled"
         check("messages", roles and roles[-1] != "assistant", expected)
         thinking = member(self.body, "thinking", dict, {}).get("type", "disabled")
-        return Request(
-            conversation.messages,
-            list(self._tools()) or None,
-            member(self.body, "tool_choice", dict, {}).get("type") != "none",
-            self.max_tokens("max_tokens"),
-            self.stop_strings("stop_sequences"),
-            self.template_arguments,
+        return replace(
+            self.read_conversation(RequestApi.MESSAGES, self.body),
+            allows_calls=member(self.body, "tool_choice", dict, {}).get("type") != "none",
+            max_tokens=self.max_tokens("max_tokens"),
+            stop=self.stop_strings("stop_sequences"),
             hides_reasoning=thinking == "disabled",  # Such agents read `content[0].text`.
         )
-
-    def _tools(self) -> Iterator[Json]:
-        for tool in objects(self.body, "tools"):
-            if (kind := member(tool, "type", str, "custom")) == "custom":
-                schema = member(tool, "input_schema", dict)
-                yield function_tool(member(tool, "name", str), tool, schema)
-            else:
-                self.vendor_tools.append(kind)
 
     def response(self, turn: Turn) -> Json:
         reply = turn.reply
@@ -123,17 +98,3 @@ class Messages(Exchange):
             yield self._delta("signature", {"signature": _SIGNATURE})
         if self._open:
             yield {"type": "content_block_stop", "index": self._index}
-
-
-def _add_block(conversation: Conversation, role: str, block: Json) -> None:
-    match role, block.get("type"):
-        case "assistant", "thinking":
-            conversation.add_reasoning(member(block, "thinking", str))
-        case "assistant", "tool_use":
-            name, arguments = member(block, "name", str), member(block, "input", dict)
-            conversation.add_call(member(block, "id", str), name, arguments)
-        case "user", "tool_result":
-            text = text_of(parts(block, "content"))
-            conversation.add_result(member(block, "tool_use_id", str), text)
-        case _:
-            conversation.add_text(role, text_of([block]))

@@ -2,25 +2,12 @@
 """OpenAI's Responses API. Responses and their items are stored until the episode ends."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
-from yeto.rl.agents.apis.base import (
-    MODEL_NAME,
-    Conversation,
-    Exchange,
-    Json,
-    check,
-    function_tool,
-    member,
-    objects,
-    parts,
-    role_of,
-    text_of,
-)
+from yeto._core.data import RequestApi
+from yeto.rl.agents.apis.base import MODEL_NAME, Exchange, Json, check, member, objects
 from yeto.rl.agents.recorder import Request, Turn
-
-# A custom tool takes free text. Templates know only functions, so it becomes one with this schema.
-_FREE_TEXT = {"type": "object", "properties": {"input": {"type": "string"}}, "required": ["input"]}
 
 
 class Responses(Exchange):
@@ -37,24 +24,18 @@ class Responses(Exchange):
     _open: tuple[str, bool] | None = None  # Its text so far, and whether that is reasoning.
 
     def read(self) -> Request:
-        body, conversation = self.body, Conversation()
+        body = self.body
         if isinstance(body.get("input"), str):
             body = body | {"input": [{"role": "user", "content": body["input"]}]}
         self._items = objects(body, "input")
         if body.get("previous_response_id") is not None:
             self._items = [*self._stored(body, "previous_response_id", list), *self._items]
         check("input", self._items, "a string or a list of items")
-        if instructions := member(body, "instructions", str, ""):
-            conversation.add_text("system", instructions)
-        for item in self._items:
-            self._add_item(conversation, item)
-        self._call_fields: dict[str, Json] = {}  # By the name that the model calls.
-        return Request(
-            conversation.messages,
-            list(self._tools(body, {})) or None,
-            body.get("tool_choice") != "none",
-            self.max_tokens("max_output_tokens"),
-            template_arguments=self.template_arguments,
+        body = body | {"input": [self._resolved(item) for item in self._items]}
+        return replace(
+            self.read_conversation(RequestApi.RESPONSES, body),
+            allows_calls=body.get("tool_choice") != "none",
+            max_tokens=self.max_tokens("max_output_tokens"),
         )
 
     def _stored(self, owner: Json, name: str, kind: type) -> Any:
@@ -62,42 +43,15 @@ class Responses(Exchange):
         check(name, isinstance(found, kind), "an id from this episode")
         return found
 
-    def _add_item(self, conversation: Conversation, item: Json) -> None:
-        match kind := member(item, "type", str, "message" if "role" in item else "item_reference"):
-            case "item_reference":
-                self._add_item(conversation, self._stored(item, "id", dict))
-            case "reasoning":
-                if item.get("content") is None:
-                    known = self.stored.get(member(item, "id", str, ""))
-                    item = known if isinstance(known, dict) else item
-                conversation.add_reasoning(text_of(parts(item, "content")))
-            case "function_call":
-                arguments = member(item, "arguments", str)
-                conversation.add_call(member(item, "call_id", str), _full_name(item), arguments)
-            case "custom_tool_call":
-                arguments = {"input": member(item, "input", str)}
-                conversation.add_call(member(item, "call_id", str), _full_name(item), arguments)
-            case "function_call_output" | "custom_tool_call_output":
-                text = text_of(parts(item, "output"))
-                conversation.add_result(member(item, "call_id", str), text)
-            case _:
-                expected = f"a message, reasoning, a tool call or its output, not {kind:.40}"
-                check("an item of input", kind == "message", expected)
-                conversation.add_text(role_of(item), text_of(parts(item, "content")))
-
-    def _tools(self, owner: Json, namespace: Json) -> Iterator[Json]:
-        for tool in objects(owner, "tools"):
-            if (kind := member(tool, "type", str)) == "namespace":
-                yield from self._tools(tool, {"namespace": member(tool, "name", str)})
-            elif kind in ("function", "custom"):
-                fields = {"name": member(tool, "name", str), **namespace}
-                schema = member(tool, "parameters", dict, {})
-                if kind == "custom":
-                    fields["type"], schema = "custom_tool_call", _FREE_TEXT
-                self._call_fields[_full_name(fields)] = fields
-                yield function_tool(_full_name(fields), tool, schema)
-            else:
-                self.vendor_tools.append(kind)
+    def _resolved(self, item: Json) -> Json:
+        """The stored item, for a reference and for reasoning that comes back without its text."""
+        kind = member(item, "type", str, "message" if "role" in item else "item_reference")
+        if kind == "item_reference":
+            return self._stored(item, "id", dict)
+        if kind == "reasoning" and item.get("content") is None:
+            known = self.stored.get(member(item, "id", str, ""))
+            return known if isinstance(known, dict) else item
+        return item
 
     def response(self, turn: Turn) -> Json:
         reply, prompt, new = turn.reply, len(turn.context), len(turn.new.ids)
@@ -147,9 +101,14 @@ class Responses(Exchange):
         calls = zip(turn.reply.calls, turn.message.get("tool_calls", ()), strict=True)
         for (name, arguments), call in calls:
             item = {"id": f"fc_{call['id']}", "call_id": call["id"], "status": "completed"}
-            item |= {"type": "function_call", **call["function"], **self._call_fields.get(name, {})}
+            item |= {"type": "function_call", **call["function"]}
+            if tool := self.tools.get(name):
+                item |= {"type": tool.call_type, "name": tool.own_name}
+                item |= {"namespace": tool.namespace} if tool.namespace else {}
             if item["type"] == "custom_tool_call":
                 item["input"] = str(arguments.get("input", item.pop("arguments")))
+            elif item["type"] == "tool_search_call":
+                item |= {"execution": "client", "arguments": arguments}
             yield item
 
     def frame(self, event: Json) -> str:
@@ -178,9 +137,11 @@ class Responses(Exchange):
         for item in self._call_items(turn):
             key = "arguments" if "arguments" in item else "input"
             kind, place = f"{item['type']}_{key}", {"item_id": item["id"]}
-            yield self._added(item | {key: ""})
-            yield self._event(f"{kind}.delta", **place, delta=item[key])
-            yield self._event(f"{kind}.done", **place, name=item["name"], **{key: item[key]})
+            is_text = isinstance(item[key], str)  # A tool search has no events for its arguments.
+            yield self._added(item | {key: ""} if is_text else item)
+            if is_text:
+                yield self._event(f"{kind}.delta", **place, delta=item[key])
+                yield self._event(f"{kind}.done", **place, name=item["name"], **{key: item[key]})
             yield from self._done(item)
         response = self.response(turn)
         yield {"type": f"response.{response['status']}", "response": response}
@@ -202,7 +163,3 @@ class Responses(Exchange):
 
     def _event(self, kind: str, /, **fields: Any) -> Json:
         return {"type": f"response.{kind}", "output_index": self._index, **fields}
-
-
-def _full_name(call: Json) -> str:
-    return ".".join(filter(None, [member(call, "namespace", str, ""), member(call, "name", str)]))
