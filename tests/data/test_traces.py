@@ -205,6 +205,35 @@ def test_an_unknown_format_is_not_guessed(yeto: Folder) -> None:
     assert done.returncode == 65 and "3 not-a-trace" in done.stderr, done.stderr
 
 
+def test_atif_rows_have_the_context_that_the_model_had(yeto: Folder) -> None:
+    compaction = {
+        "observation": {"results": [{"content": "Summary."}]},
+        "extra": {"context_management": {"type": "compaction", "boundary": "replace"}},
+    }
+    steps = [
+        {"source": "system", "message": "Be brief."},
+        {"source": "user", "message": "One?"},
+        {"source": "agent", "message": "Merged.", "llm_call_count": 3},
+        {"source": "user", "message": "Two?"},
+        {"source": "agent", "message": "Two.", "llm_call_count": 1},
+        {"source": "system", "message": "The context was compacted.", **compaction},
+        {"source": "agent", "message": "Three."},
+    ]
+    tools = [{"type": "function", "function": {"name": "f", "description": "d", "parameters": {}}}]
+    agent = {"name": "a", "version": "1", "tool_definitions": tools}
+    write_log(
+        yeto.path / "a.json", [{"schema_version": "ATIF-v1.8", "agent": agent, "steps": steps}]
+    )
+    assert yeto("codex-traces", "a.json", "--out", "rows.jsonl").returncode == 0
+    rows = yeto.rows()
+    assert [[one["content"] for one in row["messages"]] for row in rows] == [
+        ["Be brief.", "One?", "Merged.", "Two?", "Two."],
+        ["Summary.", "Three."],
+    ]
+    assert [one["content"] for one in rows[0]["messages"] if "train" in one] == ["Merged."]
+    assert [row["tools"] for row in rows] == [tools, tools]
+
+
 def claude_session() -> list[dict[str, Any]]:
     texts = ["One?", "One.", "Two?", "Two."]
     return [

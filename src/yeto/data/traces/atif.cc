@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// ATIF, the Agent Trajectory Interchange Format: a list of steps, each of the system, the user or
-// the agent; a step of the agent holds its reasoning, text, calls and what they gave back.
+// ATIF v1, the Agent Trajectory Interchange Format: a list of steps, each of the system, the user
+// or the agent; a step of the agent holds its reasoning, text, calls and their results.
 #include "yeto/data/traces/trace_reader.h"
 
 namespace yeto::data {
@@ -31,25 +31,32 @@ void TraceReader::trajectory(JsonValue root) {
 void TraceReader::step(JsonValue step) {
   const std::string source = text_of(step, {"source"});
   const JsonValue message = step.find("message");
+  const JsonValue extra = step.find("extra");
+  if (source == "system" && extra.find("context_management").find("boundary").text() == "replace") {
+    add({.said = Said::kCompaction});  // From here on, the model had only this step's results.
+    for (const JsonValue one : elements(step.find("observation").find("results"))) {
+      say(Said::kUser, one.find("content"));
+    }
+    return;
+  }
   if (source == "system" || source == "user") {
     say(source == "user" ? Said::kUser : Said::kSystem, message);
     observation(step, false);
     return;
   }
-  if (source != "agent" && source != "assistant" && source != "model") {
+  if (source != "agent") {
     ++counts_.noted["other-item"];
     return;
   }
-  const JsonValue extra = step.find("extra");
-  // Copied from an earlier run, or decided by a program: context, nothing to learn.
+  // A step is only context if it was copied from an earlier run, decided by a program, or merged
+  // from several responses, whose order is lost.
+  const JsonValue responses = step.find("llm_call_count");
   train_ = !step.find("is_copied_context").is(JsonKind::kTrue) &&
-           step.find("llm_call_count").text() != "0";
+           (responses.absent() || responses.text() == "1");
   if (log_.model.empty()) {
     log_.model = text_of(step, {"model_name"});
   }
-  JsonValue thought = first_of(step, {"reasoning_content", "thinking", "reasoning"});
-  thought = thought ? thought : first_of(extra, {"reasoning_content", "thinking", "reasoning"});
-  say(Said::kReasoning, thought);
+  say(Said::kReasoning, step.find("reasoning_content"));
   say(Said::kAnswer, message);
   const JsonValue own_calls = step.find("tool_calls");
   const JsonValue all_calls = own_calls.size() > 0 ? own_calls : extra.find("tool_calls");
