@@ -23,6 +23,7 @@ from bench.agents.sessions import write_sessions
 from bench.figures import Figure, print_figure
 from bench.rivals import TRL, python_with
 from yeto._core import data
+from yeto.text.chat_model import ChatModel
 from yeto.text.sample import Encoder, TextOptions
 from yeto.text.tokenizer import open_tokenizer
 
@@ -48,7 +49,8 @@ def converted_sessions(folder: Path, count: int, calls: int) -> list[Row]:
     command = [YETO, "codex-traces", str(folder / "logs"), f"--out={file}"]
     subprocess.run(command, check=True, capture_output=True)
     rows: list[Row] = []
-    data.visit_rows({"data": [str(file)]}, False, lambda _, row, *__: rows.append(json.loads(row)))
+    recipe, model = {"data": [str(file)]}, ChatModel()
+    data.visit_rows(recipe, False, model, lambda _, row, *__: rows.append(json.loads(row)))
     if len(rows) != count:
         raise SystemExit(f"{count} sessions gave {len(rows)} rows")
     return rows

@@ -375,8 +375,8 @@ def test_chat_and_eval_take_hub_ids(base, adapter, hub, tmp_path, monkeypatch):
     assert answers["result"]["content"] == plain.answer(talk("hello"))
 
 
-def test_thinking_stays_on_for_a_reference_without_reasoning(qwen_folder, tmp_path):
-    rows = [{"question": "q", "answer": 4.0}]
+def test_thinking_stays_on_for_a_reference_without_reasoning(tmp_path):
+    rows, qwen_folder = [{"question": "q", "answer": 4.0}], make_model(tmp_path / "model", "qwen")
     found = read_rows(models_of(qwen_folder, tmp_path, rows))
     assert "thinking is on" in found.notes[-1] and found.questions[0].prompt.content.endswith(CHAT)
     models = models_of(qwen_folder, tmp_path, rows, "--rl-prompt-format=chat")

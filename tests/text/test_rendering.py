@@ -5,7 +5,7 @@ import json
 from dataclasses import replace
 
 import pytest
-from shared.data.encoders import ALL, chat, decoded, encoder, text_tokenizer, turns
+from shared.data.encoders import ALL, MIXED, chat, decoded, encoder, text_tokenizer, turns
 from shared.data.messages import call, says, single
 from shared.models.chat_fixtures import CHATML, make_tokenizer, talk
 from tokenizers import AddedToken
@@ -97,7 +97,7 @@ HALF_TAGGED = [
 @pytest.mark.parametrize("answer", HALF_TAGGED)
 @pytest.mark.parametrize("shape", ["qwen", "qwen3", "glm"])
 def test_reasoning_is_closed_once(shape, answer):
-    made = encoder(shape)
+    made = encoder(shape, template_fit=())
     result, sample = single(made, chat([*talk("q"), answer]))
     assert sample == single(made, chat([*talk("q"), says("So.", reasoning_content="Why.")]))[1]
     assert decoded(made, sample.ids).count("</think>") == 1 and not result.notes
@@ -193,10 +193,9 @@ def test_text_that_a_template_strips_or_escapes_is_not_missing(shape):
 
 def test_only_other_trainers_lose_earlier_reasoning():
     row = chat(TALKS["reasoning"])
-    ((rule, text),) = single(encoder("qwen", template_fit=(), conventions="axolotl"), row)[0].notes[
-        -1:
-    ]
-    assert rule == "earlier-reasoning" and "message 2" in text and "--reasoning expand" in text
+    (result,) = encoder("qwen", template_fit=(), conventions="axolotl").encode([row])
+    assert "message 2" in dict(result.notes)["earlier-reasoning"]
+    assert not encoder("qwen", template_fit=(), conventions="trl").encode([row])[0].notes
     for options in ({}, {"reasoning": "strip"}, {"train_on": "last"}):
         assert not encoder("qwen", template_fit=(), **options).encode([row])[0].notes
 
@@ -293,7 +292,7 @@ def test_spelled_tokens_are_split_as_transformers_splits_them_and_a_flag_allows_
     ],
 )
 def test_spelled_tokens_stay_text_in_every_field(row):
-    made = encoder("qwen")
+    made = encoder("qwen", template_fit=MIXED)
     result, sample = single(made, row)
     assert made.tokenizer.backend.token_to_id("<|endoftext|>") not in sample.ids
     assert "<|endoftext|>" in decoded(made, sample.ids)

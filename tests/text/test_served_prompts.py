@@ -191,6 +191,14 @@ def test_a_session_without_reasoning_is_one_example_with_thinking_off(joins_brea
     assert "</think>" not in thinking
 
 
+@pytest.mark.parametrize(("shape", "template"), [("llama", None), ("qwen", "qwen3")])
+def test_a_strict_check_accepts_a_session_with_text_beside_calls(shape, template, tmp_path):
+    flags = dict(strict=True, reasoning="keep", chat_template=template)
+    training = train(tmp_path, shape_model(tmp_path, shape), [12], **flags)
+    check_turns(training)
+    assert training.cache.rows == 1
+
+
 def test_keeping_turns_does_not_change_how_results_are_written():
     fitted, own = encoder("qwen").template, encoder("qwen", template_fit=()).template
     messages = TALKS["two tools at once"]

@@ -320,12 +320,18 @@ def _turns(
         if text.startswith(after, end):
             end += len(after)
         answer = text[begin:end]
-        if every_reasoning and not is_last and THINK_CLOSE not in answer and found.differing:
+        if every_reasoning and not is_last and THINK_CLOSE not in answer and _thinks(chat, index):
             as_last = _turns(chat._replace(messages=chat.messages[: index + 1]))[-2]
             answer = as_last if THINK_OPEN in as_last else answer
         turns += [text[position:begin], answer]
         position = end
     return [*turns, text[position:]]
+
+
+def _thinks(chat: Conversation, index: int) -> bool:
+    """Whether an answer has a <think> block when it is the only one."""
+    question = {"role": "user", "content": "?"}
+    return THINK_OPEN in chat.template.render([question, chat.messages[index]], chat.tools)
 
 
 def _parts(chat: Conversation, turns: list[str], trains_prompts: bool = False) -> list[_Part]:

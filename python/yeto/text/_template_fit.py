@@ -29,7 +29,7 @@ _THINKING_SWITCHES = ("enable_thinking", "thinking")
 # Delivered templates are recognized by these two names, so they never change.
 _MARK, _KEEPS = "{#yeto:fit#}", "keep_earlier_turns"
 # Conditions by which templates treat the latest turns differently from earlier ones.
-_IS_RECENT = re.compile(r"loop\.index0 >=? \w+\.\w+|loop\.last(?= or (?!.*role))")
+_IS_RECENT = re.compile(r"loop\.index0 (?:>=? \w+\.\w+|== last_\w+)|loop\.last(?= or (?!.*role))")
 _IS_EARLIER = re.compile(r"loop\.index0 <=? \w+\.\w+")
 _HAS_REASONING = re.compile(r"(?<=\) and )reasoning_content(?= -?%\})")
 _CHANGED_CONDITION = re.compile(rf"\((?:{_KEEPS} or|not {_KEEPS} and) ([^()]*)\)")

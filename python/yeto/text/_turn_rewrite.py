@@ -152,7 +152,7 @@ class TurnRewrite:
 
     @cached_property
     def _takes_text(self) -> bool:
-        return bool(self._render(TALKS["tool round"]))
+        return bool(self._render(TALKS["tool round"])) and self._shows(*TALKS["tool round"][:2])
 
     @cached_property
     def _takes_text_with_reasoning(self) -> bool:
