@@ -191,11 +191,12 @@ def test_text_that_a_template_strips_or_escapes_is_not_missing(shape):
     assert not encoder(shape).encode([chat(messages, TOOLS)])[0].notes
 
 
-def test_only_other_trainers_lose_earlier_reasoning():
+def test_only_axolotl_loses_earlier_reasoning():
     row = chat(TALKS["reasoning"])
     (result,) = encoder("qwen", template_fit=(), conventions="axolotl").encode([row])
     assert "message 2" in dict(result.notes)["earlier-reasoning"]
-    assert not encoder("qwen", template_fit=(), conventions="trl").encode([row])[0].notes
+    trl = encoder("qwen", template_fit=(), conventions="trl")  # It has a template that keeps it.
+    assert "The map says so." in turns(trl, single(trl, row)[1])[0]
     for options in ({}, {"reasoning": "strip"}, {"train_on": "last"}):
         assert not encoder("qwen", template_fit=(), **options).encode([row])[0].notes
 
