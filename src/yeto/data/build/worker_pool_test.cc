@@ -203,9 +203,7 @@ TEST(WorkerFrames, DamagedAnswersAreRefused) {
   }
   put(1.0F);
   put(std::uint8_t{1});
-  for (const std::uint32_t value : {0U, 0U}) {
-    put(value);
-  }
+  put(0U);  // the span's message
   ASSERT_TRUE(parse_rows_reply(as_bytes_view(good), 1));
   EXPECT_FALSE(parse_rows_reply(as_bytes_view(good), 2));
   EXPECT_FALSE(parse_rows_reply(as_bytes_view(good + "x"), 1));
