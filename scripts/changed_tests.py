@@ -37,6 +37,7 @@ def paths(cpp: str = "", python: str = "", other: str = "") -> list[str]:
 # Each folder of Python tests, and the sources that it is about. A test checks that every source
 # file has a folder.
 SUBJECTS = {
+    "agents": paths("data/traces", "inference rl/agents text", "tests/engines/agents"),
     "backends": paths(
         python="backends/mlx backends/megatron backends/torch/npu learner/trainer ascend self_test",
         other="examples/numpy_backend tests/engines/megatron tests/engines/npu",
