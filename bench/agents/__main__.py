@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From agent logs to a served agent, on generated sessions.
+"""From agent logs to a served agent, on generated and real sessions.
 
     make bench BENCH=agents
     scripts/bench agents -- [--only PART] [--runs 3]
@@ -13,7 +13,7 @@ import tempfile
 from importlib import import_module
 from pathlib import Path
 
-PARTS = ["targets_kept", "tokenizing", "calls_kept"]
+PARTS = ["targets_kept", "tokenizing", "calls_kept", "real_clients"]
 
 
 def main() -> None:

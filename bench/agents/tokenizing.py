@@ -56,10 +56,10 @@ def converted_sessions(folder: Path, count: int, calls: int) -> list[Row]:
     return rows
 
 
-def write_tokenizer(folder: Path, name: str) -> Path:
+def write_tokenizer(folder: Path, name: str, stops: list[str]) -> Path:
     environment = python_with("trl", [TRL]).parent.parent
     (file,) = environment.glob(f"lib/*/site-packages/trl/chat_templates/{name}.jinja")
-    template, stops = file.read_text(), TEMPLATES[name]
+    template = file.read_text()
     published = Path(snapshot_download(MODEL, allow_patterns=["tokenizer.json"]))
     backend = Tokenizer.from_file(str(published / "tokenizer.json"))
     backend.add_special_tokens(sorted({*re.findall(r"<\|\w+\|>", template), *stops}))
@@ -99,7 +99,7 @@ def seconds_without_masks(model: Path, rows: list[Row]) -> float:
 def measure(folder: Path, runs: int) -> None:
     usual = converted_sessions(folder / "usual", count=3, calls=200)
     long = converted_sessions(folder / "long", count=1, calls=2000)
-    models = [write_tokenizer(folder / name, name) for name in TEMPLATES]
+    models = [write_tokenizer(folder / name, name, stops) for name, stops in TEMPLATES.items()]
     ratios, growths = [], []
     for _ in range(runs):
         measured = []
