@@ -251,7 +251,7 @@ BODIES = {
     [
         (Completion, {"prompt": [1, 2]}, "prompt must be one string"),
         (Completion, {"logprobs": 0}, "logprobs must be left out"),
-        (Responses, {"previous_response_id": "other"}, "an id from this episode"),
+        (Responses, {"previous_response_id": "other"}, "the id of a stored response"),
         (Responses, {"text": {"format": {"type": "json_schema"}}}, "text.format must be"),
         (Responses, {"input": [{"role": "user", "content": [{"type": "input_text"}]}]}, "a text"),
         (Responses, {"input": [{"type": "compaction"}]}, "encrypted summary"),

@@ -36,7 +36,7 @@ class Exchange(ABC):
             outer, _, key = name.rpartition(".")
             value = (member(body, outer, dict, {}) if outer else body).get(key)
             allowed = " or ".join([*map(json.dumps, values), "left out"])
-            check(name, value in (None, *values), f"{allowed} in training")
+            check(name, value in (None, *values), allowed)
         self.request = self.read()
 
     @abstractmethod

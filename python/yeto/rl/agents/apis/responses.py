@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""OpenAI's Responses API. Responses and their items are stored until the episode ends."""
+"""OpenAI's Responses API. Responses and their items are stored for later requests to name."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -40,7 +40,7 @@ class Responses(Exchange):
 
     def _stored(self, owner: Json, name: str, kind: type) -> Any:
         found = self.stored.get(member(owner, name, str))
-        check(name, isinstance(found, kind), "an id from this episode")
+        check(name, isinstance(found, kind), "the id of a stored response or item")
         return found
 
     def _resolved(self, item: Json) -> Json:
