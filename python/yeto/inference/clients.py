@@ -14,6 +14,9 @@ from yeto.rl.agents.apis.base import MODEL_NAME
 
 # A manifest can come from anyone, and a name must not turn into an option.
 _MODEL_NAME = re.compile(r"\w[\w.:/@\[\]-]{0,199}", re.ASCII)
+# Codex ends its turn if a prompt is refused, so it has to compact while one more step still fits.
+# It lets a tool's output have about 10,000 tokens.
+_CODEX_STEP_TOKENS = 12_000
 
 
 def _model(result: Result, client: str) -> str:
@@ -27,17 +30,17 @@ def codex_command(result: Result, root: str, context: int) -> str:
         "model_provider=yeto",
         f'model_providers.yeto={{name="yeto",base_url="{root}/v1",wire_api="responses"}}',
         f"model_context_window={context}",
+        f"model_auto_compact_token_limit={max(context - _CODEX_STEP_TOKENS, context * 7 // 10)}",
     ]
     words = [word for one in settings for word in ("-c", one)]
     return shlex.join(["codex", *words, "-m", _model(result, "codex")])
 
 
-def claude_command(result: Result, root: str, context: int) -> str:
-    """The user's settings files override variables of the shell, but not `--settings`."""
-    variables = {
-        "ANTHROPIC_BASE_URL": root,
-        "ANTHROPIC_AUTH_TOKEN": "unused",
-        "CLAUDE_CODE_MAX_CONTEXT_TOKENS": str(context),
-    }
+def claude_command(result: Result, root: str) -> str:
+    """The user's settings files override variables of the shell, but not `--settings`.
+
+    The client compacts when a prompt is refused as too long. If it were told the context's size,
+    it would keep over 30,000 tokens of that free."""
+    variables = {"ANTHROPIC_BASE_URL": root, "ANTHROPIC_AUTH_TOKEN": "unused"}
     settings = json.dumps({"env": variables}, separators=(",", ":"))
     return shlex.join(["claude", "--settings", settings, "--model", _model(result, "claude-code")])

@@ -15,6 +15,8 @@ from yeto.rl.ports import Sampling
 from yeto.rl.prompts.chat import ChatTokenizer, message_text
 
 SAMPLING_SETTINGS = "temperature", "top_p", "top_k", "seed"
+# A prompt must leave this many. An agent compacts after a refusal, but cannot use half a call.
+_REPLY_TOKENS_MIN = 1024
 
 
 @dataclass(frozen=True)
@@ -60,9 +62,9 @@ class Responder:
         self._model, self._sampling = model, sampling
 
     def begin(self, request: Request, is_retry: bool = False) -> Turn:
-        turn, limit = self._turn(request), self._model.context
-        if len(turn.context) >= limit:
-            count = len(turn.context)
+        turn, context = self._turn(request), self._model.context
+        limit = context - min(self._max_tokens(request), _REPLY_TOKENS_MIN, context // 8)
+        if (count := len(turn.context)) > limit:
             raise LimitReached(f"the conversation has {count} tokens, and the limit is {limit}")
         return turn
 
@@ -71,8 +73,8 @@ class Responder:
 
     async def generate(self, turn: Turn, watch: Watcher | None = None) -> None:
         model, request = self._model, turn.request
-        limits = self._sampling.max_tokens, model.context - len(turn.context), request.max_tokens
-        sampling = replace(self._sampling, max_tokens=min(filter(None, limits)))
+        most = min(self._max_tokens(request), model.context - len(turn.context))
+        sampling = replace(self._sampling, max_tokens=most)
         async with aclosing(model.stream(turn.context, sampling)) as pieces:
             async for piece in pieces:
                 turn.text, turn.stopped = turn.text + piece.text, piece.has_stopped
@@ -89,6 +91,9 @@ class Responder:
 
     def abandon(self, turn: Turn, streamed: bool) -> None:
         """Nothing is kept of a reply."""
+
+    def _max_tokens(self, request: Request) -> int:
+        return min(self._sampling.max_tokens, request.max_tokens or self._sampling.max_tokens)
 
     def _turn(self, request: Request) -> Turn:
         chat = self._model.chat

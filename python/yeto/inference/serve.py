@@ -76,7 +76,7 @@ async def _open_model(models: Models, stack: AsyncExitStack) -> ServedModel:
 def _announce(models: Models, model: ServedModel, port: int) -> None:
     root = f"http://{_HOST}:{port}"
     codex = codex_command(models.result, root, model.context)
-    claude = claude_command(models.result, root, model.context)
+    claude = claude_command(models.result, root)
     if models.request.o != "table":
         about = {"schema": "yeto.serve/1", "url": f"{root}/v1", "context": model.context}
         models.request.print_json(about | {"commands": {"codex": codex, "claude": claude}})
