@@ -6,6 +6,7 @@ import shlex
 import socket
 import threading
 import uuid
+from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -26,8 +27,8 @@ class Turn:
     context_tokens: int = 1000  # What the client is told. A full context makes it compact.
 
 
-class ScriptedServer(ThreadingHTTPServer):
-    """Runs in this process until the workspace closes. Subclasses define `answer`."""
+class ScriptedServer(ThreadingHTTPServer, ABC):
+    """Runs in this process until the workspace closes."""
 
     def __init__(self, workspace: Workspace) -> None:
         super().__init__(("127.0.0.1", 0), _Handler, bind_and_activate=False)
@@ -37,9 +38,9 @@ class ScriptedServer(ThreadingHTTPServer):
         threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
         workspace.callback(self.shutdown)
 
+    @abstractmethod
     def answer(self, path: str, body: dict) -> dict | Iterable[dict] | None:
         """A JSON body, the events of a stream, or None for 404. A GET has an empty body."""
-        raise NotImplementedError
 
 
 class _Handler(BaseHTTPRequestHandler):

@@ -232,7 +232,7 @@ TEST(Redactor, PasswordsAreHiddenInCommandLinesAndArgumentLists) {
 
 TEST(Redactor, SecretsBeforeAPasswordAreHiddenToo) {
   Redactor by = redactor();
-  redacted("curl -T /home/nora/a -H 'X-Api-Key: " + drawn(16) + "' -u bo:hunter", by);
+  redacted("curl -T /Users/nora/a -H 'X-Api-Key: " + drawn(16) + "' -u bo:hunter", by);
   EXPECT_EQ(by.counts(), (Counts{{"env", 1}, {"password", 1}, {"user", 1}}));
 }
 
