@@ -42,8 +42,9 @@ def write_logs(workspace, agent):
 def test_a_model_trained_on_logs_edits_a_file_in_both_clients(workspace, tmp_path):
     requests = [write_logs(workspace, agent) for agent in CLIENTS.values()]
     model = write_model(tmp_path / "base", compact_tokenizer(requests), **SHORT_ATTENTION)
-    variables = dict(MODEL=str(model), GPU="local:1xcpu", HOME=str(workspace.home))
+    variables = dict(MODEL=str(model), HOME=str(workspace.home))
     page = DocPage("guide/coding_agents.md", tmp_path / "empty", **variables)
+    page.text = page.text.replace("local:1xh100", "local:1xcpu")
     page.wrapper = workspace.inside
     *steps, (serve, announcement) = page.commands()
     for command, shown in steps:
