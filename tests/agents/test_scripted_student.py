@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A model that has learned a client's log perfectly does the task in the real client.
 
-Yeto converts, trains and serves with default flags. Only the generated tokens are scripted.
+Yeto converts, trains and serves with default flags, except for the tools of gpt-5.5. Only the
+generated tokens are scripted.
 """
 
 import json
@@ -47,7 +48,11 @@ def run_rounds(folder, names):
         lessons = [record(workspace, agent, two_prompts(agent, file)) for agent in agents]
         tokenizer = compact_tokenizer([lesson.requests[-1] for lesson in lessons])
         before = write_settings(workspace)
-        outcomes = repeat(workspace, lessons, write_model(folder / "run/base", tokenizer))
+        flags = []
+        if names == ["codex-gpt-5.5"]:  # Codex does not log this model's tools.
+            (folder / "request.json").write_text(json.dumps(lessons[0].requests[0]))
+            flags = [f"--tools={folder / 'request.json'}"]
+        outcomes = repeat(workspace, lessons, write_model(folder / "run/base", tokenizer), *flags)
     after = {path: path.read_text() for path in before}
     return [Round(*one, before, after) for one in zip(lessons, outcomes, strict=True)]
 

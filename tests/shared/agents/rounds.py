@@ -79,10 +79,13 @@ class Outcome:
     served: list[list[str]]
 
 
-def _train(lessons: list[Lesson], base: Path, adapter: Path) -> list[list[TrainedTurn]]:
+def _train(
+    lessons: list[Lesson], base: Path, adapter: Path, *flags: str
+) -> list[list[TrainedTurn]]:
     """Converts and trains. Returns the turns of each lesson, as the run's token cache has them."""
     rows = adapter.with_suffix(".jsonl")
-    isolated(os.environ["YETO_BIN"], "codex-traces", *(one.log for one in lessons), f"--out={rows}")
+    logs = [lesson.log for lesson in lessons]
+    isolated(os.environ["YETO_BIN"], "codex-traces", *logs, f"--out={rows}", *flags)
     train(base, rows, adapter)
     (cache,) = adapter.parent.glob("home/cache/*.ytc")
     turns = trained_turns(cache)
@@ -93,11 +96,11 @@ def _train(lessons: list[Lesson], base: Path, adapter: Path) -> list[list[Traine
     ]
 
 
-def repeat(workspace: Workspace, lessons: list[Lesson], base: Path) -> list[Outcome]:
+def repeat(workspace: Workspace, lessons: list[Lesson], base: Path, *flags: str) -> list[Outcome]:
     """Trains `base` on the lessons, serves the result in front of a perfect student, and does each
-    lesson again. The run's files are written beside `base`."""
+    lesson again. The run's files are written beside `base`. `flags` are for the converter."""
     adapter = base.with_name("adapter")
-    trained = _train(lessons, base, adapter)
+    trained = _train(lessons, base, adapter, *flags)
     student = Student(workspace, Tokenizer.from_file(str(adapter / "tokenizer.json")))
     outcomes = []
     with serve(workspace, adapter, f"--url={student.url}/v1") as commands:
