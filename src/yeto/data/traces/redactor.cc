@@ -186,7 +186,9 @@ constexpr SecretRule kRedactionRules[] = {
     {"random", kRandom, "secret|token|password|passwd|credential|key",
      R"((?i)[a-z]++[^\\]{0,48}?(?<![\w+/=-])([A-Za-z0-9+/_-]{32,}+={0,2}))"
      R"((?-i)(?!\.[a-z][a-z0-9]{0,6}(?![\w-])))"},  // not the name of a file
-    {"email", kNameBefore, "@", R"(@(?:[A-Za-z0-9][A-Za-z0-9-]{0,62}\.)+[A-Za-z]{2,24}(?![\w-]))"},
+    {"email", kNameBefore, "@",
+     R"(@(?!self\.|torch\.|np\.))"  // Those, and a call, follow a matrix product.
+     R"((?>(?:[A-Za-z0-9][A-Za-z0-9-]{0,62}\.)+[A-Za-z]{2,24}(?![\w-]))(?!\())"},
     {"user", kWordStart | kAbsolute, "/home/", R"(/home/([\w.-]*\w))"},
     {"user", kAbsolute, "/users/", R"(/Users/(?!Shared\b)([\w.-]*\w))"},
     {"user", kPlain, R"(\users\)", R"(\\(?i:users)\\+(?!Public\b|Default\b)([\w.-]*\w))"},
@@ -220,6 +222,10 @@ constexpr Harmless kHarmless[] = {
     // What stands between two strings: "password=" + password + "\n"
     {"env", Seen::kValue,
      R"((?: \+ |, ))" IDENTIFIER MEMBERS R"(*(?:\([\w.]*\))?(?: \+ |, )|\+[A-Za-z_.]+\+)"},
+    // The version of a package: "jsonwebtoken": "^9.0.2"
+    {"env", Seen::kValue,
+     R"((?:[\^~]|[<>=]=?)?\d{1,4}\.\d{1,4}\.(?:\d{1,4}|x)(?:-[a-z]{1,8}[.\d]{0,5})?)"},
+    {"user", Seen::kValue, "user|username"},
     // env.CLIENT_SECRET
     {"env authorization", Seen::kUnquoted,
      "(?:process|import|os|env|self|this|config|cfg|settings|options|opts|args|params|props|req"
@@ -314,6 +320,9 @@ std::size_t email_begin(std::string_view text, std::size_t at) {
   }
   if (in_escape(text, begin)) {
     begin += text[begin] == 'u' ? 5 : 1;
+  }
+  while (begin < at && !is_alnum(text[begin])) {  // such as the + of a diff, before a decorator
+    ++begin;
   }
   return std::min(begin, at);
 }

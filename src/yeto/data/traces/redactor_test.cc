@@ -282,6 +282,10 @@ TEST(Redactor, CodeAndPlaceholdersStay) {
            "Cookie: sid=${id}",
            "mail jo@example.com",
            "Formula/tool@beta.rb and icon@2x.png",
+           "+@pytest.fixture\n-@pytest.mark.slow\n+@app.route(\"/\")",
+           "q@k.mT.softmax(-1) + x@self.weight",
+           R"("jsonwebtoken": "^9.0.2", "gtoken": "7.1.0-beta.2")",
+           "/Users/username/project",
            "no key at /var/cache/lint/9f86d081884c7d659a2feaa0c55ad015",
            // Relative paths.
            "jq .token_usage .tool/results/2026-06-18T09-41-22-113Z/index.jsonl",

@@ -62,6 +62,7 @@ class TraceReader {
   void claude_snapshot(JsonValue snapshot);
   void claude_compaction(JsonValue record);
   void restore_preserved();
+  void begin_anew();
   void rewind_to(const std::string& uuid);
 
   // An item of the Responses API.
@@ -94,6 +95,7 @@ class TraceReader {
   std::unordered_map<std::string, ItemRange> ranges_;  // by the uuid of a Claude Code record
   ItemRange preserved_;  // by the last compaction; they continue after the record `anchor_`
   std::string anchor_;
+  std::unordered_set<std::string> earlier_responses_;  // before the last record without a parent
 };
 
 // A Claude Code log has the main conversation, those of subagents ("sidechains"), or both.
