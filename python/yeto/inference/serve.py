@@ -3,6 +3,7 @@
 
 import asyncio
 import socket
+import sys
 from contextlib import AsyncExitStack
 from pathlib import Path
 
@@ -75,14 +76,20 @@ async def _open_model(models: Models, stack: AsyncExitStack) -> ServedModel:
 
 def _announce(models: Models, model: ServedModel, port: int) -> None:
     root = f"http://{_HOST}:{port}"
-    codex = codex_command(models.result, root, model.context)
-    claude = claude_command(models.result, root)
+    commands = {}
+    if model.parser.reads_calls:
+        commands["codex"] = codex_command(models.result, root, model.context)
+        commands["claude"] = claude_command(models.result, root)
+    else:
+        say("note: Codex and Claude Code cannot use this model, whose template has no tool calls")
     if models.request.o != "table":
         about = {"schema": "yeto.serve/1", "url": f"{root}/v1", "context": model.context}
-        models.request.print_json(about | {"commands": {"codex": codex, "claude": claude}})
+        models.request.print_json(about | {"commands": commands})
         return
     print(f"serving at {root}/v1 with a context of {model.context:,} tokens; Ctrl-C stops")
-    print(f"connect Codex with:\n  {codex}\nconnect Claude Code with:\n  {claude}", flush=True)
+    for name, command in zip(("Codex", "Claude Code"), commands.values(), strict=False):
+        print(f"connect {name} with:\n  {command}")
+    sys.stdout.flush()
 
 
 async def _serve(models: Models, listener: socket.socket) -> None:

@@ -584,7 +584,8 @@ std::string result_text(const RunStatus& run) {
   }
   out += run.artifact.empty() ? "" : strf("  artifact: {}\n", run.artifact);
   if (!run.artifact.empty() && !run.counts_images && run.facts.stepped != false) {
-    out += strf("  try it: yeto chat {0}, or yeto eval {0} --data FILE\n", run.name);
+    out +=
+        strf("  try it: yeto chat {0}, yeto serve {0}, or yeto eval {0} --data FILE\n", run.name);
     // The run's folder has a copy of a result that was uploaded.
     std::error_code ignored;
     const bool is_local = std::filesystem::is_directory(run.artifact, ignored);
