@@ -35,8 +35,8 @@ def serving(*words):
         try:
             yield json.loads(process.stdout.readline())
         finally:
-            process.send_signal(signal.SIGINT)
-    assert process.returncode == 130
+            process.terminate()
+    assert process.returncode == 128 + signal.SIGTERM
 
 
 def clients(about):
