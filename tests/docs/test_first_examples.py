@@ -11,6 +11,7 @@ import shutil
 from pathlib import Path
 
 import pytest
+from shared.data.agent_logs import says, write_log
 from shared.engine_envs import LOOPBACK_ONLY
 from shared.models.chat_fixtures import make_model
 from shared.models.published import download
@@ -89,6 +90,14 @@ def add_diffusion_inputs(folder):
     write_pictures(folder / "pictures", 6, (512, 512))
 
 
+def add_agent_logs(page):
+    page.env["HOME"] = str(page.folder)
+    for name in ".codex/sessions", ".claude/projects":
+        (page.folder / name).mkdir(parents=True)
+    log = page.folder / ".codex/sessions/log.jsonl"
+    write_log(log, [says("user", "Hello."), says("assistant", "Hi.")])
+
+
 @pytest.mark.parametrize("name", [case(name) for name in GUIDES])
 def test_the_first_example_prints_what_the_guide_shows(name, open_page, request):
     before, block = first_example(name)
@@ -100,6 +109,8 @@ def test_the_first_example_prints_what_the_guide_shows(name, open_page, request)
     page = open_page(name, follows_tutorial and request.getfixturevalue("tutorial_folder"))
     if "./pipeline" in block:
         add_diffusion_inputs(page.folder)
+    if "~/.codex" in block:
+        add_agent_logs(page)
     for command, shown in commands:
         page.expect(command, shown)
 
