@@ -261,10 +261,11 @@ def test_a_completion_is_asked_with_the_tokens_of_its_prompt_alone(llama_folder,
     tokenizer = AutoTokenizer.from_pretrained(llama_folder)
     asked = [(one.prompt.ids, one.reference) for one in found.questions]
     assert asked == [(tokenizer.encode(prompt), answer) for prompt, answer in parts]
-    assert not any("than in training" in note for note in found.notes)
+    assert not any("other tokens alone" in note for note in found.notes)
     found = read_rows(models_of(llama_folder, tmp_path, rows, "--conventions=trl"))
     assert [(one.prompt.ids, one.reference) for one in found.questions] == asked
-    assert "than in training: 2, such as" in found.notes[-1] and "jsonl:2" in found.notes[-1]
+    reported = re.findall(r"jsonl:(\d): the prompt has other tokens alone", "".join(found.notes))
+    assert reported == ["2", "3"]
 
 
 def test_only_held_out_rows_are_rendered_and_they_are_those_of_training(base, tmp_path):

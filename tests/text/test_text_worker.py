@@ -155,7 +155,7 @@ def test_options_are_obeyed(folder: Path) -> None:
     "options, code, text",
     [
         ({"model": "/nowhere/at-all"}, "E_MODEL", "does not exist"),
-        ({"model": "FOLDER", "reasoning": "keep"}, "E_CONFLICT", "no option to keep"),
+        ({"model": "FOLDER", "reasoning": "keep", "train_on": "all"}, "E_CONFLICT", "no option"),
         ({"model": "FOLDER", "colour": 1}, "E_USAGE", "expects a JSON object"),
         ({"model": "FOLDER", "chat_template": "{{"}, "E_MODEL", "not valid Jinja"),
     ],

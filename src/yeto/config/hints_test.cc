@@ -119,7 +119,7 @@ TEST(Hints, ACommandOfAnotherToolGetsItsEquivalent) {
   EXPECT_TRUE(hint_for_command("stop").starts_with("use yeto stop-run NAME"));
   EXPECT_EQ(hint_for_command("train"), "use yeto launch");
   EXPECT_EQ(hint_for_command("lanuch"), "did you mean yeto launch");
-  EXPECT_EQ(hint_for_command("serve"), "yeto --help lists the commands");
+  EXPECT_EQ(hint_for_command("deploy"), "yeto --help lists the commands");
 }
 
 }  // namespace
