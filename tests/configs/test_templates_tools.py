@@ -138,6 +138,7 @@ def tool_sequences(tool, cases, folder):
     script = Path(shared.data.__file__).with_name("tool_tokens.py")
     command = [*LOOPBACK_ONLY, python, script, tool, "cases.json", "out.json"]
     env = dict(os.environ, HF_HUB_OFFLINE="1", AXOLOTL_DO_NOT_TRACK="1")
+    env["DISABLE_VERSION_CHECK"] = "1"  # LLaMA-Factory's own limit excludes the pinned `datasets`.
     done = subprocess.run(command, cwd=folder, env=env, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout[-400:] + done.stderr[-2000:]
     return json.loads((folder / "out.json").read_text())

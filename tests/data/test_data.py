@@ -30,9 +30,11 @@ def test_preview_marks_what_is_trained(data: Data, shape: str) -> None:
     model = data.model(shape)
     shown = data.json("preview", "--model", model, "--data", rows)
     summary = data.json("stats", "--model", model, "--data", rows)
-    first, second = shown["rows"]
+    first, *others = shown["rows"]
+    assert len(others) == (2 if shape == "oss" else 1)  # It ends an earlier answer differently.
+    second = "".join("".join(marked(one)) for one in others)
     assert "2+2?" not in marked(first) and "4" in marked(first)
-    assert "ö – 5 €" in marked(second) and "7" in marked(second) and "b?" not in marked(second)
+    assert second.count("ö – 5 €") == 1 and "7" in second and "b?" not in second
     for row in shown["rows"]:
         last = [piece for piece in row["pieces"] if piece["trained"]][-1]
         assert last.get("stop"), "a trained turn ends with a stop token"

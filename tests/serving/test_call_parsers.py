@@ -37,6 +37,7 @@ TEMPLATES = {
     "meta-llama-Llama-3.1-8B-Instruct": (),
     "Apertus-8B-Instruct": ("vllm", "sglang"),
 }
+OPENS_THINKING = "MiniMax-M2", "deepseek-ai-DeepSeek-R1-Distill-Qwen-32B"
 
 
 def write_card(folder):
@@ -63,7 +64,10 @@ def test_the_named_parser_returns_the_trained_call(engine, tmp_path):
         case = dict(folder=tmp_path / name, parser=parser)
         case["reasoning"] = flag(command, "--reasoning-parser")
         for call in (READ, SHELL) if parser else ():
-            cases.append(case | {"text": generated_text(tokenizer, calling(call))})
+            text = generated_text(tokenizer, calling(call))
+            # These prompts open a block that their templates leave out of a finished turn.
+            closing = "</think>" * (name in OPENS_THINKING)
+            cases.append(case | {"text": closing + text})
             expected.append([call])
     found = parsed_calls(engine, cases, TOOLS)
     wrong = [one for one in zip(cases, found, expected, strict=True) if one[1] != one[2]]

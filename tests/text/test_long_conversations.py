@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Long conversations get the masks of the exact method, in linear time."""
 
+from dataclasses import replace
+
 import pytest
 from shared.data.conversations import conversation
 from shared.data.encoders import ALL, MIXED, all_turns, chat, encoder, text_tokenizer
@@ -11,6 +13,7 @@ from yeto.text.conversation import RowRefused, trained_turns
 from yeto.text.render import Renderer
 from yeto.text.sample import Encoder, TextOptions
 from yeto.text.selftest import TOOLS
+from yeto.text.spans import HEADER_END, PROMPT_END
 
 
 def pieces_or_refusal(locate, messages, tools):
@@ -31,7 +34,11 @@ def compare_with_the_exact_method(made, seeds):
         template, _ = made.templates.of_row(chat(messages, tools))
         messages, _ = template.turn_rewrite.apply(messages, "assistant")
         if exact := pieces_or_refusal(template.locate_exactly, messages, tools):
-            assert pieces_or_refusal(template.locate, messages, tools) == exact, seed
+            quick = pieces_or_refusal(template.locate, messages, tools)
+            for found, expected in zip(quick, exact, strict=True):
+                # An excerpt may doubt that a turn follows its prompt, which costs an example.
+                doubted = replace(expected, role=HEADER_END)
+                assert found == expected or (expected.role, found) == (PROMPT_END, doubted), seed
             compared += 1
     return compared
 

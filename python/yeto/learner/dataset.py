@@ -98,6 +98,7 @@ class Dataset:
     def sources(self) -> list[dict[str, Any]]:
         """For the record: what the rows came from, by content."""
         made_from = zip(self.summary["sources"], self.meta["recipe"]["sources"], strict=True)
+        teachers = self.meta.get("teachers", {})
         return [
             {
                 "source": _kind(source),
@@ -109,8 +110,8 @@ class Dataset:
                 "rows": source["rows"],
                 "weight": source["weight"],
                 "files": source["files"],
-                "teachers": self.meta.get("teachers", {}).get(str(index)),
             }
+            | ({"teachers": teachers[str(index)]} if str(index) in teachers else {})
             for index, (source, kept) in enumerate(made_from)
         ]
 
