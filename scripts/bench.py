@@ -122,7 +122,8 @@ def compile_targets(names: list[str]) -> dict[str, Path]:
 def helper_environment(programs: dict[str, Path]) -> dict[str, str]:
     """NAME_BIN for each helper, and YETO_PYTHON: where the packages find their programs."""
     native = {f"{name.upper()}_BIN": str(path) for name, path in programs.items()}
-    return native | {"YETO_PYTHON": sys.executable}
+    # The Hub's client cannot connect with a timeout of weeks, which people set to mean no limit.
+    return native | {"YETO_PYTHON": sys.executable, "HF_HUB_ETAG_TIMEOUT": "1800"}
 
 
 def prepare_helpers() -> dict[str, Path]:
