@@ -83,9 +83,9 @@ class Engine(Generator, Protocol):
 
 class Agent(Protocol):
     async def run(self, prompt: Prompt, sampling: Sampling) -> Episode:
-        """One episode of at most `sampling.max_tokens` tokens after the prompt. If it comes with a
-        reward, such as an environment's, reward functions add to that. A failure of the user's
-        code is an episode with `error`, not an exception."""
+        """One episode, whose sequences each have at most `sampling.max_tokens` tokens after the
+        prompt. If it comes with a reward, such as an environment's, reward functions add to that.
+        A failure of the user's code is an episode with `error`, not an exception."""
 
 
 class Reward(Protocol):

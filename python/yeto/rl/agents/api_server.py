@@ -30,6 +30,7 @@ _APIS: dict[str, Api] = {
     "messages": Messages,
 }
 _KEEP_ALIVE_SECONDS = 1.0
+_INVALID_REQUEST = "E_DATA", "E_MODEL", "E_RANGE"
 
 
 class Responder(Protocol):
@@ -64,6 +65,9 @@ class ApiServer(ABC):
 
     async def respond(self, http: web.Request, exchange: Exchange) -> web.StreamResponse:
         return await answer(http, exchange, self.responder(http, exchange), False)
+
+    def note_rejection(self, http: web.Request, cause: str) -> None:  # noqa: B027
+        """A request for a reply is refused as invalid."""
 
     @asynccontextmanager
     async def serving(self, listener: socket.socket, body_bytes_max: int) -> AsyncIterator[None]:
@@ -100,7 +104,15 @@ class ApiServer(ABC):
         return web.json_response({"input_tokens": count})
 
     async def _complete(self, api: Api, http: web.Request) -> web.StreamResponse:
-        return await self.respond(http, await self._read(api, http))
+        try:
+            return await self.respond(http, await self._read(api, http))
+        except (web.HTTPBadRequest, web.HTTPRequestEntityTooLarge) as error:
+            self.note_rejection(http, error.text or error.reason)
+            raise
+        except YetoError as error:
+            if error.code in _INVALID_REQUEST:
+                self.note_rejection(http, _message(error))
+            raise
 
 
 def _read_body(content: bytes) -> dict[str, Any]:
@@ -190,6 +202,10 @@ def _error(status: int, message: str, code: str | None = None) -> Json:
     return {"type": "error", "error": error}
 
 
+def _message(error: YetoError) -> str:
+    return "; ".join(filter(None, [error.what, error.hint]))
+
+
 @web.middleware
 async def _api_errors(request: web.Request, handler: Any) -> web.StreamResponse:
     code = None
@@ -204,6 +220,5 @@ async def _api_errors(request: web.Request, handler: Any) -> web.StreamResponse:
         status, code = 400, "context_length_exceeded"
         message = f"{error}, so this prompt is too long and exceeds the configured limit"
     except YetoError as error:
-        status = 400 if error.code in ("E_DATA", "E_MODEL", "E_RANGE") else 500
-        message = "; ".join(filter(None, [error.what, error.hint]))
+        status, message = 400 if error.code in _INVALID_REQUEST else 500, _message(error)
     return web.json_response(_error(status, message, code), status=status)

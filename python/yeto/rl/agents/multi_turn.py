@@ -62,6 +62,10 @@ class MultiTurn:
             episode = recorder.failed(without_tokens(text)[:_ERROR_CHARACTERS_MAX])
         if recorder.engine_error:
             raise recorder.engine_error
+        if recorder.rejection:  # A harness swallows that error, and then its task fails.
+            cause = f"the agent's last request was refused: {recorder.rejection}"
+            text = "; then ".join(filter(None, [cause, episode.error]))
+            return recorder.failed(without_tokens(text)[:_ERROR_CHARACTERS_MAX])
         serving_share = (clock.now() - started_serving) / (time.monotonic() - started)
         was_delayed = episode.finish == "abandoned" and serving_share < 1 - _PAUSE_SHARE
         if was_delayed or any(turn.left_in_pause for turn in recorder.interrupted_turns):

@@ -35,7 +35,7 @@ _THINK_TAG = re.compile(rf"(?:{THINK_OPEN}|{THINK_CLOSE})\s*")
 
 
 class LimitReached(Exception):
-    """The episode has used all its tokens or turns."""
+    """The conversation has used all its tokens, or the episode all its turns."""
 
 
 @dataclass(frozen=True)
@@ -129,6 +129,7 @@ class Turn:
     reply: Reply = Reply("", "")
     message: dict[str, Any] = field(default_factory=dict)
     sample: _Tokens = field(default_factory=_Tokens)
+    fills_context: bool = False  # The engine takes no more tokens.
     stop_string: str = ""  # The one that ended the reply.
     interrupted: bool = False  # The client left before the end, and has not asked again.
     echoes: Sequence[Reply] = ()  # The reply, also with its stop string, which agents may put back.
@@ -157,13 +158,14 @@ class Recorder:
         self._turns: list[Turn] = []
         self._samples: list[_Tokens] = []
         self._begun: list[Turn] = []  # Including those that are unfinished or have no tokens.
-        self._generated = 0
         self._prompt_tokens = 0  # Of the longest conversation's first request.
         self._unanswered: Turn | None = None  # The last request, unless a reply has ended since.
         self._generating = 0  # The number of replies under way.
         self._idle_since = model.clock.now()
-        self.limit = ""  # "length" or "turns", once a request was refused or cut for it.
-        self.refused = False  # Whether one was refused.
+        # These three are cleared when a request is accepted, as after the agent has compacted.
+        self.limit = ""  # "length" or "turns", if a request was refused or cut for it.
+        self.refused = False  # Whether one was refused for that.
+        self.rejection = ""  # Why one was refused, if not for a limit.
         self.is_out_of_time = False  # Set before the player is cancelled at the time limit.
         self.engine_error: YetoError | None = None
 
@@ -202,10 +204,11 @@ class Recorder:
         if self._tokens_left(turn) <= 0:
             self.limit, self.refused = "length", True
             raise LimitReached(
-                f"the episode has used its {self._sampling.max_tokens} tokens "
+                f"the conversation has used its {self._sampling.max_tokens} tokens "
                 "(--rollout-max-response-len)"
             )
         self._begun.append(turn)
+        self.limit, self.refused, self.rejection = "", False, ""
         return turn
 
     def count_turns(self, request: Request) -> int:
@@ -315,11 +318,15 @@ class Recorder:
         """The reply of ours that a conversation's message at `index` repeats, if any."""
         if (said := reply_in(message)) is None:
             return None
+        ids = _call_ids(message)
         for turn in sorted(self._turns[::-1], key=lambda one: len(one.request.messages) != index):
             for echo in turn.echoes:
-                if said == echo:
+                # Clients tidy a call's arguments, for example by adding defaults, but keep its id.
+                is_same_call = bool(ids) and ids == _call_ids(turn.message)
+                own = said._replace(calls=echo.calls) if is_same_call else said
+                if own == echo:
                     return echo
-                if said == (short := _without_reasoning(echo)):
+                if own == (short := _without_reasoning(echo)):
                     return echo if turn.request.hides_reasoning else short
         return None
 
@@ -328,7 +335,7 @@ class Recorder:
         messages = list(request.messages)
         for index, message in enumerate(messages):
             if reply := self._origin(message, index):
-                ids = [call.get("id", "") for call in message.get("tool_calls") or ()]
+                ids = _call_ids(message)
                 messages[index] = (reply if reasoning else _without_reasoning(reply)).message(ids)
         return messages
 
@@ -413,7 +420,7 @@ class Recorder:
         return Turn(request, request.text or "", ids, None)
 
     def _count_prompt(self, turn: Turn) -> None:
-        """The first request of a conversation is a prompt, and so not part of the token budget."""
+        """The first request of a conversation is a prompt, and no part of the response."""
         if any(self._origin(one, index) for index, one in enumerate(turn.request.messages)):
             return
         tokens, limit = len(turn.context), self._model.max_prompt_tokens
@@ -427,7 +434,7 @@ class Recorder:
 
     def _tokens_left(self, turn: Turn) -> int:
         after_prompt = len(turn.context) + len(turn.new.ids) - self._prompt_tokens
-        return self._sampling.max_tokens - max(self._generated, after_prompt)
+        return 0 if turn.fills_context else self._sampling.max_tokens - after_prompt
 
     async def _generate_piece(self, turn: Turn, count: int) -> None:
         if turn._piece is None:
@@ -437,7 +444,7 @@ class Recorder:
             new = await turn._piece.generate(self._model.engine, [*turn.context, *turn.new.ids])
         except YetoError as error:
             if error.code == "E_RANGE":  # The model's context is shorter than the flags allow.
-                self._generated = self._sampling.max_tokens
+                turn.fills_context = True
                 return
             self.engine_error = error
             raise
@@ -445,9 +452,8 @@ class Recorder:
 
     def _add_piece(self, turn: Turn, new: Generation) -> None:
         turn._piece = None
-        # Concurrent requests may have used the budget meanwhile.
-        ids = list(new.ids[: max(0, self._tokens_left(turn))])
-        turn.stopped = new.finish == "stop" and len(ids) == len(new.ids)
+        ids = list(new.ids)
+        turn.stopped = new.finish == "stop"
         turn.text = self._decode(turn, ids)
         if any(stop in turn.text for stop in turn.request.stop):
             while len(ids) > 1 and self._has_stop(turn, ids[:-1]):
@@ -455,7 +461,6 @@ class Recorder:
             text = self._decode(turn, ids)
             turn.stop_string = min((one for one in turn.request.stop if one in text), key=text.find)
             turn.text, turn.stopped = text.partition(turn.stop_string)[0], True
-        self._generated += len(ids)
         turn.new.extend(ids, new.logprobs, new.versions)
 
     def _has_stop(self, turn: Turn, ids: list[int]) -> bool:
@@ -502,6 +507,10 @@ class Recorder:
         turn.sample.extend(masked, [0.0] * len(masked), ())
         turn.sample.extend(turn.new.ids, turn.new.logprobs, turn.new.versions)
         self._turns.append(turn)
+
+
+def _call_ids(message: Message) -> list[str]:
+    return [call.get("id", "") for call in message.get("tool_calls") or ()]
 
 
 def _without_reasoning(reply: Reply) -> Reply:

@@ -50,7 +50,8 @@ class _Episode:
     def __init__(self, episode: Episode, spec: AlgorithmSpec) -> None:
         assert episode.reward is not None
         self.length = episode.generated_tokens
-        self.reward = episode.reward + advantages.overlong_penalty(spec, self.length)
+        longest = max((int(one.loss_mask.sum()) for one in episode.samples), default=0)
+        self.reward = episode.reward + advantages.overlong_penalty(spec, longest)
         self.is_masked = spec.mask_truncated and episode.is_truncated
         self.samples = [
             TrainingSample(sample, np.zeros(count))
