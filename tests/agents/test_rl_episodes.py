@@ -37,7 +37,7 @@ def written(call: Call) -> str:
 
 @pytest.mark.parametrize("name", COMMANDS)
 def test_thirteen_turns_are_one_sequence(name, tmp_path, monkeypatch):
-    """Claude Code adds defaults to an edit, and removes the `cd` from a command."""
+    """Some versions of Claude Code send an edit back with defaults, and a command without `cd`."""
     agent, chat = AGENTS[name], make_chat("qwen")
     with Workspace(tmp_path) as workspace:
         workspace.write_project(PROJECT)
