@@ -28,6 +28,7 @@ from yeto.errors import YetoError
 from yeto.rl.agents import check_agent
 from yeto.rl.agents.call_formats import Call
 from yeto.rl.agents.replies import ReplyParser
+from yeto.rl.rewards.conventions import Sample
 from yeto.rl.samples import VersionSpan
 from yeto.rl.user import user_code
 
@@ -123,6 +124,22 @@ def test_the_example_agent_calls_its_tool_within_one_sample(shape):
     assert chat.decode(sample.ids[: first.begin], True) == chat.render(QUESTION, TOOLS)
     between = chat.decode(sample.ids[first.end - 1 : second.begin], True)
     assert "42" in between and chat.render([*QUESTION, asked, result], TOOLS).endswith(between)
+
+
+def test_rewards_grade_the_answer_that_an_agent_returns(play):
+    async def agent(ask):
+        await ask()
+        return {"answer_to_grade": "41"}
+
+    episode = play(agent, [f"42{END}"])
+    assert Sample(QUESTION, episode.text, {}, metadata=episode.metadata).final_answer == "41"
+
+
+def test_the_error_of_an_agents_program_has_its_last_words(play):
+    async def agent(ask):
+        subprocess.run(["sh", "-c", "ls /missing"], capture_output=True, check=True)
+
+    assert "No such file or directory" in play(agent, [], exact=False).error
 
 
 def test_a_call_that_the_client_reformats_does_not_fork(play):

@@ -4,16 +4,19 @@ blocks or hangs cannot stop the worker. All threads are daemons: one that hangs 
 
 import asyncio
 import inspect
+import os
 import threading
 import traceback
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from queue import SimpleQueue
+from subprocess import CalledProcessError
 from typing import Any
 
 from yeto.learner.process.signals import unblock_term
 
 _RESPONSE_SECONDS = 1.0
+_STDERR_MAX = 400  # Characters. A program that fails gives its reason last.
 
 
 class UserError(Exception):
@@ -23,7 +26,9 @@ class UserError(Exception):
     def of(cls, error: BaseException) -> "UserError":
         frames = traceback.extract_tb(error.__traceback__)[1:2]  # The first frame is ours.
         place = "".join(f" ({frame.filename}:{frame.lineno})" for frame in frames)
-        described = cls(f"{type(error).__name__}: {error}{place}")
+        said = error.stderr if isinstance(error, CalledProcessError) else None
+        ending = f": {os.fsdecode(said[-_STDERR_MAX:]).strip()!r}" if said else ""
+        described = cls(f"{type(error).__name__}: {error}{place}{ending}")
         described.__cause__ = error
         return described
 

@@ -47,7 +47,10 @@ class Sample:
 
     @property
     def final_answer(self) -> str:
-        """What follows the reasoning. It is empty if the reasoning was cut off."""
+        """What follows the reasoning, which is nothing if that was cut off. An agent can return
+        another text in its place, such as a file that the policy has edited."""
+        if (submitted := self.metadata.get("answer_to_grade")) is not None:
+            return str(submitted)
         return final_answer(self.tagged_response or self.response) or ""
 
 
