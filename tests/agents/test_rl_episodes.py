@@ -1,64 +1,58 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An RL episode in a real client costs the tokens of one conversation."""
+"""The real clients in examples/rl/repair: an episode costs the tokens of one conversation."""
 
-import asyncio
-import json
+import socket
 
 import pytest
-from shared.agents.clients import Workspace
-from shared.agents.tasks import AGENTS, FILE, PROJECT
-from shared.agents.teacher import Call
-from shared.rl.rl_agent_fixtures import (
-    ScriptedEngine,
-    agent_options,
-    assert_exact,
-    make_chat,
-    run_episodes,
-)
+from shared.agents import repair
+from shared.rl.rl_agent_fixtures import ScriptedEngine, assert_exact, make_chat
 
-from yeto.rl.agents._access import Address
-from yeto.rl.user import user_code
+from yeto.rl.rewards import _code
+from yeto.rl.rewards.conventions import Sample
 
-pytestmark = pytest.mark.slow(reason="long sessions of the real clients")
-
-EDITS = 10
-COMMANDS = {
-    "claude": "ANTHROPIC_BASE_URL={url} ANTHROPIC_API_KEY=made-up claude",
-    "codex": "codex -c model_provider=yeto -c "
-    """'model_providers.yeto={{name="yeto",base_url="{url}",wire_api="responses"}}'""",
-}
+pytestmark = [
+    pytest.mark.slow(reason="long sessions of the real clients"),
+    pytest.mark.parametrize("client", ["claude", "codex"]),
+]
+# This tokenizer has about one token for each byte.
+LIMITS = "--rollout-max-prompt-len=100000", "--rollout-max-response-len=20000"
 
 
-def written(call: Call) -> str:
-    arguments = {"input": call.input} if isinstance(call.input, str) else call.input
-    text = json.dumps({"name": call.name, "arguments": arguments})
-    return f"<tool_call>\n{text}\n</tool_call><|im_end|>"
+def play(client, calls, answer="Done."):
+    chat = make_chat("qwen")
+    engine = ScriptedEngine(chat, [*map(repair.as_json, calls), f"{answer}<|im_end|>"])
+    episode = repair.play(client, chat, engine, *LIMITS)
+    assert (episode.error, episode.finish, episode.text) == ("", "stop", answer)
+    return episode, engine
 
 
-@pytest.mark.parametrize("name", COMMANDS)
-def test_thirteen_turns_are_one_sequence(name, tmp_path, monkeypatch):
+def reward(episode):
+    sample = Sample(repair.TASK["prompt"], episode.text, repair.TASK, metadata=episode.metadata)
+    return _code.score(sample, seconds=10)["score"]
+
+
+def test_fourteen_turns_are_one_sequence_and_the_repair_is_rewarded(client):
     """Some versions of Claude Code send an edit back with defaults, and a command without `cd`."""
-    agent, chat = AGENTS[name], make_chat("qwen")
-    with Workspace(tmp_path) as workspace:
-        workspace.write_project(PROJECT)
-        file = workspace.project / FILE
-        calls = [agent.read(file), agent.run(f"cd {workspace.project} && ls")]
-        calls += [agent.edit(file, f"items = {n}", f"items = {n + 1}") for n in range(5, 5 + EDITS)]
-        engine = ScriptedEngine(chat, [*map(written, calls), "Done.<|im_end|>"])
-
-        async def play(base_url, prompt, metadata):
-            command = COMMANDS[name].format(url=base_url)
-            await asyncio.to_thread(workspace.ask, agent.client, command, "Count the items up.")
-            return 1.0
-
-        monkeypatch.setattr(user_code, "load", lambda _: play)
-        monkeypatch.setattr(Address, "bind", lambda _: workspace.listen())
-        # This tokenizer has about one token for each byte.
-        limits = dict(rollout_max_prompt_len=100_000, rollout_max_response_len=20_000)
-        (episode,) = run_episodes(
-            chat, engine, agent_options(custom_agent_function_path="a:b", **limits)
-        )
-        assert f"items = {5 + EDITS}" in file.read_text()
-    assert (episode.error, episode.finish, episode.text) == ("", "stop", "Done.")
+    episode, engine = play(client, repair.long_repair(client))
     assert len(episode.samples) == 1
     assert_exact(episode, engine)
+    assert reward(episode) == 1
+
+
+def test_a_solution_in_the_reply_repairs_nothing(client):
+    episode, _ = play(client, [], f"```python\n{repair.TASK['canonical_solution']}```")
+    assert reward(episode) == 0
+
+
+def test_commands_see_no_file_variable_or_server_of_the_machine(client, tmp_path, monkeypatch):
+    monkeypatch.setenv("SHOP_KEY", "made-up")
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        checks = (
+            f"test -e {tmp_path}",
+            'test -n "$SHOP_KEY"',
+            f'python3 -c "import socket; socket.create_connection({server.getsockname()})"',
+            "test -e program.py",
+        )
+        command = "".join(f"{one}; echo $? >> codes; " for one in checks) + "mv codes program.py"
+        episode, _ = play(client, [repair.run(client, command)])
+    assert episode.metadata["answer_to_grade"].split() == ["1", "1", "1", "0"]

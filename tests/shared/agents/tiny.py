@@ -22,11 +22,11 @@ def _strings(value: object) -> Iterator[str]:
             yield from _strings(one)
 
 
-def compact_tokenizer(requests: list[dict]) -> PreTrainedTokenizerFast:
+def compact_tokenizer(requests: list, long_text: int = _LONG_TEXT) -> PreTrainedTokenizerFast:
     """A small BPE with a template like Qwen 3's. Each long text of `requests` is one token, so a
     prompt has 2,000 to 3,000 tokens instead of up to 21,000."""
     text = json.dumps(requests)
-    long = sorted({one for one in _strings(requests) if len(one) > _LONG_TEXT}, key=len)[::-1]
+    long = sorted({one for one in _strings(requests) if len(one) > long_text}, key=len)[::-1]
     escaped = [json.dumps(one, ensure_ascii=False)[1:-1] for one in long]
     for one in long:
         text = text.replace(json.dumps(one)[1:-1], "")

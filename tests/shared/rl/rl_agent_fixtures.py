@@ -71,6 +71,14 @@ class ScriptedEngine:
         return generation
 
 
+class WordEngine(ScriptedEngine):
+    """Cuts its replies into the tokens that a model would."""
+
+    @staticmethod
+    def _spell(chat, text):
+        return chat.encode(text)
+
+
 def agent_options(**changes):
     flags = "--training-mode=rl --model=m --data=d --check --rl-episode-timeout=60"
     flags += " --rollout-max-prompt-len=1024 --rollout-max-response-len=512"
