@@ -67,7 +67,7 @@ def check_shared_prompts_in_bf16():
     """Triton's kernels do nothing here, so this also shows that a failed Liger is taken back."""
     from transformers import AutoModelForCausalLM
 
-    trainer = start_trainer("--tuning=full", "--rl-max-policy-age=0")  # No importance weights.
+    trainer = start_trainer("--tuning=full", '--rl-algorithm-spec={"importance_sampling": "off"}')
     samples = make_samples(2, 8, 40, 6)
     assert not trainer._task.fused_kernels
     with counted() as counts:

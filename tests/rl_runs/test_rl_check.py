@@ -156,8 +156,8 @@ def test_the_report_warns_of_a_rounded_adapter(checked):
         ("--rl-algorithm-spec=off.toml", 0, "off"),
         ("--rl-algorithm-spec=off.toml --rl-max-policy-age=2", 2, "off"),
         ("--rl-algorithm-spec=off.toml --rl-rollout-fleet=local:1xcpu", 2, "off"),
-        ("--rl-sync-mode=strict", 0, "off"),
-        ("--deterministic", 0, "off"),
+        ("--rl-sync-mode=strict", 0, "on"),
+        ("--deterministic", 0, "on"),
     ],
 )
 def test_the_automatic_policy_age(checked, tmp_path, flags, age, correction):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An engine that rounds much gets importance sampling, also at policy age 0."""
+"""An adapter that is merged into 16-bit weights gets a warning."""
 
 import json
 
@@ -8,23 +8,21 @@ from shared.rl.rl_engine_fixtures import engine_options
 
 from yeto.learner.base import BaseFolder
 from yeto.learner.log import log
-from yeto.rl.algorithms import load_spec
-from yeto.rl.rounds.adapter_rounding import correct_for_rounding
+from yeto.rl.rounds.adapter_rounding import warn_of_rounding
 
 VLLM = "--device cuda --rollout-engine vllm"
 
 
 @pytest.fixture
-def correct(tmp_path, monkeypatch):
-    def run(kind, flags, **more):
-        warnings, config = [], {"model_type": kind, **more}
+def warning_of(tmp_path, monkeypatch):
+    def run(kind, flags):
+        warnings, config = [], {"model_type": kind}
         monkeypatch.setattr(log, "warning", warnings.append)
         (tmp_path / "config.json").write_text(json.dumps(config))
-        options = engine_options(tmp_path, "--rl-max-policy-age=0", *flags.split())
+        options = engine_options(tmp_path, *flags.split())
         base = BaseFolder(tmp_path, "local", "base", None, config, (), {})
-        spec = correct_for_rounding(load_spec(options), options, base)
-        assert spec.sha256 == load_spec(options).sha256  # A resume compares this.
-        return spec.uses_importance_weights, "".join(warnings)
+        warn_of_rounding(options, base)
+        return "".join(warnings)
 
     return run
 
@@ -47,37 +45,6 @@ def correct(tmp_path, monkeypatch):
         ("llama", "--rl-release-format full", ""),
     ],
 )
-def test_only_a_rounded_adapter_is_corrected(correct, kind, flags, cause):
-    corrected, warning = correct(kind, flags)
-    assert corrected == bool(warning) == bool(cause)
-    assert warning.endswith(cause)
-
-
-@pytest.mark.parametrize(
-    ("flags", "corrected"),
-    [
-        (VLLM, True),
-        ("--device cuda --tuning full", True),
-        (f"{VLLM} --dtype fp32", False),
-    ],
-)
-def test_experts_in_16_bits_are_corrected_without_a_warning(correct, flags, corrected):
-    assert correct("qwen3_moe", flags, num_experts=8) == (corrected, "")
-
-
-@pytest.mark.parametrize(
-    ("flags", "config"),
-    [
-        ("--rl-rollout-fleet local:1xa100", {}),
-        (f"{VLLM} --rollout-engine-arg=--kv-cache-dtype=fp8", {}),
-        (VLLM, {"quantization_config": {"quant_method": "fp8"}}),
-    ],
-)
-def test_an_engine_of_another_precision_is_corrected(correct, flags, config):
-    assert correct("llama", flags, **config) == (True, "")
-
-
-def test_the_user_can_turn_the_correction_off(correct, tmp_path):
-    (spec := tmp_path / "spec.toml").write_text('importance_sampling = "off"')
-    corrected, warning = correct("qwen3_5", f"--device cuda --rl-algorithm-spec {spec}")
-    assert not corrected and "nothing corrects" in warning
+def test_only_a_rounded_adapter_gets_a_warning(warning_of, kind, flags, cause):
+    warning = warning_of(kind, flags)
+    assert bool(warning) == bool(cause) and warning.endswith(cause)

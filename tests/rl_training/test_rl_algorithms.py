@@ -84,9 +84,8 @@ def test_truncated_importance_sampling():
     assert importance_weights(tokens).tolist() == near([1.6487213, 0.3678794, 2])
 
 
-def test_importance_sampling_is_on_when_samples_may_be_stale():
-    assert not spec_of("--rl-max-policy-age", 0).uses_importance_weights
-    for flags in ([], ["--rl-rollout-fleet", "local:1xcpu"], ["--rl-max-policy-age", 1]):
+def test_importance_sampling_is_on_at_every_policy_age():
+    for flags in ([], ["--rl-rollout-fleet", "local:1xcpu"], ["--rl-max-policy-age", 0]):
         assert spec_of(*flags).uses_importance_weights
         assert spec_of(*flags).sha256 == spec_of().sha256
 
@@ -112,7 +111,29 @@ def test_one_token_cannot_dominate_the_step_of_a_new_run(kept, slopes):
 def test_gspo_weights_each_token_in_a_new_run(kept, slopes):
     tokens = tokens_of(preset("gspo", "--rl-mismatch=correct", *kept), [0, 0])
     rollout = tokens.old_logprobs - torch.tensor([0.5, 1.5]).log()
+    assert gradient(replace(tokens, rollout_logprobs=rollout, is_stale=False)) == near(slopes)
+
+
+@pytest.mark.parametrize(
+    ("flags", "slopes"),
+    [
+        ([], [-1.1, 0, 0, -0.5]),
+        (["--rl-algorithm=dapo"], [-1.1, -1.25, 0, -0.5]),
+        (["--rl-algorithm=gspo"], [0, 0, 0, 0]),
+        (["--rl-algorithm=cispo"], [-1.1, -1.25, -1.28, -0.5]),
+        (['--rl-algorithm-spec={"importance_sampling": "off"}'], [-1, -1, -1, -1]),
+        (["--rl-loss-function=yeto.rl.algorithms.loss:policy_loss"], [-1.1, -1.25, -2, -0.5]),
+    ],
+)
+def test_each_preset_has_its_own_gradient_on_stale_tokens(flags, slopes):
+    tokens = tokens_of(spec_of(*flags), [0] * 4)
+    rollout = tokens.old_logprobs - torch.tensor([1.1, 1.25, 3, 0.5], dtype=torch.float64).log()
     assert gradient(replace(tokens, rollout_logprobs=rollout)) == near(slopes)
+
+
+def test_float32_rounding_of_the_engine_changes_no_bit():
+    tokens = replace(tokens_of(spec_of(), [0, 0]), is_stale=False)
+    assert gradient(replace(tokens, rollout_logprobs=tokens.old_logprobs + 1e-5)) == [-1, -1]
 
 
 def test_the_entropy_bonus_is_exact_in_expectation():

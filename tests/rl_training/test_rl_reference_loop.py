@@ -96,7 +96,8 @@ def read_groups(run, model, case):
         for row in members:
             arrays = {name: np.array(row[name]) for name in ("ids", "loss_mask", "logprobs")}
             arrays["loss_mask"] = arrays["loss_mask"].astype(bool)
-            sample = SimpleNamespace(**arrays)
+            spans = [(one["begin"], one["end"], one["version"]) for one in row["versions"]]
+            sample = SimpleNamespace(**arrays, versions=spans)
             reward = case.reward(sample.ids[sample.loss_mask])
             episodes.append(SimpleNamespace(samples=[sample], reward=reward))
         assert len(episodes) == 4
@@ -133,8 +134,8 @@ def test_the_learner_delivers_the_weights_of_a_plain_loop(folder, tmp_path, case
         rows = list(learner.steps[version * case.epochs])
         trained += rows
         groups = [stored[markers[row][0]] for row in rows]
-        plain = PlainRound(trainer.model, trainer.base, groups, case.algorithm, 0, True, ())
-        plain.begin()
+        plain = PlainRound(trainer.model, trainer.base, groups, case.algorithm, 0, ())
+        plain.begin(version)
         for _ in range(case.epochs):
             trainer.step(plain.loss(plain.episodes)[0], case.rate(version))
     assert len(set(trained)) == len(trained) == ROUNDS * PROMPTS_PER_ROUND

@@ -12,8 +12,7 @@ from shared.rl.rl_trainer_fixtures import make_round, native, open_plain, plain_
 
 from yeto.learner.log import log
 from yeto.learner.model.stop_rows import parent_rows
-from yeto.rl.algorithms import load_spec
-from yeto.rl.rounds.adapter_rounding import correct_for_rounding
+from yeto.rl.rounds.adapter_rounding import warn_of_rounding
 from yeto.rl.trainers import choose_backend
 
 
@@ -48,7 +47,7 @@ def test_on_gpus_the_native_backend_trains_and_merges(llama_folder, branch, monk
     assert (backend.name, backend.island_backend) == ("native", "torch")
     assert "rows of the LM head" in backend.reason
     monkeypatch.setattr(log, "warning", warnings.append)
-    assert correct_for_rounding(load_spec(options), options).uses_importance_weights
+    warn_of_rounding(options)
     assert "run yeto merge" in warnings[0]
 
 

@@ -36,6 +36,7 @@ from yeto.tasks.causal_lm import chunked_head
 from yeto.tasks.causal_lm.logprobs import TargetLogprobs
 
 ALGORITHMS = ["grpo", "dr_grpo", "dapo", "rloo", "reinforce_pp", "gspo", "cispo", "ppo"]
+UNCORRECTED = '--rl-algorithm-spec={"importance_sampling": "off"}'
 slow = pytest.mark.slow(reason="a variant of another test")
 
 
@@ -44,20 +45,20 @@ def base(tmp_path_factory):
     return make_family(tmp_path_factory.mktemp("base"), "llama", tie_word_embeddings=True)
 
 
-def compare(base, tmp_path, name, *flags, kl=0.0, stale=False, lr=0.05):
+def compare(base, tmp_path, name, *flags, kl=0.0, noise=0.0, lr=0.05):
     """Two rounds of two steps, so that ratios leave the clip range and values are not zero."""
     if name != "soft_clip":
         flags += ("--rl-algorithm", name)
-    flags += ("--rl-kl-coef", kl, "--rl-max-policy-age", int(stale), "--rollout-temperature", 0.7)
+    flags += ("--rl-kl-coef", kl, "--rollout-temperature", 0.7)
     ours = native(base, *SGD, "--rl-update-epochs", 2, *flags)
     ours.trainer.export(tmp_path / "start", IDS)
     model, start = open_plain(base, tmp_path / "start"), ours.weights()
-    groups = make_round(model, noise=0.7 if stale else 0.0, warpers=WARM)
-    plain = PlainRound(model, open_plain(base), groups, name, kl, stale)
+    groups = make_round(model, noise=noise, warpers=WARM)
+    plain = PlainRound(model, open_plain(base), groups, name, kl)
     critic, clipped = torch.optim.Adam([plain.head], 1e-3), []
-    for version in (1, 2):
+    for version in (0, 1):  # The samples are fresh at first, and then stale.
         report = ours.updater.run(groups, version, lr)
-        plain.begin()
+        plain.begin(version)
         steps = []
         for _ in range(2):
             steps.append(plain.step(plain.episodes, lr))
@@ -94,7 +95,7 @@ def test_each_algorithm_makes_the_update_of_plain_autograd(base, tmp_path, name)
 )
 def test_kl_penalty_and_importance_weights_match_plain_autograd(base, tmp_path, name, tuning):
     flags = ["--tuning", tuning, "--loss-chunk", 4 * VOCABULARY * 4]  # Four positions at once.
-    compare(base, tmp_path, name, *flags, kl=0.1, stale=True, lr=0.01)
+    compare(base, tmp_path, name, *flags, kl=0.1, noise=0.7, lr=0.01)
 
 
 def test_the_example_loss_function_is_trained(base, tmp_path):
@@ -126,13 +127,13 @@ def test_each_mini_batch_has_its_own_denominator(base, tmp_path):
     flags = ("--rl-mini-batches", 3, "--rollout-temperature", 0.7, "--rl-max-policy-age", 0)
     ours = native(base, *SGD, *flags)
     ours.trainer.export(tmp_path, IDS)
-    start, groups = ours.weights(), make_round()
+    start, groups = ours.weights(), make_round(open_plain(base, tmp_path), warpers=WARM)
     assert ours.updater.run(groups, 1, 0.05).steps == 2  # The third prompt has no gradient.
     apart = []
     for order in ((0, 1), (1, 0)):
         model = open_plain(base, tmp_path)
         plain = PlainRound(model, model, groups, "grpo")
-        plain.begin()
+        plain.begin(1)
         for index in order:
             plain.step(plain.groups[index], 0.05)
         apart.append(distance(ours.weights(), plain.weights(), start))
@@ -313,14 +314,12 @@ def test_truncated_sampling_misleads_neither_monitor_nor_importance_weights(base
         logprobs = plain_pass(model, make_sample(ids, mask), warpers)[0].tolist()
         episodes.append(Episode([make_sample(ids, mask, logprobs)], "length", float(number)))
     flags = ["--rollout-temperature", 0.7, "--rollout-top-k", top_k, "--rollout-top-p", top_p]
-    on, off = (
-        native(base, *flags, "--rl-max-policy-age", age, stirred=False).updater.run(
-            [Group(0, episodes)], 0, 1e-3
-        )
-        for age in (2, 0)
+    on, stale, off = (
+        native(base, *flags, *more, stirred=False).updater.run([Group(0, episodes)], version, 1e-3)
+        for version, more in ((0, []), (1, []), (0, [UNCORRECTED]))
     )
-    assert on.mismatch < 1e-5
-    assert on.grad_norm == pytest.approx(off.grad_norm, rel=1e-4)
+    assert on.mismatch < 1e-5 and stale.clip_fraction == 0
+    assert [on.grad_norm, stale.grad_norm] == pytest.approx([off.grad_norm] * 2, rel=1e-4)
 
 
 def test_a_token_outside_the_trainers_nucleus_has_a_finite_log_prob(base):
@@ -357,20 +356,48 @@ def test_full_tuning_monitors_the_current_tokens_of_a_carried_response(base):
         mismatch([0, 0.5])
 
 
-def test_a_mismatch_is_reported_once_or_corrected(base, capsys):
+def test_a_mismatch_is_corrected_at_age_0_and_reported_once(base, capsys):
     groups = make_round(open_plain(base), noise=0.5)
 
-    def run(*flags, age=0):
-        updater = native(base, *flags, "--rl-max-policy-age", age, stirred=False).updater
+    def run(*flags, rounds=4):
+        updater = native(base, *flags, "--rl-max-policy-age", 0, stirred=False).updater
         capsys.readouterr()
-        reports = [updater.run(groups, 0, 0.0) for _ in range(2)]
+        reports = [updater.run(groups, 0, 0.0) for _ in range(rounds)]
         return reports[0], capsys.readouterr().err
 
     warned, text = run()
-    assert 0.2 < warned.mismatch < 0.7 and text.count("likely causes") == 1
-    corrected, text = run("--rl-mismatch", "correct")
-    assert corrected == run(age=1)[0] != warned and not text
-    assert run("--rl-mismatch-limit", 1) == (warned, "")
+    assert 0.2 < warned.mismatch < 0.7 and text.count("corrects for it; likely causes") == 1
+    assert run("--rl-mismatch", "correct") == run("--rl-mismatch-limit", 1) == (warned, "")
+    assert run(UNCORRECTED, rounds=1)[0].loss != warned.loss
+
+
+@pytest.mark.parametrize(
+    ("flags", "noise", "cause"), [([], 2.0, "too much"), ([UNCORRECTED], 0.1, "nothing corrects")]
+)
+def test_a_lasting_mismatch_that_is_not_corrected_stops_the_run(base, flags, noise, cause):
+    updater, model = native(base, *flags, stirred=False).updater, open_plain(base)
+    wrong, right = make_round(model, noise), make_round(model)
+    for groups in (wrong, wrong, right, wrong, wrong):
+        updater.run(groups, 0, 0.0)
+    with pytest.raises(YetoError, match=f"{cause} .* lasted 3 rounds"):
+        updater.run(wrong, 0, 0.0)
+
+
+def test_only_the_stale_turn_of_a_sample_is_clipped(base):
+    ids, mask = [*IDS, 7, 8, 9], [0] * len(IDS) + [1, 0, 1]
+    exact = plain_pass(open_plain(base), make_sample(ids, mask))[0].detach().numpy()
+    sample = make_sample(ids, mask, exact - 0.5)
+    sample.versions[-1] = sample.versions[-1]._replace(version=2)
+    group = Group(0, [Episode([sample], "stop", reward) for reward in (0.0, 1.0)])
+    assert native(base, stirred=False).updater.run([group], 2, 0.0).clip_fraction == 0.25
+
+
+def test_gspo_clips_for_a_changed_policy_but_not_for_the_engines_rounding(base):
+    updater = native(base, "--rl-algorithm=gspo", stirred=False).updater
+    rounded = make_round(open_plain(base), noise=0.03)
+    assert updater.run(rounded, 0, 0.0).clip_fraction == 0
+    assert updater.run(rounded, 1, 0.0).clip_fraction == 0
+    assert updater.run(make_round(open_plain(base), noise=1.0), 2, 0.0).clip_fraction > 0.1
 
 
 def test_a_step_that_is_not_finite_is_skipped_and_then_stops_the_run(base):
@@ -490,7 +517,7 @@ def test_a_masked_truncated_response_counts_only_in_the_baseline(base, tmp_path)
     groups = make_round(model, warpers=WARM)
     groups[0].episodes[2] = replace(groups[0].episodes[2], finish="length")
     plain = PlainRound(model, open_plain(base), groups, "grpo", kl=0.1)
-    plain.begin()
+    plain.begin(0)
     plain.step([one for one in plain.episodes if one.finish == "stop"], 0.05)
     ours.updater.run(groups, 0, 0.05)
     assert distance(ours.weights(), plain.weights(), start) < 1e-3

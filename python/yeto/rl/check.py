@@ -32,7 +32,7 @@ from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.rewards import check_reward_flags, check_rewards
 from yeto.rl.rewards._code_tests import imported_modules
 from yeto.rl.rewards.built_in import is_code
-from yeto.rl.rounds.adapter_rounding import correct_for_rounding
+from yeto.rl.rounds.adapter_rounding import warn_of_rounding
 from yeto.rl.stores import parse_store
 from yeto.rl.teacher.teacher import find_teacher
 from yeto.rl.teacher.teacher_check import check_teacher
@@ -127,7 +127,7 @@ def _findings(options: Options) -> dict[str, Any]:
     check_engine_flags(rollout, base)
     first_trainer = backend.environment(next(iter(trainers.values())))
     targets = user_packages.prepare_launch(options, first_trainer)
-    spec = correct_for_rounding(spec, options, base)
+    warn_of_rounding(options, base)
     prompts = Prompts(options, base)
     for own in trainers.values():
         check_images(own, prompts.processor is not None, base)

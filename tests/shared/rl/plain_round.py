@@ -16,8 +16,8 @@ IDS = [5, 6, 7, 8, 9]
 class PlainRound:
     """The published formulas, one episode at a time. It shares no code with the product."""
 
-    def __init__(self, model, frozen, groups, name, kl=0.0, stale=False, warpers=WARM):
-        self.model, self.name, self.kl, self.stale = model, name, kl, stale
+    def __init__(self, model, frozen, groups, name, kl=0.0, warpers=WARM):
+        self.model, self.name, self.kl = model, name, kl
         self.warpers = warpers
         self.head = torch.zeros(33, requires_grad=True)
         self.groups = [[e for e in group.episodes if e.reward is not None] for group in groups]
@@ -41,7 +41,8 @@ class PlainRound:
         return rewards
 
     @torch.no_grad()
-    def begin(self):
+    def begin(self, version):
+        self.version = version
         self.old = {id(e): self.passes(self.model, e) for e in self.episodes}
         self.advantage, self.returns = {}, {}
         for group in self.groups:
@@ -69,9 +70,19 @@ class PlainRound:
                 k: (a - every.mean()) / every.std() for k, a in self.advantage.items()
             }
 
+    def sampled(self, episode):
+        """The engine's log-probs, and whether an earlier version generated each token."""
+        engine = np.concatenate([s.logprobs[s.loss_mask] for s in episode.samples])
+        spans = [span for sample in episode.samples for span in sample.versions]
+        stale = [v != self.version for begin, end, v in spans for _ in range(begin, end)]
+        return torch.tensor(engine).float(), torch.tensor(stale)
+
     def token_losses(self, episode):
         logprobs, values = self.passes(self.model, episode)
         (old, old_values), advantage = self.old[id(episode)], self.advantage[id(episode)]
+        engine, stale = self.sampled(episode)
+        if self.name != "soft_clip":
+            old = torch.where(stale, engine, old)
         ratio = (logprobs - old).exp()
         if self.name == "gspo":
             parts = (logprobs - old).split([int(s.loss_mask.sum()) for s in episode.samples])
@@ -88,9 +99,7 @@ class PlainRound:
         if self.name == "soft_clip":
             tau = 1.0 if advantage[0] > 0 else 1.05
             loss = -4 / tau * torch.sigmoid(tau * (ratio - 1)) * advantage
-        if self.stale:
-            engine = np.concatenate([s.logprobs[s.loss_mask] for s in episode.samples])
-            loss = loss * (old - torch.tensor(engine)).exp().clamp(max=2)
+        loss = loss * (old - engine).exp().clamp(max=2)
         if self.name not in KL_IN_REWARD:
             back = self.ref[id(episode)] - logprobs
             loss = loss + self.kl * (back.exp() - back - 1).clamp(max=10)

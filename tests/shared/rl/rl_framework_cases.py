@@ -126,10 +126,10 @@ class PlainAdam:
         ]
         self.adam = torch.optim.AdamW(groups, LR, BETAS)
 
-    def run(self, groups):
+    def run(self, groups, version):
         """The mean loss and gradient norm of a round."""
-        plain = PlainRound(self.model, self.reference, groups, "grpo", KL, stale=True)
-        plain.begin()
+        plain = PlainRound(self.model, self.reference, groups, "grpo", KL)
+        plain.begin(version)
         steps = []
         for _ in range(2):
             steps.append(plain.step(plain.episodes, lr=0.0)[:2])
@@ -150,7 +150,7 @@ def same_update(flags, base, folder):
         # is the reference, that gradient is rounding noise, which Adam would scale to a full step.
         for version, batch in enumerate((groups[:-1], groups), 1):
             ours, natives = updater.run(batch, version, LR), theirs.updater.run(batch, version, LR)
-            for expected in (plain.run(batch), [natives.loss, natives.grad_norm]):
+            for expected in (plain.run(batch, version), [natives.loss, natives.grad_norm]):
                 assert [ours.loss, ours.grad_norm] == pytest.approx(expected, rel=1e-3, abs=1e-5)
             assert ours.steps == 2 and ours.grad_norm > CLIP
             assert ours.kl == pytest.approx(natives.kl, rel=1e-3, abs=1e-6)
@@ -304,7 +304,7 @@ def verl_has_the_same_losses(flags, base):
     old, reference = logprobs.detach() + 0.3 * noise[1], logprobs.detach() + noise[2]
     old[:, 5] -= 8
     reference[:, 9] += 12
-    rollout = old + 0.3 * noise[3]
+    rollout = old + 0.3 * noise[3].round(decimals=2)  # No difference counts as rounding.
     advantages = torch.linspace(-1, 1, 6).double()[:, None].expand(6, 200)
     flat = [one.flatten() for one in (logprobs, old, rollout, reference, advantages)]
     for name, theirs in (("dapo", "vanilla"), ("gspo", "gspo")):
@@ -318,7 +318,8 @@ def verl_has_the_same_losses(flags, base):
             old, logprobs, advantages, mask, "token-mean", config, weights
         )
         expected = expected + KL * core_algos.kl_penalty(logprobs, reference, "k3").mean()
-        found = TokenLoss(spec)(Tokens(*flat, torch.arange(6).repeat_interleave(200), spec)).mean()
+        tokens = Tokens(*flat, torch.arange(6).repeat_interleave(200), spec, is_stale=False)
+        found = TokenLoss(spec)(tokens).mean()
         assert abs(found - expected) < 1e-9
         assert torch.autograd.grad(found - expected, logprobs)[0].abs().max() < 1e-12
 

@@ -95,7 +95,7 @@ def _of_event_files(history: History) -> Iterator[Alert]:
         )
         advice = [
             "Check that the engine has the trainer's precision and sampling settings",
-            "--rl-mismatch correct compensates for it with importance sampling",
+            "The run stops if the mismatch lasts and importance sampling does not correct it",
         ]
         yield Alert("logprob_mismatch", "warning", message, advice)
 

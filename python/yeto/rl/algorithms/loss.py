@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The loss of each generated token, in PyTorch."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import torch
 
@@ -12,6 +12,9 @@ from yeto.rl.algorithms.spec import AlgorithmSpec, load_loss_function
 from yeto.rl.user.user_code import describe_error
 
 _ENTROPY_LOG_RATIO_MAX = 1.0  # Keeps one token from dominating a step.
+# Smaller differences to the engine's log-probs are float32 rounding. They depend on how the engine
+# batched its requests, and must not make two runs with the same samples differ.
+_ROUNDING = 1e-3
 
 
 @dataclass(frozen=True)
@@ -26,6 +29,15 @@ class Tokens:
     advantages: torch.Tensor
     sample: torch.Tensor  # The number of each token's sample, from 0.
     spec: AlgorithmSpec
+    is_stale: torch.Tensor | bool = True  # Whether an earlier version sampled the token.
+    clip_margin: torch.Tensor | float = 0.0  # It widens the clip range on both sides.
+
+    def against_sampling_policy(self) -> "Tokens":
+        """These tokens with the policy that sampled them as π_old. Of an earlier version, only the
+        engine's log-probs are left. The current one keeps the trainer's, so that the engine's
+        rounding does not count as a change of the policy."""
+        is_stale = torch.as_tensor(self.is_stale, device=self.logprobs.device)
+        return replace(self, old_logprobs=self.rollout_logprobs.where(is_stale, self.old_logprobs))
 
     def sample_mean(self, values: torch.Tensor) -> torch.Tensor:
         """For each token, the mean of `values` over its sample."""
@@ -44,7 +56,8 @@ def policy_loss(tokens: Tokens) -> torch.Tensor:
         ):  # The same value, but a token's weight scales only its own gradient.
             log_ratio = log_ratio.detach() + (tokens.logprobs - tokens.logprobs.detach())
     ratio = log_ratio.clamp(max=LOG_RATIO_MAX).exp()
-    clipped = ratio.clamp(1 - spec.clip_low, 1 + spec.clip_high)
+    margin = tokens.clip_margin
+    clipped = ratio.clamp(min=1 - spec.clip_low - margin).clamp(max=1 + spec.clip_high + margin)
     if spec.loss == "cispo":
         return -clipped.detach() * advantages * tokens.logprobs
     loss = torch.maximum(-ratio * advantages, -clipped * advantages)
@@ -62,7 +75,8 @@ def sampled_entropy(tokens: Tokens) -> torch.Tensor:
 
 def importance_weights(tokens: Tokens) -> torch.Tensor:
     """Truncated importance sampling: min(π_old / π_rollout, cap)."""
-    ratio = (tokens.old_logprobs - tokens.rollout_logprobs).exp()
+    log_ratio = tokens.old_logprobs - tokens.rollout_logprobs
+    ratio = log_ratio.masked_fill(log_ratio.abs() < _ROUNDING, 0).exp()
     return ratio.clamp(max=tokens.spec.importance_cap)
 
 
@@ -83,6 +97,9 @@ class TokenLoss:
 
     def __call__(self, tokens: Tokens) -> torch.Tensor:
         spec = self._spec
+        # A user's loss may have no ratio. It keeps π_old, so that the weights correct all the lag.
+        if spec.uses_importance_weights and self._custom is None:
+            tokens = tokens.against_sampling_policy()
         loss = self._policy_loss(tokens)
         if spec.entropy_coef:
             loss = loss - spec.entropy_coef * sampled_entropy(tokens)

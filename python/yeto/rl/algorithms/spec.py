@@ -38,7 +38,6 @@ class AlgorithmSpec:
     name: str = "grpo"
     loss_function: str | None = None
     max_response_len: int = 512
-    off_policy: bool = False  # The engine may sample from other weights than the trained ones.
 
     advantage: str = _choice("grpo", "dr_grpo", "rloo", "reinforce_pp", "gae")
     gamma: float = _number(1.0, 0, 1)
@@ -85,18 +84,18 @@ class AlgorithmSpec:
 
     @property
     def uses_importance_weights(self) -> bool:
-        return self.importance_sampling in (("on", "auto") if self.off_policy else ("on",))
+        return self.importance_sampling != "off"
 
     def settings(self) -> dict[str, Any]:
-        """The values that have an effect. Where the run is placed is not among them."""
-        unused = {"name", "off_policy"}
+        """The values that have an effect."""
+        unused = {"name"}
         for used, names in (
             (not self.compares_in_groups, "gamma"),
             (self.has_values, "gae_lambda value_coef value_clip value_lr"),
             (self.loss_function, "loss_function"),
             (self.teacher_coef, "teacher_coef teacher_only"),
             (self.kl_coef, "kl_estimator kl_placement"),
-            (self.importance_sampling != "off", "importance_cap"),
+            (self.uses_importance_weights, "importance_cap"),
             (self.overlong_buffer, "overlong_penalty"),
             (self.overlong_buffer or self.aggregation == "constant", "max_response_len"),
             # Runs that began without these keys keep their digest.
@@ -118,8 +117,6 @@ class AlgorithmSpec:
     def describe(self) -> str:
         shown = self.settings()
         shown["importance_sampling"] = "on" if self.uses_importance_weights else "off"
-        if not self.uses_importance_weights:
-            shown.pop("importance_cap", None)
         return f"{self.name} ({', '.join(f'{k}={v}' for k, v in shown.items() if v is not False)})"
 
 
@@ -153,11 +150,6 @@ def load_spec(options: Options) -> AlgorithmSpec:
         options.rl_algorithm,
         options.rl_loss_function,
         options.rollout_max_response_len,
-        # A delta may round the weights, and with NF4 the engine has the unquantized base.
-        bool(options.rl_max_policy_age)
-        or options.rl_mismatch == "correct"
-        or options.rl_release_format == "delta"
-        or options.base_quantization != "none",
         **values,
     )
     _check_flags(spec, options)

@@ -41,7 +41,7 @@ from yeto.rl.releases.handover import Handover
 from yeto.rl.releases.manifest import release_keys, version_of
 from yeto.rl.rollouts.unfinished import delete_unfinished
 from yeto.rl.rollouts.worker import RolloutWorker, WorkerThread
-from yeto.rl.rounds.adapter_rounding import correct_for_rounding
+from yeto.rl.rounds.adapter_rounding import warn_of_rounding
 from yeto.rl.rounds.best import BestPolicy
 from yeto.rl.rounds.ledger import LEDGER_FILE, EpisodeLedger
 from yeto.rl.rounds.loop import BUFFER_FILE, Parts, RoundLoop
@@ -83,7 +83,8 @@ class TrainerIsland:
         self._ranks = ranks = process.ranks
         self._folder = Path(options.run_dir or options.out_dir)
         self._description = self._folder / DESCRIPTION
-        self._spec = spec = correct_for_rounding(load_spec(options), options)
+        self._spec = spec = load_spec(options)
+        warn_of_rounding(options)
         rows, backend = PromptRows(options), find_trainer(options)
         check_images(options, rows.has_images)
         load = backend.for_images if rows.has_images else backend

@@ -91,7 +91,7 @@ class Updater:
         self.reference: Sequence[np.ndarray] | None = None  # An adapter, or else the base model.
         self._islands = islands
         self._options, self._spec, self._trainer = options, spec, trainer
-        self.monitor = MismatchMonitor(options, trainer.tolerance, quiet=ranks.rank != 0)
+        self.monitor = MismatchMonitor(options, spec, trainer.tolerance, quiet=ranks.rank != 0)
         self.history = AdapterHistory(options, trainer)
         self._guard = NonFiniteGuard(options.nan_policy)
 
@@ -102,7 +102,7 @@ class Updater:
 
     def run(self, groups: Sequence[Group], version: int, lr: float) -> UpdateReport:
         """Trains the policy of `version` on `groups`, which all ranks get. Raises YetoError for
-        --rl-mismatch stop, before any weight changes, and for --nan-policy."""
+        a mismatch that stops the run, before any weight changes, and for --nan-policy."""
         spec = self._spec
         rewarded = [
             [_Episode(one, spec) for one in group.episodes if one.reward is not None]
@@ -115,6 +115,11 @@ class Updater:
         if not any(is_current(one.sample, version) for one in samples):
             earlier = self.monitor.check(*self.history.score([one.sample for one in samples]))
         self.history.remember(version)
+        if spec.uses_importance_weights:
+            for one in samples:
+                one.is_stale = ~generated_by(one.sample, version)
+                if spec.loss == "gspo":  # Only its clip range is as narrow as rounding errors.
+                    one.clip_margin = self.monitor.rounding_margin(one.is_stale)
         report = self._train(rewarded, version, lr)
         scored = [(one.sample, one.old) for one in samples if one.old]
         gap = mean_gap(scored) if scored else np.inf
@@ -295,9 +300,12 @@ class Updater:
     def _clipped_tokens(self, sample: TrainingSample, now: Scores) -> int:
         """Those whose loss the clip range changed."""
         assert sample.old is not None
-        spec, log_ratio = self._spec, now.logprobs - sample.old.logprobs
+        spec, old, margin = self._spec, sample.old, sample.clip_margin
+        lag = old.truncated - sample.sample.logprobs[sample.sample.loss_mask]
+        log_ratio = now.logprobs - old.logprobs + np.where(sample.is_stale, lag, 0)
         ratio = np.exp(log_ratio.mean() if spec.loss == "gspo" else log_ratio)
-        excess = (ratio - ratio.clip(1 - spec.clip_low, 1 + spec.clip_high)) * sample.advantages
+        clipped = ratio.clip(1 - spec.clip_low - margin, 1 + spec.clip_high + margin)
+        excess = (ratio - clipped) * sample.advantages
         if spec.dual_clip and spec.loss == "clipped":
             excess[(ratio > spec.dual_clip) & (sample.advantages < 0)] = 1
         return int(np.count_nonzero(excess if spec.loss == "cispo" else excess > 0))

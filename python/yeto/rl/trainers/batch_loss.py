@@ -61,6 +61,8 @@ class BatchLoss:
             joined([one.advantages for one in samples]),
             torch.repeat_interleave(torch.tensor(lengths)).to(logprobs.device),
             self._spec,
+            joined([np.broadcast_to(one.is_stale, len(one.advantages)) for one in samples]).bool(),
+            joined([np.repeat([one.clip_margin for one in samples], lengths)]),
         )
         loss = self._token_loss(tokens)
         if values is not None:

@@ -62,6 +62,8 @@ class TrainingSample:
     old: Scores | None = None  # Before the round's first step. None: this is that step.
     reference: Floats | None = None  # The starting policy's log-probs, if there is a KL penalty.
     returns: Floats | None = None  # What the value head should predict.
+    is_stale: np.ndarray | bool = False  # Whether an earlier version sampled the token.
+    clip_margin: float = 0.0  # It widens the clip range on both sides.
 
 
 def check_samples(samples: Sequence[Sample], vocabulary: int | None) -> None:

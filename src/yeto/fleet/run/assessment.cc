@@ -191,7 +191,7 @@ void assess_training(const StoredState& state, const RunFacts& facts,
               "{:.0f}, above the limit of {:.3g}",
               mismatch.value, mismatch.island, mismatch.step, mismatch.expected),
          {"check that the engine has the trainer's precision and sampling settings",
-          "--rl-mismatch correct compensates for it with importance sampling"});
+          "the run stops if the mismatch lasts and importance sampling does not correct it"});
   }
   if (const Anomaly& reset = facts.anomalies.optimizer_reset; reset.count > 0) {
     note("optimizer_reset",

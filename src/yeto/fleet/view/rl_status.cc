@@ -182,6 +182,7 @@ RlStatus read_trainer(const std::filesystem::path& metrics, bool over) {
   out.reward = number_in(figures, "reward");
   out.response_len = number_in(figures, "response_len");
   out.policy_lag = number_in(figures, "policy_lag");
+  out.clip_fraction = number_in(figures, "clip_fraction");
   out.breakdown = breakdown_of(figures, "failed_episodes");
   out.before = evaluation_before(metrics);
   const Json evaluation = newest(R"("rl_eval")");
@@ -279,6 +280,10 @@ void add_trainer_rows(const RlStatus& status, bool with_heldout, Table& rows) {
        strf("reward {}, response length {} tokens, policy lag {}", rl_figure(status.reward, 3),
             rl_figure(status.response_len, 1), rl_figure(status.policy_lag, 1))});
   add_breakdown_rows(status.breakdown, std::nullopt, rows);
+  if (status.clip_fraction) {
+    rows.push_back({"masked", strf("{:.1f} % of the tokens were outside the clip range",
+                                   100 * *status.clip_fraction)});
+  }
   if (with_heldout) {
     add_heldout_rows(status, rows);
   }

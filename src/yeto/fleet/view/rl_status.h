@@ -57,6 +57,7 @@ struct RlStatus {
   std::optional<RlSplit> split;
   std::optional<std::int64_t> round, rounds, buffer_groups;  // `round` counts finished rounds.
   std::optional<double> reward, response_len, policy_lag;    // Means of the last round.
+  std::optional<double> clip_fraction;                       // Of the last round's tokens.
   RlBreakdown breakdown;                                     // Of the last round.
   std::optional<RlEvaluation> before, latest;
   std::optional<double> best_reward;  // On the held-out prompts; known once the run has delivered.

@@ -372,7 +372,8 @@ TEST_F(RunViewTest, AnRlRunCountsRoundsAndSaysWhoWaits) {
       R"({"ts":1,"event":"rl_eval","when":"before","version":0,"reward":0.5,"pass_at_k":0.75,"k":4})"
       "\n" +
           std::string(5000, '\n') +
-          R"({"ts":2,"step":4,"loss":null,"rl":{"reward":0.25,"response_len":3,"policy_lag":1}})"
+          R"({"ts":2,"step":4,"loss":null,"rl":{"reward":0.25,"response_len":3,"policy_lag":1,)"
+          R"("clip_fraction":0.125}})"
           "\n"
           R"({"ts":3,"event":"rl_eval","when":"during","version":4,"reward":0.9,"k":4})"
           "\n"
@@ -393,6 +394,7 @@ TEST_F(RunViewTest, AnRlRunCountsRoundsAndSaysWhoWaits) {
   EXPECT_EQ(
       rl_status_text(status.rl.value_or(RlStatus{})),
       "  round 3/12       reward 0.250, response length 3.0 tokens, policy lag 1.0\n"
+      "  masked           12.5 % of the tokens were outside the clip range\n"
       "  held-out reward  0.500 before training (pass@4 0.750), 0.900 after round 4 (pass@4 -)\n"
       "  buffer           2 groups ready, 12 trained\n"
       "  split            trainer ranks 2, engines 6; a move is under way\n"

@@ -310,8 +310,8 @@ Json evaluation_json(const std::optional<RlEvaluation>& score) {
 
 Json rl_json(const RlStatus& rl) {
   Json out;
-  YETO_PUT_FIELDS(out, rl, round, rounds, reward, response_len, policy_lag, buffer_groups,
-                  waiting_for, ledger, repeated_rounds);
+  YETO_PUT_FIELDS(out, rl, round, rounds, reward, response_len, policy_lag, clip_fraction,
+                  buffer_groups, waiting_for, ledger, repeated_rounds);
   out["heldout_before"] = evaluation_json(rl.before);
   out["heldout_latest"] = evaluation_json(rl.latest);
   out["heldout_reward_best"] = or_null(rl.best_reward);

@@ -65,13 +65,16 @@ class NumpyPolicyTrainer(NumpyAdapter, PolicyTrainer):
     def _backward(self, one, now):
         sample, spec, temperature = one.sample, self.spec, self.options.rollout_temperature
         at, old, weight = np.flatnonzero(sample.loss_mask), (one.old or now).logprobs, one.weight
+        if not spec.loss_function:
+            old = np.where(one.is_stale, sample.logprobs[at], old)
         losses, slopes = self._loss(
             SimpleNamespace(
                 logprobs=now.logprobs, old_logprobs=old, advantages=one.advantages, spec=spec
             )
         )
         if spec.uses_importance_weights:
-            weight *= np.minimum(np.exp(old - sample.logprobs[at]), spec.importance_cap)
+            gap = old - sample.logprobs[at]
+            weight *= np.minimum(np.exp(gap * (abs(gap) >= 1e-3)), spec.importance_cap)
         error = -np.exp(self.policy.following(sample.ids[at - 1], temperature))
         error[np.arange(len(at)), sample.ids[at]] += 1
         error *= (weight * slopes / temperature)[:, None]
