@@ -66,6 +66,7 @@ rl::Episode episode_of(nb::handle given) {
   for (const nb::handle item : given.attr("components").attr("items")()) {
     episode.components[text_of(item[0])] = nb::cast<double>(item[1]);
   }
+  episode.refusals = nb::cast<rl::Refusals>(nb::getattr(given, "refusals", nb::dict()));
   for (const nb::handle source : given.attr("samples")) {
     rl::Sample& sample = episode.samples.emplace_back();
     sample.ids = values_of<std::int32_t>(source.attr("ids"), "int32");
@@ -107,7 +108,8 @@ nb::tuple to_python(rl::Episode episode) {
         array_of(std::move(sample.ids)), array_of(std::move(sample.loss_mask)),
         array_of(std::move(sample.logprobs)), spans, array_of(std::move(sample.teacher_logprobs))));
   }
-  return nb::make_tuple(samples, episode.finish, episode.reward, episode.components, episode.error);
+  return nb::make_tuple(samples, episode.finish, episode.reward, episode.components, episode.error,
+                        episode.refusals);
 }
 
 nb::list to_python(std::vector<rl::Group> groups) {
@@ -208,7 +210,7 @@ nb::tuple status_of(const rl::Reader& reader) {
   return nb::make_tuple(to_python(rounds.ledger()), rounds.ready_groups(), reader.failed_share(),
                         reader.last_episode_error(), rounds.filtered_in_a_row(),
                         rounds.filtered_reward(), reader.store_error(), workers,
-                        to_python(rounds.episodes()));
+                        to_python(rounds.episodes()), rounds.episodes().refusals);
 }
 
 void bind_reader(nb::module_& module) {

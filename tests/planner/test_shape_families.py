@@ -93,13 +93,27 @@ def default_length(*flags, env=None):
     ["rl-env", "custom-agent-function-path", "custom-generate-function-path", "tool-config-path"],
 )
 def test_an_agent_gets_tokens_for_several_turns(agent):
-    assert default_length(f"--{agent}=a:b", "--model=gemma4") == 4096
+    assert default_length(f"--{agent}=a:b", "--model=gemma4") == 32768
 
 
-def test_an_agents_tokens_follow_thinking_and_the_user():
+def test_an_agents_tokens_follow_the_user():
     thinking = "--rl-env=a:b", "--model=glm45-air"
-    assert default_length(*thinking) == 16384
+    assert default_length(*thinking) == 32768
     assert default_length(*thinking, "--rollout-max-response-len=100") is None
+
+
+def planned_agent(*flags):
+    done = shape("--training-mode=rl", "--rl-env=a:b", "--model=qwen3-8b", *flags)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def test_an_agents_limit_above_the_context_takes_no_more_memory():
+    assert "--seq-len" not in planned_agent("--gpu=aws:8xh100", "--rollout-max-response-len=100000")
+
+
+def test_an_agents_default_sequence_is_lowered_to_what_the_gpus_hold():
+    assert "an agent's limits allow 40960" in planned_agent("--gpu=aws:1xa10g")
 
 
 def test_an_agents_tokens_fit_the_context_of_a_model_on_the_hub(hub, tmp_path):

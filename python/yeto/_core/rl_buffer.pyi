@@ -51,6 +51,7 @@ class Reader(Poller):
         str,
         list[tuple[Any, ...]],
         dict[str, int],
+        dict[str, int],
     ]: ...
 
 class Writer(Poller):

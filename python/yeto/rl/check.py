@@ -157,6 +157,10 @@ def _findings(options: Options) -> dict[str, Any]:
         if any(map(is_code, options.reward_function or ())):
             targets[0] = replace(targets[0], test_imports=imported_modules(prompts.each_row()))
         user_packages.check_imports(targets, refuses)
+    if options.is_multi_turn and not options.run_dir:
+        from yeto.rl.agents.trial import play_trial
+
+        plan += play_trial(options, prompts)
     model = _check_model(options)
     digests, rounds = prompts.digests(), options.rl_round_count(len(prompts))
     _warn_of_long_warmup(options, rounds)

@@ -6,7 +6,7 @@ it in `user_threads`, and it talks to `server` in one of the `apis`, or is playe
 `openenv`, `verifiers_player`, `_verl_tools` or `_miles_generate`. All of them generate through a
 `recorder`, which keeps the tokens and reads the text with `replies`. These modules import aiohttp,
 so they are loaded only if a run needs them. A rollout worker has all this in a child process: see
-`_agent_process`.
+`_agent_process`. Before a launch, `trial` plays one episode there.
 """
 
 from collections.abc import AsyncIterator

@@ -45,7 +45,8 @@ class _EpisodeJournal(Journal):
 
 
 class _WorkersEngine:
-    def __init__(self, connection: messages.Connection) -> None:
+    def __init__(self, connection: messages.Connection, context: int) -> None:
+        self.context = context
         self.clock = ServingClock()
         self._connection = connection
         self._waiting: dict[int, asyncio.Future[Generation | YetoError | Call]] = {}
@@ -127,11 +128,11 @@ async def _main(descriptor: int) -> None:
     connection = messages.Connection(*streams)
     if not isinstance(load := await connection.receive(), messages.Load):
         return
-    engine = _WorkersEngine(connection)
+    engine = _WorkersEngine(connection, load.context)
     async with AsyncExitStack() as stack:
         try:
             agent = await stack.enter_async_context(
-                open_multi_turn(load.options, engine, load.chat)
+                open_multi_turn(load.options, engine, load.chat, load.recorder)
             )
         except YetoError as error:
             connection.send(messages.Loaded(error))

@@ -9,11 +9,14 @@ import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import NamedTuple
 
 from yeto.errors import YetoError
 from yeto.learner.options import Options
 from yeto.rl.agents import _messages as messages
-from yeto.rl.ports import Agent, Engine, Sampling
+from yeto.rl.agents.recorder import UNKNOWN_CONTEXT, Recorder
+from yeto.rl.ports import Agent, Generator, Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.rollouts.journal import Call, Journal
 from yeto.rl.rollouts.process import Child, start_child
@@ -22,6 +25,13 @@ from yeto.rl.samples import Episode, Prompt
 from yeto.rl.user.variables import agent_variables
 
 _EXIT_SECONDS = 90  # An environment may have to release its sandboxes.
+
+
+class Trial(NamedTuple):
+    """How the process differs before a launch."""
+
+    recorder: type[Recorder]
+    log: Path  # For its output.
 
 
 class _EngineCall(Journal):
@@ -46,7 +56,7 @@ class _Playing:
 
 
 class _AgentProcess:
-    def __init__(self, child: Child, connection: messages.Connection, engine: Engine) -> None:
+    def __init__(self, child: Child, connection: messages.Connection, engine: Generator) -> None:
         self._child, self._connection, self._engine = child, connection, engine
         self._playing: dict[int, _Playing] = {}
         self._numbers = itertools.count()
@@ -121,19 +131,26 @@ async def _ended(child: Child) -> YetoError:
 
 @asynccontextmanager
 async def open_agent_process(
-    options: Options, engine: Engine, clock: ServingClock, chat: ChatTokenizer
+    options: Options,
+    engine: Generator,
+    clock: ServingClock,
+    chat: ChatTokenizer,
+    trial: Trial | None = None,
 ) -> AsyncIterator[Agent]:
     """As `open_multi_turn`. `clock` is the engine's."""
+    recorder, log = trial or (Recorder, None)
     ours, theirs = socket.socketpair()
     connection = messages.Connection(*await asyncio.open_connection(sock=ours))
     command = [sys.executable, "-P", "-m", "yeto.rl.agents._agent_host", str(theirs.fileno())]
     async with AsyncExitStack() as stack:
         stack.callback(connection.writer.close)
         with theirs:
-            starting = start_child(command, agent_variables(options), None, [theirs.fileno()])
+            starting = start_child(command, agent_variables(options), log, [theirs.fileno()])
             child = await stack.enter_async_context(starting)
         stack.callback(asyncio.create_task(child.shut_down_at_exit(ours)).cancel)
-        connection.send(messages.Load(options, chat))
+        connection.send(
+            messages.Load(options, chat, getattr(engine, "context", UNKNOWN_CONTEXT), recorder)
+        )
         loaded = await connection.receive()
         if not isinstance(loaded, messages.Loaded):
             raise await _ended(child)

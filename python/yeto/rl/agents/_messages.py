@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from yeto.errors import YetoError
 from yeto.learner.options import Options
+from yeto.rl.agents.recorder import Recorder
 from yeto.rl.ports import Generation, Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.rollouts.journal import Call
@@ -21,6 +22,8 @@ class Load:
 
     options: Options
     chat: ChatTokenizer
+    context: int  # The engine's.
+    recorder: type[Recorder]
 
 
 @dataclass(frozen=True)

@@ -18,7 +18,7 @@ from yeto.rl.agents.apis.base import MODEL_NAME, Exchange, Json
 from yeto.rl.agents.apis.completions import ChatCompletion, Completion
 from yeto.rl.agents.apis.messages import Messages
 from yeto.rl.agents.apis.responses import Responses
-from yeto.rl.agents.recorder import LimitReached, Request, Turn
+from yeto.rl.agents.recorder import LimitReached, Request, Turn, error_text
 from yeto.rl.agents.replies import Reply
 
 Api = Callable[[Json, Json], Exchange]
@@ -66,8 +66,8 @@ class ApiServer(ABC):
     async def respond(self, http: web.Request, exchange: Exchange) -> web.StreamResponse:
         return await answer(http, exchange, self.responder(http, exchange), False)
 
-    def note_rejection(self, http: web.Request, cause: str) -> None:  # noqa: B027
-        """A request for a reply is refused as invalid."""
+    def note_rejection(self, http: web.Request, why: str) -> None:  # noqa: B027
+        """A request for a reply cannot be read, so no responder sees it."""
 
     @asynccontextmanager
     async def serving(self, listener: socket.socket, body_bytes_max: int) -> AsyncIterator[None]:
@@ -105,14 +105,14 @@ class ApiServer(ABC):
 
     async def _complete(self, api: Api, http: web.Request) -> web.StreamResponse:
         try:
-            return await self.respond(http, await self._read(api, http))
+            exchange = await self._read(api, http)
         except (web.HTTPBadRequest, web.HTTPRequestEntityTooLarge) as error:
             self.note_rejection(http, error.text or error.reason)
             raise
         except YetoError as error:
-            if error.code in _INVALID_REQUEST:
-                self.note_rejection(http, _message(error))
+            self.note_rejection(http, error_text(error))
             raise
+        return await self.respond(http, exchange)
 
 
 def _read_body(content: bytes) -> dict[str, Any]:
@@ -202,10 +202,6 @@ def _error(status: int, message: str, code: str | None = None) -> Json:
     return {"type": "error", "error": error}
 
 
-def _message(error: YetoError) -> str:
-    return "; ".join(filter(None, [error.what, error.hint]))
-
-
 @web.middleware
 async def _api_errors(request: web.Request, handler: Any) -> web.StreamResponse:
     code = None
@@ -220,5 +216,5 @@ async def _api_errors(request: web.Request, handler: Any) -> web.StreamResponse:
         status, code = 400, "context_length_exceeded"
         message = f"{error}, so this prompt is too long and exceeds the configured limit"
     except YetoError as error:
-        status, message = 400 if error.code in _INVALID_REQUEST else 500, _message(error)
+        status, message = 400 if error.code in _INVALID_REQUEST else 500, error_text(error)
     return web.json_response(_error(status, message, code), status=status)

@@ -115,7 +115,13 @@ def seeded_columns(prompt: Prompt) -> dict[str, Any]:
 
 def observation_text(value: Any) -> str:
     value = value.tolist() if hasattr(value, "tolist") else value
-    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=str)
+    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=_text)
+
+
+def _text(value: Any) -> str:
+    if hasattr(value, "getbands"):  # Pillow's images.
+        raise UserError("the environment returned an image, and only text works")
+    return str(value)
 
 
 def first_messages(prompt: Prompt, observation: str = "", separator: str = "\n\n") -> list[Message]:

@@ -16,13 +16,14 @@ from typing import Any, NamedTuple
 from yeto.errors import YetoError
 from yeto.learner.process.outage import is_network_error
 from yeto.rl.agents._access import without_tokens
-from yeto.rl.agents.recorder import Model, Recorder
+from yeto.rl.agents.recorder import Model, Recorder, error_text
 from yeto.rl.agents.server import ChatServer
 from yeto.rl.agents.user_threads import UserError, UserLoop, UserThread
 from yeto.rl.ports import Sampling
 from yeto.rl.rollouts.episode_guard import GAVE_UP_IN_PAUSE
 from yeto.rl.samples import Episode, Prompt, plain_value
 
+REFUSED = "the agent's last request was refused"
 _ERROR_CHARACTERS_MAX = 1000
 # An environment that has been silent for this share of the time limit at its end may be away.
 _HANG_SHARE = 0.1
@@ -44,27 +45,33 @@ Player = Callable[[Prompt, Recorder, UserThread], Awaitable[Outcome]]
 
 
 class MultiTurn:
-    def __init__(self, model: Model, play: Player, loop: UserLoop, timeout: float) -> None:
+    def __init__(
+        self, model: Model, play: Player, loop: UserLoop, timeout: float, recorder: type[Recorder]
+    ) -> None:
+        self._recorder = recorder
         self._model = model
         self._play = play
         self._loop = loop
         self._timeout = timeout
 
     async def run(self, prompt: Prompt, sampling: Sampling) -> Episode:
+        await self._model.clock.until_running()
+        recorder = self._recorder(self._model, prompt, sampling)
+        return replace(await self._run(prompt, recorder), refusals=dict(recorder.refusals))
+
+    async def _run(self, prompt: Prompt, recorder: Recorder) -> Episode:
         clock = self._model.clock
-        await clock.until_running()
         started, started_serving = time.monotonic(), clock.now()
-        recorder = Recorder(self._model, prompt, sampling)
         try:
             episode = await self._play_within_limit(prompt, recorder)
         except (UserError, YetoError) as error:
-            text = "; ".join(filter(None, [str(error), getattr(error, "hint", "")]))
-            episode = recorder.failed(without_tokens(text)[:_ERROR_CHARACTERS_MAX])
+            episode = recorder.failed(without_tokens(error_text(error))[:_ERROR_CHARACTERS_MAX])
         if recorder.engine_error:
             raise recorder.engine_error
         if recorder.rejection:  # A harness swallows that error, and then its task fails.
-            cause = f"the agent's last request was refused: {recorder.rejection}"
-            text = "; then ".join(filter(None, [cause, episode.error]))
+            text = f"{REFUSED}: {recorder.rejection}"
+            if episode.error and episode.error not in text:
+                text += f"; then {episode.error}"
             return recorder.failed(without_tokens(text)[:_ERROR_CHARACTERS_MAX])
         serving_share = (clock.now() - started_serving) / (time.monotonic() - started)
         was_delayed = episode.finish == "abandoned" and serving_share < 1 - _PAUSE_SHARE

@@ -157,5 +157,7 @@ def _tool_text(observation: dict[str, Any]) -> str:
         return observation_text({"error": error["message"]})
     result = observation.get("result")
     if isinstance(result, dict) and isinstance(result.get("content"), list):  # MCP's own form.
+        if any(part.get("type") in ("image", "audio") for part in result["content"]):
+            raise UserError("a tool returned an image or a recording, and only text works")
         return "\n".join(part.get("text", "") for part in result["content"])
     return observation_text(result) if "result" in observation else _shown(observation)

@@ -23,7 +23,7 @@ from yeto.rl.agents.apis._generate import Generate
 from yeto.rl.agents.env_arguments import env_arguments
 from yeto.rl.agents.multi_turn import MultiTurn, Player, agent_arguments, function_player
 from yeto.rl.agents.openenv import OpenEnv
-from yeto.rl.agents.recorder import Model
+from yeto.rl.agents.recorder import UNKNOWN_CONTEXT, Model, Recorder
 from yeto.rl.agents.replies import ReplyParser
 from yeto.rl.agents.server import ChatServer
 from yeto.rl.agents.tool_schema import tool_schema
@@ -107,17 +107,18 @@ def _describe(options: Options, chat: ChatTokenizer | None) -> str:
 
 @asynccontextmanager
 async def open_multi_turn(
-    options: Options, engine: Generator, chat: ChatTokenizer
+    options: Options, engine: Generator, chat: ChatTokenizer, recorder: type[Recorder] = Recorder
 ) -> AsyncIterator[Agent]:
     _describe(options, chat)
     parser = ReplyParser(chat)
     limits = options.rollout_max_prompt_len, options.rl_max_turns
     clock = getattr(engine, "clock", None) or ServingClock()  # An engine need not have one.
-    model = Model(engine, chat, parser, *limits, options.rl_keep_reasoning, clock)
+    context = getattr(engine, "context", UNKNOWN_CONTEXT)
+    model = Model(engine, chat, parser, *limits, options.rl_keep_reasoning, clock, context)
     async with AsyncExitStack() as stack:
         loop = stack.enter_context(closing(UserLoop()))
         player = await _player(options, chat, loop, stack)
-        yield MultiTurn(model, player, loop, options.rl_episode_timeout)
+        yield MultiTurn(model, player, loop, options.rl_episode_timeout, recorder)
 
 
 async def _player(

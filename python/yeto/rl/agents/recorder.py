@@ -8,9 +8,10 @@ a generated token has a loss in exactly one sample, even if the client stopped w
 
 import random
 import re
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cache, cached_property
 from itertools import islice
 from os.path import commonprefix
 from typing import Any
@@ -18,10 +19,11 @@ from typing import Any
 import numpy as np
 
 from yeto.errors import YetoError
+from yeto.learner.log import log
 from yeto.rl.agents.call_formats import Tools
 from yeto.rl.agents.replies import Reply, ReplyParser, reply_in, without_beginning
 from yeto.rl.ports import Generation, Generator, Sampling
-from yeto.rl.prompts.chat import ChatTokenizer
+from yeto.rl.prompts.chat import ChatTokenizer, message_text
 from yeto.rl.rollouts.journal import Call, Journal
 from yeto.rl.rollouts.serving_clock import ServingClock
 from yeto.rl.samples import Episode, Message, Prompt, Sample, VersionSpan
@@ -32,6 +34,7 @@ from yeto.text.conversation import THINK_CLOSE, THINK_OPEN
 _PIECE_TOKENS_MIN, _PIECE_TOKENS_MAX = 8, 128
 # Templates write these into the prompt of the newest turn, and leave them out of earlier turns.
 _THINK_TAG = re.compile(rf"(?:{THINK_OPEN}|{THINK_CLOSE})\s*")
+UNKNOWN_CONTEXT = 1 << 30
 
 
 class LimitReached(Exception):
@@ -49,6 +52,7 @@ class Model:
     max_turns: int
     keeps_reasoning: bool = False  # --rl-keep-reasoning
     clock: ServingClock = field(default_factory=ServingClock)
+    context: int = UNKNOWN_CONTEXT  # The longest sequence that the engine takes.
 
 
 @dataclass(frozen=True)
@@ -166,6 +170,8 @@ class Recorder:
         self.limit = ""  # "length" or "turns", if a request was refused or cut for it.
         self.refused = False  # Whether one was refused for that.
         self.rejection = ""  # Why one was refused, if not for a limit.
+        self.refusals: Counter[str] = Counter()  # Of the whole episode, by cause.
+        self._has_offered_tools = False
         self.is_out_of_time = False  # Set before the player is cancelled at the time limit.
         self.engine_error: YetoError | None = None
 
@@ -173,10 +179,19 @@ class Recorder:
         """Finds the ids that the engine continues. A request that repeats an interrupted one gets
         that turn again, and one that `is_retry` also a complete one. Raises LimitReached, or
         YetoError for a request that cannot be rendered."""
-        turn = self._repeated_turn(request, is_retry) or self._new_turn(request)
+        try:
+            turn = self._repeated_turn(request, is_retry) or self._new_turn(request)
+        except YetoError as error:
+            self.reject(_cause_of(error, request), error_text(error))
+            raise
         turn.interrupted = False
         self._unanswered = turn
         return turn
+
+    def reject(self, cause: str, why: str) -> None:
+        """Notes a refusal that is not the policy's fault."""
+        self.refusals[cause] += 1
+        self.rejection = why
 
     def _repeated_turn(self, request: Request, is_retry: bool) -> Turn | None:
         used = {turn.parent for turn in self._begun}
@@ -189,9 +204,12 @@ class Recorder:
         model = self._model
         if len(self._begun) >= model.max_turns:
             self.limit, self.refused = self.limit or "turns", True
+            self.refusals["turn_limit"] += 1
             raise LimitReached(f"the episode has had its {model.max_turns} turns (--rl-max-turns)")
         if request.text is None:
-            turn = self._chat_turn(request)
+            turn = self._chat_turn(request, model.keeps_reasoning)
+            if turn.parent is None and self._forks_over_reasoning(request):
+                _recommend_keeping_reasoning()
         elif request.ids:
             turn = self._ids_turn(request, list(request.ids))
         else:
@@ -203,13 +221,23 @@ class Recorder:
             turn.parent._piece = None
         if self._tokens_left(turn) <= 0:
             self.limit, self.refused = "length", True
-            raise LimitReached(
-                f"the conversation has used its {self._sampling.max_tokens} tokens "
-                "(--rollout-max-response-len)"
-            )
+            self.refusals["context_full"] += 1
+            used = f"{self._sampling.max_tokens} tokens (--rollout-max-response-len)"
+            if len(turn.context) >= model.context:
+                used = f"context of {model.context} tokens"
+            raise LimitReached(f"the conversation has used its {used}")
         self._begun.append(turn)
-        self.limit, self.refused, self.rejection = "", False, ""
+        self.limit, self.refused = "", False
+        # A harness also asks for titles and the like, without tools. That is no recovery.
+        if request.tools or not self._has_offered_tools:
+            self.rejection = ""
         return turn
+
+    def _forks_over_reasoning(self, request: Request) -> bool:
+        reasoned = any(one.reply.reasoning or THINK_CLOSE in one.text for one in self._turns)
+        if self._model.keeps_reasoning or not reasoned:
+            return False
+        return self._chat_turn(request, keeps_reasoning=True).parent is not None
 
     def count_turns(self, request: Request) -> int:
         """More than one if the agent draws several replies to this request."""
@@ -217,7 +245,7 @@ class Recorder:
 
     def count_tokens(self, request: Request) -> int:
         """The size of a chat request's context. This uses no turn."""
-        return len(self._chat_turn(request).context)
+        return len(self._chat_turn(request, self._model.keeps_reasoning).context)
 
     async def generate(
         self, turn: Turn, watch: Callable[[Reply], Awaitable[None]] | None = None
@@ -342,19 +370,20 @@ class Recorder:
     def _latest_first(self) -> list[Turn]:
         return sorted(self._turns, key=lambda one: (len(one.context), one.ends_sample))[::-1]
 
-    def _chat_turn(self, request: Request) -> Turn:
+    def _chat_turn(self, request: Request, keeps_reasoning: bool) -> Turn:
         """Continues the latest turn of the conversation whose text the template has kept."""
         model = self._model
-        if request.has_media:
-            raise YetoError("E_DATA", "content must be text in training, not an image or a file")
         if request.tools:
             model.parser.require_calls()
+            self._has_offered_tools = True
+        if request.has_media:
+            raise YetoError("E_DATA", "content must be text in training, not an image or a file")
         settings = request.tools, True, {**self._arguments, **request.template_arguments}
         # Reasoning that is kept comes with the earlier turn's ids, and is not compared.
-        messages = self._as_generated(request, reasoning=not model.keeps_reasoning)
+        messages = self._as_generated(request, reasoning=not keeps_reasoning)
         turn = Turn(request, model.chat.render(messages, *settings), [], None)
         for earlier in self._latest_first():
-            if (end := self._end_of_reply(earlier, turn)) is None:
+            if (end := self._end_of_reply(earlier, turn, keeps_reasoning)) is None:
                 continue
             rest = model.chat.encode_chat(messages, *settings, end)
             has_stop_token = earlier.stopped and not earlier.stop_string
@@ -364,7 +393,7 @@ class Recorder:
             return replace(turn, context=context, parent=earlier)
         return replace(turn, context=model.chat.encode_chat(self._as_generated(request), *settings))
 
-    def _end_of_reply(self, turn: Turn, later: Turn) -> int | None:
+    def _end_of_reply(self, turn: Turn, later: Turn, keeps_reasoning: bool) -> int | None:
         """Where the stop token of the turn's reply begins in the prompt of `later`. None unless the
         reply is there, apart from its formatting."""
         parser, prompt = self._model.parser, later.prompt
@@ -382,7 +411,7 @@ class Recorder:
             return None
         text = prompt[begin : stop.start()]
         said = parser.parse(prompt[:begin], text, turn.request.callable_tools)
-        if self._model.keeps_reasoning:
+        if keeps_reasoning:
             same = _without_reasoning(said) in map(_without_reasoning, turn.echoes)
         else:
             same = said in turn.echoes
@@ -424,17 +453,20 @@ class Recorder:
         if any(self._origin(one, index) for index, one in enumerate(turn.request.messages)):
             return
         tokens, limit = len(turn.context), self._model.max_prompt_tokens
-        if tokens > limit and not self._turns:
-            raise YetoError(
-                "E_RANGE",
-                f"the first request has {tokens} tokens with its tools, and the limit is {limit}",
-                hint="raise --rollout-max-prompt-len",
-            )
+        # A harness may have asked for a title before, without tools.
+        is_first = not any(one.request.tools or not turn.request.tools for one in self._turns)
+        what = f"the first request has {tokens} tokens with its tools, and"
+        if is_first and tokens >= (context := self._model.context):
+            hint = "shorten it, or use a model with a longer context and a --seq-len that holds it"
+            raise YetoError("E_RANGE", f"{what} a sequence has at most {context}", hint=hint)
+        if is_first and tokens > limit:
+            hint = "raise --rollout-max-prompt-len"
+            raise YetoError("E_RANGE", f"{what} the limit is {limit}", hint=hint)
         self._prompt_tokens = max(self._prompt_tokens, min(tokens, limit))
 
     def _tokens_left(self, turn: Turn) -> int:
-        after_prompt = len(turn.context) + len(turn.new.ids) - self._prompt_tokens
-        return 0 if turn.fills_context else self._sampling.max_tokens - after_prompt
+        longest = min(self._prompt_tokens + self._sampling.max_tokens, self._model.context)
+        return 0 if turn.fills_context else longest - len(turn.context) - len(turn.new.ids)
 
     async def _generate_piece(self, turn: Turn, count: int) -> None:
         if turn._piece is None:
@@ -507,6 +539,30 @@ class Recorder:
         turn.sample.extend(masked, [0.0] * len(masked), ())
         turn.sample.extend(turn.new.ids, turn.new.logprobs, turn.new.versions)
         self._turns.append(turn)
+
+
+def error_text(error: Exception) -> str:
+    """One line, with the hint if there is one."""
+    return "; ".join(filter(None, [str(error), getattr(error, "hint", "")]))
+
+
+def _cause_of(error: YetoError, request: Request) -> str:
+    if error.code == "E_RANGE":
+        return "prompt_too_long"
+    try:
+        for message in request.messages:
+            message_text(message)
+    except YetoError:
+        return "not_text"
+    return "not_text" if request.has_media else "template"
+
+
+@cache  # Once in a process.
+def _recommend_keeping_reasoning() -> None:
+    log.warning(
+        "an episode became several sequences only because earlier reasoning was dropped; "
+        "--rl-keep-reasoning would keep it one"
+    )
 
 
 def _call_ids(message: Message) -> list[str]:

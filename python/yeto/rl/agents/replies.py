@@ -85,6 +85,12 @@ class ReplyParser:
                 "Gemma 4, gpt-oss, DeepSeek, Kimi K2 or MiniMax M2",
             )
 
+    def write(self, chat: ChatTokenizer, answer: str, tool: str | None) -> str:
+        """What a model generates for a plain `answer`, or for a call of `tool` whose only argument
+        is `answer`, under a name that no tool has."""
+        call = Reply("", "", (Call(tool, {"yeto_trial": "Zjx7"}),)) if tool else None
+        return self._render(chat, call or Reply("", "Zjx7")).replace("Zjx7", answer) or answer
+
     def parse(self, prompt: str, text: str, tools: Tools | None) -> Reply:
         """`text` follows the rendered `prompt`. Without `tools` it holds no calls."""
         form = self._format if tools else None

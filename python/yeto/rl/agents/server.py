@@ -80,9 +80,9 @@ class ChatServer(ApiServer):
     def admit(self, http: web.Request) -> Json:
         return self._session_of(http).stored
 
-    def note_rejection(self, http: web.Request, cause: str) -> None:
+    def note_rejection(self, http: web.Request, why: str) -> None:
         if session := self._sessions.get(http.match_info["token"]):
-            session.recorder.rejection = cause
+            session.recorder.reject("invalid", why)
 
     def responder(self, http: web.Request, exchange: Exchange) -> Recorder:
         session = self._session_of(http)

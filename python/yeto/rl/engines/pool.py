@@ -222,6 +222,10 @@ class Pool:
         unready = [slot for slot in self._slots if slot.state not in ("up", "off")]
         return ", ".join(f"{slot.name} {slot.state}" for slot in unready)
 
+    @property
+    def context(self) -> int:
+        return self._settings.context
+
     async def generate(
         self, ids: Sequence[int], sampling: Sampling, on_token: Callable[[int], None] | None = None
     ) -> Generation:

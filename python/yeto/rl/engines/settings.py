@@ -133,6 +133,8 @@ class Settings:
     def context(self) -> int:
         """The longest sequence, with its prompt."""
         wanted = int(self.options.rollout_max_prompt_len + self.options.rollout_max_response_len)
+        if self.options.is_multi_turn:  # A teacher generates one more token.
+            wanted = min(wanted, self.options.seq_len + self.is_teacher)
         return min(wanted, self.model.positions or wanted)
 
     @property

@@ -296,7 +296,11 @@ class Prompts:
         self._limit = self._options.rollout_max_prompt_len
         self._limit_name, fix = "--rollout-max-prompt-len", "raise --rollout-max-prompt-len"
         response = self._options.rollout_max_response_len
-        if self.context and self.context - response < self._limit:
+        if self._multi_turn:  # An episode has what its prompt leaves of the context.
+            if self.context and self.context <= self._limit:
+                self._limit, fix = self.context - 1, "use a model with a longer context"
+                self._limit_name = f"the model's context of {self.context} minus 1 to respond"
+        elif self.context and self.context - response < self._limit:
             self._limit, fix = self.context - response, "lower --rollout-max-response-len"
             self._limit_name = f"the model's context of {self.context} minus {response} to respond"
             require("context", self._options, {"model.max_position_embeddings": str(self.context)})

@@ -59,4 +59,4 @@ def _has_hung(episode: Episode) -> bool:
 def _settled(episode: Episode, environment_works: bool) -> Episode:
     if environment_works:
         return replace(episode, error="")
-    return Episode(episode.samples, "error", error=episode.error)
+    return Episode(episode.samples, "error", error=episode.error, refusals=episode.refusals)

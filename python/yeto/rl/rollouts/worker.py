@@ -7,6 +7,7 @@ import hashlib
 import os
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -390,6 +391,9 @@ class RolloutWorker:
         ]
         played = iter(await self._agent_guard.run(starts, has_trained))
         episodes = [episode or next(played) for episode in finished]
+        if refusals := sum((Counter(one.refusals) for one in episodes), Counter[str]()):
+            counts = ", ".join(f"{count} {cause}" for cause, count in refusals.items())
+            log.info(f"{prompt.place}: refused requests: {counts}")
         if not options.is_teacher_only:
             # Calls may wait for a worker, which is work as long as those before them succeed.
             with self._activity.job(options.reward_timeout, ports.reward.scored_at):

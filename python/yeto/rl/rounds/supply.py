@@ -237,6 +237,7 @@ class Supply:
             "buffer_groups": status.ready_groups,
             "ledger": dict(status.ledger),
             "episodes": dict(status.episodes),
+            "refusals": dict(status.refusals),
             "workers": [asdict(worker) for worker in status.workers],
             "split": self.split,
             **self.course,

@@ -36,8 +36,8 @@ _WARNINGS = {
     ),
     "forked": (
         0.25,
-        "became several sequences, which repeats their context; keep the agent's history "
-        "unchanged, or try --rl-keep-reasoning",
+        "became several sequences, which repeats their context; that is expected of an agent that "
+        "compacts or holds several conversations, and any other should keep its history unchanged",
     ),
 }
 

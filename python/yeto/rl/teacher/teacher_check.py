@@ -34,7 +34,8 @@ def check_teacher(
             "E_RANGE",
             f"the teacher scores at most {settings.context - 1} tokens, but a prompt with its "
             f"response may have {longest}",
-            hint="lower --rollout-max-prompt-len or --rollout-max-response-len",
+            hint="lower --rollout-max-prompt-len or --rollout-max-response-len, or an agent's "
+            "--seq-len",
         )
     if options.teacher_url:
         place = f"already running at {', '.join(options.teacher_url)}"

@@ -60,6 +60,7 @@ class BufferStatus:
     store_error: str  # Empty if the last poll succeeded.
     workers: Sequence[WorkerStatus]
     episodes: Mapping[str, int] = field(default_factory=dict)  # By outcome.
+    refusals: Mapping[str, int] = field(default_factory=dict)  # Agents' requests, by cause.
 
 
 @dataclass(frozen=True)
@@ -140,7 +141,7 @@ class BufferReader:
     def status(self) -> BufferStatus:
         fields = self._native.status()
         workers = [WorkerStatus(*worker) for worker in fields[7]]
-        return BufferStatus(_ledger(fields[0]), *fields[1:7], workers, fields[8])
+        return BufferStatus(_ledger(fields[0]), *fields[1:7], workers, *fields[8:])
 
 
 class BufferWriter:

@@ -2,6 +2,7 @@
 // What a run takes from the adapter or snapshot of --resume-from or --branch-from.
 #include "yeto/artifact/trained.h"
 #include "yeto/base/words.h"
+#include "yeto/config/agents.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/trainer_choice.h"
 #include "yeto/data/build/build_recipe.h"
@@ -64,6 +65,10 @@ void take_automatic_values(const lineage::Parent& parent, Draft& run) {
     take("rl-max-policy-age");
     take("warmup-steps");
     take("rollout-max-response-len");
+    if (config::is_multi_turn(flags)) {
+      take("rollout-max-prompt-len");
+      take("rl-max-turns");
+    }
     take("seq-len");
   } else if (!is_batch_per_island(flags) && !flags.has("global-batch-size")) {
     take("batch-examples");

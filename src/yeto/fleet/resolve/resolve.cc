@@ -25,7 +25,7 @@ void resolve_flags(Draft& run) {
 void resolve_request(Draft& run) {
   choose_wandb_mode(run);
   if (run.is_new()) {
-    choose_response_length(run);
+    choose_rl_lengths(run);
   }
   if (run.is_placed_anew()) {
     choose_stores(run);

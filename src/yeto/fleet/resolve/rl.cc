@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The automatic values of RL: response length, number format, engine, backend and merges.
+// The automatic values of RL: lengths, number format, engine, backend and merges.
 #include "yeto/base/words.h"
 #include "yeto/config/agents.h"
 #include "yeto/config/conditions.h"
@@ -13,17 +13,34 @@ namespace yeto::fleet {
 namespace {
 
 constexpr int kThinkingTokens = 8192;
-// verl's 8B recipes give one turn 1,024 to 2,048 tokens, and ReTool gives an episode 16,384.
-constexpr int kAgentTokens = 4096;
-constexpr int kThinkingAgentTokens = 16384;
+constexpr double kUnknownContext = 1 << 20;
+// Claude Code's first request has up to 21,000 tokens, and a hundred turns add as many again.
+constexpr std::int64_t kAgentTokens = 32768;
+constexpr std::int64_t kOtherPartTokens = 1024;  // What a default leaves of the context.
 
-// As many of `tokens` as the model's context holds after the prompt; all if that is unknown.
-std::int64_t fitting(std::int64_t tokens, const FlagValues& flags, config::Facts facts) {
-  const std::optional<double> context = number_of(facts["model.max_position_embeddings"]);
-  const double prompt = flags.number("rollout-max-prompt-len");
-  return context && *context < prompt + static_cast<double>(tokens)
-             ? static_cast<std::int64_t>(std::max(0.0, *context - prompt))
-             : tokens;
+// The command that a plan prints leaves these to the launch.
+void set_length(Draft& run, FlagName flag, std::int64_t tokens) {
+  run.flags().set(flag, {std::to_string(tokens), "", run.facts.only_plans ? "default" : "rule"});
+}
+
+// Nobody knows beforehand whether an agent has a long prompt or a long response. So each limit may
+// take most of the context, and --seq-len bounds their sum.
+void choose_agent_lengths(Draft& run, std::int64_t context) {
+  const FlagValues& flags = run.flags();
+  context -= flags.has("teacher") ? 1 : 0;  // A teacher needs one position more.
+  context = flags.given("seq-len") ? std::min(context, flags.integer("seq-len")) : context;
+  std::int64_t sum = 0;
+  for (const FlagName flag : FlagNames{"rollout-max-prompt-len", "rollout-max-response-len"}) {
+    const std::int64_t wanted = std::min(kAgentTokens, context - kOtherPartTokens);
+    if (!flags.given(flag) && wanted > flags.integer(flag)) {
+      set_length(run, flag, wanted);
+      run.notes.push_back(strf("--{} {}: an episode has several turns", std::string(flag), wanted));
+    }
+    sum += flags.integer(flag);
+  }
+  if (!flags.given("seq-len")) {
+    set_length(run, "seq-len", std::min(sum, context));
+  }
 }
 
 // The first GPU of this fleet that is older than Ampere; null if there is none.
@@ -72,30 +89,33 @@ void choose_engine_for_adapter(Draft& run, config::Facts model) {
 
 }  // namespace
 
-// Episodes with several turns and models that reason need longer responses.
-void choose_response_length(Draft& run) {
-  FlagValues& flags = run.flags();
-  if (!run.facts.model || flags.given("rollout-max-response-len") || flags.given("seq-len")) {
+// Agents and models that reason need longer sequences, and none is longer than the model's context.
+void choose_rl_lengths(Draft& run) {
+  const FlagValues& flags = run.flags();
+  if (!run.facts.model) {
     return;
   }
-  const auto& [model, thinks] = *run.facts.model;
-  const bool is_agent = config::is_multi_turn(flags);
-  const std::int64_t wanted = !is_agent ? kThinkingTokens
-                              : thinks  ? kThinkingAgentTokens
-                                        : kAgentTokens;
-  const std::int64_t tokens = fitting(wanted, flags, model);
-  if (is_agent ? tokens < flags.integer("rollout-max-response-len") : !thinks || tokens < wanted) {
+  auto [model, thinks] = *run.facts.model;
+  const auto context = static_cast<std::int64_t>(
+      number_of(model["model.max_position_embeddings"]).value_or(kUnknownContext));
+  if (config::is_multi_turn(flags)) {
+    choose_agent_lengths(run, context);
     return;
   }
-  // The command that a plan prints leaves both to the launch.
-  const char* const origin = run.facts.only_plans ? "default" : "rule";
-  flags.set("rollout-max-response-len", {std::to_string(tokens), "", origin});
-  flags.set("seq-len",
-            {std::to_string(flags.integer("rollout-max-prompt-len") + tokens), "", origin});
-  run.notes.push_back(
-      strf("--rollout-max-response-len {}: {}{}", tokens,
-           is_agent ? "an episode has several turns" : "the model reasons before it answers",
-           is_agent && thinks ? ", and the model reasons in each" : ""));
+  if (flags.given("seq-len")) {
+    return;
+  }
+  const std::int64_t prompt = flags.integer("rollout-max-prompt-len");
+  const std::int64_t response = flags.integer("rollout-max-response-len");
+  if (thinks && !flags.given("rollout-max-response-len") && prompt + kThinkingTokens <= context) {
+    set_length(run, "rollout-max-response-len", kThinkingTokens);
+    set_length(run, "seq-len", prompt + kThinkingTokens);
+    run.notes.push_back(strf("--rollout-max-response-len {}: the model reasons before it answers",
+                             kThinkingTokens));
+  } else if (flags.given("rollout-max-prompt-len") && prompt > context && response < context) {
+    set_length(run, "rollout-max-prompt-len", context - response);
+    set_length(run, "seq-len", context);
+  }
 }
 
 // The backend and the packages depend on --dtype and --rollout-engine, and the machine that

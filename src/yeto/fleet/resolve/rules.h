@@ -36,7 +36,7 @@ Checked keep_training(const FlagValues& before, Draft& run);
 Checked refuse_conflicts(Draft& run);
 
 // rl.cc
-void choose_response_length(Draft& run);
+void choose_rl_lengths(Draft& run);
 void adapt_rl_to_gpus(Draft& run);
 void set_rl_sync(Draft& run);
 void store_rl_backend(Draft& run, const LearnerCheck& check);

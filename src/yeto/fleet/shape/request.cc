@@ -301,6 +301,16 @@ RlWork rl_work(const FlagValues& flags) {
   return out;
 }
 
+// A prompt with its response is no longer than --seq-len, or than the model's context.
+void bound_rl_lengths(const FlagValues& flags, Workload& job) {
+  const double context = std::max(job.model.positions, job.model.extended_positions);
+  const double longest = context > 0 ? std::min(job.train.seq_len, context) : job.train.seq_len;
+  const double share = std::min(1.0, longest / (job.rl->prompt_tokens + job.rl->response_tokens));
+  job.rl->prompt_tokens *= share;
+  job.rl->response_tokens *= share;
+  job.train.seq_len = flags.given("seq-len") ? job.train.seq_len : longest;
+}
+
 // Strict islands exchange everything at each optimizer step, and the others after each round. Only
 // flags that were given count, because a launch has set the others by now and yeto shape has not.
 void set_rl_exchange(const FlagValues& flags, Exchange& exchange) {
@@ -399,6 +409,7 @@ void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job) 
   const std::string targets = flags.text("lora-targets");
   job.model = model;
   if (job.rl) {
+    bound_rl_lengths(flags, job);
     (flags.has("teacher-island") ? job.rl->island_teacher : job.rl->teacher) = sized.teacher;
   }
   job.backend = backend_wish(flags);

@@ -924,6 +924,10 @@ ChosenFleet choose_fleet(const FlagValues& flags, const DataSize& data) {
       out.notes.push_back(
           strf("--exchange auto -> {}: {}", exchange_name(choice.mode), choice.reason));
     }
+    if (config::is_rl(flags) && data.seq_len) {
+      out.picks.push_back({"seq-len", std::to_string(*data.seq_len)});
+      out.notes.push_back(data.length_note);
+    }
     plan_own_machines(with_flags(flags, out.picks), data, out);
     return out;
   }

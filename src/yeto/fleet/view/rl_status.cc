@@ -100,6 +100,7 @@ void take_rl_state(const Json& state, bool over, RlStatus& out) {
   out.repeated_rounds = count_in(state, "repeated_rounds");
   out.ledger = rl_counts(member(state, "ledger"));
   out.episodes = rl_counts(member(state, "episodes"));
+  out.refusals = rl_counts(member(state, "refusals"));
   if (const Json& split = member(state, "split"); split.is_object()) {
     out.split = RlSplit{count_in(split, "trainer_ranks"), count_in(split, "engines"),
                         text_in(split, "state")};
@@ -200,6 +201,7 @@ RlStatus combined(std::vector<RlStatus> trainers) {
   RlStatus out = *std::ranges::max_element(trainers, {}, &RlStatus::round);
   out.ledger.clear();
   out.episodes.clear();
+  out.refusals.clear();
   out.workers.clear();
   out.buffer_groups = out.repeated_rounds = std::nullopt;
   const auto add = [](std::optional<std::int64_t>& sum, const std::optional<std::int64_t>& more) {
@@ -211,6 +213,9 @@ RlStatus combined(std::vector<RlStatus> trainers) {
     }
     for (const auto& [outcome, count] : one.episodes) {
       out.episodes[outcome] += count;
+    }
+    for (const auto& [cause, count] : one.refusals) {
+      out.refusals[cause] += count;
     }
     out.workers.insert(out.workers.end(), one.workers.begin(), one.workers.end());
     add(out.buffer_groups, one.buffer_groups);
@@ -303,6 +308,9 @@ void add_trainer_rows(const RlStatus& status, bool with_heldout, Table& rows) {
     rows.push_back(
         {"episodes", strf("{} finished, {} at a limit, {} abandoned, {} lost", counts["finished"],
                           counts["limit"], counts["abandoned"], counts["lost"])});
+  }
+  for (const auto& [cause, count] : status.refusals) {
+    rows.push_back({"refused requests", strf("{} {}", count, cause)});
   }
   if (status.split) {
     rows.push_back({"split", split_text(*status.split)});

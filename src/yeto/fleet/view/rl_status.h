@@ -64,6 +64,7 @@ struct RlStatus {
   std::string waiting_for;            // Empty while the trainer trains.
   std::map<std::string, std::int64_t> ledger;
   std::map<std::string, std::int64_t> episodes;  // By outcome.
+  std::map<std::string, std::int64_t> refusals;  // Requests of agents, by cause.
   std::vector<RlWorker> workers;
   std::optional<std::int64_t> repeated_rounds;  // Trained again after the syncer had got them.
   // By seat, if there are several. The fields above are then those of the trainer that is furthest,

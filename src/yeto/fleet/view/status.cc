@@ -316,6 +316,7 @@ Json rl_json(const RlStatus& rl) {
   out["heldout_latest"] = evaluation_json(rl.latest);
   out["heldout_reward_best"] = or_null(rl.best_reward);
   out["episodes"] = rl.episodes.empty() ? Json() : Json(rl.episodes);
+  out["refusals"] = rl.refusals.empty() ? Json() : Json(rl.refusals);
   if (Json& split = out["split"]; rl.split) {
     YETO_PUT_FIELDS(split, *rl.split, trainer_ranks, engines, state);
   }

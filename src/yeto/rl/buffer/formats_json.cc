@@ -101,12 +101,19 @@ Json parse_document(ByteView bytes, const char* schema) {
   return json;
 }
 
+void put_refusals(const Refusals& refusals, Json& json) {
+  if (!refusals.empty()) {
+    json["refusals"] = refusals;
+  }
+}
+
 // Appends the episode's tokens to `all`, and returns the rest.
 Json describe_episode(const Episode& episode, Sample& all) {
   Json json;
   json["finish"] = episode.finish;
   json["components"] = episode.components;
   json["error"] = utf8_fit(episode.error, kErrorBytesMax);
+  put_refusals(episode.refusals, json);
   json["reward"] = nullptr;
   if (episode.reward && std::isfinite(*episode.reward)) {
     json["reward"] = *episode.reward;
@@ -160,6 +167,7 @@ Episode parse_episode(const Json& json, UnreadTokens& unread) {
   Episode episode;
   json.at("finish").get_to(episode.finish);
   json.at("error").get_to(episode.error);
+  episode.refusals = json.value("refusals", Refusals{});
   if (!json.at("reward").is_null()) {
     episode.reward = json.at("reward").get<double>();
   }
@@ -286,6 +294,7 @@ Bytes encode(const Control& control) {
   Json json = control;
   if (control.episodes) {
     json["episodes"] = *control.episodes;
+    put_refusals(control.episodes->refusals, json);
   }
   return encode_document(std::move(json), kControlSchema);
 }
@@ -293,6 +302,7 @@ Bytes encode(const Control& control) {
 Bytes encode(const Cut& cut) {
   Json json = cut;
   json["episodes"] = cut.episodes;
+  put_refusals(cut.episodes.refusals, json);
   return encode_document(std::move(json), kCutSchema);
 }
 
@@ -327,6 +337,7 @@ Result<Control> decode_control(ByteView bytes, std::string_view where) {
     auto control = json.get<Control>();
     if (json.contains("episodes")) {
       control.episodes = json.at("episodes").get<Outcomes>();
+      control.episodes->refusals = json.value("refusals", Refusals{});
     }
     return control;
   });
@@ -358,6 +369,7 @@ Result<Cut> decode_cut(ByteView bytes, std::string_view where) {
     const Json json = parse_document(bytes, kCutSchema);
     Cut cut = json.get<Cut>();
     cut.episodes = json.value("episodes", Outcomes{});
+    cut.episodes.refusals = json.value("refusals", Refusals{});
     check_cut(cut);
     return cut;
   });

@@ -40,6 +40,9 @@ Outcomes& Outcomes::operator+=(const Outcomes& other) {
   limit += other.limit;
   abandoned += other.abandoned;
   lost += other.lost;
+  for (const auto& [cause, count] : other.refusals) {
+    refusals[cause] += count;
+  }
   return *this;
 }
 
@@ -47,6 +50,7 @@ Outcomes outcomes_of(const Group& group) {
   Outcomes outcomes{.lost = group.lost_attempts};
   for (const Episode& episode : group.episodes) {
     outcomes.count(episode.finish, episode.reward.has_value());
+    outcomes += {.refusals = episode.refusals};
   }
   return outcomes;
 }

@@ -29,12 +29,16 @@ struct Sample {
   bool operator==(const Sample&) const = default;
 };
 
+// Numbers of requests that an agent was refused, by cause.
+using Refusals = std::map<std::string, std::uint64_t>;
+
 struct Episode {
   std::vector<Sample> samples;
   std::string finish;
   std::optional<double> reward;  // An episode without one has failed.
   std::map<std::string, double> components;
   std::string error;
+  Refusals refusals = {};
   bool operator==(const Episode&) const = default;
 };
 
@@ -51,6 +55,7 @@ struct Outcomes {
   std::uint64_t limit = 0;      // Of tokens, turns or time.
   std::uint64_t abandoned = 0;  // The agent's client stopped waiting for a reply.
   std::uint64_t lost = 0;       // It has no reward, because something other than the policy failed.
+  Refusals refusals = {};
 
   void count(std::string_view finish, bool has_reward);
   Outcomes& operator+=(const Outcomes& other);

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/ops/launch/gather.h"
 #include "yeto/artifact/draft.h"
+#include "yeto/config/agents.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/follower.h"
@@ -85,8 +86,8 @@ Checked Gatherer::plan_machines() {
     return check_providers(launch, context_);
   }
   YETO_TRY(gather_request());
-  facts.fleet =
-      choose_fleet(flags, has_known_links(flags) ? measure_data(flags, context_) : DataSize{});
+  const bool measures = has_known_links(flags) || config::is_multi_turn(flags);
+  facts.fleet = choose_fleet(flags, measures ? measure_data(flags, context_) : DataSize{});
   YETO_TRY(resolve(Stage::kMachines));
   YETO_TRY(gather_sizes(launch, facts));
   if (contacts_nothing(flags)) {
