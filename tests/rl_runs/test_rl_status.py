@@ -29,7 +29,8 @@ def test_status_and_summary_show_rounds_and_rewards(yeto):
         score("before", 0, 0.5),
         score("during", 2, 0.9),
         {"step": 3, "loss": None, "step_s": None, "progress": 0.25, "rl": {"reward": 0.625}},
-        {"event": "rl_state", "round": 3, "rounds": 12, "waiting_for": "samples\x1b[2J"},
+        {"event": "rl_state", "round": 3, "rounds": 12, "waiting_for": "samples\x1b[2J"}
+        | {"refusals": {"not_text": 3}},
         score("after", 3, 0.8),
     ]
     with metrics.open("a") as file:
@@ -40,6 +41,7 @@ def test_status_and_summary_show_rounds_and_rewards(yeto):
     assert status["islands"][0]["role"] == "trainer"
     text = yeto("status", "demo").stdout
     assert "REWARD" in text and "ROLE" in text and "is waiting for samples␛" in text
+    assert status["rl"]["refusals"] == {"not_text": 3} and "3 not_text" in text
     run.put("end", "0")
     run.reach("SUCCEEDED")
     summary = json.loads((run.output / "summary.json").read_text())

@@ -182,7 +182,9 @@ class Recorder:
         try:
             turn = self._repeated_turn(request, is_retry) or self._new_turn(request)
         except YetoError as error:
-            self.reject(_cause_of(error, request), error_text(error))
+            if (cause := _cause_of(error, request)) == "not_text":
+                error.hint = "an agent or environment can show the model only text"
+            self.reject(cause, error_text(error))
             raise
         turn.interrupted = False
         self._unanswered = turn

@@ -65,9 +65,9 @@ void take_automatic_values(const lineage::Parent& parent, Draft& run) {
     take("rl-max-policy-age");
     take("warmup-steps");
     take("rollout-max-response-len");
+    take("rl-max-turns");
     if (config::is_multi_turn(flags)) {
       take("rollout-max-prompt-len");
-      take("rl-max-turns");
     }
     take("seq-len");
   } else if (!is_batch_per_island(flags) && !flags.has("global-batch-size")) {
