@@ -21,7 +21,7 @@ from shared.runs.lab import lab, processes_with  # noqa: F401
             "--rollout-engine=vllm",
             [files_of("vllm", "0.9.0")],
             "vllm 0.9.0 is not supported",
-            "vllm==0.32.0",
+            "vllm==0.36.0",
         ),
     ],
 )
@@ -42,12 +42,12 @@ def test_a_missing_or_unsupported_package_starts_nothing(rl, flag, packages, cau
 @pytest.mark.slow(reason="starts a trainer")
 def test_an_engine_that_cannot_start_fails_the_run_and_its_children_end(rl):  # noqa: F811
     code = "import subprocess\nsubprocess.Popen(['sleep', '999'])\nimport absent_kernels\n"
-    python = python_with(rl.lab.folder / "env", files_of("vllm", "0.32.0", code=code))
+    python = python_with(rl.lab.folder / "env", files_of("vllm", "0.36.0", code=code))
     flags = ("--rollout-engine=vllm", "--rollout-python", python, "--no-island-relaunch")
     run = rl.tiny("broken", 3, *flags)
     run.wait_for_end()
     assert run.json("state.json")["state"] == "FAILED"
     assert "vllm engine 0 exited with code 1" in rl.lab("status", "broken").stdout
     assert "No module named 'absent_kernels'" in run.logs()
-    assert f"run `{python} -m pip install vllm==0.32.0`" in run.logs()
+    assert f"run `{python} -m pip install vllm==0.36.0`" in run.logs()
     run.until(lambda: not run.processes(), "the end of all processes")

@@ -10,7 +10,7 @@ from typing import Any
 
 import torch
 from vllm.lora.punica_wrapper.punica_cpu import PunicaWrapperCPU
-from vllm.model_executor.layers import utils
+from vllm.model_executor.layers import utils, vocab_parallel_embedding
 from vllm.model_executor.layers.fused_moe.config import FusedMoEConfig
 from vllm.model_executor.model_loader import get_model_loader
 
@@ -23,6 +23,7 @@ def _keep_plain_weight(layer: Any, remove_weight: bool) -> None:
 
 # The CPU backend would repack each weight into a copy that no later load reaches.
 utils.dispatch_cpu_unquantized_gemm = _keep_plain_weight
+vocab_parallel_embedding.dispatch_cpu_unquantized_gemm = _keep_plain_weight
 # Experts have no adapter, but --enable-lora would select LoRA kernels for them, which CPUs lack.
 FusedMoEConfig.is_lora_enabled = property(lambda _self: False, lambda _self, _value: None)
 # Nor has the output head, whose LoRA kernel for CPUs crashes if a batch scores several prompts.
@@ -47,6 +48,6 @@ class WeightLoader:
         with torch.no_grad():
             if config.is_moe or config.use_mla:  # Their kernels use rearranged weights.
                 _repack_experts_on_cpu(model)
-                self.model_runner.reload_weights(weights_iterator=weights)
+                self.reload_weights(weights_iterator=weights)  # This makes room on the GPU.
             else:
                 model.load_weights(weights)
