@@ -33,12 +33,16 @@ def command_line(flags="", extras=None, code=False, **changes):
         "--fsdp-cpu-offload",
         "--dp-replicate-size=2",
         "--distributed-timeout-minutes=60",
-        "--moe-router-dtype=fp32",
+        "--moe-router-dtype=fp64",
         "--decoder-first-pipeline-num-layers=1",
     ],
 )
 def test_an_option_is_passed_on_after_ours(extra):
     assert command_line(extras=[extra]) == [*command_line(), *extra.split()]
+
+
+def test_routers_compute_in_float32():
+    assert "--moe-router-dtype=fp32" in command_line()
 
 
 @pytest.mark.parametrize(

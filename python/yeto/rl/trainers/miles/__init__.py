@@ -61,6 +61,7 @@ def command_line(options: Options, base: BaseFolder, island_backend: str) -> lis
         }
     defaults: Values = {
         "max-tokens-per-gpu": max(options.seq_len, _PASS_TOKENS_MIN),
+        "moe-router-dtype": "fp32" if island_backend == "megatron" else None,
         "data-pad-size-multiplier": 8 if on_cpu else 128,
         "distributed-timeout-minutes": 1440,  # The ranks wait while the first loads the model.
     }
