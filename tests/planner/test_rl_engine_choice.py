@@ -52,6 +52,16 @@ def test_the_island_serves_the_adapter_as_planned(model, kind, flag, engine, mer
         assert (now > served) == merges
 
 
+def test_the_adapter_of_qwen3_6_with_experts_is_not_merged():
+    job = GPU, "--model=qwen36-35b-a3b"
+    assert engine_flags(*job) == ["--rollout-engine=vllm"]
+    served, merged = (
+        answer(RL, *job, *more)["rl"]["seconds_per_round"]["release"]
+        for more in ([], ["--rollout-engine=sglang"])
+    )
+    assert served < merged / 3
+
+
 @pytest.mark.parametrize(
     "flags",
     [

@@ -37,11 +37,12 @@ def test_an_engine_serves_every_kind_of_release_and_survives_a_kill(name, tmp_pa
 
 
 @slow
-def test_vllm_applies_every_module_of_a_qwen3_5_adapter(tmp_path, monkeypatch):
+@pytest.mark.parametrize("family", ["qwen3_5", "qwen3_5_moe"])
+def test_vllm_applies_every_module_of_a_qwen3_5_adapter(family, tmp_path, monkeypatch):
     vision = f"{engine_envs.LISTS / 'vision_shims'}:{engine_envs.install('vision')}"
     monkeypatch.setenv("YETO_TEST_VLLM_PATH", vision)
     script = SHARED / "rl/rl_qwen_adapters.py"
-    run_isolated(script, engine_envs.engine_python("vllm"), tmp_path)
+    run_isolated(script, engine_envs.engine_python("vllm"), tmp_path, family)
 
 
 @slow

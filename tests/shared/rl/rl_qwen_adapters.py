@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`python rl_qwen_adapters.py PYTHON FOLDER` compares vLLM with PEFT on a tiny Qwen3.5.
+"""`python rl_qwen_adapters.py PYTHON FOLDER FAMILY` compares vLLM with PEFT on a tiny Qwen3.5,
+dense or with experts.
 
 vLLM has linear attention only in bf16, whose noise could hide a skipped module. So each adapter
 changes one module, and the error must be much smaller than the effect of that change.
@@ -24,12 +25,16 @@ SHAPE = dict(
     hidden_size=128, intermediate_size=64, num_attention_heads=2, num_key_value_heads=1,
     head_dim=256, linear_key_head_dim=128, linear_value_head_dim=128, tie_word_embeddings=True,
 )  # fmt: skip
+EXPERTS = dict(moe_intermediate_size=64, shared_expert_intermediate_size=64)
 
 
-async def check(python, folder):
-    base = make_published(folder / "base", "qwen3_5", **SHAPE)
+async def check(python, folder, family):
+    shape = SHAPE | (EXPERTS if family == "qwen3_5_moe" else {})
+    base = make_published(folder / "base", family, **shape)
     flags = ("--rollout-engine=vllm", f"--rollout-python={python}", "--dtype=bf16")
-    options, trained = engine_options(base, *flags), load(base, "--lora-r", "4")
+    options = engine_options(base, *flags)
+    # These are the default targets, and the MLP of the shared expert.
+    trained = load(base, "--lora-r=4", "--lora-targets=all-linear", "--lora-expert-r=0")
     servable = ServableWeights(options, trained, open_base(str(base), fetch_weights=True))
     assert len(trained.targets) == 12
     plain = open_published(base)
@@ -66,4 +71,4 @@ async def check(python, folder):
 
 
 if __name__ == "__main__":
-    asyncio.run(check(sys.argv[1], Path(sys.argv[2])))
+    asyncio.run(check(sys.argv[1], Path(sys.argv[2]), sys.argv[3]))

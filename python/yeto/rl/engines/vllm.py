@@ -85,7 +85,7 @@ class Vllm(Server):
             words += ['--limit-mm-per-prompt={"video": 0, "audio": 0}']
             # Its own normalization ignores the defaults of the processor's class.
             words += ["--no-mm-device-do-normalize"]
-        elif settings.model.kind == "qwen3_5":
+        elif settings.model.kind in ("qwen3_5", "qwen3_5_moe"):
             words += ["--language-model-only"]  # Prompts are text, so the vision tower is unused.
         if settings.sleeps:
             words += ["--enable-sleep-mode"]
@@ -93,13 +93,10 @@ class Vllm(Server):
             rank = next(rank for rank in _LORA_RANKS if rank >= options.lora_r)
             words += ["--enable-lora", f"--max-lora-rank={rank}"]
             if settings.model.has_experts:  # Experts have no adapter, and keep their usual kernels.
-                words += [
-                    "--lora-target-modules",
-                    "qkv_proj",
-                    "o_proj",
-                    "gate_up_proj",
-                    "down_proj",
-                ]
+                words += ["--lora-target-modules", "qkv_proj", "o_proj"]
+                words += ["gate_up_proj", "down_proj"]  # Of dense layers and shared experts.
+                if settings.model.state_bytes:
+                    words += ["in_proj_qkvz", "in_proj_ba", "out_proj"]
         return words
 
     @classmethod
