@@ -19,6 +19,9 @@ STORE = "--rl-store=s3://bucket/rl"
 LONG = ("--rollout-max-response-len=8192", "--rollout-batch-size=128")
 LARGE = {"num_hidden_layers": 80, "hidden_size": 8192, "intermediate_size": 28672}
 LARGE |= {"num_attention_heads": 64}
+QWEN3_30B = {"model_type": "qwen3_moe", "num_hidden_layers": 48, "hidden_size": 2048}
+QWEN3_30B |= {"num_attention_heads": 32, "num_key_value_heads": 4, "head_dim": 128}
+QWEN3_30B |= {"num_experts": 128, "num_experts_per_tok": 8, "moe_intermediate_size": 768}
 
 
 def plan(model, *flags, code=0):
@@ -161,6 +164,26 @@ def test_auto_takes_the_native_backend_where_miles_does_not_fit(model):
     assert found["backend"] == "native" and "does not fit" in found["backend_reason"]
     assert found["layout_flags"]["shard"] == "fsdp"
     plan(model, "--gpu=aws:8xh100", "--tensor-parallel=1", "--rl-backend=miles", code=1)
+
+
+@pytest.mark.parametrize("fleet", ["--gpu=aws:8xh100", "--gpu=ssh:8xh100@box", "--budget=60"])
+def test_auto_takes_the_native_backend_where_miles_loops_over_experts(model, fleet):
+    assert plan(model, fleet)["rl"]["backend"] == "miles"  # The model is dense.
+    change(model, **QWEN3_30B)
+    found = plan(model, fleet)
+    assert "--rl-backend=native" in found["launch_argv"]
+    assert "experts one by one" in found["rl"]["backend_reason"]
+
+
+def test_the_loop_over_experts_counts_only_those_of_a_rank(model):
+    change(model, **QWEN3_30B)
+    whole, split = (
+        plan(model, "--gpu=aws:8xh100", "--rl-backend=miles", size)["rl"]["seconds_per_round"]
+        for size in ("--expert-parallel=1", "--expert-parallel=8")
+    )
+    # Each GPU has 4 micro-batches. Each takes 3 passes over 48 layers, with 128 or 16 experts.
+    saved_s = whole["training"] - split["training"]
+    assert saved_s == pytest.approx(4 * 3 * 48 * (128 - 16) * 1e-4, 0.01)
 
 
 def test_where_nothing_fits_the_refusal_names_the_real_limit(model):

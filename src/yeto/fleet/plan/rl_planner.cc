@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <cmath>
 #include <map>
+#include <ranges>
 #include <set>
 #include <tuple>
 #include <utility>
@@ -17,6 +18,7 @@ namespace yeto::fleet {
 namespace {
 
 constexpr double kSpeedStep = 1.02;
+constexpr double kNativeGainMin = 1.25;       // In training speed, for `auto` to leave Miles.
 constexpr std::size_t kAttemptsMax = 300;     // Designs that the solver is asked about.
 constexpr std::size_t kOfferNodesMax = 1200;  // The solver's nodes for one design.
 
@@ -61,7 +63,32 @@ bool all_fit(const Job& job, RlRole role, const Layout& layout, std::span<Island
   });
 }
 
-// For each partition and engine size, the first split of the model with which all islands fit.
+// The first split of the model with which all islands fit. A new run of a mixture of experts gets
+// the native backend instead if that fits too, and trains clearly faster than Miles.
+std::optional<Layout> choose_split(const Job& job, RlRole role, const Layout& base,
+                                   std::span<Island> islands) {
+  const Slot& slot = islands.front().slot;
+  const std::vector<Layout> splits =
+      model_splits(job, role, base, slot.nodes * (slot.count - base.rollout_gpus));
+  const auto fits = [&](const Layout& layout) { return all_fit(job, role, layout, islands); };
+  const auto slowest_train_s = [&] {
+    return std::ranges::max(islands | std::views::transform(&Island::rl), {}, &RlUse::train_s)
+        .train_s;
+  };
+  const auto first = std::ranges::find_if(splits, fits);
+  if (first == splits.end()) {
+    return std::nullopt;
+  }
+  if (first->native || job.model.experts == 0 || job.rules.flags().has("resume-run")) {
+    return *first;
+  }
+  const double first_s = slowest_train_s();
+  const auto native = std::ranges::find_if(
+      splits, [&](const Layout& layout) { return layout.native && fits(layout); });
+  return native != splits.end() && kNativeGainMin * slowest_train_s() < first_s ? *native : *first;
+}
+
+// One layout for each partition and engine size with which all islands fit.
 std::vector<Layout> fitting_layouts(const Job& job, RlRole role, std::span<Island> islands) {
   const RlWork& rl = *job.rl;
   const Slot& slot = islands.front().slot;
@@ -71,12 +98,8 @@ std::vector<Layout> fitting_layouts(const Job& job, RlRole role, std::span<Islan
   for (Layout base = rl.layout; base.rollout_gpus < slot.count; ++base.rollout_gpus) {
     for (int doubled = 0; doubled <= (free_engine ? 3 : 0); ++doubled) {
       base.engine_gpus = rl.layout.engine_gpus << doubled;
-      const int devices = slot.nodes * (slot.count - base.rollout_gpus);
-      for (const Layout& layout : model_splits(job, role, base, devices)) {
-        if (all_fit(job, role, layout, islands)) {
-          out.push_back(layout);
-          break;
-        }
+      if (const std::optional<Layout> layout = choose_split(job, role, base, islands)) {
+        out.push_back(*layout);
       }
     }
     if (!free_partition) {

@@ -30,7 +30,8 @@ constexpr double kSegmentTokenBytes = 9;     // Id, loss mask and log-prob.
 constexpr double kSegmentSampleBytes = 168;  // Its reward, finish reason and versions.
 constexpr double kSegmentGroupBytes = 370;   // The header of a prompt's samples.
 constexpr double kTeacherSequences = 3;
-constexpr double kResponsesMin = 16;  // An engine with a smaller batch wastes most of its GPUs.
+constexpr double kPassTokensMin = 2048;  // As in python/yeto/rl/trainers/miles.
+constexpr double kResponsesMin = 16;     // An engine with a smaller batch wastes most of its GPUs.
 
 double mean_prompt(const Job& job) { return job.priors.rl_prompt_fill * job.rl->prompt_tokens; }
 double mean_response(const Job& job) {
@@ -142,15 +143,37 @@ double state_bytes(MemoryEstimate memory) {
   return memory.total_bytes() - memory.runtime_bytes;
 }
 
-double train_seconds(const Job& job, const Island& island, const Card& card) {
+// Without Transformer Engine, a rank of Megatron calls its experts one by one in a Python loop.
+// This is the time of that loop in one pass over a round's samples.
+double expert_loop_seconds(const Job& job, const Layout& layout, double cards) {
+  const RlWork& rl = *job.rl;
+  const double replicas = cards / layout.tensor_parallel / layout.pipeline_parallel;
+  const double tokens = rl.samples() * (mean_prompt(job) + mean_response(job));
+  const double pass_tokens = std::max(kPassTokensMin, rl.prompt_tokens + rl.response_tokens);
+  const double micro_batches =
+      rl.mini_batches * std::ceil(tokens / rl.mini_batches / replicas / pass_tokens);
+  const double layers =
+      stage_share(job.model, layout) * (job.model.layers - job.model.dense_layers);
+  const double calls = layers * job.model.experts / layout.expert_parallel;
+  return micro_batches * calls * job.priors.expert_call_s;
+}
+
+double train_seconds(const Job& job, const Layout& layout, const Island& island, const Card& card) {
   const RlWork& rl = *job.rl;
   TrainShape train = island.fitted.train;
   train.seq_len = mean_prompt(job) + mean_response(job);
+  const double flops_s = train.cards * card.tflops.value_or(0) * 1e12 * island.mfu.value;
+  if (flops_s <= 0) {
+    return 0;
+  }
   const double scoring = (rl.reference ? 1 : 0) + (rl.mini_batches > 1 || rl.distils ? 1 : 0);
   const double token_flops =
       rl.update_epochs * flops_per_token(job.model, train) + scoring * 2 * job.model.active;
-  const double flops_s = train.cards * card.tflops.value_or(0) * 1e12 * island.mfu.value;
-  return flops_s > 0 ? rl.samples() * train.seq_len * token_flops / flops_s : 0;
+  const double passes = rl.update_epochs * (train.checkpointing ? 3 : 2) + scoring;
+  // verl's Megatron has Transformer Engine.
+  const bool has_loop = uses_megatron(island.rl.kind) && island.rl.backend != "verl";
+  return rl.samples() * train.seq_len * token_flops / flops_s +
+         (has_loop ? passes * expert_loop_seconds(job, layout, train.cards) : 0);
 }
 
 // Per GPU of an engine.
@@ -472,12 +495,12 @@ void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& isla
     train.liger = !cpu && job.kernels != "native" && job.kernels != "plain";
     train.savings = savings_on(job, card);
     train.cards = cpu ? slot.nodes : slot.nodes * std::max(1, slot.count - layout.rollout_gpus);
-    island.fitted =
-        fit_trainer(job, with_options_of(slot, layout), use.kind, train, usable - asleep);
+    const Layout own_layout = with_options_of(slot, layout);
+    island.fitted = fit_trainer(job, own_layout, use.kind, train, usable - asleep);
     const bool may_split = use.kind == TrainerKind::kNative && card.device == "cuda" &&
                            job.model.is_known() && island.memory_gb;
     const double slowdown = may_split ? split_samples(job, usable - asleep, island) : 1;
-    use.train_s = slowdown * train_seconds(job, island, card);
+    use.train_s = slowdown * train_seconds(job, own_layout, island, card);
     host = trainer_host_bytes(job, island, cpu);
     trainer_bytes = use.peak_bytes = island.fitted.memory.total_bytes() + (cpu ? host : 0);
   }

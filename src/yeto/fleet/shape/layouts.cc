@@ -44,6 +44,16 @@ Layout closest_layout(const Job& job, std::vector<Island> trainers, std::vector<
   return automatic_layout(job, trainers, rollouts.empty() ? trainers : rollouts);
 }
 
+// Whether Miles could train on this island too, with any split of the model.
+bool fits_with_miles(Job job, const Layout& layout, Island trainer) {
+  RlWork& rl = *job.rl;
+  rl.role = trainer.rl.role;
+  rl.layout = layout;
+  rl.free_backend = rl.layout.native = rl.layout.fsdp = false;
+  size_for_rl(job, rl.role, automatic_layout(job, {&trainer, 1}, {}), trainer);
+  return trainer.rl.backend == "miles" && trainer.fitted.fits && trainer.fits_host();
+}
+
 // How the island compares with torch on the same machines.
 std::string against_torch(const Job& job, const Island& island) {
   Slot slot = island.slot;
@@ -143,7 +153,11 @@ std::string rl_backend_reason(const Job& job, const Plan& plan) {
       return reason;
     }
   }
-  return "with Miles, the job does not fit in memory";
+  const bool all_fit = std::ranges::all_of(plan.islands, [&](const Island& island) {
+    return !island.rl.trains() || fits_with_miles(job, plan.figures.rl->layout, island);
+  });
+  return all_fit ? "Miles calls the experts one by one, and would train more slowly"
+                 : "with Miles, the job does not fit in memory";
 }
 
 std::vector<std::string> rl_choice_notes(const ShapeAnswer& answer) {

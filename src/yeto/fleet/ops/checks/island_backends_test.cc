@@ -158,6 +158,24 @@ echo "{\"rl\": {\"backend\": \"$name\"}}")sh");
   EXPECT_EQ(choices(" --gpu local:2xcpu"), "native 1");
 }
 
+TEST_F(IslandBackendsTest, AResumedMixtureOfExpertsKeepsMilesAlthoughNativeIsFaster) {
+  put("model/config.json", R"({"model_type": "qwen3_moe", "num_hidden_layers": 48,
+      "hidden_size": 2048, "num_attention_heads": 32, "num_key_value_heads": 4, "head_dim": 128,
+      "num_experts": 128, "num_experts_per_tok": 8, "moe_intermediate_size": 768,
+      "vocab_size": 151936})");
+  put("check.sh", R"sh(
+for word; do case $word in --out-dir=*) mkdir "${word#*=}/code";; esac; done
+echo '{"rl": {"backend": "miles"}}')sh");
+  const auto backend = [&](const std::string& words) {
+    return prepared(words).record.flags.text("rl-backend");
+  };
+  const std::string job = "--gpu ssh:8xh100@box1 --training-mode rl --reward-function math";
+  EXPECT_EQ(backend(job), "native");
+  Launch first = written(job + " --expert-parallel 8");
+  leave(first, {.state = RunState::kStopped});
+  EXPECT_EQ(backend("--resume-run demo --gpu ssh:8xh200@box1 --expert-parallel 1"), "miles");
+}
+
 TEST_F(IslandBackendsTest, AResumedRunMayChangeItsLayoutAndBuiltInBackend) {
   leave(written("--gpu local:2xcpu --ranks 2 --island-backend megatron --tensor-parallel 2"),
         {.state = RunState::kStopped});
