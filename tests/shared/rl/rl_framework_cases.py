@@ -250,7 +250,8 @@ def family_trains(flags, base, folder):
 
     base, folder, samples = Path(base), Path(folder), samples_of(make_round())
     batch = [TrainingSample(one, np.ones(one.loss_mask.sum())) for one in samples]
-    with framework(base, [*flags, "--rl-max-policy-age", 0]) as (trainer, _):
+    unweighted = '--rl-algorithm-spec={"importance_sampling": "off"}'
+    with framework(base, [*flags, unweighted]) as (trainer, _):
         for lr in (LR, 0.0):
             for one, scores in zip(batch, trainer.forward(samples), strict=True):
                 one.reference = scores.logprobs  # So the KL term has no gradient.
