@@ -130,7 +130,7 @@ def test_async_islands_end_early_and_join_late_and_the_merged_policy_is_scored(t
         fleet.start(2, SLOW)
         fleet.expect_success()
     counts = [len(fleet.rounds(seat)) for seat in range(3)]
-    assert counts[:2] == [30, 2] and 0 < counts[2] < 28 and "nothing was learned" in fleet.logs()
+    assert counts == [30, 2, 30] and "nothing was learned" in fleet.logs()
 
     adapter = fleet.island(0) / "adapter"
     with Fleet(tmp_path / "judge", model, 1, "async", "--rl-rounds=1", SLOW, *flags) as judge:

@@ -260,9 +260,6 @@ class TrainerIsland:
             sync.boundary.step(max(1, cut.tokens - ready.run_tokens))
         if facts:
             loop.restore(facts)
-        elif sync.missed_merges and not self._ranks.share(self._checkpointer.steps_after(0, 0)):
-            loop.counts.missed_rounds = sync.missed_merges
-            log.info(f"joining after {sync.missed_merges} merges, with as many rounds fewer")
 
     def _next_new_version(self) -> int:
         """The first that no earlier process has published."""

@@ -58,7 +58,6 @@ class Counts:
     rounds_without_variance: int = 0  # In a row.
     reward: float | None = None  # The mean of the last round.
     best_reward: float | None = None
-    missed_rounds: int = 0  # Those that the run had made when this island joined it.
     rewards: Sequence[float] = ()  # The means of the first and the last rounds.
     began_at: float | None = None  # When the only trainer began round 0, in wall seconds.
     limit_scales: Sequence[LimitScale | None] = ()  # One for each of `rewards`.
@@ -92,6 +91,7 @@ class Parts:
 class RoundLoop(Stateful):
     def __init__(self, options: Options, parts: Parts, process: Process) -> None:
         self.counts = Counts()
+        self.rounds = parts.rounds
         self.supply: Supply | None = None  # Only rank 0 has these four, once it has joined.
         self._ledger: EpisodeLedger | None = None
         self.worker: WorkerThread | None = None
@@ -120,11 +120,6 @@ class RoundLoop(Stateful):
         self._sync = parts.sync
         parts.sync.on_wait = self.report
 
-    @property
-    def rounds(self) -> int:
-        """Those of this island."""
-        return max(0, self._parts.rounds - self.counts.missed_rounds)
-
     def use_store(self, supply: Supply, ledger: EpisodeLedger, export_root: Path) -> None:
         """On rank 0, before `run`. The store opens only when the island knows its rounds."""
         self.supply, self._ledger, self.export_root = supply, ledger, export_root
@@ -149,9 +144,9 @@ class RoundLoop(Stateful):
         if counts.steps == 0 and not self._sync.several:
             counts.began_at = time.time()
         # The number of rounds may have been raised since the cut.
-        for _ in range(counts.steps + counts.missed_rounds):
+        for _ in range(counts.steps):
             self._advance_schedule()
-        if counts.steps + counts.missed_rounds == 0 and not self._options.seat:
+        if counts.steps == 0 and not self._sync.joined_late and not self._options.seat:
             self._evaluate("before")
         self._work(self._sync.boundary.draining)
         return str(ranks.share(self._ending))

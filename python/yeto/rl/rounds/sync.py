@@ -25,7 +25,7 @@ class Sync:
     several = False
     leads = True  # This island evaluates: it has the lowest seat of those that are up.
     merged_rounds = 0  # Rounds below this are in the policy already, and are not trained.
-    missed_merges = 0  # Of the whole model, before this island joined.
+    joined_late = False  # The other islands have trained the policy already.
     gradient_wait_s = 0.0  # Spent in exchanges within updates, which is no training time.
     repeated_rounds: int | None = None  # Trained again after the syncer had got them.
 
@@ -111,7 +111,7 @@ class AsyncSync(Sync):
     def wait_ready(self) -> ReadyReport:
         with self._interruptible():
             ready = self.boundary.wait_ready()
-            self.missed_merges = min(self.boundary.poll().versions)
+            self.joined_late = min(self.boundary.poll().versions) > 0
         self._adopt()
         return ready
 

@@ -77,7 +77,8 @@ std::string early_end_text(const StoredState& state, const RunFacts& facts) {
     return state.error.empty() ? "it reached a limit" : state.error;
   }
   if (state.exit == error_exit_code(ErrorCode::kIncomplete)) {
-    return facts.stepped == false ? facts.early_end : state.error;  // A limit may have stopped it.
+    const bool trainers_say_why = facts.stepped == false || !facts.early_end.empty();
+    return trainers_say_why ? facts.early_end : state.error;  // A limit may have stopped it.
   }
   if (state.state == RunState::kFailed && state.exit != error_exit_code(ErrorCode::kDelivery)) {
     return strf("it failed with exit code {}", state.exit.value_or(1));
@@ -276,7 +277,12 @@ std::vector<RunProblem> assess_run(const StoredState& state, const RunFacts& fac
         "check the data, and try a lower --learning-rate"};
   }
   if (over && state.state != RunState::kDown && facts.stepped == false) {
-    note("no_step", "the run took no optimizer step, so nothing was trained");
+    RunProblem& problem = note("no_step", "the run took no optimizer step, so nothing was trained");
+    if (state.exit == error_exit_code(ErrorCode::kIncomplete)) {
+      problem.next.emplace_back(
+          "no prompt's responses got different rewards: check the reward function and the prompts "
+          "(--rl-keep-samples keeps the responses)");
+    }
   }
   if (const std::string why = early_end_text(state, facts); !why.empty()) {
     RunProblem& problem = note("ended_early", "the run ended early: " + why);

@@ -18,6 +18,7 @@
 #include "yeto/fleet/run/crash_reports.h"
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/run/machines.h"
+#include "yeto/fleet/run/missing_rounds.h"
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/run/run_record.h"
@@ -80,6 +81,7 @@ class Controller {
   Status check_room_for_export() const;
   Nanos delivery_deadline() const;
   Status stage(const std::vector<std::filesystem::path>& results);
+  bool train_missing_rounds(const MissingRounds& missing, std::int64_t step);
   bool retrain_from(std::int64_t step);
   void finish_delivery();
   void end_delivery(const std::string& place);
@@ -109,7 +111,7 @@ class Controller {
   SyncerStatus syncer_status() const;
 
   const RunPaths paths_;
-  RunRecord record_;  // Only watch_links changes it.
+  RunRecord record_;  // Only watch_links and train_missing_rounds change it.
   Spawner& spawner_;
   Machines& machines_;
   const ControllerHooks hooks_;

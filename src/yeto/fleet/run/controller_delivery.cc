@@ -15,12 +15,33 @@
 #include "yeto/fleet/run/controller.h"
 #include "yeto/fleet/run/delivered_step.h"
 #include "yeto/fleet/run/delivery.h"
+#include "yeto/fleet/run/missing_rounds.h"
 #include "yeto/fleet/run/version_check.h"
 
 namespace yeto::fleet {
 namespace {
 
 constexpr Nanos kDeliveryTimeout = 600 * kSecond;  // besides the time for the bytes
+
+// The view of the run once it has delivered these weights.
+CoreView view_after(FleetCore core, const event::ResultStaged& result, std::string place) {
+  core.on(result, monotonic_now());
+  core.on(event::Delivered{true, std::move(place)}, monotonic_now());
+  return core.view();
+}
+
+// Whether only the end of the run has kept the island from training on. One that has failed for
+// good or was removed would not come back.
+bool was_cut_off(const RunPaths& paths, const CoreView& view, int seat, double resumed_at) {
+  bool out = view.islands[static_cast<std::size_t>(seat)].state == IslandState::kDone;
+  for (const JournalEntry& entry :
+       read_journal(paths.journal()).value_or(std::vector<JournalEntry>{})) {
+    if (entry.ts >= resumed_at && entry.who == seat && entry.what == "give_up") {
+      out = entry.reason.starts_with("not replaced: the run");
+    }
+  }
+  return out;
+}
 
 }  // namespace
 
@@ -120,12 +141,21 @@ Status Controller::stage(const std::vector<std::filesystem::path>& results) {
   event::ResultStaged found{read_result_step(paths_, record_, manifest, newest_cut())};
   // What an earlier controller has published is complete: plots and summary are in its manifest.
   const bool is_published = staged_ == paths_.artifacts();
-  if (!is_published && found.steps.delivered && retrain_from(*found.steps.delivered)) {
+  const std::optional<std::int64_t> step = found.steps.delivered;
+  if (!is_published && step && core_.should_retrain(*step) && retrain_from(*step)) {
     return Unit{};
   }
+  const bool has_finished = view_after(core_, found, staged_).state == RunState::kSucceeded;
+  const MissingRounds missing =
+      has_finished ? read_missing_rounds(paths_, record_) : MissingRounds{};
+  if (!is_published && train_missing_rounds(missing, step.value_or(0))) {
+    return Unit{};
+  }
+  if (!missing.behind.empty()) {
+    apply(action::Decide{kWholeRun, kRoundsMissing, missing.text()});
+  }
   if (!is_published) {
-    for (const action::Decide& finding :
-         check_versions(paths_, record_, found.steps.delivered, resumed_at_)) {
+    for (const action::Decide& finding : check_versions(paths_, record_, step, resumed_at_)) {
       apply(finding);
     }
     YETO_ASSIGN(found.steps, stage_best(found.steps));
@@ -133,16 +163,15 @@ Status Controller::stage(const std::vector<std::filesystem::path>& results) {
       YETO_TRY(artifact::remove_base_path(staged_, nullptr));
     }
   }
-  found.is_untrained = record_.run_spec().is_rl() &&
-                       read_facts(paths_, record_.seats(), syncer_status()).stepped == false;
-  FleetCore ended = core_;  // The summary says how the run ends once it has delivered.
-  ended.on(found, monotonic_now());
-  ended.on(event::Delivered{true, staged_.string()}, monotonic_now());
-  staged_steps_ = ended.view().steps;
+  found.is_untrained = std::ranges::any_of(missing.behind, &MissingRounds::Trainer::is_required) ||
+                       (record_.run_spec().is_rl() &&
+                        read_facts(paths_, record_.seats(), syncer_status()).stepped == false);
+  const CoreView ended = view_after(core_, found, staged_);
+  staged_steps_ = ended.steps;
   feed(found);
   if (!is_published) {
     const Status summary =
-        write_file_atomic(staged_ / "summary.json", summary_json(paths_, record_, ended.view()));
+        write_file_atomic(staged_ / "summary.json", summary_json(paths_, record_, ended));
     if (!summary) {
       log(LogLevel::kWarn, "controller", "summary.json: {}", summary.error().what);
     }
@@ -182,9 +211,21 @@ Result<StepCheck> Controller::stage_best(const StepCheck& last) {
   return steps;
 }
 
+// Starts the run again from the merged weights of `step`, if a trainer that is behind can return.
+bool Controller::train_missing_rounds(const MissingRounds& missing, std::int64_t step) {
+  const auto can_return = [&](const MissingRounds::Trainer& trainer) {
+    return trainer.is_required && was_cut_off(paths_, core_.view(), trainer.seat, resumed_at_);
+  };
+  if (!core_.should_retrain(0) || std::ranges::none_of(missing.behind, can_return)) {
+    return false;
+  }
+  record_.ended_term = read_syncer_term(paths_);  // The next syncer then waits for all trainers.
+  return retrain_from(step);
+}
+
 // Returns false if weights of this step are to be delivered.
 bool Controller::retrain_from(std::int64_t step) {
-  if (!core_.should_retrain(step) || !clear_end(paths_, record_.seats())) {
+  if (!clear_end(paths_, record_.seats())) {
     return false;
   }
   if (std::error_code problem; !staged_.empty()) {

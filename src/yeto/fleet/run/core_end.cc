@@ -316,9 +316,7 @@ void FleetCore::handle(const event::ResultStaged& e, Nanos) {
   }
   if (e.is_untrained && !failure_ && !stop_.has_begun()) {
     failure_ = error_exit_code(ErrorCode::kIncomplete);
-    error_ =
-        "nothing was trained, because no prompt's responses got different rewards; check the "
-        "reward function and the prompts (--rl-keep-samples keeps the responses)";
+    error_ = "some or all of its rounds were not trained";
   }
 }
 
@@ -344,8 +342,10 @@ void FleetCore::handle(const event::Retrain& e, Nanos now) {
   next.cut_rounds_ = cut_rounds_;
   next.last_event_ = now;
   next.decide(kWholeRun, "retrain",
-              strf("the weights of step {} are lost; training again from step {}", current_step_,
-                   e.from_step));
+              e.from_step < current_step_
+                  ? strf("the weights of step {} are lost; training again from step {}",
+                         current_step_, e.from_step)
+                  : "a trainer was away when the others finished; training its remaining rounds");
   next.handle(restored, now);
   *this = std::move(next);
 }

@@ -5,6 +5,7 @@
 #include <fstream>
 
 #include "yeto/artifact/versions.h"
+#include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
 
 namespace yeto::fleet {
@@ -77,6 +78,11 @@ StepCheck read_result_step(const RunPaths& paths, const RunRecord& record,
   const bool is_final = step >= syncer_step(paths) &&
                         (record.ended_term == 0 || has_merged_since_resume(paths, record));
   return {is_final ? last_round : cut_rounds};
+}
+
+std::uint64_t read_syncer_term(const RunPaths& paths) {
+  const Json status = try_parse_json(read_text_file(paths.status_json()).value_or(""));
+  return whole_number<std::uint64_t>(member(status, "term")).value_or(0);
 }
 
 }  // namespace yeto::fleet

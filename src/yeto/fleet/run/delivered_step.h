@@ -17,4 +17,7 @@ event::StepTrained read_trained_step(const RunPaths& paths, const RunRecord& rec
 StepCheck read_result_step(const RunPaths& paths, const RunRecord& record,
                            const artifact::Manifest& result, std::int64_t cut_rounds);
 
+// The term of the syncer that has last written its status, or 0.
+std::uint64_t read_syncer_term(const RunPaths& paths);
+
 }  // namespace yeto::fleet

@@ -11,6 +11,7 @@
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/run/json_fields_impl.h"
 #include "yeto/fleet/run/link_check.h"
+#include "yeto/fleet/run/missing_rounds.h"
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/version_check.h"
 
@@ -174,7 +175,8 @@ double read_decisions(const std::filesystem::path& journal, RunFacts& out) {
                         mentions(line, "\"cut_") || mentions(line, "\"no_final_sync\"") ||
                         mentions(line, kSkippedRow) || mentions(line, kVersionLost) ||
                         mentions(line, kNoFinalEvaluation) || mentions(line, "\"exchange_") ||
-                        is_adjustment(line) || mentions(line, kHeadLifetimeStop);
+                        is_adjustment(line) || mentions(line, kHeadLifetimeStop) ||
+                        mentions(line, kRoundsMissing);
     const std::optional<JournalEntry> entry = wanted ? parse_journal_line(line) : std::nullopt;
     if (entry && entry->kind == "resumed") {
       resumed_at = entry->ts;
@@ -187,6 +189,8 @@ double read_decisions(const std::filesystem::path& journal, RunFacts& out) {
       out.early_end.clear();
     } else if (entry && entry->what == kHeadLifetimeStop) {
       out.early_end = "its head node reached the cloud's maximum lifetime";
+    } else if (entry && entry->what == kRoundsMissing) {
+      out.early_end = entry->reason;
     } else if (entry && is_adjustment(entry->what)) {
       out.adjustments[entry->who].add(entry->what, entry->reason);
     } else if (entry && entry->what == kSkippedRow) {

@@ -16,6 +16,7 @@
 #include "yeto/fleet/rent/ledger.h"
 #include "yeto/fleet/run/bucket_places.h"
 #include "yeto/fleet/run/json_fields_impl.h"
+#include "yeto/fleet/run/missing_rounds.h"
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/problems_json.h"
 #include "yeto/fleet/spec/cost_limit.h"
@@ -548,8 +549,13 @@ RunStatus status_of(const RunLook& look) {
   if (out.rl) {
     out.global_step = out.rl->round;
     out.total_steps = out.rl->rounds;
-    if (!out.over && out.rl->trainers.size() > 1 && out.progress && out.total_steps) {
-      // The step follows the trainer that is furthest behind, as the progress does.
+    const MissingRounds missing =
+        record && out.over ? read_missing_rounds(paths, *record) : MissingRounds{};
+    if (!missing.behind.empty()) {
+      out.progress = missing.trained_share();
+    }
+    const bool differ = out.over ? !missing.behind.empty() : out.rl->trainers.size() > 1;
+    if (differ && out.progress && out.total_steps) {  // The step follows the progress.
       const std::int64_t round =
           std::llround(*out.progress * static_cast<double>(*out.total_steps));
       out.global_step = std::min(out.global_step, {round});

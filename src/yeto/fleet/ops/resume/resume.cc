@@ -23,6 +23,7 @@
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/rent/ledger.h"
 #include "yeto/fleet/run/delivery.h"
+#include "yeto/fleet/run/missing_rounds.h"
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/spec/rl_rules.h"
 
@@ -347,7 +348,9 @@ Status renew_stored_run(const RunLook& run, const Reached& reached, const FlagVa
                         StoredRun& stored) {
   // After the last sweep, and without a new limit, only the delivery is left to do.
   const bool undelivered = run.state->exit == error_exit_code(ErrorCode::kDelivery);
+  const bool has_rounds_left = !read_missing_rounds(run.paths, *run.record).behind.empty();
   stored.only_delivers = reached.state && reached.state->final && !any_limit(given) &&
+                         (undelivered || !has_rounds_left) &&
                          (reached.state->finish_reason.empty() || undelivered);
   stored.record.ended_term = reached.state && !stored.only_delivers ? reached.state->term : 0;
   if (run.far) {  // The journal has the islands and the traffic.
