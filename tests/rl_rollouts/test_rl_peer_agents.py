@@ -77,6 +77,40 @@ class Prices(BaseTool):
 def score(data_source, solution_str, ground_truth, extra_info):
     return float(len(extra_info["tool_rewards"]))
 """,
+    "config/peer_functions.py": '''
+from typing import Literal
+from verl.tools.function_tool import function_tool
+from verl.tools.schemas import ToolResponse
+from peer_shop import events
+
+@function_tool
+def weigh(items: list[str], unit: Literal["g", "kg"] = "g", rounding: int | None = None) -> dict:
+    """Weighs the items.
+
+    Args:
+        items (list): What to weigh.
+            Note: each one counts once.
+        unit: The unit.
+        rounding: The step (choices: [1, 10])
+
+    Returns:
+        The weight.
+    """
+    return {"weight": f"{len(items)} {unit}"}
+
+@function_tool("pay")
+async def _pay(amount: float):
+    """Pays.
+
+    Args:
+        amount: How much.
+    """
+    return ToolResponse(text=f"paid {amount}"), 0.5
+
+@function_tool(schema={"type": "function", "function": {"name": "leave", "description": "Bye."}})
+def leave():
+    return 7
+''',
     "peer_loop.py": """
 from miles.rollout.base_types import GenerateFnOutput
 from miles.rollout.sglang_rollout import GenerateState
@@ -140,6 +174,7 @@ def _project(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "path", list(sys.path))
     yield
     assert not (REAL and stand_ins.is_provided(REAL))
+    getattr(sys.modules.get("verl.tools.function_tool"), "FUNCTION_TOOL_REGISTRY", {}).clear()
     for name in [one for one in sys.modules if stand_ins.is_provided(one) or "peer_" in one[:5]]:
         del sys.modules[name]
 
@@ -225,6 +260,35 @@ def test_verl_tools_tell_the_model_its_mistakes_but_an_outage_loses_the_episode(
     episode, _ = play(chat, [call("price", '{"item": "away"}')], TOOLS)
     assert episode.finish == "error" and "the shop is closed" in episode.error
     assert sys.modules["peer_shop"].events == ["create", "release"] * 2
+
+
+def test_verl_function_tools_are_described_and_called_as_in_verl(chat, tmp_path, monkeypatch):
+    flags = "--tool-config-path=config/peer_functions.py", "--rollout-max-prompt-len=3000"
+    user_code.pack(options_of(*flags), tmp_path / "code")
+    shutil.rmtree("config")
+    Path("peer_shop.py").unlink()
+    monkeypatch.setenv(user_code.VARIABLE, str(tmp_path / "code"))
+    assert "verl's tools: leave, pay, weigh;" in check_agent(options_of(*flags), chat)[0]
+    replies = [call("weigh", '{"items": ["a"]}'), call("pay", '{"amount": 2}'), call("leave", "{}")]
+    episode, _ = play(chat, [*replies, call("pay", "{}"), "done"], *flags)
+    *results, mistake = [one["content"] for one in episode.messages if one["role"] == "tool"]
+    assert results == ['{"weight": "1 g"}', "paid 2", "7"]
+    assert mistake.startswith("Error executing tool 'pay': ") and "amount" in mistake
+    assert episode.metadata["tool_rewards"][:3] == [0, 0.5, 0]
+    properties = {
+        "items": {"type": "array", "description": "What to weigh. Note: each one counts once."},
+        "unit": {"type": "string", "description": "The unit.", "enum": ["g", "kg"]},
+        "rounding": {"type": "integer", "description": "The step", "enum": [1, 10]},
+    }
+    parameters = {"type": "object", "properties": properties, "required": ["items"]}
+    function = {"name": "weigh", "description": "Weighs the items.", "parameters": parameters}
+    shown = json.dumps({"type": "function", "function": function})
+    assert shown in chat.decode(episode.samples[0].ids)
+
+
+def test_verl_function_tools_are_missed_in_a_file_without_them(chat):
+    with pytest.raises(YetoError, match="has no function tools"):
+        check_agent(options_of("--tool-config-path=peer_shop.py"), chat)
 
 
 def test_verl_tools_have_its_limits_on_calls_and_results(chat, monkeypatch):

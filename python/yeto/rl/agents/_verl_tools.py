@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""--tool-config-path: verl's tool classes as an environment, called as verl 0.10 calls them."""
+"""--tool-config-path: verl's tools as an environment, called as verl 0.10 calls them."""
 
 import asyncio
 import inspect
+import json
 import sys
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from copy import deepcopy
 from dataclasses import dataclass, fields
@@ -26,7 +27,7 @@ from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.rewards.conventions import WHOLE_RESPONSE
 from yeto.rl.samples import Message, Prompt
 from yeto.rl.user import stand_ins, user_code
-from yeto.rl.user.tool_config import ToolEntry, read_tools, resolved
+from yeto.rl.user.tool_config import ToolEntry, has_functions, read_tools, resolved
 
 _SIDES = ("left", "middle", "right")
 
@@ -74,10 +75,47 @@ def _load(options: Options) -> list[tuple[Any, ToolEntry]]:
     return found
 
 
+@dataclass(frozen=True)
+class _Function:
+    """A function with verl's decorator `function_tool`."""
+
+    function: Callable[..., Any]
+    tool_schema: Any
+
+
+def _load_functions(options: Options) -> dict[str, _Function]:
+    path = str(options.tool_config_path)
+    if not has_functions(path):
+        return {}
+    user_code.load_for(*user_code.agent_names(options), "verl")
+    registry = getattr(sys.modules.get("verl.tools.function_tool"), "FUNCTION_TOOL_REGISTRY", {})
+    if not registry:
+        hint = "decorate each tool with verl's @function_tool, or list tool classes in a YAML file"
+        raise YetoError("E_CONFIG", "the file has no function tools", path, hint)
+    try:
+        return {name: _Function(one.fn, one.tool_schema) for name, one in sorted(registry.items())}
+    except (NameError, ValueError) as error:
+        hint = "fix its annotations and docstring, or pass schema= to the decorator"
+        raise YetoError("E_CONFIG", f"a tool cannot be described: {error}", path, hint) from error
+
+
+def _function_result(result: Any) -> tuple[Any, float, None]:
+    """What a tool class would have returned in place of this result of a function."""
+    parts = result if isinstance(result, tuple) else (result,)
+    if not 1 <= len(parts) <= 3:
+        raise TypeError("a tool's tuple must be (response, reward, metrics), or the start of that")
+    response, reward = (*parts, None)[:2]
+    if isinstance(response, dict):
+        response = json.dumps(response, ensure_ascii=False)
+    elif type(response).__name__ != "ToolResponse":
+        response = str(response)
+    return response, 0.0 if reward is None else float(reward), None
+
+
 def describe(options: Options) -> str:
     """Imports the classes but makes no tool, because that may start or call a service."""
     limits = Limits.of(options)
-    names = [
+    names = [*_load_functions(options)] + [
         entry.schema["function"]["name"] if entry.schema else kind.__name__
         for kind, entry in _load(options)
     ]
@@ -97,7 +135,7 @@ async def _make_tool(kind: Any, entry: ToolEntry) -> Any:
 
 async def open_player(options: Options, chat: ChatTokenizer, loop: UserLoop) -> Player:
     """All episodes share one object of each tool."""
-    tools: dict[str, Any] = {}
+    tools: dict[str, Any] = _load_functions(options)
     with closing(UserThread(loop)) as thread:
         for kind, entry in _load(options):
             try:
@@ -186,8 +224,10 @@ class _Episode:
         return self._limits.shortened(str(getattr(response, "text", response) or ""))
 
     async def _use(self, name: str, arguments: dict[str, Any]) -> Any:
-        """Each call has its own instance."""
+        """Each call of a tool class has its own instance."""
         tool = self._tools[name]
+        if isinstance(tool, _Function):
+            return await self._call(_function_result, await self._call(tool.function, **arguments))
         made = await self._call(tool.create, create_kwargs=self._keywords(name, "create"))
         instance = made[0] if isinstance(made, tuple) else made
         self._unreleased.append((name, instance))

@@ -3,7 +3,9 @@
 that of Transformers' `get_json_schema`, which cannot be used here because it imports torch."""
 
 import inspect
+import json
 import re
+import textwrap
 import types
 import typing
 from collections.abc import Callable
@@ -22,14 +24,15 @@ def tool_schema(method: Callable[..., Any]) -> dict[str, Any]:
     text = inspect.getdoc(method) or ""
     description, *rest = re.split(r"^\s*(Args|Returns|Raises):", text, flags=re.MULTILINE)
     sections = dict(zip(rest[::2], rest[1::2], strict=True))
-    entries = re.split(r"^\s*(\w+):", sections.get("Args", ""), flags=re.MULTILINE)
+    listed = textwrap.dedent(sections.get("Args", ""))  # Deeper lines continue an entry.
+    entries = re.split(r"^(\w+)(?: *\([^()\n]*\))?:", listed, flags=re.MULTILINE)
     notes = dict(zip(entries[1::2], entries[2::2], strict=True))
     hints = typing.get_type_hints(method)
     parameters: dict[str, Any] = {"type": "object", "properties": {}}
     for name, parameter in inspect.signature(method).parameters.items():
         if name == "self" or parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
             continue
-        note = {"description": " ".join(notes[name].split())} if name in notes else {}
+        note = _described(" ".join(notes[name].split())) if name in notes else {}
         parameters["properties"][name] = _type_schema(hints.get(name, Any)) | note
         if parameter.default is parameter.empty:
             parameters.setdefault("required", []).append(name)
@@ -42,6 +45,12 @@ def tool_schema(method: Callable[..., Any]) -> dict[str, Any]:
         note = {"description": sections["Returns"].strip()} if "Returns" in sections else {}
         function["return"] = _type_schema(hints["return"]) | note
     return {"type": "function", "function": function}
+
+
+def _described(text: str) -> dict[str, Any]:
+    if found := re.fullmatch(r"(.*?) *\(choices: *(\[.*\])\)", text, flags=re.IGNORECASE):
+        return {"enum": json.loads(found[2]), "description": found[1]}
+    return {"description": text}
 
 
 def _type_schema(hint: Any) -> dict[str, Any]:

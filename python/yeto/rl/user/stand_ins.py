@@ -16,6 +16,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, ClassVar, Self
 
+from yeto.rl.user.function_tools import FUNCTION_TOOL_REGISTRY, function_tool
+
 
 class MilesSample(SimpleNamespace):
     class Status(enum.Enum):
@@ -121,7 +123,7 @@ async def get(url: str) -> Any:
     return await post(url, None, action="get")
 
 
-class _Schema(SimpleNamespace):
+class Schema(SimpleNamespace):
     """Like a model of Pydantic, except that it keeps unknown keys, such as `items`."""
 
     @classmethod
@@ -130,16 +132,16 @@ class _Schema(SimpleNamespace):
 
     def __init__(self, **values: Any) -> None:
         for name in {"function", "parameters"} & values.keys():
-            values[name] = _Schema.model_validate(values[name])
+            values[name] = Schema.model_validate(values[name])
         if properties := values.get("properties"):
-            values["properties"] = {k: _Schema.model_validate(v) for k, v in properties.items()}
+            values["properties"] = {k: Schema.model_validate(v) for k, v in properties.items()}
         super().__init__(**values)
 
     def model_dump(self, **_: Any) -> dict[str, Any]:
         def plain(value: Any) -> Any:
             if isinstance(value, dict):
                 return {name: plain(one) for name, one in value.items() if one is not None}
-            return plain(vars(value)) if isinstance(value, _Schema) else value
+            return plain(vars(value)) if isinstance(value, Schema) else value
 
         return dict(plain(self))
 
@@ -180,7 +182,7 @@ def _untraced(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 _SCHEMAS: dict[str, Any] = {"ToolResponse": ToolResponse} | {
-    f"OpenAIFunction{kind}Schema": _Schema for kind in ("Tool", "", "Parameters", "Property")
+    f"OpenAIFunction{kind}Schema": Schema for kind in ("Tool", "", "Parameters", "Property")
 }
 _MILES: dict[str, dict[str, Any]] = {
     "utils.types": {"Sample": MilesSample},
@@ -191,6 +193,10 @@ _MILES: dict[str, dict[str, Any]] = {
 # What each module holds.
 MODULES: dict[str, dict[str, Any]] = {
     "verl.tools.base_tool": {"BaseTool": BaseTool, "rollout_trace_op": _untraced, **_SCHEMAS},
+    "verl.tools.function_tool": {
+        "function_tool": function_tool,
+        "FUNCTION_TOOL_REGISTRY": FUNCTION_TOOL_REGISTRY,
+    },
     "verl.tools.schemas": _SCHEMAS,
     "verl.utils.rollout_trace": {"rollout_trace_op": _untraced},
     **{f"{top}.{name}": held for top in ("miles", "slime") for name, held in _MILES.items()},

@@ -21,9 +21,17 @@ class ToolEntry:
     schema: dict[str, Any] | None  # None if the class has its own.
 
 
+def has_functions(path: Path | str) -> bool:
+    """Whether the file is what verl calls `function_tool_path`, and so lists no classes."""
+    return str(path).endswith(".py")
+
+
 def read_tools(path: Path) -> list[ToolEntry]:
     """Interpolations stay as written; see `resolved`. Raises YetoError."""
     import yaml
+
+    if has_functions(path):
+        return []
 
     class Loader(yaml.SafeLoader):
         pass

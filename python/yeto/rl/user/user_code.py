@@ -25,7 +25,7 @@ from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.rl import user_files
 from yeto.rl.user import stand_ins
-from yeto.rl.user.tool_config import read_tools
+from yeto.rl.user.tool_config import has_functions, read_tools
 from yeto.text.tokenizer import tree_digest
 
 if TYPE_CHECKING:
@@ -48,6 +48,11 @@ _SECRET_DATA = re.compile(
 )
 _DATA_PATH = re.compile(r"(\w[\w.-]*/)*\w[\w.-]*")
 _PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY-----(\s|\\n)+[A-Za-z0-9+/]{20}")
+_KNOWN_FIXES = {  # By the module that cannot be imported.
+    "renderers": "verifiers 0.4.0 to 0.5.2 need an older one: pip install 'renderers<0.5'",
+    "verifiers.v1": "this needs verifiers 0.4 or later, which pip finds only on Python 3.14; on a "
+    "newer Python, install it with `uv pip install` or --requirements FILE",
+}
 
 
 def code_folder() -> Path:
@@ -75,6 +80,8 @@ def load(name: str) -> Any:
                 f"Yeto stands in for only a few modules of {package}; install the version that "
                 "your code needs with --requirements FILE"
             )
+        elif isinstance(error, ImportError) and error.name in _KNOWN_FIXES:
+            hint = _KNOWN_FIXES[error.name]
         elif isinstance(error, ModuleNotFoundError) and not f"{place}.".startswith(
             f"{error.name}."
         ):
@@ -110,8 +117,10 @@ def agent_names(options: Options) -> list[str]:
         for setting in options.rl_env_arg or ():  # Miles' functions load others by name.
             key, _, value = setting.partition("=")
             names += [value] * key.endswith(("function_path", "specs_path"))
-    if options.tool_config_path:
-        names += [tool.class_name for tool in read_tools(locate(options.tool_config_path))]
+    if (path := options.tool_config_path) and has_functions(path):
+        names.append(f"{path}:__name__")  # The whole file.
+    elif path:
+        names += [tool.class_name for tool in read_tools(locate(path))]
     return [name for name in names if name and "://" not in name]
 
 
@@ -143,7 +152,7 @@ def pack(options: Options, folder: Path) -> str:
     names = [*(options.reward_function or ()), *agent_names(options)]
     spec = options.rl_algorithm_spec
     files = [spec] if spec and not is_json_text(spec) else []
-    if options.tool_config_path:
+    if options.tool_config_path and not has_functions(options.tool_config_path):
         _refuse_keys_in_tool_config(options.tool_config_path, options)
         files.append(options.tool_config_path)
     copy = _Copy(Path(folder), options)
