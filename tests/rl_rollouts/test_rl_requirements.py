@@ -177,6 +177,21 @@ def test_a_trainers_own_interpreter_keeps_its_packages(tmp_path):
     assert list(_overlay.versions_in(trainer.overlay)) == ["the-grader"]
 
 
+def test_verifiers_gets_the_renderers_that_it_can_import(wheels):
+    write_wheel(wheels, "verifiers", "0.5.2", needs=["renderers>=0.4.1"])
+    for version in ("0.4.1", "0.5.0"):
+        write_wheel(wheels, "renderers", version)
+    Path("needs.txt").write_text("verifiers")
+    _requirements_file.pack("needs.txt", Path("packed").absolute(), ())
+    overlay = _overlay.install(Path("packed").absolute(), _baseline.of_yeto())
+    assert _overlay.versions_in(overlay) == {"renderers": "0.4.1", "verifiers": "0.5.2"}
+
+
+def test_the_islands_of_harbors_tasks_need_its_package():
+    found = imports_of("verifiers.v1.tasksets.harbor:HarborTaskset")
+    assert {one.module for one in found} == {"verifiers", "harbor"}
+
+
 def test_a_class_of_verifiers_needs_nothing_of_the_trainers_interpreter(wheels, monkeypatch):
     code = "class Taskset: __module__ = 'verifiers.v1'"
     write_wheel(wheels, "verifiers", "1.0", code=code, needs=["scale>=1"])

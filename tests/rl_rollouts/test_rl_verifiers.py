@@ -4,8 +4,10 @@
 import asyncio
 import json
 import os
+import shutil
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -17,7 +19,7 @@ from yeto.rl.agents import check_agent, open_agent, verifiers_player
 from yeto.rl.ports import Sampling
 from yeto.rl.samples import Prompt
 
-pytestmark = pytest.mark.slow(reason="installs three releases of verifiers")
+pytestmark = pytest.mark.slow(reason="installs four releases of verifiers")
 END = "<|im_end|>"
 CALL = '<tool_call>{"name": "multiply", "arguments": {"a": 6, "b": 7}}</tool_call>'
 
@@ -88,8 +90,31 @@ class AskTwice(vf.Harness[vf.HarnessConfig]):  # The built-in harnesses download
 __all__ = ["Products", "AskTwice"]
 """
 
+WITH_HARBOR = """
+from pathlib import Path
+import verifiers.v1 as vf
+from verifiers.v1.tasksets.harbor import HarborConfig, HarborTask
+from verifiers.v1.tasksets.harbor.taskset import parse_task
+from mine import AskTwice
 
-@pytest.mark.parametrize("release", ["0.1.9", "0.1.14", "0.4.0"])
+class WithoutContainer(HarborTask):
+    async def finalize(self, trace): ...
+    async def stage_verifier(self, trace): ...
+
+    @vf.reward
+    async def solved(self, trace):
+        return float(Path(self.data.task_dir, "tests/test.sh").read_text() == trace.last_reply)
+
+class Local(vf.Taskset[WithoutContainer, HarborConfig]):
+    def load(self):
+        data = parse_task(Path("sums").absolute(), 0, self.config)
+        yield WithoutContainer(data, self.config.task)
+
+__all__ = ["Local", "AskTwice"]
+"""
+
+
+@pytest.mark.parametrize("release", ["0.1.9", "0.1.14", "0.4.0", "0.5.2"])
 def test_an_environment_runs_unchanged(release, tmp_path):
     paths = [install(f"verifiers_{release}"), install("verifiers_shared"), *sys.path]
     variables = os.environ | {"PYTHONPATH": ":".join(map(str, paths)), "HOME": str(tmp_path)}
@@ -97,10 +122,11 @@ def test_an_environment_runs_unchanged(release, tmp_path):
     subprocess.run(command, env=variables, cwd=tmp_path, check=True, timeout=600)
 
 
-def play(name, settings, replies, count, **more):
+def play(name, settings, replies, count, after_export=lambda row: None, **more):
     """Exports the only task, and runs episodes of it."""
     command = [sys.executable, "-m", "yeto.rl.agents.verifiers_env", name, *settings]
     row, chat = json.loads(subprocess.check_output(command)), make_chat("qwen")
+    after_export(row)
     engine, prompt = ScriptedEngine(chat, [one + END for one in replies]), row.pop("prompt")
     options = agent_options(rl_env=name, rl_env_arg=settings, rl_episode_timeout=300, **more)
     episodes = run_episodes(chat, engine, options, row, count, prompt)
@@ -147,12 +173,50 @@ def check_taskset():
     assert results == [(2, "stop"), (0, "stop"), (None, "length")], results
     assert "6 * 7" in text and "Sure?" in text, text
     assert "NullHarness in the subprocess runtime" in plan(name, "agent.harness.id=null")
-    assert "BashHarness in the docker runtime" in plan(name, "agent.harness.id=bash")
+    check_docker(name)
     with pytest.raises(YetoError, match="judges.0.base_url is not set"):
         plan(name, 'taskset.task.judges=[{"id": "reference"}]')
     with pytest.raises(YetoError, match="must play one agent"):
         plan(name, "id=user-sim")
 
 
+def check_docker(name):
+    Path("bin").mkdir()
+    os.environ["PATH"] = str(Path("bin").absolute())  # The machine's own Docker is never asked.
+    options = agent_options(rl_env=name, rl_env_arg=["agent.harness.id=bash"])
+    with pytest.raises(YetoError, match="Docker, which is not installed"):
+        check_agent(options)
+    remote = replace(options, rollout_remote=True)
+    assert "the islands that generate need Docker" in check_agent(remote)[0]
+    (docker := Path("bin/docker")).write_text("#!/bin/sh\necho no daemon >&2; exit 1\n")
+    docker.chmod(0o755)
+    chat = make_chat("qwen")
+    with pytest.raises(YetoError, match=r"cannot be used \(no daemon"):
+        run_episodes(chat, ScriptedEngine(chat, []), remote, {}, 1, "Hi")
+    docker.write_text("#!/bin/sh\n")
+    assert "BashHarness in the docker runtime" in check_agent(options)[0]
+
+
+def check_harbor():
+    Path("harbored.py").write_text(WITH_HARBOR)
+    files = {"task.toml": "", "instruction.md": "What is 6 * 7?", "tests/test.sh": "42"}
+    for name, text in (files | {"environment/.keep": ""}).items():
+        Path("sums", name).parent.mkdir(parents=True, exist_ok=True)
+        Path("sums", name).write_text(text)
+    name, replies = "harbored.py:Local", ["hm", "42", "hm", "41"]
+    assert "in the docker runtime" in plan(name)
+    settings = ["agent.runtime.type=subprocess"]
+    results, _ = play(name, settings, replies, 2, lambda _: shutil.rmtree("sums"))
+    assert results == [(1, "stop"), (0, "stop")], results
+    chat, row = make_chat("qwen"), {"task_dir": "/elsewhere/sums"}
+    options = agent_options(rl_env=name, rl_env_arg=settings, rl_episode_timeout=300)
+    (episode,) = run_episodes(chat, ScriptedEngine(chat, []), options, row, 1, "Hi")
+    assert "lacks the task's folder /elsewhere/sums" in episode.error, episode.error
+    with pytest.raises(YetoError, match="judges.0.base_url is not set"):
+        plan(name, 'taskset.task.judges=[{"id": "decision"}]')
+
+
 if __name__ == "__main__":
-    check_taskset() if sys.argv[1] == "0.4.0" else check_rubric()
+    check_rubric() if sys.argv[1].startswith("0.1.") else check_taskset()
+    if sys.argv[1] == "0.5.2":
+        check_harbor()

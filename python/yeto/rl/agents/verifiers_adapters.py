@@ -11,10 +11,12 @@ import os
 import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.rl.agents import verifiers_harbor
 from yeto.rl.agents.apis.base import MODEL_NAME, Json
 from yeto.rl.user import user_code
 
@@ -27,7 +29,7 @@ _POLICY_ERRORS = {"ToolError", "OverlongPromptError", "EmptyModelResponseError"}
 class RubricAdapter:
     """An `Environment` with a rubric, as `load_environment` returns it before verifiers 0.4."""
 
-    is_endless = False
+    is_endless = needs_docker = False
 
     def __init__(self, environment: Any) -> None:
         import openai
@@ -36,7 +38,7 @@ class RubricAdapter:
         self._env = environment
         if not isinstance(environment, getattr(verifiers, "Environment", ())):
             what = f"it gives a {type(environment).__name__}, not an Environment of verifiers"
-            raise YetoError("E_CONFIG", what, hint="with verifiers 0.4, name the Taskset class")
+            raise YetoError("E_CONFIG", what, hint="since verifiers 0.4, name the Taskset class")
         rubric = self._env.rubric
         if grouped := [f for f in rubric._get_reward_funcs() if rubric._is_group_func(f)]:
             what = f"its reward {grouped[0].__name__} scores a whole group"
@@ -87,7 +89,7 @@ class RubricAdapter:
 
 
 class TasksetAdapter:
-    """A `Taskset` of verifiers 0.4, with the environment and harness that its module exports."""
+    """A `Taskset` of verifiers 0.4 or later, with the environment and harness of its module."""
 
     def __init__(self, taskset: Any, module: ModuleType, settings: Json) -> None:
         import verifiers.v1 as vf
@@ -114,14 +116,19 @@ class TasksetAdapter:
             hint = "give each other agent its model with --rl-env-arg AGENT.client.base_url=URL"
             raise YetoError("E_CONFIG", what, hint=hint)
         (self._role,), self._task = policies, taskset.task_type()
+        self._is_harbor = any(base.__name__ == "HarborTask" for base in _bases(self._task))
+        if self._is_harbor:
+            verifiers_harbor.require_package()
+        needs_container = self._task.NEEDS_CONTAINER or self._is_harbor
         for name, role in roles.items():
             kind = loaders.harness_class(harnesses[name].id)
             if "runtime" not in role.model_fields_set:
-                isolate = kind.EXECUTES_CODE or kind.NEEDS_CONTAINER or self._task.NEEDS_CONTAINER
+                isolate = kind.EXECUTES_CODE or kind.NEEDS_CONTAINER or needs_container
                 runtime = vf.DockerConfig() if isolate else vf.SubprocessConfig()
                 roles[name] = role.model_copy(update={"runtime": runtime})
             if name == self._role:
                 self.description = f"with {kind.__name__} in the {roles[name].runtime.type} runtime"
+        self.needs_docker = any(role.runtime.type == "docker" for role in roles.values())
         self._env = loaders.load_environment(config.model_copy(update=roles))
         self.is_endless = not self._env.taskset.bounded
 
@@ -130,7 +137,10 @@ class TasksetAdapter:
         for task in self._env.taskset:
             data = task.data
             shown = data.prompt if isinstance(data.prompt, str) else data.name
-            yield {"prompt": shown or f"task {data.idx}", "task_data": data.model_dump_json()}
+            row = {"prompt": shown or f"task {data.idx}", "task_data": data.model_dump_json()}
+            if self._is_harbor and data.task_dir:
+                row[verifiers_harbor.FILES] = verifiers_harbor.pack(Path(data.task_dir))
+            yield row
 
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[None]:
@@ -141,11 +151,18 @@ class TasksetAdapter:
             yield
 
     async def run(self, url: str, row: Json) -> Json:
+        given = {key: value for key, value in row.items() if value is not None}
+        given = json.loads(row["task_data"]) if "task_data" in given else given
+        if not (self._is_harbor and given.get("task_dir")):
+            return await self._run_task(url, given)
+        files = row.get(verifiers_harbor.FILES)
+        with verifiers_harbor.task_folder(given["task_dir"], files) as folder:
+            return await self._run_task(url, given | {"task_dir": folder})
+
+    async def _run_task(self, url: str, given: Json) -> Json:
         import verifiers.v1 as vf
         from verifiers.v1.configs.client import EvalClientConfig
 
-        given = {key: value for key, value in row.items() if value is not None}
-        given = json.loads(row["task_data"]) if "task_data" in given else given
         if self._env.taskset.system_prompt is not None:
             given["system_prompt"] = self._env.taskset.system_prompt
         data = self._task.data_type().model_validate(given)
@@ -185,11 +202,11 @@ def _bases(value: Any) -> tuple[type, ...]:
 
 def _refuse_default_endpoints(config: Any, path: str) -> None:
     from pydantic import BaseModel
-    from verifiers.v1.configs.client import DEFAULT_PRIME_INFERENCE_URL, BaseClientConfig
+    from verifiers.v1.configs.client import PRIME_INFERENCE_HOST, BaseClientConfig
 
     if isinstance(config, BaseClientConfig):
         url, is_given = config.base_url, "base_url" in config.model_fields_set
-        if url == _NO_ENDPOINT or (url == DEFAULT_PRIME_INFERENCE_URL and not is_given):
+        if url == _NO_ENDPOINT or (PRIME_INFERENCE_HOST in url and not is_given):
             what = f"{path}base_url is not set, and verifiers would call its vendor's service"
             raise YetoError("E_CONFIG", what, hint="set it with --rl-env-arg")
     elif isinstance(config, BaseModel | list):

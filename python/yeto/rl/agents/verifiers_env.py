@@ -3,8 +3,9 @@
 
     python -m yeto.rl.agents.verifiers_env MODULE:NAME [NAME=VALUE ...] > tasks.jsonl
 
-With --serve it exchanges JSON lines with `verifiers_player`. It first sends `description` or
-`error`. A `url` with a `row` starts an episode, a `url` alone cancels it, and each gets one result.
+With --serve it exchanges JSON lines with `verifiers_player`. It first sends `description` and
+`needs_docker`, or `error`. A `url` with a `row` starts an episode, a `url` alone cancels it, and
+each gets one result.
 """
 
 import argparse
@@ -53,7 +54,7 @@ async def _serve(adapter: Adapter, parent: socket.socket) -> None:
         error = asyncio.CancelledError() if task.cancelled() else task.exception()
         send(writer, {"url": url, **(_failure(error) if error else task.result())})
 
-    send(writer, {"description": adapter.description})
+    send(writer, {"description": adapter.description, "needs_docker": adapter.needs_docker})
     async with AsyncExitStack() as stack:
         has_started = False  # The check at launch must not start tool servers or sandboxes.
         async for line in reader:

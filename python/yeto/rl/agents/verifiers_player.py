@@ -8,6 +8,7 @@ Outside the main thread it raises, and verifiers turns that into a reward of 0.
 import asyncio
 import json
 import socket
+import subprocess
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from typing import Any
@@ -25,6 +26,7 @@ from yeto.rl.samples import Prompt
 
 _LOAD_SECONDS = 1800  # An environment may download its data set.
 _CANCEL_SECONDS = 60  # A process that takes longer to end an episode or itself is killed.
+_DOCKER_SECONDS = 60
 
 
 class _Process:
@@ -35,6 +37,7 @@ class _Process:
         self._stack, self._starting = AsyncExitStack(), asyncio.Lock()
         self._waiting: dict[str, asyncio.Future[dict[str, Any]]] = {}
         self._listener: asyncio.Task[None] | None = None
+        self.needs_docker = False
 
     async def start(self) -> str:
         """Returns what the environment says of itself. Raises YetoError."""
@@ -59,6 +62,7 @@ class _Process:
             what = f"{self._words[0]} cannot be used: {first['error']}"
             raise YetoError("E_CONFIG", what, "--rl-env", first.get("hint", ""))
         self._listener = asyncio.create_task(self._listen(reader))
+        self.needs_docker = first["needs_docker"]
         return first["description"]
 
     async def _listen(self, reader: asyncio.StreamReader) -> None:
@@ -93,12 +97,37 @@ class _Process:
                 await asyncio.wait([self._listener], timeout=_CANCEL_SECONDS)
 
 
+def _require_docker() -> None:
+    """Without this, every episode would fail by itself."""
+    command = ["docker", "version", "--format={{.Server.Version}}"]
+    try:
+        subprocess.run(command, capture_output=True, text=True, timeout=_DOCKER_SECONDS, check=True)
+        return
+    except OSError:
+        why = "is not installed"
+    except subprocess.TimeoutExpired:
+        why = "does not answer"
+    except subprocess.CalledProcessError as error:
+        why = f"cannot be used ({error.stderr.strip():.300})"
+    what = f"the environment runs its tasks in Docker, which {why} on this machine"
+    hint = (
+        "generate on machines where `docker version` works for your user, or choose another "
+        "sandbox with --rl-env-arg AGENT.runtime.type=TYPE"
+    )
+    raise YetoError("E_CONFIG", what, "--rl-env", hint)
+
+
 def check(options: Options) -> str:
     """Loads the environment, without running an episode. Returns words for the plan."""
 
     async def load() -> str:
         async with aclosing(_Process(options)) as process:
-            return await process.start()
+            description = await process.start()
+        if process.needs_docker and options.rollout_remote:
+            return f"{description}, so the islands that generate need Docker"
+        if process.needs_docker:
+            _require_docker()
+        return description
 
     return asyncio.run(load())
 
@@ -116,4 +145,6 @@ async def open_player(options: Options, server: ChatServer) -> AsyncIterator[Pla
 
     async with aclosing(_Process(options)) as process:
         await process.start()
+        if process.needs_docker:
+            await asyncio.to_thread(_require_docker)
         yield play

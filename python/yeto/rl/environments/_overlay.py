@@ -16,6 +16,7 @@ from importlib import metadata
 from pathlib import Path
 
 from packaging.utils import canonicalize_name
+from packaging.version import Version
 
 from yeto._file_lock import locked
 from yeto.errors import YetoError
@@ -125,6 +126,9 @@ def _fill(folder: Path, packed: Path, baseline: Baseline, pins: Mapping[str, str
             Path(scratch, f"{option}.txt").write_text("\n".join(lines))
             arguments.append(f"--{option}={scratch}/{option}.txt")
         _uv.install(packed, arguments)
+        if bounds := _undeclared_bounds(versions_in(folder)):
+            Path(scratch, "requirements.txt").write_text("\n".join(required + bounds))
+            _uv.install(packed, arguments)
     for name, info in placeholders.items():
         if (info / _PLACEHOLDER).exists():
             shutil.rmtree(info)
@@ -132,6 +136,13 @@ def _fill(folder: Path, packed: Path, baseline: Baseline, pins: Mapping[str, str
             raise YetoError("E_CONFLICT", f"it would replace {name}", hint=f"remove {name} from it")
     for origin in folder.glob("*.dist-info/direct_url.json"):  # A URL may hold a token.
         origin.unlink()
+
+
+def _undeclared_bounds(versions: Mapping[str, str]) -> list[str]:
+    """What installed packages need beyond their metadata, which allows versions that break them."""
+    verifiers, renderers = (Version(versions.get(one, "0")) for one in ("verifiers", "renderers"))
+    is_broken = Version("0.4") <= verifiers <= Version("0.5.2") and renderers >= Version("0.5")
+    return ["renderers<0.5"] if is_broken else []
 
 
 def _write_placeholder(folder: Path, name: str, baseline: Baseline) -> Path:

@@ -50,6 +50,8 @@ class _Search:
         is_local = any(self._add_local(root, name, certain) for root in self.roots)
         if top and not is_local and top not in (*sys.stdlib_module_names, "yeto", "__main__"):
             self.found.append(Import(top, place, certain, stand_ins.covers(name)))
+        if name.startswith("verifiers.v1.tasksets.harbor"):  # It imports that extra only later.
+            self.found.append(Import("harbor", place, certain))
 
     def add_file(self, file: Path, certain: bool) -> None:
         if (file, certain) in self._seen:
