@@ -157,6 +157,30 @@ std::optional<int> only_island_with_nan(const StoredState& state) {
   return std::ranges::find_if(islands, has_nan)->id;
 }
 
+void assess_end(const StoredState& state, const RunFacts& facts, const std::string& logs,
+                std::vector<RunProblem>& out) {
+  const bool over = is_terminal(state.state);
+  const auto note = [&](const char* code, std::string message) -> RunProblem& {
+    return out.emplace_back(RunProblem{code, std::move(message), {logs}, std::nullopt, false});
+  };
+  if (over && state.state != RunState::kDown && facts.stepped == false) {
+    RunProblem& problem = note("no_step", "the run took no optimizer step, so nothing was trained");
+    if (state.exit == error_exit_code(ErrorCode::kIncomplete)) {
+      problem.next.emplace_back(
+          "no prompt's responses got different rewards: check the reward function and the prompts "
+          "(--rl-keep-samples keeps the responses)");
+    }
+  }
+  if (const std::string why = early_end_text(state, facts); !why.empty()) {
+    RunProblem& problem = note("ended_early", "the run ended early: " + why);
+    if (state.exit == error_exit_code(ErrorCode::kNonFinite)) {
+      problem.next.emplace_back("check the data, and launch again with a lower --learning-rate");
+    } else if (over && state.state != RunState::kSucceeded) {
+      problem.next.push_back(resume_advice(state.name));
+    }
+  }
+}
+
 void assess_training(const StoredState& state, const RunFacts& facts,
                      std::vector<RunProblem>& out) {
   const std::string& name = state.name;
@@ -276,22 +300,7 @@ std::vector<RunProblem> assess_run(const StoredState& state, const RunFacts& fac
             : logs,
         "check the data, and try a lower --learning-rate"};
   }
-  if (over && state.state != RunState::kDown && facts.stepped == false) {
-    RunProblem& problem = note("no_step", "the run took no optimizer step, so nothing was trained");
-    if (state.exit == error_exit_code(ErrorCode::kIncomplete)) {
-      problem.next.emplace_back(
-          "no prompt's responses got different rewards: check the reward function and the prompts "
-          "(--rl-keep-samples keeps the responses)");
-    }
-  }
-  if (const std::string why = early_end_text(state, facts); !why.empty()) {
-    RunProblem& problem = note("ended_early", "the run ended early: " + why);
-    if (state.exit == error_exit_code(ErrorCode::kNonFinite)) {
-      problem.next.emplace_back("check the data, and launch again with a lower --learning-rate");
-    } else if (over && state.state != RunState::kSucceeded) {
-      problem.next.push_back(resume_advice(state.name));
-    }
-  }
+  assess_end(state, facts, logs, out);
   for (const auto& [island, reason] : facts.unsaved) {
     note("unsaved", strf("island {} has lost trained work: {}", island, reason)).island = island;
   }
