@@ -67,7 +67,7 @@ def test_a_run_in_claude_code_makes_the_right_repair_more_likely(tmp_path, reque
     launch = f"""{os.environ["YETO_BIN"]} launch --training-mode rl --model {base} --gpu local:1xcpu
         --data task.jsonl --reward-function code --output repairer --wait
         --custom-agent-function-path {repair.EXAMPLE}/agent.py:claude
-        --total-steps 4 --rollout-batch-size 1 --lr 1e-3 --rollout-max-prompt-len 30000"""
+        --total-steps 4 --rollout-batch-size 1 --lr 1e-3"""
     env = dict(os.environ, YETO_HOME=str(home), PYTHONPATH=str(install("agents")))
     done = subprocess.run(
         [*LOOPBACK_ONLY, *launch.split()], cwd=tmp_path, env=env, capture_output=True, text=True
