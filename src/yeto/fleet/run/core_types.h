@@ -155,7 +155,7 @@ struct StepTrained {
 // The weights that are about to be delivered.
 struct ResultStaged {
   StepCheck steps = {};
-  bool is_untrained = false;  // No round of RL has taken an optimizer step.
+  bool is_untrained = false;  // An RL run has taken no optimizer step, or has missed rounds.
 };
 // Takes the place of Delivered if FleetCore::should_retrain() says so.
 struct Retrain {
