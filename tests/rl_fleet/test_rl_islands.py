@@ -134,7 +134,7 @@ def test_async_islands_end_early_and_join_late_and_the_merged_policy_is_scored(t
 
     adapter = fleet.island(0) / "adapter"
     with Fleet(tmp_path / "judge", model, 1, "async", "--rl-rounds=1", SLOW, *flags) as judge:
-        judge.start(0, f"--resume-from={adapter}", "--allow-weights-only")
+        judge.start(0, f"--resume-from={adapter}", "--allow-weights-only", "--prompt-format=text")
         judge.expect_success()
     before, after = fleet.events(0, "rl_eval")
     manifest = json.loads((adapter / "yeto_manifest.json").read_text())

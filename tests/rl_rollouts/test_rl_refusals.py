@@ -186,6 +186,7 @@ def test_a_trial_calls_a_tool_and_sees_no_secret(trial, monkeypatch, capfd):
         ("metadata['absent']", "KeyError"),
         ("ask(url, prompt); undefined", "NameError"),
         ("os._exit(3)", "exited with code 3"),
+        ("ask(url, prompt); return {'score': 1}", "without a reward"),
     ],
 )
 def test_a_trial_refuses_what_cannot_work(trial, body, cause):

@@ -86,7 +86,7 @@ async def repair(client_folder, command, settings, base_url, prompt, program):
     job = {
         "command": command,
         "files": {**settings, "program.py": program},
-        "task": prompt[-1]["content"],
+        "task": prompt if isinstance(prompt, str) else prompt[-1]["content"],
         "port": port,
         "channel": theirs.fileno(),
     }

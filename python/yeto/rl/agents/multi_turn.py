@@ -70,8 +70,6 @@ class MultiTurn:
             raise recorder.engine_error
         if recorder.rejection:  # A harness swallows that error, and then its task fails.
             text = f"{REFUSED}: {recorder.rejection}"
-            if episode.error and episode.error not in text:
-                text += f"; then {episode.error}"
             return recorder.failed(without_tokens(text)[:_ERROR_CHARACTERS_MAX])
         serving_share = (clock.now() - started_serving) / (time.monotonic() - started)
         was_delayed = episode.finish == "abandoned" and serving_share < 1 - _PAUSE_SHARE

@@ -35,6 +35,7 @@ _PIECE_TOKENS_MIN, _PIECE_TOKENS_MAX = 8, 128
 # Templates write these into the prompt of the newest turn, and leave them out of earlier turns.
 _THINK_TAG = re.compile(rf"(?:{THINK_OPEN}|{THINK_CLOSE})\s*")
 UNKNOWN_CONTEXT = 1 << 30
+_REPLY_TOKENS_MIN = 1024  # What the first request must leave of a sequence.
 
 
 class LimitReached(Exception):
@@ -193,7 +194,7 @@ class Recorder:
     def reject(self, cause: str, why: str) -> None:
         """Notes a refusal that is not the policy's fault."""
         self.refusals[cause] += 1
-        self.rejection = why
+        self.rejection = self.rejection or why  # A harness may try other requests after it.
 
     def _repeated_turn(self, request: Request, is_retry: bool) -> Turn | None:
         used = {turn.parent for turn in self._begun}
@@ -458,8 +459,12 @@ class Recorder:
         # A harness may have asked for a title before, without tools.
         is_first = not any(one.request.tools or not turn.request.tools for one in self._turns)
         what = f"the first request has {tokens} tokens with its tools, and"
-        if is_first and tokens >= (context := self._model.context):
-            hint = "shorten it, or use a model with a longer context and a --seq-len that holds it"
+        context = self._model.context
+        if is_first and tokens >= context - min(_REPLY_TOKENS_MIN, context // 8):
+            hint = (
+                "that leaves too few for the replies; shorten the request, or raise --seq-len, "
+                "which needs a model with that context and machines with the memory"
+            )
             raise YetoError("E_RANGE", f"{what} a sequence has at most {context}", hint=hint)
         if is_first and tokens > limit:
             hint = "raise --rollout-max-prompt-len"

@@ -57,6 +57,11 @@ def play_trial(options: Options, prompts: Prompts) -> list[str]:
     except YetoError as error:  # It cannot be loaded here, which `check_agent` has judged.
         return _not_played(error.what)
     if not episode.error:
+        has_other_signal = options.reward_function or options.is_teacher_only
+        if episode.reward is None and episode.finish == "stop" and not has_other_signal:
+            what = "a trial episode ended without a reward, and there is no --reward-function"
+            hint = 'return a number or {"reward": number}, also for a wrong reply'
+            raise YetoError("E_CONFIG", what, prompts.at(0).place, hint)
         if "context_full" in episode.refusals:
             log.warning(
                 "the trial episode ran out of tokens although its replies were short; raise "

@@ -34,7 +34,10 @@ void choose_agent_lengths(Draft& run, std::int64_t context) {
     const std::int64_t wanted = std::min(kAgentTokens, context - kOtherPartTokens);
     if (!flags.given(flag) && wanted > flags.integer(flag)) {
       set_length(run, flag, wanted);
-      run.notes.push_back(strf("--{} {}: an episode has several turns", std::string(flag), wanted));
+      run.notes.push_back(
+          strf("--{} {}: an episode has several turns; lower it for short ones, since the plan's "
+               "time and memory follow it",
+               std::string(flag), wanted));
     }
     sum += flags.integer(flag);
   }
