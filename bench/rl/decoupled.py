@@ -55,6 +55,7 @@ class Workload:
 class MemoryStore:
     url = "memory"
     poll_seconds = 1.0
+    list_seconds = 0.0
 
     def __init__(self) -> None:
         self._objects: dict[str, bytes] = {}
