@@ -357,7 +357,7 @@ def test_miles_function_gives_a_reward_or_drops_its_episode(chat):
     assert "aborted" in play(chat, ["a", "b"], *generate_flags("abort"))[0].error
     assert "leaves no token" in play(chat, ["a", "b"], *generate_flags("remove"))[0].error
     episode, engine = play(chat, [], *generate_flags("ids", "bad_ids"))
-    assert "400" in episode.error and "/episode-TOKEN/" in episode.error and not engine.calls
+    assert episode.error.endswith("a list of token ids below 274") and not engine.calls
 
 
 @pytest.mark.parametrize(

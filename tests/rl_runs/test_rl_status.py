@@ -22,7 +22,8 @@ def score(when, version, reward):
 
 
 def test_status_and_summary_show_rounds_and_rewards(yeto):
-    run = Run(yeto, flags={"training-mode": "rl"}).reach("RUNNING", "TRAINING")
+    flags = {"training-mode": "rl", "rl-sync-mode": "strict"}  # An async run would lack rounds.
+    run = Run(yeto, flags=flags).reach("RUNNING", "TRAINING")
     metrics = run.folder / "islands/0/metrics.jsonl"
     until(lambda: metrics.exists() and metrics.stat().st_size, "the stand-in's own line")
     rows = [

@@ -69,7 +69,8 @@ class Episode:
     reward: float | None = None
     components: Mapping[str, float] = field(default_factory=dict)  # Unweighted, by name.
     error: str = ""  # Why there is no reward.
-    refusals: Mapping[str, int] = field(default_factory=dict)  # The agent's requests, by cause.
+    # The agent's refused requests, by cause.
+    refusals: Mapping[str, int] = field(default_factory=dict, kw_only=True)
     # The rest is for reward functions and is not stored.
     text: str = ""  # The response; of an agent, its last one.
     messages: Sequence[Message] = ()  # The turns after the prompt.

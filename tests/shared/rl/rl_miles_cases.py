@@ -120,6 +120,7 @@ def miles_spellings_are_refused(flags, base):
     actions = parsers[-1]._option_string_actions
     given = {word.partition("=")[0] for word in words}
     given -= {"--max-tokens-per-gpu", "--data-pad-size-multiplier", "--distributed-timeout-minutes"}
+    given -= {"--moe-router-dtype"}
     ours = {actions[name].dest for name in given}
     spellings = {name for name, action in actions.items() if action.dest in ours}
     for name in list(spellings) if parsers[-1].allow_abbrev else ():

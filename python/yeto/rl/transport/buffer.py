@@ -277,7 +277,10 @@ def _group(fields: tuple[Any, ...]) -> Group:
     position, episodes, lost_attempts = fields
     return Group(
         position,
-        [Episode([_sample(*sample) for sample in samples], *rest) for samples, *rest in episodes],
+        [
+            Episode([_sample(*sample) for sample in samples], *rest, refusals=refusals)
+            for samples, *rest, refusals in episodes
+        ],
         lost_attempts,
     )
 

@@ -49,7 +49,7 @@ _SECRET_DATA = re.compile(
 _DATA_PATH = re.compile(r"(\w[\w.-]*/)*\w[\w.-]*")
 _PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY-----(\s|\\n)+[A-Za-z0-9+/]{20}")
 _KNOWN_FIXES = {  # By the module that cannot be imported.
-    "renderers": "verifiers 0.4.0 to 0.5.2 need an older one: pip install 'renderers<0.5'",
+    "renderers": "verifiers up to 0.5.2 needs an older one: pip install 'renderers<0.5'",
     "verifiers.v1": "this needs verifiers 0.4 or later, which pip finds only on Python 3.14; on a "
     "newer Python, install it with `uv pip install` or --requirements FILE",
 }
