@@ -1,11 +1,35 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Stands in for `verl.tools.function_tool`, whose decorator makes a tool of a function."""
+"""Stands in for verl's tool schemas, and for its decorator that makes a tool of a function."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, Self
 
 FUNCTION_TOOL_REGISTRY: dict[str, "FunctionTool"] = {}
+
+
+class Schema(SimpleNamespace):
+    """Like a model of Pydantic, except that it keeps unknown keys, such as `items`."""
+
+    @classmethod
+    def model_validate(cls, value: Any) -> Self:
+        return cls(**value) if isinstance(value, Mapping) else value
+
+    def __init__(self, **values: Any) -> None:
+        for name in {"function", "parameters"} & values.keys():
+            values[name] = Schema.model_validate(values[name])
+        if properties := values.get("properties"):
+            values["properties"] = {k: Schema.model_validate(v) for k, v in properties.items()}
+        super().__init__(**values)
+
+    def model_dump(self, **_: Any) -> dict[str, Any]:
+        def plain(value: Any) -> Any:
+            if isinstance(value, dict):
+                return {name: plain(one) for name, one in value.items() if one is not None}
+            return plain(vars(value)) if isinstance(value, Schema) else value
+
+        return dict(plain(self))
 
 
 @dataclass(frozen=True)
@@ -18,7 +42,6 @@ class FunctionTool:
     def tool_schema(self) -> Any:
         """An inferred schema has only the keys that verl keeps, so the prompt is that of verl."""
         from yeto.rl.agents.tool_schema import tool_schema
-        from yeto.rl.user.stand_ins import Schema
 
         if self.given_schema is not None:
             return Schema.model_validate(self.given_schema)

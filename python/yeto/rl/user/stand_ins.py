@@ -14,9 +14,9 @@ from importlib.machinery import ModuleSpec
 from importlib.util import find_spec, module_from_spec
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, ClassVar, Self
+from typing import Any, ClassVar
 
-from yeto.rl.user.function_tools import FUNCTION_TOOL_REGISTRY, function_tool
+from yeto.rl.user.function_tools import FUNCTION_TOOL_REGISTRY, Schema, function_tool
 
 
 class MilesSample(SimpleNamespace):
@@ -121,29 +121,6 @@ async def post(
 
 async def get(url: str) -> Any:
     return await post(url, None, action="get")
-
-
-class Schema(SimpleNamespace):
-    """Like a model of Pydantic, except that it keeps unknown keys, such as `items`."""
-
-    @classmethod
-    def model_validate(cls, value: Any) -> Self:
-        return cls(**value) if isinstance(value, Mapping) else value
-
-    def __init__(self, **values: Any) -> None:
-        for name in {"function", "parameters"} & values.keys():
-            values[name] = Schema.model_validate(values[name])
-        if properties := values.get("properties"):
-            values["properties"] = {k: Schema.model_validate(v) for k, v in properties.items()}
-        super().__init__(**values)
-
-    def model_dump(self, **_: Any) -> dict[str, Any]:
-        def plain(value: Any) -> Any:
-            if isinstance(value, dict):
-                return {name: plain(one) for name, one in value.items() if one is not None}
-            return plain(vars(value)) if isinstance(value, Schema) else value
-
-        return dict(plain(self))
 
 
 @dataclass
