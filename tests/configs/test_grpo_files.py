@@ -25,6 +25,18 @@ def launch(tmp_path):
     return run
 
 
+@pytest.mark.parametrize("file", ["src/open_r1/rewards.py", "open_r1/rewards.py"])
+def test_a_fork_must_choose_between_its_rewards_and_ours(launch, tmp_path, file):
+    (tmp_path / file).parent.mkdir(parents=True)
+    (tmp_path / file).write_text("def format_reward(completions, **_): ...")
+    ours, own = "open-r1:accuracy", f"{file}:format_reward"
+    refused = launch(OPEN_R1, f"--reward-function={ours}")
+    assert refused.returncode == 65
+    assert f"--reward-function {own}" in refused.stderr and "accuracy" not in refused.stderr
+    chosen = launch(OPEN_R1, f"--reward-function={own} --reward-function={ours}")
+    assert settings_of(chosen)["reward-function"] == [ours, own]
+
+
 def settings_of(done):
     """The flags, and the members of the algorithm spec."""
     assert done.returncode == 0, done.stderr

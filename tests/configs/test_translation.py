@@ -32,6 +32,13 @@ def test_the_printed_file_gives_the_same_flags(translate, path):
             "",
             {"save-steps": 50, "save-total-limit": 2},
         ),
+        (FACTORY + "save_steps: 50\nsave_total_limit: 1", "", {"save-steps": None}),
+        (AXOLOTL + "saves_per_epoch: 4\nsave_total_limit: 1", "", {"save-epochs": None}),
+        (
+            FACTORY + "save_steps: 50\nsave_total_limit: 1",
+            "--save-total-limit=2",
+            {"save-steps": 50},
+        ),
         (FACTORY + "save_steps: 50", "--save-epochs=1", {"save-steps": None}),
         (
             FACTORY + "val_size: 4\nload_best_model_at_end: true",

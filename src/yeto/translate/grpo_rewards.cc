@@ -60,6 +60,11 @@ std::string dotted_path(const std::string& function) {
 
 std::string last_name(const std::string& path) { return path.substr(path.rfind('.') + 1); }
 
+// What open-r1's rewards.py calls the function of a reward.
+std::string function_in_open_r1(const std::string& name) {
+  return (name == "length" ? "len" : name) + "_reward";
+}
+
 // The positions in `given` of the functions that may stand for `name`, which is one of `names`.
 // The module counts only where the function's name does not decide.
 std::vector<std::size_t> suppliers_of(const std::string& name,
@@ -68,13 +73,19 @@ std::vector<std::size_t> suppliers_of(const std::string& name,
   const bool is_shared = std::ranges::any_of(names, [&](const std::string& other) {
     return other != name && last_name(other) == last_name(name);
   });
+  const std::string function = function_in_open_r1(name);
+  const bool has_function =
+      is_among(kOpenR1Rewards, name) && std::ranges::none_of(names, [&](const std::string& other) {
+        return last_name(other) == function;
+      });
   std::vector<std::size_t> by_path;
   std::vector<std::size_t> by_name;
   for (std::size_t i = 0; i < given.size(); ++i) {
     const std::string path = dotted_path(given[i]);
     if (("." + path).ends_with("." + name)) {
       by_path.push_back(i);
-    } else if (!is_shared && last_name(path) == last_name(name)) {
+    } else if ((!is_shared && last_name(path) == last_name(name)) ||
+               (has_function && last_name(path) == function)) {
       by_name.push_back(i);
     }
   }
@@ -89,6 +100,20 @@ void refuse_missing(Translation& job, const Node& list, const std::string& name)
       is_path ? strf("the reward {} runs only if you ask; pass --reward-function {}:{}", name,
                      name.substr(0, dot), last_name(name))
               : strf("Yeto has no reward {0}; pass yours as --reward-function FILE.py:{0}", name));
+}
+
+// A fork of open-r1 may have changed what the name of a reward means.
+void refuse_if_forked(Translation& job, const Node& list, const std::string& name,
+                      const std::string& built_in) {
+  for (const char* path : {"src/open_r1/rewards.py", "open_r1/rewards.py"}) {
+    if (const std::string file = job.find_file(path); !file.empty()) {
+      job.refuse(list, strf("{0} may define the reward {1} differently from Yeto; pass "
+                            "--reward-function {0}:{2} for yours, or --reward-function {3} for the "
+                            "built-in one",
+                            file, name, function_in_open_r1(name), built_in));
+      return;
+    }
+  }
 }
 
 // Of each --reward-function, by --reward-weights. Empty if that flag says nothing about them.
@@ -125,6 +150,8 @@ void match_rewards(Translation& job, const Node& list, const std::vector<std::st
     } else if (!found.empty()) {
       is_matched[found[0]] = true;
       weights[i] = own_weights.empty() ? weights[i] : own_weights[found[0]];
+    } else if (functions.back().starts_with("open-r1:")) {
+      refuse_if_forked(job, list, names[i], functions.back());
     }
   }
   for (std::size_t i = 0; i < given.size(); ++i) {

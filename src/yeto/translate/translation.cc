@@ -79,17 +79,27 @@ std::string Translation::value(FlagName flag) const {
   return (given_.given(flag) ? given_ : out_.values).text(flag);
 }
 
-Result<Node> Translation::read_document(const std::string& path) {
+std::string Translation::find_file(const std::string& path) const {
+  const auto is_missing = [&](const std::string& file) {
+    const Result<std::string> content = read_(file);
+    return !content && content.error().code == ErrorCode::kNotFound;
+  };
   std::string file = path;
-  std::filesystem::path folder = root_.place.file;
-  Result<std::string> content = read_(file);
-  while (!content && content.error().code == ErrorCode::kNotFound && folder.has_relative_path()) {
+  for (std::filesystem::path folder = root_.place.file; is_missing(file);) {
+    if (!folder.has_relative_path()) {
+      return "";
+    }
     folder = folder.parent_path();
     file = (folder / path).string();
-    content = read_(file);
   }
-  YETO_TRY(content);
-  YETO_ASSIGN(Node document, parse_document(*content, file));
+  return file;
+}
+
+Result<Node> Translation::read_document(const std::string& path) {
+  const std::string found = find_file(path);
+  const std::string file = found.empty() ? path : found;
+  YETO_ASSIGN(const std::string content, read_(file));
+  YETO_ASSIGN(Node document, parse_document(content, file));
   skip_ignored_keys(document);
   return document;
 }

@@ -49,7 +49,9 @@ class Translation {
   const std::set<std::string>& skipped() const { return skipped_; }
   // The flag's value in the run: the given one, or else the translated one.
   std::string value(FlagName flag) const;
-  // A file that the config names, from the current folder or else from one above the config.
+  // Where a file is: in the current folder, or else in one above the config. Empty if in none.
+  std::string find_file(const std::string& path) const;
+  // A file that the config names, from there.
   Result<Node> read_document(const std::string& path);
   Result<std::string> read_file(const std::string& path) const { return read_(path); }
 

@@ -19,12 +19,18 @@ void translate_save_epochs(Translation& job, double epochs, const Node& from) {
   }
 }
 
-// A file that names no interval gets no versions: Yeto resumes without them.
+// A file that names no interval, or keeps only one checkpoint, gets no versions: Yeto resumes
+// without them.
 void translate_save_interval(Translation& job) {
   const Node& strategy = job.take("save_strategy");
   const std::string kind = job.choose(strategy, "steps epoch best no false=no False=no", "steps");
   if (kind == "no" || kind == "best" || job.given().given("save-steps") ||
       job.given().given("save-epochs")) {
+    return;
+  }
+  if (job.number(job.root().find("save_total_limit"), 0) == 1 &&
+      !job.given().given("save-total-limit")) {
+    job.take("saves_per_epoch");
     return;
   }
   if (const Node& saves = job.take("saves_per_epoch"); job.number(saves, 0) > 0) {
