@@ -59,6 +59,11 @@ Status check_copy_flags(const config::FlagValues& values, const exporting::Expor
   return Unit{};
 }
 
+bool has_delivered_best(const fleet::RunPaths& paths) {
+  const Result<fleet::StoredState> state = fleet::read_state(paths);
+  return state && fleet::is_terminal(state->state) && state->steps.is_best;
+}
+
 Status choose_checkpoint(const VerbLine& line, exporting::ExportOptions& options) {
   const std::string given = line.values.text("checkpoint");
   if (line.name.empty() == given.empty()) {
@@ -77,6 +82,9 @@ Status choose_checkpoint(const VerbLine& line, exporting::ExportOptions& options
     options.version = at == line.name.npos ? options.version : line.name.substr(at + 1);
     YETO_ASSIGN(const fleet::RunPaths paths, open_registry().find(line.name.substr(0, at)));
     ops::refresh_login(paths, terminal());
+    if (at == line.name.npos && !line.values.given("version") && has_delivered_best(paths)) {
+      options.version = "best";
+    }
     options.checkpoint = paths.root.string();
   }
   // A checkpoint that lies in its run's folder has the run's record beside it.

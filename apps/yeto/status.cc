@@ -31,6 +31,14 @@ std::string shown(const std::optional<double>& value, int digits) {
   return value ? strf("{:.{}f}", *value, digits) : "-";
 }
 
+// The loss, or in RL the reward, of the delivered weights. Until there are any, the newest one.
+std::optional<double> heldout_score(const RunStatus& run) {
+  const fleet::RunFacts& facts = run.facts;
+  const auto& newest = (run.rl ? facts.heldout_reward : facts.heldout_loss).latest;
+  const auto& score = run.delivered_best ? facts.best_heldout : newest;
+  return score ? std::optional(score->value) : std::nullopt;
+}
+
 TableRow run_row(const RunStatus& run, bool in_images) {
   const auto live = std::ranges::count(run.islands, "RUNNING", &IslandStatus::state);
   return {run.name,
@@ -55,7 +63,16 @@ std::string runs_table(const std::vector<RunStatus>& runs) {
   decltype(RunStatus::headline) columns;
   for (const RunStatus& run : runs) {
     rows.push_back(run_row(run, in_images));
+    if (std::ranges::count(runs, run.name, &RunStatus::name) > 1) {
+      rows.back().front() = run.paths.root.filename();  // Commands take this name too.
+    }
     columns.insert(run.headline.begin(), run.headline.end());
+  }
+  if (std::ranges::any_of(runs, [](const auto& run) { return heldout_score(run).has_value(); })) {
+    rows.front().emplace_back("HELD-OUT");
+    for (std::size_t i = 0; i < runs.size(); ++i) {
+      rows[i + 1].push_back(shown(heldout_score(runs[i]), 4));
+    }
   }
   for (const auto& [name, _] : columns) {
     std::ranges::transform(name, std::back_inserter(rows.front().emplace_back()), ::toupper);

@@ -65,6 +65,16 @@ def test_the_image_has_each_island_and_the_evaluations(tmp_path: Path) -> None:
     assert drawn["validation loss"] == [[0, 4.0], [40, 2.5]]
 
 
+def test_the_image_names_a_delivered_best_version(tmp_path: Path) -> None:
+    tape, metrics = make_run(tmp_path)
+    lines = metrics[0].read_text().splitlines()
+    lines.insert(21, json.dumps({"ts": 119.5, "event": "eval", "when": "during", "loss": 2.0}))
+    metrics[0].write_text("\n".join(lines))
+    run = result_document(tape, dict(enumerate(metrics)), tmp_path / "none")
+    losses, _ = run_figure(run | {"status": {"delivered_best": True}}).axes
+    assert {one.get_text(): one.xy for one in losses.texts}["delivered: 2.000"] == (20, 2.0)
+
+
 def test_steps_that_were_trained_again_get_a_line_of_their_own(tmp_path: Path) -> None:
     rows = [{"step": n, "tokens": 10 * n, "loss": 1.0, "lr": 0.5 / n} for n in (1, 2, 3)]
     resume = {"event": "resume", "from_step": 1, "tokens": 10}

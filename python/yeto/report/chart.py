@@ -48,8 +48,12 @@ def run_figure(run: Json) -> "Figure":
     if scores:
         label = "held-out reward" if is_rl else "validation loss"
         top.plot(*zip(*scores, strict=True), "D", color="black", label=label)
-        for point in {scores[0], scores[-1]}:
-            top.annotate(f"{point[1]:.3f}", point, (0, 8), textcoords="offset points", ha="center")
+        notes = dict.fromkeys([scores[0], scores[-1]], "")
+        if (best := run["best"]) and (run["status"] or {}).get("delivered_best"):
+            notes[best["step"], best["value"]] = "delivered: "
+        for point, note in notes.items():
+            text = f"{note}{point[1]:.3f}"
+            top.annotate(text, point, (0, 8), textcoords="offset points", ha="center")
     top.legend(loc="lower right" if is_rl else "upper right")
     bottom.set_xlabel("round" if is_rl else "step of the island")
     bottom.locator_params("x", integer=True)

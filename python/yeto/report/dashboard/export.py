@@ -52,6 +52,7 @@ def result_document(tape: Path | None, metrics: Mapping[int, Path], summary: Pat
             ended = json.loads(summary.read_bytes())
             if ended["run_id"] == overview["status"]["run_id"]:
                 overview["status"]["problems"] = ended["problems"]
+                overview["status"]["delivered_best"] = ended["delivered_best"]
     document = run_document(overview, _read(tape, metrics, len(metrics)))
     remove_private_parts(document)
     if folder:

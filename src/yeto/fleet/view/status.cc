@@ -342,14 +342,16 @@ std::optional<double> metric(const NamedMetrics& metrics, const std::string& nam
 }
 
 // A line for the held-out loss and for each held-out metric, and one for the metrics of training.
-std::string metrics_text(const RunFacts& facts) {
+std::string metrics_text(const RunFacts& facts, bool delivered_best) {
   const ScoreChange& loss = facts.heldout_loss;
+  const char* const when = !loss.is_final   ? "at the last evaluation"
+                           : delivered_best ? "at the last step, which was not delivered"
+                                            : "after training";
   const auto line = [&](std::string_view name, std::optional<double> before,
                         std::optional<double> latest) {
     std::string scores = before ? strf(", {:.4f} before training", *before) : "";
     if (latest) {
-      scores +=
-          strf(", {:.4f} {}", *latest, loss.is_final ? "after training" : "at the last evaluation");
+      scores += strf(", {:.4f} {}", *latest, when);
     }
     return scores.empty() ? "" : strf("  held-out {}{}\n", name, scores.substr(1));
   };
@@ -581,7 +583,8 @@ std::string result_text(const RunStatus& run) {
   }
   out += run.gradients ? gradients_text(*run.gradients) : "";
   out += interval_text(run);
-  out += metrics_text(run.facts);
+  out += run.delivered_best ? best_version_text(run) : "";
+  out += metrics_text(run.facts, run.delivered_best);
   out += run.facts.stopped_early ? "  stopped early: the held-out loss no longer improved\n" : "";
   out += run.exit ? strf("  exit {}\n", *run.exit) : "";
   // The problem ended_early names the limit.
@@ -599,7 +602,7 @@ std::string result_text(const RunStatus& run) {
     out += artifact::serving_lines(is_local ? run.artifact : run.paths.artifacts().string(),
                                    run.name + "-merged");
   }
-  return out + best_version_text(run) + kept_text(run);
+  return out + (run.delivered_best ? "" : best_version_text(run)) + kept_text(run);
 }
 
 std::string status_json(const RunStatus& run) { return json_document(run_json(run)); }
