@@ -12,6 +12,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from huggingface_hub import ModelCard
 from peft import PeftModel
 from shared.models.chat_fixtures import make_model
 from shared.models.merging import adapted, logits, open_model, yeto
@@ -123,6 +124,19 @@ def test_the_card_pins_a_base_on_the_hub(base, tmp_path):
     assert 'base_model: "org/model"' in card(result)
     assert '("org/model", revision="abc")' in example(result, "python")
     assert example(result, "sh").startswith("vllm serve org/model --revision abc ")
+
+
+def test_the_card_describes_the_training_and_names_only_hub_data(base, tmp_path):
+    _, result = delivered(base, tmp_path)
+    data = [{"source": "hub", "id": "org/pairs", "rows": 9}, {"source": "file", "id": "patients"}]
+    recipe = {"training_mode": "dpo", "inner_lr": 5e-6, "schedule": "<b>|"}
+    seal(result, data=data, recipe=recipe, score={"eval_loss": 0.5})
+    header = ModelCard.load(result / "MODEL_CARD.md").data
+    assert (header.datasets, header.tags) == (["org/pairs"], ["yeto", "dpo"])
+    assert header.pipeline_tag == "text-generation"
+    text = card(result)
+    assert "| learning rate | 5e-06 |" in text and "| their held-out loss | 0.5000 |" in text
+    assert "org/pairs, 9 rows" in text and "patients" not in text and "<b>" not in text
 
 
 def test_rslora_is_delivered_as_the_equal_plain_adapter(base, tmp_path, monkeypatch):

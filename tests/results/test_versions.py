@@ -57,7 +57,10 @@ def test_early_stopping_delivers_the_best_version_and_says_which_step_it_is(run)
     succeed(run.islands, "export", "job", "--out", run.islands.folder / "delivered")
     assert distance(run.islands.folder / "delivered", run.output) == 0
     assert listed(run)["last"]["score"] == pytest.approx(summary["heldout_loss_after"], abs=1e-4)
-    assert sentence in (run.output / "MODEL_CARD.md").read_text()
+    card = (run.output / "MODEL_CARD.md").read_text()
+    assert sentence in card and "| method | sft |" in card and ".jsonl" not in card
+    assert f"| step of these weights | {best} |" in card
+    assert f"| their held-out loss | {summary['heldout_loss_best']:.4f} |" in card
     succeed(run.islands, "verify", run.output, "--deep")
 
 

@@ -8,6 +8,7 @@
 #include "yeto/artifact/gap.h"
 #include "yeto/artifact/private_text.h"
 #include "yeto/artifact/trained.h"
+#include "yeto/artifact/training_card.h"
 #include "yeto/artifact/usage.h"
 #include "yeto/artifact/versions.h"
 #include "yeto/base/files.h"
@@ -234,12 +235,15 @@ std::string python_example(const Usage& usage) {
   return text + "model = PeftModel.from_pretrained(base, \".\")\n";
 }
 
-std::string card_header(const Usage& usage, const BasePart& base) {
+std::string card_header(const Usage& usage, const Manifest& manifest) {
+  const BasePart& base = manifest.base;
   std::string text = strf("---\nlibrary_name: {}\n", usage.is_adapter ? "peft" : "transformers");
   if (base.source == "hub" && base.id) {  // The Hub refuses a card that names a local folder.
     text += strf("base_model: {}\n", compact_json(*base.id));
   }
-  return text +
+  text +=
+      strf("pipeline_tag: {}\n", usage.is_multimodal ? "image-text-to-text" : "text-generation");
+  return text + training_metadata(manifest) +
          strf(
              "---\n\n# {} {}\n\n`{}` records how it was made. Run the examples in this folder.\n\n",
              usage.is_adapter ? "LoRA adapter for" : "Fine-tuned", base.id.value_or("model"),
@@ -269,11 +273,11 @@ std::string model_card(const fs::path& folder, const Manifest& manifest) {
   if (!usage) {
     return step_note;
   }
-  std::string text = card_header(*usage, manifest.base);
+  std::string text = card_header(*usage, manifest);
   if (usage->base.starts_with("./")) {
     text += strf("Replace `{}` with the path of the base model.\n\n", usage->base);
   }
-  text += step_note;
+  text += step_note + training_section(manifest);
   text += strf("## Load it\n\n```python\n{}```\n\n## Serve it\n\n", python_example(*usage));
   if (!usage->warning.empty()) {
     text += strf("**Warning:** {}.\n\n", usage->warning);

@@ -1,0 +1,111 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/artifact/training_card.h"
+
+#include <algorithm>
+#include <cctype>
+#include <set>
+
+#include "yeto/artifact/versions.h"
+#include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
+
+namespace yeto::artifact {
+namespace {
+
+constexpr std::pair<const char*, const char*> kCardSettings[] = {
+    {"inner_lr", "learning rate"},
+    {"schedule", "schedule"},
+    {"epochs", "epochs"},
+    {"batch_examples", "examples per step"},
+    {"rollout_batch_size", "prompts per round"},
+    {"n_samples_per_prompt", "responses per prompt"},
+    {"seq_len", "sequence length"},
+    {"optimizer", "optimizer"},
+    {"seed", "seed"},
+};
+
+Json part_of(const Others& parts, const char* key) {
+  const auto found = parts.find(key);
+  return found == parts.end() ? Json() : try_parse_json(found->second.text);
+}
+
+// A manifest can come from anyone, so only plain names get into the card.
+bool is_card_name(std::string_view text) {
+  return !text.empty() && std::ranges::all_of(text, [](unsigned char letter) {
+    return std::isalnum(letter) != 0 || letter == '.' || letter == '_' || letter == '-' ||
+           letter == '/';
+  });
+}
+
+// Empty unless it is a number or a plain name.
+std::string card_value(const Json& value) {
+  if (value.is_number()) {
+    return value.is_number_float() ? strf("{:g}", value.get<double>()) : value.dump();
+  }
+  return value.is_string() && is_card_name(value.get<std::string>()) ? value.get<std::string>()
+                                                                     : "";
+}
+
+// Such as sft, dpo or grpo.
+std::string method_of(const Manifest& manifest) {
+  for (const Json& name : {member(part_of(manifest.others, "rl"), "algorithm"),
+                           part_of(manifest.recipe, "training_mode")}) {
+    if (std::string method = card_value(name); !method.empty()) {
+      return method;
+    }
+  }
+  return "sft";
+}
+
+std::string hub_dataset(const SourcePart& source) {
+  return source.source == "hub" && is_card_name(source.id.value_or("")) ? *source.id : "";
+}
+
+std::string card_row(std::string_view name, const std::string& value) {
+  return value.empty() ? "" : strf("| {} | {} |\n", name, value);
+}
+
+}  // namespace
+
+std::string training_metadata(const Manifest& manifest) {
+  std::set<std::string> datasets;
+  for (const SourcePart& source : manifest.data) {
+    datasets.insert(hub_dataset(source));
+  }
+  datasets.erase("");
+  Json tags = Json::array({"yeto"});
+  if (!manifest.recipe.empty()) {
+    tags.push_back(method_of(manifest));
+  }
+  if (manifest.adapter) {
+    tags.push_back("lora");
+  }
+  return (datasets.empty() ? "" : strf("datasets: {}\n", compact_json(Json(datasets)))) +
+         strf("tags: {}\n", compact_json(tags));
+}
+
+std::string training_section(const Manifest& manifest) {
+  if (manifest.recipe.empty()) {
+    return "";
+  }
+  std::string text = "## Training\n\n| | |\n|---|---|\n" + card_row("method", method_of(manifest));
+  if (const auto& lora = manifest.adapter; lora && lora->r && lora->alpha) {
+    text += card_row("LoRA", strf("rank {}, alpha {:g}", *lora->r, *lora->alpha));
+  }
+  for (const SourcePart& source : manifest.data) {
+    const std::string name = hub_dataset(source);
+    text += card_row("data", (name.empty() ? "a private source" : name) +
+                                 (source.rows ? strf(", {} rows", *source.rows) : ""));
+  }
+  for (const auto& [key, name] : kCardSettings) {
+    text += card_row(name, card_value(part_of(manifest.recipe, key)));
+  }
+  const std::optional<std::int64_t> step = step_of(manifest);
+  const Real loss = manifest.score.eval_loss;
+  const Real reward = number_in(part_of(manifest.others, "rl"), "heldout_reward");
+  text += card_row("step of these weights", step ? strf("{}", *step) : "");
+  text += card_row("their held-out loss", loss ? strf("{:.4f}", *loss) : "");
+  return text + card_row("their held-out reward", reward ? strf("{:.4f}", *reward) : "") + "\n";
+}
+
+}  // namespace yeto::artifact
