@@ -74,6 +74,22 @@ def test_the_newest_versions_are_kept_and_have_the_weights_of_their_step(run):
     assert distance(export(run, versions["best"]["step"]), run.output) == 0
 
 
+def test_a_name_may_carry_the_settings_and_be_used_again(islands):
+    name = "Qwen3-8B_sft-r16-lr0.0003"
+    write_noise(islands)
+    for _ in range(2):
+        done = launch(islands, name, ONE, "--max-steps=2")
+        done.expect_end("SUCCEEDED")
+        shutil.rmtree(done.output)
+    listed_names = [line.split()[0] for line in succeed(islands, "status").splitlines()[1:3]]
+    assert [one.rpartition(".")[0] for one in listed_names] == [name, name]
+    older, newer = (
+        json.loads(succeed(islands, "status", one, "-o", "json")) for one in listed_names
+    )
+    assert json.loads(succeed(islands, "status", name, "-o", "json"))["run_id"] == newer["run_id"]
+    assert older["run_id"] != newer["run_id"]
+
+
 def test_merge_and_branch_take_a_version(run):
     yeto, step = run.islands, next(iter(listed(run)))
     for version in step, "last":

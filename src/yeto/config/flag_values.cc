@@ -146,13 +146,16 @@ Result<std::string> check_pair(const FlagSpec& spec, std::string_view text) {
 }
 
 Result<std::string> check_name(std::string_view text) {
-  const bool shape = !text.empty() && text.size() <= 20 && text[0] >= 'a' && text[0] <= 'z' &&
-                     std::all_of(text.begin(), text.end(), [](char c) {
-                       return (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') || c == '-';
-                     });
-  if (!shape) {
+  const auto is_alphanumeric = [](char c) {
+    return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9');
+  };
+  const auto is_allowed = [&](char c) {
+    return is_alphanumeric(c) || c == '-' || c == '_' || c == '.';
+  };
+  if (text.empty() || text.size() > 64 || !is_alphanumeric(text[0]) ||
+      !std::ranges::all_of(text, is_allowed)) {
     return fail(ErrorCode::kType, "is not a valid run name", {},
-                "use a lowercase letter followed by up to 19 of a-z, 0-9 and -");
+                "use up to 64 letters, digits, dots, - and _, and begin with a letter or digit");
   }
   return std::string(text);
 }

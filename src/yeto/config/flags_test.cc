@@ -241,9 +241,10 @@ TEST(Flags, ACorrectionHasTwoNames) {
             "E_USAGE--delta-correction");
 }
 
-TEST(Flags, RunNamesAreSmall) {
-  EXPECT_EQ(codes(launch(plus({"--cluster-prefix=a-b-9"}))), "");
-  for (const char* bad : {"A", "9a", "-a", "a_b", "abcdefghijklmnopqrstu"}) {
+TEST(Flags, RunNamesMayCarrySettings) {
+  EXPECT_EQ(codes(launch(plus({"--cluster-prefix=Qwen3-8B_sft-r16-lr0.0003"}))), "");
+  for (const std::string& bad :
+       std::vector<std::string>{".a", "-a", "a/b", "a@1", "a b", std::string(65, 'a')}) {
     EXPECT_EQ(launch(plus({strf("--cluster-prefix={}", bad)})).errors.size(), 1u) << bad;
   }
 }

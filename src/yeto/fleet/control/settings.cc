@@ -14,7 +14,7 @@ namespace {
 
 RentConfig common_config(const RunRecord& record) {
   RentConfig out;
-  out.run = strf("{}-{}", record.name, run6(record.run_id));
+  out.run = machine_prefix(record.name, record.run_id);
   const RunSpec spec = record.run_spec();
   out.poll = spec.timeouts.poll;
   out.second_look = std::min(out.second_look, out.poll / 2);

@@ -18,8 +18,10 @@ Slot slot_of(const Rental& island) { return parse_fleet(island.offer).fleet.slot
 std::string next_name(const std::string& name) {
   const std::size_t dash = name.rfind('-');
   const std::string last = dash == name.npos ? "" : name.substr(dash + 1);
-  const bool has_number =
-      !last.empty() && last.size() < 4 && last.find_first_not_of("0123456789") == last.npos;
+  const bool is_exponent = dash != name.npos && dash >= 2 && name[dash - 1] == 'e' &&
+                           name[dash - 2] >= '0' && name[dash - 2] <= '9';  // As in lr1e-4.
+  const bool has_number = !is_exponent && !last.empty() && last.size() < 4 &&
+                          last.find_first_not_of("0123456789") == last.npos;
   return has_number ? strf("{}-{}", name.substr(0, dash), std::stoi(last) + 1) : name + "-2";
 }
 

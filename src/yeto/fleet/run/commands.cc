@@ -228,7 +228,7 @@ std::vector<std::string> send_argv(const RunRecord& record, const RunPaths& path
 }
 
 std::string process_token(const RunRecord& record, int who, int attempt) {
-  const std::string base = strf("{}-{}", record.name, run6(record.run_id));
+  const std::string base = machine_prefix(record.name, record.run_id);
   return who == kSyncerSeat ? strf("{}-syncer-a{}", base, attempt)
                             : strf("{}-l{}-a{}", base, who, attempt);
 }

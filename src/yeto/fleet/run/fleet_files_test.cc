@@ -81,6 +81,13 @@ RunRecord sample_record() {
   return record;
 }
 
+TEST(Ulid, MachinesGetNamesThatCloudsTake) {
+  const std::string id = "01ARZ3NDEKTSV4RRFFQ69G5FAV";
+  EXPECT_EQ(machine_prefix("abcdefghij-lmnopqr-9", id), "abcdefghij-lmnopqr-9-9g5fav");
+  EXPECT_EQ(machine_prefix("Qwen3-8B_sft-r16-lr0.0003", id), "qwen3-8b-sft-r16-lr0-9g5fav");
+  EXPECT_EQ(machine_prefix("7b.x", id), "r7b-x-9g5fav");
+}
+
 TEST(Ulid, IdsAreOrderedAndUnlike) {
   std::set<std::string> seen;
   std::string before;

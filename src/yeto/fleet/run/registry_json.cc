@@ -37,6 +37,13 @@ Status make_parents(const fs::path& path) {
   return made;
 }
 
+// The link of a name leads to a run's entry beside it. Other links lead to folders elsewhere.
+bool is_link_of_name(const fs::path& entry) {
+  std::error_code problem;
+  const fs::path target = fs::read_symlink(entry, problem);
+  return !problem && !target.has_parent_path();
+}
+
 Status make_subfolders(const RunPaths& paths) {
   YETO_TRY(make_folder(paths.security(), 0700));
   make_private(paths.root);  // A copy may have lost the modes.
@@ -177,8 +184,8 @@ Result<RunPaths> Registry::find(const std::string& name) const {
   if (!name.empty() && name.front() != '.' && name.find('/') == std::string::npos) {
     // Only the link of a name is followed: a run's claim is found beside its entry.
     const fs::path dir = fs::canonical(dir_, problem);
-    const fs::path target = fs::read_symlink(dir / name, problem);
-    const fs::path entry = dir / (problem || name.find('.') != name.npos ? fs::path(name) : target);
+    const fs::path entry =
+        is_link_of_name(dir / name) ? dir / fs::read_symlink(dir / name, problem) : dir / name;
     if (!dir.empty() && is_run(entry)) {
       return RunPaths{entry};
     }
@@ -202,9 +209,8 @@ std::vector<RunPaths> Registry::list() const {
   std::error_code problem;
   for (const fs::directory_entry& entry : fs::directory_iterator(dir_, problem)) {
     const RunPaths paths{entry.path()};
-    // A link without a dot is that of a name. One with a dot leads to a folder elsewhere.
-    if ((!entry.is_symlink(problem) || entry.path().has_extension()) &&
-        entry.is_directory(problem) && fs::exists(paths.run_json(), problem)) {
+    if (!is_link_of_name(entry.path()) && entry.is_directory(problem) &&
+        fs::exists(paths.run_json(), problem)) {
       found.emplace(fs::last_write_time(paths.run_json(), problem), paths.root);
     }
   }

@@ -30,4 +30,14 @@ std::string run6(std::string_view run_id) {
   return out;
 }
 
+std::string machine_prefix(std::string_view name, std::string_view run_id) {
+  constexpr std::size_t kNameMax = 20;
+  std::string out = !name.empty() && name[0] >= '0' && name[0] <= '9' ? "r" : "";
+  for (const char c : name.substr(0, kNameMax - out.size())) {
+    const auto letter = static_cast<unsigned char>(c);
+    out += std::isalnum(letter) != 0 ? static_cast<char>(std::tolower(letter)) : '-';
+  }
+  return out + "-" + run6(run_id);
+}
+
 }  // namespace yeto::fleet

@@ -275,10 +275,14 @@ Located locate_places(const FlagValues& values, const Registry& registry) {
   }
   check("output", [&](std::string& place) { return check_free_output(place, values, registry); });
   check("signing-key", check_signing_key);
-  check("cluster-prefix", [](const std::string& name) {
-    return name != "claims" ? Status()
-                            : fail(ErrorCode::kConflict, "the name is reserved by yeto", "",
-                                   "choose another name");
+  check("cluster-prefix", [&](const std::string& name) {
+    const auto is_named = [&](const RunPaths& run) { return run.root.filename() == name; };
+    const bool is_folder_of_run =
+        name.find('.') != name.npos && std::ranges::any_of(registry.list(), is_named);
+    return name != "claims" && !is_folder_of_run
+               ? Status()
+               : fail(ErrorCode::kConflict, "the name is reserved by yeto", "",
+                      "choose another name");
   });
   if (std::optional<FlagError> busy = busy_name(registry, values.text("cluster-prefix"))) {
     out.errors.push_back(std::move(*busy));

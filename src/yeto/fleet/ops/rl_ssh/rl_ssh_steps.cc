@@ -154,7 +154,7 @@ Status set_built_in_task(FlagValues& flags, const std::filesystem::path& folder)
 // Ends what the run still has on a host, which may also be an interrupted installation.
 Result<std::string> clean_host(HostProvider& provider, const RunRecord& record,
                                const SshHost& host) {
-  const std::string prefix = strf("{}-{}-", record.name, run6(record.run_id));
+  const std::string prefix = machine_prefix(record.name, record.run_id) + "-";
   YETO_ASSIGN(const std::vector<Machine> left, provider.find(host.slot, prefix));
   for (const Machine& machine : left) {
     YETO_TRY(provider.terminate(machine));
