@@ -121,7 +121,7 @@ def test_refused_lines(yeto: Yeto, words: list[str], expected: str) -> None:
         (["--lora-r", "0"], "E_RANGE", "[1,4096]"),
         (["--total-step", "3"], "E_FLAG_UNKNOWN", "did you mean --total-steps"),
         (["--quorum", "3"], "E_RANGE", "--gpu names 2 islands"),
-        (["--cluster-prefix", "No"], "E_TYPE", "a lowercase letter"),
+        (["--cluster-prefix", "a/b"], "E_TYPE", "up to 64 letters"),
         (["--output", "hf://x"], "E_CONFIG", "model repository name is invalid"),
         (
             ["--output", "out", "--hf-public"],
