@@ -5,7 +5,6 @@
 
 #include <algorithm>
 #include <array>
-#include <cctype>
 #include <cmath>
 #include <cstdio>
 
@@ -15,74 +14,16 @@
 #include "yeto/base/terminal.h"
 #include "yeto/fleet/ops/follow/follow.h"
 #include "yeto/fleet/ops/results/versions.h"
+#include "yeto/fleet/view/run_table.h"
 #include "yeto/fleet/view/run_view.h"
 
 namespace yeto::apps {
 namespace {
 
 using fleet::IslandStatus;
+using fleet::number_cell;
 using fleet::RunStatus;
 using fleet::TableRow;
-
-std::string shown(const std::optional<std::int64_t>& value) {
-  return value ? strf("{}", *value) : "-";
-}
-std::string shown(const std::optional<double>& value, int digits) {
-  return value ? strf("{:.{}f}", *value, digits) : "-";
-}
-
-// The loss, or in RL the reward, of the delivered weights. Until there are any, the newest one.
-std::optional<double> heldout_score(const RunStatus& run) {
-  const fleet::RunFacts& facts = run.facts;
-  const auto& newest = (run.rl ? facts.heldout_reward : facts.heldout_loss).latest;
-  const auto& score = run.delivered_best ? facts.best_heldout : newest;
-  return score ? std::optional(score->value) : std::nullopt;
-}
-
-TableRow run_row(const RunStatus& run, bool in_images) {
-  const auto live = std::ranges::count(run.islands, "RUNNING", &IslandStatus::state);
-  return {run.name,
-          run.state,
-          run.phase.empty() ? "-" : run.phase,
-          run.age_s ? human_seconds(*run.age_s) : "-",
-          strf("{}/{}", live, run.islands.size()),
-          strf("{}/{}", shown(run.global_step), shown(run.total_steps)),
-          shown(run.loss, 4),
-          run.images_per_s ? shown(run.images_per_s, 2) + (in_images ? "" : " images")
-                           : shown(in_images ? std::nullopt : run.tokens_per_s, 0),
-          shown(run.usd_h, 2),
-          shown(run.spent_usd, 2),
-          run.progress ? strf("{:.0f}%", std::floor(100 * *run.progress + 1e-6)) : "-",
-          run.eta_s ? human_seconds(*run.eta_s) : "-"};
-}
-
-std::string runs_table(const std::vector<RunStatus>& runs) {
-  const bool in_images = !runs.empty() && std::ranges::all_of(runs, &RunStatus::counts_images);
-  Table rows = {{"NAME", "STATE", "PHASE", "AGE", "ISLANDS", "STEP", "LOSS",
-                 in_images ? "IMAGES/S" : "TOKENS/S", "$/H", "SPENT", "PROGRESS", "ETA"}};
-  decltype(RunStatus::headline) columns;
-  for (const RunStatus& run : runs) {
-    rows.push_back(run_row(run, in_images));
-    if (std::ranges::count(runs, run.name, &RunStatus::name) > 1) {
-      rows.back().front() = run.paths.root.filename();  // Commands take this name too.
-    }
-    columns.insert(run.headline.begin(), run.headline.end());
-  }
-  if (std::ranges::any_of(runs, [](const auto& run) { return heldout_score(run).has_value(); })) {
-    rows.front().emplace_back("HELD-OUT");
-    for (std::size_t i = 0; i < runs.size(); ++i) {
-      rows[i + 1].push_back(shown(heldout_score(runs[i]), 4));
-    }
-  }
-  for (const auto& [name, _] : columns) {
-    std::ranges::transform(name, std::back_inserter(rows.front().emplace_back()), ::toupper);
-    for (std::size_t i = 0; i < runs.size(); ++i) {
-      rows[i + 1].push_back(runs[i].headline.contains(name) ? shown(runs[i].headline.at(name), 3)
-                                                            : "-");
-    }
-  }
-  return table_text(rows);
-}
 
 std::string details(const RunStatus& run) {
   Table rows = {
@@ -91,8 +32,9 @@ std::string details(const RunStatus& run) {
     rows.front().insert(rows.front().begin() + 1, "ROLE");
   }
   for (const IslandStatus& line : run.islands) {
-    rows.push_back({strf("{} {}", line.id, line.name), line.state, shown(line.pid),
-                    shown(line.version_lag), shown(line.participation, 2), shown(line.tokens),
+    rows.push_back({strf("{} {}", line.id, line.name), line.state, number_cell(line.pid),
+                    number_cell(line.version_lag), number_cell(line.participation, 2),
+                    number_cell(line.tokens),
                     line.heartbeat_age_s ? strf("{:.1f} s ago", *line.heartbeat_age_s) : "-",
                     line.offer.empty() ? "-" : line.offer});
     if (run.rl) {
@@ -151,11 +93,11 @@ ops::Outcome<int> show_costs(const VerbLine& line) {
       rows.push_back({one.machine, one.offer, "-", "-", "-", "-"});
       continue;
     }
-    rows.push_back({one.machine, one.offer, shown(one.usd_h, 2), shown(one.usd, 2),
-                    shown(one.working_usd, 2), shown(one.usd - one.working_usd, 2)});
+    rows.push_back({one.machine, one.offer, number_cell(one.usd_h, 2), number_cell(one.usd, 2),
+                    number_cell(one.working_usd, 2), number_cell(one.usd - one.working_usd, 2)});
   }
   if (costs.traffic_usd > 0) {
-    rows.push_back({"traffic", "-", "-", shown(costs.traffic_usd, 2), "-", "-"});
+    rows.push_back({"traffic", "-", "-", number_cell(costs.traffic_usd, 2), "-", "-"});
   }
   print_table(rows, {}, line.json ? "yeto.costs/1" : "");
   return 0;
@@ -167,8 +109,8 @@ ops::Outcome<int> show_versions(const VerbLine& line) {
   YETO_ASSIGN(const std::vector<ops::ListedVersion> versions, ops::versions_of_run(paths));
   Table rows = {{"VERSION", "STEP", "EPOCH", "SCORE", "PLACE"}};
   for (const ops::ListedVersion& one : versions) {
-    rows.push_back(
-        {one.name, shown(one.step), shown(one.epoch, 2), shown(one.score, 4), one.place});
+    rows.push_back({one.name, number_cell(one.step), number_cell(one.epoch, 2),
+                    number_cell(one.score, 4), one.place});
   }
   print_table(rows, {}, line.json ? "yeto.versions/1" : "");
   return 0;
@@ -190,7 +132,7 @@ ops::Outcome<int> show_tape(const VerbLine& line) {
     for (const int count : {id, sum.asked, sum.merged, sum.carried, sum.joins, sum.losses}) {
       row.push_back(std::to_string(count));
     }
-    row.push_back(rounds->weight > 0 ? shown(sum.weight / rounds->weight, 3) : "-");
+    row.push_back(rounds->weight > 0 ? number_cell(sum.weight / rounds->weight, 3) : "-");
   }
   std::vector<std::string> warnings;
   if (const std::size_t torn = rounds->unfinished_line ? 1 : 0; rounds->damaged_lines + torn > 0) {
