@@ -101,12 +101,12 @@ def bucket(lab, cloud):
     return Bucket(lab, cloud)
 
 
-def launch(lab, *flags, fleet=ISLAND):
+def launch(lab, *flags, fleet=ISLAND, name="job"):
     if lab.backend:  # NumPy trains only the LM head, which must outweigh all else on the links.
         make_model(lab.model, vocab_size=8000)
-    rented = (f"--gpu={fleet}", "--offline", "-y", "--controller-poll=1", "--name=job")
+    rented = (f"--gpu={fleet}", "--offline", "-y", "--controller-poll=1", f"--name={name}")
     succeed(lab, "launch", *JOB, *lab.backend, *rented, *flags)
-    return RunOf(lab, "job", lab.folder / "job")
+    return RunOf(lab, name, lab.folder / "job")
 
 
 def lose(machine):
@@ -277,6 +277,14 @@ def test_an_outage_is_a_problem_that_does_not_stop_training(lab, bucket):
     run.until(lambda: checkpoint_step(run) > saved + 20, "a checkpoint after the outage")
     succeed(lab, "stop-run", "job")
     expect_end(bucket, run, "STOPPED")
+
+
+@slow
+def test_a_name_that_clouds_would_refuse_rents_delivers_and_ends(lab, bucket):
+    run = launch(lab, "--local-steps=20", "--output=job", STORE, name="8B_sft-r16-lr0.0003-seed_1")
+    status = bucket.wait_for_end(run)
+    assert (status["state"], status["exit"]) == ("SUCCEEDED", 0)
+    succeed(lab, "verify", run.output, "--deep")
 
 
 @slow
