@@ -9,14 +9,12 @@ from random import Random
 from yeto.inference.text_streams import TextStream
 from yeto.rl.agents.api_server import Watcher
 from yeto.rl.agents.apis.base import Json, check
-from yeto.rl.agents.recorder import LimitReached, Request, Turn
+from yeto.rl.agents.recorder import LimitReached, Request, Turn, reply_reserve
 from yeto.rl.agents.replies import Reply, ReplyParser, without_beginning
 from yeto.rl.ports import Sampling
 from yeto.rl.prompts.chat import ChatTokenizer, message_text
 
 SAMPLING_SETTINGS = "temperature", "top_p", "top_k", "seed"
-# A prompt must leave this many. An agent compacts after a refusal, but cannot use half a call.
-_REPLY_TOKENS_MIN = 1024
 
 
 @dataclass(frozen=True)
@@ -63,7 +61,7 @@ class Responder:
 
     def begin(self, request: Request, is_retry: bool = False) -> Turn:
         turn, context = self._turn(request), self._model.context
-        limit = context - min(self._max_tokens(request), _REPLY_TOKENS_MIN, context // 8)
+        limit = context - min(self._max_tokens(request), reply_reserve(context))
         if (count := len(turn.context)) > limit:
             raise LimitReached(f"the conversation has {count} tokens, and the limit is {limit}")
         return turn

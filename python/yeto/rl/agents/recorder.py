@@ -35,7 +35,6 @@ _PIECE_TOKENS_MIN, _PIECE_TOKENS_MAX = 8, 128
 # Templates write these into the prompt of the newest turn, and leave them out of earlier turns.
 _THINK_TAG = re.compile(rf"(?:{THINK_OPEN}|{THINK_CLOSE})\s*")
 UNKNOWN_CONTEXT = 1 << 30
-_REPLY_TOKENS_MIN = 1024  # What the first request must leave of a sequence.
 
 
 class LimitReached(Exception):
@@ -460,7 +459,7 @@ class Recorder:
         is_first = not any(one.request.tools or not turn.request.tools for one in self._turns)
         what = f"the first request has {tokens} tokens with its tools, and"
         context = self._model.context
-        if is_first and tokens >= context - min(_REPLY_TOKENS_MIN, context // 8):
+        if is_first and tokens >= context - reply_reserve(context):
             hint = (
                 "that leaves too few for the replies; shorten the request, or raise --seq-len, "
                 "which needs a model with that context and machines with the memory"
@@ -546,6 +545,11 @@ class Recorder:
         turn.sample.extend(masked, [0.0] * len(masked), ())
         turn.sample.extend(turn.new.ids, turn.new.logprobs, turn.new.versions)
         self._turns.append(turn)
+
+
+def reply_reserve(context: int) -> int:
+    """The tokens of a context that a prompt must leave. An agent cannot use half a call."""
+    return min(1024, context // 8)
 
 
 def error_text(error: Exception) -> str:
