@@ -110,6 +110,7 @@ enum Verb : Verbs {
   kEval = Verbs{1} << 41,
   kShell = Verbs{1} << 42,
   kServe = Verbs{1} << 43,
+  kCompare = Verbs{1} << 44,
   kDashboardServe = Verbs{1} << 48,
   kDashboardExport = Verbs{1} << 49,
   kDashboardMirror = Verbs{1} << 50,

@@ -17,11 +17,18 @@ inline std::size_t versions_kept(const FlagValues& flags) {
       flags.integer("save-total-limit", default_versions_kept(flags.text("tuning") == "full")));
 }
 
-inline bool delivers_best(const FlagValues& flags) {
+// Which weights are the run's result.
+enum class DeliveryRule { kLast, kBest, kBestIfLastIsWorse };
+
+inline DeliveryRule delivery_rule(const FlagValues& flags) {
   if (flags.has("load-best-model-at-end")) {
-    return flags.on("load-best-model-at-end");
+    return flags.on("load-best-model-at-end") ? DeliveryRule::kBest : DeliveryRule::kLast;
   }
-  return flags.text("early-stop", "off") != "off" && flags.integer("keep-best", 1) != 0;
+  if (flags.integer("keep-best", 1) == 0) {
+    return DeliveryRule::kLast;
+  }
+  return flags.text("early-stop", "off") != "off" ? DeliveryRule::kBest
+                                                  : DeliveryRule::kBestIfLastIsWorse;
 }
 
 }  // namespace yeto::config

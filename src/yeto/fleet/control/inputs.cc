@@ -303,8 +303,8 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
                       (store.is_absolute() ? store.text() : kModelStoreMount));
   }
   if (const std::optional<BucketPlaces> places = bucket_places_of(record)) {
-    out.bucket = {places->versions,          places->result,         spec.saving.versions_kept,
-                  spec.saving.delivers_best, spec.places.hub_public, spec.places.hub_replace};
+    out.bucket = {places->versions,     places->result,         spec.saving.versions_kept,
+                  spec.saving.delivery, spec.places.hub_public, spec.places.hub_replace};
   }
   out.cuts = seat < seats_with_cuts(record);
   out.stays =

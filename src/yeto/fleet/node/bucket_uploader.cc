@@ -94,7 +94,7 @@ void BucketUploader::start(const char* task) {
   Intent intent{
       strf("upload-{}", task),
       {own_program(), "_upload", task, bucket.versions, std::to_string(bucket.versions_kept),
-       bucket.result, bucket.delivers_best ? "best" : "last",
+       bucket.result, bucket.delivery == config::DeliveryRule::kBest ? "best" : "last",
        bucket.is_public ? "public" : "private", bucket.may_replace ? "replace" : "keep"},
       spec_.env,
       log_};

@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "yeto/base/result.h"
+#include "yeto/config/versions.h"
 #include "yeto/fleet/run/recovery.h"
 #include "yeto/fleet/spec/island_spec.h"
 
@@ -80,7 +81,7 @@ struct BucketSpec {
   std::string versions = {};  // Empty: the run does not work this way.
   std::string result = {};
   std::uint64_t versions_kept = 0;
-  bool delivers_best = false;
+  config::DeliveryRule delivery = config::DeliveryRule::kLast;
   bool is_public = false;    // --hf-public
   bool may_replace = false;  // --hf-replace
 };

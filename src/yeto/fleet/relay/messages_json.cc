@@ -15,7 +15,7 @@ YETO_OPTIONAL_JSON_FIELDS(Beat, exit, unfit, master, finish, link, noticed, hear
                           failure, learner_start, learner_exit)
 YETO_OPTIONAL_JSON_FIELDS(Orders, drain, epoch, time, syncer_port, master, signpost, controller,
                           collects_state, backup_every_s, limit_s, syncer_host, secrets_id, learner)
-YETO_OPTIONAL_JSON_FIELDS(BucketSpec, versions, result, versions_kept, delivers_best, is_public,
+YETO_OPTIONAL_JSON_FIELDS(BucketSpec, versions, result, versions_kept, delivery, is_public,
                           may_replace)
 YETO_OPTIONAL_JSON_FIELDS(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env, secrets,
                           inputs, orphan_s, stays, island, cuts, rescue, bucket, recover_s,

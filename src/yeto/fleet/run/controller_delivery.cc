@@ -75,7 +75,8 @@ Status Controller::prepare_from_bucket() {
       exports ? has_cut() && newest_cut() >= hooks_.checkpoint_step()
               : has_artifact(0) && artifact::missing_weights(paths_.result(0)).empty();
   const Status read =
-      machines_.read_bucket((exports || has_weights) && record_.run_spec().saving.delivers_best);
+      machines_.read_bucket((exports || has_weights) &&
+                            record_.run_spec().saving.delivery == config::DeliveryRule::kBest);
   if (read || has_weights) {
     return Unit{};
   }
@@ -190,7 +191,7 @@ Status Controller::stage(const std::vector<std::filesystem::path>& results) {
 // stays a gap, since the lost steps may have had a better version.
 Result<StepCheck> Controller::stage_best(const StepCheck& last) {
   const std::optional<artifact::BestVersion> best = best_of_run(paths_);
-  if (!best || !record_.run_spec().saving.delivers_best) {
+  if (!best || record_.run_spec().saving.delivery != config::DeliveryRule::kBest) {
     return last;
   }
   if (!verify_artifact(best->folder, weights_of(record_))) {

@@ -156,6 +156,7 @@ struct StepTrained {
 struct ResultStaged {
   StepCheck steps = {};
   bool is_untrained = false;  // An RL run has taken no optimizer step, or has missed rounds.
+  bool is_worse = false;      // Than the start of the run, beyond noise.
 };
 // Takes the place of Delivered if FleetCore::should_retrain() says so.
 struct Retrain {

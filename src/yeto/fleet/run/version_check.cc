@@ -69,7 +69,7 @@ ReportedVersions read_reported(const RunPaths& paths, const RunRecord& record,
 std::string lost_best_text(const ReportedVersions& reported, const RunPaths& paths,
                            const RunSpec::Saving& saving) {
   const std::optional<artifact::BestVersion> best = best_of_run(paths);
-  if (!best && saving.delivers_best) {
+  if (!best && saving.delivery == config::DeliveryRule::kBest) {
     return "no best version is saved, so the result has the last weights";
   }
   if (const std::optional<artifact::BestVersion>& policy = reported.best_policy;

@@ -564,7 +564,8 @@ void note_runpod_spot(const ChosenFleet& fleet, Names& notes) {
 void note_large_versions(const FlagValues& flags, const ShapeAnswer& answer, Names& notes) {
   const Exchange& exchange = answer.request.job.exchange;
   const double gb = 2 * exchange.values / 1e9;  // At least, in bf16.
-  if (gb >= 1 && (config::saves_versions(flags) || config::delivers_best(flags))) {
+  if (gb >= 1 && (config::saves_versions(flags) ||
+                  config::delivery_rule(flags) == config::DeliveryRule::kBest)) {
     notes.push_back(strf(
         "the plan's time and cost leave out the upload of each saved or best version, of {:.0f} GB "
         "or more{}",

@@ -139,7 +139,7 @@ RunSpec::Saving saving_spec(const FlagValues& flags) {
       .versions_kept = config::versions_kept(flags),
       .snapshots_kept_is_given = flags.given("snapshot-keep"),
       .keeps_best = flags.integer("keep-best", 1) != 0 && number_of(flags.text("eval-every")) != 0,
-      .delivers_best = config::delivers_best(flags),
+      .delivery = config::delivery_rule(flags),
       .discards_checkpoint = flags.on("discard-checkpoint"),
       .keeps_rl_samples = flags.on("rl-keep-samples"),
       .signing_key = flags.text("signing-key")};
@@ -169,6 +169,7 @@ RunSpec run_spec_of(const FlagValues& flags) {
                    : flags.text("wandb-mode") == "offline" ? WandbMode::kOffline
                                                            : WandbMode::kOnline,
           .wandb_project = flags.text("wandb-project"),
+          .writes_tensorboard = flags.on("tensorboard"),
           .is_dry_run = flags.on("dry-run"),
           .is_offline = flags.on("offline")};
 }

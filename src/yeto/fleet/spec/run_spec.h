@@ -10,6 +10,7 @@
 #include "yeto/base/clock.h"
 #include "yeto/base/exchange_mode.h"
 #include "yeto/base/place.h"
+#include "yeto/config/versions.h"
 #include "yeto/fleet/spec/gpu.h"
 
 namespace yeto::fleet {
@@ -75,7 +76,8 @@ struct RunSpec {
     double checkpoint_every_s = 0, snapshot_every_s = 0;
     std::size_t snapshots_kept = 0, versions_kept = 0;
     bool snapshots_kept_is_given = false;
-    bool keeps_best = false, delivers_best = false;
+    bool keeps_best = false;
+    config::DeliveryRule delivery = config::DeliveryRule::kLast;
     bool discards_checkpoint = false, keeps_rl_samples = false;
     std::string signing_key;
   };
@@ -91,6 +93,7 @@ struct RunSpec {
   Saving saving;
   WandbMode wandb = WandbMode::kOff;
   std::string wandb_project;
+  bool writes_tensorboard = false;
   bool is_dry_run = false, is_offline = false;
 
   bool is_rl() const { return job.kind.bit == config::kRl; }
