@@ -4,7 +4,7 @@ nanobind_add_module(_core NB_STATIC STABLE_ABI NOMINSIZE NB_SUPPRESS_WARNINGS mo
   file_lock.cc flags.cc mem.cc model.cc rl_delta.cc rounding.cc transfer.cc weights.cc)
 target_link_libraries(_core PRIVATE yeto_artifact yeto_data_build yeto_data_plan yeto_sync_boundary yeto_sync_sim yeto_lineage yeto_weights
   yeto_adapter yeto_model yeto_fleet_plan yeto_rl_delta yeto_store yeto_options)
-target_sources(_core PRIVATE requests.cc rl_buffer.cc)
+target_sources(_core PRIVATE intervals.cc requests.cc rl_buffer.cc)
 target_link_libraries(_core PRIVATE yeto_data_traces yeto_rl_buffer)
 yeto_compile_fast(_core cold)
 # STABLE_ABI takes effect only in a wheel, where pyproject.toml asks for it.

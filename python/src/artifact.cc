@@ -15,6 +15,7 @@
 #include "yeto/adapter/model_files.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/private_text.h"
+#include "yeto/artifact/scores.h"
 #include "yeto/artifact/trained.h"
 #include "yeto/artifact/usage.h"
 #include "yeto/base/non_finite_json.h"
@@ -116,6 +117,11 @@ void seal_trained(const std::string& folder, nb::handle setup, nb::handle proven
   if (const nb::object score = provenance.attr("score"); !score.is_none()) {
     assign(out.score.eval_loss, score[0]);  // JSON has null for a loss that is not finite.
     assign(out.score.eval_targets, score[1]);
+  }
+  if (const nb::object heldout = setup.attr("heldout"); !heldout.is_none()) {
+    artifact::JsonText json;
+    assign(json, heldout);
+    artifact::set_heldout_scores(out, artifact::parse_heldout_scores(quote_non_finite(json.text)));
   }
   if (const nb::object rl = setup.attr("rl"); !rl.is_none()) {
     assign(out.others["rl"], rl);

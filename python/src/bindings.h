@@ -18,6 +18,7 @@ void bind_data(nanobind::module_& module);
 void bind_data_build(nanobind::module_& module);  // after bind_data
 void bind_file_lock(nanobind::module_& module);
 void bind_flags(nanobind::module_& module);
+void bind_intervals(nanobind::module_& module);
 void bind_lineage(nanobind::module_& module);
 void bind_model(nanobind::module_& module);
 void bind_mem(nanobind::module_& module);       // after bind_model

@@ -42,6 +42,7 @@ NB_MODULE(_core, module) {
   yeto::python::bind_data_build(module);
   yeto::python::bind_file_lock(module);
   yeto::python::bind_flags(module);
+  yeto::python::bind_intervals(module);
   yeto::python::bind_lineage(module);
   yeto::python::bind_model(module);
   yeto::python::bind_mem(module);

@@ -397,6 +397,15 @@ def edit_json(original: str, wanted: str, /) -> str:
 def untied_head_warning(model_type: str, /) -> str:
     """Which servers ignore a separate LM head in this type of model; empty if none does."""
 
+NORMAL_QUANTILE: float
+_Rows = list[tuple[float, float]]
+_Estimate = tuple[float, float | None, float | None]
+
+# These are documented in src/yeto/artifact/intervals.h.
+def t_quantile(freedom: float, /) -> float: ...
+def ratio_estimate(rows: _Rows, /) -> _Estimate: ...
+def share_estimate(rows: _Rows, worth: float, /) -> _Estimate: ...
+def share_change_estimate(changes: _Rows, worth: float, /) -> _Estimate: ...
 def recipe_changes(before: str, now: str) -> list[str]:
     """Why a training cannot go on: `field: old → new (reason)` for each difference of two recipes
     that counts. Both are JSON objects; what only one of them tells is not compared."""

@@ -9,6 +9,7 @@ from typing import Any
 from yeto import _core, version
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
+from yeto.learner.evaluation.row_scores import HeldoutScores
 from yeto.learner.options import FLAGS, Options
 from yeto.learner.private_text import keep_text
 from yeto.migrate.kept import RECIPE_MARK
@@ -58,6 +59,7 @@ class Provenance:
     score: tuple[float, int] | None
     trained: bool  # some step had a rate above zero, here or on another island
     rl: RlProvenance | None = None
+    heldout: HeldoutScores | None = None
 
 
 @dataclass(frozen=True)
@@ -85,6 +87,7 @@ class _Setup:
     source_sha256: str
     libraries: dict[str, str]
     rl: dict[str, Any] | None
+    heldout: dict[str, Any] | None
 
 
 def seal(folder: Path, options: Options, provenance: Provenance, contents: Contents) -> None:
@@ -107,6 +110,7 @@ def seal(folder: Path, options: Options, provenance: Provenance, contents: Conte
         source_sha256=_source_digest(),
         libraries=library_versions(),
         rl=None if provenance.rl is None else asdict(provenance.rl),
+        heldout=None if provenance.heldout is None else asdict(provenance.heldout),
     )
     try:
         _core.seal_trained(str(folder), setup, provenance, contents)

@@ -20,6 +20,7 @@ from yeto.learner.batches import Leases, Step
 from yeto.learner.checks.check import check_inputs
 from yeto.learner.data.feed import Feed
 from yeto.learner.data.training import Training
+from yeto.learner.evaluation.row_scores import RowScores
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
@@ -77,6 +78,7 @@ class Score:
     run_tokens: int | None = None  # trained into the values that it is of
     metrics: dict[str, float] = field(default_factory=dict)
     step: int | None = None  # The run's step that it is of.
+    rows: dict[str, RowScores] = field(default_factory=dict)  # By metric.
 
     @staticmethod
     def of_sources(heldout: Mapping[str, list[Step]], losses: Mapping[str, float]) -> "Score":

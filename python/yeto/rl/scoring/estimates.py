@@ -9,8 +9,8 @@ import math
 from collections.abc import Callable, Sequence
 from statistics import fmean, stdev
 
+from yeto._core import t_quantile
 from yeto.rl.samples import Episode
-from yeto.rl.scoring.intervals import t_quantile
 
 Groups = Sequence[Sequence[Episode]]
 Measure = Callable[[Episode], float | None]  # None where it does not apply.

@@ -5,11 +5,14 @@ import math
 from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass
 
-Z = 1.959964
+from yeto import _core
+
+Z = _core.NORMAL_QUANTILE
 SESSIONS_MIN = 3  # Fewer say too little about how sessions differ.
 # For each row, a sum and its weight: of the losses of its tokens, or the scores of its answers.
 Totals = Mapping[Hashable, tuple[float, float]]
 _Rows = list[tuple[float, float]]
+_ShareEstimate = Callable[[_Rows, float], tuple[float, float | None, float | None]]
 
 
 @dataclass(frozen=True)
@@ -46,20 +49,26 @@ def compare(
     before = [base[key] for key in keys] if base else []
     is_binary = is_score and set(before + after) <= {(0, 1), (1, 1)}
 
-    def estimate(rows: _Rows, of_share: Callable[[_Rows, float], Estimate]) -> Estimate:
+    def estimate(rows: _Rows, of_share: _ShareEstimate) -> Estimate:
         if sessions:
             return _over_sessions(rows, sessions, of_share if is_binary else None)
-        return of_share(rows, 1) if is_binary else _ratio(rows)
+        return Estimate(*(of_share(rows, 1) if is_binary else _core.ratio_estimate(rows)))
 
     if not before:
-        return Metric(len(keys), None, estimate(after, _wilson), None, count)
+        return Metric(len(keys), None, estimate(after, _core.share_estimate), None, count)
     changes = [(new - old, weight) for (new, weight), (old, _) in zip(after, before, strict=True)]
-    difference = estimate(changes, _agresti_min)
-    return Metric(len(keys), estimate(before, _wilson), estimate(after, _wilson), difference, count)
+    difference = estimate(changes, _core.share_change_estimate)
+    return Metric(
+        len(keys),
+        estimate(before, _core.share_estimate),
+        estimate(after, _core.share_estimate),
+        difference,
+        count,
+    )
 
 
 def _over_sessions(
-    rows: _Rows, sessions: list[Hashable], of_share: Callable[[_Rows, float], Estimate] | None
+    rows: _Rows, sessions: list[Hashable], of_share: _ShareEstimate | None
 ) -> Estimate:
     """The variance is that of the jackknife that leaves out one session at a time. Long sessions
     weigh more, so the degrees of freedom follow Kish's effective number of sessions. A share gets
@@ -75,49 +84,12 @@ def _over_sessions(
     without_one = [(totals - total) / (weights - weight) for total, weight in sums.values()]
     variance = sum((one - mean) ** 2 for one in without_one) * (count - 1) / count
     effective = weights**2 / sum(weight**2 for _, weight in sums.values())
-    t = t_quantile(effective - 1)
+    t = _core.t_quantile(effective - 1)
     is_flat = all(math.isclose(one, mean) for one in without_one)  # The spread is unknown.
     if of_share is None:
         half = t * math.sqrt(variance)
         return Estimate(mean) if is_flat else Estimate(mean, mean - half, mean + half)
     if is_flat:  # The turns of a session may then be copies of each other.
-        return of_share(rows, effective / len(rows))
+        return Estimate(*of_share(rows, effective / len(rows)))
     if_independent = sum((value - mean) ** 2 for value, _ in rows) / len(rows) ** 2
-    return of_share(rows, min(1, if_independent / variance) * (Z / t) ** 2)
-
-
-def _ratio(rows: list[tuple[float, float]]) -> Estimate:
-    """Student's interval for a ratio of sums. Rows are independent, but their tokens are not."""
-    weights, freedom = sum(weight for _, weight in rows), len(rows) - 1
-    mean = sum(total for total, _ in rows) / weights
-    if all(math.isclose(total, mean * weight) for total, weight in rows):  # The spread is unknown.
-        return Estimate(mean)
-    squares = sum((total - mean * weight) ** 2 for total, weight in rows)
-    half = t_quantile(freedom) * math.sqrt(squares * len(rows) / freedom) / weights
-    return Estimate(mean, mean - half, mean + half)
-
-
-def t_quantile(freedom: float) -> float:
-    """Of Student's distribution, for a two-sided 95 % interval."""
-    if freedom <= 1:
-        return 12.706
-    # The series of the t quantile in 1 / freedom is within 1 % from two degrees on.
-    return sum(term / freedom**i for i, term in enumerate((Z, 2.3723, 2.8225, 2.5558, 1.5895)))
-
-
-def _wilson(rows: _Rows, worth: float) -> Estimate:
-    """Wilson's score interval, which stays wide when all rows agree. Each row is `worth` so many
-    independent ones."""
-    share, n = sum(hit for hit, _ in rows) / len(rows), worth * len(rows)
-    hits = worth * sum(hit for hit, _ in rows)
-    middle = (hits + Z**2 / 2) / (n + Z**2)
-    half = Z * math.sqrt(hits * (n - hits) / n + Z**2 / 4) / (n + Z**2)
-    return Estimate(share, max(0.0, middle - half), min(1.0, middle + half))
-
-
-def _agresti_min(changes: _Rows, worth: float) -> Estimate:
-    """Wald's interval for paired shares, with half a row added to each of the four outcomes."""
-    mean = sum(change for change, _ in changes) / len(changes)
-    n, net = worth * len(changes) + 2, worth * sum(change for change, _ in changes)
-    half = Z * math.sqrt(worth * sum(abs(change) for change, _ in changes) + 1 - net**2 / n)
-    return Estimate(mean, max(-1.0, (net - half) / n), min(1.0, (net + half) / n))
+    return Estimate(*of_share(rows, min(1, if_independent / variance) * (Z / t) ** 2))
