@@ -3,7 +3,9 @@
 
 import json
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -23,6 +25,10 @@ from yeto.learner.evaluation.eval_worker import worker_for
 from yeto.learner.evaluation.evaluator import HINT, Evaluator
 from yeto.learner.exchange.boundary import Alone
 from yeto.learner.trainer import Score
+from yeto.learner.training.state import Counts
+from yeto.learner.versions.agenda import Agenda
+from yeto.learner.versions.interval import Interval
+from yeto.learner.versions.position import Position
 
 assert handlers and lab  # fixtures
 
@@ -36,6 +42,23 @@ class Global(FakeBoundary):
         for array in into:
             array[...] = self.value
         return [3, 4]
+
+
+def state_of(loss=1.0):
+    return SimpleNamespace(loss=loss, run_tokens=0, counts=Counts())
+
+
+def agenda_of(evaluator, options):
+    return Agenda(choose_training(options, Epoch(100, 1000)).options, evaluator, None)
+
+
+def evaluated_steps(agenda, steps, total):
+    found = []
+    for now in (Position(step, step / total) for step in steps):
+        if agenda.duty(now, may_pause=True).evaluates:
+            agenda.finish(now, evaluated=True)
+            found.append(now.step)
+    return found
 
 
 def judge_of(adapted: Any, options: Any, losses: list[float]) -> tuple[Evaluator, list[float]]:
@@ -72,10 +95,12 @@ def test_the_runs_values_are_judged_and_the_islands_own_come_back(
 
     options = make_options(llama_folder, rows_file, "--eval-every=5")
     judge = Evaluator(options, adapted, score, lambda _: None)
-    assert judge.evaluate(Global([]), 1.0)["versions"] == [3, 4]
+    assert judge.evaluate(Global([]), state_of())["versions"] == [3, 4]
     assert all(bool((tensor == 0.5).all()) for tensor in seen)
     assert all(map(torch.equal, own, adapted.tensors))
-    assert judge.evaluate(Alone(0), 1.0)["versions"] is None and all(map(torch.equal, own, seen))
+    assert judge.evaluate(Alone(0), state_of())["versions"] is None and all(
+        map(torch.equal, own, seen)
+    )
 
 
 @VARIANT
@@ -114,34 +139,60 @@ def test_a_score_is_not_lost_to_a_snapshot_or_a_worker_that_cannot_start(lab: La
     adapted, _, _ = load(options)
     (judge, kept), (resumed, _) = judge_of(adapted, options, [2.0]), judge_of(adapted, options, [])
     lab.patch.setattr("sys.executable", str(lab.out / "no-python"))
-    assert judge.due(0.5, [0], 0) and judge.evaluate(Alone(0), 1.0) == {}
-    resumed.restore(judge.state())
-    assert resumed.due(0.5, [0], 0)
+    assert judge.evaluate(Alone(0), state_of()) == {}
+    agenda = agenda_of(resumed, options)
+    agenda.restore(agenda_of(judge, options).state())
+    assert evaluated_steps(agenda, [1, 2], 100) == [1]
     assert not judge.await_worker(lambda: True) and judge.await_worker(lambda: False)
-    assert judge.evaluate(Alone(0), 1.0)["loss"] == 2.0 and kept == [2.0]
+    assert judge.collect()["loss"] == 2.0 and kept == [2.0]
 
 
-def test_a_score_is_due_by_the_runs_progress_on_the_lowest_island(
-    llama_folder: Path, rows_file: Path
-) -> None:
-    options = make_options(llama_folder, rows_file, "--eval-every", "10%")
-    judge, _ = judge_of(None, options, [])
-    due = [round(at / 100, 2) for at in range(0, 101, 4) if judge.due(at / 100, [1, 3], 1)]
-    assert due == [0.12, 0.2, 0.32, 0.4, 0.52, 0.6, 0.72, 0.8, 0.92]
-    other, _ = judge_of(None, options, [])
-    assert not any(other.due(at / 100, [1, 3], 3) for at in range(0, 101, 4))
-    assert other.due(0.99, [3], 3) is False, "it has its pace from the run, not from its first turn"
+@pytest.mark.parametrize(
+    ("flag", "first", "longer"),
+    [
+        ("--eval-every=30%", [6, 12, 18], [24, 36]),
+        ("--eval-steps=0.3", [6, 12, 18], [24, 36]),
+        ("--eval-steps=7", [7, 14], [21, 28, 35]),
+    ],
+)
+def test_the_interval_holds_when_a_run_is_made_longer(flag, first, longer):
+    options = make_options("model", "rows", "--val-rows=1", flag)
+    agenda, resumed = (agenda_of(judge_of(None, options, [])[0], options) for _ in "ab")
+    assert evaluated_steps(agenda, range(21), 20) == first
+    resumed.restore(agenda.state())
+    assert evaluated_steps(resumed, range(20, 41), 40) == longer
 
 
-def test_a_run_that_is_made_longer_is_judged_in_the_same_pace(
-    llama_folder: Path, rows_file: Path
-) -> None:
-    judge, _ = judge_of(None, make_options(llama_folder, rows_file, "--eval-every", "10%"), [])
-    assert judge.due(0.95, [0], 0) and not judge.due(1.0, [0], 0)
-    longer, _ = judge_of(None, make_options(llama_folder, rows_file, "--eval-every", "10%"), [])
-    longer.restore(judge.state())
-    due = [at for at in range(50, 101, 5) if longer.due(at / 100, [0], 0)]
-    assert due == [60, 70, 80, 90], "not at once, and not only where it had ended"
+@pytest.mark.parametrize(
+    "interval",
+    [Interval(steps=20), Interval(share=0.2), Interval(epochs=0.5), Interval(share=1e-3)],
+)
+@pytest.mark.parametrize("steps", [100, 84.3])
+def test_an_interval_knows_how_often_it_will_be_due(interval, steps):
+    at = [Position(step, step / steps, 3 * step / steps) for step in range(101) if step < steps]
+    due = [now for before, now in pairwise(at) if interval.is_due(before, now)]
+    assert [interval.times_left(now) for now in due] == list(reversed(range(len(due))))
+
+
+@pytest.mark.parametrize("more", [[], pytest.param(["--eval-worker"], marks=VARIANT)])
+def test_each_saved_version_is_scored_once(lab, heldout_file, more):
+    intervals = "--local-steps=7", "--eval-steps=2", "--save-steps=3"
+    rows = lab.run(f"--val-data={heldout_file}", *intervals, *more)
+    scores = [(row["at_step"], row["loss"]) for row in rows if row.get("when") == "during"]
+    assert [step for step, _ in scores] == [2, 3, 4, 6]
+    for step in 3, 6:
+        manifest = json.loads((lab.out / f"versions/step-{step:09}/yeto_manifest.json").read_text())
+        assert manifest["score"]["eval_loss"] == dict(scores)[step]
+
+
+def test_the_score_of_a_saved_version_can_be_the_best_but_uses_no_patience(lab):
+    options = make_options(lab.model, lab.rows, "--val-rows=1", "--early-stop=patience=1")
+    judge, kept = judge_of(load(options)[0], options, [3.0, 4.0, 2.0])
+    saved = []
+    for is_scheduled in True, False, False:
+        judge.evaluate(Alone(0), state_of(), saved.append, is_scheduled)
+        assert not judge.has_enough
+    assert kept == [3.0, 2.0] and [score.loss for score in saved] == [3.0, 4.0, 2.0]
 
 
 def test_the_best_is_kept_and_patience_ends(llama_folder: Path, rows_file: Path) -> None:
@@ -149,7 +200,7 @@ def test_the_best_is_kept_and_patience_ends(llama_folder: Path, rows_file: Path)
     options = make_options(llama_folder, rows_file, *more)
     adapted, _, _ = load(options)
     judge, kept = judge_of(adapted, options, [3.0, 2.5, 2.45, 2.0, 2.2, 1.95])
-    enough = [judge.evaluate(Alone(0), 1.0)["enough"] for _ in range(6)]
+    enough = [judge.evaluate(Alone(0), state_of()) and judge.has_enough for _ in range(6)]
     assert kept == [3.0, 2.5, 2.45, 2.0, 1.95], "min-delta is for patience alone"
     assert enough == [False, False, False, False, False, True]
 
@@ -160,7 +211,7 @@ def test_a_run_that_gets_worse_while_islands_get_better_has_a_hint(
     options = make_options(llama_folder, rows_file)
     adapted, _, _ = load(options)
     judge, _ = judge_of(adapted, options, [2.0, 2.2, 2.4, 2.3])
-    events = [judge.evaluate(Global([]), training) for training in (1.0, 0.9, 1.1, 0.5)]
+    events = [judge.evaluate(Global([]), state_of(training)) for training in (1.0, 0.9, 1.1, 0.5)]
     assert [event.get("hint") for event in events] == [None, HINT, None, None]
 
 

@@ -53,7 +53,7 @@ def choose_training(
         options = replace(options, epochs=int(choice.epochs))
     if options.inner_lr is None:
         options = replace(options, inner_lr=choice.lr * (options.lr_scale or 1))
-    if options.eval_every is None:
+    if options.eval_every is None and not options.eval_steps:
         count = _evaluation_count(Training(options, epoch), heldout_tokens)
         options = replace(options, eval_every=float(_text(100 / count)) / 100)
     return Training(options, epoch)

@@ -54,6 +54,7 @@ from yeto.learner.training.state import TrainingState
 from yeto.learner.training.step_schedule import make_schedule
 from yeto.learner.versions.agenda import Agenda
 from yeto.learner.versions.duties import VersionDuties
+from yeto.learner.versions.interval import Interval
 from yeto.learner.versions.publish import describe_trained, publish_trained
 from yeto.learner.versions.saved import SavedVersions
 from yeto.migrate.batches import upgrade_cursor
@@ -161,10 +162,8 @@ class Island:
             f"{size}, a snapshot every {max(APART_S, options.snapshot_every):g} s"
         )
         log.info(f"training: {data.training.describe()}")
-        if data.heldout and options.eval_every:
-            log.info(
-                f"validation: every {100 * options.eval_every:.3g} % of the run (--eval-every)"
-            )
+        if data.heldout and (interval := Interval.of_evaluations(options).describe(steps)):
+            log.info(f"validation: every {interval} (--eval-steps)")
         for warning in data.training.warnings():
             log.warning(warning)
 
@@ -308,8 +307,8 @@ class Island:
         )
 
     def _make_versions(self) -> SavedVersions | None:
-        def publish(folder: Path, step: int) -> None:
-            self._publish_version(folder, self._provenance(step, self._state.run_tokens, None))
+        def publish(folder: Path, step: int, score: Score | None) -> None:
+            self._publish_version(folder, self._provenance(step, self._state.run_tokens, score))
 
         if not (self._options.save_steps or self._options.save_epochs):
             return None
@@ -320,7 +319,7 @@ class Island:
             # The run's values may still be its first ones.
             self._publish(folder, replace(provenance, trained=False))
         except YetoError as error:
-            name = "best version" if provenance.score else "version"
+            name = "best version" if folder.name == "best" else "version"
             log.warning(f"the {name} was not saved\n{error.text()}")
         except Preempted:
             pass  # on another rank: the first has just said why

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Scores of the held-out rows while a run trains: what they are of, when they are due, and when the
-run should end because they get no better.
+"""Scores of the held-out rows while a run trains: what they are of, and when the run should end
+because they get no better. yeto/learner/versions/agenda.py says when they are due.
 
 With a syncer the run's own values are evaluated, those of the last broadcasts, since they are what
 will be exported; one island does it, the lowest that lives.
@@ -15,7 +15,7 @@ from concurrent.futures import Future, wait
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -30,6 +30,9 @@ from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import Score
 from yeto.learner.versions.weights import holding
 
+if TYPE_CHECKING:
+    from yeto.learner.training.state import TrainingState
+
 # For the worker's last score; well below the time that the syncer gives an island to finish.
 LAST_WAIT_S = 120
 HINT = (
@@ -40,9 +43,8 @@ HINT = (
 
 @dataclass
 class _History:
-    """What decides about the next score and the end; kept in the run's checkpoint."""
+    """What decides about the end; kept in the run's checkpoint."""
 
-    judged: int = 0  # the share of the run, counted in --eval-every
     best: float | None = None  # the last that was better by min-delta
     worse_in_a_row: int = 0
     last: float | None = None
@@ -58,6 +60,8 @@ class _Moment:
     training_loss: float
     run_tokens: int
     step: int | None
+    is_scheduled: bool = True  # Otherwise it is only for a saved version, and uses no patience.
+    save: Callable[[Score], None] | None = None  # Called while the tensors hold the values.
 
 
 class Evaluator:
@@ -83,6 +87,7 @@ class Evaluator:
         self._lowest = self._stored_loss if options.run_dir is not None else None
         self._worker = worker_for(options, adapted.device) if options.eval_worker else None
         self._asked: tuple[_Moment, Future[Score | None]] | None = None
+        self.has_passed_best = False  # The newest score is not the best.
 
     def set_reference(self, adapter: list[np.ndarray]) -> None:
         """As `Trainer.set_reference`, for the worker."""
@@ -90,7 +95,7 @@ class Evaluator:
             self._worker.reference = adapter
 
     def await_worker(self, give_up: Callable[[], bool]) -> bool:
-        """Waits for a score that is under way; whether `evaluate` has one to report now."""
+        """Waits for a score that is under way; whether `collect` has one to report now."""
         deadline = time.monotonic() + LAST_WAIT_S
         while self._asked is not None and not give_up() and time.monotonic() < deadline:
             if wait([self._asked[1]], timeout=0.1).done:
@@ -104,11 +109,10 @@ class Evaluator:
             self._worker = None
 
     def state(self) -> dict[str, Any]:
-        """A score under way is due again for whoever goes on from here."""
-        return asdict(self._history) | {"judged": self._history.judged - bool(self._asked)}
+        return asdict(self._history)
 
     def restore(self, state: dict[str, Any]) -> None:
-        self._history = _History(**{key: state[key] for key in state.keys() - {"lowest"}})
+        self._history = _History(**{key: state[key] for key in state.keys() - {"lowest", "judged"}})
         if state and self._lowest is None:
             self._lowest = self._stored_loss
 
@@ -119,44 +123,41 @@ class Evaluator:
         return rule is not None and self._history.worse_in_a_row >= rule.patience
 
     @property
-    def has_passed_best(self) -> bool:
-        """Whether the newest score is the first since the best one."""
-        return self._history.worse_in_a_row == 1
+    def is_worker_busy(self) -> bool:
+        """Whether the worker has values whose score is not collected yet."""
+        return self._asked is not None
 
-    def skip_to(self, progress: float) -> None:
-        """No score is due up to this progress."""
-        self._history.judged = int(progress / self._options.eval_every + 1e-9)
+    @property
+    def is_worker_done(self) -> bool:
+        return self._asked is not None and self._asked[1].done()
 
-    def due(self, progress: float, live: list[int], seat: int) -> bool:
-        """Whether a score is due. Progress is the whole run's, so an island that takes over goes on
-        in the same pace; of a run that was made longer it is less than before."""
-        if self._asked is not None:
-            return self._asked[1].done()
-        every = self._options.eval_every
-        if not every or progress >= 1:
-            return False
-        before = self._history.judged
-        self.skip_to(progress)
-        return self._history.judged > before and seat == min(live, default=seat)
+    def collect(self) -> dict[str, Any]:
+        """Waits for the worker's score, and returns its event."""
+        assert self._asked is not None
+        moment, answer = self._asked
+        if answer.result() is None:
+            log.warning("the --eval-worker has exited; evaluating in the training process")
+            self.close()
+        event = self._verdict(moment, answer.result())
+        self._asked = None
+        return event
 
     def evaluate(
-        self, boundary: Boundary, training_loss: float, run_tokens: int = 0, step: int | None = None
+        self,
+        boundary: Boundary,
+        state: "TrainingState",
+        save: Callable[[Score], None] | None = None,
+        is_scheduled: bool = True,
     ) -> dict[str, Any]:
-        """Scores the run's values. The event for metrics and tape; `enough` says that the run
-        should end. With a worker, one call hands the values over and gives an empty event, and the
-        next waits for their score. `step` is that of an island that trains alone."""
-        if self._asked is not None:
-            (moment, answer), self._asked = self._asked, None
-            if answer.result() is None:
-                log.warning("the --eval-worker has exited; evaluating in the training process")
-                self.close()
-            return self._verdict(moment, answer.result())
+        """Scores the run's values, and returns the event for metrics and tape. `save` saves them
+        as a version, so the worker is not used then. Otherwise a worker only takes the values, and
+        the event is empty; see `collect`."""
         fresh = [np.empty(t.shape, np.float32) for t in self._parameters.tensors]
         is_alone = self._options.exchange_mode is ExchangeMode.NONE
         versions = [] if is_alone else boundary.public_values(fresh)
-        step = sum(versions) if versions else step
-        moment = _Moment(fresh, versions, training_loss, run_tokens, step)
-        if self._worker is None:
+        step = sum(versions) if versions else state.counts.steps
+        moment = _Moment(fresh, versions, state.loss, state.run_tokens, step, is_scheduled, save)
+        if self._worker is None or save is not None:
             return self._verdict(moment if versions else replace(moment, values=None))
         if not versions:
             self._parameters.copy_to(fresh)
@@ -166,13 +167,18 @@ class Evaluator:
     def _verdict(self, moment: _Moment, score: Score | None = None) -> dict[str, Any]:
         with holding(self._parameters, moment.values):
             score = score or self._score()
-            self.consider(replace(score, run_tokens=moment.run_tokens, step=moment.step))
+            score = replace(score, run_tokens=moment.run_tokens, step=moment.step)
+            if moment.save is not None:
+                moment.save(score)
+            self.consider(score)
         history, versions, training_loss = self._history, moment.versions, moment.training_loss
         event: dict[str, Any] = {
             "event": "eval", "when": "during", **score.facts(),
             "versions": versions or None, "tokens_global": moment.run_tokens,
             "at_step": moment.step,
         }  # fmt: skip
+        if not moment.is_scheduled:
+            return event
         if score.loss < (math.inf if history.best is None else history.best - self._min_delta):
             history.best, history.worse_in_a_row = score.loss, 0
         else:
@@ -183,13 +189,13 @@ class Evaluator:
             if rises and training_loss < history.last_training:
                 event["hint"] = HINT
         history.last, history.last_training = score.loss, training_loss
-        event["enough"] = self.has_enough
         return event
 
     def consider(self, score: Score) -> None:
         """Keeps the values in the tensors, which have this score, if none had a lower one."""
         lowest = math.inf if self._lowest is None else self._lowest
-        if self._options.eval_every and score.loss < lowest:
+        self.has_passed_best = not score.loss < lowest
+        if (self._options.eval_steps or self._options.eval_every) and not self.has_passed_best:
             self._lowest = score.loss
             self._keep_best(score)
 

@@ -14,6 +14,7 @@ from yeto._reports import Note, StepReport
 from yeto.learner.evaluation.evaluator import Evaluator
 from yeto.learner.exchange.boundary import Boundary
 from yeto.learner.options import Options
+from yeto.learner.versions.interval import Interval
 from yeto.learner.versions.position import Position
 from yeto.learner.versions.saved import SavedVersions
 
@@ -22,8 +23,10 @@ from yeto.learner.versions.saved import SavedVersions
 class Duty:
     """What an island must do before it trains on."""
 
-    evaluates: bool = False
+    collects: bool = False  # The score of the --eval-worker.
+    evaluates: bool = False  # On schedule. A saved version is evaluated in any case.
     saves: bool = False
+    uploads: bool = False  # The controller must get what is saved before the run depends on it.
     waits: bool = False  # For the writer or the syncer.
     ends: bool = False  # By --early-stop.
 
@@ -43,10 +46,14 @@ class Agenda:
         self._adopted: tuple[int, bytes] | None = None
         self._position_at: Callable[[int], Position] | None = None
         self._done = Position()  # Nothing is left to save up to here.
+        self._evaluations = Interval.of_evaluations(options)
         self._owes_evaluation = False
+        self._has_lost_score = False  # The worker of an earlier writer was computing it.
         self.has_heard = False
         decides = options.early_stop or options.load_best_model_at_end
-        self.needs_every_evaluation = bool(evaluator and decides and not options.eval_worker)
+        self._evaluations_decide = bool(evaluator and decides and not options.eval_worker)
+        # Otherwise an evaluation may be put off.
+        self._is_exact = self._evaluations_decide or bool(evaluator and options.eval_steps)
 
     def join(self, seat: int, position_at: Callable[[int], Position] | None) -> None:
         """`position_at` is for a fleet whose islands all pass the same positions."""
@@ -56,7 +63,7 @@ class Agenda:
     @property
     def holds_fleet(self) -> bool:
         """Whether the fleet stays at a step until the writer is done with it."""
-        has_reason = self.needs_every_evaluation or self.versions is not None
+        has_reason = self._is_exact or self.versions is not None
         return has_reason and self._position_at is not None and self._note is not None
 
     def state(self) -> dict[str, Any]:
@@ -64,6 +71,7 @@ class Agenda:
             "evaluator": self.evaluator.state() if self.evaluator else None,
             "done": asdict(self._done),
             "owes_evaluation": self._owes_evaluation,
+            "is_worker_busy": bool(self.evaluator and self.evaluator.is_worker_busy),
         }
 
     def restore(self, state: dict[str, Any]) -> None:
@@ -77,8 +85,7 @@ class Agenda:
         if self.evaluator:
             self.evaluator.restore(state.get("evaluator") or {})
             self._owes_evaluation = state.get("owes_evaluation", False)
-            if self._position_at and self.needs_every_evaluation:
-                self.evaluator.skip_to(self._done.progress)
+            self._has_lost_score = state.get("is_worker_busy", False)
 
     def hear(self, report: StepReport) -> None:
         """Takes each report of the boundary."""
@@ -91,7 +98,7 @@ class Agenda:
             take(json.loads(note.text or "{}"))
 
     def duty(self, now: Position, may_pause: bool) -> Duty:
-        """Unless `may_pause`, an evaluation that decides nothing is put off."""
+        """Unless `may_pause`, an evaluation that need not be exact is put off."""
         note = self._note
         if note and not note.term:
             return Duty(waits=self.holds_fleet)
@@ -102,23 +109,24 @@ class Agenda:
         if self.holds_fleet and now.step < self._done.step:
             return Duty()  # The newest weights have not arrived here.
         if self._is_writer:
-            return self._due(now, may_pause or self.needs_every_evaluation)
+            self._owes_evaluation |= self._has_lost_score
+            self._has_lost_score = False
+            return self._due(now, may_pause)
         if self.holds_fleet:
-            due = self._due(now, self.needs_every_evaluation)
+            due = self._due(now, may_pause=False)
             return Duty(waits=due.saves or due.evaluates)
         if note is None:  # This island keeps the pace, in case it must take over.
-            self._due(now, True)
             self.finish(now, evaluated=True)
-        return Duty(waits=self._owes_evaluation and self.needs_every_evaluation)
+        return Duty(waits=self._owes_evaluation and self._evaluations_decide)
 
     def begin(self, boundary: Boundary) -> None:
         """Islands that cannot foresee an evaluation pause while the note says that it is owed."""
-        if self.needs_every_evaluation and not self.holds_fleet:
+        if self._evaluations_decide and not self.holds_fleet:
             self.publish(boundary)
 
     def finish(self, now: Position, evaluated: bool) -> None:
         self._done = now
-        self._owes_evaluation = self._owes_evaluation and not evaluated
+        self._owes_evaluation = self._owes_evaluation and not (evaluated or self._has_enough)
 
     def publish(self, boundary: Boundary) -> None:
         if (note := self._note) is None:
@@ -137,12 +145,21 @@ class Agenda:
     def _has_enough(self) -> bool:
         return self.evaluator is not None and self.evaluator.has_enough
 
-    def _due(self, now: Position, may_evaluate: bool) -> Duty:
-        if self.evaluator and may_evaluate and not self._owes_evaluation:
-            self._owes_evaluation = self.evaluator.due(now.progress, [], self._seat)
+    def _due(self, now: Position, may_pause: bool) -> Duty:
+        evaluator, versions = self.evaluator, self.versions
+        saves = is_uploaded = False
         # The last weights are the run's result. If it is made longer, they are saved then.
-        is_last = now.progress >= 1
-        saves = not is_last and self.versions is not None and self.versions.is_due(self._done, now)
-        if not (saves or is_last):
-            self._done = now
-        return Duty(evaluates=may_evaluate and self._owes_evaluation, saves=saves)
+        if now.progress < 1:
+            self._owes_evaluation |= bool(evaluator) and self._evaluations.is_due(self._done, now)
+            if versions is not None and versions.interval.is_due(self._done, now):
+                saves, is_uploaded = True, not versions.stays_here(now)
+            else:
+                self._done = now
+        if evaluator is None:
+            return Duty(saves=saves, uploads=is_uploaded)
+        may_begin = saves or self._is_exact or (may_pause and not evaluator.is_worker_busy)
+        evaluates = self._owes_evaluation and may_begin
+        is_scored = saves or evaluates
+        collects = evaluator.is_worker_busy if is_scored else may_pause and evaluator.is_worker_done
+        uploads = is_uploaded or (is_scored and self._evaluations_decide)
+        return Duty(collects, evaluates, saves, uploads)

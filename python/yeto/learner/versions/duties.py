@@ -3,12 +3,14 @@
 
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 from yeto.learner.exchange.base import IslandExchange
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
 from yeto.learner.process.signals import Preempted
 from yeto.learner.reporting.metrics import score_text
+from yeto.learner.trainer import Score
 from yeto.learner.training.parts import TrainingParts
 from yeto.learner.versions.agenda import Duty
 from yeto.learner.versions.outbox import Outbox
@@ -50,7 +52,7 @@ class VersionDuties:
                 raise Preempted
             if duty.ends:
                 self._stop_early()
-            if not (duty.evaluates or duty.saves or duty.waits):
+            if not (duty.collects or duty.evaluates or duty.saves or duty.waits):
                 break
             if not has_paused:
                 exchange.pause("eval")
@@ -69,23 +71,24 @@ class VersionDuties:
             return
         self._exchange.pause("eval")
         if self._ranks.share(self._evaluator.await_worker(lambda: self._stop.requested)):
-            self._once(self._evaluate)
+            self._once(self._collect)
 
     def _do(self, duty: Duty, now: Position) -> None:
         agenda, evaluator, boundary = self._agenda, self._evaluator, self._exchange.boundary
-        self._await_uploads()  # On a slow link, they would otherwise pile up.
+        if duty.uploads:
+            self._await_uploads()  # On a slow link, they would otherwise pile up.
         agenda.begin(boundary)
-        if duty.saves:
-            self._once(self._save_version)
-        if duty.evaluates:
-            self._once(self._evaluate)
+        if duty.collects:
+            self._once(self._collect)
+        if duty.saves or duty.evaluates:
+            self._once(lambda: self._evaluate(duty, now) if evaluator else self._save_unscored(now))
         agenda.finish(now, duty.evaluates)
         if self._ranks.rank == 0:
-            if duty.saves or agenda.needs_every_evaluation:
+            if duty.uploads:
                 self._outbox.request_upload()
             elif evaluator and evaluator.has_passed_best:
                 self._outbox.hurry()  # Until now, the checkpoint was as good as the best version.
-        if agenda.holds_fleet:
+        if duty.uploads and agenda.holds_fleet:
             self._await_uploads()
         agenda.publish(boundary)
 
@@ -98,22 +101,31 @@ class VersionDuties:
             raise Preempted
         self._exchange.after_version_upload()
 
-    def _save_version(self) -> None:
+    def _save(self, now: Position, step: int | None, score: Score | None) -> None:
         assert self._versions is not None
+        if step:  # Otherwise nothing is merged yet.
+            self._versions.draft(step, score)
+            self._versions.keep(step, now)
+
+    def _save_unscored(self, now: Position) -> None:
         if not self._exchange.merges:
-            self._versions.save(self._state.counts.steps)
+            self._save(now, self._state.counts.steps, None)
             return
         with holding_merged(self._parameters, self._exchange.boundary) as step:
-            if step > 0:
-                self._versions.save(step)
+            self._save(now, step, None)
 
-    def _evaluate(self) -> None:
+    def _evaluate(self, duty: Duty, now: Position) -> None:
         assert self._evaluator is not None
-        state, boundary = self._state, self._exchange.boundary
-        event = self._evaluator.evaluate(boundary, state.loss, state.run_tokens, state.counts.steps)
-        if not event:
-            return
-        del event["enough"]
+        save = (lambda score: self._save(now, score.step, score)) if duty.saves else None
+        boundary = self._exchange.boundary
+        if event := self._evaluator.evaluate(boundary, self._state, save, duty.evaluates):
+            self._report(event)
+
+    def _collect(self) -> None:
+        assert self._evaluator is not None
+        self._report(self._evaluator.collect())
+
+    def _report(self, event: dict[str, Any]) -> None:
         self._metrics.emit(event)
         log.info(f"held-out loss {score_text(self._options, event)}")
         if "hint" in event:

@@ -18,6 +18,9 @@ class Outbox:
         self._waited_s = 0.0
         self._warn_at_s = 60.0
 
+    def exists(self) -> bool:
+        return self._folder.is_dir()
+
     def request_upload(self) -> None:
         """The outbox is not empty until the controller has all that is saved."""
         self._put("awaited")
@@ -39,7 +42,7 @@ class Outbox:
             self._warn_at_s = 2 * self._waited_s
             log.warning(
                 f"training has waited {self._waited_s:.0f} s so far for the upload of versions; "
-                "raise --save-steps, --save-epochs or --eval-every"
+                "raise --save-steps, --save-epochs or --eval-steps"
             )
 
     def _put(self, kind: str) -> None:

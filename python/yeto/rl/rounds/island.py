@@ -118,7 +118,7 @@ class TrainerIsland:
             )
         if options.save_steps:
             versions = SavedVersions(
-                options, ranks, process.metrics, lambda folder, _: self._save_version(folder)
+                options, ranks, process.metrics, lambda folder, *_: self._save_version(folder)
             )
         parts = Parts(
             trainer, self._updater, prompts, self._checkpointer, sync, rounds, best, versions

@@ -346,8 +346,10 @@ class RoundLoop(Stateful):
     def _save_version(self) -> None:
         ranks, step = self._process.ranks, self.counts.steps
         before, now = (Position(one, one / max(1, self.rounds)) for one in (step - 1, step))
-        if self.versions and self.versions.is_due(before, now) and ranks.share(self._sync.leads):
-            self.versions.save(step)
+        versions = self.versions
+        if versions and versions.interval.is_due(before, now) and ranks.share(self._sync.leads):
+            versions.draft(step)
+            versions.keep(step, now)
             Outbox(Path(self._options.out_dir)).hurry()
 
     def _round(self, taken: Round) -> None:
