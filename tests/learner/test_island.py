@@ -25,7 +25,6 @@ from shared.training.updates import train
 from yeto.backends.pretrained import load_tokenizer
 from yeto.backends.torch.mirrors import Mirrors
 from yeto.backends.torch.optimizer import Optimizer
-from yeto.backends.torch.trainer import heldout_loss
 from yeto.errors import YetoError
 from yeto.learner.base import open_base
 from yeto.learner.cli import main
@@ -633,18 +632,6 @@ def test_an_output_folder_that_cannot_be_made(
     (tmp_path / "file").write_text("x")
     assert main(flags(llama_folder, rows_file, tmp_path / "file" / "out")) == 1
     assert "error[E_IO]: the output folder cannot be written" in capsys.readouterr().err
-
-
-def test_heldout_loss_is_the_mean_over_targets(
-    llama_folder: Path, rows_file: Path, tmp_path: Path
-) -> None:
-    _, _, adapted, rows = trained_adapter(llama_folder, rows_file, tmp_path)
-    loss = TargetLoss(adapted.model)
-    whole, targets = heldout_loss(adapted, loss, [collate(rows[:9]), collate(rows[9:])])
-    apart = [heldout_loss(adapted, loss, [collate([row])]) for row in rows]
-    assert targets == sum(count for _, count in apart) == sum(row.targets for row in rows)
-    assert whole == pytest.approx(sum(v * n for v, n in apart) / targets, rel=1e-6)
-    assert adapted.model.training
 
 
 def test_a_sample_is_repeatable_and_bounded(

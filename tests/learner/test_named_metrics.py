@@ -16,6 +16,7 @@ from yeto.learner.evaluation.joint_evaluation import JointEvaluation
 from yeto.learner.reporting.metrics import Window
 from yeto.learner.tally import Tally
 from yeto.learner.trainer import Score
+from yeto.tasks.causal_lm.logprobs import TargetLogprobs
 from yeto.tasks.causal_lm.loss import TargetLoss
 
 assert handlers and lab  # fixtures
@@ -41,6 +42,7 @@ def test_a_metric_is_weighted_like_the_loss_and_a_retried_pass_counts_once(lab, 
 
     monkeypatch.setattr(TargetLoss, "tally", tally, raising=False)
     monkeypatch.setattr(TargetLoss, "__call__", counting)
+    monkeypatch.delattr(TargetLogprobs, "example_losses")  # A task's loss need not have them.
     flags = "--local-steps=4", "--log-every=2", "--val-rows=4", "--eval-every=50"
     lines = [line for line in lab.run(*flags, folder="0") if "loss" in line]
     assert failed and {line.get("when") for line in lines} == {"before", "during", "after", None}
@@ -60,7 +62,7 @@ def test_a_snapshot_keeps_the_sums_since_the_last_line():
 
 
 def test_ranks_add_their_held_out_metrics_but_not_a_pass_that_only_lends_weights(monkeypatch):
-    monkeypatch.setattr(Score, "of_sources", lambda *_: Score(0, 0))
+    monkeypatch.setattr(Score, "of_examples", lambda *_: Score(0, 0))
     batches = [SimpleNamespace(work=SimpleNamespace(tokens=n, weight=1)) for n in (1, 2, 9)]
     barrier, posted = Barrier(2, timeout=60), [None, None]
 
@@ -78,8 +80,8 @@ def test_ranks_add_their_held_out_metrics_but_not_a_pass_that_only_lends_weights
             splits_evaluation=True,
             split_heldout=lambda _: None,
             ranks_per_row=1,
-            data=SimpleNamespace(heldout={"rows": batches}),
-            evaluate=lambda some: tally.add("length", some[0].work.tokens) or 0.0,
+            data=SimpleNamespace(heldout={"rows": batches}, digests=lambda: {"data": ""}),
+            example_losses=lambda some: tally.add("length", some[0].work.tokens) or [[0.0]],
             take_tally=tally.take,
         )
         ranks = SimpleNamespace(rank=rank, size=2, gather=gather, share=lambda value: value)

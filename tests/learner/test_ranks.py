@@ -61,8 +61,8 @@ def test_all_ranks_share_the_evaluation(llama_folder, rows_file, tmp_path, monke
             file.write("." * len(batches))
         return honest(self, batches)
 
-    honest, losses = TorchTrainer.evaluate, {}
-    monkeypatch.setattr(TorchTrainer, "evaluate", evaluate)
+    honest, losses = TorchTrainer.example_losses, {}
+    monkeypatch.setattr(TorchTrainer, "example_losses", evaluate)
     monkeypatch.setattr(exchange, "_session", session)
     rows = [talk(f"tell {i}", "here " * (1 + i)) for i in range(10)]  # Three batches.
     more = [f"--val-data={write_rows(tmp_path / 'held.jsonl', rows)}", "--eval-every=50"]
@@ -86,9 +86,9 @@ def test_all_ranks_share_the_evaluation(llama_folder, rows_file, tmp_path, monke
 def test_a_signal_during_the_evaluation_ends_all(llama_folder, rows_file, tmp_path, monkeypatch):
     def evaluate(self, batches):
         os.kill(os.getpid(), signal.SIGTERM)  # Only rank 0 heeds it.
-        return 1.0
+        return [[1.0]]
 
-    monkeypatch.setattr(TorchTrainer, "evaluate", evaluate)
+    monkeypatch.setattr(TorchTrainer, "example_losses", evaluate)
     held = write_rows(tmp_path / "held.jsonl", [talk(f"tell {i}", "here") for i in range(20)])
     more = [f"--val-data={held}", "--ranks=2", "--packing=off"]
     assert together(flags(llama_folder, rows_file, tmp_path, *more), 2) == [81, 81]

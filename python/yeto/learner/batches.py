@@ -1,9 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a trainer gets for a step, or for an evaluation."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
+
+import numpy as np
+
+from yeto.learner.evaluation.row_scores import RowPart
 
 # `Boundary.request_rows`: the syncer leases the rows that an island trains.
 Leases = Callable[[int, int], tuple[int, int, int, int]]
@@ -34,7 +38,7 @@ class Work:
 @dataclass(frozen=True)
 class Step:
     """The bins of one optimizer step, all ranks together; bin j belongs to rank j mod ranks. With
-    gradient exchange it is a part of such a step. A held-out batch has only `bins`."""
+    gradient exchange it is a part of such a step. A held-out batch has `bins` and `parts`."""
 
     bins: list[Any]
     following: Sequence[Any] = field(default=(), compare=False)  # The bins that are read ahead.
@@ -42,6 +46,7 @@ class Step:
     step_positions: Sequence[int] = ()  # Of the whole optimizer step.
     order: Order | None = field(default=None, compare=False)
     seed: int | None = None  # For dropout, which so needs no saved generator.
+    parts: Sequence[RowPart] = ()  # One for each held-out example, in the order of the bins.
 
     @property
     def work(self) -> Work:
@@ -50,3 +55,17 @@ class Step:
             sum(one.targets for one in self.bins),
             sum(one.weight_sum for one in self.bins),
         )
+
+
+def mean_loss(
+    batches: Iterable[Step], example_losses: Callable[[list[Step]], Iterable[list[float]]]
+) -> float:
+    """`Trainer.evaluate`, for a trainer that has `example_losses` of its own."""
+    batches = list(batches)
+    weight = sum(batch.work.weight for batch in batches)
+    return sum(map(sum, example_losses(batches))) / max(weight, 1e-9)
+
+
+def sums_by_row(values: np.ndarray, positions: np.ndarray, ends: Sequence[int]) -> np.ndarray:
+    """float64 [rows]. Row k has the `values` whose `positions` are in [ends[k], ends[k + 1])."""
+    return np.bincount(np.searchsorted(ends[1:], positions, "right"), values, len(ends) - 1)

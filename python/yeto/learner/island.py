@@ -15,6 +15,7 @@ from yeto.learner.checks.backend import load_backend
 from yeto.learner.data.feed import Feed
 from yeto.learner.evaluation.evaluator import Evaluator
 from yeto.learner.evaluation.joint_evaluation import JointEvaluation
+from yeto.learner.evaluation.row_scores import HeldoutScores, RowScores, scores_to_json
 from yeto.learner.evaluation.samples import SampleGrids
 from yeto.learner.exchange.base import IslandExchange
 from yeto.learner.exchange.boundary import SavedSession
@@ -168,12 +169,19 @@ class Island:
             log.warning(warning)
 
     def score_before(self) -> None:
-        """Seat 0 scores the first values before it joins; the seed makes them the run's own."""
-        if (self._options.seat or 0) != 0 or self._state.counts.steps > 0:
+        """Before it joins, each island scores the first values, which the seed makes the run's own.
+        So whichever island publishes has the start's scores. Only seat 0 reports them."""
+        if self._state.counts.steps > 0 or self._state.start_scores or is_guest():
             return
         earlier = read_metrics(Path(self._options.out_dir) / NAME)
         done = self._ranks.share({e.get("event") for e in earlier if e.get("when") == "before"})
-        self._evaluation.once(lambda: self._score("before", done))
+        done = {"eval", "sample"} if self._options.seat else done
+
+        def start_scores() -> dict[str, RowScores]:
+            score = self._score("before", done)
+            return score.rows if score else {}
+
+        self._state.start_scores = self._evaluation.once(start_scores)
 
     def train(self) -> None:
         """Joins, trains until an end, and publishes the adapter."""
@@ -367,7 +375,7 @@ class Island:
     def _provenance(
         self, global_step: int | None, run_tokens: int | None, score: Score | None
     ) -> Provenance:
-        counts = self._state.counts
+        counts, start = self._state.counts, self._state.start_scores
         return Provenance(
             base=self._trainer.base,
             tokenizer=None,  # the trainer saves it
@@ -380,15 +388,16 @@ class Island:
             run_targets=None if self._options.syncer is not None else counts.targets,
             score=None if score is None else (score.loss, score.targets),
             trained=counts.rate_was_positive,
+            heldout=None if score is None else HeldoutScores(scores=score.rows, start=start),
         )
 
     def _score(self, when: str, done: set[Any], step: int | None = None) -> Score | None:
-        """Held-out loss and the sampled answer, but what `done` names."""
+        """Reports the held-out loss and the sampled answer, except for what `done` names."""
         options = self._options
-        score = None
-        if self._trainer.data.heldout and "eval" not in done:
-            score = self._evaluation.score()
+        score = self._evaluation.score() if self._trainer.data.heldout else None
+        if score and "eval" not in done:
             event = {"event": "eval", "when": when, "at_step": step, **score.facts()}
+            event["row_scores"] = scores_to_json(score.rows)
             self._metrics.emit(event | {"stopped_early": self._has_stopped_early or None})
             log.info(f"held-out loss {when} training: {score_text(options, score.facts())}")
         if self._grids and "sample" not in done:

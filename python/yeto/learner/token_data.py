@@ -4,6 +4,7 @@
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
+from hashlib import sha256
 from typing import Any
 
 import numpy as np
@@ -18,6 +19,7 @@ from yeto.learner.data.feed import Feed
 from yeto.learner.data.text_order import TextOrder
 from yeto.learner.data.training import ONE_EXAMPLE, Epoch, Training
 from yeto.learner.dataset import Dataset, check_share, plan
+from yeto.learner.evaluation.row_scores import RowPart
 from yeto.learner.log import log
 from yeto.learner.options import Options
 
@@ -149,9 +151,9 @@ class TokenData:
         return f"the examples of a pass are {'packed' if self._packing else 'padded'}"
 
     def _heldout(self) -> dict[str, list[Step]]:
-        """At most --eval-rows held-out rows, of each source by its share; always the same ones in
-        the same batches."""
-        options, dataset, packing = self._options, self._dataset, self._packing
+        """At most --eval-rows held-out rows, of each source by its share; always the same ones,
+        whether they are packed or not."""
+        options, dataset = self._options, self._dataset
         whole = plan(options, dataset, validation=True)
         wanted, before = min(options.eval_rows, whole.rows), 0
         out: dict[str, list[Step]] = {}
@@ -164,13 +166,24 @@ class TokenData:
             rows = whole
             if count < whole.rows:
                 rows = plan(options, dataset, validation=True, source=source)
-            bins: list[Any] = []
-            for one in rows.packed(options.pack_lookahead) if packing else rows.at(range(most)):
-                if most > 0:
-                    bins.append(one)
-                    most -= len(one.positions)
-            bins = dataset.with_images(bins)
-            size = 1 if packing else _PADDED_HELDOUT_ROWS
-            batches = [Step(bins[begin : begin + size]) for begin in range(0, len(bins), size)]
-            out[dataset.source_name(source)] = batches
+            out[dataset.source_name(source)] = self._heldout_batches(source, rows.at(range(most)))
         return out
+
+    def _heldout_batches(self, source: int, examples: list[Any]) -> list[Step]:
+        parts = {one.positions[0]: self._row_part(source, one) for one in examples}
+        if self._packing:
+            batches = [[one] for one in self.in_passes(examples, self._options.seq_len)]
+        else:
+            padded, size = self._dataset.with_images(examples), _PADDED_HELDOUT_ROWS
+            batches = [padded[first : first + size] for first in range(0, len(padded), size)]
+        return [
+            Step(bins, parts=[parts[position] for one in bins for position in one.positions])
+            for bins in batches
+        ]
+
+    def _row_part(self, source: int, example: Any) -> RowPart:
+        cache = self._dataset.cache
+        beside = [(cache.is_rejected(row), cache.row_images(row)) for row in example.rows]
+        content = sha256(example.ids.tobytes() + example.weights.tobytes() + repr(beside).encode())
+        row = source, cache.place(example.rows[0])
+        return RowPart(row, content.hexdigest(), example.weight_sum)

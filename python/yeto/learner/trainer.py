@@ -20,7 +20,7 @@ from yeto.learner.batches import Leases, Step
 from yeto.learner.checks.check import check_inputs
 from yeto.learner.data.feed import Feed
 from yeto.learner.data.training import Training
-from yeto.learner.evaluation.row_scores import RowScores
+from yeto.learner.evaluation.row_scores import LOSS, RowPart, RowScores
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
@@ -81,15 +81,25 @@ class Score:
     rows: dict[str, RowScores] = field(default_factory=dict)  # By metric.
 
     @staticmethod
-    def of_sources(heldout: Mapping[str, list[Step]], losses: Mapping[str, float]) -> "Score":
-        """From the batches and the mean loss of each source."""
+    def of_examples(
+        heldout: Mapping[str, list[Step]], losses: Mapping[str, list[list[float]]], data_digest: str
+    ) -> "Score":
+        """From the batches of each source, and what `Trainer.example_losses` gave for them."""
         sources: dict[str, tuple[float, int]] = {}
-        total = weight = 0.0
+        scored: list[tuple[RowPart, float]] = []
         for name, batches in heldout.items():
             work = Step([one for batch in batches for one in batch.bins]).work
-            total, weight = total + work.weight * losses[name], weight + work.weight
-            sources[name] = losses[name], work.targets
-        return Score(total / weight, sum(targets for _, targets in sources.values()), sources)
+            sources[name] = sum(map(sum, losses[name])) / (work.weight or 1), work.targets
+            for batch, totals in zip(batches, losses[name], strict=True):
+                parts = batch.parts
+                if len(parts) != len(totals):  # The whole batch counts as one row.
+                    content = sorted(one.content for one in parts) or [data_digest, len(scored)]
+                    parts = [RowPart(len(scored), repr(content), batch.work.weight)]
+                    totals = [sum(totals)]
+                scored += zip(parts, totals, strict=True)
+        loss = sum(total for _, total in scored) / sum(part.weight for part, _ in scored)
+        targets = sum(targets for _, targets in sources.values())
+        return Score(loss, targets, sources, rows={LOSS: RowScores.of_parts(scored)})
 
     def facts(self) -> dict[str, Any]:
         """For an event. Sources are named where there are several, those with most targets."""
@@ -255,6 +265,11 @@ class Trainer(TrainerBase):
     def evaluate(self, batches: Iterable[Step]) -> float:
         """The weighted mean loss over these micro-batches, without dropout."""
 
+    def example_losses(self, batches: Iterable[Step]) -> list[list[float]]:
+        """For each held-out batch, the summed loss of each of its examples. The default has one sum
+        for the whole batch, so its scores pair up only with those of the same batches."""
+        return [[batch.work.weight * self.evaluate([batch])] for batch in batches]
+
     @classmethod
     def check(cls, options: Options) -> dict[str, Any]:
         """Validates model and data before launch without loading weights. Returns yeto.check/1."""
@@ -266,8 +281,8 @@ class Trainer(TrainerBase):
         return 1
 
     def split_heldout(self, batch: Step) -> Step | None:
-        """What each rank of a group gives to `evaluate` in place of a batch that is too long for
-        one. Their results add up to the batch's. None if it is not split."""
+        """What each rank of a group evaluates in place of a batch that is too long for
+        one. Their `example_losses` add up to the batch's. None if it is not split."""
         return None
 
     def take_tally(self) -> Tally:
@@ -333,5 +348,6 @@ class Trainer(TrainerBase):
 
         heldout = self.data.heldout
         self.take_tally()
-        losses = {name: self.evaluate(checked(batches)) for name, batches in heldout.items()}
-        return replace(Score.of_sources(heldout, losses), metrics=self.take_tally().means())
+        losses = {name: self.example_losses(checked(some)) for name, some in heldout.items()}
+        score = Score.of_examples(heldout, losses, self.data.digests()["data"])
+        return replace(score, metrics=self.take_tally().means())

@@ -165,22 +165,21 @@ class Stage:
     def cross_entropy(
         self, hidden: torch.Tensor, labels: torch.Tensor, weights: torch.Tensor, scale: float
     ) -> tuple[torch.Tensor, torch.Tensor]:
-        """The weighted sum of the losses of `hidden` [targets, width], and a scalar with `scale`
-        times its gradient. Each chunk of logits is differentiated at once, so only one exists."""
+        """The weighted losses of `hidden` [targets, width], and a scalar with `scale` times the
+        gradient of their sum. Each chunk of logits is differentiated before the next is made."""
         head, train = head_weight(self.model), torch.is_grad_enabled()
-        total = hidden.new_zeros((), dtype=torch.float32)
+        losses = hidden.new_zeros(len(hidden), dtype=torch.float32)
         gradient = torch.zeros_like(hidden)
         size = max(1, self.chunk_bytes // (4 * len(head)))
         for part in (slice(begin, begin + size) for begin in range(0, len(hidden), size)):
             inputs = hidden[part].detach().requires_grad_(train)
             logits = functional.linear(inputs, head).float()
             loss = tensor_parallel.vocab_parallel_cross_entropy(logits, labels[part])
-            loss = loss.dot(weights[part])
-            total += loss.detach()
+            losses[part] = loss.detach() * weights[part]
             if train:
-                (scale * loss).backward()
+                (scale * loss.dot(weights[part])).backward()
                 gradient[part] = inputs.grad
-        return total, (hidden * gradient).sum()
+        return losses, (hidden * gradient).sum()
 
     def _inputs(self, batch: Rows) -> tuple[torch.Tensor, Any]:
         """Sequence parallelism splits the tokens evenly, so a short row of padding may follow."""

@@ -24,7 +24,7 @@ from yeto.backends.torch.optimizer import Optimizer
 from yeto.backends.torch.task import MicroBatch
 from yeto.backends.torch.trainer import TorchTrainer, TorchTrainerBase
 from yeto.errors import YetoError, first_line
-from yeto.learner.batches import Step
+from yeto.learner.batches import Step, mean_loss
 from yeto.learner.options import Options
 from yeto.learner.process.memory_level import memory_level, reduced
 from yeto.learner.ranks import Ranks
@@ -125,18 +125,23 @@ class MegatronTrainer(MegatronTrainerBase, TorchTrainer):
     accumulate = TorchTrainer.accumulate  # It suits this `step` too; see `supports_gradients`.
 
     def evaluate(self, batches: Iterable[Step]) -> float:
+        return mean_loss(batches, self.example_losses)
+
+    def example_losses(self, batches: Iterable[Step]) -> list[list[float]]:
         stage, remaining = self._task.stage, iter(batches)
         rank, size = stage.data_ranks.rank, stage.data_ranks.size
-        total, weight = torch.zeros((), dtype=torch.float64, device=stage.device), 0.0
+        losses: dict[int, list[float]] = {}  # By the number of the batch.
+        done = 0
         stage.publish()
         while some := list(islice(remaining, _EVALUATED_TOGETHER * size)):
             own = [self._task.collate(batch.bins) for batch in some[rank::size]]
             if len(own) < len(some[::size]):
                 own.append(self._task.collate(some[0].bins[:1]).without_targets())
-            total += self._task.loss.run(own, train=False)
-            weight += sum(batch.work.weight for batch in some)
-        self._ranks.sum_(total)
-        return float(total) / max(weight, 1e-9)
+            numbers = range(done + rank, done + len(some), size)
+            losses |= zip(numbers, self._task.loss.example_losses(own), strict=False)
+            done += len(some)
+        losses = {n: one for part in self._ranks.gather(losses) for n, one in part.items()}
+        return [losses[number] for number in range(done)]
 
 
 TRAINER = MegatronTrainer

@@ -79,14 +79,14 @@ class Engine:
         return result
 
     @device.explaining_errors()
-    def evaluate(self, steps: Iterable[Step]) -> float:
+    def example_losses(self, steps: Iterable[Step]) -> list[list[float]]:
         self.adapter.bind(mx.array(self.adapter.values))
-        total = weight = 0.0
+        losses = []
         for step in steps:
-            total += sum(float(self.loss.value(batch)) for batch in self._batches(step))
-            weight += step.work.weight
+            some = map(self.loss.example_losses, self._batches(step))
+            losses.append([float(loss) for of_batch in some for loss in of_batch])
             mx.clear_cache()
-        return total / max(weight, 1e-9)
+        return losses
 
     @device.explaining_errors()
     def sample(self, chat: Chat, prompt: str) -> str:

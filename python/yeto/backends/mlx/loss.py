@@ -2,6 +2,7 @@
 """Summed cross-entropy of a micro-batch. Logits exist only at the targets, one chunk at a time."""
 
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Any
 
 import mlx.core as mx
@@ -9,6 +10,7 @@ import numpy as np
 
 from yeto.backends.mlx.model import Model
 from yeto.backends.mlx.packed import Spans, hidden_states
+from yeto.learner.batches import sums_by_row
 
 
 class Batch:
@@ -21,7 +23,8 @@ class Batch:
         targets = np.flatnonzero((weights > 0) & inner).astype(np.int32)
         self.ids, self.positions = mx.array(ids), mx.array(targets - 1)
         self.labels, self.weights = mx.array(ids[targets]), mx.array(weights[targets])
-        self.spans = Spans([int(n) for one in sequences for n in np.diff(one.cu_seqlens)])
+        lengths = [int(n) for one in sequences for n in np.diff(one.cu_seqlens)]
+        self.spans, self.ends = Spans(lengths), [0, *accumulate(lengths)]
         self.targets = len(targets)
 
 
@@ -32,12 +35,10 @@ class Loss:
         self._model = model
         self._rows = max(1, chunk_bytes // (4 * model.config.vocab_size))
 
-    def value(self, batch: Batch) -> Any:
-        """With the values that the adapter is bound to."""
-        total = mx.zeros(())
-        for hidden, labels, weights in self._chunks(batch):
-            total = total + self._chunk_loss([mx.depends(hidden, total)], labels, weights)
-        return total
+    def example_losses(self, batch: Batch) -> np.ndarray:
+        """float64 [rows], with the values that the adapter is bound to."""
+        each = [np.array(self._losses([hidden], *rest)) for hidden, *rest in self._chunks(batch)]
+        return sums_by_row(np.concatenate(each), np.array(batch.positions), batch.ends)
 
     def value_and_gradient(self, vector: Any, batch: Batch, draw: str) -> tuple[Any, Any]:
         """With the adapter's values in `vector`. `draw` is as in `Adapter.bind`."""
@@ -70,10 +71,13 @@ class Loss:
         return list(zip(*(mx.split(one, cuts) if cuts else [one] for one in whole), strict=True))
 
     def _chunk_loss(self, inputs: list[Any], labels: Any, weights: Any) -> Any:
+        return self._losses(inputs, labels, weights).sum()
+
+    def _losses(self, inputs: list[Any], labels: Any, weights: Any) -> Any:
         """`inputs` are the hidden states, and the factors of the head's adapter if it trains."""
         head, (hidden, *factors) = self._model.network.lm_head, inputs
         if factors:
             head.a, head.b = factors
         logits = head(hidden).astype(mx.float32)
         chosen = mx.take_along_axis(logits, labels[:, None], axis=1).squeeze(1)
-        return ((mx.logsumexp(logits, axis=1) - chosen) * weights).sum()
+        return (mx.logsumexp(logits, axis=1) - chosen) * weights

@@ -23,7 +23,7 @@ from yeto.backends.serving import (
 from yeto.errors import YetoError, install_hint
 from yeto.learner.automatic import resolved_lora
 from yeto.learner.base import BaseFolder, open_model
-from yeto.learner.batches import Step
+from yeto.learner.batches import Step, mean_loss
 from yeto.learner.checks.capabilities import limits_of
 from yeto.learner.checks.check import check_inputs
 from yeto.learner.dataset import open_dataset
@@ -152,7 +152,10 @@ class MlxTrainer(Trainer):
         self.engine.optimizer.take_sum(out)
 
     def evaluate(self, batches: Iterable[Step]) -> float:
-        return self.engine.evaluate(batches)
+        return mean_loss(batches, self.engine.example_losses)
+
+    def example_losses(self, batches: Iterable[Step]) -> list[list[float]]:
+        return self.engine.example_losses(batches)
 
     def sample(self, prompt: str) -> str:
         chat = Chat(self.base, self._options.recipe, self._serving.template_fit)

@@ -47,7 +47,9 @@ class MicroBatch(Protocol):
 
 
 class Loss(Protocol):
-    """To report named metrics, it has a `Tally` named `tally`, and adds to it in each call."""
+    """To report named metrics, it has a `Tally` named `tally`, and adds to it in each call. To have
+    held-out rows scored one by one, it has `example_losses(batch)`, which gives each example's part
+    of the sum as a NumPy array."""
 
     def __call__(self, batch: Any) -> torch.Tensor:
         """A float32 scalar: the weighted sum, not the mean, of the loss over a micro-batch."""

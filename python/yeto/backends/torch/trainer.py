@@ -27,10 +27,10 @@ from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.offload import restore
 from yeto.backends.torch.optimizer import Optimizer, tensor_roles
 from yeto.backends.torch.shard import gather_rows
-from yeto.backends.torch.task import Loss, MicroBatch, Task, TaskBase, find_task, tally_of
+from yeto.backends.torch.task import Task, TaskBase, find_task, tally_of
 from yeto.learner import fast_paths
 from yeto.learner.base import BaseFolder
-from yeto.learner.batches import Step
+from yeto.learner.batches import Step, mean_loss
 from yeto.learner.data.training import ONE_EXAMPLE
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
@@ -335,7 +335,10 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
         group = self._task.row_group
         if group is None or not any(map(group.takes, batch.bins)):
             return None
-        return Step([group.own(*self._text.in_passes(batch.bins, 2 * batch.work.tokens))])
+        (joined,) = self._text.in_passes(batch.bins, 2 * batch.work.tokens)
+        positions = (position for one in batch.bins for position in one.positions)
+        parts = dict(zip(positions, batch.parts, strict=False))  # A training batch has none.
+        return Step([group.own(joined)], parts=[parts[one] for one in joined.positions if parts])
 
     def call_between_passes(self, callback: Callable[[], None]) -> None:
         self._optimizer.after_pass = callback
@@ -359,11 +362,26 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
         return tensor_roles(self._model, self._options)
 
     def evaluate(self, batches: Iterable[Step]) -> float:
-        def collate(batch: Step) -> MicroBatch:
-            self._task.begin_step(batch, Ranks(), len(batch.bins))
-            return self._task.collate(batch.bins)
+        return mean_loss(batches, self._losses)
 
-        return heldout_loss(self._model, self._task.loss, map(collate, batches))[0]
+    def example_losses(self, batches: Iterable[Step]) -> list[list[float]]:
+        if type(self).evaluate is not TorchTrainer.evaluate:  # A subclass has a loss of its own.
+            return super().example_losses(batches)
+        return self._losses(batches)
+
+    @torch.no_grad()
+    def _losses(self, batches: Iterable[Step]) -> list[list[float]]:
+        task, losses = self._task, []
+        of_examples = getattr(task.loss, "example_losses", lambda batch: [task.loss(batch)])
+        self._model.model.eval()
+        try:
+            for step in batches:
+                task.begin_step(step, Ranks(), len(step.bins))
+                batch = task.collate(step.bins).to(self._model.device)
+                losses.append(list(map(float, of_examples(batch))))
+        finally:
+            self._model.model.train()
+        return losses
 
     def sample(self, prompt: str) -> str:
         return self._task.sample(prompt)
@@ -478,23 +496,6 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
         if self._pass_tokens:
             return self._text.fullest_pass(self._sizing.reduced_tokens or self._pass_tokens)
         return list(islice(cycle(self._task.longest), self._passes.size))
-
-
-def heldout_loss(
-    adapted: TrainableModel, loss: Loss, batches: Iterable[MicroBatch]
-) -> tuple[float, int]:
-    """(mean loss by weight, targets) over `batches`, without dropout."""
-    adapted.model.eval()
-    total, weight, targets = 0.0, 0.0, 0
-    try:
-        with torch.no_grad():
-            for batch in batches:
-                total += float(loss(batch.to(adapted.device)))
-                weight += batch.weight_sum
-                targets += batch.targets
-    finally:
-        adapted.model.train()
-    return total / max(weight, 1e-9), targets
 
 
 TRAINER = TorchTrainer

@@ -6,6 +6,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, NamedTuple
 
+import numpy as np
+
 from yeto.learner.batches import Step
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.process.hang_watch import collective_work
@@ -17,8 +19,11 @@ from yeto.learner.trainer import Score, Trainer
 
 class _Batch(NamedTuple):
     source: str
-    weight: float
+    number: int  # Among those of its source.
     step: Step
+
+
+_Losses = dict[tuple[str, int], list[float]]  # Of the examples of each batch.
 
 
 class JointEvaluation:
@@ -69,41 +74,46 @@ class JointEvaluation:
         self._parameters.broadcast(range(len(self._parameters.names)), self._ranks)
 
     def _score_together(self) -> Score:
-        ranks, heldout = self._ranks, self._trainer.data.heldout
+        ranks, data = self._ranks, self._trainer.data
         if self._has_helpers:
             self._scored = True
             self._copy_weights()
-        batches = [(name, batch) for name, some in heldout.items() for batch in some]
-        batches.sort(key=lambda one: one[1].work.tokens)  # The ranks get passes of similar length.
-        sums, tally = dict.fromkeys(heldout, 0.0), Tally()
+        heldout = {name: list(some) for name, some in data.heldout.items()}
+        batches = [_Batch(name, *one) for name, some in heldout.items() for one in enumerate(some)]
+        batches.sort(key=lambda one: one.step.work.tokens)  # The ranks get similar passes.
+        own: _Losses = {}
+        tally = Tally()
         self._trainer.take_tally()
         short: list[_Batch] = []
         long: list[_Batch] = []
-        for name, batch in batches:
-            split = self._trainer.split_heldout(batch)
-            (long if split else short).append(_Batch(name, batch.work.weight, split or batch))
-        self._add_own(short, 1, sums, tally)
-        self._add_own(long, self._trainer.ranks_per_row, sums, tally)
-        parts, losses = ranks.gather(sums), {}
-        for name, some in heldout.items():
-            weight = sum(batch.work.weight for batch in some)
-            losses[name] = sum(part[name] for part in parts) / (weight or 1)
-        metrics = Tally().merge(ranks.gather(tally)).means()
-        return replace(Score.of_sources(heldout, losses), metrics=metrics)
+        for name, number, step in batches:
+            if split := self._trainer.split_heldout(step):
+                heldout[name][number] = replace(step, parts=split.parts)
+            (long if split else short).append(_Batch(name, number, split or step))
+        self._add_own(short, 1, own, tally)
+        self._add_own(long, self._trainer.ranks_per_row, own, tally)
+        of_ranks = ranks.gather(own)
+
+        def added(key: tuple[str, int]) -> list[float]:
+            return list(map(float, np.sum([one[key] for one in of_ranks if key in one], axis=0)))
+
+        losses = {name: [added((name, n)) for n in range(len(heldout[name]))] for name in heldout}
+        score = Score.of_examples(heldout, losses, data.digests()["data"])
+        return replace(score, metrics=Tally().merge(ranks.gather(tally)).means())
 
     @collective_work()
     def _add_own(
-        self, batches: list[_Batch], ranks_per_batch: int, sums: dict[str, float], tally: Tally
+        self, batches: list[_Batch], ranks_per_batch: int, own: _Losses, tally: Tally
     ) -> None:
         ranks = self._ranks
         for first in range(0, len(batches), ranks.size // ranks_per_batch):
             if ranks.share(self._stop.requested):
                 raise Preempted
             if (number := first + ranks.rank // ranks_per_batch) < len(batches):
-                source, weight, batch = batches[number]
-                sums[source] += weight * self._trainer.evaluate([batch])
+                batch = batches[number]
+                own[batch.source, batch.number] = self._trainer.example_losses([batch.step])[0]
                 tally.merge([self._trainer.take_tally()])
             elif self._parameters.sharded:  # The others need this rank's weights.
-                self._trainer.evaluate([batches[first].step])
+                self._trainer.example_losses([batches[first].step])
                 self._trainer.take_tally()
             report_progress()

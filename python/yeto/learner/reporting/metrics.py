@@ -112,7 +112,8 @@ class Metrics:
         self._tape.report_progress()
 
     def emit(self, values: dict[str, Any]) -> None:
-        """Writes one object; None and non-finite numbers are left out, as absent values are."""
+        """Writes one object; None and non-finite numbers are left out, as absent values are.
+        Only the file gets `row_scores`, which would not fit into a message to the syncer."""
         if "event" not in values:
             values = values | self.gpus.take()
         clean = {
@@ -120,14 +121,19 @@ class Metrics:
             for key, value in {"ts": round(time.time(), 3), **values}.items()
             if value is not None and not (isinstance(value, float) and not math.isfinite(value))
         }
-        line = json.dumps(clean, ensure_ascii=False, separators=(",", ":"))
+        whole = _line(clean)
+        short = _line(clean) if clean.pop("row_scores", None) else whole
         with self._lock:
             for sink in self.sinks:
-                sink.write(line)
+                sink.write(whole if isinstance(sink, FileSink) else short)
 
     def close(self) -> None:
         for sink in self.sinks:
             sink.close()
+
+
+def _line(values: dict[str, Any]) -> str:
+    return json.dumps(values, ensure_ascii=False, separators=(",", ":"))
 
 
 def _repair_tail(path: Path) -> None:

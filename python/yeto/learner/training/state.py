@@ -8,6 +8,7 @@ from typing import Any
 from yeto._reports import StepReport
 from yeto.learner.batches import Step
 from yeto.learner.data.feed import Feed
+from yeto.learner.evaluation.row_scores import RowScores, scores_from_json, scores_to_json
 from yeto.learner.exchange.mode import ExchangeMode
 from yeto.learner.options import Options
 from yeto.learner.reporting.metrics import Window
@@ -46,6 +47,7 @@ class TrainingState(Stateful):
         self.guard = NonFiniteGuard(options.nan_policy, unit, has_peers)
         self.window = Window()  # The steps that are not logged yet.
         self.loss = 0.0  # A moving mean of the training loss.
+        self.start_scores: dict[str, RowScores] = {}  # By metric, before the run's first step.
         self.cursor: str | None = None  # The restored data position, for `use_feed`.
         self.files: dict[str, bytes] = {}  # Further files of every snapshot.
         self._parts: dict[str, Stateful] = {
@@ -66,6 +68,7 @@ class TrainingState(Stateful):
             **{key: part.state() for key, part in self._parts.items()},
             "window": self.window.state(),
             "loss": self.loss,
+            "start_scores": scores_to_json(self.start_scores),
             "cursor": self.feed.cursor() if self.feed else None,
         }
         if self._options.exchanges_gradients:
@@ -84,6 +87,7 @@ class TrainingState(Stateful):
         if "window" in state:
             self.window = Window.restored(state["window"])
         self.loss = float(state.get("loss", self.loss))
+        self.start_scores = scores_from_json(state.get("start_scores", {})) or self.start_scores
         self.cursor = state.get("cursor", self.cursor)
 
     def use_feed(self, feed: Feed) -> None:

@@ -10,6 +10,7 @@ import numpy as np
 import torch
 
 from yeto.backends.torch._context_parallel import RowGroup
+from yeto.learner.batches import sums_by_row
 from yeto.text.processor import ImageInput
 
 PAD_MULTIPLE = 8
@@ -63,6 +64,11 @@ class Batch:
     def is_counted(self) -> bool:
         """False for the ranks that only repeat the loss of their group's first rank."""
         return self.group is None or self.group.rank == 0
+
+    def sums_by_row(self, values: torch.Tensor) -> np.ndarray:
+        """float64 [rows], from a value for each target."""
+        ends = self.cu_seqlens or range(0, self.ids.numel() + 1, self.ids.shape[1])
+        return sums_by_row(values.cpu().numpy(), self.positions.cpu().numpy(), ends)
 
     def to(self, device: torch.device) -> "Batch":
         def moved(tensor: torch.Tensor | None) -> Any:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
+import numpy as np
 import torch
 
 from yeto.tasks.causal_lm import attention
@@ -87,6 +88,12 @@ class Head:
 
 
 class TargetLogprobs(TargetLoss):
+    def example_losses(self, batch: Batch) -> np.ndarray:
+        """float64 [rows]: the loss by row. Of a split batch, the group's first rank has it all."""
+        logprobs = self._run(lambda: self.targets(batch, Sampler()).logprobs)
+        weights = 1 if batch.weights is None else batch.weights
+        return batch.sums_by_row(-logprobs * weights) * batch.is_counted
+
     def targets(self, batch: Batch, sampler: Sampler) -> Targets:
         """Call this inside `TrainableModel.run`. Several targets may have the same position. Of a
         split batch, `hidden` has only the targets of this rank."""

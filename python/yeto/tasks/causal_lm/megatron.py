@@ -109,19 +109,29 @@ class CrossEntropy:
         self._scale = factor
 
     def run(self, batches: Sequence[Batch], train: bool) -> torch.Tensor:
+        zero = torch.zeros((), device=self._stage.device)
+        return sum((one.sum() for one in self._losses(batches, train).values()), zero)
+
+    def example_losses(self, batches: Sequence[Batch]) -> list[list[float]]:
+        """Of the rows of each batch. It is empty on the ranks that do not report the loss."""
+        losses = sorted(self._losses(batches, train=False).items())
+        return [batches[number].sums_by_row(each).tolist() for number, each in losses]
+
+    def _losses(self, batches: Sequence[Batch], train: bool) -> dict[int, torch.Tensor]:
+        """Of each target, by the number of its batch."""
         stage = self._stage
-        total = torch.zeros((), device=stage.device)
+        losses: dict[int, torch.Tensor] = {}
 
         def finish(number: int, states: torch.Tensor) -> torch.Tensor:
             batch = batches[number].to(stage.device)
             weights = torch.ones_like(batch.labels) if batch.weights is None else batch.weights
             hidden = states.index_select(0, batch.positions)
-            loss, scalar = stage.cross_entropy(hidden, batch.labels, weights.float(), self._scale)
-            total.add_(loss)
+            each, scalar = stage.cross_entropy(hidden, batch.labels, weights.float(), self._scale)
+            losses[number] = each
             return scalar
 
         stage.run(batches, finish, train)
-        return total * stage.reports
+        return losses if stage.reports else {}
 
 
 class MegatronCausalLM(MegatronCausalModel, CausalLM):

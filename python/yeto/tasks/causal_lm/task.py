@@ -32,6 +32,7 @@ from yeto.tasks.causal_lm._compiled_layers import compile_layers
 from yeto.tasks.causal_lm._passed_checks import PassedChecks
 from yeto.tasks.causal_lm.batch import Batch, pack, pad, row_images
 from yeto.tasks.causal_lm.check import check, quiet_libraries
+from yeto.tasks.causal_lm.logprobs import TargetLogprobs
 from yeto.tasks.causal_lm.loss import TargetLoss
 from yeto.tasks.causal_lm.model import describe, load_adapted
 from yeto.tasks.causal_lm.sample import Speaker
@@ -209,7 +210,7 @@ class CausalLM(CausalModel, Task):
 
     def _set_loss(self) -> None:
         model = self.model
-        self.loss = TargetLoss(model.model, self._options.loss_chunk, model.compute, model.run)
+        self.loss = TargetLogprobs(model.model, self._options.loss_chunk, model.compute, model.run)
         self._choose_kernels(model, self.loss, self.collate(self.longest[-1:]))
 
 

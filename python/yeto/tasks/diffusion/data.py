@@ -14,6 +14,7 @@ from yeto.learner.batches import Leases, Step
 from yeto.learner.data.feed import Feed
 from yeto.learner.data.training import Epoch
 from yeto.learner.dataset import check_share, mixture_of
+from yeto.learner.evaluation.row_scores import RowPart
 from yeto.learner.options import Options
 from yeto.tasks.diffusion.cache import key_of
 from yeto.tasks.diffusion.examples import Example, Examples
@@ -62,7 +63,10 @@ class MediaData:
             steps = self.heldout.setdefault(examples.sources[one.source].name, [])
             for quantile in _HELDOUT_QUANTILES:
                 seed = _seed(one.pixels_key, quantile)
-                steps.append(Step([Sample(one, base.family.tokens(one.size), seed, quantile)]))
+                sample = Sample(one, base.family.tokens(one.size), seed, quantile)
+                noise = seed, options.timestep_sampling, options.flow_shift
+                part = RowPart(one.entry.file.digest, key_of(one.entry.caption, *noise), 1.0)
+                steps.append(Step([sample], parts=[part]))
         mean = sum(base.family.tokens(one.size) for one in self._rows) / len(self._rows)
         heldout_tokens = sum(one.work.tokens for some in self.heldout.values() for one in some)
         epoch = Epoch(count, round(mean * count))

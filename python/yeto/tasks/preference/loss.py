@@ -9,6 +9,7 @@ A log-ratio is log π − log π_ref, summed in float32 over an answer's tokens.
 from abc import ABC, abstractmethod
 from dataclasses import dataclass, replace
 
+import numpy as np
 import torch
 from torch.nn.functional import logsigmoid
 
@@ -64,11 +65,25 @@ class PreferenceLoss(ABC):
         self._scale = factor
 
     def __call__(self, batch: AnswerBatch) -> torch.Tensor:
-        each, prompt_loss = self._of_targets(batch.inputs), 0.0
+        losses, of_prompts = self._terms(batch)
+        loss = losses.sum() + (0.0 if of_prompts is None else of_prompts.sum())
+        return loss.detach() * batch.inputs.is_counted + self._scale * (loss - loss.detach())
+
+    def example_losses(self, batch: AnswerBatch) -> np.ndarray:
+        """[pairs or examples]. Of a split batch, the group's first rank has it all."""
+        losses, of_prompts = self._terms(batch)
+        totals = losses.cpu().numpy()
+        if of_prompts is not None:
+            totals = totals + batch.inputs.sums_by_row(of_prompts)[::2]
+        return totals * batch.inputs.is_counted
+
+    def _terms(self, batch: AnswerBatch) -> tuple[torch.Tensor, torch.Tensor | None]:
+        """The loss of each pair or example, and what each target adds if prompts are trained."""
+        each, of_prompts = self._of_targets(batch.inputs), None
         if batch.is_prompt is not None:
             assert self.chosen_row_length
             weight = dict(loss_weights(self._options))["orpo"] / self.chosen_row_length
-            prompt_loss = -weight * each[batch.is_prompt].sum()
+            of_prompts = -weight * each * batch.is_prompt
             each = each[~batch.is_prompt]
         logps = _sums(each, batch.lengths)
         if needs_reference(self._options):
@@ -76,9 +91,8 @@ class PreferenceLoss(ABC):
         else:  # The mean log-prob takes their place in the metrics.
             ratios = logps / logps.new_tensor(batch.lengths)
         losses, leads = self._losses(batch, logps, ratios)
-        loss = losses.sum() + prompt_loss
         if not batch.inputs.is_counted:
-            return self._scale * (loss - loss.detach())
+            return losses, of_prompts
         with torch.no_grad():
             # A tie counts half, so that a run starts at 0.5.
             self.tally.add("accuracy", (leads.sign() + 1).sum() / 2, len(leads))
@@ -86,7 +100,7 @@ class PreferenceLoss(ABC):
             for name, mask in ("chosen", 1 - rejected), ("rejected", rejected):
                 self.tally.add(f"{name}_reward", beta * (ratios * mask).sum(), mask.sum())
                 self.tally.add(f"{name}_logp", (logps * mask).sum(), mask.sum())
-        return loss.detach() + self._scale * (loss - loss.detach())
+        return losses, of_prompts
 
     def sums(self, inputs: Batch, lengths: list[int]) -> torch.Tensor:
         """The log-prob of each answer, float32, under the weights that are in the model."""
