@@ -52,6 +52,37 @@ def test_an_evaluation_without_a_reward_has_no_score():
     assert (result.reward, result.truncated, result.dropped) == (None, None, 1)
 
 
+def heldout_result(*groups, limit=None):
+    prompts = [Prompt([n], "", {}, f"rows:{n}") for n in range(len(groups))]
+    request = replace(REQUEST, limit_rewards={"": limit} if limit else {})
+    return summarize(request, 0, groups, prompts=prompts)
+
+
+def test_the_scores_by_prompt_have_the_reported_mean():
+    result = heldout_result([episode(math=1), FAILED], [episode(math=0), episode(math=0.5)])
+    scores = result.heldout_scores().scores["reward"]
+    assert sorted(zip(scores.totals, scores.weights, strict=True)) == [(0.5, 2), (2, 2)]
+    assert scores.mean == result.reward
+
+
+def test_rewards_pair_up_only_on_one_scale():
+    stalls = Episode([SAMPLE], "turns", 0.0, {"environment": 0.0, "environment/limit_reward": 0.0})
+    answered = heldout_result([episode(environment=1)])
+    mild, harsh = (heldout_result([stalls], limit=limit) for limit in (-1, -5))
+    paired = harsh.heldout_scores(answered)
+    assert paired.scores["reward"].rows == paired.start["reward"].rows
+    assert (paired.scores["reward"].mean, paired.start["reward"].mean) == (-5, 1)
+    assert not harsh.heldout_scores(mild).start
+    assert mild.heldout_scores().scores["reward"].rows != paired.scores["reward"].rows
+
+
+def test_a_cut_keeps_the_first_result(tmp_path):
+    lost, fresh = (Evaluations(open_store(tmp_path / name)) for name in ("lost", "fresh"))
+    lost.compare_with_earlier(first := heldout_result([episode(math=1)]), is_first=True)
+    fresh.restore(lost.cut_files())
+    assert fresh.first() == first
+
+
 def test_many_sources_fit_a_line_of_metrics():
     groups = [[episode(accuracy_reward=1 / 3, format_reward=1 / 7)]] * 500
     result = summarize(

@@ -12,6 +12,8 @@ from shared.runs.faults import WEIGHTS, codes, expect_clean_stop, kill, terminat
 from shared.runs.lab import kill_all
 from shared.runs.versions import distance, export, listed
 
+from yeto.learner.evaluation.row_scores import RowScores
+
 assert lab and numpy_rl and rl  # fixtures
 
 # A file beside the log makes the reward lower or zero, or lets it hang.
@@ -67,6 +69,10 @@ def test_a_collapse_is_reported_and_the_best_version_is_kept(numpy_rl, flags):
     if flags:
         scores = [(event["reward"], event["version"]) for event in run.events("rl_eval")[1:]]
         assert (best["heldout_reward"], best["rounds"]) == max(scores)
+        manifest = json.loads((run.islands.folder / "best/yeto_manifest.json").read_text())
+        heldout = manifest["score"]["heldout"]
+        assert heldout["start"] == run.events("rl_eval")[0]["row_scores"]
+        assert RowScores(**heldout["scores"]["reward"]).mean == pytest.approx(max(scores)[0])
     else:
         rewards = [line["rl"]["reward"] for line in run.rounds()][: best["rounds"] + 1]
         assert best["training_reward"] == pytest.approx(sum(rewards[-5:]) / 5)

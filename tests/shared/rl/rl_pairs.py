@@ -182,6 +182,9 @@ def decoupled(rl, backend, engine, *flags, **how):
     assert (status["round"], status["heldout_latest"]["reward"]) == (ROUNDS, after["reward"])
     manifest = json.loads((run.output / "yeto_manifest.json").read_text())
     assert (manifest["rl"]["rounds"], manifest["rl"]["heldout_reward"]) == (ROUNDS, after["reward"])
+    heldout = {"metric": "reward", "scores": after["row_scores"], "start": before["row_scores"]}
+    assert manifest["score"]["heldout"] == heldout
+    assert "row_scores" not in str(run.json("artifacts/summary.json"))
     assert (run.output / "reward.png").exists()
     assert "serving policy version" in rl.lab("logs", "apart", "--island", "1").stdout
     return run

@@ -336,7 +336,8 @@ class RolloutWorker:
         scored = [group.result() for group in groups]
         lost_attempts = sum(group.lost_attempts for group in progress)
         request = replace(request, pass_threshold=PassRule.of(self._options).threshold)
-        result = summarize(request, version, scored, sources, ports.reward.names, lost_attempts)
+        names, prompts = ports.reward.names, self._prompts.heldout
+        result = summarize(request, version, scored, sources, names, lost_attempts, prompts)
         if self._options.is_teacher_only:
             result = replace(result, pass_at_k=None, pass_rate=None)
         while not await asyncio.to_thread(self._evaluations.answer, self.name, result):

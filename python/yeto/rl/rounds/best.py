@@ -11,11 +11,13 @@ import math
 import shutil
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import asdict
 from pathlib import Path
 from statistics import fmean, stdev
 
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
+from yeto.learner.evaluation.row_scores import HeldoutScores
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
@@ -46,6 +48,7 @@ class BestPolicy:
         """All ranks call `save`, which publishes the trainer's weights below a folder."""
         self._ranks, self._save = ranks, save
         self._metrics = metrics
+        self.first_result: Callable[[], Result | None] = lambda: None  # Once the store is open.
         self._is_delivered = options.load_best_model_at_end
         self._by_heldout = has_heldout and options.rl_eval_every > 0
         self._key = "heldout_reward" if self._by_heldout else "training_reward"
@@ -101,7 +104,8 @@ class BestPolicy:
 
     def evaluated(self, result: Result) -> None:
         self._scale = result.limit_scale
-        self._settle(result.version, result.reward, self._scale)
+        heldout = result.heldout_scores(self.first_result())
+        self._settle(result.version, result.reward, self._scale, heldout)
 
     def finish(self, folder: Path, result: Result | None, rewards: Sequence[float]) -> None:
         """Considers the final weights, which are published in `folder`."""
@@ -119,11 +123,23 @@ class BestPolicy:
         *before, last = rewards[-_SMOOTHED_ROUNDS:]
         return len(before) > 1 and last < min(self._score, fmean(before) - 3 * stdev(before))
 
-    def _settle(self, version: int, score: float | None, scale: LimitScale | None) -> None:
-        self._keep(self._candidates / str(version) / self._kind, score, scale)
+    def _settle(
+        self,
+        version: int,
+        score: float | None,
+        scale: LimitScale | None,
+        heldout: HeldoutScores | None = None,
+    ) -> None:
+        self._keep(self._candidates / str(version) / self._kind, score, scale, heldout)
         self._drop_candidates()
 
-    def _keep(self, folder: Path, score: float | None, scale: LimitScale | None) -> None:
+    def _keep(
+        self,
+        folder: Path,
+        score: float | None,
+        scale: LimitScale | None,
+        heldout: HeldoutScores | None = None,
+    ) -> None:
         if self._ranks.rank != 0 or score is None:
             return
         if score < self._score:
@@ -134,6 +150,8 @@ class BestPolicy:
         try:
             manifest = parse_json((folder / _MANIFEST).read_bytes())
             manifest["rl"] |= {"heldout_reward": None} | scored
+            if heldout is not None:
+                manifest["score"]["heldout"] = asdict(heldout)
             shutil.copytree(folder, fresh, copy_function=link_or_copy)
             FolderStore(fresh).put(_MANIFEST, json.dumps(manifest, indent=2).encode())
             self._folder.parent.mkdir(exist_ok=True)

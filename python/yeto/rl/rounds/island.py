@@ -307,6 +307,7 @@ class TrainerIsland:
         )
         emit = self._process.metrics.emit
         supply = Supply(store, buffer, new_publisher, emit, handover)
+        supply.evaluations.restore(cut_files)
         self._loop.use_store(supply, ledger, out)
         if options.rl_elastic:  # The supervisor runs the worker.
             self._loop.supervisor = SupervisorLink(fewest_ranks(options, self._trainer), emit)
@@ -351,6 +352,7 @@ class TrainerIsland:
         options, counts, supply = self._options, self._loop.counts, self._loop.supply
         code = os.environ.get(user_code.VARIABLE)
         result = supply.final_result if supply else None
+        start = supply.evaluations.first() if supply and result else None
         rl = RlProvenance(
             algorithm=options.rl_algorithm,
             spec_sha256=self._spec.sha256,
@@ -372,4 +374,5 @@ class TrainerIsland:
             score=None,
             trained=counts.optimizer_steps > 0 and options.inner_lr > 0,
             rl=rl,
+            heldout=result.heldout_scores(start) if result else None,
         )

@@ -126,6 +126,7 @@ class RoundLoop(Stateful):
         supply.repeated_rounds = self._sync.repeated_rounds
         if self.best is not None:
             supply.on_score = self.best.evaluated
+            self.best.first_result = supply.evaluations.first
 
     def state(self) -> dict[str, Any]:
         return asdict(self.counts) | {"joined_at": self.joined_at} | self._prober.state()
@@ -191,6 +192,7 @@ class RoundLoop(Stateful):
         self._last_cut, files = self.counts.steps, dict(self.cut_files)
         if self.supply is not None:
             files[BUFFER_FILE] = self._cuts[self._last_cut] = self.supply.buffer.state()
+            files |= self.supply.evaluations.cut_files()
         if self._ledger is not None:
             files[LEDGER_FILE] = self._ledger.state()
         weights = self._parts.trainer.state_dict()

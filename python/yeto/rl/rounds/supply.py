@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.learner.evaluation.row_scores import scores_to_json
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.rl.algorithms import AlgorithmSpec
@@ -69,7 +70,7 @@ class Supply:
         self._upload: threading.Thread | None = None
         self._upload_error: Exception | None = None
         self._emit = emit
-        self._evaluations = Evaluations(store)
+        self.evaluations = Evaluations(store)
         self.release_key: str | None = None  # None while one must be published.
         self._published_at = self._retry_at = 0.0
         self._retry_seconds = 1.0
@@ -254,15 +255,18 @@ class Supply:
         if self._due is None:
             return
         when, version = self._due
-        result = self._request and self._evaluations.result(self._request)
+        result = self._request and self.evaluations.result(self._request)
         if result:
             self._due, self.final_result = None, result if when == "after" else None
             event = {"event": "rl_eval", "when": when, **asdict(result), "id": None}
-            if earlier := self._evaluations.compare_with_earlier(result, is_first=when == "before"):
+            del event["prompt_scores"]
+            if when != "during":
+                event["row_scores"] = scores_to_json(result.heldout_scores().scores) or None
+            if earlier := self.evaluations.compare_with_earlier(result, is_first=when == "before"):
                 event["rescaled"] = earlier
             if result.limit_scale:
                 self._lowest_reward = result.limit_scale["lowest"]
-            for warning in self._evaluations.pass_rate_warnings(result, is_final=when == "after"):
+            for warning in self.evaluations.pass_rate_warnings(result, is_final=when == "after"):
                 event["warnings"].append(warning)
                 log.warning(f"held-out prompts: {warning}")
             self._emit(event)
@@ -287,7 +291,7 @@ class Supply:
                 self._lowest_reward,
                 self._limit_rewards,
             )
-            self._request = request if self._evaluations.ask(request) else None
+            self._request = request if self.evaluations.ask(request) else None
 
 
 def _describe(result: Result) -> str:

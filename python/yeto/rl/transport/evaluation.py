@@ -4,24 +4,29 @@ worker scores the newest policy. Each object has one writer."""
 
 import json
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from statistics import fmean, variance
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
+from yeto.learner.evaluation.row_scores import HeldoutScores, scores_from_json, scores_to_json
 from yeto.rl.ports import Store
+from yeto.rl.samples import Prompt
 from yeto.rl.scoring.estimates import measured
 from yeto.rl.scoring.limit_reward import (
     LimitScale,
     rescaled,
 )
 from yeto.rl.scoring.passing import DEFAULT_THRESHOLD, PassRate, PassRule, decline_warnings
+from yeto.rl.scoring.prompt_scores import REWARD, by_prompt, on_scale, scales_agree
 from yeto.rl.scoring.scores import Breakdown, Groups, break_down, score
 from yeto.rl.scoring.wrong_answers import WrongAnswers
 
 _REQUEST = "request.json"
+_FIRST = "before.json"
 _SCHEMA = "yeto.rl-evaluation/1"
 _MAX_BYTES = 1 << 20
 T = TypeVar("T")
@@ -59,6 +64,14 @@ class Result(Breakdown):
     truncated: float | None = None  # The share of `responses` that reached a limit.
     components: dict[str, float] = field(default_factory=dict)
     pass_rate_error: float | None = None  # As `standard_error`.
+    prompt_scores: dict[str, Any] = field(default_factory=dict)  # As `scores_to_json` gives them.
+
+    def heldout_scores(self, start: "Result | None" = None) -> HeldoutScores:
+        """Those of the `start` are left out if its limit reward was another."""
+        scale = self.limit_scale
+        first = start.prompt_scores if start and scales_agree(start.limit_scale, scale) else {}
+        scores = on_scale(scores_from_json(self.prompt_scores), scale)
+        return HeldoutScores(REWARD, scores, on_scale(scores_from_json(first), scale))
 
 
 def summarize(
@@ -68,8 +81,10 @@ def summarize(
     sources: Sequence[str] = (),
     functions: Sequence[str] = (),
     lost_attempts: int = 0,
+    prompts: Sequence[Prompt] = (),
 ) -> Result:
-    """`sources` has each group's data source, and `functions` the names of --reward-function."""
+    """`sources` and `prompts` have an entry for each group. `functions` are the names of
+    --reward-function."""
     rule = PassRule(functions, request.pass_threshold).for_groups(groups)
     groups, scale = _with_limit_rewards(request, groups, sources or [""] * len(groups), rule)
     verdicts = [measured(group, rule.passes) for group in groups]
@@ -87,6 +102,7 @@ def summarize(
         pass_function=passes,
         pass_rate_error=_standard_error([group for group in verdicts if group]),
         limit_scale=scale,
+        prompt_scores=scores_to_json(by_prompt(prompts, rewards, functions)),
         **break_down(groups, sources, passes, lost_attempts=lost_attempts, rule=rule),
     )
 
@@ -127,6 +143,22 @@ class Evaluations:
         result = self._get(f"{request.worker}.json", Result)
         return result if result is not None and result.id == request.id else None
 
+    def first(self) -> Result | None:
+        """The result before training."""
+        return self._get(_FIRST, Result)
+
+    def cut_files(self) -> dict[str, bytes]:
+        """A cut has the first result, because the store may be lost with its machine."""
+        try:
+            return {_FIRST: self._store.get(_FIRST, _MAX_BYTES)}
+        except YetoError:
+            return {}
+
+    def restore(self, cut_files: Mapping[str, bytes]) -> None:
+        if _FIRST in cut_files:
+            with suppress(YetoError):
+                self._store.put(_FIRST, cut_files[_FIRST])
+
     def _put(self, key: str, value: Request | Result) -> bool:
         try:
             self._store.put(key, json.dumps({"schema": _SCHEMA, **asdict(value)}).encode())
@@ -144,7 +176,7 @@ class Evaluations:
     def pass_rate_warnings(self, result: Result, is_final: bool) -> list[str]:
         """For the trainer: a warning if the pass rate has fallen since the first result."""
         rates = []
-        for one in (self._get("before.json", Result), result):
+        for one in (self.first(), result):
             if one is None or one.pass_rate is None or one.pass_rate_error is None:
                 return []
             rates.append(PassRate(one.pass_rate, one.pass_rate_error))
@@ -154,7 +186,7 @@ class Evaluations:
         """For the trainer: keeps the first and the best result. Returns the rewards of "before" and
         "best" so far with the limit reward of `result`, where that changes them."""
         if is_first:
-            self._put("before.json", result)
+            self._put(_FIRST, result)
             return {}
         rewards = {}
         changed = {}

@@ -32,7 +32,7 @@ void take_rl_evaluation(const Json& json, SummaryFigures& out) {
   const std::optional<double> reward = number_in(json, "reward");
   const std::string when = text_in(json, "when");
   Json scores = json;
-  for (const char* key : {"ts", "event", "when", "id", "schema"}) {
+  for (const char* key : {"ts", "event", "when", "id", "schema", "row_scores"}) {
     scores.erase(key);
   }
   if (when == "before") {
