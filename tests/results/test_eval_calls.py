@@ -14,10 +14,11 @@ from transformers import AutoTokenizer
 from yeto.api.command import program
 from yeto.errors import YetoError
 from yeto.inference.calls import action_of_text
-from yeto.inference.eval import answer_limits, run
+from yeto.inference.eval import run
 from yeto.inference.models import Models
 from yeto.inference.request import Request
 from yeto.inference.rows import read_rows
+from yeto.inference.scoring import answer_limits
 from yeto.inference.server_rows import ServerReader
 from yeto.rl.agents.call_formats import Call
 from yeto.rl.agents.replies import ReplyParser

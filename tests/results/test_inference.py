@@ -26,10 +26,10 @@ from transformers import AutoModelForCausalLM, AutoTokenizer
 from yeto.api.command import program
 from yeto.errors import YetoError
 from yeto.inference.chat import Conversation, reply_of
-from yeto.inference.eval import answer_limits, is_match
 from yeto.inference.models import Models, fitting_answers
 from yeto.inference.request import Request
 from yeto.inference.rows import read_rows
+from yeto.inference.scoring import answer_limits, is_match
 from yeto.inference.server_rows import ServerReader
 from yeto.learner.dataset import open_dataset, plan
 from yeto.learner.options import parse

@@ -20,8 +20,8 @@ from shared.rl.rl_agent_fixtures import (
 )
 
 from yeto.errors import YetoError
-from yeto.inference.eval import is_match
 from yeto.inference.questions import answer_text
+from yeto.inference.scoring import is_match
 from yeto.rl.agents.replies import Reply, ReplyParser
 from yeto.rl.agents.single_turn import episode_of
 from yeto.rl.ports import Generation, Sampling

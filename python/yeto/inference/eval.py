@@ -5,26 +5,31 @@ import asyncio
 import json
 import math
 import random
-import re
 import time
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
 from contextlib import AsyncExitStack, suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, replace
 from functools import partial
-from itertools import product
 from pathlib import Path
 from statistics import fmean
-from typing import Any
 
 from yeto.errors import YetoError
-from yeto.inference.calls import CHECKS, Action, Outcome, action_of_text, are_same_calls
-from yeto.inference.models import LONG_ANSWER_TOKENS, SHORT_ANSWER_TOKENS, Models, Serving
-from yeto.inference.questions import Question
+from yeto.inference.calls import CHECKS, Outcome, are_same_calls
+from yeto.inference.models import Models, Serving
 from yeto.inference.report import Answer, CallReport, Record, Report, ServerReport, choose_examples
 from yeto.inference.request import Request, say
 from yeto.inference.results import learner_options
 from yeto.inference.rows import Example, Rows, read_rows
+from yeto.inference.scoring import (
+    Generated,
+    answer_limits,
+    is_match,
+    plain_calls,
+    read_generated,
+    score_answers,
+    score_examples,
+)
 from yeto.inference.server import PromptTooLong, Server, base_url
 from yeto.inference.server_rows import ServerReader
 from yeto.learner.options import Options
@@ -34,13 +39,11 @@ from yeto.rl.agents.single_turn import SingleTurn, episode_of, stop_strings
 from yeto.rl.engines.server import Refusal
 from yeto.rl.ports import Generation
 from yeto.rl.prompts.chat import ChatTokenizer
-from yeto.rl.rewards import AUTO_LIMIT_REWARD, ENVIRONMENT, Rewards, open_rewards
-from yeto.rl.rewards.reasoning import final_answer
+from yeto.rl.rewards import Rewards, open_rewards
 from yeto.rl.samples import Episode, VersionSpan, plain_value
 from yeto.rl.scoring.intervals import SESSIONS_MIN, Metric, compare
 from yeto.rl.user.user_packages import prepare_rewards
 from yeto.terminal import show_controls
-from yeto.text.conversation import THINK_CLOSE
 
 _SCORED_AT_ONCE = 8
 _PROGRESS_SECONDS = 15
@@ -65,61 +68,8 @@ _ONLY_WITH_RESULT = """base nf4-base device dtype engine trust-remote-code seq-l
     rollout-python rollout-engine-arg rollout-num-gpus-per-engine rollout-memory-fraction""".split()
 
 
-@dataclass(frozen=True)
-class _Generated:
-    episode: Episode  # For the rewards.
-    text: str  # With its reasoning.
-    tokens: int | None
-    action: Action | None  # It is needed only where calls are scored.
-
-
 # Takes the number of a question, and a seed.
-_Generate = Callable[[int, int], Awaitable[_Generated]]
-
-
-def is_match(response: str, reference: str) -> bool:
-    """Reasoning, case, the amount of white space, a final period and the .0 of 4.0 do not count."""
-
-    def plain(text: str) -> str:
-        text = " ".join(text.split()).removesuffix(".").casefold()
-        return re.sub(r"^(-?\d+)\.0$", r"\1", text)
-
-    answer = final_answer(response)
-    return answer is not None and plain(answer) == plain(final_answer(reference) or reference)
-
-
-def _matches(question: Question, new: _Generated, stops: Sequence[str]) -> bool:
-    """The metric exact_match, for an answer that was not cut."""
-    if question.row and (due := question.due_calls) is not None and new.action:
-        has_right_calls = new.action.outcome(due, is_cut=False).is_right
-        text, references = new.action.content, [question.row.answer["content"]]
-    else:
-        has_right_calls = True
-        # A server may return tool calls parsed, or as the model wrote them.
-        text, references = new.text, [question.reference, question.query.reference]
-    end = min((text.index(stop) for stop in stops if stop in text), default=None)
-    pairs = product((text, text[:end]), (one for one in references if one is not None))
-    return has_right_calls and any(is_match(*pair) for pair in pairs)
-
-
-def _plain_calls(calls: Sequence[Call] | None) -> list[dict[str, Any]] | None:
-    return None if calls is None else [call._asdict() for call in calls]
-
-
-def answer_limits(models: Models | None, rows: Rows) -> list[int]:
-    """The default of --max-new-tokens, for each question. An agent's turn follows only its own
-    reference: one long patch must not take the context from all other prompts."""
-    if models:
-        thinks = any(models.chat.reasons_after(one.prompt.ids) for one in rows.questions)
-    else:
-        thinks = any(THINK_CLOSE in (one.reference or "") for one in rows.questions)
-    trained = models.result.recipe.get("rollout_max_response_len") if models else None
-    usual = trained or (LONG_ANSWER_TOKENS if thinks else SHORT_ANSWER_TOKENS)
-    longest = max((one.reference_tokens for one in rows.questions), default=0)
-    return [
-        max(usual, 2 * (longest if one.due_calls is None else one.reference_tokens))
-        for one in rows.questions
-    ]
+_Generate = Callable[[int, int], Awaitable[Generated]]
 
 
 async def _each(what: str, job: Callable[[int], Awaitable[None]], count: int, width: int) -> None:
@@ -189,7 +139,7 @@ class Evaluation:
             record = Record(one.prompt.place, text, one.reference, answers)
             if row := one.row:
                 record.turn, record.shortened = row.turn, row.is_shortened
-                record.reference_calls = _plain_calls(one.due_calls)
+                record.reference_calls = plain_calls(one.due_calls)
             self.records.append(record)
             self._places.setdefault(one.key, one.prompt.place)
 
@@ -228,21 +178,14 @@ class Evaluation:
             width = math.ceil(concurrency / self._request.samples)
             await _each(f"{label}: answered", partial(self._ask, side, generate), count, width)
 
-    async def _generate_locally(self, chat: ChatTokenizer, row: int, seed: int) -> _Generated:
+    async def _generate_locally(self, chat: ChatTokenizer, row: int, seed: int) -> Generated:
         question = self._rows.questions[row]
-        prompt = question.prompt
         agent = SingleTurn(self._serving.pool, chat, stop_strings(self._options))
         sampling = replace(self._sampling, seed=seed, max_tokens=self._limits[row])
-        episode = await agent.run(prompt, sampling)
-        ids = episode.samples[0].ids[len(prompt.ids) :].tolist()
-        action = None
-        if self._parser and question.due_calls is not None:
-            written = chat.decode(ids[:-1] if ids and ids[-1] in chat.stop_ids else ids, True)
-            tools = question.query.tools or ()
-            action = action_of_text(self._parser, self.records[row].prompt, written, tools)
-        return _Generated(episode, chat.decode_response(prompt.ids, ids), len(ids), action)
+        episode = await agent.run(question.prompt, sampling)
+        return read_generated(question, episode, chat, self._parser)
 
-    async def _generate_on_server(self, server: Server, row: int, seed: int) -> _Generated:
+    async def _generate_on_server(self, server: Server, row: int, seed: int) -> Generated:
         question = self._rows.questions[row]
         reply = await server.answer(question, self._limits[row], seed)
         if reply.shortened:
@@ -264,35 +207,19 @@ class Evaluation:
             local = episode_of(question.prompt, new, self._sampling, chat)
             if chat.reasoning:
                 text = chat.decode_response(question.prompt.ids, ids)
-                return _Generated(local, text, reply.tokens, reply.action)
+                return Generated(local, text, reply.tokens, reply.action)
             episode = replace(episode, samples=local.samples)
-        return _Generated(episode, text, reply.tokens, reply.action)
+        return Generated(episode, text, reply.tokens, reply.action)
 
-    async def _loss(self, example: Example) -> tuple[float, float]:
-        """The weighted sum over its trained tokens, and the sum of their weights."""
-        ids = example.ids.tolist()
+    async def _logprobs(self, example: Example) -> Sequence[float]:
         try:
-            found = await self._serving.pool.score(ids, example.images(max(1, example.spans[0][0])))
+            return await self._serving.pool.score(example.ids.tolist(), example.scored_images)
         except Refusal as error:
             raise YetoError("E_PROTOCOL", f"the engine {error}", example.place) from None
-        first, total, weights = len(ids) - len(found), 0.0, 0.0
-        for begin, end, weight in example.spans:
-            logprobs = found[max(0, begin - first) : end - first]
-            total, weights = total - weight * sum(logprobs), weights + weight * len(logprobs)
-        if not math.isfinite(total):
-            hint = "the weights may be damaged; in fp16, try --dtype bf16 or fp32"
-            raise YetoError("E_NON_FINITE", f"the loss is {total}", example.place, hint)
-        return total, weights
 
     async def _score(self, side: str, row: int) -> None:
-        found: dict[str, tuple[float, float]] = {}
-        for example in self._rows.scored[row]:
-            name = "rejected_loss" if example.is_rejected else "loss"
-            (total, weight), before = await self._loss(example), found.get(name, (0, 0))
-            found[name] = before[0] + total, before[1] + weight
-        if len(found) == 2:
-            margin = found["rejected_loss"][0] - found["loss"][0]
-            found |= {"chosen_wins": (float(margin > 0), 1), "margin": (margin, 1)}
+        examples = self._rows.scored[row]
+        found = score_examples(examples, [await self._logprobs(one) for one in examples])
         key = tuple(one.key for one in self._rows.scored[row])
         self._places[key] = self._rows.scored[row][0].place
         for name, value in found.items():
@@ -300,7 +227,7 @@ class Evaluation:
 
     async def _ask(self, side: str, generate: _Generate, row: int) -> None:
         request, question = self._request, self._rows.questions[row]
-        prompt, stops = question.prompt, stop_strings(self._options)
+        stops = stop_strings(self._options)
         # Both sides draw the same random numbers, which makes their difference more precise.
         seeds = random.Random(f"{request.seed or 0}:{row}").sample(range(2**31), request.samples)
         try:
@@ -308,32 +235,13 @@ class Evaluation:
         except PromptTooLong as error:
             self._too_long[row] = error
             return
-        episodes = [one.episode for one in generated]
-        if self._rewards:
-            episodes = await self._rewards.score(prompt, episodes)
+        scored = await score_answers(question, generated, self._rewards, stops)
         answers, key = self.records[row].answers[side], question.key
         values = self._values.setdefault((side, key), defaultdict(list))
-        for one, new in zip(episodes, generated, strict=True):
-            if ENVIRONMENT in one.components:  # Training's default for a cut answer is no score.
-                one = replace(one, reward=None, error=f"{prompt.place}: no reward function applies")
-            cut, match = one.is_truncated, None
-            if question.reference is not None and not self._rewards:
-                match = not cut and _matches(question, new, stops)
-            answer = Answer(new.text, new.tokens, cut, match, one.reward, one.error)
-            scores: dict[str, float | None]
-            scores = {"exact_match": match, "reward": one.reward, "answer_tokens": new.tokens}
-            if (due := question.due_calls) is not None and new.action:
-                outcome = new.action.outcome(due, cut)
-                answer = replace(answer, calls=_plain_calls(new.action.calls), call_outcome=outcome)
-                scores |= outcome.scores()
+        for answer, scores in scored:
             answers.append(answer)
-            names = self._rewards.names if self._rewards else []
-            for part in one.components.keys() - {ENVIRONMENT, AUTO_LIMIT_REWARD}:
-                if [part] != names:
-                    scores[f"reward/{part}"] = one.components[part]
             for name, value in scores.items():
-                if value is not None:
-                    values[name].append(value)
+                values[name].append(value)
         for name, found in values.items():
             self._totals[name][side][key] = fmean(found), 1
         if self._rewards and "reward" not in self._totals:

@@ -52,17 +52,12 @@ class Side:
         return str(self.adapter.folder) if self.adapter else self.model.place
 
 
-class Models:
-    """Loads no weights. Both sides get the tokens of the result's tokenizer and template."""
+class ModelText:
+    """The tokenizer and template of a result, and the flags with which rows are read for it."""
 
-    def __init__(self, request: Request, scratch: Path, fetch_weights: bool = True) -> None:
-        self.request, self.scratch, self._fetch_weights = request, scratch, fetch_weights
-        self.notes: list[str] = []
-        self._plain_copies: dict[Path, BaseFolder] = {}
-        self.result = open_result(request.result)
-        self.options = learner_options(request, self.result.inherited)
-        own = self._side("result", self.result)
-        recipe = self.options.recipe
+    def __init__(self, request: Request, options: Options, result: Result, own: Side) -> None:
+        self.request, self.options, self.result = request, options, result
+        recipe = options.recipe
         folder = own.model.path
         if own.adapter:
             folder = with_parent_files(folder, own.adapter.folder, recipe)
@@ -72,10 +67,27 @@ class Models:
         self.template_args = dict(map(template_arg, recipe.get("template_arg", ())))
         special = "allow_special_tokens" in recipe
         self.chat = ChatTokenizer(folder, self.template, self.template_args, special, overrides)
-        self.sides = [*filter(None, [self._baseline(own)]), own]
-        limits = (ModelFacts.read(side.model.path).positions for side in self.sides)
         # An engine needs one more position, also to score.
-        self.length_max = min([request.seq_len, *(limit - 1 for limit in limits if limit)])
+        self.length_max = min(request.seq_len, _positions(own) - 1)
+
+
+def _positions(side: Side) -> int:
+    return ModelFacts.read(side.model.path).positions or sys.maxsize
+
+
+class Models(ModelText):
+    """Loads no weights. Both sides get the tokens of the result's tokenizer and template."""
+
+    def __init__(self, request: Request, scratch: Path, fetch_weights: bool = True) -> None:
+        self.request, self.scratch, self._fetch_weights = request, scratch, fetch_weights
+        self.notes: list[str] = []
+        self._plain_copies: dict[Path, BaseFolder] = {}
+        self.result = open_result(request.result)
+        self.options = learner_options(request, self.result.inherited)
+        own = self._side("result", self.result)
+        super().__init__(request, self.options, self.result, own)
+        self.sides = [*filter(None, [self._baseline(own)]), own]
+        self.length_max = min(self.length_max, _positions(self.sides[0]) - 1)
         if request.nf4_base and not own.adapter:
             raise YetoError("E_CONFLICT", "--nf4-base needs an adapter", hint="remove it")
         quantization = self.result.recipe.get("base_quantization")

@@ -7,7 +7,7 @@ import json
 import math
 from abc import ABC, abstractmethod
 from array import array
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -19,7 +19,7 @@ from numpy.typing import NDArray
 
 from yeto._core.data import DataError
 from yeto.errors import YetoError
-from yeto.inference.models import SHORT_ANSWER_TOKENS, Models
+from yeto.inference.models import SHORT_ANSWER_TOKENS, ModelText
 from yeto.inference.questions import (
     Query,
     Question,
@@ -81,6 +81,11 @@ class Example:
         images = self.data.cache.row_images(self.index) if self.data.images else ()
         return digest(self.ids.tobytes(), self.spans, self.is_rejected, images)
 
+    @property
+    def scored_images(self) -> PromptImages | None:
+        """For the hf engine, which then scores from the first trained token on."""
+        return self.images(max(1, self.spans[0][0]))
+
     def images(self, start: int) -> PromptImages | None:
         """For the hf engine, which scores or generates from the token `start` on."""
         cache, reader = self.data.cache, self.data.images
@@ -107,9 +112,9 @@ class Rows:
         return max(lengths + [len(one.prompt.ids) for one in self.questions])
 
 
-def read_rows(models: Models) -> Rows:
+def read_rows(models: ModelText) -> Rows:
     warning = check_reasoning(models.options, models.chat)
-    rows = _ModelReader(models).read()
+    rows = ModelReader(models).read()
     if warning and rows.questions:
         rows.notes.append(warning)
     return rows
@@ -281,10 +286,13 @@ class Reader(ABC):
     def _with_columns(self, questions: list[Question]) -> Iterator[Question]:
         """Rewards get the row's columns and messages. `answer` defaults to the reference."""
         recipe = {k: v for k, v in self._options.recipe.items() if k != "data_columns"}
-        raw = {row[0]: row for row in self._raw_rows(replace(self._options, recipe=recipe))}
-        absent = {key: None for _, _, columns in raw.values() for key in columns}
+        asked, raw, absent = {one.prompt.place for one in questions}, {}, dict[str, None]()
+        for place, name, columns in self._raw_rows(replace(self._options, recipe=recipe)):
+            absent |= dict.fromkeys(columns)
+            if place in asked:
+                raw[place] = name, columns
         for one in questions:
-            _, name, columns = raw[one.prompt.place]
+            name, columns = raw[one.prompt.place]
             value = columns.get(name)
             messages = _before_answer(value) or (value if isinstance(value, list) else None)
             columns = {key: cell for key, cell in (absent | columns).items() if key != "prompt"}
@@ -297,8 +305,8 @@ class Reader(ABC):
             yield replace(one, prompt=replace(one.prompt, columns=columns, content=content))
 
 
-class _ModelReader(Reader):
-    def __init__(self, models: Models) -> None:
+class ModelReader(Reader):
+    def __init__(self, models: ModelText) -> None:
         options = replace(
             models.options,
             seq_len=models.length_max,
@@ -559,6 +567,36 @@ class _ModelReader(Reader):
             return chat.encode_plain(row.prompt)
         messages = chat.dialect.messages(row.prompt)
         return chat.encode_chat(messages, row.tools, arguments=row.template_args, expand=expand)
+
+
+class HeldoutReader(ModelReader):
+    """Reads those rows of a run in training on which its loss is computed. `places` are theirs.
+    One `trained` row is rendered with them, because a token cache needs one beside --val-data."""
+
+    def __init__(self, models: ModelText, places: Set[str], trained: str) -> None:
+        super().__init__(models)
+        self._held_out, self._places, self._trained = True, places, trained
+        self._trained_row: dict[str, VisitedRow] = {}
+
+    def _first_kind_that_fits(self) -> Rows:
+        mode = self._options.training_mode
+        return self._examples("sft" if mode == "sft" else "preference", mode)
+
+    def _select(self, mode: str) -> tuple[list[Example], dict[str, VisitedRow]]:
+        found = self._visit(mode, lambda place, _: place in self._places or place == self._trained)
+        self._trained_row = {self._trained: _found_again(found, self._trained)}
+        found = {place: _found_again(found, place) for place in self._places}
+        examples = _examples_of(self._dataset(mode, found))
+        return [one for one in examples if one.place in found], found
+
+    def _dataset(
+        self,
+        mode: Any,
+        only: Mapping[str, VisitedRow] | None = None,
+        overlong: Any = "drop",
+        **changes: str,
+    ) -> Dataset:
+        return super()._dataset(mode, {**(only or {}), **self._trained_row}, overlong, **changes)
 
 
 def _has_key_up_to(last: float, place: str, key: int) -> bool:

@@ -28,6 +28,7 @@ _EXTRA_OF = {
     **dict.fromkeys(("av", "diffusers", "PIL", "tqdm"), "diffusion"),
     **dict.fromkeys(("mlx", "mlx_lm"), "mlx"),
     "megatron": "megatron",
+    "aiohttp": "rl",
 }
 
 
@@ -124,6 +125,8 @@ def run_check(options: Options) -> str:
         report = import_module("yeto.backends.megatron.check").check(options)
     else:
         report = load_backend(options).check(options)
+    if options.best_metric and not options.is_rl:
+        import_module("yeto.inference.best_metric").check(options)
     if missing:  # Launch then refuses islands on this machine.
         report["missing_framework"] = missing.name
         report["install_torch"] = install_hint(missing.extra)

@@ -17,6 +17,7 @@ from yeto.learner.evaluation.evaluator import Evaluator
 from yeto.learner.evaluation.joint_evaluation import JointEvaluation
 from yeto.learner.evaluation.row_scores import HeldoutScores, RowScores, scores_to_json
 from yeto.learner.evaluation.samples import SampleGrids
+from yeto.learner.evaluation.selection import open_metric
 from yeto.learner.exchange.base import IslandExchange
 from yeto.learner.exchange.boundary import SavedSession
 from yeto.learner.exchange.gradients import GradientExchange
@@ -101,7 +102,8 @@ class Island:
         self._trainer = trainer
         self._parameters = trainer.parameters()
         self._ranks, self._stop, self._metrics = process.ranks, process.stop, process.metrics
-        self._evaluation = JointEvaluation(trainer, self._ranks, self._stop)
+        metric = open_metric(options, trainer, self._ranks)
+        self._evaluation = JointEvaluation(trainer, self._ranks, self._stop, metric)
         self._log_plan()
         trainer.prepare(self._metrics.emit)
         self._digests = {
@@ -388,7 +390,7 @@ class Island:
             run_targets=None if self._options.syncer is not None else counts.targets,
             score=None if score is None else (score.loss, score.targets),
             trained=counts.rate_was_positive,
-            heldout=None if score is None else HeldoutScores(scores=score.rows, start=start),
+            heldout=None if score is None else HeldoutScores(score.metric, score.rows, start),
         )
 
     def _score(self, when: str, done: set[Any], step: int | None = None) -> Score | None:

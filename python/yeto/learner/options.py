@@ -60,6 +60,7 @@ _RECORDED_ONLY_IF_SET = (
     "simpo_gamma",
     "allow_unused_tensors",
     "allow_bad_references",
+    "best_metric",
 )
 
 
@@ -186,6 +187,8 @@ class Options(OptionValues):
         """Whether manifests and snapshots of this kind of run have the flag."""
         if flag.name == "exchange":
             return self.exchanges_gradients
+        if flag.name == "reward_function" and self.best_metric == "reward":
+            return True
         if flag.name.startswith("teacher"):
             return self.teacher is not None
         if flag.is_diffusion and flag.name not in _ALWAYS_RECORDED_IN_DIFFUSION:
@@ -361,6 +364,7 @@ def _derive(values: dict[str, Any]) -> None:
         train_modules=tuple(sorted(set(modules.split(",")))) if modules else (),
         early_stop=_early_stop(values["early_stop"]),
         loss_chunk=1 if values["loss_chunk"] == 0 else values["loss_chunk"],
+        best_metric=None if values["best_metric"] == "loss" else values["best_metric"],
         run_id=values["run_id"] or "",
         device_text=values["device_text"] or "",
     )

@@ -23,7 +23,10 @@ from yeto.learner.evaluation.row_scores import RowPart
 from yeto.learner.log import log
 from yeto.learner.options import Options
 
+PAIR_METRICS = ("chosen_wins", "margin")  # These values of --best-metric need no answers.
+ANSWERS_AT_ONCE = 64  # For the others, on each rank, if they fit.
 _SEEN = 64  # sequences that are searched for the longest ones
+_DECODING_STEP_TOKENS = 512  # On a GPU, Transformers passes about so many in the time of one.
 _PADDED_HELDOUT_ROWS = 4  # In one batch.
 
 
@@ -67,9 +70,19 @@ class TokenData:
         self.lengths = self.plan.lengths
         check_share(options, self.lengths["samples"])
         self.heldout = self._heldout() if dataset.heldout_rows else {}
-        heldout_tokens = sum(one.work.tokens for some in self.heldout.values() for one in some)
-        self.training = text_training(options, dataset, self.plan, heldout_tokens)
+        self.training = text_training(options, dataset, self.plan, self._evaluation_tokens())
         self.longest = self._longest()
+
+    def _evaluation_tokens(self) -> int:
+        """An evaluation takes as long as a forward pass of so many tokens. --best-metric passes the
+        rows once more, and then generates answers that are about as long as the references."""
+        bins = [one for some in self.heldout.values() for batch in some for one in batch.bins]
+        tokens, metric = sum(one.tokens for one in bins), self._options.best_metric
+        if not (bins and metric):
+            return tokens
+        together = min(ANSWERS_AT_ONCE, sum(len(one.rows) for one in bins))
+        steps = 0 if metric in PAIR_METRICS else sum(one.targets for one in bins) // together
+        return 2 * tokens + steps * _DECODING_STEP_TOKENS
 
     def _longest(self) -> list[Any]:
         """Some sequences, the longest first, for probing how much fits into memory. A group of

@@ -79,6 +79,7 @@ class Score:
     metrics: dict[str, float] = field(default_factory=dict)
     step: int | None = None  # The run's step that it is of.
     rows: dict[str, RowScores] = field(default_factory=dict)  # By metric.
+    metric: str = LOSS  # It selects the best version.
 
     @staticmethod
     def of_examples(
@@ -105,9 +106,10 @@ class Score:
         """For an event. Sources are named where there are several, those with most targets."""
         named = sorted(self.sources.items(), key=lambda item: -item[1][1])[:SOURCES_NAMED]
         told = {name: {"loss": loss, "targets": targets} for name, (loss, targets) in named}
+        selects = {} if self.metric == LOSS else {"best_metric": self.metric}
         return {
             "loss": self.loss, "targets": self.targets, "sources": told if len(told) > 1 else None
-        } | ({"metrics": self.metrics} if self.metrics else {})  # fmt: skip
+        } | ({"metrics": self.metrics} if self.metrics else {}) | selects  # fmt: skip
 
 
 class Data(Protocol):

@@ -3,16 +3,12 @@
 The rules about machines are in src/yeto/fleet/spec/rl_rules.cc."""
 
 import logging
-import os
 import re
-import shutil
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, redirect_stdout
+from contextlib import redirect_stdout
 from dataclasses import replace
 from importlib.util import find_spec
 from logging.handlers import BufferingHandler
-from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
@@ -27,7 +23,6 @@ from yeto.rl.agents import check_agent
 from yeto.rl.algorithms import AlgorithmSpec, check_loss_function, load_spec
 from yeto.rl.elastic.splits import check_elastic
 from yeto.rl.engines import check_engine, check_engine_flags, engine_name
-from yeto.rl.environments import _requirements_file
 from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.rewards import check_reward_flags, check_rewards
 from yeto.rl.rewards._code_tests import imported_modules
@@ -56,7 +51,7 @@ def check(options: Options) -> dict[str, Any]:
     log.addHandler(notes)
     try:
         # The report is the only output, whatever the user's modules print.
-        with redirect_stdout(sys.stderr), _packed_code(options):
+        with redirect_stdout(sys.stderr), user_packages.packed_code(options):
             findings = _findings(options)
     finally:
         log.removeHandler(notes)
@@ -81,30 +76,6 @@ def check_without_data(options: Options, base: BaseFolder | None) -> None:
         if not is_url(options.rl_env):
             user_code.split_name(options.rl_env)
     _check_stores(options)
-
-
-@contextmanager
-def _packed_code(options: Options) -> Iterator[None]:
-    """Checks the copy of the user's code that the islands will load: that of --run-dir, or a new
-    one in --out-dir. Without either, the code is loaded from where it is."""
-    if not options.out_dir:
-        yield
-        return
-    folder = Path(options.run_dir or options.out_dir) / "code"
-    if not options.run_dir:
-        os.environ.pop(user_code.VARIABLE, None)  # It is set if this process has started again.
-        user_code.pack(options, folder)
-        if options.requirements:
-            packed = folder / _requirements_file.FOLDER
-            _requirements_file.pack(options.requirements, packed, options.reward_env or ())
-    os.environ[user_code.VARIABLE] = str(folder)
-    try:
-        yield
-    finally:
-        del os.environ[user_code.VARIABLE]
-        # Python rewrites these, and a node refuses a file that has changed since the launch.
-        for cache in list(folder.rglob("__pycache__")):
-            shutil.rmtree(cache)
 
 
 def _findings(options: Options) -> dict[str, Any]:

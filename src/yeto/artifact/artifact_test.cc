@@ -12,6 +12,7 @@
 #include "yeto/artifact/best.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/key_testing.h"
+#include "yeto/artifact/scores.h"
 #include "yeto/artifact/send.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
@@ -448,6 +449,29 @@ TEST(BestPolicy, ALaterRoundWinsOnlyIfItIsBetterUnderItsOwnLimitReward) {
                                     {policy_of(40, -0.1, -1), false}}) {
     EXPECT_EQ(later.beats(earlier), wins) << later.score;
     EXPECT_EQ(earlier.beats(later), !wins) << later.score;
+  }
+}
+
+BestVersion version_of(double loss, std::optional<double> exact_match) {
+  Manifest manifest;
+  manifest.score.eval_loss = loss;
+  HeldoutScores heldout{.metric = "exact_match"};
+  if (exact_match) {
+    heldout.scores["exact_match"] = {"rows", {{*exact_match, 1}}};
+  }
+  set_heldout_scores(manifest, heldout);
+  return parse_scored(manifest_to_json(manifest)).value_or(BestVersion{});
+}
+
+TEST(BestVersion, TheSelectedMetricDecidesAndATieGoesToTheLowerLoss) {
+  const BestVersion best = version_of(2, 0.5);
+  EXPECT_EQ(best.score, 0.5);
+  for (const auto& [other, wins] : {std::pair(version_of(3, 0.75), true),
+                                    {version_of(1, 0.25), false},
+                                    {version_of(1, 0.5), true},
+                                    {version_of(1, std::nullopt), false}}) {
+    EXPECT_EQ(other.beats(best), wins) << other.score;
+    EXPECT_EQ(best.beats(other), !wins) << other.score;
   }
 }
 

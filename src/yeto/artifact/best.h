@@ -19,7 +19,7 @@ struct LimitShare {
 using LimitScale = std::map<std::string, LimitShare>;  // By data source, or one under "".
 
 struct BestVersion {
-  enum class Measure { kTrainingReward, kHeldoutReward, kHeldoutLoss };
+  enum class Measure { kTrainingReward, kHeldoutReward, kHeldoutLoss, kHeldoutMetric };
 
   std::filesystem::path folder;
   Measure measure = Measure::kHeldoutLoss;
@@ -27,8 +27,11 @@ struct BestVersion {
   std::optional<std::int64_t> round = {};  // Of an RL run.
   LimitScale limit_scale = {};
   std::optional<std::int64_t> step = {};  // As step_of(), if it is recorded.
+  std::string metric = {};  // With kHeldoutMetric, that of --best-metric, whose mean `score` is.
+  std::optional<double> loss = {};  // The held-out loss, whichever score selects.
 
-  // Two RL scores are compared with the limit rewards of the later one.
+  // Two RL scores are compared with the limit rewards of the later one. If two values of a metric
+  // are equal, the lower loss wins, and of two different metrics the later version.
   bool beats(const BestVersion& other) const;
 };
 

@@ -4,6 +4,7 @@
 #include <algorithm>
 
 #include "yeto/artifact/manifest.h"
+#include "yeto/artifact/scores.h"
 #include "yeto/artifact/versions.h"
 #include "yeto/base/json_impl.h"
 
@@ -42,6 +43,17 @@ double rescaled_score(const BestVersion& version, const LimitScale& now) {
   return score;
 }
 
+// Weights for which the metric could not be computed have only their loss.
+BestVersion supervised_score(double loss, const HeldoutScores& heldout) {
+  BestVersion out{.folder = {}, .score = loss, .loss = loss};
+  if (const RowScores* scores = heldout.selected(); scores && heldout.metric != kLossMetric) {
+    out.measure = BestVersion::Measure::kHeldoutMetric;
+    out.metric = heldout.metric;
+    out.score = scores->mean();
+  }
+  return out;
+}
+
 }  // namespace
 
 bool BestVersion::beats(const BestVersion& other) const {
@@ -50,6 +62,12 @@ bool BestVersion::beats(const BestVersion& other) const {
   }
   if (measure == Measure::kHeldoutLoss) {
     return score < other.score;
+  }
+  if (measure == Measure::kHeldoutMetric) {
+    if (metric != other.metric) {
+      return step > other.step;
+    }
+    return score == other.score ? loss < other.loss : score > other.score;
   }
   const BestVersion& later = round < other.round ? other : *this;
   const double own = rescaled_score(*this, later.limit_scale);
@@ -72,7 +90,7 @@ std::optional<BestVersion> parse_scored(std::string_view text,
   }
   std::optional<BestVersion> out;
   if (const std::optional<double> loss = manifest->score.eval_loss) {
-    out = BestVersion{{}, BestVersion::Measure::kHeldoutLoss, *loss};
+    out = supervised_score(*loss, heldout_scores_of(*manifest));
   } else if (const auto rl = manifest->others.find("rl"); rl != manifest->others.end()) {
     out = parse_rl_score(rl->second.text);
   }

@@ -5,6 +5,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
+#include "yeto/config/best_metric.h"
 #include "yeto/config/nearest.h"
 
 namespace yeto::config {
@@ -66,7 +67,7 @@ std::vector<std::string> ineffective_flags(Verb verb, const FlagValues& values,
   std::vector<std::string> warnings;
   for (const FlagSpec& spec : flag_table()) {
     if ((spec.verbs & verb) == 0 || spec.selects_kind() || !values.given(spec.name) ||
-        values.text(spec.name) == "false") {
+        values.text(spec.name) == "false" || serves_best_metric(spec, values)) {
       continue;
     }
     if (spec.is_foreign_to(kind_of(values)) && find_flag(verb, "training-mode") != nullptr) {

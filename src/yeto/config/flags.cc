@@ -38,6 +38,7 @@ std::vector<FlagSpec> make_table() {
   // A group is an entry without a name.
 #define YETO_FLAG(...) {__VA_ARGS__},
 #define YETO_GROUP YETO_FLAG
+#include "yeto/config/best_metric.h"
 #include "yeto/config/flags/all.def"
 #undef YETO_GROUP
 #undef YETO_FLAG
@@ -350,6 +351,7 @@ class LineReader {
       }
       out_.values.forget("training-mode");
     }
+    resolve_best_metric(out_.values);
     const JobKind& kind = kind_of(out_.values);
     for (const FlagSpec& spec : flag_table()) {
       if ((spec.verbs & verb_) == 0 || out_.values.has(spec.name) ||

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/config/best_metric.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/hints.h"
 #include "yeto/config/rules.h"
@@ -90,7 +91,7 @@ std::vector<FlagError> kind_conflicts(Verb verb, const FlagValues& values) {
     const bool is_tolerated =
         verb == kLearner && (kind.bit == kRl ? !spec.is_foreign_to(kind) : spec.kinds == kRl);
     if ((spec.verbs & verb) == 0 || (spec.kinds & kind.bit) != 0 || !values.given(spec.name) ||
-        spec.selects_kind() || is_tolerated) {
+        spec.selects_kind() || is_tolerated || serves_best_metric(spec, values)) {
       continue;
     }
     const std::string name = values.typed_name(spec.name), value = values.text(spec.name);

@@ -18,6 +18,7 @@ import numpy as np
 
 from yeto.bridge.rpc import take_stdout
 from yeto.learner.checks.backend import find_backend
+from yeto.learner.evaluation.selection import open_metric
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.process.full_disk import protect_log
@@ -88,11 +89,13 @@ def _serve() -> None:
     backend.use_device(_spare_device(options), options.device)
     with redirect_stdout(io.StringIO()):  # the island has logged the same
         trainer = backend(replace(options, ranks=1), Ranks())
+        metric = open_metric(options, trainer, Ranks())
     if trainer.has_reference:
         trainer.set_reference(reference)
     while True:
         trainer.parameters().assign(pickle.load(requests))
-        pickle.dump(trainer.score(), replies)
+        score = trainer.score()
+        pickle.dump(metric.add_to(score, lambda: False) if metric else score, replies)
         replies.flush()
 
 

@@ -7,12 +7,10 @@ will be exported; one island does it, the lowest that lives.
 """
 
 import json
-import math
 import os
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
-from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -20,6 +18,8 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from yeto.learner.evaluation.eval_worker import worker_for
+from yeto.learner.evaluation.row_scores import LOSS
+from yeto.learner.evaluation.selection import Standing, stored_best
 from yeto.learner.exchange.boundary import Boundary
 from yeto.learner.exchange.mode import ExchangeMode
 from yeto.learner.log import log
@@ -49,6 +49,18 @@ class _History:
     worse_in_a_row: int = 0
     last: float | None = None
     last_training: float | None = None
+    best_by_metric: tuple[str, float | None, str] | None = None  # The rest of its `Standing`.
+
+    @property
+    def standing(self) -> Standing | None:
+        return None if self.best is None else Standing(self.best, *(self.best_by_metric or ()))
+
+    def add(self, standing: Standing, min_delta: float) -> None:
+        if standing.beats(self.standing, min_delta):
+            self.best, self.worse_in_a_row = standing.loss, 0
+            self.best_by_metric = standing.metric, standing.value, standing.rows
+        else:
+            self.worse_in_a_row += 1
 
 
 @dataclass(frozen=True)
@@ -83,8 +95,8 @@ class Evaluator:
         self._history = _History()
         # What is stored decides, since any history may be older. Outside a run, the folder may
         # have the best version of another training.
-        self._stored_loss: float | None = (ranks or Ranks()).share(_kept_loss(options))
-        self._lowest = self._stored_loss if options.run_dir is not None else None
+        self._stored: Standing | None = (ranks or Ranks()).share(stored_best(options))
+        self._best = self._stored if options.run_dir is not None else None
         self._worker = worker_for(options, adapted.device) if options.eval_worker else None
         self._asked: tuple[_Moment, Future[Score | None]] | None = None
         self.has_passed_best = False  # The newest score is not the best.
@@ -113,8 +125,10 @@ class Evaluator:
 
     def restore(self, state: dict[str, Any]) -> None:
         self._history = _History(**{key: state[key] for key in state.keys() - {"lowest", "judged"}})
-        if state and self._lowest is None:
-            self._lowest = self._stored_loss
+        if (best := self._history.standing) and best.metric != (self._options.best_metric or LOSS):
+            self._history.worse_in_a_row = 0
+        if state and self._best is None:
+            self._best = self._stored
 
     @property
     def has_enough(self) -> bool:
@@ -179,10 +193,7 @@ class Evaluator:
         }  # fmt: skip
         if not moment.is_scheduled:
             return event
-        if score.loss < (math.inf if history.best is None else history.best - self._min_delta):
-            history.best, history.worse_in_a_row = score.loss, 0
-        else:
-            history.worse_in_a_row += 1
+        history.add(_standing(score), self._min_delta)
         has_outer_step = versions and not self._options.exchanges_gradients
         if has_outer_step and history.last is not None and history.last_training is not None:
             rises = score.loss > history.last + self._min_delta
@@ -192,11 +203,10 @@ class Evaluator:
         return event
 
     def consider(self, score: Score) -> None:
-        """Keeps the values in the tensors, which have this score, if none had a lower one."""
-        lowest = math.inf if self._lowest is None else self._lowest
-        self.has_passed_best = not score.loss < lowest
+        """Keeps the values in the tensors, which have this score, if none had a better one."""
+        self.has_passed_best = not _standing(score).beats(self._best)
         if (self._options.eval_steps or self._options.eval_every) and not self.has_passed_best:
-            self._lowest = score.loss
+            self._best = _standing(score)
             self._keep_best(score)
 
     @property
@@ -204,13 +214,8 @@ class Evaluator:
         return self._options.early_stop.min_delta if self._options.early_stop else 0.0
 
 
-def _kept_loss(options: Options) -> float | None:
-    """The loss of the best version in the island's folder."""
-    for path in Path(options.out_dir).glob("best/*/yeto_manifest.json"):
-        with suppress(OSError, ValueError, KeyError, TypeError):
-            if path.parent.name in ("adapter", "model"):  # A killed process leaves its draft.
-                return float(json.loads(path.read_text(encoding="utf-8"))["score"]["eval_loss"])
-    return None
+def _standing(score: Score) -> Standing:
+    return Standing.of(score.loss, score.metric, score.rows.get(score.metric))
 
 
 def ask_to_finish(run_dir: Path, reason: str) -> None:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from yeto.learner.batches import Step
+from yeto.learner.evaluation.selection import Metric
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.process.hang_watch import collective_work
 from yeto.learner.process.signals import Preempted, StopRequest
@@ -30,7 +31,10 @@ class JointEvaluation:
     """All ranks of a sharded model run the code that evaluates. Otherwise only rank 0 does, since
     it also samples and saves, and the others wait for it to ask for their help."""
 
-    def __init__(self, trainer: Trainer, ranks: Ranks, stop: StopRequest) -> None:
+    def __init__(
+        self, trainer: Trainer, ranks: Ranks, stop: StopRequest, metric: Metric | None = None
+    ) -> None:
+        self._metric = metric
         self._trainer, self._ranks, self._stop = trainer, ranks, stop
         self._parameters = trainer.parameters()
         self._splits = trainer.splits_evaluation and ranks.size > 1
@@ -48,7 +52,7 @@ class JointEvaluation:
                 result = (call(),)
         while (told := ranks.share(result)) == "score":
             with suppress(Preempted):
-                self._score_together()
+                self._with_metric(self._score_together())
         if told is None:
             raise Preempted
         if self._scored:  # Rank 0 has its training weights back.
@@ -58,10 +62,13 @@ class JointEvaluation:
     def score(self) -> Score:
         """Of the weights that the caller has in the tensors. Raises Preempted after a signal."""
         if not self._splits:
-            return self._trainer.score(self.check_stop)
+            return self._with_metric(self._trainer.score(self.check_stop))
         if self._has_helpers:
             self._ranks.share("score")
-        return self._score_together()
+        return self._with_metric(self._score_together())
+
+    def _with_metric(self, score: Score) -> Score:
+        return self._metric.add_to(score, lambda: self._stop.requested) if self._metric else score
 
     def check_stop(self) -> None:
         """Between passes. Ranks that share a model end together."""

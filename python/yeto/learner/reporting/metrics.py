@@ -208,7 +208,8 @@ def resident_bytes() -> int | None:
 def score_text(options: Options, event: dict[str, Any]) -> str:
     """The loss of an evaluation, with the headline metrics of the kind of job."""
     metrics = event.get("metrics", {})
-    names = [name for name in options.kind.headline.split() if name in metrics]
+    wanted = dict.fromkeys([options.best_metric, *options.kind.headline.split()])
+    names = [name for name in wanted if name in metrics]
     over = f" over {event['targets']} target tokens" * (options.kind.objective == "cross_entropy")
     return f"{event['loss']:.4f}{over}" + "".join(f", {one} {metrics[one]:.4f}" for one in names)
 

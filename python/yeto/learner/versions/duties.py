@@ -135,8 +135,8 @@ class VersionDuties:
         if not self._has_announced_end:
             self._has_announced_end = True
             log.info(
-                "stopping early: the held-out loss has stopped improving; "
-                "to train on, resume with --early-stop off"
+                f"stopping early: the held-out {self._options.best_metric or 'loss'} has stopped "
+                "improving; to train on, resume with --early-stop off"
             )
         is_launched = self._options.run_dir is not None
         if self._exchange.merges and is_launched and not self._agenda.holds_fleet:

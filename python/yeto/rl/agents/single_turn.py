@@ -27,6 +27,13 @@ def stop_strings(options: Options) -> list[str]:
     return [re.sub(r"\\([n\\])", lambda match: _ESCAPES[match[1]], one) for one in given]
 
 
+def with_images(sampling: Sampling, prompt: Prompt) -> Sampling:
+    if not (images := prompt.images):
+        return sampling
+    stop_ids = sorted({*sampling.stop_ids, *images.placeholders})
+    return replace(sampling, stop_ids=stop_ids, images=images)
+
+
 class SingleTurn:
     def __init__(self, engine: Engine, chat: ChatTokenizer, stop: Sequence[str] = ()) -> None:
         self._engine = engine
@@ -34,9 +41,7 @@ class SingleTurn:
         self._stop = stop
 
     async def run(self, prompt: Prompt, sampling: Sampling) -> Episode:
-        if images := prompt.images:
-            stop_ids = sorted({*sampling.stop_ids, *images.placeholders})
-            sampling = replace(sampling, stop_ids=stop_ids, images=images)
+        sampling = with_images(sampling, prompt)
         generate = self._generate_until_stop if self._stop else self._engine.generate
         return episode_of(prompt, await generate(prompt.ids, sampling), sampling, self._chat)
 

@@ -18,7 +18,7 @@ from torch.nn.functional import pad
 from transformers.generation.logits_process import TopKLogitsWarper, TopPLogitsWarper
 
 from yeto.rl.engines.hf_cache import PrefixCache
-from yeto.rl.engines.hf_model import Model
+from yeto.rl.engines.hf_model import CachedModel
 from yeto.rl.ports import Sampling
 from yeto.text.processor import ImageInput
 
@@ -101,7 +101,7 @@ class _Batch:
 class Decoder:
     """One thread makes all calls."""
 
-    def __init__(self, model: Model, batch_size: int, prefill_tokens: int) -> None:
+    def __init__(self, model: CachedModel, batch_size: int, prefill_tokens: int) -> None:
         self._model = model
         self._batch_size = batch_size
         self._prefill_tokens = prefill_tokens

@@ -36,7 +36,96 @@ def _add_lora(a: torch.Tensor, b: torch.Tensor, _layer: Any, inputs: Any, out: A
 without_gradients = torch.no_grad()  # A decorator.
 
 
-class Model:
+class CachedModel:
+    """Passes with a KV cache through a model of Transformers. A subclass calls `_use`."""
+
+    device: torch.device
+
+    def _use(self, module: Any, place: str) -> None:
+        """Raises YetoError (E_MODEL) if the model has a cache of its own kind."""
+        self._module: Any = module
+        self._vision: VisionInputs | None = None
+        config = module.config
+        self._inputs = set(inspect.signature(module.forward).parameters)
+        names = [name for name in ("cache", "past_key_values") if name in self._inputs]
+        if not (names and module._supports_default_dynamic_cache()):
+            what = f"the hf engine does not support the cache of {config.model_type} models"
+            raise YetoError("E_MODEL", what, place)
+        self._cache_name = names[0]
+        self.vocabulary = int(module.get_input_embeddings().weight.shape[0])
+        self.parameters = int(module.num_parameters())
+        layers = {type(layer) for layer in DynamicCache(config=config).layers}
+        # Only attention can mask padding. It would change a recurrent state.
+        attends = layers <= {DynamicLayer, DynamicSlidingWindowLayer}
+        self.allows_padding = attends and "position_ids" in self._inputs
+
+    def _forward(self, **inputs: Any) -> torch.Tensor:
+        """The logits [rows, positions, vocabulary]."""
+        return self._module(**inputs).logits
+
+    def new_cache(self) -> Any:
+        """With padding, sliding windows keep all their keys too, and the model's mask applies the
+        window. Then all layers have the same length, so that batches can be joined."""
+        return in_place_cache() if self.allows_padding else DynamicCache(config=self._module.config)
+
+    def seeing(self, ids: list[int], images: Sequence[ImageInput]) -> AbstractContextManager[int]:
+        """Within this, a pass of one whole prompt sees its images. It gives the number to add to
+        the positions of later tokens."""
+        if not images:
+            return nullcontext(0)
+        self._vision = self._vision or VisionInputs(self._module)
+        return self._vision.prompt(ids, images)
+
+    def next_logits(
+        self, ids: torch.Tensor, mask: torch.Tensor, cache: Any, shifts: Sequence[int] = ()
+    ) -> torch.Tensor:
+        """Adds ids [rows, new] to the cache, and returns float32 logits [rows, vocabulary]. `mask`
+        is [rows, cached + new], with zeros for the padding on the left. `seeing` gives `shifts`."""
+        inputs = {"input_ids": ids, self._cache_name: cache, "use_cache": True}
+        if self.allows_padding:
+            inputs["attention_mask"] = mask
+        if "position_ids" in self._inputs:
+            inputs["position_ids"] = (mask.cumsum(1) - 1).clamp(min=0)[:, -ids.shape[1] :]
+            if any(shifts):
+                inputs["position_ids"] += ids.new_tensor(shifts)[:, None]
+        if "logits_to_keep" in self._inputs:
+            inputs["logits_to_keep"] = 1
+        return self._forward(**inputs)[:, -1].float()
+
+    def score(self, ids: Sequence[int]) -> list[float]:
+        """The log-probs of ids[1:]."""
+        if len(ids) < 2:
+            return []
+        tokens = torch.tensor(ids, device=self.device)
+        parts = zip(self._logits(tokens[:-1]), tokens[1:].split(_SCORE_POSITIONS), strict=True)
+        losses = [cross_entropy(part.float(), target, reduction="none") for part, target in parts]
+        return list((-torch.cat(losses)).tolist())
+
+    def score_response(
+        self, ids: list[int], images: Sequence[ImageInput], start: int
+    ) -> list[float]:
+        """The log-probs of ids[start:], which are few."""
+        tokens = torch.tensor([ids], device=self.device)
+        with self.seeing(ids, images):
+            logits = self._forward(
+                input_ids=tokens, use_cache=False, logits_to_keep=len(ids) - start + 1
+            )
+        losses = cross_entropy(logits[0, :-1].float(), tokens[0, start:], reduction="none")
+        return list((-losses).tolist())
+
+    def _logits(self, ids: torch.Tensor) -> Iterator[torch.Tensor]:
+        """In parts, since those of a long sequence take gigabytes. Not every recurrent layer can
+        continue from its cache with several tokens, so such a model computes all at once."""
+        if len(ids) <= _SCORE_POSITIONS or not self.allows_padding:
+            logits = self._forward(input_ids=ids[None], use_cache=False)[0]
+            yield from logits.split(_SCORE_POSITIONS)
+            return
+        cache = {self._cache_name: self.new_cache(), "use_cache": True}
+        for part in ids.split(_SCORE_POSITIONS):
+            yield self._forward(input_ids=part[None], **cache)[0]
+
+
+class Model(CachedModel):
     """One thread makes all calls. Any thread may read `progress`."""
 
     def __init__(self, folder: Path, device: str, dtype: str, trust_code: bool = False) -> None:
@@ -50,8 +139,7 @@ class Model:
     def load(self, folder: Path) -> None:
         """Replaces the whole model. Transformers knows how its files map to its parameters."""
         self.set_adapter(None)
-        self._module: Any = None
-        self._vision: VisionInputs | None = None
+        self._module = self._vision = None
         gc.collect()
         base = open_base(str(folder), fetch_weights=False, code=self._trust_code)
         config = load_config(base)
@@ -67,24 +155,13 @@ class Model:
         )
         if missing := sorted(filter(in_text_model(module), found["missing_keys"])):
             raise YetoError("E_MODEL", f"the weight {missing[0]} is missing", str(folder))
-        self._inputs = set(inspect.signature(module.forward).parameters)
-        names = [name for name in ("cache", "past_key_values") if name in self._inputs]
-        if not (names and module._supports_default_dynamic_cache()):
-            what = f"the hf engine does not support the cache of {config.model_type} models"
-            raise YetoError("E_MODEL", what, str(folder))
-        self._cache_name = names[0]
+        self._use(module, str(folder))
         self._module = module.to(self.device).eval().requires_grad_(False)
         if (self.device.type, self._dtype) == ("cpu", torch.float32):
             # BLAS multiplies a few rows by a column-major matrix a third faster.
             for layer in module.modules():
                 if type(layer) is torch.nn.Linear:
                     layer.weight.data = layer.weight.t().contiguous().t()
-        self.vocabulary = int(module.get_input_embeddings().weight.shape[0])
-        self.parameters = int(module.num_parameters())
-        layers = {type(layer) for layer in DynamicCache(config=config).layers}
-        # Only attention can mask padding. It would change a recurrent state.
-        attends = layers <= {DynamicLayer, DynamicSlidingWindowLayer}
-        self.allows_padding = attends and "position_ids" in self._inputs
         for blocks in module.modules():
             for block in blocks if isinstance(blocks, torch.nn.ModuleList) else ():
                 block.register_forward_hook(self._count_progress)
@@ -122,65 +199,6 @@ class Model:
     def wake(self) -> None:
         if self._module is not None:
             self._module.to(self.device)
-
-    def new_cache(self) -> Any:
-        """With padding, sliding windows keep all their keys too, and the model's mask applies the
-        window. Then all layers have the same length, so that batches can be joined."""
-        return in_place_cache() if self.allows_padding else DynamicCache(config=self._module.config)
-
-    def seeing(self, ids: list[int], images: Sequence[ImageInput]) -> AbstractContextManager[int]:
-        """Within this, a pass of one whole prompt sees its images. It gives the number to add to
-        the positions of later tokens."""
-        if not images:
-            return nullcontext(0)
-        self._vision = self._vision or VisionInputs(self._module)
-        return self._vision.prompt(ids, images)
-
-    def next_logits(
-        self, ids: torch.Tensor, mask: torch.Tensor, cache: Any, shifts: Sequence[int] = ()
-    ) -> torch.Tensor:
-        """Adds ids [rows, new] to the cache, and returns float32 logits [rows, vocabulary]. `mask`
-        is [rows, cached + new], with zeros for the padding on the left. `seeing` gives `shifts`."""
-        inputs = {"input_ids": ids, self._cache_name: cache, "use_cache": True}
-        if self.allows_padding:
-            inputs["attention_mask"] = mask
-        if "position_ids" in self._inputs:
-            inputs["position_ids"] = (mask.cumsum(1) - 1).clamp(min=0)[:, -ids.shape[1] :]
-            if any(shifts):
-                inputs["position_ids"] += ids.new_tensor(shifts)[:, None]
-        if "logits_to_keep" in self._inputs:
-            inputs["logits_to_keep"] = 1
-        return self._module(**inputs).logits[:, -1].float()
-
-    def score(self, ids: Sequence[int]) -> list[float]:
-        """The log-probs of ids[1:]."""
-        if len(ids) < 2:
-            return []
-        tokens = torch.tensor(ids, device=self.device)
-        parts = zip(self._logits(tokens[:-1]), tokens[1:].split(_SCORE_POSITIONS), strict=True)
-        losses = [cross_entropy(part.float(), target, reduction="none") for part, target in parts]
-        return list((-torch.cat(losses)).tolist())
-
-    def score_response(
-        self, ids: list[int], images: Sequence[ImageInput], start: int
-    ) -> list[float]:
-        """The log-probs of ids[start:], which are few."""
-        tokens = torch.tensor([ids], device=self.device)
-        with self.seeing(ids, images):
-            out = self._module(tokens, use_cache=False, logits_to_keep=len(ids) - start + 1)
-        losses = cross_entropy(out.logits[0, :-1].float(), tokens[0, start:], reduction="none")
-        return list((-losses).tolist())
-
-    def _logits(self, ids: torch.Tensor) -> Iterator[torch.Tensor]:
-        """In parts, since those of a long sequence take gigabytes. Not every recurrent layer can
-        continue from its cache with several tokens, so such a model computes all at once."""
-        if len(ids) <= _SCORE_POSITIONS or not self.allows_padding:
-            logits = self._module(input_ids=ids[None], use_cache=False).logits[0]
-            yield from logits.split(_SCORE_POSITIONS)
-            return
-        cache = {self._cache_name: self.new_cache(), "use_cache": True}
-        for part in ids.split(_SCORE_POSITIONS):
-            yield self._module(input_ids=part[None], **cache).logits[0]
 
     def _count_progress(self, *_: Any) -> None:
         self.progress += 1

@@ -243,17 +243,7 @@ def check_rewards(options: Options, prompts: Prompts, score_references: bool = F
     if not (options.has_reward or options.teacher):
         hint = "add --reward-function MODULE:NAME, or a built-in one such as math, or a --teacher"
         raise YetoError("E_USAGE", "RL needs a reward", hint=hint)
-    for variable in options.reward_env or ():
-        if variable not in os.environ:
-            what = f"--reward-env {variable.partition('=')[0]}: this variable is not set"
-            raise YetoError("E_CONFIG", what, hint="export it, and give only its name to the flag")
-    if options.sandbox_url:  # As the workers will, which get only the variables of --reward-env.
-        expanded_url(options.sandbox_url, options.reward_env or ())
-    _check_service_at_launch(options)
-    if warning := check_reasoning(options, prompts.chat):
-        log.warning(warning)
     rows = [prompts.at(position) for position in range(min(len(prompts), 100))]
-    has_answer = any(answer_of(row.columns) is not None for row in rows)
     for row in rows if prompts.maps_answer else ():
         if answer_of(row.columns) != row.columns["answer"]:
             raise YetoError(
@@ -263,11 +253,32 @@ def check_rewards(options: Options, prompts: Prompts, score_references: bool = F
                 row.place,
                 "add ignore=COLUMN for that column to --data-columns",
             )
+    return check_functions(options, prompts.chat, rows, prompts.columns, score_references)
+
+
+def check_functions(
+    options: Options,
+    chat: ChatTokenizer,
+    rows: Sequence[Prompt],
+    columns: Sequence[str],
+    score_references: bool = False,
+) -> list[str]:
+    """As `check_rewards`, for some `rows` of data that has these `columns`."""
+    for variable in options.reward_env or ():
+        if variable not in os.environ:
+            what = f"--reward-env {variable.partition('=')[0]}: this variable is not set"
+            raise YetoError("E_CONFIG", what, hint="export it, and give only its name to the flag")
+    if options.sandbox_url:  # As the workers will, which get only the variables of --reward-env.
+        expanded_url(options.sandbox_url, options.reward_env or ())
+    _check_service_at_launch(options)
+    if warning := check_reasoning(options, chat):
+        log.warning(warning)
+    has_answer = any(answer_of(row.columns) is not None for row in rows)
 
     async def load() -> list[str]:
-        async with open_rewards(options, prompts.chat) as rewards:
+        async with open_rewards(options, chat) as rewards:
             _check_filter_metric(options, rewards.names)
-            lines = _check_columns(options, prompts, rewards.functions, has_answer)
+            lines = _check_columns(options, columns, rewards.functions, has_answer)
             if score_references:
                 lines += await check_references(options, rows, rewards.score_once)
             return lines
@@ -276,24 +287,24 @@ def check_rewards(options: Options, prompts: Prompts, score_references: bool = F
 
 
 def _check_columns(
-    options: Options, prompts: Prompts, functions: Sequence[Function], has_answer: bool
+    options: Options, columns: Sequence[str], functions: Sequence[Function], has_answer: bool
 ) -> list[str]:
     """Refuses a function that needs a column which the data lacks. Returns lines for the plan."""
     names, lines = options.reward_function or (), []
     for name, weight, function in zip(names, _weights(options), functions, strict=True):
         for column in function.columns:
             is_environment = function.convention == "TRL" and column == "environments"
-            if is_environment and column not in prompts.columns:
+            if is_environment and column not in columns:
                 what = f"{shown_name(name)} needs `environments`, but the run has no environment"
                 hint = "add --rl-env MODULE:CLASS, or a column of that name to the data"
                 raise YetoError("E_CONFIG", what, hint=hint)
-            if not (has_answer if column == ANSWER else column in prompts.columns):
+            if not (has_answer if column == ANSWER else column in columns):
                 raise YetoError(
                     "E_DATA",
                     f"the reward function {shown_name(name)} needs "
                     + ("a reference answer" if column == ANSWER else f"the column `{column}`")
                     + ", which the data does not have",
-                    f"the columns are: {', '.join(prompts.columns[:30]) or 'only the prompt'}",
+                    f"the columns are: {', '.join(columns[:30]) or 'only the prompt'}",
                     "name its column with --data-columns output=COLUMN"
                     if column == ANSWER
                     else "add the column to the data, or change the function",

@@ -60,6 +60,30 @@ class Target:
         return [one for one in imports if one.module in wanted]
 
 
+@contextmanager
+def packed_code(options: Options) -> Iterator[None]:
+    """Checks the copy of the user's code that the islands will load: that of --run-dir, or a new
+    one in --out-dir. Without either, the code is loaded from where it is."""
+    if not options.out_dir:
+        yield
+        return
+    folder = Path(options.run_dir or options.out_dir) / "code"
+    if not options.run_dir:
+        os.environ.pop(user_code.VARIABLE, None)  # It is set if this process has started again.
+        user_code.pack(options, folder)
+        if options.requirements:
+            packed = folder / _requirements_file.FOLDER
+            _requirements_file.pack(options.requirements, packed, options.reward_env or ())
+    os.environ[user_code.VARIABLE] = str(folder)
+    try:
+        yield
+    finally:
+        del os.environ[user_code.VARIABLE]
+        # Python rewrites these, and a node refuses a file that has changed since the launch.
+        for cache in list(folder.rglob("__pycache__")):
+            shutil.rmtree(cache)
+
+
 def prepare_launch(options: Options, trainer: Environment) -> list[Target]:
     """Resolves and installs the requirements for each kind of environment that the islands will
     have, and lets this process import them. It may start this process again."""
@@ -102,6 +126,16 @@ def prepare_rewards(options: Options, run_folder: Path | None = None) -> None:
         with _packed(options, run_folder) as packed:
             overlay = _overlay.install(packed, _baseline.of_yeto())
         os.environ.update(with_overlay(os.environ, overlay))
+
+
+def check_reward_packages(options: Options) -> None:
+    """As `prepare_launch` and `check_imports`, for islands whose only such code is rewards."""
+    own = _install(options, _yeto_target(options, has_torch=True), records=not options.run_dir)
+    prepare_rewards(options)
+    if options.out_dir and not options.run_dir:
+        rewards, _ = _code_of(options, trains=False, generates=True)
+        refuses = options.code_host == "rented" or bool(options.requirements)
+        check_imports([replace(own, code=rewards)], refuses)
 
 
 def activate(overlay: Path | None) -> None:

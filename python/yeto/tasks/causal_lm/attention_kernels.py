@@ -114,7 +114,8 @@ class Kernel:
             mask = scores.new_ones(queries, keys, dtype=torch.bool).tril(keys - queries)
         if mask is not None:
             additive = mask.is_floating_point()
-            scores = scores + mask if additive else scores.masked_fill(~mask, float("-inf"))
+            lowest = torch.finfo(scores.dtype).min  # With -inf, padding on the left would be NaN.
+            scores = scores + mask if additive else scores.masked_fill(~mask, lowest)
         if self.sinks is not None:
             sink = self.sinks.float().view(1, -1, 1, 1).expand(batch, heads, queries, 1)
             scores = torch.cat([scores, sink], dim=-1)

@@ -179,8 +179,8 @@ class CausalLM(CausalModel, Task):
         model = self.model
         for note in stop_token_notes(base, tokenizer, stops) + rows.notes:
             log.info(note)
-        serving = ServingFiles.trained_on(dataset, base, tokenizer, options.recipe)
-        self._saver = artifact.Saver(model, options, base, serving)
+        self.serving_files = ServingFiles.trained_on(dataset, base, tokenizer, options.recipe)
+        self._saver = artifact.Saver(model, options, base, self.serving_files)
         data = TokenData(options, dataset, self.packing)
         self.data, self.longest = data, data.longest
         self._set_loss()
@@ -205,7 +205,7 @@ class CausalLM(CausalModel, Task):
         return pack(sequences) if self.packing else pad(sequences)
 
     def sample(self, prompt: str) -> str:
-        speaker = Speaker(self._base, self._options.recipe, self._saver.serving.template_fit)
+        speaker = Speaker(self._base, self._options.recipe, self.serving_files.template_fit)
         return speaker.answer(self.model, prompt)
 
     def _set_loss(self) -> None:

@@ -77,6 +77,9 @@ std::string lost_best_text(const ReportedVersions& reported, const RunPaths& pat
     return strf("round {} had the highest reward ({:.4f}), but its weights are not saved",
                 policy->round.value_or(0), policy->score);
   }
+  if (best && !best->metric.empty()) {
+    return "";
+  }
   const auto lowest =
       std::ranges::min_element(reported.losses, {}, [](auto one) { return one.second; });
   if (!saving.keeps_best || lowest == reported.losses.end() ||

@@ -166,6 +166,7 @@ std::string extras_for(const FlagValues& flags, const Slot& slot, const IslandSp
                          device.extras, may_use_liger ? ",a100-liger" : "");
   const std::string_view own = config::kind_of(flags).extra;
   out += own.empty() ? "" : strf(",{}", own);
+  out += flags.text("best-metric", "loss") != "loss" ? ",rl-rollout" : "";  // For yeto eval's code.
   // Miles and verl have Megatron-Core in their own environments.
   const std::string framework = flags.text("rl-backend", "native");
   const bool may_be_native = framework == "native" || framework == "auto";

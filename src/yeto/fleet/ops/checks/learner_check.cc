@@ -5,6 +5,7 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/base/process.h"
 #include "yeto/base/words.h"
+#include "yeto/config/best_metric.h"
 #include "yeto/config/conditions.h"
 #include "yeto/data/build/report.h"
 #include "yeto/fleet/ops/launch/length_limit.h"
@@ -147,11 +148,24 @@ std::string code_host(const RunRecord& record) {
   return out;
 }
 
+// Where the user's code will run.
+void add_code_flags(const RunRecord& record, std::vector<std::string>& argv) {
+  if (record.offers.contains(std::min(record.trainer_seats(), record.seats_before_teacher() - 1))) {
+    argv.emplace_back("--rollout-remote");
+  }
+  if (const std::string host = code_host(record); !host.empty()) {
+    argv.push_back("--code-host=" + host);
+  }
+}
+
 // The group's flags, and what a check must know of the machines.
 void add_group_flags(const RunRecord& record, const CheckedIslands& group,
                      std::vector<std::string>& argv) {
   std::ranges::move(learner_flags(group.flags), std::back_inserter(argv));
   argv.push_back(strf("--seats={}", record.counted_trainers()));
+  if (config::packs_code(record.flags)) {
+    add_code_flags(record, argv);
+  }
   if (!config::is_rl(record.flags)) {
     return;
   }
@@ -168,14 +182,8 @@ void add_group_flags(const RunRecord& record, const CheckedIslands& group,
     const Slot first = machines_for(record, record.trainer_seats()).front();
     argv.push_back(strf("--rollout-device={}", slot_device(first).name));
   }
-  if (record.offers.contains(std::min(record.trainer_seats(), end - 1))) {
-    argv.emplace_back("--rollout-remote");
-  }
   if (record.offers.contains(0)) {
     argv.emplace_back("--trainer-remote");
-  }
-  if (const std::string host = code_host(record); !host.empty()) {
-    argv.push_back("--code-host=" + host);
   }
 }
 
@@ -439,11 +447,12 @@ Outcome<LearnerCheck> run_learner_check(const RunRecord& record,
   Notes warnings;
   for (CheckedIslands& group : groups) {
     std::shared_ptr<exporting::TemporaryFolder> code;
-    if (folder.empty() && config::is_rl(record.flags)) {
+    if (folder.empty() && config::packs_code(record.flags)) {
       YETO_ASSIGN(auto scratch, exporting::TemporaryFolder::make());
       code = std::make_shared<exporting::TemporaryFolder>(std::move(scratch));
       folder_flag = "--out-dir=" + code->path().string();
-    } else if (folder.empty()) {
+    }
+    if (folder.empty() && !config::is_rl(record.flags)) {
       group.flags = without_automatic_length(group.flags);
     }
     context.say(groups.size() == 1 ? "checking model and data\n"

@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which of two evaluated versions is better: by --best-metric, and then by the held-out loss.
+src/yeto/artifact/best.h ranks stored versions in the same way."""
+
+import json
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from importlib import import_module
+from pathlib import Path
+from typing import Protocol, cast
+
+from yeto.learner.evaluation.row_scores import LOSS, RowScores, scores_from_json
+from yeto.learner.options import Options
+from yeto.learner.ranks import Ranks
+from yeto.learner.trainer import Score, Trainer
+
+
+class Metric(Protocol):
+    def add_to(self, score: Score, is_stopping: Callable[[], bool]) -> Score:
+        """Computes the metric of the weights in the tensors. All ranks call it together."""
+
+
+def open_metric(options: Options, trainer: Trainer, ranks: Ranks) -> Metric | None:
+    """None if the loss selects. It is imported by name, because it uses the code of `yeto eval`."""
+    if options.best_metric is None:
+        return None
+    module = import_module("yeto.inference.best_metric")
+    return cast(Metric, module.BestMetric(options, trainer, ranks))
+
+
+@dataclass(frozen=True)
+class Standing:
+    """What a version is compared by."""
+
+    loss: float
+    metric: str = LOSS
+    value: float | None = None  # None for the loss, and if the metric could not be computed.
+    rows: str = ""  # The digest of its rows and reward functions.
+
+    @staticmethod
+    def of(loss: float, metric: str, scores: RowScores | None) -> "Standing":
+        if metric == LOSS or scores is None:
+            return Standing(loss, metric)
+        return Standing(loss, metric, scores.mean, scores.rows)
+
+    def beats(self, other: "Standing | None", min_delta: float = 0.0) -> bool:
+        """`other` is the earlier one. It does not count if it has been measured in another way."""
+        if not math.isfinite(self.loss):
+            return False
+        if other is None or other.metric != self.metric:
+            return True
+        if (self.value, self.rows) == (other.value, other.rows):
+            return self.loss < other.loss - min_delta
+        if self.value is None or other.value is None:
+            return other.value is None
+        return self.rows != other.rows or self.value > other.value + min_delta
+
+
+def stored_best(options: Options) -> Standing | None:
+    """That of the best version in the island's folder."""
+    for path in Path(options.out_dir).glob("best/*/yeto_manifest.json"):
+        with suppress(OSError, ValueError, KeyError, TypeError):
+            if path.parent.name in ("adapter", "model"):  # A killed process leaves its draft.
+                score = json.loads(path.read_text(encoding="utf-8"))["score"]
+                heldout = score.get("heldout") or {"metric": LOSS, "scores": {}}
+                metric, scores = heldout["metric"], scores_from_json(heldout["scores"])
+                return Standing.of(float(score["eval_loss"]), metric, scores.get(metric))
+    return None

@@ -1,0 +1,43 @@
+// SPDX-License-Identifier: Apache-2.0
+// --best-metric, and the flags of rewards that it makes available to supervised training. Pure.
+#pragma once
+
+#include <algorithm>
+
+#include "yeto/base/words.h"
+#include "yeto/config/conditions.h"
+
+namespace yeto::config {
+
+// Gives the metric the name that yeto eval prints. A reward function moves to --reward-function.
+inline void resolve_best_metric(FlagValues& flags) {
+  if (!flags.has("best-metric") || is_rl(flags)) {
+    return;
+  }
+  Setting setting = *flags.find("best-metric");
+  const bool is_function = setting.text.find_first_of(":.") != std::string::npos ||
+                           is_among("math code cybergym cybergym-fix", setting.text);
+  if (!is_function) {
+    std::ranges::replace(setting.text, '-', '_');
+  } else if (!flags.has("reward-function")) {
+    flags.set("reward-function", setting);
+    setting.text = setting.given = "reward";
+  }
+  flags.set("best-metric", setting);
+}
+
+// Whether the run has code of the user's, which a launch packs for the islands.
+inline bool packs_code(const FlagValues& flags) {
+  return is_rl(flags) || flags.text("best-metric") == "reward";
+}
+
+// Whether this flag of RL applies to a run of another kind, because a reward is its metric.
+inline bool serves_best_metric(const FlagSpec& spec, const FlagValues& flags) {
+  return flags.text("best-metric") == "reward" &&
+         is_among(
+             "reward-function reward-weights reward-workers reward-timeout reward-memory-limit "
+             "reward-env sandbox-url requirements code-host rollout-remote",
+             spec.name);
+}
+
+}  // namespace yeto::config
