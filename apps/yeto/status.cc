@@ -107,10 +107,10 @@ ops::Outcome<int> show_versions(const VerbLine& line) {
   YETO_ASSIGN(const fleet::RunPaths paths, find_run(line));
   ops::refresh_run(paths, terminal());
   YETO_ASSIGN(const std::vector<ops::ListedVersion> versions, ops::versions_of_run(paths));
-  Table rows = {{"VERSION", "STEP", "EPOCH", "SCORE", "PLACE"}};
+  Table rows = {{"VERSION", "STEP", "EPOCH", "METRIC", "SCORE", "PLACE"}};
   for (const ops::ListedVersion& one : versions) {
     rows.push_back({one.name, number_cell(one.step), number_cell(one.epoch, 2),
-                    number_cell(one.score, 4), one.place});
+                    one.score ? one.metric : "-", number_cell(one.score, 4), one.place});
   }
   print_table(rows, {}, line.json ? "yeto.versions/1" : "");
   return 0;

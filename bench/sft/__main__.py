@@ -21,6 +21,9 @@ fleet_gain
           default flags, for SFT, DPO, KTO and diffusion; only by name.
 default_share
           the drop with default flags over the best of five other settings; only by name.
+save_steps
+          the time of a rented run whose config has save_steps and save_total_limit: 1, over that
+          without these keys; only by name.
 optimizers
           the held-out loss of eight real islands with AdamW and with Muon, each at several
           learning rates; only by name.
@@ -37,7 +40,16 @@ from pathlib import Path
 import torch
 from transformers.utils import logging
 
-from bench.sft import costs, default_share, defaults, fleet_gain, long_rows, optimizers, trainers
+from bench.sft import (
+    costs,
+    default_share,
+    defaults,
+    fleet_gain,
+    long_rows,
+    optimizers,
+    save_steps,
+    trainers,
+)
 from bench.sft.rows import all_rows, without_shared_prefix
 from scripts import demo_model
 
@@ -54,6 +66,7 @@ def main() -> None:
         "default_gain",
         "fleet_gain",
         "default_share",
+        "save_steps",
         "optimizers",
         "parity",
     ]
@@ -90,6 +103,8 @@ def main() -> None:
             fleet_gain.measure(folder)
         if options.only == "default_share":
             default_share.measure(base, rows, folder)
+        if options.only == "save_steps":
+            save_steps.measure(options.runs, folder)
         if options.only == "optimizers":
             optimizers.compare(base, rows, folder)
         if options.only == "parity":

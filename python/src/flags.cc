@@ -17,6 +17,7 @@
 #include "yeto/config/auto_training.h"
 #include "yeto/config/commands.h"
 #include "yeto/config/conditions.h"
+#include "yeto/config/evaluation_interval.h"
 #include "yeto/config/peft_experts.h"
 #include "yeto/config/shared_rules.h"
 #include "yeto/config/trainer_choice.h"
@@ -351,6 +352,8 @@ void bind_flags(nb::module_& module) {
   flags.def("max_policy_age", &policy_age_of, nb::arg("flags"), nb::arg("has_importance_sampling"));
   flags.def("rules", &rule_rows);
   flags.def("default_versions_kept", &config::default_versions_kept);
+  flags.def("automatic_evaluation_steps", &config::automatic_evaluation_steps, nb::arg("steps"),
+            nb::arg("heldout_share"), nb::arg("saved_every"));
   flags.def("kept_flags", &kept_flags, nb::arg("recipe_json"));
 }
 

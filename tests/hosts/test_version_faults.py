@@ -46,6 +46,10 @@ def steps_of(run):
     return {name: row["step"] for name, row in listed(run).items()}
 
 
+def best_scheduled_step(run):
+    return steps_of(run)["last"] - 40
+
+
 def expect_same_versions(run, calm, share):
     """`share` is of the distance between the best weights and the last."""
     run.expect_end("STOPPED")
@@ -67,7 +71,7 @@ def expect_same_versions(run, calm, share):
     ],
 )
 def test_kills_of_islands_and_syncer_change_no_version(calm, islands, count, flags, share):
-    best, last = (steps_of(calm)[name] for name in ("best", "last"))
+    best, last = best_scheduled_step(calm), steps_of(calm)["last"]
     write_noise(islands)
     close_gates(islands, best, best + 20, best + 30, last)
     run = launch(islands, "job", f"{count}*local:1xcpu", f"{JOB} {GATED} {flags}")
@@ -94,8 +98,10 @@ def test_a_fleet_with_compression_skips_no_evaluation(islands, flags):
     events = [row["data"] for row in run.tape("metric")]
     losses = {one["at_step"]: one["loss"] for one in events if one.get("when") == "during"}
     best = min(losses, key=losses.get)
-    assert list(losses) == list(range(10, best + 41, 10))
-    assert list(steps_of(run).values()) == [*range(15, best + 41, 15), best, best + 40]
+    scheduled = [step for step in losses if step % 10 == 0]
+    end = min(scheduled, key=losses.get) + 40
+    assert list(losses) == [step for step in range(1, end + 1) if step % 10 == 0 or step % 15 == 0]
+    assert list(steps_of(run).values()) == [*range(15, end + 1, 15), best, end]
     text = succeed(
         islands, "eval", "job", f"--data={islands.heldout}", "--loss-only", "--no-compare"
     )
@@ -103,7 +109,7 @@ def test_a_fleet_with_compression_skips_no_evaluation(islands, flags):
 
 
 def test_the_patience_moves_from_two_islands_to_one(calm, islands):
-    step = steps_of(calm)["best"] + 20
+    step = best_scheduled_step(calm) + 20
     write_noise(islands)
     close_gates(islands, step)
     run = launch(islands, "job", "2*local:1xcpu", f"{JOB} {GATED} {EXACT}")
@@ -118,7 +124,7 @@ def test_the_patience_moves_from_two_islands_to_one(calm, islands):
 
 @pytest.mark.parametrize("has_store", [False, True])
 def test_versions_outlive_the_machines_of_island_and_head(calm, lab, has_store):
-    best = steps_of(calm)["best"]
+    best = best_scheduled_step(calm)
     write_noise(lab)
     close_gates(lab, best + 20, best + 30)
     for host in "box1", "box2":
@@ -130,7 +136,7 @@ def test_versions_outlive_the_machines_of_island_and_head(calm, lab, has_store):
     with at_gate(run, best + 20):
         destroy(lab, "box2")
     with at_gate(run, best + 30):
-        wanted = {best, *range(15, best + 30, 15)}
+        wanted = {steps_of(calm)["best"], *range(15, best + 30, 15)}
         run.until(lambda: wanted <= set(steps_of(run).values()), "copies of the versions", 1.0)
         destroy(lab, "box1")
         for lease in store.glob("job.*/*.lease"):

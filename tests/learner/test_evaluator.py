@@ -38,10 +38,14 @@ class Global(FakeBoundary):
 
     value = 0.5
 
+    def __init__(self, merges: int = 4) -> None:
+        super().__init__([])
+        self._merges = merges
+
     def public_values(self, into: list[Any]) -> list[int]:
         for array in into:
             array[...] = self.value
-        return [3, 4]
+        return [3, self._merges]
 
 
 def state_of(loss=1.0):
@@ -95,7 +99,7 @@ def test_the_runs_values_are_judged_and_the_islands_own_come_back(
 
     options = make_options(llama_folder, rows_file, "--eval-every=5")
     judge = Evaluator(options, adapted, score, lambda _: None)
-    assert judge.evaluate(Global([]), state_of())["versions"] == [3, 4]
+    assert judge.evaluate(Global(), state_of())["versions"] == [3, 4]
     assert all(bool((tensor == 0.5).all()) for tensor in seen)
     assert all(map(torch.equal, own, adapted.tensors))
     assert judge.evaluate(Alone(0), state_of())["versions"] is None and all(
@@ -211,8 +215,10 @@ def test_a_run_that_gets_worse_while_islands_get_better_has_a_hint(
     options = make_options(llama_folder, rows_file)
     adapted, _, _ = load(options)
     judge, _ = judge_of(adapted, options, [2.0, 2.2, 2.4, 2.3])
-    events = [judge.evaluate(Global([]), state_of(training)) for training in (1.0, 0.9, 1.1, 0.5)]
+    losses = 1.0, 0.9, 1.1, 0.5
+    events = [judge.evaluate(Global(i), state_of(loss)) for i, loss in enumerate(losses)]
     assert [event.get("hint") for event in events] == [None, HINT, None, None]
+    assert not judge.evaluate(Global(3), state_of()), "nothing was merged since"
 
 
 def test_sources_are_scored_apart(
@@ -274,6 +280,24 @@ def test_automatic_validation_takes_a_share_of_the_trained_tokens(lab, heldout_f
     assert len(scores) == during + 2
     best = json.loads((lab.out / "best/adapter/yeto_manifest.json").read_text())
     assert best["score"]["eval_loss"] == min(row["loss"] for row in scores[1:])
+
+
+@pytest.mark.parametrize(
+    ("flags", "every"),
+    [
+        ("", 5),
+        ("--save-steps=25", 5),
+        ("--save-steps=24", 6),
+        ("--save-steps=2", 6),
+        ("--save-steps=31", 5),
+        ("--save-epochs=0.28", 7),
+    ],
+)
+def test_the_automatic_interval_is_in_steps_and_fits_the_saved_versions(flags, every):
+    given = "--val-rows=1", "--batch-examples=4", "--local-steps=85", *flags.split()
+    options = make_options("model", "rows", *given)
+    agenda = agenda_of(judge_of(None, options, [])[0], options)
+    assert evaluated_steps(agenda, range(86), 85) == list(range(every, 85, every))
 
 
 def test_a_run_with_a_controller_is_asked_to_finish(

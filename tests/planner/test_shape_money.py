@@ -241,3 +241,20 @@ def test_a_real_run_sends_the_bytes_of_its_plan(islands, backend, flags):
         assert merges >= (steps / interval if "--lockstep" in flags else 1)
     copied = sum(file.stat().st_size for file in copy.rglob("*fragment-*"))
     assert copied == pytest.approx(planned["checkpoint"], rel=0.03)
+
+
+def test_the_total_counts_evaluations_and_the_versions_that_are_uploaded(tmp_path):
+    rows = tmp_path / "rows.jsonl"
+    rows.write_text((json.dumps({"text": "word " * 800}) + "\n") * 2000)
+    job = *TWO_CLOUDS, f"--data={rows}", "--exchange=gradients", "--max-steps=1000"
+
+    def total(*flags):
+        return answer(*job, "--batch-examples=64", *flags)["cost"]["job"]
+
+    plain, saving = total(), total("--save-steps=50", "--save-total-limit=2")
+    assert (plain["versions"]["uploads"], saving["versions"]["uploads"]) == (0, 2)
+    waited = saving["versions"]["upload_wait_hours"]
+    assert waited > 0 and saving["hours"] - plain["hours"] == pytest.approx(waited)
+    assert saving["usd"] > plain["usd"] + saving["versions"]["usd"] > plain["usd"]
+    scored = total("--val-rows=100", "--eval-steps=200", "--save-steps=500")["versions"]
+    assert scored["evaluations"] == 7 and scored["evaluation_hours"] > 0

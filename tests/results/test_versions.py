@@ -14,15 +14,17 @@ assert islands  # a fixture
 
 # With a constant rate, a shorter run has the weights of a longer one's step.
 STEADY = "--lr=0.05 --schedule=constant --warmup=0 --batch-examples=4"
+LONG = "--epochs=50 --eval-steps=5"
 ONE = "local:1xcpu"
 TWO = "2*local:1xcpu"
+LAUNCH = f"launch --gpu={ONE} --model=model --data=rows.jsonl"
 
 
 @pytest.fixture(scope="module")
 def run(tmp_path_factory):
     yeto = Islands(tmp_path_factory.mktemp("versions"))
     write_noise(yeto)
-    flags = "--epochs=50 --save-epochs=2 --save-total-limit=3 --early-stop=patience=2"
+    flags = f"{LONG} --save-epochs=2 --save-total-limit=3 --early-stop=patience=2"
     made = launch(yeto, "job", ONE, f"{STEADY} {flags}")
     made.expect_end("STOPPED")
     return made
@@ -37,7 +39,11 @@ def train(yeto, steps):
 def test_early_stopping_delivers_the_best_version_and_says_which_step_it_is(run):
     status, summary = run.status(), run.json("artifacts/summary.json")
     best, last = summary["best_step"], summary["trained_step"]
-    assert last == best + 10
+    events = map(json.loads, (run.folder / "islands/0/metrics.jsonl").read_text().splitlines())
+    during = {one["at_step"]: one["loss"] for one in events if one.get("when") == "during"}
+    assert list(during) == [step for step in range(1, last + 1) if step % 4 == 0 or step % 5 == 0]
+    assert best == min(during, key=during.get)
+    assert last == min(range(5, last, 5), key=during.get) + 10, "saved versions use no patience"
     assert distance(run.output, train(run.islands, best)) == 0
     for report in status, summary:
         assert report["delivered_step"] == best and report["delivered_best"]
@@ -72,6 +78,16 @@ def test_the_newest_versions_are_kept_and_have_the_weights_of_their_step(run):
     assert distance(export(run, steps[0]), train(run.islands, steps[0])) == 0
     assert distance(export(run, "last"), run.folder / "islands/0/adapter") == 0
     assert distance(export(run, versions["best"]["step"]), run.output) == 0
+
+
+def test_the_start_and_every_version_have_a_score(run):
+    versions = listed(run, with_start=True)
+    start, before = versions.pop("start"), run.json("artifacts/summary.json")["heldout_loss_before"]
+    assert (start["step"], start["metric"]) == (0, "loss")
+    assert start["score"] == pytest.approx(before, abs=1e-4)
+    for step in list(versions)[:3]:
+        manifest = run.json(f"versions/step-{step:09}/yeto_manifest.json")
+        assert versions[step]["score"] == pytest.approx(manifest["score"]["eval_loss"], abs=1e-4)
 
 
 def test_a_name_may_carry_the_settings_and_be_used_again(islands):
@@ -110,11 +126,10 @@ def test_merge_and_branch_take_a_version(run):
         ("merge job@newest --out=x", "last, best or a step"),
         ("merge job-out --version=best --out=x", "--version needs a run"),
         ("chat job@1", "--save-total-limit"),
+        (f"{LAUNCH} --val-rows=2 --eval-every=100", "use --eval-steps 100"),
+        (f"{LAUNCH} --val-rows=2 --eval-every=10 --eval-steps=5", "exclude each other"),
         ("status --versions", "needs a run name"),
-        (
-            f"launch --gpu={ONE} --model=model --data=rows.jsonl --load-best-model-at-end",
-            "held-out",
-        ),
+        (f"{LAUNCH} --load-best-model-at-end", "held-out"),
     ],
 )
 def test_a_wrong_version_is_refused(run, line, message):
@@ -126,7 +141,7 @@ def test_a_wrong_version_is_refused(run, line, message):
 def test_early_stopping_can_deliver_the_last_weights(run, islands):
     flag = "--no-load-best-model-at-end"
     write_noise(islands)
-    other = launch(islands, "job", ONE, f"{STEADY} --epochs=50 --early-stop=patience=2 {flag}")
+    other = launch(islands, "job", ONE, f"{STEADY} {LONG} --early-stop=patience=2 {flag}")
     other.expect_end("STOPPED")
     assert distance(other.output, export(run, "last")) == 0
 
@@ -134,7 +149,7 @@ def test_early_stopping_can_deliver_the_last_weights(run, islands):
 @pytest.mark.slow(reason="starts a run three times")
 def test_a_run_that_stopped_early_trains_on_only_with_more_patience(run, islands):
     write_noise(islands)
-    again = launch(islands, "job", ONE, f"{STEADY} --epochs=50 --early-stop=patience=1 --wait")
+    again = launch(islands, "job", ONE, f"{STEADY} {LONG} --early-stop=patience=1 --wait")
     step = again.status()["trained_step"]
     succeed(islands, "launch", "--resume-run=job", "--wait")
     assert again.status()["trained_step"] == step
@@ -158,7 +173,8 @@ def test_the_last_epoch_becomes_a_saved_version_when_the_run_is_made_longer(isla
 def test_the_last_weights_do_not_wait_for_the_upload_of_a_version(islands):
     """No node empties this outbox, as if the upload took for ever."""
     write_noise(islands)
-    job = launch(islands, "job", ONE, f"{STEADY} --max-steps=1000000 --save-steps=20")
+    flags = "--max-steps=20000 --save-steps=20 --save-total-limit=1000"
+    job = launch(islands, "job", ONE, f"{STEADY} {flags}")
     (outbox := job.folder / "islands/0/outbox").mkdir(parents=True)
     job.until(lambda: any(outbox.iterdir()), "a request to upload")
     succeed(islands, "stop-run", "job")
@@ -175,15 +191,26 @@ def test_training_does_not_wait_for_a_best_version_that_decides_nothing(islands)
     assert any(outbox.iterdir())
 
 
+def test_a_version_that_the_limit_will_discard_is_not_waited_for(islands):
+    write_noise(islands)
+    (islands.folder / "out/outbox").mkdir(parents=True)  # No node empties it.
+    flags = f"{STEADY} --max-steps=12 --save-steps=3 --save-total-limit=1 --out-dir=out".split()
+    inputs = f"--model={islands.model}", f"--data={islands.rows}"
+    succeed(islands, "learner", *inputs, *islands.backend, *flags)
+    saved = islands.folder.glob("out/*versions/*")
+    assert [f"{one.parent.name}/{one.name}" for one in saved] == ["versions/step-000000009"]
+
+
 def test_a_fleet_has_the_versions_of_one_island(run, islands):
     write_noise(islands)
-    flags = "--epochs=50 --save-steps=4 --save-total-limit=3 --early-stop=patience=2"
+    flags = f"{LONG} --save-steps=4 --save-total-limit=3 --early-stop=patience=2"
     fleet = launch(
         islands, "job", TWO, f"{STEADY} {flags} --exchange=gradients --wire-dtype=f32 --max-lag=0"
     )
     fleet.expect_end("STOPPED")
     own, versions = listed(run), listed(fleet)
-    assert [row["step"] for row in versions.values()] == [row["step"] for row in own.values()]
+    for key in "step", "epoch":
+        assert [row[key] for row in versions.values()] == [row[key] for row in own.values()]
     apart = distance(export(run, "best"), export(run, "last"))
     assert all(distance(export(fleet, one), export(run, one)) < 0.01 * apart for one in own)
 
@@ -191,16 +218,22 @@ def test_a_fleet_has_the_versions_of_one_island(run, islands):
 @pytest.mark.slow(reason="another kind of fleet")
 def test_islands_that_exchange_weights_save_and_deliver_merged_versions(islands):
     write_noise(islands)
-    flags = "--max-steps=2000 --eval-every=0.5 --save-steps=10 --early-stop=patience=3"
+    flags = "--max-steps=2000 --eval-steps=10 --save-steps=10 --early-stop=patience=3"
     fleet = launch(
         islands, "job", TWO, f"{STEADY} {flags} --exchange=weights --sync-interval-steps=4"
     )
     fleet.expect_end("STOPPED")
     versions = listed(fleet)
-    assert versions["best"]["step"] == fleet.status()["delivered_step"] < versions["last"]["step"]
+    # The islands train on until the final merge, whose weights may be the best of all.
+    best = versions["best"]
+    assert best["step"] == fleet.status()["delivered_step"]
+    assert best["score"] == min(row["score"] for row in versions.values())
     assert distance(fleet.output, export(fleet, "best")) == 0
-    assert versions["best"]["step"] in versions
-    assert distance(fleet.output, export(fleet, versions["best"]["step"])) == 0
+    step = next(iter(versions))
+    saved = fleet.json(f"versions/step-{step:09}/yeto_manifest.json")
+    assert saved["score"]["eval_loss"] == pytest.approx(versions[step]["score"], abs=1e-4)
+    if best["step"] != versions["last"]["step"]:
+        assert distance(fleet.output, fleet.folder / f"versions/step-{best['step']:09}") == 0
     note = json.loads(bytes.fromhex(fleet.json("syncer/MANIFEST.json")["note"]))
     assert note["evaluator"]["worse_in_a_row"] == 3
 

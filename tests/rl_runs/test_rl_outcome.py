@@ -94,6 +94,10 @@ def test_rounds_are_saved_and_the_best_one_is_delivered(numpy_rl):
     saved = list(range(3, status["trained_step"] + 1, 3))[-2:]
     assert list(listed(run)) == [*saved, "best", "last"]
     assert distance(export(run, saved[0]), run.export(saved[0])) == 0
+    scores = {one["version"]: one["reward"] for one in run.events("rl_eval")}
+    for step in saved:
+        manifest = run.json(f"versions/step-{step:09}/yeto_manifest.json")
+        assert manifest["rl"]["heldout_reward"] == scores[step]
 
 
 @pytest.mark.slow(reason="a run of many rounds on another host")

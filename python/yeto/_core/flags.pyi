@@ -93,5 +93,6 @@ def rules() -> list[tuple[str, str, str, str, str]]:
     """`of`, `when`, `needs`, `what` and `hint` of each row."""
 
 def default_versions_kept(is_full_tuning: bool, /) -> int: ...
+def automatic_evaluation_steps(steps: float, heldout_share: float, saved_every: float) -> float: ...
 def kept_flags(recipe_json: str) -> dict[str, str]:
     """The flags that continue a stored training; see src/yeto/migrate/flags.h."""

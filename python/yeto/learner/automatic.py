@@ -11,20 +11,18 @@ from dataclasses import replace
 from typing import Any
 
 from yeto._core._model import ModelShape
-from yeto._core.flags import TrainingFacts, automatic_training
+from yeto._core.flags import TrainingFacts, automatic_evaluation_steps, automatic_training
 from yeto._model_config import describe
 from yeto.learner.data.training import Epoch, Training
 from yeto.learner.options import Options, flag_texts
+from yeto.learner.versions.interval import Interval
 
 # The other ways to give the batch. Each is converted to --batch-examples.
 _BATCH_FLAGS = "global_batch_size", "batch_tokens", "grad_accum", "min_global_batch_size"
 _FROM_DATA = "batch_examples", "epochs", "inner_lr", "eval_every", "seq_len", "overlong"
 _FROM_MODEL = "lora_expert_r", "resolution"
 
-_EVALUATIONS_MAX = 20
-_EVALUATIONS_MIN = 2  # One at half time shows whether the second half has helped.
-_EVALUATION_SHARE = 0.1  # Of the compute.
-_TRAINING_COST = 3  # Of a token, in forward passes.
+_EVALUATION_SHARE = 0.05  # Of a run whose steps are unknown.
 
 
 def choose_training(
@@ -54,21 +52,23 @@ def choose_training(
     if options.inner_lr is None:
         options = replace(options, inner_lr=choice.lr * (options.lr_scale or 1))
     if options.eval_every is None and not options.eval_steps:
-        count = _evaluation_count(Training(options, epoch), heldout_tokens)
-        options = replace(options, eval_every=float(_text(100 / count)) / 100)
-    return Training(options, epoch)
+        share = _evaluation_interval(Training(options, epoch, heldout_tokens))
+        options = replace(options, eval_every=float(_text(100 * share)) / 100)
+    return Training(options, epoch, heldout_tokens)
 
 
-def _evaluation_count(training: Training, heldout_tokens: int) -> int:
-    """Validation takes only a share of the compute."""
-    options = training.options
+def _evaluation_interval(training: Training) -> float:
+    """As a share of the run, so that islands of different speeds can follow it."""
+    options, steps = training.options, training.steps
+    if steps is None:
+        return _EVALUATION_SHARE
     # These decide the result by the evaluations, and a worker does not hold up training.
     is_exempt = options.early_stop or options.load_best_model_at_end or options.eval_worker
-    if is_exempt or not heldout_tokens or training.steps is None:
-        return _EVALUATIONS_MAX
-    tokens = training.steps * training.batch * training.epoch.example_tokens
-    affordable = int(_EVALUATION_SHARE * _TRAINING_COST * tokens / heldout_tokens)
-    return min(_EVALUATIONS_MAX, max(_EVALUATIONS_MIN, affordable))
+    tokens = steps * training.batch * training.epoch.example_tokens
+    heldout_share = 0 if is_exempt else training.heldout_tokens / tokens
+    saved = Interval.of_versions(options)
+    saved_every = saved.steps or saved.share * steps or saved.epochs * training.epoch_steps
+    return automatic_evaluation_steps(steps, heldout_share, saved_every) / steps
 
 
 def with_chosen_values(options: Options, training: Training) -> Options:

@@ -50,6 +50,7 @@ _RECORDED_ONLY_IF_SET = (
     "global_batch_size",
     "min_global_batch_size",
     "lr_scale",
+    "eval_steps",
     "lora_expert_r",
     "nf4_experts",
     "upgraded",

@@ -103,6 +103,10 @@ Result<std::string> read_value(Verb verb, const FlagSpec& spec, std::string_view
   if (spec.name == "epochs" && text.ends_with(".0")) {  // Transformers counts epochs as a float.
     text.remove_suffix(2);
   }
+  if (spec.name == "eval-every" && verb != kLearner && number_of(text) >= 100) {
+    return fail(ErrorCode::kRange, "is a percentage of the run, not a number of steps", {},
+                strf("use --eval-steps {}", text));
+  }
   const FlagSpec& syntax = syntax_of(spec, typed);
   Result<std::string> checked =
       verb == kLearner ? check_learner_value(syntax, text) : check_value(syntax, text);
@@ -113,6 +117,10 @@ Result<std::string> read_value(Verb verb, const FlagSpec& spec, std::string_view
     checked.error().hint = hint;
   }
   return checked;
+}
+
+std::string text_to_type(const FlagSpec& spec, const std::string& text) {
+  return spec.name == "eval-every" && text == "100" ? "100%" : text;
 }
 
 std::vector<std::string> reconcile_aliases(Verb verb, FlagValues& values) {

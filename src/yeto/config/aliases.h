@@ -29,6 +29,8 @@ bool takes_local_path(const FlagSpec& spec);
 // Checks a value given under the name `typed` and returns the flag's canonical text.
 Result<std::string> read_value(Verb verb, const FlagSpec& spec, std::string_view typed,
                                std::string_view text);
+// What read_value() takes for a flag's canonical text.
+std::string text_to_type(const FlagSpec& spec, const std::string& text);
 
 // Applies the rules by which these options override each other in Transformers, and returns
 // warnings about values that probably do not mean what the user expects. Call it after the command

@@ -5,6 +5,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
+#include "yeto/config/aliases.h"
 
 namespace yeto::config {
 namespace {
@@ -42,7 +43,7 @@ std::vector<std::string> launch_arguments(const FlagValues& values) {
          spec->repeats ? values.list(FlagName::unchecked(name)) : std::vector{setting.text}) {
       out.push_back(spec->type == FlagType::kBool
                         ? strf("--{}{}", text == "true" ? "" : "no-", name)
-                        : strf("--{}={}", name, text));
+                        : strf("--{}={}", name, text_to_type(*spec, text)));
     }
   }
   return out;

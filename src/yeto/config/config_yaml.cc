@@ -272,7 +272,7 @@ class ConfigReader {
 
 // Words are quoted: to other readers of YAML a bare `off` or `yes` is a boolean.
 std::string yaml_of(const FlagSpec& spec, const FlagValues& values) {
-  std::string text = values.text(spec.name);
+  std::string text = text_to_type(spec, values.text(spec.name));
   const bool number = spec.type != FlagType::kText && spec.type != FlagType::kChoice &&
                       check_value({.type = FlagType::kFloat}, text).has_value();
   if (number || spec.type == FlagType::kBool) {

@@ -199,8 +199,8 @@ constexpr Hint kFlagHints[] = {
      "Yeto has no equivalent; remove it"},
     // Checkpoints, evaluation and logs.
     {"save-strategy|saves-per-epoch|save-every|checkpointing-steps", "save-steps", "use --save-steps N or --save-epochs N"},
-    {"eval-steps|eval-strategy|evaluation-strategy|evals-per-epoch|do-eval", "eval-every",
-     "use --eval-every PERCENT of the run, with --val-rows or --val-data"},
+    {"eval-strategy|evaluation-strategy|evals-per-epoch|do-eval|validate-every-n-steps", "eval-steps",
+     "use --eval-steps N, with --val-rows or --val-data"},
     {"early-stopping-patience", "early-stop", "use --early-stop patience=N"},
     {"logging-steps", "log-every"},
     {"report-to|use-wandb", "wandb"},
@@ -228,6 +228,7 @@ constexpr Hint kFlagHints[] = {
 // FRACTION stands for any number with a decimal point.
 constexpr Hint kValueHints[] = {
     {"FRACTION", "warmup-steps", "for a fraction of the run, use --warmup-ratio"},
+    {"0|0.0", "eval-steps", "to evaluate only before and after training, use --eval-every 0"},
     {"0|0.0", "clip", "clipping cannot be turned off; a large norm such as 1e6 has the same effect"},
     {"warmup_stable_decay", "schedule",
      "use --schedule wsd with --decay-share; it decays linearly, whereas Transformers defaults to a cosine"},
@@ -341,7 +342,7 @@ std::string hint_for_kind(const JobKind& kind, std::string_view flag) {
     {kRl, "tokens|local-steps", "use --total-steps, which counts RL rounds, or --epochs"},
     {kRl, "grad-accum|batch-tokens|global-batch-size|batch-examples", "set the batch with --rollout-batch-size, --n-samples-per-prompt and --rl-mini-batches"},
     {kRl, "flops", "use --budget, which compares fleets by their rounds per hour"},
-    {kRl, "eval-every", "use --rl-eval-every ROUNDS"},
+    {kRl, "eval-every|eval-steps", "use --rl-eval-every ROUNDS"},
     {kRl, "data-format", "name the column of the prompts with --data-columns prompt=COLUMN"},
     {kRl, "train-on|train-reasoning|train-tool-calls|reasoning", "remove it: RL trains on all generated tokens"},
     {kRl, "freeze-stop-tokens", "remove it: RL trains these rows only if its starting adapter did"},

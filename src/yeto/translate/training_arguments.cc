@@ -229,7 +229,6 @@ void translate_extras(Translation& job) {
   if (const Node& patience = job.take("early_stopping_patience early_stopping_steps");
       patience.is_on()) {
     job.set("early-stop", "patience=" + patience.text, patience);
-    job.differ(patience, "it counts Yeto's evaluations, which follow --eval-every");
   }
 }
 

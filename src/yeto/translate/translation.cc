@@ -16,7 +16,7 @@ constexpr std::size_t kValuesMax = 1000;
 
 // Flags that say the same thing in different ways. A given one replaces all translated ones.
 constexpr Names kAlternativeFlags[] = {
-    "epochs local-steps total-steps tokens", "warmup warmup-steps",
+    "epochs local-steps total-steps tokens", "warmup warmup-steps", "eval-every eval-steps",
     "batch-examples global-batch-size batch-tokens grad-accum", "val-data val-rows val-fraction"};
 
 bool has_given_alternative(const config::FlagValues& given, std::string_view flag) {

@@ -47,27 +47,69 @@ bool has_validation_rows(const Translation& job) {
   return !(job.value("val-data") + job.value("val-rows") + job.value("val-fraction")).empty();
 }
 
-// --eval-every is a share of the run, so a number of steps needs max_steps.
+// A share of the run, or in RL the nearest number of rounds.
+void translate_eval_share(Translation& job, double share, const Node& from) {
+  const double rounds = number_of(job.value("total-steps")).value_or(0);
+  if (job.value("training-mode") != "rl") {
+    job.set("eval-every", strf("{:.15g}%", 100 * std::min(share, 1.0)), from);
+  } else if (rounds > 0) {
+    job.set("rl-eval-every", strf("{:.0f}", std::ceil(share * rounds)), from);
+  } else {
+    job.differ(from, "RL evaluates by round; pass --rl-eval-every N");
+  }
+}
+
+void translate_evals_per_epoch(Translation& job, double count, const Node& from) {
+  if (const double epochs = number_of(job.value("epochs")).value_or(0); epochs > 0) {
+    translate_eval_share(job, 1 / (count * epochs), from);
+  } else {
+    job.differ(from, strf("the run counts steps, not epochs; pass {} N",
+                          job.value("training-mode") == "rl" ? "--rl-eval-every" : "--eval-steps"));
+  }
+}
+
+// A file that names no interval gets the automatic one.
 void translate_eval_interval(Translation& job) {
-  const Node& root = job.root();
-  const double epochs = number_of(job.value("epochs")).value_or(0);
-  const double total = number_of(job.value("local-steps")).value_or(0);
-  const double each_epoch = job.number(root.find("evals_per_epoch"), 0);
-  const double steps = job.number(root.find("eval_steps"), 0);
-  const auto set_share = [&](double share, Names keys) {
-    job.set("eval-every", strf("{:.15g}%", 100 * std::min(share, 1.0)), job.take(keys));
-  };
-  if (each_epoch > 0 && epochs > 0) {
-    set_share(1 / (each_epoch * epochs), "evals_per_epoch");
-  } else if (each_epoch > 0) {
-    job.differ(job.take("evals_per_epoch"),
-               "the run counts steps, not epochs; pass --eval-every PERCENT");
-  } else if (root.find("eval_strategy evaluation_strategy").text == "epoch") {
-    if (epochs > 0) {
-      set_share(1 / epochs, "eval_strategy evaluation_strategy");
+  const bool is_rl = job.value("training-mode") == "rl";
+  const Node& strategy = job.take("eval_strategy evaluation_strategy");
+  const std::string kind = job.choose(strategy, "steps epoch no false=no False=no", "steps");
+  if (const Node& evals = job.take("evals_per_epoch"); job.number(evals, 0) > 0) {
+    translate_evals_per_epoch(job, job.number(evals, 1), evals);
+  } else if (kind == "epoch") {
+    translate_evals_per_epoch(job, 1, strategy);
+  } else if (kind == "no" && !job.value("early-stop").starts_with("patience")) {
+    job.set(is_rl ? FlagName("rl-eval-every") : FlagName("eval-every"), "0", strategy);
+  } else if (kind == "steps") {
+    const Node& own = job.take("eval_steps");
+    const Node& node = job.number(own, 0) > 0 || !strategy ? own : job.take("logging_steps");
+    const double steps = job.number(node, 0);
+    if (steps > 0 && !is_rl) {
+      job.set("eval-steps", strf("{}", steps), node);
+    } else if (steps >= 1) {
+      job.set("rl-eval-every", strf("{:.0f}", rounds_of_steps(job, steps)), node);
+    } else if (steps > 0) {
+      translate_eval_share(job, steps, node);
     }
-  } else if (steps > 0 && (steps < 1 || total > 0)) {
-    set_share(steps < 1 ? steps : steps / total, "eval_steps");
+  }
+}
+
+void translate_best_metric(Translation& job) {
+  const Node& metric = job.take("metric_for_best_model");
+  const Node& greater = job.take("greater_is_better");
+  if (job.given().given("best-metric")) {
+    return;
+  }
+  const bool is_rl = job.value("training-mode") == "rl";
+  std::string name = job.text(metric, is_rl ? "reward" : "loss");
+  name.erase(0, name.starts_with("eval_") ? 5 : 0);
+  if (!is_among(is_rl ? "reward" : "loss exact_match", name)) {
+    job.differ(metric, is_rl ? "the best version has the highest reward"
+                             : "the best version has the lowest validation loss; --best-metric "
+                               "selects it by a metric of yeto eval");
+  } else if (job.boolean(greater, name != "loss") != (name != "loss")) {
+    job.differ(greater, "the best version has the lowest loss, or the highest other score");
+  } else if (name == "exact_match") {
+    job.set("best-metric", name, metric);
   }
 }
 
@@ -85,17 +127,12 @@ void translate_best_model(Translation& job) {
     return;
   }
   job.set("load-best-model-at-end", "true", wanted);
-  const Node& metric = job.take("metric_for_best_model");
-  if (metric && !is_among("loss eval_loss", job.text(metric))) {
-    job.differ(metric,
-               "the best version has the lowest validation loss, or in RL the highest reward");
-  }
 }
 
 }  // namespace
 
 void translate_versions(Translation& job) {
-  if (job.value("training-mode") != "rl" && has_validation_rows(job)) {
+  if (has_validation_rows(job)) {
     translate_eval_interval(job);
   }
   translate_save_interval(job);
@@ -108,6 +145,10 @@ void translate_versions(Translation& job) {
     }
   }
   translate_best_model(job);
+  if (job.value("load-best-model-at-end") == "true" ||
+      job.value("early-stop").starts_with("patience")) {
+    translate_best_metric(job);
+  }
 }
 
 }  // namespace yeto::translate

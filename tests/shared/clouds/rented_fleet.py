@@ -29,12 +29,17 @@ case "$*" in
 esac
 exec {program} "$@"
 """
+RELAY_PORT = 29401
 JOB = ("--model", "model", "--data", "rows.jsonl", "--seq-len", "128", "--offline")
 LAUNCH = ("launch", *JOB, *NUMPY)
 
 
 @pytest.fixture
 def cloud(lab: Lab) -> Path:
+    return set_up_cloud(lab)
+
+
+def set_up_cloud(lab: Lab) -> Path:
     for name in ("cloud", "bin", ".aws"):
         (lab.folder / name).mkdir()
     keys = "[default]\naws_access_key_id = tester\naws_secret_access_key = secret\n"
@@ -49,6 +54,16 @@ def cloud(lab: Lab) -> Path:
         "AWS_EC2_METADATA_SERVICE_ENDPOINT": "http://127.0.0.1:8169",
     }
     return lab.folder / "cloud"
+
+
+def limit_uploads(lab: Lab, bytes_per_s: float) -> None:
+    """Of what islands send to the controller, which excludes their state for the syncer."""
+    lab.shell(
+        "hub",
+        "ip link set lo mtu 1500; tc qdisc add dev lo root handle 1: htb;"
+        f"tc class add dev lo parent 1: classid 1:1 htb rate {bytes_per_s:.0f}bps;"
+        f"tc filter add dev lo parent 1: u32 match ip dport {RELAY_PORT} 0xffff flowid 1:1",
+    )
 
 
 def plan_quick_starts(lab: Lab) -> None:

@@ -16,7 +16,10 @@ from shared.runs.backend import FOLDERS
 from shared.runs.islands import RunOf
 from shared.runs.resuming import succeed
 
-OVERFIT = "--tuning=full --lr=1e-2 --batch-examples=4 --max-steps=200 --early-stop=patience=4"
+OVERFIT = (
+    "--tuning=full --lr=1e-2 --batch-examples=4 --max-steps=200 --eval-steps=10 "
+    "--early-stop=patience=4"
+)
 GATED = "--island-backend=gated_torch"
 
 
@@ -53,9 +56,10 @@ def at_gate(run, step):
     shutil.rmtree(gate)
 
 
-def listed(run, *flags):
+def listed(run, *flags, with_start=False):
     text = succeed(run.islands, "status", run.name, "--versions", "-o", "json", *flags)
-    return {row["version"]: row for row in json.loads(text)["rows"]}
+    rows = json.loads(text)["rows"]
+    return {row["version"]: row for row in rows if with_start or row["version"] != "start"}
 
 
 def export(run, version):

@@ -37,11 +37,12 @@ class Epoch:
 
 @dataclass(frozen=True)
 class Training:
-    """`options` has numbers for the batch, the rate and any epochs. The fields after `epoch` say
-    only how this island computes, and never change an update."""
+    """`options` has numbers for the batch, the rate and any epochs. The fields after `epoch`
+    never change an update."""
 
     options: Options
     epoch: Epoch
+    heldout_tokens: int = 0  # Of one evaluation.
     pass_examples_min: int = 0  # With gradient exchange, what keeps all its GPUs busy.
     sequence_tokens: int = 0  # Examples are grouped up to so many tokens. 0: they are not.
     sequence_multiple: int = 1  # So many sequences keep all devices equally busy.
@@ -149,6 +150,11 @@ class Training:
         return math.ceil(self.epoch.examples / self.batch)
 
     @property
+    def epoch_steps(self) -> float:
+        """It has a fraction if a batch may span two epochs."""
+        return self._epoch_steps if self.conventions else self.epoch.examples / self.batch
+
+    @property
     def data_tokens(self) -> int | None:
         """Of all epochs."""
         return math.ceil(self._epochs * self.epoch.tokens) or None
@@ -207,6 +213,7 @@ class Training:
             "training": self.describe(),
             "epoch_examples": self.epoch.examples,
             "epoch_tokens": self.epoch.tokens,
+            "heldout_tokens": self.heldout_tokens,
             "batch_examples": self.batch,
             "learning_rate": self.options.inner_lr,
         }

@@ -49,6 +49,7 @@ class _History:
     worse_in_a_row: int = 0
     last: float | None = None
     last_training: float | None = None
+    merges: int | None = None  # With weight exchange, at the last scheduled evaluation.
     best_by_metric: tuple[str, float | None, str] | None = None  # The rest of its `Standing`.
 
     @property
@@ -170,6 +171,11 @@ class Evaluator:
         is_alone = self._options.exchange_mode is ExchangeMode.NONE
         versions = [] if is_alone else boundary.public_values(fresh)
         step = sum(versions) if versions else state.counts.steps
+        if is_scheduled and versions and not self._options.exchanges_gradients:
+            # Without a merge since the last evaluation, the weights cannot have improved.
+            is_scheduled, self._history.merges = step != self._history.merges, step
+        if not (is_scheduled or save):
+            return {}
         moment = _Moment(fresh, versions, state.loss, state.run_tokens, step, is_scheduled, save)
         if self._worker is None or save is not None:
             return self._verdict(moment if versions else replace(moment, values=None))

@@ -35,6 +35,7 @@ class SavedVersions:
         self._folder = Path(options.run_dir or options.out_dir, "versions")
         self._held = Path(options.run_dir or options.out_dir, "held-versions")
         self._draft = Path(options.out_dir, "version-draft")
+        self.draft_folder = self._draft / ("model" if options.tuning == "full" else "adapter")
         self._outbox = Outbox(Path(options.out_dir))
         self.interval = Interval.of_versions(options)
         self._limit = options.save_total_limit or default_versions_kept(options.tuning == "full")
@@ -68,8 +69,7 @@ class SavedVersions:
         folder = parent / f"step-{step:09d}"
         if self._options.run_dir is None or folder.name not in self._saved():
             parent.mkdir(exist_ok=True)
-            kind = "model" if self._options.tuning == "full" else "adapter"
-            replace_folder(self._draft / kind, folder)
+            replace_folder(self.draft_folder, folder)
             log.info(f"the version of step {step} is saved in {folder}")
         for _, old in sorted(self._saved().items())[: -self._limit]:
             (old / "yeto_manifest.json").unlink(missing_ok=True)  # Readers go by this file.

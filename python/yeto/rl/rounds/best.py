@@ -103,6 +103,8 @@ class BestPolicy:
             self._save(self._candidates / str(version))
 
     def evaluated(self, result: Result) -> None:
+        if not self._by_heldout:
+            return
         self._scale = result.limit_scale
         heldout = result.heldout_scores(self.first_result())
         self._settle(result.version, result.reward, self._scale, heldout)

@@ -30,6 +30,7 @@ from yeto.learner.snapshots.checkpointer import (
 )
 from yeto.learner.snapshots.recipe import contract
 from yeto.learner.snapshots.snapshot import State
+from yeto.learner.versions.outbox import Outbox
 from yeto.learner.versions.publish import describe_trained, publish_trained
 from yeto.learner.versions.saved import SavedVersions
 from yeto.rl.algorithms import load_spec
@@ -49,6 +50,7 @@ from yeto.rl.rounds.strict import StrictSync
 from yeto.rl.rounds.supply import Supply, buffer_settings
 from yeto.rl.rounds.sync import OTHER_ISLANDS, AsyncSync, Sync
 from yeto.rl.rounds.update import Updater
+from yeto.rl.rounds.versions import RoundVersions
 from yeto.rl.stores import trainer_store
 from yeto.rl.trainers import find_trainer
 from yeto.rl.trainers.choice import check_images
@@ -117,9 +119,10 @@ class TrainerIsland:
                 options, ranks, bool(prompts.heldout), self._save_version, process.metrics
             )
         if options.save_steps:
-            versions = SavedVersions(
+            saved = SavedVersions(
                 options, ranks, process.metrics, lambda folder, *_: self._save_version(folder)
             )
+            versions = RoundVersions(saved, Outbox(Path(options.out_dir)), rounds)
         parts = Parts(
             trainer, self._updater, prompts, self._checkpointer, sync, rounds, best, versions
         )

@@ -21,9 +21,6 @@ from yeto.learner.reporting.metrics import clock_text, resident_bytes
 from yeto.learner.snapshots.checkpointer import Checkpointer
 from yeto.learner.snapshots.stateful import Stateful, saved_fields
 from yeto.learner.training.schedule import Budget, Schedule
-from yeto.learner.versions.outbox import Outbox
-from yeto.learner.versions.position import Position
-from yeto.learner.versions.saved import SavedVersions
 from yeto.rl.elastic.link import Moved, SupervisorLink
 from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.rollouts.worker import WorkerThread
@@ -33,11 +30,13 @@ from yeto.rl.rounds.probe import Prober
 from yeto.rl.rounds.supply import Supply
 from yeto.rl.rounds.sync import Sync
 from yeto.rl.rounds.update import Updater, UpdateReport
+from yeto.rl.rounds.versions import RoundVersions
 from yeto.rl.scoring.limit_reward import LimitScale, rescaled, scale_after_rescaling
 from yeto.rl.scoring.round_statistics import explain_no_variance, reward_trend, with_round
 from yeto.rl.teacher.teacher import TEACHER_KL
 from yeto.rl.trainers import PolicyTrainer
 from yeto.rl.transport.buffer import BufferStatus
+from yeto.rl.transport.evaluation import Result
 
 BUFFER_FILE = "buffer.bin"  # What makes a snapshot a cut.
 _SHARE_SECONDS = 5.0  # How long the other ranks wait for a word from rank 0.
@@ -85,7 +84,7 @@ class Parts:
     sync: Sync
     rounds: int
     best: BestPolicy | None = None
-    versions: SavedVersions | None = None
+    versions: RoundVersions | None = None
 
 
 class RoundLoop(Stateful):
@@ -124,9 +123,18 @@ class RoundLoop(Stateful):
         """On rank 0, before `run`. The store opens only when the island knows its rounds."""
         self.supply, self._ledger, self.export_root = supply, ledger, export_root
         supply.repeated_rounds = self._sync.repeated_rounds
+        supply.on_score = self._take_score
         if self.best is not None:
-            supply.on_score = self.best.evaluated
             self.best.first_result = supply.evaluations.first
+
+    def _take_score(self, result: Result) -> None:
+        if self.best is not None:
+            self.best.evaluated(result)
+        self._keep_version(result)
+
+    def _keep_version(self, result: Result | None) -> None:
+        if self.versions and self.supply and self.versions.draft_round is not None:
+            self.versions.keep(result, self.supply.evaluations.first() if result else None)
 
     def state(self) -> dict[str, Any]:
         return asdict(self.counts) | {"joined_at": self.joined_at} | self._prober.state()
@@ -149,7 +157,18 @@ class RoundLoop(Stateful):
             self._advance_schedule()
         if counts.steps == 0 and not self._sync.joined_late and not self._options.seat:
             self._evaluate("before")
-        self._work(self._sync.boundary.draining)
+        versions, supply = self.versions, self.supply
+        if (
+            supply
+            and versions
+            and self._parts.prompts.heldout
+            and versions.find_draft(counts.steps)
+        ):
+            self._evaluate("during")
+        try:
+            self._work(self._sync.boundary.draining)
+        finally:
+            self._keep_version(supply.final_result if supply else None)
         return str(ranks.share(self._ending))
 
     def conclude(self, stopped: bool) -> None:
@@ -279,8 +298,10 @@ class RoundLoop(Stateful):
                 mute_progress(False)
                 return "end"
             # A colocated engine cannot evaluate a version once the trainer has the devices.
-            is_colocated = self._options.rl_placement == "colocated"
-            awaits_score = supply.evaluating == "before" or (is_colocated and supply.evaluating)
+            # Other engines would evaluate a later version than the saved one.
+            has_draft = self.versions is not None and self.versions.draft_round is not None
+            must_wait = has_draft or self._options.rl_placement == "colocated"
+            awaits_score = supply.evaluating == "before" or (must_wait and supply.evaluating)
             idle = self._ending or supply.release_key is None or awaits_score
             taken = None if idle else self._ledger.take(self.counts.steps)
             self.report(None if taken else supply.waiting_for(status))
@@ -345,14 +366,14 @@ class RoundLoop(Stateful):
             self._process.ranks.share(None)  # No rank may begin before the engine has left.
             yield
 
-    def _save_version(self) -> None:
-        ranks, step = self._process.ranks, self.counts.steps
-        before, now = (Position(one, one / max(1, self.rounds)) for one in (step - 1, step))
-        versions = self.versions
-        if versions and versions.interval.is_due(before, now) and ranks.share(self._sync.leads):
-            versions.draft(step)
-            versions.keep(step, now)
-            Outbox(Path(self._options.out_dir)).hurry()
+    def _save_version(self) -> bool:
+        versions, step = self.versions, self.counts.steps
+        if not (versions and versions.is_due(step) and self._process.ranks.share(self._sync.leads)):
+            return False
+        versions.draft(step)
+        if not self._parts.prompts.heldout:
+            self._keep_version(None)
+        return True
 
     def _round(self, taken: Round) -> None:
         options, counts, ranks = self._options, self.counts, self._process.ranks
@@ -393,12 +414,12 @@ class RoundLoop(Stateful):
             self._sync.idle()
             self._between_rounds = True
             self._parts.checkpointer.stepped(counts.steps, counts.tokens)
-            self._save_version()
+            has_saved = self._save_version()
             every, due = options.rl_cut_every, self._parts.checkpointer.due
             if counts.steps % every == 0 if every else ranks.share(due()):
                 self.cut()  # Before the release, which may have to wait for the last one.
             every = options.rl_eval_every if self._sync.leads else 0
-            if every and counts.steps % every == 0 and counts.steps < self.rounds:
+            if has_saved or (every and counts.steps % every == 0 and counts.steps < self.rounds):
                 self._evaluate("during")
             if self.best is not None:
                 asked = self.supply.unstarted_evaluation if self.supply else None

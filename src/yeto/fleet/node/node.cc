@@ -817,6 +817,9 @@ class Node {
     has_result_ =
         exit == 0 && beat_.keeps_state && spec_.island.trains() &&
         (trains_alone() || size_of(paths_.result(spec_.seat) / artifact::kManifestName) > 0);
+    if (!beat_.noticed) {  // After a preemption, the run continues elsewhere.
+      release_held_versions(paths_);
+    }
     const std::uint64_t of_cuts = beat_.unsaved_bytes;
     for (const fs::path& folder : {paths_.result(spec_.seat), paths_.island(spec_.seat) / "best"}) {
       for (const FileEntry& file : files_in(folder, folder)) {

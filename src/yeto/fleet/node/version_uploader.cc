@@ -3,6 +3,8 @@
 
 #include <algorithm>
 
+#include "yeto/artifact/versions.h"
+
 namespace yeto::fleet {
 namespace {
 
@@ -18,6 +20,15 @@ void remove_requests(const std::vector<fs::path>& requests) {
 }
 
 }  // namespace
+
+void release_held_versions(const RunPaths& paths) {
+  const fs::path versions = artifact::versions_folder(paths.root);
+  std::error_code problem;
+  for (const auto& held : fs::directory_iterator(paths.root / "held-versions", problem)) {
+    fs::create_directories(versions, problem);
+    fs::rename(held.path(), versions / held.path().filename(), problem);
+  }
+}
 
 VersionUploader::VersionUploader(const RunPaths& paths, int seat)
     : saved_{SavedFolder::Kind::kVersion, paths, seat}, outbox_(paths.island(seat) / "outbox") {

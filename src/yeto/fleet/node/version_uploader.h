@@ -9,6 +9,10 @@
 
 namespace yeto::fleet {
 
+// The learner keeps versions in held-versions/ if --save-total-limit will discard them. This makes
+// them saved versions like the others, for a run that has ended before that.
+void release_held_versions(const RunPaths& paths);
+
 class VersionUploader {
  public:
   // Creates the outbox.

@@ -349,7 +349,7 @@ void add_costs(const PlanRequest& request, const Plan& plan, JobTotal& out) {
   }
   const double traffic_usd = traffic_h * figures.training_traffic_usd_h() + late_snapshots_usd +
                              figures.first_upload_usd + figures.ending.upload_usd +
-                             figures.transfers.usd(out.training_hours);
+                             figures.transfers.usd(out.training_hours) + out.versions.traffic_usd;
   CostParts& parts = out.parts;
   parts.islands = out.hours * figures.usd_h.value_or(0);
   parts.head = out.hours * request.head_usd_h;
@@ -422,7 +422,13 @@ std::optional<JobTotal> job_total(const PlanRequest& request, const Plan& plan, 
   }
   out.start_hours += (size.encoding_s / std::max(1, encoders) + transfers.first_s) / kHour;
   out.training_hours = training_h;
-  out.hours = out.start_hours + training_h + (transfers.final_s + figures.ending.upload_s) / kHour;
+  const double steps = figures.rl ? out.count : out.tokens / figures.together->step_tokens;
+  out.versions = version_costs(request.job, plan, size,
+                               {std::max(1.0, std::round(steps)), out.tokens, training_h * kHour});
+  out.versions.evaluation_s *= time_ratio;
+  const double pauses_s = transfers.final_s + figures.ending.upload_s + out.versions.evaluation_s +
+                          out.versions.upload_wait_s;
+  out.hours = out.start_hours + training_h + pauses_s / kHour;
   if (figures.usd_h) {
     add_costs(request, plan, out);
   }

@@ -7,6 +7,7 @@
 #include <string_view>
 
 #include "yeto/fleet/plan/traffic.h"
+#include "yeto/fleet/plan/version_costs.h"
 
 namespace yeto::fleet {
 
@@ -36,6 +37,7 @@ struct JobTotal {
   double training_usd = 0;  // Without backups, storage and delivery.
   double training_hours = 0;
   CostParts parts = {};
+  VersionCosts versions = {};  // They are in `hours` and `usd`.
 };
 // Nothing if its length or the fleet's speed is unknown. Training takes `time_ratio` times as long
 // as estimated.

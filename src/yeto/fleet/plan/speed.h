@@ -64,6 +64,8 @@ struct JobSize {
   std::optional<int> gpus_max = {};   // That the data can keep busy.
   double encoding_s = 0;              // GPU seconds to encode all images and captions.
   bool shares_encodings = false;      // Otherwise each machine spends them.
+  double epoch_tokens = 0;
+  double heldout_tokens = 0;  // Of one evaluation.
 };
 
 struct Link {

@@ -107,6 +107,9 @@ DataSize data_size_of(const LearnerCheck& check, const FlagValues& flags, const 
   out.steps = check.steps;
   out.epoch_examples = check.epoch_examples;
   std::optional<double> epoch_tokens = check.epoch_tokens;
+  if (const auto heldout = number_in(found, "heldout_tokens"); heldout && epoch_tokens > 0) {
+    out.heldout_share = *heldout / *epoch_tokens;
+  }
   if (model.is_diffusion()) {
     out.examples = check.trainable_rows;
     // The plan's speed is that of samples of the largest size, with their captions.

@@ -24,8 +24,19 @@ struct ReportedVersions {
   std::map<std::int64_t, double> losses;  // By step. Of a repeated step, the highest.
   std::map<std::int64_t, double, std::greater<>> saved_at;
   std::optional<artifact::BestVersion> best_policy;
-  std::map<std::int64_t, double> scores;  // As heldout_scores().
+  StepScores scores;
 };
+
+void add_score(const Json& event, bool is_rl, StepScores& out) {
+  const std::string chosen = text_in(event, "best_metric");
+  out.metric = is_rl ? "reward" : chosen.empty() ? "loss" : chosen;
+  const bool is_apart = !is_rl && out.metric != "loss";
+  const auto score = number_in(is_apart ? member(event, "metrics") : event, out.metric.c_str());
+  const auto step = whole_number<std::int64_t>(member(event, is_rl ? "version" : "at_step"));
+  if (score && (step || text_in(event, "when") == "before")) {
+    out.by_step[step.value_or(0)] = *score;
+  }
+}
 
 void add_reported(const std::filesystem::path& file, std::optional<std::int64_t> last_step,
                   ReportedVersions& out) {
@@ -35,7 +46,8 @@ void add_reported(const std::filesystem::path& file, std::optional<std::int64_t>
     const std::string event = text_in(json, "event");
     const auto step = whole_number<std::int64_t>(member(json, "at_step"));
     if (event == "version" && step) {
-      out.saved_at[*step] = number_in(json, "ts").value_or(0);
+      // A held version was not meant to leave its island, so it is never looked for.
+      out.saved_at[*step] = member(json, "held") == true ? -1 : number_in(json, "ts").value_or(0);
     } else if (event == "best_version") {
       const std::optional<artifact::BestVersion> kept = artifact::parse_rl_score(line);
       if (kept && (!out.best_policy || kept->beats(*out.best_policy))) {
@@ -46,12 +58,8 @@ void add_reported(const std::filesystem::path& file, std::optional<std::int64_t>
       out.has_final_evaluation |= text_in(json, "when") == "after" && (!step || step >= last_step);
       if (const auto loss = number_in(json, "loss"); loss && step) {
         out.losses[*step] = std::max(out.losses[*step], *loss);
-        out.scores[*step] = *loss;
       }
-      const auto round = whole_number<std::int64_t>(member(json, "version"));
-      if (const auto reward = number_in(json, "reward"); reward && round) {
-        out.scores[*round] = *reward;
-      }
+      add_score(json, event == "rl_eval", out.scores);
     }
   }
 }
@@ -59,6 +67,7 @@ void add_reported(const std::filesystem::path& file, std::optional<std::int64_t>
 ReportedVersions read_reported(const RunPaths& paths, const RunRecord& record,
                                std::optional<std::int64_t> last_step) {
   ReportedVersions out;
+  out.scores.metric = record.run_spec().is_rl() ? "reward" : "loss";
   const int islands = paths.island_folders(record.seats());
   for (int seat = 0; seat < islands; ++seat) {
     add_reported(paths.metrics(seat), last_step, out);
@@ -108,7 +117,7 @@ std::string lost_saved_text(const ReportedVersions& reported, const RunPaths& pa
 
 }  // namespace
 
-std::map<std::int64_t, double> heldout_scores(const RunPaths& paths, const RunRecord& record) {
+StepScores heldout_scores(const RunPaths& paths, const RunRecord& record) {
   return read_reported(paths, record, std::nullopt).scores;
 }
 

@@ -10,8 +10,12 @@ namespace yeto::fleet {
 inline constexpr const char* kVersionLost = "version_lost";
 inline constexpr const char* kNoFinalEvaluation = "no_final_evaluation";
 
-// The held-out loss, or in RL the reward, of each step that was evaluated.
-std::map<std::int64_t, double> heldout_scores(const RunPaths& paths, const RunRecord& record);
+// The metric that selects the best version, and its mean at each step that was evaluated.
+struct StepScores {
+  std::string metric;
+  std::map<std::int64_t, double> by_step;
+};
+StepScores heldout_scores(const RunPaths& paths, const RunRecord& record);
 
 // `last_step` is that of the run's last weights. Versions that were saved before `since` (wall
 // seconds) are not looked for, because an earlier delivery has checked them.

@@ -25,6 +25,14 @@ constexpr double kExamplesPerGpuMin = 16;
 // They also divide the optimizer steps. Below this many, tasks/diffusion/model_check.py warns.
 constexpr double kDiffusionStepsMin = 250;
 
+// For data that the learner has not counted. A validation file is taken to fill --eval-rows.
+double assumed_heldout_share(const FlagValues& flags, double examples) {
+  const double rows = flags.has("val-data")
+                          ? examples
+                          : flags.number("val-rows") + flags.number("val-fraction") * examples;
+  return std::min(rows, flags.number("eval-rows", rows)) / examples;
+}
+
 }  // namespace
 
 std::string count_text(double count) {
@@ -51,6 +59,11 @@ JobSize job_size(const ShapeAnswer& answer) {
   JobSize out{answer.request.tokens, limit("local-steps"), limit("total-steps")};
   if (data.tokens) {
     out.tokens = std::min(*data.tokens, out.tokens.value_or(HUGE_VAL));
+  }
+  if (data.epoch_examples && data.example_tokens) {
+    out.epoch_tokens = *data.epoch_examples * *data.example_tokens;
+    out.heldout_tokens = out.epoch_tokens * data.heldout_share.value_or(assumed_heldout_share(
+                                                answer.asked, *data.epoch_examples));
   }
   if (data.examples) {
     const double samples = in_work_units(answer.model, out.tokens.value_or(HUGE_VAL));

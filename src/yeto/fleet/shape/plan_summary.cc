@@ -110,6 +110,20 @@ std::string parts_line(const JobTotal& total, const Figures& figures) {
   return out + "\n";
 }
 
+std::string versions_line(const VersionCosts& costs) {
+  std::string out;
+  if (costs.evaluations > 0) {
+    out += strf("           {:.0f} evaluations take {}\n", costs.evaluations,
+                human_seconds(costs.evaluation_s));
+  }
+  if (costs.uploads > 0) {
+    out += strf("           up to {:.0f} {} of versions: {} of waiting and {:.2f} $ of traffic\n",
+                costs.uploads, costs.uploads == 1 ? "upload" : "uploads",
+                human_seconds(costs.upload_wait_s), costs.traffic_usd);
+  }
+  return out;
+}
+
 std::string transfers_line(const WeightTransfers& transfers) {
   constexpr double kNoticeableS = 60;
   if (transfers.first_s + transfers.final_s < kNoticeableS) {
@@ -162,7 +176,7 @@ std::string total_line(const ShapeAnswer& answer, bool is_brief = false) {
       strf("total      about {}{} for {}, including {} of start-up\n",
            total->usd ? strf("{:.2f} $ and ", *total->usd) : "", duration_text(total->hours),
            work_text(answer.model, *total), duration_text(total->start_hours)) +
-      (is_brief ? "" : parts_line(*total, answer.plan.figures));
+      (is_brief ? "" : parts_line(*total, answer.plan.figures) + versions_line(total->versions));
   const auto [low, high] =
       job_range(request, answer.plan, job_size(answer)).value_or(std::array{*total, *total});
   for (const auto& [flag, value, most, limit] :

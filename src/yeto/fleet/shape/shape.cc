@@ -10,7 +10,6 @@
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/config/shared_rules.h"
-#include "yeto/config/versions.h"
 #include "yeto/fleet/plan/cheap_extras.h"
 #include "yeto/fleet/plan/one_island.h"
 #include "yeto/fleet/plan/rl_planner.h"
@@ -561,18 +560,6 @@ void note_runpod_spot(const ChosenFleet& fleet, Names& notes) {
   }
 }
 
-void note_large_versions(const FlagValues& flags, const ShapeAnswer& answer, Names& notes) {
-  const Exchange& exchange = answer.request.job.exchange;
-  const double gb = 2 * exchange.values / 1e9;  // At least, in bf16.
-  if (gb >= 1 && (config::saves_versions(flags) ||
-                  config::delivery_rule(flags) == config::DeliveryRule::kBest)) {
-    notes.push_back(strf(
-        "the plan's time and cost leave out the upload of each saved or best version, of {:.0f} GB "
-        "or more{}",
-        gb, exchanges_gradients(exchange.mode) ? ", for which all islands wait" : ""));
-  }
-}
-
 void note_rare_merges(const ShapeAnswer& answer, std::vector<std::string>& notes) {
   const Job& job = answer.request.job;
   const std::optional<Together>& together = answer.plan.figures.together;
@@ -640,7 +627,6 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   std::ranges::move(minor, std::back_inserter(notes));
   note_runpod_spot(answer.chosen, notes);
   note_head_limits(flags, answer, notes);
-  note_large_versions(flags, answer, notes);
   std::ranges::move(gpu_support_notes(answer), std::back_inserter(notes));
   std::ranges::move(checkpoint_warnings(answer), std::back_inserter(notes));
   std::ranges::move(long_row_notes(answer), std::back_inserter(notes));

@@ -29,6 +29,7 @@ struct DataSize {
   std::optional<double> image_tokens = {};    // As in TrainShape.
   std::optional<double> image_share = {};
   std::optional<double> epoch_examples = {};  // With repeats.
+  std::optional<double> heldout_share = {};   // The tokens of an evaluation over an epoch's.
   std::optional<double> learning_rate = {};
   std::optional<double> longest_row = {};  // These two as in TrainShape.
   std::optional<double> target_share = {};

@@ -4,10 +4,12 @@
 #include <unistd.h>
 
 #include <algorithm>
+#include <cmath>
 
 #include "yeto/artifact/best.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/gap.h"
+#include "yeto/artifact/scores.h"
 #include "yeto/artifact/versions.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/log.h"
@@ -26,14 +28,34 @@ namespace {
 
 namespace fs = std::filesystem;
 
+// With one optimizer it follows from the step, whereas a fleet's count of tokens lags.
+std::optional<double> epoch_of(const RunRecord& record, std::optional<std::int64_t> step,
+                               std::optional<double> tokens) {
+  const Json check = try_parse_json(record.check_json);
+  const double batch = number_in(check, "batch_examples").value_or(0);
+  const double examples = number_in(check, "epoch_examples").value_or(0);
+  const double epoch_tokens = number_in(check, "epoch_tokens").value_or(0);
+  const FlagValues& flags = record.flags;
+  if (config::is_rl(flags)) {
+    return std::nullopt;
+  }
+  if (!config::has_one_optimizer(flags) || !step || batch == 0 || examples == 0) {
+    return tokens && epoch_tokens > 0 ? std::optional(*tokens / epoch_tokens) : std::nullopt;
+  }
+  const bool batches_span_epochs = !flags.has("conventions") || flags.has("tokens");
+  const double epoch_steps = batches_span_epochs ? examples / batch : std::ceil(examples / batch);
+  return std::min(static_cast<double>(*step) / epoch_steps,
+                  number_of(flags.text("epochs")).value_or(HUGE_VAL));
+}
+
 ListedVersion describe_version(const std::string& manifest, const RunRecord& record) {
   const auto parsed = artifact::manifest_from_json(manifest, "").value_or(artifact::Manifest());
   ListedVersion out{"", artifact::step_of(parsed)};
-  const auto epoch_tokens = number_in(try_parse_json(record.check_json), "epoch_tokens");
-  if (parsed.run.tokens && epoch_tokens > 0 && !record.run_spec().is_rl()) {
-    out.epoch = static_cast<double>(*parsed.run.tokens) / *epoch_tokens;
-  }
-  if (const auto scored = artifact::parse_scored(manifest)) {
+  out.epoch = epoch_of(record, out.step, parsed.run.tokens);
+  const artifact::HeldoutScores heldout = artifact::heldout_scores_of(parsed);
+  if (const artifact::RowScores* const selected = heldout.selected()) {
+    out.score = selected->mean();
+  } else if (const auto scored = artifact::parse_scored(manifest)) {
     out.score = scored->score;
   }
   return out;
@@ -98,10 +120,16 @@ Result<std::vector<ListedVersion>> versions_of_run(const RunPaths& paths) {
     last.name = "last";
     last.place = paths.artifacts();
   } else if (const std::int64_t step = newest_saved_step(paths, record); step > 0) {
-    out.push_back({.name = "last", .step = step, .place = "checkpoint"});
+    out.push_back(
+        {.name = "last", .step = step, .epoch = epoch_of(record, step, {}), .place = "checkpoint"});
   }
-  const std::map<std::int64_t, double> scores = heldout_scores(paths, record);
+  const auto [metric, scores] = heldout_scores(paths, record);
+  if (scores.contains(0)) {
+    out.insert(out.begin(),
+               {.name = "start", .step = 0, .epoch = epoch_of(record, 0, 0), .place = "-"});
+  }
   for (ListedVersion& one : out) {
+    one.metric = metric;
     if (const auto found = scores.find(one.step.value_or(-1));
         !one.score && found != scores.end()) {
       one.score = found->second;

@@ -12,10 +12,12 @@ struct ListedVersion {
   std::string name;
   std::optional<std::int64_t> step = {};
   std::optional<double> epoch = {};
-  std::optional<double> score = {};  // The held-out loss, or in RL the reward.
+  std::optional<double> score = {};  // On the held-out rows.
+  std::string metric = {};           // Of that score.
   std::string place = {};
 };
-// The saved ones in order, then the best and the last. Fails if the control store cannot be read.
+// The start if it has a score, the saved ones in order, then the best and the last. Fails if the
+// control store cannot be read.
 Result<std::vector<ListedVersion>> versions_of_run(const RunPaths& paths);
 
 // If `options.checkpoint` is a run's folder, points the options at where the run has their version,
