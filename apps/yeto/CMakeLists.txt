@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # The `yeto` executable: main.cc dispatches, each verb has its own file.
 add_executable(yeto
-  cli.cc codex_traces.cc controller.cc dashboard.cc data.cc diffusion.cc doctor.cc down.cc export.cc
+  cli.cc codex_traces.cc compare.cc controller.cc dashboard.cc data.cc diffusion.cc doctor.cc down.cc export.cc
   finish.cc inference.cc interrupt.cc join.cc keep_awake.cc launch.cc
   learner.cc logs.cc main.cc merge.cc
   plot.cc rl.cc rl_ssh.cc send.cc shape.cc

@@ -12,6 +12,7 @@
 #include "yeto/config/commands.h"
 #include "yeto/fleet/ops/follow/follow.h"
 #include "yeto/fleet/ops/follow/mirror.h"
+#include "yeto/fleet/view/comparison.h"
 #include "yeto/fleet/view/overview.h"
 #include "yeto/fleet/view/run_view.h"
 
@@ -65,10 +66,19 @@ int run_dashboard(int argc, char** argv) {
 }
 
 // Without arguments, the recent runs. With FOLDER, that run. With FOLDER LINES [ISLAND|none], the
-// last lines of all logs, of one island's, or of those of no island. It only reads local files.
+// last lines of all logs, of one island's, or of those of no island. With --compare
+// FOLDER..., their comparison. It only reads local files.
 int run_view(int argc, char** argv) {
   if (argc < 2) {
     print_answer(overview_json(recent_runs(open_registry(), kDashboardRuns).runs));
+    return 0;
+  }
+  if (std::string_view(argv[1]) == "--compare") {
+    std::vector<fleet::RunPaths> runs;
+    for (int i = 2; i < argc; ++i) {
+      runs.push_back({argv[i]});
+    }
+    print_answer(comparison_json(fleet::compare_runs(runs)));
     return 0;
   }
   if (argc == 2) {  // The Python API may pass a name.

@@ -92,7 +92,7 @@ std::optional<std::string> follow_logs(const fleet::RunPaths& paths,
       }
     }
     if (look.is_over() && !look.controller_alive) {
-      return "the run is over: " + look.state_text();
+      return "the run is over: " + read_status(paths).shown_state();
     }
     wait_seconds(look.far ? 10 * kPollS : kPollS);
   }

@@ -4,6 +4,7 @@
 #include <cstdio>
 #include <cstdlib>
 #include <exception>
+#include <set>
 #include <string>
 #include <string_view>
 
@@ -35,6 +36,16 @@ int run_complete(int, char**) {
   for (const std::string& word : config::completions(typed)) {
     std::puts(word.c_str());
   }
+  const std::vector<std::string> words = split(typed, ' ');
+  if (words.size() > 2 && words[1] == "compare" && words[words.size() - 2] != "-o") {
+    std::set<std::string> names;
+    for (const fleet::RunPaths& paths : open_registry().list()) {
+      const std::string name = paths.root.stem();
+      if (name.starts_with(words.back()) && names.insert(name).second) {
+        print_out(name + "\n");
+      }
+    }
+  }
   return 0;
 }
 
@@ -56,6 +67,7 @@ struct VerbRow {
 constexpr VerbRow kVerbs[] = {
     {"launch", run_launch},
     {"status", parsed<config::kStatus, run_status>},
+    {"compare", parsed<config::kCompare, run_compare>},
     {"logs", parsed<config::kLogs, run_logs>},
     {"dashboard", run_dashboard},
     {"stop-run", parsed<config::kStopRun, run_stop_run>},

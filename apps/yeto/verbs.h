@@ -8,6 +8,7 @@ namespace yeto::apps {
 
 // These get their parsed command line.
 ops::Outcome<int> run_status(const VerbLine& line);
+ops::Outcome<int> run_compare(const VerbLine& line);
 ops::Outcome<int> run_logs(const VerbLine& line);
 ops::Outcome<int> run_stop_run(const VerbLine& line);
 ops::Outcome<int> run_down(const VerbLine& line);

@@ -24,6 +24,7 @@ import optuna
 
 import yeto
 
+EXIT_WORSE = 12  # The result is worse than the start, which the search can learn from.
 FAILURES_MAX = 2  # Trials in a row without a result.
 STATUS_ERRORS_MAX = 150  # In a row, before a run is given up.
 
@@ -70,15 +71,12 @@ def terminate(run: yeto.Run) -> bool:
     return True
 
 
-def final_loss(run: yeto.Run) -> float | None:
-    """None if the run was stopped by its limit, since it then has trained less."""
-    if run.wait(progress=False)["state"] != "SUCCEEDED":
-        print(f"run {run.name} was stopped early")
-        return None
-    for line in run.metrics():
-        if line.get("event") == "eval" and line["when"] == "after":
-            return line.get("loss")
-    return None
+def final_score(run: yeto.Run) -> float:
+    """Lower is better. Raises YetoError if a failure or the cost limit has cut the run short."""
+    (row,) = yeto.compare(run).runs
+    if row.score is None or row.exit not in (0, EXIT_WORSE):
+        raise yeto.YetoError("E_RUN_FAILED", f"run {run.name} is {row.state}, exit code {row.exit}")
+    return row.score if row.metric == "loss" else -row.score
 
 
 def has_ended(one: ActiveTrial) -> bool:
@@ -129,13 +127,13 @@ def search(study: optuna.Study, arguments: argparse.Namespace) -> float:
             time.sleep(2)  # Between two looks at the runs.
             for ended in [one for one in active if has_ended(one)]:
                 try:
-                    loss = final_loss(ended.run)
+                    loss = final_score(ended.run)
                 except yeto.YetoError as error:
                     print(error.what)
                     loss = None
                     if not terminate(ended.run):
                         is_closing = True  # The total cost is no longer known.
-                print(f"{ended.run.name} ends with the held-out loss {loss}")
+                print(f"{ended.run.name} ends with the value {loss}")
                 record(ended.trial, loss)
                 spent += arguments.trial_cost if ended.cost is None else ended.cost
                 active.remove(ended)
@@ -160,9 +158,9 @@ def main() -> None:
     study = optuna.create_study(study_name=f"lr-{uuid.uuid4().hex[:6]}", sampler=sampler)
     spent = search(study, arguments)
     print(f"{len(study.trials)} trials cost ${spent:.2f} of ${arguments.total_cost:.2f}")
-    if not study.get_trials(states=[optuna.trial.TrialState.COMPLETE]):
+    if not (finished := study.get_trials(states=[optuna.trial.TrialState.COMPLETE])):
         raise SystemExit("no trial has finished; see the messages above, or raise the limits")
-    print(f"best: run {study.best_trial.user_attrs['run']} with {study.best_params}")
+    print(yeto.compare(*(trial.user_attrs["run"] for trial in finished)))
 
 
 if __name__ == "__main__":

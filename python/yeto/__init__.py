@@ -10,7 +10,18 @@ from pkgutil import extend_path
 
 # A source tree takes the native module from the installed package.
 __path__ = extend_path(__path__, __name__)
-__all__ = ["Run", "YetoError", "home", "launch", "merge", "shape", "version"]
+__all__ = [
+    "ComparedRun",
+    "Comparison",
+    "Run",
+    "YetoError",
+    "compare",
+    "home",
+    "launch",
+    "merge",
+    "shape",
+    "version",
+]
 _PUBLIC = [*__all__, "eval"]  # `from yeto import *` must not hide Python's eval.
 
 

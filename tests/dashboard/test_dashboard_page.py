@@ -23,7 +23,7 @@ from shared.dashboard_checks import (
     figures,
     open_tab,
 )
-from shared.generated_run import GeneratedRun
+from shared.generated_run import GeneratedRun, finished_run, row_scores
 from shared.releases import stored_files
 
 MARKUP = "</script><!--<img src=x onerror=alert(1)><b id=injected>"
@@ -118,6 +118,24 @@ def test_faults_are_explained_and_text_stays_text(tmp_path, browser):
             open_tab(page, tab)
             assert MARKUP in page.inner_text("main") and not page.locator("#injected, img").count()
         expect_every_tab_fits_a_phone(page)
+
+
+def test_the_comparison_is_that_of_the_command(tmp_path, browser):
+    for name, loss, prompt in ("good", 2, "plain"), ("bad", 2.5, "<b id=injected>"):
+        run = finished_run(tmp_path, name, {"loss": row_scores(loss)}, data=prompt)
+    printed = json.loads(subprocess.check_output([*YETO, "compare", "bad", "good", "-o", "json"]))
+    with dashboard_server(YETO, os.environ, run.folder) as server:
+        assert json.loads(get(server, "/api/compare?runs=bad.000000/good.000000").body) == printed
+        assert get(server, "/api/compare?runs=bad.000000/..").status == 404
+    with new_page(browser) as page:
+        page.goto(export(run, "--compare", "good").as_uri())
+        card = page.locator('[data-key="Comparison"]')
+        cells = [column["cells"][1] for column in printed["columns"]]
+        assert card.locator("tbody tr").nth(1).locator("td").all_inner_texts() == cells
+        assert printed["conclusion"] in card.inner_text() and not page.locator("#injected").count()
+        assert "Step 30 · 3 merges" in page.inner_text('[data-key="Progress"]')
+        open_tab(page, "Settings")
+        assert "--data\n<b id=injected>" in page.inner_text("main")
 
 
 @slow

@@ -49,7 +49,7 @@ def test_running_a_job(open_page, tmp_path):
 def test_the_tutorial(open_page, tmp_path):
     model = str(make_model(tmp_path / "model", "smollm2", initializer_range=0.2))
     page = open_page("guide/tutorial.md", MODEL=model)
-    assert len(page.commands()) == 13
+    assert len(page.commands()) == 18
     page.type_all()
     assert "try it: yeto chat sft" in page.run("yeto status sft")
     # The merged model finds its local base through the run.

@@ -18,6 +18,7 @@ import numpy as np
 import pytest
 from safetensors.numpy import load_file
 from shared.clouds.rented_fleet import cloud, machines
+from shared.clouds.services import start_service
 from shared.diffusion.launches import prepare
 from shared.rl.rl_runs import destroy, numpy_rl, rl
 from shared.runs.cli_fakes import is_alive, until
@@ -330,6 +331,18 @@ def test_the_result_on_a_rebooted_head_is_delivered(lab):
     expect_one_result(run)
     succeed(lab, "export", "job", "--version=best", "--out=best")
     assert lab.is_clean("box1", "box2")
+
+
+@slow
+def test_the_scores_of_a_result_that_the_head_has_uploaded_can_be_compared(lab):
+    start_service(lab, "hub")
+    for host in "box1", "box2":
+        lab.add_host(host)
+    job = "--model=./model", "--data=rows.jsonl", "--val-data=heldout.jsonl", "--local-steps=10"
+    fleet = ONE, ON_BOX1, QUICK, *lab.backend
+    succeed(lab, "launch", *job, *fleet, "--name=job", "--output=hf://org/tuned", "--wait")
+    (row,) = json.loads(succeed(lab, "compare", "job", "-o", "json"))["runs"]
+    assert row["verdict"] == "best" and row["step"] == 10
 
 
 @slow

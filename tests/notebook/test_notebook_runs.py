@@ -96,8 +96,8 @@ def search(lab, epochs, *flags, code=0):
 @installs
 def test_optuna_finds_the_best_of_parallel_runs(lab):
     text, runs = search(lab, 1, "--trials=3", "--trial-cost=2000", "--total-cost=4000")
-    losses = {run.name: run.status()["heldout_loss_latest"] for run in runs}
-    assert len(set(losses.values())) == 3 and f"best: run {min(losses, key=losses.get)}" in text
+    losses = {run.name: run.status()["heldout_score"] for run in runs}
+    assert len(set(losses.values())) == 3 and f"{min(losses, key=losses.get)} is the best" in text
     # Two limits fit only while nothing is spent, so the third trial waits for both.
     assert re.findall(r"-\d (starts|ends)", text) == "starts starts ends ends starts ends".split()
 

@@ -25,17 +25,17 @@ def search(example, monkeypatch):
     def with_runs(runs, gpus, total_cost):
         monkeypatch.setattr("time.sleep", lambda _: None)
         monkeypatch.setattr("yeto.launch", MagicMock(side_effect=runs))
+        monkeypatch.setattr("yeto.compare", lambda run: SimpleNamespace(runs=[run.row]))
         limits = dict(trials=9, trial_cost=1, total_cost=total_cost)
         return example["search"](MagicMock(), SimpleNamespace(config="", gpu=gpus, **limits))
 
     return with_runs
 
 
-def make_run(state, *errors):
+def make_run(state, *errors, code=0):
     run = MagicMock()
-    run.wait.return_value = status = {"state": state, "spent_usd": 1}
-    run.status.side_effect = [*errors, status]
-    run.metrics.return_value = [{"event": "eval", "when": "after", "loss": 2}]
+    run.status.side_effect = [*errors, {"state": state, "spent_usd": 1}]
+    run.row = SimpleNamespace(state=state, exit=code, metric="loss", score=2)
     return run
 
 
@@ -45,8 +45,13 @@ def test_a_refused_launch_and_a_failed_status_spare_healthy_runs(search):
     run.down.assert_not_called()
 
 
-def test_two_stopped_trials_end_the_search(search):
-    assert search([make_run("STOPPED") for _ in range(9)], ["a"], 9) == 2
+def test_two_trials_at_their_cost_limit_end_the_search(search):
+    assert search([make_run("STOPPED", code=8) for _ in range(9)], ["a"], 9) == 2
+
+
+@pytest.mark.parametrize(("state", "code"), [("STOPPED", 0), ("FAILED", 12)])
+def test_a_trial_that_finished_early_or_got_worse_counts(search, state, code):
+    assert search([make_run(state, code=code) for _ in range(9)], ["a"], 4) == 4
 
 
 def test_an_interrupt_terminates_every_run(search):

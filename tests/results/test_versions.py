@@ -57,7 +57,8 @@ def test_early_stopping_delivers_the_best_version_and_says_which_step_it_is(run)
     sentence = f"best version, from step {best} of {last}"
     text = succeed(run.islands, "status", "job")
     assert f"{sentence}, with a held-out loss of {summary['heldout_loss_best']:.4f}" in text
-    assert "stopped early" in text and "which was not delivered" in text
+    assert "finished early" in text and "FINISHED_EARLY" in text and status["finished_early"]
+    assert "which was not delivered" in text
     titles, row = (line.split() for line in text.splitlines()[:2])
     assert (titles[-1], row[-1]) == ("HELD-OUT", f"{summary['heldout_loss_best']:.4f}")
     succeed(run.islands, "export", "job", "--out", run.islands.folder / "delivered")

@@ -43,8 +43,9 @@ def _words(name):
 def overview_figures(status):
     """What the first screen must show of this status."""
     progress = status["progress"]
+    state = "FINISHED_EARLY" if status["finished_early"] else status["state"]
     out = {
-        "state": _words(status["phase"] or status["state"]),
+        "state": _words(status["phase"] or state),
         "progress": "–" if progress is None else f"{math.floor(100 * progress + 1e-6)}%",
         "global_step": _number(status["global_step"]),
         "spent_usd": _number(status["spent_usd"], 2, "$"),

@@ -32,7 +32,7 @@ class GeneratedRun:
         self.turn, self.lines, self.usd_per_h = 0, 0, usd_per_h
         self.start = time.time() - 60 - turns * self.TURN_S
         self._random = random.Random(7)
-        self.names = {"name": name, "run_id": "0" * 26}
+        self.names = {"name": name, "run_id": f"{_crc32c(name.encode()):020}000000"}
         flags = {key.replace("_", "-"): str(value) for key, value in flags.items()}
         record = {
             "schema": "yeto.run/1", "versions": {}, "created_at": self.start, **self.names,
@@ -136,3 +136,28 @@ class GeneratedRun:
             (self.folder / "partial").write_text(_compact(value))
             (self.folder / name).parent.mkdir(exist_ok=True)
             (self.folder / "partial").replace(self.folder / name)
+
+
+def row_scores(mean, seed=0, rows="heldout"):
+    """Of 40 rows, whose difficulty varies much more than their noise."""
+    noise = random.Random(seed)
+    totals = [mean + (row - 19.5) / 40 + noise.gauss(0, 0.005) for row in range(40)]
+    return {"rows": rows, "totals": totals, "weights": [1] * 40}
+
+
+def finished_run(runs, name, scores, code=0, **flags):
+    """`scores` are by metric, and the first one selects. With None, the run has no result."""
+    run = GeneratedRun(runs, name, 1, 3, **flags)
+    run.train(3)
+    state = json.loads((run.folder / "state.json").read_text())
+    state |= {"state": "FAILED" if code else "SUCCEEDED", "phase": None, "exit": code}
+    if scores is not None:
+        state["artifact"] = f"s3://results/{name}"
+        heldout = {"metric": next(iter(scores), "loss"), "scores": scores}
+        score = {"heldout": heldout | {"start": {"loss": row_scores(3)}}} if scores else {}
+        manifest = {"schema": "yeto.manifest/1", "kind": "adapter", "score": score}
+        manifest["run"] = {"global_step": 30}
+        run.append("far/artifacts/yeto_manifest.json", _compact(manifest))
+        run.append("far/artifacts/summary.json", _compact({"train_seconds": 75}))
+    (run.folder / "state.json").write_text(_compact(state))
+    return run

@@ -8,13 +8,24 @@ from os import PathLike
 from typing import TYPE_CHECKING, Any, Unpack
 
 from yeto.api.command import call
+from yeto.api.comparison import ComparedRun, Comparison
 from yeto.api.run import Run
 from yeto.errors import YetoError
 
 if TYPE_CHECKING:
     from yeto.api.keywords import EvalFlags, LaunchFlags, MergeFlags, ShapeFlags
 
-__all__ = ["Run", "YetoError", "eval", "launch", "merge", "shape"]
+__all__ = [
+    "ComparedRun",
+    "Comparison",
+    "Run",
+    "YetoError",
+    "compare",
+    "eval",
+    "launch",
+    "merge",
+    "shape",
+]
 
 
 def launch(**flags: Unpack[LaunchFlags]) -> Run:
@@ -37,6 +48,15 @@ def shape(**flags: Unpack[ShapeFlags]) -> dict[str, Any]:
     """Estimates memory, speed and cost of a fleet, or finds the best one, as `yeto shape -o json`.
     Raises YetoError if no fleet can train the job."""
     return call("shape", flags)
+
+
+def compare(*runs: Run | str | PathLike[str]) -> Comparison:
+    """The table of `yeto compare`, for runs, their names or their folders. Without any, it is of
+    the newest runs. Raises YetoError if a run is not found."""
+    if not all(isinstance(run, str | PathLike) for run in runs):
+        what = "compare takes each run as an argument of its own"
+        raise YetoError("E_TYPE", what, hint="for a list, write yeto.compare(*runs)")
+    return Comparison.from_json(call("compare", {}, *map(os.path.expanduser, runs)))
 
 
 def merge(

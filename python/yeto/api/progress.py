@@ -19,7 +19,8 @@ class ProgressLine:
         self._problems: set[tuple[str, int | None]] = set()
 
     def show(self, status: dict[str, Any]) -> None:
-        stage = f"{status['name']}: {status['phase'] or status['state']}"
+        state = "FINISHED_EARLY" if status["finished_early"] else status["state"]
+        stage = f"{status['name']}: {status['phase'] or state}"
         if status["progress"] is not None:
             stage += f" {int(100 * status['progress'] + 1e-6)}%"
         parts = [stage]

@@ -38,6 +38,14 @@ R"(  yeto status yeto
   yeto status --tape ~/.yeto/runs/yeto/events/syncer.jsonl
 )"},
 
+{kCompare, "compare", "compare the results of runs, and name the best one",
+"yeto compare [RUN...] [flags]",
+R"(RUN is a name or a run directory; without any, the 10 newest runs are compared. Shows the held-out
+score of each delivered result, its paired 95 % interval against the best run, the settings that
+differ, time and cost. Only runs with the same held-out rows and metric are ranked.
+)",
+"  yeto compare lr1e-4 lr1e-3 lr1e-2\n"},
+
 {kLogs, "logs", "show the logs of a run",
 "yeto logs NAME [flags]",
 R"(Works during and after the run. Each line is labeled with the process that wrote it. For --since,

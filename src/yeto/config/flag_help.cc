@@ -252,7 +252,7 @@ std::string overview_text() {
                                                 kRlSshFamily, kDiffusionFamily};
   // A command is listed in the first group that has it.
   static constexpr std::pair<std::string_view, Verbs> kGroups[] = {
-      {"everyday", kLaunch | kStatus | kLogs | kStopRun | kDown | kInference | kMerge},
+      {"everyday", kLaunch | kStatus | kCompare | kLogs | kStopRun | kDown | kInference | kMerge},
       {"planning and machine", kShape | kDoctor | kShell | kJoin | kSweep},
       {"data", kData | kCodexTraces},
       {"monitoring", kDashboard | kPlot},

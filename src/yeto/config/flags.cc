@@ -465,7 +465,8 @@ class LineReader {
                 (verb_ & (kStatus | kExport | kRlExport | kDashboardServe)) != 0
             ? 1
             : 0;
-    for (std::size_t i = most; verb_ != kShell && i < out_.positionals.size(); ++i) {
+    for (std::size_t i = most; (verb_ & (kShell | kCompare)) == 0 && i < out_.positionals.size();
+         ++i) {
       const std::string& word = out_.positionals[i];
       FlagError& error = refuse(ErrorCode::kUsage, "", strf("unexpected argument \"{}\"", word));
       error.why = strf("yeto {} takes {}", verb_name(verb_),

@@ -36,6 +36,7 @@ def run_document(overview: Json | None, history: History) -> Json:
         "status": status,
         "active": active,
         "model": flags.get("model", "").rstrip("/").rpartition("/")[2],
+        "settings": known.get("settings", []),
         "now": now,
         "end": end,
         "newest_event": newest or None,
@@ -116,6 +117,7 @@ def _islands(overview: Json, history: History, end: float) -> list[Json]:
 
 def remove_private_parts(document: Json) -> None:
     """Prompts, paths, hosts and error texts: a delivered result may be published."""
+    document["settings"] = []
     for sample in document["samples"]:
         sample["prompt"] = ""
     own = ["damaged_lines"]

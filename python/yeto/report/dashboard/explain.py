@@ -116,8 +116,9 @@ def waiting(overview: Json) -> Waiting:
     obstacle, open_round = syncer.get("waiting_for"), syncer.get("open_round")
     if open_round:
         detail = (
-            f"Round {open_round['round']:,} has {open_round['accepted']} of {open_round['needed']} "
-            f"pushes for its quorum after {open_round['age_s']:.1f} s"
+            f"The next {'step' if 'gradients' in status else 'merge'} has {open_round['accepted']} "
+            f"of the {_count(open_round['needed'], 'update')} that it needs, "
+            f"after {open_round['age_s']:.1f} s"
         )
         headline = _islands(open_round["awaited"]) if open_round["awaited"] else "The merge"
         return Waiting(headline, _sentence(obstacle) if obstacle else detail)
@@ -132,9 +133,9 @@ def waiting(overview: Json) -> Waiting:
         saved = status["checkpoint_step"]
         return Waiting("Training steps", f"The checkpoint is at step {saved:,}" if saved else "")
     if obstacle in (None, "pacing"):
-        return Waiting("Training steps", "The next round starts after the sync interval")
+        return Waiting("Training steps", "The weights are merged after the sync interval")
     is_steps = syncer.get("waits_for_steps")
-    return Waiting("Training steps" if is_steps else "The next round", _sentence(obstacle))
+    return Waiting("Training steps" if is_steps else "The next merge", _sentence(obstacle))
 
 
 def _islands(seats: Sequence[int]) -> str:

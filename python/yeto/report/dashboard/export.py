@@ -33,7 +33,8 @@ def export_page(native: Native, folders: Sequence[Path]) -> str:
             embed_images(document, folder)
             if document["kind"] == "rl":
                 document["rollouts"] = recent_rollouts(folder, overview)
-    return render({"runs": documents}).html
+    comparison = native.compare(folders) if len(folders) > 1 else None
+    return render({"runs": documents, "comparison": comparison}).html
 
 
 def result_document(tape: Path | None, metrics: Mapping[int, Path], summary: Path) -> Json:

@@ -5,6 +5,7 @@ import json
 import subprocess
 import sys
 from collections import defaultdict, deque
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -34,6 +35,10 @@ class Native:
         """See fleet/view/overview.h."""
         return self._view(str(folder))
 
+    def compare(self, folders: Sequence[Path]) -> Json:
+        """What `yeto compare -o json` prints. It asks no other machine."""
+        return self._view("--compare", *map(str, folders), schema="yeto.compare/1")
+
     def logs(self, folder: Path, count: int, *only: str) -> dict[str, list[str]]:
         """The last lines of "controller", "syncer" and each island, whose key is its number.
         `only` is the number of one island, or "none" for the logs of no island."""
@@ -49,12 +54,12 @@ class Native:
         """Updates the folder of a run that is on a head node or in a control store."""
         _run([self.program, "dashboard", "mirror", str(folder), "--once"])
 
-    def _view(self, *arguments: str) -> Json:
+    def _view(self, *arguments: str, schema: str = _SCHEMA) -> Json:
         try:
             answer: Json = json.loads(_run([self.program, "_view", *arguments]))
         except ValueError:
             answer = {}
-        if answer.get("schema") != _SCHEMA:
+        if answer.get("schema") != schema:
             what = "the yeto executable and its Python package are of different versions"
             raise YetoError("E_SETUP", what, self.program, "install Yeto again")
         return answer

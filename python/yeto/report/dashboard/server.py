@@ -26,7 +26,10 @@ _PAINT_S = 1  # A long read waits so long, which leaves the CPU to the browser's
 _REFRESH_S = 10
 _LOG_LINES = 300
 _LOOPBACK = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:\d+)?", re.IGNORECASE)
-_LISTED = ("name", "state", "phase", "age_s", "progress", "eta_s", "loss", "tokens_per_s")
+_LISTED = (
+    *("name", "state", "phase", "finished_early", "age_s", "progress", "eta_s", "loss"),
+    *("heldout_metric", "heldout_score", "tokens_per_s", "usd_per_h", "spent_usd"),
+)
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -96,6 +99,7 @@ class Dashboard:
         app.router.add_get("/", self._index)
         app.router.add_get("/api/runs", self._runs)
         app.router.add_get("/api/run", self._run)
+        app.router.add_get("/api/compare", self._compare)
         app.router.add_get("/api/logs", self._logs)
         app.router.add_get("/api/rollouts", self._rollouts)
         app.router.add_get("/api/image", self._image)
@@ -152,7 +156,9 @@ class Dashboard:
         return _json([_list_entry(run) for run in reversed(await self._list())])
 
     async def _folder(self, request: web.Request) -> Path:
-        name = request.query.get("run", "")
+        return await self._folder_named(request.query.get("run", ""))
+
+    async def _folder_named(self, name: str) -> Path:
         if name not in self._folders:
             await self._list()
         if name not in self._folders or not self._folders[name].is_dir():
@@ -166,6 +172,11 @@ class Dashboard:
         if len(self._open) > RUNS_MAX:  # Forgets the run that was asked for least recently.
             self._open.pop(next(iter(self._open))).close()
         return _json(await run.document())
+
+    async def _compare(self, request: web.Request) -> web.Response:
+        names = request.query.get("runs", "").split("/")[:RUNS_MAX]
+        folders = [await self._folder_named(name) for name in names]
+        return _json(await asyncio.to_thread(self._native.compare, folders))
 
     async def _logs(self, request: web.Request) -> web.Response:
         folder = await self._folder(request)
@@ -194,7 +205,7 @@ def _island(request: web.Request) -> int:
 
 def _list_entry(run: Json) -> Json:
     status = run["status"]
-    return {key: status[key] for key in (*_LISTED, "usd_per_h", "spent_usd")} | {
+    return {key: status[key] for key in _LISTED} | {
         "id": Path(run["folder"]).name,
         "reward": status.get("rl", {}).get("reward"),
         "islands": len(status["islands"]),

@@ -428,6 +428,13 @@ Status Follower::fetch_result(StoredState& state, bool last) {
         !verify_artifact(paths_.artifacts(), weights_of(record_))) {
       YETO_TRY(fetch_artifact());
     }
+    if (sent) {  // yeto status and yeto compare read the scores here.
+      discard(paths_.far().artifacts());
+      for (const std::string_view name :
+           {artifact::kManifestName, std::string_view("summary.json")}) {
+        (void)fetch_whole(paths_.artifacts().filename() / name, paths_.far().artifacts() / name);
+      }
+    }
     if (last && record_.run_spec().wandb == WandbMode::kOffline) {
       discard(paths_.wandb());  // The head has written the whole run again.
       YETO_TRY(fetch_folder(paths_.wandb(), ".wandb"));

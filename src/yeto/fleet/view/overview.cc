@@ -8,6 +8,7 @@
 #include "yeto/fleet/rent/rentals.h"
 #include "yeto/fleet/view/line_reader.h"
 #include "yeto/fleet/view/run_look.h"
+#include "yeto/fleet/view/settings.h"
 #include "yeto/fleet/view/status.h"
 
 namespace yeto::fleet {
@@ -70,7 +71,14 @@ std::string overview_json(const RunPaths& paths) {
   // A run stops so much below --max-cost, to pay for saving its result.
   out["reserved_usd"] = status.max_cost_usd - status.stop_at_usd;
   out["flags"] = Json::object();
+  out["settings"] = Json::array();
   if (look.record) {
+    for (const RunSetting& one : settings_of(*look.record)) {
+      if (!one.value.empty()) {
+        out["settings"].push_back(
+            {{"name", one.name}, {"value", one.value}, {"is_primary", one.is_primary}});
+      }
+    }
     const RunSpec spec = look.record->run_spec();
     out["flags"] = {{"model", spec.inputs.model},
                     {"model-kind", spec.is_diffusion() ? spec.job.kind.name : "causal-lm"},

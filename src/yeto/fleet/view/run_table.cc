@@ -11,18 +11,10 @@
 namespace yeto::fleet {
 namespace {
 
-// The loss, or in RL the reward, of the delivered weights. Until there are any, the newest one.
-std::optional<double> heldout_score(const RunStatus& run) {
-  const RunFacts& facts = run.facts;
-  const auto& newest = (run.rl ? facts.heldout_reward : facts.heldout_loss).latest;
-  const auto& score = run.delivered_best ? facts.best_heldout : newest;
-  return score ? std::optional(score->value) : std::nullopt;
-}
-
 TableRow run_row(const RunStatus& run, bool in_images) {
   const auto live = std::ranges::count(run.islands, "RUNNING", &IslandStatus::state);
   return {run.name,
-          run.state,
+          run.shown_state(),
           run.phase.empty() ? "-" : run.phase,
           run.age_s ? human_seconds(*run.age_s) : "-",
           strf("{}/{}", live, run.islands.size()),
@@ -44,6 +36,9 @@ std::string number_cell(const std::optional<std::int64_t>& value) {
 std::string number_cell(const std::optional<double>& value, int digits) {
   return value ? strf("{:.{}f}", *value, digits) : "-";
 }
+std::string score_cell(const std::optional<double>& score) {
+  return std::isfinite(score.value_or(0)) ? number_cell(score, 4) : "NaN";
+}
 
 std::string runs_table(const std::vector<RunStatus>& runs) {
   const bool in_images = !runs.empty() && std::ranges::all_of(runs, &RunStatus::counts_images);
@@ -57,10 +52,12 @@ std::string runs_table(const std::vector<RunStatus>& runs) {
     }
     columns.insert(run.headline.begin(), run.headline.end());
   }
-  if (std::ranges::any_of(runs, [](const auto& run) { return heldout_score(run).has_value(); })) {
+  if (std::ranges::any_of(runs, [](const auto& run) { return run.heldout.score().has_value(); })) {
     rows.front().emplace_back("HELD-OUT");
     for (std::size_t i = 0; i < runs.size(); ++i) {
-      rows[i + 1].push_back(number_cell(heldout_score(runs[i]), 4));
+      const Heldout& heldout = runs[i].heldout;
+      const bool is_named = heldout.score() && heldout.metric != artifact::kLossMetric;
+      rows[i + 1].push_back(score_cell(heldout.score()) + (is_named ? " " + heldout.metric : ""));
     }
   }
   for (const auto& [name, _] : columns) {

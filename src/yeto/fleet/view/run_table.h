@@ -9,6 +9,7 @@ namespace yeto::fleet {
 // "-" if the value is unknown.
 std::string number_cell(const std::optional<std::int64_t>& value);
 std::string number_cell(const std::optional<double>& value, int digits);
+std::string score_cell(const std::optional<double>& score);
 
 std::string runs_table(const std::vector<RunStatus>& runs);
 

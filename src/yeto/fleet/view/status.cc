@@ -337,10 +337,6 @@ Json value_json(const std::optional<Measurement>& score) {
   return score ? Json(score->value) : Json();
 }
 
-std::optional<double> metric(const NamedMetrics& metrics, const std::string& name) {
-  return metrics.contains(name) ? std::optional(metrics.at(name)) : std::nullopt;
-}
-
 // A line for the held-out loss and for each held-out metric, and one for the metrics of training.
 std::string metrics_text(const RunFacts& facts, bool delivered_best) {
   const ScoreChange& loss = facts.heldout_loss;
@@ -358,7 +354,7 @@ std::string metrics_text(const RunFacts& facts, bool delivered_best) {
   const auto value = [](const auto& one) { return one ? std::optional(one->value) : std::nullopt; };
   std::string out = line("loss", value(loss.before), value(loss.latest)), training;
   for (const auto& [name, _] : loss.latest ? facts.heldout_latest : facts.heldout_before) {
-    out += line(name, metric(facts.heldout_before, name), metric(facts.heldout_latest, name));
+    out += line(name, mean_of(facts.heldout_before, name), mean_of(facts.heldout_latest, name));
   }
   for (const auto& [name, mean] : facts.recent_metrics) {
     training += strf(", {} {:.4f}", name, mean);
@@ -370,11 +366,10 @@ std::string metrics_text(const RunFacts& facts, bool delivered_best) {
 
 std::string best_version_text(const RunStatus& run) {
   if (run.delivered_best) {
-    const std::optional<Measurement>& score = run.facts.best_heldout;
-    return strf(
-        "  {}{}\n", artifact::best_result_text(run.delivered_step, run.trained_step.value_or(0)),
-        score ? strf(", with a held-out {} of {:.4f}", run.rl ? "reward" : "loss", score->value)
-              : "");
+    const auto score = run.heldout.is_of_result ? run.heldout.score() : std::nullopt;
+    return strf("  {}{}\n",
+                artifact::best_result_text(run.delivered_step, run.trained_step.value_or(0)),
+                score ? strf(", with a held-out {} of {:.4f}", run.heldout.metric, *score) : "");
   }
   std::string found;
   if (run.rl) {
@@ -454,6 +449,9 @@ Json run_json(const RunStatus& run) {
   out["last_step_age_s"] = or_null(run.last_step_age_s);
   out["heldout_loss_before"] = value_json(run.facts.heldout_loss.before);
   out["heldout_loss_latest"] = value_json(run.facts.heldout_loss.latest);
+  out["heldout_metric"] = or_null(run.heldout.metric);
+  out["heldout_score"] = or_null(run.heldout.score());
+  out["finished_early"] = run.finished_early;
   if (const RunFacts& facts = run.facts; !facts.metrics.empty() || !facts.heldout_before.empty()) {
     out["metrics"] = facts.metrics;
     out["recent_metrics"] = facts.recent_metrics;
@@ -532,6 +530,8 @@ RunStatus status_of(const RunLook& look) {
   forget_old_news(look, syncer, out);
   out.facts =
       read_facts(paths, static_cast<int>(out.islands.size()), syncer.value_or(SyncerStatus{}));
+  out.finished_early = out.state == "STOPPED" && out.exit == 0 && out.facts.stopped_early;
+  out.heldout = read_heldout(out, record ? record->flags.text("best-metric") : "");
   fill_from_metrics(look, out);
   out.problems = find_problems(look, syncer, out);
   if (look.state) {
@@ -546,7 +546,7 @@ RunStatus status_of(const RunLook& look) {
     const NamedMetrics& shown = out.facts.heldout_loss.before || out.facts.heldout_loss.latest
                                     ? out.facts.heldout_latest
                                     : out.facts.recent_metrics;
-    value = out.rl ? out.rl->reward : metric(shown, name);
+    value = out.rl ? out.rl->reward : mean_of(shown, name);
   }
   if (out.rl) {
     out.global_step = out.rl->round;
@@ -585,7 +585,9 @@ std::string result_text(const RunStatus& run) {
   out += interval_text(run);
   out += run.delivered_best ? best_version_text(run) : "";
   out += metrics_text(run.facts, run.delivered_best);
-  out += run.facts.stopped_early ? "  stopped early: the held-out loss no longer improved\n" : "";
+  if (run.facts.stopped_early) {
+    out += strf("  finished early: the held-out {} no longer improved\n", run.heldout.metric);
+  }
   out += run.exit ? strf("  exit {}\n", *run.exit) : "";
   // The problem ended_early names the limit.
   if (!run.error.empty() && run.exit != kExitLimit &&

@@ -12,6 +12,7 @@
 #include "yeto/fleet/run/assessment.h"
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/run_paths.h"
+#include "yeto/fleet/view/heldout.h"
 #include "yeto/fleet/view/rl_status.h"
 
 namespace yeto::fleet {
@@ -43,6 +44,8 @@ struct RunStatus {
   std::optional<std::int64_t> global_step, total_steps;
   std::optional<std::int64_t> trained_step, delivered_step;  // Once there is a result.
   bool delivered_best = false;
+  bool finished_early = false;  // --early-stop has ended it, and its state is STOPPED.
+  Heldout heldout;
   ExchangeMode exchange = ExchangeMode::kWeights;
   std::optional<std::int64_t> checkpoint_step;  // Only then: the step that the syncer has saved.
   std::string initial_upload;
@@ -65,6 +68,9 @@ struct RunStatus {
   std::optional<double> age_s;
   std::vector<std::string> warnings;  // What could not be read or is out of date.
   std::vector<RunProblem> problems;
+
+  // For people, to whom STOPPED reads like a failure.
+  std::string shown_state() const { return finished_early ? "FINISHED_EARLY" : state; }
 };
 
 // Its cost does not grow with the length of the run. It skips most of run.json, so that a list of

@@ -77,7 +77,7 @@ function comparisonControls(compared, candidates) {
   ];
 }
 
-function runPage(view, answer, comparison) {
+function runPage(view, answer, controls) {
   const { run, chosen } = view;
   const tabs = [
     ["overview", "Overview", overviewTab],
@@ -86,6 +86,7 @@ function runPage(view, answer, comparison) {
     run.kind === "rl" && ["rl", "RL", rlTab],
     run.kind === "rl" && view.rollouts && ["rollouts", "Rollouts", rolloutsTab],
     (run.kind === "diffusion" || run.samples.length > 0) && ["samples", "Samples", samplesTab],
+    run.settings.length > 0 && ["settings", "Settings", settingsTab],
     view.logs && ["logs", "Logs", logsTab],
   ].filter(Boolean);
   const [tab, , content] = tabs.find(([name]) => name === chosen.tab) ?? tabs[0];
@@ -96,7 +97,7 @@ function runPage(view, answer, comparison) {
       ? h("a", { href: link({ x: name }), "aria-current": name === view.axis.name }, words(name))
       : h("span", { title: `There is no data on ${name}` }, words(name)));
   const { status } = run;
-  const state = status && (status.phase === "DELIVERING" && !run.active ? "TRAINING_ENDED" : status.phase ?? status.state);
+  const state = status && (status.phase === "DELIVERING" && !run.active ? "TRAINING_ENDED" : stateOf(status));
   const kind = { sft: "Fine-tuning", rl: "Reinforcement learning", diffusion: "Diffusion" }[run.kind] ?? run.kind.toUpperCase();
   const notice = (level, message, next = []) => alertBox({ code: "connection", level, message, next });
   currentAge = () => ageLabel(run, answer);
@@ -113,7 +114,7 @@ function runPage(view, answer, comparison) {
             name === "overview" && run.alerts.length > 0 && h("span.count", run.alerts.length)))),
         ["overview", "islands", "rl"].includes(tab) && h("div.controls",
           h("div.segments", { role: "group", "aria-label": "Horizontal axis" }, axes),
-          comparison))),
+          controls))),
     h("main", { "data-key": tab },
       h("div.alerts",
         answer?.error && notice("error", answer.error, ["What you see is the last known state"]),
@@ -129,7 +130,7 @@ const plainPage = (title, content) => [h("header.bar", topBar(h("div.title", h("
 function exportedPage(chosen) {
   const [run, ...others] = embedded.runs;
   const logs = run.logs && ((source) => run.logs[source] ?? []);
-  return runPage({ run, others, chosen, logs, rollouts: run.rollouts && (() => run.rollouts) }, null, null);
+  return runPage({ run, others, comparison: embedded.comparison, chosen, logs, rollouts: run.rollouts && (() => run.rollouts) }, null, null);
 }
 
 function livePage(chosen) {
@@ -154,6 +155,7 @@ function livePage(chosen) {
   const view = {
     run: answer.value,
     others: compared.flatMap((run) => ask("run", { run }, { convert: prepare })?.value ?? []),
+    comparison: compared.length > 0 && ask("compare", { runs: [chosen.run, ...compared].join("/") })?.value,
     chosen,
     logs,
     rollouts,

@@ -126,12 +126,14 @@ function table(columns, rows) {
 }
 
 const TONES = {
-  good: ["RUNNING", "TRAINING", "SUCCEEDED"],
+  good: ["RUNNING", "TRAINING", "SUCCEEDED", "FINISHED_EARLY"],
   busy: ["PENDING", "SUBMITTED", "PROVISIONING", "FINISHING", "DELIVERING", "TEARDOWN", "REQUESTING",
     "BOOTING", "SETUP", "JOINING"],
   warning: ["DEGRADED", "KEPT", "NOTICED", "SUSPECT", "RECOVERING", "WAITING", "UNKNOWN"],
   error: ["FAILED", "CONTROL_LOST", "TEARDOWN_INCOMPLETE", "SETUP_FAILED", "ABANDONED", "EXITED"],
 };
+
+const stateOf = (status) => status.phase ?? (status.finished_early ? "FINISHED_EARLY" : status.state);
 
 function pill(state, name) {
   const tone = Object.keys(TONES).find((key) => TONES[key].includes(state)) ?? "";

@@ -27,9 +27,18 @@ function alertList({ run, chosen }) {
 const tile = (title, headline, ...lines) =>
   h("section.card.tile", { "data-key": title }, h("h2", title), h("div.headline", headline), lines);
 
-function progressTile({ status, active, kind, start, end }) {
-  const step = [field("global_step", whole(status.global_step))];
-  if (status.total_steps != null) step.push(" of ", field("total_steps", whole(status.total_steps)));
+// With weight exchange, the status counts merges, and each island counts its own steps.
+function stepText({ status, kind, islands }) {
+  const count = [field("global_step", whole(status.global_step))];
+  if (status.total_steps != null) count.push(" of ", field("total_steps", whole(status.total_steps)));
+  if (kind === "rl") return ["Round ", count];
+  if (status.gradients || "checkpoint_step" in status) return ["Step ", count];
+  const steps = islands.flatMap(({ series }) => series.step.at(-1) ?? []);
+  return [steps.length > 0 && `Step ${whole(Math.max(...steps))} · `, count, " merges"];
+}
+
+function progressTile(run) {
+  const { status, active, kind, start, end } = run;
   const time = !active
     ? `took ${duration(end - start)}`
     : status.eta_s == null
@@ -38,8 +47,9 @@ function progressTile({ status, active, kind, start, end }) {
   return tile(
     "Progress",
     [field("progress", percent(status.progress)), h("small", time)],
-    meter(status.progress),
-    h("p", "Round ", step, status.tokens_per_s != null && kind !== "rl" && !("images_per_s" in status) &&
+    meter(status.progress, status.finished_early ? "good" : ""),
+    status.finished_early && h("p", "Finished early: the held-out score no longer improved"),
+    h("p", stepText(run), status.tokens_per_s != null && kind !== "rl" && !("images_per_s" in status) &&
       [" · ", field("tokens_per_s", whole(status.tokens_per_s)), " tokens/s"],
       status.images_per_s != null && [" · ", field("images_per_s", status.images_per_s.toFixed(2)), " images/s"]),
     status.last_step_age_s != null && h("p", `Last step ${duration(status.last_step_age_s)} ago`),
@@ -146,6 +156,37 @@ const gpuCharts = (view, island) => [
   quantity(view, "GPU memory (fullest GPU)", "gpu_mem_bytes", { island, sparse: true, format: bytes }),
 ];
 
+const VERDICT_TONES = { best: "good", "within noise": "busy", worse: "warning", diverged: "error" };
+
+// The table of `yeto compare`, whose cells and sentences come ready from the executable.
+function comparisonCard({ comparison, run, others }) {
+  if (!comparison) return false;
+  const drawn = [run, ...others].map((one) => one.status.run_id);
+  const cell = ({ title, group, cells }, one) => {
+    const text = cells[comparison.runs.indexOf(one)];
+    if (group === "run") {
+      const index = drawn.indexOf(one.run_id);
+      return [index >= 0 && h("i.dot", { style: `background:var(${color(index)})` }), h("b", text)];
+    }
+    if (title === "Verdict") return h(`span.pill.${one.worse_than_start ? "error" : VERDICT_TONES[one.verdict] ?? ""}`, text);
+    if (text === "-") return UNKNOWN;
+    return group === "setting" ? h("code", { title: one.settings[title.slice(2)] }, text) : text;
+  };
+  const columns = comparison.columns.map((column) =>
+    [metricTitle(column.title), (one) => cell(column, one), column.is_number ? "number" : ""]);
+  return card("Comparison", null, h("p", comparison.conclusion), table(columns, comparison.runs),
+    comparison.notes.length > 0 && h("footer", comparison.notes.map((text) => h("p.note", text))));
+}
+
+function settingsTab({ run }) {
+  const list = (isPrimary) => facts(run.settings.filter((one) => one.is_primary === isPrimary)
+    .map(({ name, value }) => [`--${name}`, h("code", value)]), "settings");
+  return [
+    card("Main settings", note("Those that were given, and the learning rate, batch and epochs"), list(true)),
+    card("Other settings", note("Defaults and automatic values"), list(false)),
+  ];
+}
+
 function overviewTab(view) {
   const { run } = view;
   const trouble = (island) => +(islandStatus(run, island.id).state !== "RUNNING");
@@ -162,6 +203,7 @@ function overviewTab(view) {
     h("div.tiles", run.status
       ? [progressTile(run), learningTile(run), costTile(run), waitingTile(run)]
       : learningTile(run)),
+    comparisonCard(view),
     grid ? h("div.split", mainChart(view), card("Latest samples", null, sampleFigure(view, grid))) : mainChart(view),
     timeline,
     h("div.grid",
@@ -413,10 +455,11 @@ function runList(runs) {
   const quality = (run) => (run.reward != null ? [note("reward "), fixed(run.reward, 3)] : fixed(run.loss, 4));
   return card("Runs", note(plural(runs.length, "run")), table([
     ["Name", (run) => [h("a", { href: `#${new URLSearchParams({ run: run.id })}` }, h("b", run.name)), " ", note(run.id.split(".").at(-1))]],
-    ["State", (run) => [pill(run.phase ?? run.state), run.problems > 0 && [" ", note(plural(run.problems, "problem"))]]],
+    ["State", (run) => [pill(stateOf(run)), run.problems > 0 && [" ", note(plural(run.problems, "problem"))]]],
     ["Progress", (run) => [meter(run.progress), percent(run.progress)], "number"],
     ["Time left", (run) => duration(run.eta_s), "number"],
     ["Loss", quality, "number"],
+    ["Held-out", (run) => [run.heldout_score != null && run.heldout_metric !== "loss" && note(`${run.heldout_metric} `), fixed(run.heldout_score, 4)], "number"],
     ["Islands", (run) => `${run.running} of ${run.islands}`, "number"],
     ["Tokens/s", (run) => whole(run.tokens_per_s), "number"],
     ["Per hour", (run) => dollars(run.usd_per_h), "number"],

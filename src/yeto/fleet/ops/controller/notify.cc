@@ -28,7 +28,7 @@ void pause_unless(Nanos duration, const std::function<bool()>& cancelled) {
 }
 
 std::string notification_text(const RunStatus& run) {
-  std::string out = run.over ? strf("Yeto run {} has ended: {}\n", run.name, run.state)
+  std::string out = run.over ? strf("Yeto run {} has ended: {}\n", run.name, run.shown_state())
                              : strf("Yeto run {} has a problem\n", run.name);
   for (std::size_t i = 0; i < std::min(run.problems.size(), kProblemsNamedMax); ++i) {
     out += problem_text(run.problems[i], "  problem");

@@ -127,8 +127,8 @@ Result<int> wait_for_run(Launch launch, double since, const Context& context,
     if (is_settled(look)) {
       problems.clear();
       context.say(strf("run {} has ended: {}\n{}{}", run.name,
-                       run.phase == "KEPT" ? "its machines are kept" : run.state, result_text(run),
-                       new_problems_text(run, problems)));
+                       run.phase == "KEPT" ? "its machines are kept" : run.shown_state(),
+                       result_text(run), new_problems_text(run, problems)));
       return exit_code_of_run(run, context.interrupted());
     }
     context.say(run.over ? "" : new_problems_text(run, problems));
