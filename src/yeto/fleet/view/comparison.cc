@@ -16,7 +16,9 @@ namespace {
 // Two runs that differ in one of these measure different things under the same name.
 constexpr const char* kLossFlags =
     "training-mode beta loss-type loss-weights simpo-gamma desirable-weight undesirable-weight";
-constexpr const char* kDiffusionLossFlags = "model model-file prediction-type training-adapter";
+constexpr const char* kDiffusionLossFlags =
+    "model model-file training-adapter prediction-type zero-terminal-snr diffusion-loss-weighting "
+    "diffusion-min-snr-gamma alpha-mask";
 constexpr const char* kRewardFlags = "reward-function reward-weights best-metric rl-env";
 
 std::string data_digest_of(const RunRecord& record) {

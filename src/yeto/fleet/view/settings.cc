@@ -54,7 +54,10 @@ std::string without_secrets(const config::FlagSpec& spec, std::string value) {
 }
 
 std::string setting_value(const config::FlagSpec& spec, const FlagValues& flags) {
-  const std::string_view unset = spec.type == config::FlagType::kBool ? "false" : "";
+  // Without --load-best-model-at-end, the scores decide.
+  const bool is_switch =
+      spec.type == config::FlagType::kBool && spec.name != "load-best-model-at-end";
+  const std::string_view unset = is_switch ? "false" : "";
   const std::string text = flags.text(spec.name, spec.selects_kind() ? spec.preset : unset);
   const bool is_real =
       spec.type == config::FlagType::kFloat || spec.type == config::FlagType::kFloatOr;

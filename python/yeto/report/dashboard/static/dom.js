@@ -118,7 +118,7 @@ const field = (name, text) => h("span", { "data-field": name }, text);
 // A column is [title, cell of a row, class].
 function table(columns, rows) {
   const head = columns.map(([title, , kind = ""]) => h(`th.${kind}`, title));
-  const cells = (row) => columns.map(([, cell, kind = ""]) => h(`td.${kind}`, cell(row)));
+  const cells = (row) => columns.map(([title, cell, kind = ""]) => h(`td.${kind}`, { "data-title": title }, cell(row)));
   return h(
     "div.scroll",
     h("table", h("thead", h("tr", head)), h("tbody", rows.map((row) => h("tr", cells(row))))),

@@ -90,7 +90,10 @@ function learningTile(run) {
     const trend = last.value !== first.value &&
       h(`b.trend.${improved ? "good" : "error"}`, `${last.value > first.value ? "↑" : "↓"} ${change}`);
     lines.push(h("p", "Held-out ", h("b", `${fixed(first.value, 3)} → ${fixed(last.value, 3)}`), " ", trend));
-    if (run.best && Math.abs(run.best.value - last.value) > 0.01 * Math.abs(last.value)) {
+    const { delivered_best: isBest, delivered_step: step, heldout_metric: metric, heldout_score: score, exit } = run.status ?? {};
+    if (isBest && exit != null) {
+      lines.push(h("p", `Delivered the best version (${isRl ? "round" : "step"} ${whole(step)}), with ${metric} `, h("b", fixed(score, 3))));
+    } else if (run.best && Math.abs(run.best.value - last.value) > 0.01 * Math.abs(last.value)) {
       lines.push(h("p", { title: "yeto export NAME --version best" }, `Best ${fixed(run.best.value, 3)}, at ${isRl ? "round" : "step"} ${whole(run.best.step)}`));
     }
   } else {
@@ -179,8 +182,8 @@ function comparisonCard({ comparison, run, others }) {
 }
 
 function settingsTab({ run }) {
-  const list = (isPrimary) => facts(run.settings.filter((one) => one.is_primary === isPrimary)
-    .map(({ name, value }) => [`--${name}`, h("code", value)]), "settings");
+  const list = (isPrimary) => facts(run.settings.filter((one) => one.is_primary === isPrimary && (isPrimary || one.value !== "false"))
+    .map(({ name, value }) => [`--${name}`, h("code", value)]), isPrimary ? "" : "settings");
   return [
     card("Main settings", note("Those that were given, and the learning rate, batch and epochs"), list(true)),
     card("Other settings", note("Defaults and automatic values"), list(false)),
