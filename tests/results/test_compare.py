@@ -101,6 +101,13 @@ def test_the_selecting_metric_ranks_if_all_runs_have_it(runs):
     assert (status["heldout_metric"], status["heldout_score"]) == ("exact_match", 35 / 40)
 
 
+def test_runs_that_select_by_different_reward_functions_are_compared_by_loss(runs):
+    for name, loss in ("math", 2), ("code", 2.5):
+        scores = {"reward": row_scores(loss), "loss": row_scores(loss)}
+        finished_run(runs, name, scores, best_metric="reward", reward_function=name)
+    assert verdicts() == {"math": "best", "code": "worse"}
+
+
 def test_runs_without_a_usable_score_get_an_honest_row(runs):
     finished_run(runs, "fine", {"loss": row_scores(2)})
     finished_run(runs, "nan", {"loss": row_scores(2) | {"totals": [None] * 40}}, code=12)

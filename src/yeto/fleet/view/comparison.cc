@@ -19,7 +19,7 @@ constexpr const char* kLossFlags =
 constexpr const char* kDiffusionLossFlags =
     "model model-file training-adapter prediction-type zero-terminal-snr diffusion-loss-weighting "
     "diffusion-min-snr-gamma alpha-mask";
-constexpr const char* kRewardFlags = "reward-function reward-weights best-metric rl-env";
+constexpr const char* kRewardFlags = "reward-function reward-weights rl-env";
 
 std::string data_digest_of(const RunRecord& record) {
   const Json check = try_parse_json(record.check_json);

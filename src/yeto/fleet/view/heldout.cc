@@ -7,8 +7,6 @@
 namespace yeto::fleet {
 namespace {
 
-constexpr const char* kRewardMetric = "reward";
-
 NamedMetrics means_of(const artifact::MetricScores& scores) {
   NamedMetrics out;
   for (const auto& [name, rows] : scores) {
@@ -21,7 +19,7 @@ Heldout heldout_of_events(const RunStatus& run, const std::string& best_metric) 
   const RunFacts& facts = run.facts;
   const ScoreChange& score = run.rl ? facts.heldout_reward : facts.heldout_loss;
   Heldout out;
-  out.metric = run.rl ? kRewardMetric : artifact::kLossMetric;
+  out.metric = run.rl ? "reward" : artifact::kLossMetric;
   out.start_means = facts.heldout_before;
   if (score.before) {
     out.start_means[out.metric] = score.before->value;
@@ -30,10 +28,8 @@ Heldout heldout_of_events(const RunStatus& run, const std::string& best_metric) 
   if (score.latest) {
     out.means[out.metric] = score.latest->value;
   }
-  // --best-metric names a metric or a reward function.
-  const std::string chosen = out.start_means.contains(best_metric) ? best_metric : kRewardMetric;
-  if (!best_metric.empty() && out.start_means.contains(chosen)) {
-    out.metric = chosen;
+  if (out.start_means.contains(best_metric) || out.means.contains(best_metric)) {
+    out.metric = best_metric;
   }
   out.is_of_result = !run.artifact.empty() && !run.delivered_best && score.is_final;
   if (run.delivered_best && facts.best_heldout) {

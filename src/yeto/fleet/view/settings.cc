@@ -6,6 +6,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
+#include "yeto/config/best_metric.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/secrets.h"
 
@@ -22,7 +23,8 @@ constexpr const char* kPrimaryFlags = "inner-lr batch-examples epochs";
 bool describes_training(const config::FlagSpec& spec, const FlagValues& flags) {
   return (spec.verbs & config::kLaunch) != 0 && !spec.is_hidden &&
          (spec.in_recipe() || is_among(kInputFlags, spec.name)) &&
-         (spec.selects_kind() || (spec.kinds & config::kind_of(flags).bit) != 0);
+         (spec.selects_kind() || config::serves_best_metric(spec, flags) ||
+          (spec.kinds & config::kind_of(flags).bit) != 0);
 }
 
 // No flag of `defaults` counts as given, before or after the call.
