@@ -6,6 +6,7 @@ and its link to the controller is so slow that the upload of a version takes fou
 """
 
 import json
+import os
 import sys
 from pathlib import Path
 
@@ -25,6 +26,8 @@ CONFIG = f"""model_name_or_path: ./model
 dataset_name: rows.jsonl
 use_peft: true
 lora_r: 64
+lora_dropout: 0
+lora_target_modules: [lm_head]
 max_steps: {STEPS}
 """
 SAVE_KEYS = f"save_strategy: steps\nsave_steps: {SAVE_STEPS}\nsave_total_limit: 1\n"
@@ -32,6 +35,7 @@ SAVE_FLAGS = f"--save-steps={SAVE_STEPS}", "--save-total-limit=1"
 
 
 def measure(runs: int, folder: Path) -> None:
+    os.environ.setdefault("YETO_BIN", str(Path(sys.executable).with_name("yeto")))
     translated, explicit = [], []
     for run in range(runs):
         plain = _training_seconds(folder / f"plain-{run}", CONFIG)

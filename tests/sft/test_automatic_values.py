@@ -44,7 +44,7 @@ def test_the_check_reports_a_value_for_each_automatic_flag(inputs):
         "epochs": "2",
         "inner-lr": "0.0026",
         "weight-decay": "0",
-        "eval-every": "33.333333333333",
+        "eval-every": "33.823529411765",  # 23 of 68 steps.
         "seq-len": "2048",
         "overlong": "drop",
         "lora-targets": "all-linear",
