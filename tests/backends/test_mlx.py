@@ -331,6 +331,8 @@ def test_an_island_trains_samples_and_saves_as_a_torch_island_does(
     own, other = (json.loads((one / "yeto_manifest.json").read_text()) for one in folders)
     assert own["files"].keys() == other["files"].keys()
     assert all(own[key] == other[key] for key in ("adapter", "base", "data"))
+    own, other = (one["score"]["heldout"]["scores"]["loss"] for one in (own, other))
+    assert own == other | {"totals": pytest.approx(other["totals"], rel=1e-4)}
 
 
 def run_until(lab: Lab, step, *line, folder):

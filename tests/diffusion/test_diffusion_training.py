@@ -262,13 +262,14 @@ def test_a_cache_entry_is_made_again_when_anything_that_affects_it_changes(
 def test_heldout_loss_has_fixed_noise_and_falls(options):
     given = options("--val-rows=1", "--caption-dropout=1", "--local-steps=20", model="sd3")
     trainer = trainer_of(given)
-    before = trainer.score().loss
-    assert trainer.score().loss == before == trainer_of(replace(given, seed=5)).score().loss
+    before = trainer.score()
+    assert trainer.score() == before == trainer_of(replace(given, seed=5)).score()
+    assert before.rows["loss"].weights == [4]  # One image at four noise levels.
     assert 0.1 < trainer.data.training.options.eval_every <= 0.5
     (steps,) = trainer.data.heldout.values()
     for _ in range(3):
         trainer.step(Step([step.bins[0] for step in steps]), 0.01)
-    assert trainer.score().loss < before
+    assert trainer.score().loss < before.loss
 
 
 def test_a_resumed_island_ends_with_the_same_bits_and_grids_change_nothing(options):

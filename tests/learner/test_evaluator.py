@@ -245,7 +245,7 @@ def test_an_island_alone_ends_early_and_keeps_its_best(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     losses = iter([9.0, 5.0, 4.0, 6.0, 6.0])  # before, three times during, after
-    monkeypatch.setattr("yeto.backends.torch.trainer.heldout_loss", lambda *_: (next(losses), 75))
+    monkeypatch.setattr(Score, "of_examples", lambda *_: Score(next(losses), 75))
     more = ["--val-data", str(heldout_file), "--epochs", "9", "--eval-every", "10", "--inner-lr"]
     stop = ["--early-stop", "patience=2,min-delta=100"]
     assert main(flags(llama_folder, rows_file, tmp_path, *more, "0.02", *stop)) == 0

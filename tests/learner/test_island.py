@@ -73,6 +73,11 @@ def test_an_island_alone_trains_scores_and_publishes(
     assert lab.manifest()["score"] == {
         "eval_loss": evals["after"]["loss"],
         "eval_targets": evals["after"]["targets"],
+        "heldout": {
+            "metric": "loss",
+            "scores": evals["after"]["row_scores"],
+            "start": evals["before"]["row_scores"],
+        },
     }
     assert lab.manifest()["run"]["tokens"] == steps[-1]["tokens"]
 
@@ -246,7 +251,7 @@ def test_the_boundary_is_called_in_order_and_gets_raw_tokens(
     steps = [call[1] for call in boundary.calls if call[0] == "step"]
     assert np.cumsum(steps).tolist() == tokens
     # The tape gets the objects of the file, those from before the join included.
-    assert boundary.metrics == rows
+    assert boundary.metrics == [{k: row[k] for k in row.keys() - {"row_scores"}} for row in rows]
     assert rows[0]["event"] == "eval" and rows[0]["when"] == "before"
 
 

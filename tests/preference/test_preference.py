@@ -347,6 +347,19 @@ def test_kto_scores_held_out_rows_while_it_exchanges_gradients(line):
     assert trainer.score().loss == pytest.approx(0.5)
 
 
+@pytest.mark.parametrize("more", ["", "--loss-type orpo --conventions trl"])
+def test_each_held_out_pair_has_its_own_part_of_the_loss(line, more):
+    trainer, _ = start(line(PAIRS, f"--val-rows 3 --seq-len 512 {more}"))
+    stir(trainer.parameters())
+    (batch,) = (one for some in trainer.data.heldout.values() for one in some)
+    (losses,), task = trainer.example_losses([batch]), trainer.loaded_task
+    assert sum(losses) == pytest.approx(task.loss(task.collate(batch.bins)).item(), rel=1e-5)
+    pairs = {one.positions[0]: one for one in trainer.data.in_passes(batch.bins, 1)}
+    alone = [task.loss(task.collate([pairs[one]])).item() for one in batch.bins[0].positions]
+    assert losses == pytest.approx(alone, rel=1e-4)
+    assert trainer.score().rows["loss"].weights == [1, 1, 1]
+
+
 def test_the_policy_comes_back_after_an_error(line, tmp_path, monkeypatch):
     monkeypatch.setattr("yeto.tasks.preference.reference._UPLOAD_BYTES", 5000)
     model = start(line(PAIRS))[0].parameters()

@@ -66,7 +66,7 @@ def three_steps(trainer, first):
     without data in the last pass."""
     model = trainer.parameters()
     model.assign(list(own_rows(model, first).values()))
-    found = SimpleNamespace(score=trainer.score().loss, results=[])
+    found = SimpleNamespace(score=trainer.score().rows["loss"], results=[])
     options, epoch = trainer.data.training.options, trainer.data.training.epoch
     options = replace(
         options, batch_examples=max(3, int(2 * options.seq_len / epoch.example_tokens))
@@ -102,7 +102,9 @@ def same_as_torch(flags, tolerance="2e-5"):
     assert (model.names, trainer.contents(), trainer.base_digest.result()) == identity
     expect_close(weights(trainer), own_rows(model, initial), initial, 0)
     ours = three_steps(trainer, first)
-    assert ours.score == pytest.approx(theirs.score, rel=tolerance / 10)
+    assert ours.score.mean == pytest.approx(theirs.score.mean, rel=tolerance / 10)
+    assert ours.score.rows == theirs.score.rows
+    assert ours.score.totals == pytest.approx(theirs.score.totals, rel=tolerance)
     for found, expected in zip(ours.results, theirs.results, strict=True):
         assert found.applied and found.tokens == expected.tokens
         assert found.loss == pytest.approx(expected.loss, rel=tolerance / 10)
