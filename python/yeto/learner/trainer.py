@@ -94,7 +94,7 @@ class Score:
             for batch, totals in zip(batches, losses[name], strict=True):
                 parts = batch.parts
                 if len(parts) != len(totals):  # The whole batch counts as one row.
-                    content = sorted(one.content for one in parts) or [data_digest, len(scored)]
+                    content = sorted(one.content for one in parts) or f"{data_digest} {len(scored)}"
                     parts = [RowPart(len(scored), repr(content), batch.work.weight)]
                     totals = [sum(totals)]
                 scored += zip(parts, totals, strict=True)
