@@ -12,8 +12,10 @@ from statistics import fmean
 import pytest
 import torch
 from peft import PeftModel
+from shared.clouds.rented_fleet import cloud
 from shared.models.chat_fixtures import make_model, talk, write_rows
 from shared.runs.islands import Islands, RunOf, islands
+from shared.runs.lab import lab
 from shared.runs.resuming import succeed
 from shared.training.scripted_island import handlers, metrics_of
 from transformers import AutoModelForCausalLM, AutoTokenizer
@@ -22,13 +24,16 @@ from yeto.learner.cli import main
 from yeto.learner.evaluation.selection import Standing
 from yeto.learner.process.signals import PREEMPTED
 
-assert handlers and islands  # fixtures
+assert cloud and handlers and islands and lab  # fixtures
 
 SLOW = pytest.mark.slow(reason="trains, and generates answers at each evaluation")
-# Training shortens the answers, so this reward falls while the loss improves.
+# A model first learns to stop at once, so `brevity` peaks while the loss still improves.
 REWARDS = """
 def length(completions, **_):
     return [float(len(one[0]["content"])) for one in completions]
+
+def brevity(completions, **_):
+    return [-one for one in length(completions)]
 
 def picky(completions, answer, **_):
     if answer[0].startswith("red"):
@@ -147,7 +152,7 @@ def test_a_run_delivers_the_version_with_the_highest_reward(islands: Islands, mo
     output = islands.folder / "result"
     inputs = f"--model={model}", f"--data={islands.rows}", f"--val-data={islands.heldout}"
     flags = "--tuning=full --lr=3e-3 --max-steps=60 --early-stop=patience=3"
-    metric = "--best-metric=rewards.py:length"
+    metric = "--best-metric=rewards.py:brevity"
     place = "--name=job", f"--gpu={fleet}", f"--output={output}"
     succeed(islands, "launch", *place, *inputs, metric, *flags.split())
     run = RunOf(islands, "job", output)
@@ -159,9 +164,9 @@ def test_a_run_delivers_the_version_with_the_highest_reward(islands: Islands, mo
     assert {one["best_metric"] for one in events} == {"reward"} and events[-1]["stopped_early"]
     score = json.loads((output / "yeto_manifest.json").read_text())["score"]
     assert (score["eval_loss"], score["heldout"]["metric"]) == (best["loss"], "reward")
-    wanted = fmean(map(len, answers(model, output, rows[40:])))
+    wanted = -fmean(map(len, answers(model, output, rows[40:])))
     assert best["metrics"]["reward"] == pytest.approx(wanted)
-    words = f"--data={islands.heldout}", "--reward-function=rewards.py:length", "--no-compare"
+    words = f"--data={islands.heldout}", "--reward-function=rewards.py:brevity", "--no-compare"
     report = json.loads(succeed(islands, "eval", "job", *words, "-o", "json"))
     assert report["metrics"]["reward"]["result"]["value"] == pytest.approx(wanted)
 
@@ -180,6 +185,24 @@ def test_every_layout_gives_the_answers_of_transformers(learner, model, layout):
     ]  # fmt: skip
     wanted = fmean(map(len, answers(model, Path("out/adapter"), heldout)))
     assert events[-1]["metrics"]["reward"] == pytest.approx(wanted)
+
+
+@pytest.mark.slow(reason="starts a head and an island")
+def test_a_rented_island_gets_the_reward_and_only_its_variables(lab, cloud, model):
+    lab.use_torch()
+    lab.model = model
+    lab.env |= {"SCORE": "0.25", "OTHER": "1"}
+    (lab.folder / "judge.py").write_text(
+        "import os\n"
+        "def score(completions, **_):\n"
+        "    return [float(os.environ['SCORE']) + ('OTHER' in os.environ)]\n"
+    )
+    flags = "--best-metric=judge.py:score --reward-env=SCORE --max-steps=2 --offline -y"
+    run = lab.launch("paid", "aws:1xl4", *flags.split())
+    run.expect_end("SUCCEEDED")
+    heldout = json.loads((run.output / "yeto_manifest.json").read_text())["score"]["heldout"]
+    assert heldout["metric"] == "reward"
+    assert heldout["start"]["reward"]["totals"] == heldout["scores"]["reward"]["totals"] == [0.25]
 
 
 @SLOW

@@ -68,7 +68,11 @@ class HeldoutRows:
             what, hint = "--best-metric needs held-out rows", "add --val-data FILE or --val-rows N"
             raise YetoError("E_CONFLICT", what, hint=hint)
         trained = dataset.cache.place(data.longest[-1].rows[0])
-        rows = HeldoutReader(text, places, trained).read()
+        try:
+            rows = HeldoutReader(text, places, trained).read()
+        except YetoError as error:
+            what = f"--best-metric cannot use the held-out rows: {error.what}"
+            raise YetoError(error.code, what, error.where, error.hint) from None
         self.chat, self._sessions = text.chat, rows.sessions
         self.parser = ReplyParser(text.chat) if rows.turns else None
         self.pairs = [row for row in rows.scored if self.name in PAIR_METRICS and _is_pair(row)]

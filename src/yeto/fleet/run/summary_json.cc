@@ -149,8 +149,8 @@ void take_stored_best(const RunPaths& paths, SummaryFigures& out) {
     return;
   }
   out.best_step = or_null(best->step);
-  if (best->measure == kHeldoutLoss) {
-    out.best = best->score;
+  if (best->loss) {
+    out.best = *best->loss;
   } else if (best->measure == kHeldoutReward && out.best_round != out.best_step) {
     out.reward_best = best->score;  // Otherwise the metrics have it with the newest limit reward.
     out.best_round = out.best_step;

@@ -2,6 +2,7 @@
 #include "yeto/fleet/run/version_check.h"
 
 #include <algorithm>
+#include <cmath>
 #include <fstream>
 #include <map>
 
@@ -21,6 +22,8 @@ constexpr double kSameLossShare = 0.001;
 struct ReportedVersions {
   bool evaluates = false;
   bool has_final_evaluation = false;
+  std::map<std::int64_t, double>
+      metric_values;                      // Of --best-metric. Of a repeated step, the lowest.
   std::map<std::int64_t, double> losses;  // By step. Of a repeated step, the highest.
   std::map<std::int64_t, double, std::greater<>> saved_at;
   std::optional<artifact::BestVersion> best_policy;
@@ -55,6 +58,11 @@ void add_reported(const std::filesystem::path& file, std::optional<std::int64_t>
       }
     } else if (event == "eval" || event == "rl_eval") {
       out.evaluates = true;
+      const std::string metric = text_in(json, "best_metric");
+      if (const auto value = number_in(member(json, "metrics"), metric.c_str()); value && step) {
+        double& kept = out.metric_values.try_emplace(*step, *value).first->second;
+        kept = std::min(kept, *value);
+      }
       out.has_final_evaluation |= text_in(json, "when") == "after" && (!step || step >= last_step);
       if (const auto loss = number_in(json, "loss"); loss && step) {
         out.losses[*step] = std::max(out.losses[*step], *loss);
@@ -86,8 +94,13 @@ std::string lost_best_text(const ReportedVersions& reported, const RunPaths& pat
     return strf("round {} had the highest reward ({:.4f}), but its weights are not saved",
                 policy->round.value_or(0), policy->score);
   }
-  if (best && !best->metric.empty()) {
-    return "";
+  if (saving.keeps_best && !reported.metric_values.empty()) {
+    const auto [step, value] =
+        *std::ranges::max_element(reported.metric_values, {}, [](auto one) { return one.second; });
+    return best && best->score >= value - kSameLossShare * std::abs(value)
+               ? ""
+               : strf("step {} had the best held-out score ({:.4f}), but its weights are not saved",
+                      step, value);
   }
   const auto lowest =
       std::ranges::min_element(reported.losses, {}, [](auto one) { return one.second; });
