@@ -14,6 +14,7 @@ import torch
 from peft import PeftModel
 from shared.clouds.rented_fleet import cloud
 from shared.models.chat_fixtures import make_model, talk, write_rows
+from shared.models.family_fixtures import make_published
 from shared.runs.islands import Islands, RunOf, islands
 from shared.runs.lab import lab
 from shared.runs.resuming import succeed
@@ -21,8 +22,12 @@ from shared.training.scripted_island import handlers, metrics_of
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
 from yeto.learner.cli import main
+from yeto.learner.evaluation.evaluator import Evaluator
+from yeto.learner.evaluation.row_scores import RowScores, scores_to_json
 from yeto.learner.evaluation.selection import Standing
+from yeto.learner.options import parse
 from yeto.learner.process.signals import PREEMPTED
+from yeto.learner.trainer import Score
 
 assert cloud and handlers and islands and lab  # fixtures
 
@@ -82,7 +87,7 @@ def answers(model, result, conversations):
     """The greedy answers of Transformers, one at a time."""
     tokenizer = AutoTokenizer.from_pretrained(result)
     is_adapter = (result / "adapter_config.json").exists()
-    loaded = AutoModelForCausalLM.from_pretrained(model if is_adapter else result)
+    loaded = AutoModelForCausalLM.from_pretrained(model if is_adapter else result, dtype="float32")
     loaded = PeftModel.from_pretrained(loaded, result) if is_adapter else loaded
     stops = json.loads((result / "generation_config.json").read_text())["eos_token_id"]
     for messages in conversations:
@@ -108,6 +113,27 @@ def test_the_metric_decides_and_a_tie_goes_to_the_lower_loss():
         assert Standing(loss, "exact_match", value, "rows").beats(best, min_delta) == wins
     without_value = Standing(1.0, "exact_match")
     assert best.beats(without_value) and not without_value.beats(best)
+
+
+def test_after_a_restart_only_a_better_metric_replaces_the_stored_best(tmp_path):
+    def score(loss, value):
+        rows = {"exact_match": RowScores("rows", [value], [1.0])}
+        return Score(loss, 9, rows=rows, metric="exact_match")
+
+    best = tmp_path / "best/adapter"
+    best.mkdir(parents=True)
+    heldout = {"metric": "exact_match", "scores": scores_to_json(score(2.0, 0.5).rows)}
+    manifest = {"score": {"eval_loss": 2.0, "heldout": heldout}}
+    (best / "yeto_manifest.json").write_text(json.dumps(manifest))
+    flags = "--val-rows=2 --eval-every=10 --early-stop=patience=2 --best-metric=exact-match"
+    options = parse(["--model=m", "--data=d", f"--out-dir={tmp_path}", *flags.split()])
+    kept = []
+    evaluator = Evaluator(options, None, None, lambda one: kept.append(one.loss))
+    evaluator.restore({"best": 1.0, "worse_in_a_row": 2})  # By the loss, so it does not count.
+    assert not evaluator.has_enough
+    for loss, value in (1.0, 0.25), (2.5, 0.5), (3.0, 0.75):
+        evaluator.consider(score(loss, value))
+    assert kept == [3.0]
 
 
 def test_unlike_scores_are_not_compared():
@@ -212,6 +238,16 @@ def test_generation_does_not_change_what_is_trained(learner):
     learner(f"{flags} --best-metric=exact_match")
     weights = "adapter/adapter_model.safetensors"
     assert Path("out", weights).read_bytes() == Path("plain", weights).read_bytes()
+
+
+@SLOW
+def test_a_model_with_recurrent_layers_gives_the_answers_of_transformers(learner):
+    model = make_published(Path("hybrid").absolute(), "qwen3_next", max_position_embeddings=64)
+    heldout = colours(43)[40:]
+    write_rows(Path("val.jsonl"), heldout)
+    flags = "--val-data=val.jsonl --max-steps=1 --best-metric=rewards.py:length"
+    wanted = learner(flags, model=model)[-1]["metrics"]["reward"]
+    assert wanted == pytest.approx(fmean(map(len, answers(model, Path("out/adapter"), heldout))))
 
 
 def tool_session(n):
