@@ -122,7 +122,7 @@ def test_faults_are_explained_and_text_stays_text(tmp_path, browser):
 
 def test_the_comparison_is_that_of_the_command(tmp_path, browser):
     for name, loss, prompt in ("good", 2, "plain"), ("bad", 2.5, "<b id=injected>"):
-        run = finished_run(tmp_path, name, {"loss": row_scores(loss)}, data=prompt)
+        run = finished_run(tmp_path, name, {"loss": row_scores(loss, seed=name)}, data=prompt)
     printed = json.loads(subprocess.check_output([*YETO, "compare", "bad", "good", "-o", "json"]))
     with dashboard_server(YETO, os.environ, run.folder) as server:
         assert json.loads(get(server, "/api/compare?runs=bad.000000/good.000000").body) == printed

@@ -150,6 +150,7 @@ def test_ten_runs_fit_a_narrow_terminal_and_their_names_complete(runs):
 
 @pytest.mark.slow(reason="trains twice")
 def test_real_runs_differ_in_their_rate_alone(islands):
+    islands.use_torch()
     write_noise(islands)
     for name, flags in ("default", ""), ("slow", "--lr=1e-6"):
         launch(islands, name, "local:1xcpu", f"--epochs=1 {flags}").expect_end("SUCCEEDED")

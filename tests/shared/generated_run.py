@@ -151,6 +151,7 @@ def finished_run(runs, name, scores, code=0, **flags):
     run.train(3)
     state = json.loads((run.folder / "state.json").read_text())
     state |= {"state": "FAILED" if code else "SUCCEEDED", "phase": None, "exit": code}
+    state["usd_per_h"] = 0
     if scores is not None:
         state["artifact"] = f"s3://results/{name}"
         heldout = {"metric": next(iter(scores), "loss"), "scores": scores}
