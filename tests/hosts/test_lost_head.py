@@ -334,12 +334,10 @@ def test_the_result_on_a_rebooted_head_is_delivered(lab):
 
 
 @slow
-def test_the_scores_of_a_result_that_the_head_has_uploaded_can_be_compared(lab):
+def test_the_scores_of_a_result_that_the_head_has_uploaded_can_be_compared(lab, cloud):
     start_service(lab, "hub")
-    for host in "box1", "box2":
-        lab.add_host(host)
     job = "--model=./model", "--data=rows.jsonl", "--val-data=heldout.jsonl", "--local-steps=10"
-    fleet = ONE, ON_BOX1, QUICK, *lab.backend
+    fleet = "--gpu=aws:1xl4@us-west-2", "-y", QUICK, *lab.backend
     succeed(lab, "launch", *job, *fleet, "--name=job", "--output=hf://org/tuned", "--wait")
     (row,) = json.loads(succeed(lab, "compare", "job", "-o", "json"))["runs"]
     assert row["verdict"] == "best" and row["step"] == 10
