@@ -195,6 +195,11 @@ class Answers(BaseHTTPRequestHandler):
 
     def do_PUT(self) -> None:
         content = self.rfile.read(int(self.headers["Content-Length"]))
+        if self.path.endswith("/settings"):
+            asked = json.loads(content)
+            assert asked.get("private") or asked.get("visibility") == "private"
+            self.hub.public.remove(self.path.removeprefix("/api/models/").removesuffix("/settings"))
+            return self.tell({})
         self.hub.large[hashlib.sha256(content).hexdigest()] = content
         self.answer(200, b"", {})
 

@@ -506,6 +506,22 @@ def _reserve(id: str, public: bool, size: int) -> dict[str, Any]:
     return {}
 
 
+def _withhold(id: str) -> dict[str, Any]:
+    """Before the upload of a result that must not be public. The empty repository that the launch
+    has created becomes private."""
+    api = HfApi()
+    with hub_errors(id, "repository"), suppress(errors.RepositoryNotFoundError):
+        info = api.model_info(id)
+        if info.private:
+            return {}
+        if any(one.rfilename != ".gitattributes" for one in info.siblings or ()):
+            what = "the model is worse than before training, so it is not published"
+            hint = "to publish it all the same, run yeto export with --to and --hf-public"
+            raise YetoError("E_CONFLICT", what, id, hint)
+        api.update_repo_settings(id, private=True)
+    return {}
+
+
 def _check_token(who: dict[str, Any], id: str) -> None:
     """Whether the token could create this repository."""
     token, owner = who.get("auth", {}).get("accessToken", {}), id.split("/")[0]
@@ -735,4 +751,5 @@ METHODS = {
     "check_upload": check_upload,
     "reserve": _reserve,
     "upload": upload,
+    "withhold": _withhold,
 }

@@ -214,11 +214,12 @@ Files missing_weights(const fs::path& folder) {
 Result<Manifest> seal(const fs::path& folder, Manifest manifest, const SealOptions& options) {
   if (std::string card = model_card(folder, manifest);
       !card.empty() && !options.digested.contains(kModelCardName)) {
-    // Without the weights, a card has only its notes. They go into that of the island.
+    // Without the weights, a card has only its notes. They replace those in the island's card.
     const std::string earlier = read_text_file(folder / kModelCardName).value_or("");
     if (const std::size_t at = earlier.find("\n## ");
         !options.elsewhere.empty() && at != earlier.npos && card.find("\n## ") == card.npos) {
-      card = earlier.substr(0, at + 1) + card + earlier.substr(at + 1);
+      const std::size_t notes = std::min(earlier.find("\n**"), at);
+      card = earlier.substr(0, notes + 1) + card + earlier.substr(at + 1);
     }
     YETO_TRY(write_file_atomic(folder / kModelCardName, card));
   }

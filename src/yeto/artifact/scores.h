@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Held-out scores row by row, and what follows from them. They are written by
-// python/yeto/learner/evaluation/row_scores.py. Pure.
+// python/yeto/learner/evaluation/row_scores.py. Thread-safe.
 #pragma once
 
 #include <map>
@@ -54,5 +54,7 @@ bool is_worse_beyond_noise(std::string_view metric, const RowScores& scores,
 // Such as "the held-out loss went from 4.5 to 4.75". Empty unless the weights are worse than the
 // start beyond noise.
 std::string decline_text(const HeldoutScores& scores);
+// Whether the manifest in this folder has such a decline.
+bool is_worse_than_start(const std::filesystem::path& folder);
 
 }  // namespace yeto::artifact

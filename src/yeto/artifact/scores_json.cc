@@ -143,4 +143,9 @@ std::string decline_text(const HeldoutScores& scores) {
               now->mean());
 }
 
+bool is_worse_than_start(const std::filesystem::path& folder) {
+  const Result<Manifest> manifest = read_manifest(folder);
+  return manifest && !decline_text(heldout_scores_of(*manifest)).empty();
+}
+
 }  // namespace yeto::artifact

@@ -16,8 +16,9 @@ namespace yeto::artifact {
 
 // These concern only the Hub.
 struct SendOptions {
-  bool is_public = false;    // The repository may be public, and a new one is.
-  bool may_replace = false;  // It may hold another run's result.
+  bool is_public = false;          // The repository may be public, and a new one is.
+  bool may_replace = false;        // It may hold another run's result.
+  bool may_publish_worse = false;  // Than the start of its run.
 };
 
 // Refuses a place that cannot take an artifact: one that is none (kConfig), one that these

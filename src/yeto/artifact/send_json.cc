@@ -6,6 +6,7 @@
 
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/manifest.h"
+#include "yeto/artifact/scores.h"
 #include "yeto/artifact/send.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
@@ -86,11 +87,14 @@ Result<std::string> send_to_hub(const fs::path& folder, const Repository& reposi
                                 const SendOptions& options) {
   YETO_ASSIGN(const Sizes sent, sizes_of(folder));
   bridge::Bridge hub({"hub", {}});
+  const bool is_withheld =
+      options.is_public && !options.may_publish_worse && is_worse_than_start(folder);
+  YETO_TRY(is_withheld ? ask(hub, "withhold", {{"id", repository.id}}) : Json());
   YETO_ASSIGN(const Json made, ask(hub, "upload",
                                    {{"id", repository.id},
                                     {"branch", repository.branch},
                                     {"folder", fs::absolute(folder).string()},
-                                    {"public", options.is_public},
+                                    {"public", options.is_public && !is_withheld},
                                     {"replace", options.may_replace}}));
   const Json commit = made.value("commit", Json());
   if (!commit.is_string()) {

@@ -9,9 +9,11 @@
 
 namespace yeto::artifact {
 
-// Lines of YAML with the Hub's keys `datasets` and `tags`.
-std::string training_metadata(const Manifest& manifest);
-// A section of Markdown with method, data, settings and score. Empty without a recipe.
+// The Hub's metadata, which begin with `library_keys` (lines of YAML), and the heading.
+std::string card_title(const Manifest& manifest, const std::string& library_keys, bool is_adapter);
+// A paragraph each if the weights are worse than the start, lack steps, or are the best version.
+std::string training_notes(const Manifest& manifest);
+// A section of Markdown with method, data, settings and scores. Empty without a recipe.
 std::string training_section(const Manifest& manifest);
 
 }  // namespace yeto::artifact

@@ -5,6 +5,8 @@
 #include <cctype>
 #include <set>
 
+#include "yeto/artifact/gap.h"
+#include "yeto/artifact/scores.h"
 #include "yeto/artifact/versions.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
@@ -65,7 +67,38 @@ std::string card_row(std::string_view name, const std::string& value) {
   return value.empty() ? "" : strf("| {} | {} |\n", name, value);
 }
 
-}  // namespace
+// Such as "2.9123, from 3.4501 before training (change -0.5378, 95 % interval -0.6 to -0.47)".
+std::string score_text(const RowScores& scores, const RowScores* start) {
+  const std::optional<Estimate> change = start ? paired_difference(scores, *start) : std::nullopt;
+  std::string text = strf("{:.4f}", scores.mean());
+  if (change) {
+    text += strf(", from {:.4f} before training", start->mean());
+  }
+  if (change && change->low && change->high) {
+    text += strf(" (95 % interval of the change: {:+.4f} to {:+.4f})", *change->low, *change->high);
+  }
+  return text;
+}
+
+std::string score_rows(const Manifest& manifest) {
+  const HeldoutScores heldout = heldout_scores_of(manifest);
+  std::map<std::string, std::string> texts;
+  if (const Real loss = manifest.score.eval_loss) {
+    texts[kLossMetric] = strf("{:.4f}", *loss);
+  }
+  if (const Real reward = number_in(part_of(manifest.others, "rl"), "heldout_reward")) {
+    texts["reward"] = strf("{:.4f}", *reward);
+  }
+  for (const auto& [metric, scores] : heldout.scores) {
+    const auto start = heldout.start.find(metric);
+    texts[metric] = score_text(scores, start == heldout.start.end() ? nullptr : &start->second);
+  }
+  std::string out;
+  for (const auto& [metric, text] : texts) {
+    out += card_row("their held-out " + metric, text);
+  }
+  return out;
+}
 
 std::string training_metadata(const Manifest& manifest) {
   std::set<std::string> datasets;
@@ -82,6 +115,31 @@ std::string training_metadata(const Manifest& manifest) {
   }
   return (datasets.empty() ? "" : strf("datasets: {}\n", compact_json(Json(datasets)))) +
          strf("tags: {}\n", compact_json(tags));
+}
+
+}  // namespace
+
+std::string card_title(const Manifest& manifest, const std::string& library_keys, bool is_adapter) {
+  const BasePart& base = manifest.base;
+  // The Hub refuses a card that names a local folder.
+  const std::string base_key =
+      base.source == "hub" && base.id ? strf("base_model: {}\n", compact_json(*base.id)) : "";
+  return strf(
+      "---\n{}{}{}---\n\n# {} {}\n\n"
+      "`{}` records how it was made. Run the examples in this folder.\n\n",
+      library_keys, base_key, training_metadata(manifest),
+      is_adapter ? "LoRA adapter for" : "Fine-tuned", base.id.value_or("model"), kManifestName);
+}
+
+std::string training_notes(const Manifest& manifest) {
+  std::string out;
+  for (const auto& [title, text] :
+       {std::pair("Worse than before training", decline_text(heldout_scores_of(manifest))),
+        {"Incomplete", gap_text(manifest)},
+        {"Version", best_result_text(manifest)}}) {
+    out += text.empty() ? "" : strf("**{}:** {}.\n\n", title, text);
+  }
+  return out;
 }
 
 std::string training_section(const Manifest& manifest) {
@@ -101,11 +159,8 @@ std::string training_section(const Manifest& manifest) {
     text += card_row(name, card_value(part_of(manifest.recipe, key)));
   }
   const std::optional<std::int64_t> step = step_of(manifest);
-  const Real loss = manifest.score.eval_loss;
-  const Real reward = number_in(part_of(manifest.others, "rl"), "heldout_reward");
   text += card_row("step of these weights", step ? strf("{}", *step) : "");
-  text += card_row("their held-out loss", loss ? strf("{:.4f}", *loss) : "");
-  return text + card_row("their held-out reward", reward ? strf("{:.4f}", *reward) : "") + "\n";
+  return text + score_rows(manifest) + "\n";
 }
 
 }  // namespace yeto::artifact

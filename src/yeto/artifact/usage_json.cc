@@ -5,12 +5,11 @@
 #include <vector>
 
 #include "yeto/artifact/call_parsers.h"
-#include "yeto/artifact/gap.h"
+#include "yeto/artifact/pipeline.h"
 #include "yeto/artifact/private_text.h"
 #include "yeto/artifact/trained.h"
 #include "yeto/artifact/training_card.h"
 #include "yeto/artifact/usage.h"
-#include "yeto/artifact/versions.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
@@ -236,18 +235,18 @@ std::string python_example(const Usage& usage) {
 }
 
 std::string card_header(const Usage& usage, const Manifest& manifest) {
-  const BasePart& base = manifest.base;
-  std::string text = strf("---\nlibrary_name: {}\n", usage.is_adapter ? "peft" : "transformers");
-  if (base.source == "hub" && base.id) {  // The Hub refuses a card that names a local folder.
-    text += strf("base_model: {}\n", compact_json(*base.id));
-  }
-  text +=
-      strf("pipeline_tag: {}\n", usage.is_multimodal ? "image-text-to-text" : "text-generation");
-  return text + training_metadata(manifest) +
-         strf(
-             "---\n\n# {} {}\n\n`{}` records how it was made. Run the examples in this folder.\n\n",
-             usage.is_adapter ? "LoRA adapter for" : "Fine-tuned", base.id.value_or("model"),
-             kManifestName);
+  const char* task = usage.is_multimodal ? "image-text-to-text" : "text-generation";
+  return card_title(manifest,
+                    strf("library_name: {}\npipeline_tag: {}\n",
+                         usage.is_adapter ? "peft" : "transformers", task),
+                    usage.is_adapter);
+}
+
+std::string diffusion_card(const Manifest& manifest) {
+  return card_title(manifest, "library_name: diffusers\n", true) + training_notes(manifest) +
+         training_section(manifest) +
+         "## Try it\n\n```sh\nyeto diffusion sample --adapter . --prompt \"...\" --out "
+         "../samples\n```\n";
 }
 
 }  // namespace
@@ -264,20 +263,18 @@ std::string untied_head_warning(std::string_view model_type) {
 }
 
 std::string model_card(const fs::path& folder, const Manifest& manifest) {
-  const std::optional<Usage> usage = usage_of(folder, manifest);
-  const std::string gap = gap_text(manifest);
-  std::string step_note = gap.empty() ? "" : strf("**Incomplete:** {}.\n\n", gap);
-  if (const std::string best = best_result_text(manifest); !best.empty()) {
-    step_note += strf("**Version:** {}.\n\n", best);
+  if (manifest.kind == kDiffusionAdapter) {
+    return diffusion_card(manifest);
   }
+  const std::optional<Usage> usage = usage_of(folder, manifest);
   if (!usage) {
-    return step_note;
+    return training_notes(manifest);
   }
   std::string text = card_header(*usage, manifest);
   if (usage->base.starts_with("./")) {
     text += strf("Replace `{}` with the path of the base model.\n\n", usage->base);
   }
-  text += step_note + training_section(manifest);
+  text += training_notes(manifest) + training_section(manifest);
   text += strf("## Load it\n\n```python\n{}```\n\n## Serve it\n\n", python_example(*usage));
   if (!usage->warning.empty()) {
     text += strf("**Warning:** {}.\n\n", usage->warning);

@@ -151,7 +151,7 @@ Status take_rescued_state(const RescuePlace& place, const std::string& rescue,
 Status remove_outdated(const RunPaths& paths, const RunRecord& record, const std::string& name,
                        const StoredState& state) {
   RescuePlace place(paths, record, name);
-  if (state.state == RunState::kSucceeded) {
+  if (state.has_finished()) {
     return place.remove();
   }
   const SyncerStatus status = read_syncer_status(paths.status_json()).value_or(SyncerStatus{});

@@ -69,7 +69,7 @@ Status drop_outdated_checkpoint(const RunPaths& paths, const RunRecord& record) 
 }
 
 bool discards_checkpoint(const RunRecord& record, const StoredState& state) {
-  return record.run_spec().saving.discards_checkpoint && state.state == RunState::kSucceeded;
+  return record.run_spec().saving.discards_checkpoint && state.has_finished();
 }
 
 void discard_checkpoint(const RunPaths& paths, const RunRecord& record, const StoredState& state) {

@@ -12,6 +12,7 @@
 #include "yeto/fleet/relay/version_store.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/registry.h"
+#include "yeto/fleet/run/verdict.h"
 
 namespace yeto::fleet {
 namespace {
@@ -52,17 +53,28 @@ void watch_versions(const VersionStore& store) {
 }
 
 // The controller makes the same choice from the store, which may have an earlier machine's best.
-Result<fs::path> find_delivered(const VersionStore& store, bool delivers_best) {
-  if (!delivers_best) {
-    return store.paths.result(0);
+Result<fs::path> find_delivered(const VersionStore& store, config::DeliveryRule rule) {
+  const fs::path last = store.paths.result(0);
+  YETO_ASSIGN(const artifact::Manifest of_last, artifact::read_manifest(last));
+  const artifact::HeldoutScores scores = artifact::heldout_scores_of(of_last);
+  if (rule == config::DeliveryRule::kLast ||
+      (rule != config::DeliveryRule::kBest && scores.scores.empty())) {
+    return last;
   }
   YETO_TRY(upload_versions(store, store.local()));
   YETO_ASSIGN(const std::vector<RunVersion> versions, store.list());
   if (versions.empty() || !versions.front().is_best()) {
-    return store.paths.result(0);
+    return last;
   }
-  YETO_TRY(versions.front().is_here ? Unit{} : store.download(versions.front()));
-  return versions.front().folder.path(0);
+  const RunVersion& best = versions.front();
+  YETO_ASSIGN(const store::FolderManifest files, best.folder.parse(best.manifest));
+  YETO_ASSIGN(const artifact::Manifest of_best,
+              artifact::manifest_from_json(files.manifest, files.manifest_name));
+  if (!prefers_best(rule, scores, artifact::heldout_scores_of(of_best))) {
+    return last;
+  }
+  YETO_TRY(best.is_here ? Unit{} : store.download(best));
+  return best.folder.path(0);
 }
 
 Status through_outages(const std::function<Status()>& attempt) {
@@ -94,7 +106,7 @@ void BucketUploader::start(const char* task) {
   Intent intent{
       strf("upload-{}", task),
       {own_program(), "_upload", task, bucket.versions, std::to_string(bucket.versions_kept),
-       bucket.result, bucket.delivery == config::DeliveryRule::kBest ? "best" : "last",
+       bucket.result, std::to_string(static_cast<int>(bucket.delivery)),
        bucket.is_public ? "public" : "private", bucket.may_replace ? "replace" : "keep"},
       spec_.env,
       log_};
@@ -153,7 +165,8 @@ Status upload_to_bucket(const std::vector<std::string>& arguments) {
     if (arguments[0] == "versions") {
       return upload_versions(store, store.local());
     }
-    YETO_ASSIGN(const fs::path result, find_delivered(store, arguments[4] == "best"));
+    const auto rule = static_cast<config::DeliveryRule>(number_of(arguments[4]).value_or(0));
+    YETO_ASSIGN(const fs::path result, find_delivered(store, rule));
     YETO_TRY(verify_artifact(result));
     YETO_ASSIGN(const std::string place,
                 artifact::send(result, arguments[3],

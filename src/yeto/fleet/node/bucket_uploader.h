@@ -43,8 +43,8 @@ class BucketUploader {
   std::optional<Handle> child_;
 };
 
-// The child, in the node's folder: TASK VERSIONS_URL KEPT RESULT_PLACE last|best private|public.
-// The task is watch, result or versions.
+// The child, in the node's folder: TASK VERSIONS_URL KEPT RESULT_PLACE RULE private|public
+// replace|keep. The task is watch, result or versions, and the rule the number of a DeliveryRule.
 Status upload_to_bucket(const std::vector<std::string>& arguments);
 
 }  // namespace yeto::fleet

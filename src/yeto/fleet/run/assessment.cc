@@ -7,6 +7,7 @@
 
 #include "yeto/artifact/gap.h"
 #include "yeto/fleet/run/run_record.h"
+#include "yeto/fleet/run/verdict.h"
 #include "yeto/fleet/run/version_check.h"
 
 namespace yeto::fleet {
@@ -60,6 +61,9 @@ std::string decline_text(const RunFacts& facts) {
 
 // A delivered best version is judged by its own score.
 std::string result_decline_text(const StoredState& state, RunFacts facts) {
+  if (facts.has_paired_verdict || !facts.decline.empty()) {
+    return facts.decline;
+  }
   if (state.steps.is_best) {
     facts.training_reward = {};
     facts.first_losses.clear();
@@ -80,7 +84,8 @@ std::string early_end_text(const StoredState& state, const RunFacts& facts) {
     const bool trainers_say_why = facts.stepped == false || !facts.early_end.empty();
     return trainers_say_why ? facts.early_end : state.error;  // A limit may have stopped it.
   }
-  if (state.state == RunState::kFailed && state.exit != error_exit_code(ErrorCode::kDelivery)) {
+  if (state.state == RunState::kFailed && !state.has_finished() &&
+      state.exit != error_exit_code(ErrorCode::kDelivery)) {
     return strf("it failed with exit code {}", state.exit.value_or(1));
   }
   return facts.early_end;
@@ -175,7 +180,7 @@ void assess_end(const StoredState& state, const RunFacts& facts, const std::stri
     RunProblem& problem = note("ended_early", "the run ended early: " + why);
     if (state.exit == error_exit_code(ErrorCode::kNonFinite)) {
       problem.next.emplace_back("check the data, and launch again with a lower --learning-rate");
-    } else if (over && state.state != RunState::kSucceeded) {
+    } else if (over && !state.has_finished()) {
       problem.next.push_back(resume_advice(state.name));
     }
   }
@@ -294,8 +299,8 @@ std::vector<RunProblem> assess_run(const StoredState& state, const RunFacts& fac
                     strf("to see the cause: yeto logs {} --stream syncer --tail 20", state.name)}});
   }
   if (const std::string decline = result_decline_text(state, facts); !decline.empty()) {
-    note("worse_than_base", "the model is worse than before training: " + decline).next = {
-        facts.has_best
+    note(kWorseThanBase, "the model is worse than before training: " + decline).next = {
+        facts.has_best && facts.decline.empty()
             ? strf("to save its best version: yeto export {} --version best --out DIR", state.name)
             : logs,
         "check the data, and try a lower --learning-rate"};

@@ -66,12 +66,14 @@ struct RunFacts {
   std::optional<bool> stepped = {};  // Whether any optimizer step was taken.
   ScoreChange heldout_loss = {}, heldout_reward = {}, training_reward = {};
   std::optional<Measurement> best_heldout = {};  // The loss or reward of the best version.
-  bool stopped_early = false;                    // By --early-stop.
-  bool has_cut = false;          // A result can be made from an RL trainer's snapshot.
-  bool has_best = false;         // --keep-best has saved a version.
-  bool started_over = false;     // The only RL trainer began again at round 0.
-  std::string early_end = {};    // Why a trainer ended the run before its limit.
-  std::string store_error = {};  // Of a store that a trainer cannot use now.
+  std::string decline = {};  // How the delivered weights are worse than the start, row by row.
+  bool has_paired_verdict = false;  // Only `decline` counts, and not the means above.
+  bool stopped_early = false;       // By --early-stop.
+  bool has_cut = false;             // A result can be made from an RL trainer's snapshot.
+  bool has_best = false;            // --keep-best has saved a version.
+  bool started_over = false;        // The only RL trainer began again at round 0.
+  std::string early_end = {};       // Why a trainer ended the run before its limit.
+  std::string store_error = {};     // Of a store that a trainer cannot use now.
   std::vector<std::pair<int, std::string>> unsaved = {};  // Island and reason of such decisions.
   std::string no_final_sync = {};                         // Why a stop went without it.
   // The training losses of an island's first three step lines, and of its last ten after those.

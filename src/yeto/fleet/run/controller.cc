@@ -753,7 +753,7 @@ int Controller::close_run() {
   std::filesystem::remove(paths_.reserve(), problem);
   const CoreView view = core_.view();
   if (!machines_.fenced()) {
-    hooks_.clean_up(view.state == RunState::kSucceeded && !view.artifact.empty());
+    hooks_.clean_up(is_finished(view.state, view.exit) && !view.artifact.empty());
   }
   log_result(view);
   note({.kind = "state", .what = std::string(run_state_name(view.state)), .reason = view.error});

@@ -16,6 +16,7 @@
 #include "yeto/fleet/run/delivered_step.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/missing_rounds.h"
+#include "yeto/fleet/run/verdict.h"
 #include "yeto/fleet/run/version_check.h"
 
 namespace yeto::fleet {
@@ -41,6 +42,12 @@ bool was_cut_off(const RunPaths& paths, const CoreView& view, int seat, double r
     }
   }
   return out;
+}
+
+artifact::HeldoutScores scores_in(const RunPaths& paths, const std::filesystem::path& folder,
+                                  std::optional<std::int64_t> step) {
+  const Result<artifact::Manifest> manifest = artifact::read_manifest(folder);
+  return manifest ? scores_of_result(paths, *manifest, step) : artifact::HeldoutScores{};
 }
 
 }  // namespace
@@ -74,9 +81,13 @@ Status Controller::prepare_from_bucket() {
   const bool has_weights =
       exports ? has_cut() && newest_cut() >= hooks_.checkpoint_step()
               : has_artifact(0) && artifact::missing_weights(paths_.result(0)).empty();
-  const Status read =
-      machines_.read_bucket((exports || has_weights) &&
-                            record_.run_spec().saving.delivery == config::DeliveryRule::kBest);
+  const config::DeliveryRule rule = record_.run_spec().saving.delivery;
+  // Weights that were never evaluated cannot be found to be worse than the best.
+  const bool may_deliver_best =
+      rule == config::DeliveryRule::kBest ||
+      (rule != config::DeliveryRule::kLast &&
+       read_facts(paths_, record_.seats(), syncer_status()).heldout_loss.is_final);
+  const Status read = machines_.read_bucket((exports || has_weights) && may_deliver_best);
   if (read || has_weights) {
     return Unit{};
   }
@@ -167,6 +178,12 @@ Status Controller::stage(const std::vector<std::filesystem::path>& results) {
   found.is_untrained = std::ranges::any_of(missing.behind, &MissingRounds::Trainer::is_required) ||
                        (record_.run_spec().is_rl() &&
                         read_facts(paths_, record_.seats(), syncer_status()).stepped == false);
+  const std::string decline =
+      artifact::decline_text(scores_in(paths_, staged_, found.steps.delivered));
+  found.is_worse = !decline.empty();
+  if (found.is_worse) {
+    apply(action::Decide{kWholeRun, kWorseThanBase, decline});
+  }
   const CoreView ended = view_after(core_, found, staged_);
   staged_steps_ = ended.steps;
   feed(found);
@@ -187,11 +204,13 @@ Status Controller::stage(const std::vector<std::filesystem::path>& results) {
   return Unit{};
 }
 
-// Puts the best version in the place of the staged last weights, if the flags ask for it. A gap
-// stays a gap, since the lost steps may have had a better version.
+// Puts the best version in the place of the staged last weights, if the run's rule prefers it. A
+// gap stays a gap, since the lost steps may have had a better version.
 Result<StepCheck> Controller::stage_best(const StepCheck& last) {
   const std::optional<artifact::BestVersion> best = best_of_run(paths_);
-  if (!best || record_.run_spec().saving.delivery != config::DeliveryRule::kBest) {
+  if (!best ||
+      !prefers_best(record_.run_spec().saving.delivery, scores_in(paths_, staged_, last.delivered),
+                    scores_in(paths_, best->folder, std::nullopt))) {
     return last;
   }
   if (!verify_artifact(best->folder, weights_of(record_))) {

@@ -97,7 +97,7 @@ class FleetCore {
   bool has_finished_training() const {
     return syncer_exit_ == 0 && !stop_.has_begun() && !failure_;
   }
-  void report_gap_in_exit();
+  void report_result_in_exit();
 
   // core_stall.cc
   void note_joined_work(const event::Report& report, Nanos now);
@@ -154,6 +154,7 @@ class FleetCore {
   std::optional<Nanos> beyond_known_since_;
   bool lost_unmerged_steps_ = false;
   bool has_retrained_ = false;
+  bool is_result_worse_ = false;
   Nanos save_deadline_ = 0;
   std::optional<Nanos> settled_since_;
   std::optional<int> failure_;  // The exit code of a failure found on the way.

@@ -307,6 +307,7 @@ void FleetCore::handle(const event::ResultStaged& e, Nanos) {
   }
   steps_.delivered = e.steps.delivered;
   steps_.is_best = e.steps.is_best;
+  is_result_worse_ = e.is_worse;
   if (e.steps.is_best && e.steps.trained) {
     steps_.trained = e.steps.trained;  // In the steps that versions count.
   }
@@ -362,15 +363,15 @@ void FleetCore::handle(const event::Delivered& e, Nanos now) {
 void FleetCore::end_run() {
   stage_ = Stage::kOver;
   conclude();
-  report_gap_in_exit();
+  report_result_in_exit();
   decide(kWholeRun, "end",
          strf("{}{}{}", run_state_name(final_state_), error_.empty() ? "" : ": ", error_));
 }
 
 // A run that has failed keeps the exit code that names the cause.
-void FleetCore::report_gap_in_exit() {
-  if (steps_.has_gap() && (final_exit_ == 0 || final_exit_ == kExitLimit)) {
-    final_exit_ = error_exit_code(ErrorCode::kIncomplete);
+void FleetCore::report_result_in_exit() {
+  if ((steps_.has_gap() || is_result_worse_) && (final_exit_ == 0 || final_exit_ == kExitLimit)) {
+    final_exit_ = error_exit_code(steps_.has_gap() ? ErrorCode::kIncomplete : ErrorCode::kWorse);
     final_state_ = stop_.has_begun() ? RunState::kStopped : RunState::kFailed;
   }
 }

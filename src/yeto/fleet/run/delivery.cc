@@ -16,6 +16,7 @@
 #include "yeto/base/words.h"
 #include "yeto/fleet/run/bucket_places.h"
 #include "yeto/fleet/run/observed.h"
+#include "yeto/fleet/run/verdict.h"
 #include "yeto/fleet/spec/child_flags.h"
 
 namespace yeto::fleet {
@@ -87,14 +88,16 @@ Status seal_artifacts(const RunPaths& paths, const artifact::SigningKey* key,
   options.digested = manifest.files;  // compared when they were staged
   options.elsewhere = artifact::missing_weights(draft.folder());
   options.key = key;
+  if (const auto scores = scores_of_result(paths, manifest, steps.delivered); scores.selected()) {
+    artifact::set_heldout_scores(manifest, scores);
+  }
+  options.digested.erase(artifact::kModelCardName);  // It is written again.
   if (steps.is_best) {
     artifact::mark_as_best(manifest, steps.trained.value_or(0));
-    options.digested.erase(artifact::kModelCardName);
     options.rules.trained = false;  // The run's first values may have been its best.
   }
   if (steps.has_gap()) {
     artifact::set_gap(manifest, *steps.delivered, steps.trained);
-    options.digested.erase(artifact::kModelCardName);  // It is written again.
   }
   YETO_TRY(draft.publish(std::move(manifest), options));
   return Unit{};

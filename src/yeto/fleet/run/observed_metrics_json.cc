@@ -13,6 +13,7 @@
 #include "yeto/fleet/run/link_check.h"
 #include "yeto/fleet/run/missing_rounds.h"
 #include "yeto/fleet/run/observed.h"
+#include "yeto/fleet/run/verdict.h"
 #include "yeto/fleet/run/version_check.h"
 
 namespace yeto::fleet {
@@ -176,7 +177,7 @@ double read_decisions(const std::filesystem::path& journal, RunFacts& out) {
                         mentions(line, kSkippedRow) || mentions(line, kVersionLost) ||
                         mentions(line, kNoFinalEvaluation) || mentions(line, "\"exchange_") ||
                         is_adjustment(line) || mentions(line, kHeadLifetimeStop) ||
-                        mentions(line, kRoundsMissing);
+                        mentions(line, kRoundsMissing) || mentions(line, kWorseThanBase);
     const std::optional<JournalEntry> entry = wanted ? parse_journal_line(line) : std::nullopt;
     if (entry && entry->kind == "resumed") {
       resumed_at = entry->ts;
@@ -187,6 +188,9 @@ double read_decisions(const std::filesystem::path& journal, RunFacts& out) {
       out.link_exchange.reset();  // It may have other machines now.
       out.adjustments.clear();
       out.early_end.clear();
+      out.decline.clear();
+    } else if (entry && entry->what == kWorseThanBase) {
+      out.decline = entry->reason;
     } else if (entry && entry->what == kHeadLifetimeStop) {
       out.early_end = "its head node reached the cloud's maximum lifetime";
     } else if (entry && entry->what == kRoundsMissing) {
@@ -357,6 +361,9 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
   }
   out.stopped_early =
       is_final(newest.evaluation) && member(newest.evaluation, "stopped_early") == true;
+  out.has_paired_verdict =
+      newest.evaluation.contains("best_metric") ||
+      (is_final(newest.evaluation) && newest.evaluation.contains("row_scores"));
   out.best_heldout = read_best_heldout(paths);
   out.checkpoint_error = read_checkpoint_error(paths, syncer);
   take_response_warnings("last round", member(newest.step, "rl"), out);

@@ -49,6 +49,11 @@ struct StoredIsland {
   std::string failure = {};  // see IslandView
   std::string queue = {};    // its batch job and why that waits
 };
+inline bool is_finished(RunState state, std::optional<int> exit) {
+  return state == RunState::kSucceeded ||
+         (state == RunState::kFailed && exit == error_exit_code(ErrorCode::kWorse));
+}
+
 struct StoredState {
   std::string name = {};
   std::string run_id = {};
@@ -73,6 +78,9 @@ struct StoredState {
   std::optional<int> outcome_exit = {};
   std::optional<double> state_upload_s = {};  // Of a lone island, as it was last measured.
   std::vector<StoredIsland> joined = {};      // Those of `yeto join`, as the relay sees them.
+
+  // Whether it has trained to its limit and delivered the result, be that good or bad.
+  bool has_finished() const { return is_finished(state, exit); }
 };
 
 // Keys of the file that this version does not know stay. kConflict if it is of a newer schema.

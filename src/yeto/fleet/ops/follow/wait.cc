@@ -38,6 +38,9 @@ int exit_code_of_run(const RunStatus& run, bool is_interrupted) {
       std::ranges::count(run.problems, "result_behind", &RunProblem::code) > 0) {
     return error_exit_code(ErrorCode::kIncomplete);
   }
+  if (!run.exit && !run.artifact.empty() && !run.facts.decline.empty()) {
+    return error_exit_code(ErrorCode::kWorse);
+  }
   return run.exit.value_or(run.artifact.empty() ? error_exit_code(ErrorCode::kDelivery)
                            : run.error.empty()  ? 0
                                                 : 1);

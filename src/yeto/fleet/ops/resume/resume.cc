@@ -84,14 +84,14 @@ Result<Reached> find_reached(const RunLook& run, const RunRecord& now) {
   }
   if (config::is_rl(record.flags)) {
     // The last cut of a remote trainer may be only in its --rl-checkpoint-store.
-    const bool finished = run.state->state == RunState::kSucceeded;
+    const bool finished = run.state->has_finished();
     out.rounds.reset();
     for (int seat = 0; const auto& step : out.steps) {
       out.rounds =
           std::max(out.rounds, finished ? read_last_metrics(run.paths.metrics(seat++)).step : step);
     }
   }
-  if (run.state->state == RunState::kSucceeded && record.flags.has("epochs")) {
+  if (run.state->has_finished() && record.flags.has("epochs")) {
     out.epochs = record.flags.number("epochs");
   }
   return out;
@@ -118,7 +118,7 @@ std::vector<FlagError> refuse_ended(const RunLook& run, const FlagValues& given,
                                    : "copy the whole folder of the run"},
                           ErrorCode::kNotFound)};
   }
-  if (run.state->state != RunState::kSucceeded || any_limit(given)) {
+  if (!run.state->has_finished() || any_limit(given)) {
     return {};
   }
   return {cannot_resume(
@@ -367,7 +367,7 @@ Checked gather_ended_run(const RunLook& run, const FlagValues& given, Gatherer& 
   const RunRecord& record = launch.record;
   YETO_TRY(refuse_discarded(run));
   YETO_TRY(check_store(run, record));
-  if (run.state->state != RunState::kSucceeded && !launch.moved && !given.on("dry-run")) {
+  if (!run.state->has_finished() && !launch.moved && !given.on("dry-run")) {
     // A place may have been unreachable when the run ended.
     YETO_ASSIGN(launch.notes, fetch_rescued(run.paths, *run.record));
   }
@@ -401,7 +401,7 @@ Checked gather_ended_run(const RunLook& run, const FlagValues& given, Gatherer& 
   }
   YETO_TRY(check_same_inputs(given, reached.state ? &*reached.state : nullptr, gatherer, context));
   YETO_TRY(gatherer.resolve(Stage::kRun));
-  const bool finished = run.state->state == RunState::kSucceeded;
+  const bool finished = run.state->has_finished();
   if (finished || config::has_one_optimizer(record.flags)) {
     note_rate_change(*run.record,
                      finished ? std::nullopt : std::optional(reached.rounds.value_or(0)), launch);
