@@ -19,6 +19,7 @@ PARTS = {
     "notify": "yeto.bridge.notify",
     "sky": "yeto.bridge.sky.methods",
     "store": "yeto.bridge.stores",
+    "tensorboard": "yeto.bridge.tensorboard",
     "wandb": "yeto.bridge.wandb.methods",
 }
 

@@ -47,7 +47,8 @@ inline bool is_lower_better(std::string_view metric) { return metric == kLossMet
 std::optional<Estimate> paired_difference(const RowScores& scores, const RowScores& reference);
 
 // Whether the paired interval lies on the worse side of zero, and the means differ by more than
-// 1 %, which another seed or GPU can cause. A loss that is not finite is always worse.
+// 1 %, which another seed or GPU can cause. Without an interval, as for a single row, they must
+// differ by 10 %. A loss that is not finite is always worse.
 bool is_worse_beyond_noise(std::string_view metric, const RowScores& scores,
                            const RowScores& reference);
 

@@ -13,6 +13,7 @@ namespace {
 
 constexpr const char* kHeldoutKey = "heldout";
 constexpr double kSmallestRealChange = 0.01;
+constexpr double kSmallestChangeWithoutInterval = 0.1;
 
 // A manifest can come from anyone, and the name is printed.
 bool is_metric_name(std::string_view name) {
@@ -130,8 +131,8 @@ bool is_worse_beyond_noise(std::string_view metric, const RowScores& scores,
   }
   const double sign = is_lower_better(metric) ? 1 : -1;
   const double best_case = (sign > 0 ? change->low : change->high).value_or(change->value);
-  return scores.totals.size() > 1 && sign * best_case > 0 &&
-         sign * change->value > kSmallestRealChange * std::abs(reference.mean());
+  const double least = change->low ? kSmallestRealChange : kSmallestChangeWithoutInterval;
+  return sign * best_case > 0 && sign * change->value > least * std::abs(reference.mean());
 }
 
 std::string decline_text(const HeldoutScores& scores) {

@@ -221,6 +221,11 @@ void translate_extras(Translation& job) {
     job.differ(job.take("do_predict"), "no predictions are written; use yeto eval on the result");
   }
   const std::vector<std::string> reports = job.items(job.root().find("report_to"));
+  if (std::ranges::count(reports, "tensorboard") > 0) {
+    job.set("tensorboard", "true", job.take("report_to"));
+  } else if (job.root().find("use_tensorboard").is_on()) {
+    job.set("tensorboard", "true", job.take("use_tensorboard"));
+  }
   if (job.given().on("wandb")) {
     job.rename({{"wandb_project", "wandb-project"}, {"wandb_entity", "wandb-entity"}});
   } else if (job.root().find("wandb_project").is_on() || std::ranges::count(reports, "wandb") > 0) {

@@ -414,8 +414,8 @@ Status Follower::save_end(StoredState& state, bool last) {
   return Unit{};
 }
 
-// The artifact and an offline W&B run. Before the `last` time, while machines are kept, only the
-// artifact.
+// The artifact, an offline W&B run and TensorBoard's files. Before the `last` time, while machines
+// are kept, only the artifact.
 Status Follower::fetch_result(StoredState& state, bool last) {
   if (!last && size_of(paths_.fetched()) > 0) {
     return publish_result(state);
@@ -438,6 +438,10 @@ Status Follower::fetch_result(StoredState& state, bool last) {
     if (last && record_.run_spec().wandb == WandbMode::kOffline) {
       discard(paths_.wandb());  // The head has written the whole run again.
       YETO_TRY(fetch_folder(paths_.wandb(), ".wandb"));
+    }
+    if (last && record_.run_spec().writes_tensorboard) {
+      discard(paths_.root / "tensorboard");
+      YETO_TRY(fetch_folder(paths_.root / "tensorboard", ""));
     }
   } else if (stored) {
     YETO_TRY(from_store(ControlStore::Depth::kResult));

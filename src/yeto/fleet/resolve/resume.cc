@@ -31,7 +31,8 @@ bool is_place_flag(std::string_view flag) {
       "output hf-public hf-replace model-revision data-revision cache-dir cache-store "
       "snapshot-store rl-store "
       "rollout-python rollout-url rl-trainer-python control-store checkpoint-copy http "
-      "sandbox-url teacher-url teacher-revision wandb wandb-project wandb-entity wandb-mode",
+      "sandbox-url teacher-url teacher-revision wandb wandb-project wandb-entity wandb-mode "
+      "tensorboard",
       ' ');
   return std::ranges::count(kInputFlags, flag) + std::ranges::count(others, flag) > 0;
 }

@@ -9,11 +9,11 @@
 
 #include "yeto/base/log.h"
 #include "yeto/fleet/control/follower.h"
+#include "yeto/fleet/control/metrics_export.h"
 #include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/store_cleanup.h"
-#include "yeto/fleet/control/wandb.h"
 #include "yeto/fleet/ops/controller/controller_job.h"
 #include "yeto/fleet/ops/controller/finished_head.h"
 #include "yeto/fleet/ops/controller/notify.h"
@@ -105,7 +105,8 @@ Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Co
                (interrupt_stops && context.interrupted() && !must_end() && stop_for_signal(paths));
   };
   const auto step = [&] { return checkpoint_step(paths).value_or(0); };
-  WandbUploader wandb(paths, record);
+  MetricsExport wandb(paths, wandb_target(record));
+  MetricsExport tensorboard(paths, tensorboard_target(record));
   std::optional<Controller> controller;
   std::optional<Notifier> notifier;
   const auto report = [&](std::optional<RunState> end) {
@@ -117,8 +118,9 @@ Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Co
     if (controller && controller->awaits_links()) {
       return false;  // W&B is told the flags only once.
     }
+    const bool is_written = tensorboard.poll(end, must_end());
     // A head is terminated as soon as it has stored the end.
-    return wandb.poll(end, must_end()) && (notified || !record.has_head());
+    return wandb.poll(end, must_end()) && is_written && (notified || !record.has_head());
   };
   const auto clean_up = [&](bool has_succeeded) { clean_up_stores(record, has_succeeded); };
   controller.emplace(paths, record, spawner, machines,

@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which weights a run delivers under default flags, and how it ends if they got worse."""
+
+import json
+
+import pytest
+from shared.hub_server import hub
+from shared.models.chat_fixtures import talk, write_rows
+from shared.runs.faults import codes
+from shared.runs.islands import RunOf, islands
+from shared.runs.resuming import succeed
+from shared.runs.versions import distance, export, launch, write_noise
+
+__all__ = ["hub", "islands"]  # fixtures
+
+ONE = "local:1xcpu"
+OVERFITS = "--lr=0.05 --schedule=constant --warmup=0 --batch-examples=4 --epochs=50"
+E_WORSE = 12
+
+
+def test_a_run_that_overfits_delivers_its_best_version_unless_told_otherwise(islands):
+    write_noise(islands)
+    run = launch(islands, "job", ONE, OVERFITS)
+    run.expect_end("SUCCEEDED")
+    assert run.status()["delivered_best"] and not codes(run.status())
+    assert distance(run.output, export(run, "best")) == 0 < distance(run.output, export(run, "last"))
+    assert " before training (95 % interval" in (run.output / "MODEL_CARD.md").read_text()
+
+    told = launch(islands, "told", ONE, f"{OVERFITS} --no-load-best-model-at-end")
+    assert not told.wait_for_end()["delivered_best"]
+    assert distance(told.output, export(run, "last")) == 0
+
+
+def test_a_run_that_still_improves_delivers_its_last_weights(islands):
+    write_noise(islands)
+    run = launch(islands, "job", ONE, "--max-steps=6")
+    run.expect_end("SUCCEEDED")
+    assert not run.status()["delivered_best"]
+
+
+def train_worse(yeto, output, *flags):
+    """The held-out answers share no word with the trained ones."""
+    write_rows(yeto.rows, [talk(f"Question {i}?", "red " * 30) for i in range(8)])
+    answers = [f"{i} 7{i} XQZ{i} WJK {i}{i}{i} VVXZ QQJ KZW {i}9" for i in range(8)]
+    write_rows(yeto.heldout, [talk(f"Other {i}?", text) for i, text in enumerate(answers)])
+    inputs = f"--model={yeto.model}", f"--data={yeto.rows}", f"--val-data={yeto.heldout}"
+    job = f"--gpu={ONE}", "--name=job", "--lr=1", "--warmup=0", "--max-steps=4", *yeto.backend
+    done = yeto("launch", *inputs, *job, f"--output={output}", *flags, "--wait")
+    return RunOf(yeto, "job", output), done
+
+
+def test_a_model_that_got_worse_is_delivered_with_an_error(islands):
+    run, done = train_worse(islands, islands.folder / "out")
+    assert done.returncode == E_WORSE and "worse than before training" in done.stdout + done.stderr
+    status = run.status()
+    assert (status["state"], codes(status)) == ("FAILED", ["worse_than_base"])
+    assert run.json("artifacts/summary.json")["problems"] == status["problems"]
+    assert "**Worse than before training:**" in (run.output / "MODEL_CARD.md").read_text()
+    succeed(islands, "verify", run.output)
+    assert "has already finished" in islands("launch", "--resume-run=job").stderr
+
+
+@pytest.fixture
+def launcher(islands, hub, tmp_path):
+    islands.env |= {k: v for k, v in hub.environment(tmp_path).items() if k.startswith("HF_")}
+    islands.env["HF_TOKEN"] = "hf_x"
+    return islands
+
+
+def test_a_worse_model_goes_to_a_new_repository_that_is_private(launcher, hub):
+    _, done = train_worse(launcher, "hf://org/tuned", "--hf-public")
+    assert done.returncode == E_WORSE, done.stderr
+    assert "org/tuned" not in hub.public
+    assert b"Worse than before training" in hub.files["org/tuned"]["README.md"]
+
+
+def test_a_worse_model_is_kept_out_of_a_public_repository_until_the_user_insists(launcher, hub):
+    hub.add("org/tuned", there := {"README.md": b"Coming soon."})
+    hub.public.add("org/tuned")
+    run, done = train_worse(launcher, "hf://org/tuned", "--hf-public")
+    assert done.returncode != 0 and "so it is not published" in done.stdout + done.stderr
+    assert list(there) == ["README.md"] and "org/tuned" in hub.public
+    other = launcher.folder / "other"
+    assert launcher("launch", "--resume-run=job", f"--output={other}").returncode == 0
+    assert run.status()["exit"] == E_WORSE
+    succeed(launcher, "export", "job", "--to=hf://org/tuned", "--hf-public")
+    assert json.loads(there["yeto_manifest.json"])["run"]["id"] == run.status()["run_id"]
