@@ -82,6 +82,14 @@ def test_the_rate_is_within_a_factor_of_two_of_like_recipes(recipe, examples):
     assert min(like) / 2 <= ours.lr <= max(like) * 2
 
 
+def test_a_small_job_gets_the_rate_that_the_measured_sweeps_support():
+    sweeps = table_rows("reference/published_recipes.md", 5)
+    assert len(sweeps) == 7
+    for _, billions, width, best, _ in sweeps:
+        rate = choose("sft", "LoRA", float(billions), int(width), examples=512, batch=8).lr
+        assert rate == 2.9e-4 and float(best) / 3 < rate < float(best)
+
+
 def test_the_guide_has_the_real_rates():
     rows = table_rows("guide/defaults.md", 4)
     assert len(rows) == 4

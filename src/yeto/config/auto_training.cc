@@ -14,6 +14,8 @@ namespace {
 // Tinker's sweeps of SFT have this batch, on about so many examples.
 constexpr double kSweepBatch = 128;
 constexpr double kSweepExamples = 100'000;
+constexpr double kSmallSweepBatch = 8;  // Of its sweeps of LoRA for short runs.
+constexpr double kWidest = 4096;
 // The batch shrinks to give an epoch the first number of steps, and grows to keep it at the second.
 constexpr double kEpochStepsMin = 32;
 constexpr double kEpochSteps = 500;
@@ -91,10 +93,8 @@ double automatic_epochs(const FlagValues& flags, const TrainingFacts& facts) {
 
 // The rate of SFT at kSweepBatch: tinker-cookbook's fit for Llama models. Its later sweep finds no
 // lower rate for models that are wider than 4,096.
-double fitted_rate(const FlagValues& flags, const TrainingFacts& facts) {
-  constexpr double kWidest = 4096;
-  const double width =
-      facts.hidden_size > 0 ? std::clamp(facts.hidden_size, 64.0, kWidest) : kWidest;
+double fitted_rate(const FlagValues& flags, double hidden_size) {
+  const double width = hidden_size > 0 ? std::clamp(hidden_size, 64.0, kWidest) : kWidest;
   const double full = 5e-5 * std::pow(2000 / width, 0.781);
   if (is_full_tuning(flags)) {
     return full;
@@ -145,8 +145,13 @@ double rate_for_batch(const FlagValues& flags, const TrainingFacts& facts, doubl
   const JobKind& kind = kind_of(flags);
   const double growth = std::pow(batch / kSweepBatch, kBatchExponent);
   double rate = kind.bit == kSft
-                    ? fitted_rate(flags, facts) * growth
+                    ? fitted_rate(flags, facts.hidden_size) * growth
                     : rate_of_kind(flags) * std::pow(batch / small_batch(kind), kBatchExponent);
+  if (kind.bit == kSft && !is_full_tuning(flags)) {
+    // No large model wants less in those short runs than at kSweepBatch.
+    const double shrink = std::pow(std::min(1.0, batch / kSmallSweepBatch), kBatchExponent);
+    rate = std::max(rate, fitted_rate(flags, kWidest) * shrink);
+  }
   if (const std::optional<double> published = published_rate(flags, facts)) {
     rate = std::min(rate, *published * growth);
   }
