@@ -24,6 +24,8 @@ default_share
 save_steps
           the time of a rented run whose config has save_steps and save_total_limit: 1, over that
           without these keys; only by name.
+compare   the tutorial's three rates, with a kill: the scores of yeto compare against Transformers'.
+seeds     how often yeto compare calls two seeds of one job different. Both only by name.
 optimizers
           the held-out loss of eight real islands with AdamW and with Muon, each at several
           learning rates; only by name.
@@ -49,6 +51,7 @@ from bench.sft import (
     optimizers,
     save_steps,
     trainers,
+    verdict,
 )
 from bench.sft.rows import all_rows, without_shared_prefix
 from scripts import demo_model
@@ -67,6 +70,8 @@ def main() -> None:
         "fleet_gain",
         "default_share",
         "save_steps",
+        "compare",
+        "seeds",
         "optimizers",
         "parity",
     ]
@@ -105,6 +110,10 @@ def main() -> None:
             default_share.measure(base, rows, folder)
         if options.only == "save_steps":
             save_steps.measure(options.runs, folder)
+        if options.only == "compare":
+            verdict.rates(base, folder / "rates")
+        if options.only == "seeds":
+            verdict.seeds(base, folder / "seeds")
         if options.only == "optimizers":
             optimizers.compare(base, rows, folder)
         if options.only == "parity":

@@ -24,6 +24,7 @@ EXIT_CODES = {
     "E_QUOTA": 10,
     "E_SETUP": 11,
     "E_NODE_UNFIT": 11,
+    "E_WORSE": 12,
     "E_UNREACHABLE": 69,
     "E_TIMEOUT": 69,
     "E_RATE_LIMITED": 69,

@@ -5,7 +5,6 @@ import json
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -25,7 +24,6 @@ from yeto.learner.evaluation.eval_worker import worker_for
 from yeto.learner.evaluation.evaluator import HINT, Evaluator
 from yeto.learner.exchange.boundary import Alone
 from yeto.learner.trainer import Score
-from yeto.learner.training.state import Counts
 from yeto.learner.versions.agenda import Agenda
 from yeto.learner.versions.interval import Interval
 from yeto.learner.versions.position import Position
@@ -49,7 +47,7 @@ class Global(FakeBoundary):
 
 
 def state_of(loss=1.0):
-    return SimpleNamespace(loss=loss, run_tokens=0, counts=Counts())
+    return loss, 0, 0
 
 
 def agenda_of(evaluator, options):
@@ -99,10 +97,10 @@ def test_the_runs_values_are_judged_and_the_islands_own_come_back(
 
     options = make_options(llama_folder, rows_file, "--eval-every=5")
     judge = Evaluator(options, adapted, score, lambda _: None)
-    assert judge.evaluate(Global(), state_of())["versions"] == [3, 4]
+    assert judge.evaluate(Global(), *state_of())["versions"] == [3, 4]
     assert all(bool((tensor == 0.5).all()) for tensor in seen)
     assert all(map(torch.equal, own, adapted.tensors))
-    assert judge.evaluate(Alone(0), state_of())["versions"] is None and all(
+    assert judge.evaluate(Alone(0), *state_of())["versions"] is None and all(
         map(torch.equal, own, seen)
     )
 
@@ -143,7 +141,7 @@ def test_a_score_is_not_lost_to_a_snapshot_or_a_worker_that_cannot_start(lab: La
     adapted, _, _ = load(options)
     (judge, kept), (resumed, _) = judge_of(adapted, options, [2.0]), judge_of(adapted, options, [])
     lab.patch.setattr("sys.executable", str(lab.out / "no-python"))
-    assert judge.evaluate(Alone(0), state_of()) == {}
+    assert judge.evaluate(Alone(0), *state_of()) == {}
     agenda = agenda_of(resumed, options)
     agenda.restore(agenda_of(judge, options).state())
     assert evaluated_steps(agenda, [1, 2], 100) == [1]
@@ -194,7 +192,7 @@ def test_the_score_of_a_saved_version_can_be_the_best_but_uses_no_patience(lab):
     judge, kept = judge_of(load(options)[0], options, [3.0, 4.0, 2.0])
     saved = []
     for is_scheduled in True, False, False:
-        judge.evaluate(Alone(0), state_of(), saved.append, is_scheduled)
+        judge.evaluate(Alone(0), *state_of(), saved.append, is_scheduled)
         assert not judge.has_enough
     assert kept == [3.0, 2.0] and [score.loss for score in saved] == [3.0, 4.0, 2.0]
 
@@ -204,7 +202,7 @@ def test_the_best_is_kept_and_patience_ends(llama_folder: Path, rows_file: Path)
     options = make_options(llama_folder, rows_file, *more)
     adapted, _, _ = load(options)
     judge, kept = judge_of(adapted, options, [3.0, 2.5, 2.45, 2.0, 2.2, 1.95])
-    enough = [judge.evaluate(Alone(0), state_of()) and judge.has_enough for _ in range(6)]
+    enough = [judge.evaluate(Alone(0), *state_of()) and judge.has_enough for _ in range(6)]
     assert kept == [3.0, 2.5, 2.45, 2.0, 1.95], "min-delta is for patience alone"
     assert enough == [False, False, False, False, False, True]
 
@@ -216,9 +214,9 @@ def test_a_run_that_gets_worse_while_islands_get_better_has_a_hint(
     adapted, _, _ = load(options)
     judge, _ = judge_of(adapted, options, [2.0, 2.2, 2.4, 2.3])
     losses = 1.0, 0.9, 1.1, 0.5
-    events = [judge.evaluate(Global(i), state_of(loss)) for i, loss in enumerate(losses)]
+    events = [judge.evaluate(Global(i), *state_of(loss)) for i, loss in enumerate(losses)]
     assert [event.get("hint") for event in events] == [None, HINT, None, None]
-    assert not judge.evaluate(Global(3), state_of()), "nothing was merged since"
+    assert not judge.evaluate(Global(3), *state_of()), "nothing was merged since"
 
 
 def test_sources_are_scored_apart(

@@ -14,16 +14,19 @@ from shared.runs.versions import distance, export, launch, write_noise
 __all__ = ["hub", "islands"]  # fixtures
 
 ONE = "local:1xcpu"
-OVERFITS = "--lr=0.05 --schedule=constant --warmup=0 --batch-examples=4 --epochs=50"
+OVERFITS = "--tuning=full --lr=1e-2 --batch-examples=4 --max-steps=80"
 E_WORSE = 12
 
 
 def test_a_run_that_overfits_delivers_its_best_version_unless_told_otherwise(islands):
+    islands.use_torch()
     write_noise(islands)
     run = launch(islands, "job", ONE, OVERFITS)
     run.expect_end("SUCCEEDED")
     assert run.status()["delivered_best"] and not codes(run.status())
-    assert distance(run.output, export(run, "best")) == 0 < distance(run.output, export(run, "last"))
+    assert (
+        distance(run.output, export(run, "best")) == 0 < distance(run.output, export(run, "last"))
+    )
     assert " before training (95 % interval" in (run.output / "MODEL_CARD.md").read_text()
 
     told = launch(islands, "told", ONE, f"{OVERFITS} --no-load-best-model-at-end")
@@ -79,6 +82,7 @@ def test_a_worse_model_is_kept_out_of_a_public_repository_until_the_user_insists
     hub.public.add("org/tuned")
     run, done = train_worse(launcher, "hf://org/tuned", "--hf-public")
     assert done.returncode != 0 and "so it is not published" in done.stdout + done.stderr
+    assert (run.status()["delivered_step"], run.status()["trained_step"]) == (2, 4)
     assert list(there) == ["README.md"] and "org/tuned" in hub.public
     other = launcher.folder / "other"
     assert launcher("launch", "--resume-run=job", f"--output={other}").returncode == 0

@@ -54,6 +54,10 @@ RECIPES = [
         "reference/published_recipes.md", 9
     )
 ]
+SWEEPS = [
+    Recipe("sft", "LoRA", float(size), int(width), 8, 0.1, float(rate))
+    for _, size, width, rate, _ in table_rows("reference/published_recipes.md", 5)
+]
 
 
 def choose(job, tuning, billions, hidden_size, examples=10**5, batch=None, beta=0.1):
@@ -78,16 +82,16 @@ def test_the_rate_is_within_a_factor_of_two_of_like_recipes(recipe, examples):
     size = {"examples": examples} if examples else {"batch": recipe.batch}
     model = recipe.billions, recipe.hidden_size
     ours = choose(recipe.job, recipe.tuning, *model, beta=recipe.beta, **size)
-    like = [one.rate * (ours.batch / one.batch) ** 0.25 for one in RECIPES if one.is_like(recipe)]
+    others = filter(recipe.is_like, RECIPES + SWEEPS)
+    like = [one.rate * (ours.batch / one.batch) ** 0.25 for one in others]
     assert min(like) / 2 <= ours.lr <= max(like) * 2
 
 
 def test_a_small_job_gets_the_rate_that_the_measured_sweeps_support():
-    sweeps = table_rows("reference/published_recipes.md", 5)
-    assert len(sweeps) == 7
-    for _, billions, width, best, _ in sweeps:
-        rate = choose("sft", "LoRA", float(billions), int(width), examples=512, batch=8).lr
-        assert rate == 2.9e-4 and float(best) / 3 < rate < float(best)
+    assert len(SWEEPS) == 7
+    for one in SWEEPS:
+        rate = choose("sft", "LoRA", one.billions, one.hidden_size, examples=512, batch=8).lr
+        assert rate == 2.9e-4 and one.rate / 3 < rate < one.rate
 
 
 def test_the_guide_has_the_real_rates():

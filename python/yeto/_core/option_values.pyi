@@ -84,6 +84,8 @@ class OptionValues:
     local_steps: int | None
     eval_rows: int
     eval_every: Any
+    eval_steps: float | None
+    best_metric: str | None
     early_stop: EarlyStop | None
     eval_worker: bool
     keep_best: bool

@@ -159,6 +159,8 @@ class LaunchFlags(TypedDict, total=False):
     max_train_steps: int | None
     eval_rows: int | None
     eval_every: float | str | Literal["auto"] | None
+    eval_steps: float | None
+    best_metric: Text | None
     early_stop: Text | None
     eval_worker: bool | None
     keep_best: int | None
@@ -386,6 +388,7 @@ class LaunchFlags(TypedDict, total=False):
     wandb_project: Text | None
     wandb_entity: Text | None
     wandb_mode: Literal["online", "offline"] | None
+    tensorboard: bool | None
     budget: float | None
     flops: float | None
     objective: Literal["auto", "cost", "time", "tflops", "worth"] | None

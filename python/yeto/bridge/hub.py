@@ -517,7 +517,7 @@ def _withhold(id: str) -> dict[str, Any]:
         if any(one.rfilename != ".gitattributes" for one in info.siblings or ()):
             what = "the model is worse than before training, so it is not published"
             hint = "to publish it all the same, run yeto export with --to and --hf-public"
-            raise YetoError("E_CONFLICT", what, id, hint)
+            raise YetoError("E_WORSE", what, id, hint)
         api.update_repo_settings(id, private=True)
     return {}
 

@@ -23,7 +23,7 @@ struct RowScores {
 };
 using MetricScores = std::map<std::string, RowScores>;
 
-// Both mappings are empty for weights that were not evaluated, or are of an older release.
+// Both mappings are empty for weights that were not evaluated row by row.
 struct HeldoutScores {
   std::string metric = kLossMetric;  // It selects the best version.
   MetricScores scores = {};

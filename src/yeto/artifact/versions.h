@@ -20,7 +20,7 @@ std::optional<std::filesystem::path> find_saved(const std::filesystem::path& run
 
 // Records that a result is the best version of a run that has trained to `last_step`.
 void mark_as_best(Manifest& manifest, std::int64_t last_step);
-bool is_marked_as_best(const Manifest& manifest);
+std::optional<std::int64_t> last_step_of_best(const Manifest& manifest);  // Empty without the mark.
 std::string best_result_text(std::optional<std::int64_t> step, std::int64_t last_step);
 // Empty unless the manifest has that mark.
 std::string best_result_text(const Manifest& manifest);

@@ -67,7 +67,9 @@ void mark_as_best(Manifest& manifest, std::int64_t last_step) {
   manifest.others["best_of"].text = Json{{"trained_step", last_step}}.dump();
 }
 
-bool is_marked_as_best(const Manifest& manifest) { return manifest.others.contains("best_of"); }
+std::optional<std::int64_t> last_step_of_best(const Manifest& manifest) {
+  return other_number(manifest, "best_of", "trained_step");
+}
 
 std::string best_result_text(std::optional<std::int64_t> step, std::int64_t last_step) {
   return strf("the result is the run's best version, from {} of {}",
@@ -75,7 +77,7 @@ std::string best_result_text(std::optional<std::int64_t> step, std::int64_t last
 }
 
 std::string best_result_text(const Manifest& manifest) {
-  const auto last_step = other_number(manifest, "best_of", "trained_step");
+  const auto last_step = last_step_of_best(manifest);
   return last_step ? best_result_text(step_of(manifest), *last_step) : "";
 }
 

@@ -7,6 +7,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/config/aliases.h"
+#include "yeto/config/best_metric.h"
 #include "yeto/config/commands.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/config.h"
@@ -38,7 +39,6 @@ std::vector<FlagSpec> make_table() {
   // A group is an entry without a name.
 #define YETO_FLAG(...) {__VA_ARGS__},
 #define YETO_GROUP YETO_FLAG
-#include "yeto/config/best_metric.h"
 #include "yeto/config/flags/all.def"
 #undef YETO_GROUP
 #undef YETO_FLAG

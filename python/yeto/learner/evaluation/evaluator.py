@@ -13,7 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, wait
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
@@ -29,9 +29,6 @@ from yeto.learner.process.full_disk import waiting_for_space
 from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import Score
 from yeto.learner.versions.weights import holding
-
-if TYPE_CHECKING:
-    from yeto.learner.training.state import TrainingState
 
 # For the worker's last score; well below the time that the syncer gives an island to finish.
 LAST_WAIT_S = 120
@@ -160,7 +157,9 @@ class Evaluator:
     def evaluate(
         self,
         boundary: Boundary,
-        state: "TrainingState",
+        training_loss: float,
+        run_tokens: int,
+        own_steps: int,
         save: Callable[[Score], None] | None = None,
         is_scheduled: bool = True,
     ) -> dict[str, Any]:
@@ -170,13 +169,13 @@ class Evaluator:
         fresh = [np.empty(t.shape, np.float32) for t in self._parameters.tensors]
         is_alone = self._options.exchange_mode is ExchangeMode.NONE
         versions = [] if is_alone else boundary.public_values(fresh)
-        step = sum(versions) if versions else state.counts.steps
+        step = sum(versions) if versions else own_steps
         if is_scheduled and versions and not self._options.exchanges_gradients:
             # Without a merge since the last evaluation, the weights cannot have improved.
             is_scheduled, self._history.merges = step != self._history.merges, step
         if not (is_scheduled or save):
             return {}
-        moment = _Moment(fresh, versions, state.loss, state.run_tokens, step, is_scheduled, save)
+        moment = _Moment(fresh, versions, training_loss, run_tokens, step, is_scheduled, save)
         if self._worker is None or save is not None:
             return self._verdict(moment if versions else replace(moment, values=None))
         if not versions:

@@ -117,8 +117,11 @@ class VersionDuties:
     def _evaluate(self, duty: Duty, now: Position) -> None:
         assert self._evaluator is not None
         save = (lambda score: self._save(now, score.step, score)) if duty.saves else None
-        boundary = self._exchange.boundary
-        if event := self._evaluator.evaluate(boundary, self._state, save, duty.evaluates):
+        state = self._state
+        progress = state.loss, state.run_tokens, state.counts.steps
+        if event := self._evaluator.evaluate(
+            self._exchange.boundary, *progress, save, duty.evaluates
+        ):
             self._report(event)
 
     def _collect(self) -> None:

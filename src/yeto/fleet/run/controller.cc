@@ -495,6 +495,8 @@ void Controller::watch_helpers() {
     finish_delivery();
   } else if (report && report->exit == 0) {
     end_delivery(record_.output);
+  } else if (report && report->exit == error_exit_code(ErrorCode::kWorse)) {
+    feed(event::Delivered{false, "the model got worse, so it is not published"});
   } else if (report) {
     report_failure(
         is_fetching_weights_ ? "the download of the weights" : "the upload to " + record_.output,

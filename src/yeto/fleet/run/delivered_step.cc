@@ -57,8 +57,8 @@ event::StepTrained read_trained_step(const RunPaths& paths, const RunRecord& rec
 
 StepCheck read_result_step(const RunPaths& paths, const RunRecord& record,
                            const artifact::Manifest& result, std::int64_t cut_rounds) {
-  if (artifact::is_marked_as_best(result)) {
-    return {.delivered = artifact::step_of(result), .is_best = true};
+  if (const std::optional<std::int64_t> trained = artifact::last_step_of_best(result)) {
+    return {.delivered = artifact::step_of(result), .trained = trained, .is_best = true};
   }
   std::optional<std::int64_t> step;
   if (result.run.global_step) {

@@ -7,7 +7,7 @@
 #include <string>
 #include <vector>
 
-#include "yeto/fleet/view/settings.h"
+#include "yeto/fleet/spec/run_settings.h"
 #include "yeto/fleet/view/status.h"
 
 namespace yeto::fleet {

@@ -34,7 +34,7 @@ VerdictWords words_of(RunVerdict verdict) {
     case RunVerdict::kOtherMetric:
       return {"other metric", "the runs have different metrics, losses or reward functions"};
     case RunVerdict::kNoRowScores:
-      return {"no row scores", "the result has no scores by row, as with older releases"};
+      return {"no row scores", "the result has only a mean score, and none by row"};
     case RunVerdict::kDiverged:
       return {"diverged", "the loss became NaN or infinite"};
     case RunVerdict::kUnfinished:

@@ -22,7 +22,7 @@ struct Heldout {
   NamedMetrics means, start_means;
   bool is_of_result = false;         // Otherwise `means` are of the newest evaluation.
   std::optional<std::int64_t> step;  // Of the result.
-  artifact::HeldoutScores rows;      // Of the result. Older releases have not stored them.
+  artifact::HeldoutScores rows;      // Of the result, if its manifest has them.
 
   std::optional<double> score() const { return mean_of(means, metric); }
 };

@@ -6,9 +6,9 @@
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/rent/ledger.h"
 #include "yeto/fleet/rent/rentals.h"
+#include "yeto/fleet/spec/run_settings.h"
 #include "yeto/fleet/view/line_reader.h"
 #include "yeto/fleet/view/run_look.h"
-#include "yeto/fleet/view/settings.h"
 #include "yeto/fleet/view/status.h"
 
 namespace yeto::fleet {

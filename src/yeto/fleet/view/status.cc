@@ -20,6 +20,7 @@
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/problems_json.h"
 #include "yeto/fleet/spec/cost_limit.h"
+#include "yeto/fleet/spec/run_settings.h"
 #include "yeto/fleet/view/problems.h"
 
 namespace yeto::fleet {
@@ -531,7 +532,7 @@ RunStatus status_of(const RunLook& look) {
   out.facts =
       read_facts(paths, static_cast<int>(out.islands.size()), syncer.value_or(SyncerStatus{}));
   out.finished_early = out.state == "STOPPED" && out.exit == 0 && out.facts.stopped_early;
-  out.heldout = read_heldout(out, record ? record->flags.text("best-metric") : "");
+  out.heldout = read_heldout(out, record ? best_metric_of(*record) : "");
   fill_from_metrics(look, out);
   out.problems = find_problems(look, syncer, out);
   if (look.state) {

@@ -63,7 +63,7 @@ ListedVersion describe_version(const std::string& manifest, const RunRecord& rec
 
 bool has_delivered_last(const RunPaths& paths) {
   const Result<artifact::Manifest> result = artifact::read_manifest(paths.artifacts());
-  return result && !artifact::is_marked_as_best(*result) &&
+  return result && !artifact::last_step_of_best(*result) &&
          artifact::missing_weights(paths.artifacts()).empty();
 }
 

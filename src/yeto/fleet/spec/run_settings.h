@@ -18,4 +18,7 @@ struct RunSetting {
 // In the order of the help. Flags that have no effect on this run are left out.
 std::vector<RunSetting> settings_of(const RunRecord& record);
 
+// The value of --best-metric, or empty.
+std::string best_metric_of(const RunRecord& record);
+
 }  // namespace yeto::fleet

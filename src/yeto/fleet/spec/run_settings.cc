@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/fleet/view/settings.h"
+#include "yeto/fleet/spec/run_settings.h"
 
 #include <algorithm>
 #include <cctype>
 
 #include "yeto/base/format.h"
+#include "yeto/base/place.h"
 #include "yeto/base/words.h"
 #include "yeto/config/best_metric.h"
 #include "yeto/config/conditions.h"
@@ -41,8 +42,8 @@ bool has_effect(const config::FlagSpec& spec, FlagValues& defaults) {
 }
 
 std::string without_secrets(const config::FlagSpec& spec, std::string value) {
-  if (const std::size_t scheme = value.find("://"); scheme != value.npos) {
-    value = value.substr(0, value.find('?', scheme));  // A query may be a signature.
+  if (Place(value).is_url()) {
+    value = value.substr(0, value.find('?'));  // A query may be a signature.
   }
   const std::size_t equals = value.find('=');
   if (spec.value_name.find('=') != std::string_view::npos && equals != value.npos) {
@@ -91,5 +92,7 @@ std::vector<RunSetting> settings_of(const RunRecord& record) {
   }
   return out;
 }
+
+std::string best_metric_of(const RunRecord& record) { return record.flags.text("best-metric"); }
 
 }  // namespace yeto::fleet
