@@ -14,7 +14,7 @@ from shared.runs.versions import distance, export, launch, write_noise
 __all__ = ["hub", "islands"]  # fixtures
 
 ONE = "local:1xcpu"
-OVERFITS = "--tuning=full --lr=1e-2 --batch-examples=4 --max-steps=80"
+OVERFITS = "--tuning=full --lr=1e-2 --batch-examples=4 --max-steps=200"
 E_WORSE = 12
 
 
