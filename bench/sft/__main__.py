@@ -24,7 +24,7 @@ default_share
 save_steps
           the time of a rented run whose config has save_steps and save_total_limit: 1, over that
           without these keys; only by name.
-compare   the tutorial's three rates, with a kill: the scores of yeto compare against Transformers'.
+compare   three learning rates, with a kill: the scores of yeto compare against Transformers'.
 seeds     how often yeto compare calls two seeds of one job different. Both only by name.
 optimizers
           the held-out loss of eight real islands with AdamW and with Muon, each at several
@@ -111,9 +111,9 @@ def main() -> None:
         if options.only == "save_steps":
             save_steps.measure(options.runs, folder)
         if options.only == "compare":
-            verdict.rates(base, folder / "rates")
+            verdict.rates(base, rows, folder / "rates")
         if options.only == "seeds":
-            verdict.seeds(base, folder / "seeds")
+            verdict.seeds(base, rows, folder / "seeds")
         if options.only == "optimizers":
             optimizers.compare(base, rows, folder)
         if options.only == "parity":

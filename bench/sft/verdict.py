@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether `yeto compare` is right about real runs: the tutorial's three rates, and equal seeds."""
+"""Whether `yeto compare` is right about real runs: three rates, and five seeds."""
 
 from __future__ import annotations
 
 import json
 import os
-import shutil
 import signal
 import time
 from itertools import combinations
@@ -13,34 +12,25 @@ from pathlib import Path
 from typing import Any
 
 from bench.figures import Figure, print_figure
+from bench.sft.defaults import short_rows
 from bench.sft.jobs import ONE_ISLAND, Job
-from bench.sft.rows import Row
+from bench.sft.rows import Row, write
 from bench.sft.trainers import held_out_loss
-from yeto.learner.dataset import open_dataset, plan
-from yeto.learner.options import parse
 
-ROUTING = Path(__file__).parents[2] / "examples/data/routing.jsonl"
-HELD_OUT = ("--val-rows", "40")
-RATES = ("1e-4", "2e-3", "0.1")
-KILLED_RATE, KILLED_AT_STEP = "2e-3", 100
+ROWS, HELD_OUT_ROWS = 96, 40
+RATES = "2e-4", "2e-3", "0.1"
+OVERFITTING = RATES[1]
+KILLED_AT_STEP = 60
 SEEDS = range(1, 6)
 
 
-def held_out_rows(base: Path, data: Path) -> list[Row]:
-    inputs = "--model", base, "--data", data, "--cache-dir", data.parent / "cache"
-    options = parse([*map(str, inputs), *HELD_OUT, "--check"])
-    dataset = open_dataset(options)
-    order = plan(options, dataset, validation=True)
-    places = [dataset.cache.place(one.rows[0]) for one in order.at(range(order.rows))]
-    lines = data.read_text().splitlines()
-    return [json.loads(lines[int(place.rpartition(":")[2]) - 1]) for place in places]
-
-
-def routing_job(base: Path, folder: Path) -> Job:
+def small_job(base: Path, rows: list[Row], folder: Path) -> Job:
     folder.mkdir()
-    data = Path(shutil.copy(ROUTING, folder))
-    rows = held_out_rows(base, data)
-    return Job("SmolLM2-135M", base, data, lambda one: held_out_loss(base, one, rows), HELD_OUT)
+    chosen = short_rows(rows)
+    held_out = chosen[:HELD_OUT_ROWS]
+    data = write(folder / "rows.jsonl", chosen[HELD_OUT_ROWS:][:ROWS])
+    flags = "--val-data", str(write(folder / "heldout.jsonl", held_out))
+    return Job("SmolLM2-135M", base, data, lambda one: held_out_loss(base, one, held_out), flags)
 
 
 def await_end(job: Job, name: str) -> None:
@@ -52,18 +42,18 @@ def compare(job: Job, *names: str) -> Any:
     return json.loads(job.yeto("compare", *names, "-o", "json"))
 
 
-def rates(base: Path, folder: Path) -> None:
-    job = routing_job(base, folder)
+def rates(base: Path, rows: list[Row], folder: Path) -> None:
+    job = small_job(base, rows, folder)
     names = [f"lr{rate}" for rate in RATES]
     for name, rate in zip(names, RATES, strict=True):
-        job.launch(name, ONE_ISLAND, "--lr", rate, "--epochs", 6)
-    while ((status := job.status(f"lr{KILLED_RATE}"))["global_step"] or 0) < KILLED_AT_STEP:
+        job.launch(name, ONE_ISLAND, "--lr", rate, "--epochs", 4)
+    while ((status := job.status(f"lr{OVERFITTING}"))["global_step"] or 0) < KILLED_AT_STEP:
         time.sleep(1)
     os.kill(status["islands"][0]["pid"], signal.SIGKILL)
     for name in names:
         await_end(job, name)
     table = compare(job, *names)
-    print(table["text"])
+    print(table["text"], job.yeto("status", f"lr{OVERFITTING}", "--versions"), sep="\n")
     judged = {name: job.held_out_loss(job.folder(name) / "artifacts") for name in names}
     print(f"by Transformers and PEFT: {judged}")
     if table["best"] != min(names, key=judged.__getitem__):
@@ -74,8 +64,8 @@ def rates(base: Path, folder: Path) -> None:
     print_figure(Figure("sft/compare_error", "relative to Transformers", limit=1e-3), [max(errors)])
 
 
-def seeds(base: Path, folder: Path) -> None:
-    job = routing_job(base, folder)
+def seeds(base: Path, rows: list[Row], folder: Path) -> None:
+    job = small_job(base, rows, folder)
     names = [f"seed{seed}" for seed in SEEDS]
     for name, seed in zip(names, SEEDS, strict=True):
         job.launch(name, ONE_ISLAND, "--seed", seed)
