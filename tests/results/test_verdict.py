@@ -18,6 +18,10 @@ OVERFITS = "--tuning=full --lr=1e-2 --batch-examples=4 --max-steps=200"
 E_WORSE = 12
 
 
+def card_of(folder):
+    return (folder / "MODEL_CARD.md").read_text()
+
+
 def test_a_run_that_overfits_delivers_its_best_version_unless_told_otherwise(islands):
     islands.use_torch()
     write_noise(islands)
@@ -27,7 +31,7 @@ def test_a_run_that_overfits_delivers_its_best_version_unless_told_otherwise(isl
     assert (
         distance(run.output, export(run, "best")) == 0 < distance(run.output, export(run, "last"))
     )
-    assert " before training (95 % interval" in (run.output / "MODEL_CARD.md").read_text()
+    assert " before training (95 % interval" in card_of(run.output)
 
     told = launch(islands, "told", ONE, f"{OVERFITS} --no-load-best-model-at-end")
     assert not told.wait_for_end()["delivered_best"]
@@ -58,9 +62,19 @@ def test_a_model_that_got_worse_is_delivered_with_an_error(islands):
     status = run.status()
     assert (status["state"], codes(status)) == ("FAILED", ["worse_than_base"])
     assert run.json("artifacts/summary.json")["problems"] == status["problems"]
-    assert "**Worse than before training:**" in (run.output / "MODEL_CARD.md").read_text()
+    assert "**Worse than before training:**" in card_of(run.output)
     succeed(islands, "verify", run.output)
+    assert "| validation data | a private source, 8 rows |" in card_of(run.output)
+    assert "**Worse than before training:**" in card_of(export(run, "last"))
+    assert "worse than start" in succeed(islands, "compare", run.output)
     assert "has already finished" in islands("launch", "--resume-run=job").stderr
+
+
+@pytest.mark.slow(reason="generates answers with PyTorch")
+def test_the_loss_decides_if_the_metric_has_not_moved(islands):
+    islands.use_torch()
+    run, done = train_worse(islands, islands.folder / "out", "--best-metric=eval_exact_match")
+    assert done.returncode == E_WORSE and "held-out loss went from" in card_of(run.output)
 
 
 @pytest.fixture

@@ -111,6 +111,7 @@ class Dataset:
                 "weight": source["weight"],
                 "files": source["files"],
             }
+            | ({"held_out": True} if kept.get("held_out") else {})
             | ({"teachers": teachers[str(index)]} if str(index) in teachers else {})
             for index, (source, kept) in enumerate(made_from)
         ]

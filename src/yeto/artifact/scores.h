@@ -31,7 +31,6 @@ struct HeldoutScores {
 
   // Those of `metric`, or null.
   const RowScores* selected() const;
-  const RowScores* selected_start() const;
 };
 
 HeldoutScores heldout_scores_of(const Manifest& manifest);
@@ -52,8 +51,11 @@ std::optional<Estimate> paired_difference(const RowScores& scores, const RowScor
 bool is_worse_beyond_noise(std::string_view metric, const RowScores& scores,
                            const RowScores& reference);
 
-// Such as "the held-out loss went from 4.5 to 4.75". Empty unless the weights are worse than the
-// start beyond noise.
+// Such as "the held-out loss went from 4.5 to 4.75". Empty unless `scores` are worse beyond
+// noise. If the metric is equal in both, the loss decides.
+std::string decline_text(const std::string& metric, const MetricScores& scores,
+                         const MetricScores& reference);
+// Against the start.
 std::string decline_text(const HeldoutScores& scores);
 // Whether the manifest in this folder has such a decline.
 bool is_worse_than_start(const std::filesystem::path& folder);

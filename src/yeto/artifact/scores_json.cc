@@ -78,7 +78,6 @@ bool is_share(const RowScores& scores) {
 }  // namespace
 
 const RowScores* HeldoutScores::selected() const { return find_metric(scores, metric); }
-const RowScores* HeldoutScores::selected_start() const { return find_metric(start, metric); }
 
 HeldoutScores heldout_scores_of(const Manifest& manifest) {
   const auto found = manifest.score.others.find(kHeldoutKey);
@@ -135,13 +134,23 @@ bool is_worse_beyond_noise(std::string_view metric, const RowScores& scores,
   return sign * best_case > 0 && sign * change->value > least * std::abs(reference.mean());
 }
 
-std::string decline_text(const HeldoutScores& scores) {
-  const RowScores *now = scores.selected(), *start = scores.selected_start();
-  if (now == nullptr || start == nullptr || !is_worse_beyond_noise(scores.metric, *now, *start)) {
+std::string decline_text(const std::string& metric, const MetricScores& scores,
+                         const MetricScores& reference) {
+  const RowScores *now = find_metric(scores, metric), *before = find_metric(reference, metric);
+  if (now == nullptr || before == nullptr) {
     return "";
   }
-  return strf("the held-out {} went from {:.4g} to {:.4g}", scores.metric, start->mean(),
-              now->mean());
+  if (metric != kLossMetric && now->mean() == before->mean()) {
+    return decline_text(kLossMetric, scores, reference);
+  }
+  return is_worse_beyond_noise(metric, *now, *before)
+             ? strf("the held-out {} went from {:.4g} to {:.4g}", metric, before->mean(),
+                    now->mean())
+             : "";
+}
+
+std::string decline_text(const HeldoutScores& scores) {
+  return decline_text(scores.metric, scores.scores, scores.start);
 }
 
 bool is_worse_than_start(const std::filesystem::path& folder) {

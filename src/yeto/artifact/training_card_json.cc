@@ -16,6 +16,7 @@ namespace {
 
 constexpr std::pair<const char*, const char*> kCardSettings[] = {
     {"inner_lr", "learning rate"},
+    {"beta", "beta"},
     {"schedule", "schedule"},
     {"epochs", "epochs"},
     {"batch_examples", "examples per step"},
@@ -23,6 +24,8 @@ constexpr std::pair<const char*, const char*> kCardSettings[] = {
     {"n_samples_per_prompt", "responses per prompt"},
     {"seq_len", "sequence length"},
     {"optimizer", "optimizer"},
+    {"val_rows", "rows held out"},
+    {"val_fraction", "share held out"},
     {"seed", "seed"},
 };
 
@@ -152,8 +155,10 @@ std::string training_section(const Manifest& manifest) {
   }
   for (const SourcePart& source : manifest.data) {
     const std::string name = hub_dataset(source);
-    text += card_row("data", (name.empty() ? "a private source" : name) +
-                                 (source.rows ? strf(", {} rows", *source.rows) : ""));
+    const bool is_held_out = source.others.contains("held_out");
+    text += card_row(is_held_out ? "validation data" : "data",
+                     (name.empty() ? "a private source" : name) +
+                         (source.rows ? strf(", {} rows", *source.rows) : ""));
   }
   for (const auto& [key, name] : kCardSettings) {
     text += card_row(name, card_value(part_of(manifest.recipe, key)));

@@ -19,6 +19,7 @@ inline void resolve_best_metric(FlagValues& flags) {
                            is_among("math code cybergym cybergym-fix", setting.text);
   if (!is_function) {
     std::ranges::replace(setting.text, '-', '_');
+    setting.text.erase(0, setting.text.starts_with("eval_") ? 5 : 0);  // As Transformers spells it.
   } else if (!flags.has("reward-function")) {
     flags.set("reward-function", setting);
     setting.text = setting.given = "reward";

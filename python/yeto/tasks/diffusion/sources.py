@@ -115,6 +115,7 @@ class Source:
         self.findings = Findings()
         self._repeat_folders = RepeatFolders()
         self._table_sides: dict[Subset, SideFiles] = {}
+        self._is_held_out = held_out
         self._listing = listing = list_media(options, word, text, held_out)
         self.name, self.revision = listing.name, listing.revision
         place = os.path.abspath(word["place"]) if word["names"] else word["place"]
@@ -143,7 +144,7 @@ class Source:
             "source": self._listing.kind, "id": self.name.encode(errors="replace").decode(),
             "revision": self.revision, "content_sha256": self.digest, "format": "media",
             "rows": rows, "weight": self.weight, "files": len(self._listing.paths),
-        }  # fmt: skip
+        } | ({"held_out": True} if self._is_held_out else {})  # fmt: skip
 
     def entries(self, most: int | None = None) -> Iterator[Entry | Problem]:
         """The first `most` entries. Then it reports the files that even later ones do not use."""

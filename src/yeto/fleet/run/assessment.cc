@@ -283,7 +283,9 @@ std::vector<RunProblem> assess_run(const StoredState& state, const RunFacts& fac
   }
   if (state.steps.has_gap()) {
     note("result_behind", artifact::gap_text(*state.steps.delivered, state.steps.trained)).next = {
-        "to train the missing steps again: yeto launch --resume-run " + state.name};
+        state.exit == error_exit_code(ErrorCode::kNonFinite)
+            ? "the run has diverged, so a resume would repeat that"
+            : "to train the missing steps again: yeto launch --resume-run " + state.name};
   }
   if (!over && !facts.store_error.empty()) {
     out.push_back({"store_error",

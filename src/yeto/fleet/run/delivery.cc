@@ -64,6 +64,13 @@ void add_rl_result(const RunPaths& paths, artifact::Manifest& manifest) {
   rl->second.text = facts.dump();
 }
 
+void add_scores(const RunPaths& paths, artifact::Manifest& manifest) {
+  if (const auto scores = scores_of_result(paths, manifest, artifact::step_of(manifest));
+      scores.selected() != nullptr) {
+    artifact::set_heldout_scores(manifest, scores);
+  }
+}
+
 // The syncer has also counted the tokens of rounds after the cut.
 bool is_from_cut(const artifact::Manifest& manifest) {
   const auto rl = manifest.others.find("rl");
@@ -77,8 +84,8 @@ Status seal_artifacts(const RunPaths& paths, const artifact::SigningKey* key,
   YETO_ASSIGN(artifact::Draft draft,
               artifact::Draft::begin(paths.artifacts(), {.replace = true, .go_on = true}));
   YETO_ASSIGN(artifact::Manifest manifest, artifact::read_manifest(draft.folder()));
-  add_origin(paths, manifest);
   add_rl_result(paths, manifest);
+  add_origin(paths, manifest);
   if (const Result<SyncerStatus> status = read_syncer_status(paths.status_json());
       status && status->run_tokens && !is_from_cut(manifest) &&
       !steps.is_best) {  // of all islands, not of the one that made it
@@ -88,9 +95,6 @@ Status seal_artifacts(const RunPaths& paths, const artifact::SigningKey* key,
   options.digested = manifest.files;  // compared when they were staged
   options.elsewhere = artifact::missing_weights(draft.folder());
   options.key = key;
-  if (const auto scores = scores_of_result(paths, manifest, steps.delivered); scores.selected()) {
-    artifact::set_heldout_scores(manifest, scores);
-  }
   options.digested.erase(artifact::kModelCardName);  // It is written again.
   if (steps.is_best) {
     artifact::mark_as_best(manifest, steps.trained.value_or(0));
@@ -144,6 +148,7 @@ std::string redelivery_hint(const std::string& name) {
 }
 
 void add_origin(const RunPaths& paths, artifact::Manifest& manifest) {
+  add_scores(paths, manifest);
   if (const Result<RunRecord> record = read_run_record(paths)) {
     for (auto& [field, value] : merge_recipe(record->flags)) {
       manifest.recipe[field].text = value;

@@ -35,18 +35,17 @@ bool prefers_best(config::DeliveryRule rule, const artifact::HeldoutScores& last
   if (rule != config::DeliveryRule::kBestIfLastIsWorse) {
     return rule == config::DeliveryRule::kBest;
   }
+  const auto is_worse = [&](const artifact::MetricScores& one,
+                            const artifact::MetricScores& other) {
+    return !artifact::decline_text(last.metric, one, other).empty();
+  };
   const artifact::RowScores *of_last = last.selected(), *of_best = best.selected();
-  if (of_last == nullptr || of_best == nullptr || last.metric != best.metric) {
+  if (of_last == nullptr || of_best == nullptr || of_best->rows != of_last->rows) {
     return false;
   }
-  const artifact::RowScores* of_start = last.selected_start();
-  const auto is_worse = [&](const artifact::RowScores& scores, const artifact::RowScores* other) {
-    return other != nullptr && artifact::is_worse_beyond_noise(last.metric, scores, *other);
-  };
   // Two steps that are each within noise may add up to one that is not.
-  return is_worse(*of_last, of_best) ||
-         (of_best->rows == of_last->rows && is_worse(*of_last, of_start) &&
-          !is_worse(*of_best, of_start));
+  return is_worse(last.scores, best.scores) ||
+         (is_worse(last.scores, last.start) && !is_worse(best.scores, last.start));
 }
 
 artifact::HeldoutScores scores_of_result(const RunPaths& paths, const artifact::Manifest& manifest,

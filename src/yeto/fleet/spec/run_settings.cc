@@ -85,7 +85,9 @@ std::vector<RunSetting> settings_of(const RunRecord& record) {
   std::vector<RunSetting> out;
   for (const config::FlagSpec& spec : config::flag_table()) {
     if (describes_training(spec, flags) && has_effect(spec, defaults)) {
-      out.push_back({spec.name == "inner-lr" ? "lr" : std::string(spec.name),
+      out.push_back({spec.name == "inner-lr"      ? "lr"
+                     : spec.name == "local-steps" ? "max-steps"
+                                                  : std::string(spec.name),
                      setting_value(spec, flags),
                      flags.given(spec.name) || is_among(kPrimaryFlags, spec.name)});
     }
