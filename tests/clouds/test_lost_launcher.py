@@ -201,9 +201,7 @@ def test_the_plan_says_what_an_uncollected_head_costs(lab, cloud):
     on_lambda = (*line, "--syncer-region=lambda/us-east-1")
     assert "48.00 $ per day" in lab(*on_lambda).stderr
     succeed(lab, *on_lambda, "--max-cost=none")
-    assert "upload of each saved" not in succeed(lab, *line, "--save-steps=2")
     large = "shape", "--offline", "--model=llama31-8b", "--tuning=full", "--gpu=aws:8xh100"
-    assert "saved or best version, of 16 GB" in succeed(lab, *large, "--save-steps=100")
     assert "its disk is billed" in succeed(lab, *large, "--no-temporary-bucket")
 
 

@@ -124,11 +124,11 @@ def test_a_first_run_speaks_in_the_users_words_and_is_branched_by_its_name(islan
 def test_a_ruined_result_is_a_problem_everywhere(islands):
     islands.env["YETO_NOTIFY"] = 'echo "$YETO_NOTIFY_EVENT $YETO_NOTIFY_PROBLEMS" >> told'
     with waiting(islands, *line(islands, "--local-steps", "20", "--lr", "1")) as (process, run):
-        assert process.wait(LIMIT_S) == 0
+        assert process.wait(LIMIT_S) == 12
     status = run.status()
     assert codes(status) == ["worse_than_base"]
     assert run.json("artifacts/summary.json")["problems"] == status["problems"]
-    assert f"{status['heldout_loss_latest']:.4f} after training" in islands("status", "job").stdout
+    assert f"{status['heldout_score']:.4f}" in islands("status", "job").stdout
     assert (islands.folder / "told").read_text().endswith("end worse_than_base\n")
     assert islands("dashboard", "export", "job", "--out", "page.html").returncode == 0
     for page in (islands.folder / "page.html", run.output / "loss.html"):

@@ -67,7 +67,7 @@ def test_early_stopping_delivers_the_best_version_and_says_which_step_it_is(run)
     card = (run.output / "MODEL_CARD.md").read_text()
     assert sentence in card and "| method | sft |" in card and ".jsonl" not in card
     assert f"| step of these weights | {best} |" in card
-    assert f"| their held-out loss | {summary['heldout_loss_best']:.4f} |" in card
+    assert f"| their held-out loss | {summary['heldout_loss_best']:.4f}, from " in card
     succeed(run.islands, "verify", run.output, "--deep")
 
 

@@ -101,7 +101,7 @@ def test_a_width_that_the_config_leaves_out_sets_the_rate(inputs, tmp_path):
 
 @pytest.mark.parametrize("mode", ["sft", "dpo", "kto", "diffusion"])
 def test_the_automatic_rate_follows_the_batch_and_a_given_one_does_not(mode):
-    small, large = (choose(mode, batch_examples=batch).lr for batch in (8, 128))
+    small, large = (choose(mode, hidden_size=1024, batch_examples=batch).lr for batch in (8, 128))
     assert large / small == pytest.approx(2, rel=0.05)
     assert choose(mode, batch_examples=8, inner_lr=0.125).lr == 0.125
 

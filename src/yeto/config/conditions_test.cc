@@ -51,7 +51,7 @@ constexpr ConditionCase kConditionCases[] = {
      "--val-rows=2"},
     {kLaunch, "--eval-rows=9 --eval-every=10 --keep-best=1", "", kNoValidation,
      "--val-fraction=0.1"},
-    {kLaunch, "--eval-steps=9", "", kNoValidation, "--val-rows=2"},
+    {kLaunch, "--eval-steps=9 --best-metric=loss", "", kNoValidation, "--val-rows=2"},
     {kLaunch, "--keep-best=1", "--val-data=v --eval-every=0", "with --eval-every 0",
      "--val-data=v"},
     {kLaunch, "--save-total-limit=2", "", "without --save-steps or --save-epochs",

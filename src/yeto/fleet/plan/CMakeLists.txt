@@ -6,6 +6,6 @@ yeto_room(fleet/plan
     one_island.cc passes.cc planner.cc quantized_base.cc rl_merge.cc rl_planner.cc rl_speed.cc rl_work.cc
     savings_time.cc sft_layout.cc solver.cc speed.cc
     step_time.cc traffic.cc version_costs.cc weight_transfers.cc
-  DEPS fleet/catalogue fleet/spec model sync/core sync/round wire
+  DEPS config fleet/catalogue fleet/spec model sync/core sync/round wire
   PRIVATE_LIBS yeto::dep::json
   TESTS memory_test.cc planner_test.cc sft_layout_test.cc)
