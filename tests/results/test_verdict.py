@@ -73,7 +73,8 @@ def test_a_model_that_got_worse_is_delivered_with_an_error(islands):
 @pytest.mark.slow(reason="generates answers with PyTorch")
 def test_the_loss_decides_if_the_metric_has_not_moved(islands):
     islands.use_torch()
-    run, done = train_worse(islands, islands.folder / "out", "--best-metric=eval_exact_match")
+    flags = "--tuning=full", "--best-metric=eval_exact_match"
+    run, done = train_worse(islands, islands.folder / "out", *flags)
     assert done.returncode == E_WORSE and "held-out loss went from" in card_of(run.output)
 
 
