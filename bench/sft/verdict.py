@@ -35,7 +35,7 @@ def small_job(base: Path, rows: list[Row], folder: Path) -> Job:
 
 def await_end(job: Job, name: str) -> None:
     while job.status(name)["exit"] is None:
-        time.sleep(2)
+        time.sleep(2)  # It polls, because the diverging run is meant to end with an error code.
 
 
 def compare(job: Job, *names: str) -> Any:
@@ -48,7 +48,7 @@ def rates(base: Path, rows: list[Row], folder: Path) -> None:
     for name, rate in zip(names, RATES, strict=True):
         job.launch(name, ONE_ISLAND, "--lr", rate, "--epochs", 4)
     while ((status := job.status(f"lr{OVERFITTING}"))["global_step"] or 0) < KILLED_AT_STEP:
-        time.sleep(1)
+        time.sleep(1)  # No command waits for a step.
     os.kill(status["islands"][0]["pid"], signal.SIGKILL)
     for name in names:
         await_end(job, name)
