@@ -13,6 +13,8 @@ from shared.training.scripted_island import flags, handlers, lab, metrics_of
 from shared.training.snapshots import KILLED, island
 from transformers import AutoModelForCausalLM
 
+from yeto.backends.torch.trainer import TorchTrainer
+from yeto.learner.batches import Step
 from yeto.learner.cli import main
 from yeto.learner.evaluation.row_scores import (
     ROWS_MAX,
@@ -21,6 +23,8 @@ from yeto.learner.evaluation.row_scores import (
     scores_from_json,
     scores_to_json,
 )
+from yeto.learner.options import parse
+from yeto.learner.ranks import Ranks
 
 assert handlers and lab  # fixtures
 
@@ -71,6 +75,20 @@ def test_transformers_reproduces_each_row(llama_folder, rows_file, tmp_path):
     assert before["row_scores"] != after["row_scores"]
     assert not any("row_scores" in one for one in during)
     assert RowScores(**heldout["scores"]["loss"]).mean == pytest.approx(after["loss"], rel=1e-6)
+
+
+def test_the_loss_is_the_mean_over_targets_and_the_model_trains_on(
+    llama_folder, rows_file, tmp_path
+):
+    inputs = [f"--model={llama_folder}", f"--data={rows_file}", heldout_flag(tmp_path)]
+    trainer = TorchTrainer(parse([*inputs, f"--out-dir={tmp_path}", "--packing=off"]), Ranks())
+    trainer.prepare(lambda event: None)
+    score = trainer.score()
+    (batches,) = trainer.data.heldout.values()
+    apart = [(trainer.evaluate([Step([one])]), one.targets) for b in batches for one in b.bins]
+    assert score.targets == sum(count for _, count in apart) == sum(len(row) - 3 for row in ROWS)
+    assert score.loss == pytest.approx(sum(v * n for v, n in apart) / score.targets, rel=1e-6)
+    assert trainer.parameters().model.training
 
 
 @pytest.mark.parametrize(
