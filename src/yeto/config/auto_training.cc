@@ -21,7 +21,7 @@ constexpr double kEpochStepsMin = 32;
 constexpr double kEpochSteps = 500;
 
 // The batch of a small data set, for which JobKind has its rates.
-double small_batch(const JobKind& kind) { return kind.bit == kDiffusion ? 1 : 4; }
+double small_batch(const JobKind& kind) { return kind.is_diffusion() ? 1 : 4; }
 
 bool is_full_tuning(const FlagValues& flags) { return flags.text("tuning") == "full"; }
 
@@ -44,7 +44,7 @@ double automatic_batch(const JobKind& kind, double examples) {
 // island's devices busy.
 double automatic_island_batch(const FlagValues& flags, const TrainingFacts& facts) {
   const JobKind& kind = kind_of(flags);
-  if (kind.bit == kDiffusion) {
+  if (kind.is_diffusion()) {
     return facts.ranks;
   }
   const double small = std::min(small_batch(kind), facts.examples / kEpochStepsMin);

@@ -29,7 +29,7 @@ inline void resolve_best_metric(FlagValues& flags) {
 
 // Whether the run has code of the user's, which a launch packs for the islands.
 inline bool packs_code(const FlagValues& flags) {
-  return is_rl(flags) || flags.text("best-metric") == "reward";
+  return flags.text("training-mode") == "rl" || flags.text("best-metric") == "reward";
 }
 
 // Whether this flag of RL applies to a run of another kind, because a reward is its metric.

@@ -90,7 +90,8 @@ std::string selection_of(unsigned kinds) {
   std::string out;
   for (const JobKind& kind : job_kinds()) {
     if ((kinds & kind.bit) != 0) {
-      out += out.empty() ? strf("--{} {}", kind.flag, kind.name) : strf(" or {}", kind.name);
+      const std::string_view flag = kind.is_diffusion() ? "model-kind" : "training-mode";
+      out += out.empty() ? strf("--{} {}", flag, kind.name) : strf(" or {}", kind.name);
     }
   }
   return out;

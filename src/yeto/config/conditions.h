@@ -32,7 +32,7 @@ std::vector<std::string> ineffective_flags(Verb verb, const FlagValues& values,
 std::string selection_of(unsigned kinds);
 
 inline bool is_rl(const FlagValues& values) { return kind_of(values).bit == kRl; }
-inline bool is_diffusion(const FlagValues& values) { return kind_of(values).bit == kDiffusion; }
+inline bool is_diffusion(const FlagValues& values) { return kind_of(values).is_diffusion(); }
 
 // Nothing while --exchange is auto. A launch has resolved that by the time it records the run.
 std::optional<ExchangeMode> chosen_exchange(const FlagValues& values);

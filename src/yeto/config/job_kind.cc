@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/config/job_kind.h"
 
-#include <algorithm>
-
 namespace yeto::config {
 
 std::span<const JobKind> job_kinds() {
@@ -10,7 +8,8 @@ std::span<const JobKind> job_kinds() {
   static constexpr JobKind kKinds[] = {
       {.bit = kSft, .name = "sft", .title = "SFT", .check = "yeto.tasks.causal_lm.check",
        .objective = "cross_entropy", .lora_lr = 3e-4, .full_lr = 1e-5},
-      {.bit = kDiffusion, .name = "diffusion", .title = "diffusion models", .flag = "model-kind",
+      {.bit = kDiffusionSft, .name = "diffusion", .title = "diffusion models",
+       .training_mode = "sft", .model_kind = "diffusion",
        .task = "diffusion", .check = "yeto.tasks.diffusion.check", .extra = "diffusion",
        .head_extra = "media", .unit = "images", .lora_lr = 1e-4, .full_lr = 1e-5, .grad_accum = 1},
       {.bit = kDpo, .name = "dpo", .title = "DPO", .task = "preference",
@@ -27,13 +26,15 @@ std::span<const JobKind> job_kinds() {
 }
 
 const JobKind& kind_of(std::string_view training_mode, std::string_view model_kind) {
-  const std::span<const JobKind> kinds = job_kinds();
-  for (const std::string_view name : {model_kind, training_mode}) {
-    if (const auto found = std::ranges::find(kinds, name, &JobKind::name); found != kinds.end()) {
-      return *found;
+  const JobKind* found = nullptr;
+  for (const JobKind& kind : job_kinds()) {
+    // A mode that the model's kind lacks gives its first kind, whose rules refuse the mode.
+    const bool is_of_model = kind.is_diffusion() == (model_kind == "diffusion");
+    if (is_of_model && (found == nullptr || kind.training_mode == training_mode)) {
+      found = &kind;
     }
   }
-  return kinds.front();
+  return *found;
 }
 
 }  // namespace yeto::config

@@ -97,7 +97,7 @@ struct RunSpec {
   bool is_dry_run = false, is_offline = false;
 
   bool is_rl() const { return job.kind.bit == config::kRl; }
-  bool is_diffusion() const { return job.kind.bit == config::kDiffusion; }
+  bool is_diffusion() const { return job.kind.is_diffusion(); }
   bool trains_alone() const { return yeto::trains_alone(exchange); }
 };
 

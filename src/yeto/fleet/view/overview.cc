@@ -81,8 +81,8 @@ std::string overview_json(const RunPaths& paths) {
     }
     const RunSpec spec = look.record->run_spec();
     out["flags"] = {{"model", spec.inputs.model},
-                    {"model-kind", spec.is_diffusion() ? spec.job.kind.name : "causal-lm"},
-                    {"training-mode", spec.is_diffusion() ? "sft" : spec.job.kind.name}};
+                    {"model-kind", spec.job.kind.model_kind},
+                    {"training-mode", spec.job.kind.training_mode}};
     if (spec.places.rl) {
       out["flags"]["rl-store"] = spec.places.rl.text();
     }
