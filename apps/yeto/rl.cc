@@ -20,9 +20,9 @@ namespace {
 Result<std::vector<std::string>> rl_run_flags(const VerbLine& line) {
   YETO_ASSIGN(const fleet::RunPaths paths, open_registry().find(line.name));
   YETO_ASSIGN(const fleet::RunRecord record, fleet::read_run_record(paths));
-  if (record.flags.text("training-mode") != "rl") {
+  if (!record.run_spec().is_rl()) {
     return fail(ErrorCode::kConflict, strf("{} is not an RL run", record.name), paths.root.string(),
-                "yeto rl needs a run that was launched with --training-mode rl");
+                "yeto rl needs a language model's run that was launched with --training-mode rl");
   }
   std::vector<std::string> out = {"--run-dir=" + paths.root.string(), "--run-id=" + record.run_id,
                                   "--model=" + record.flags.text("model")};

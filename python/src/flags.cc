@@ -55,7 +55,7 @@ nb::list learner_flags() {
       const unsigned owners = (flag.kinds & config::kSft) != 0 ? 0 : flag.kinds;
       out.append(nb::make_tuple(flag.field(), kRoles[static_cast<int>(flag.role)], shapes_snapshot,
                                 builds_token_cache(flag), (owners & config::kRl) != 0,
-                                owners == config::kDiffusion));
+                                (owners & config::kDiffusionSft) != 0));
     }
   }
   return out;

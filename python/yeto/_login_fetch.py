@@ -63,6 +63,7 @@ def _fetch_rows(options: Options, has_images: bool) -> None:
 
 def _fetch_for_diffusion(options: Options) -> None:
     from yeto.bridge import hub
+    from yeto.rl.user.user_packages import prepare_island_rewards
     from yeto.tasks.diffusion.pipeline_folder import Choice, open_pipeline
     from yeto.tasks.diffusion.sources import find_media, list_media
 
@@ -74,6 +75,10 @@ def _fetch_for_diffusion(options: Options) -> None:
             open_pipeline(choice, fetch_weights=True)  # Without the weights that they replace.
         else:
             hub.pipeline(choice.model, choice.revision, weights=True, offline=False)
+    if options.training_mode == "rl":
+        prepare_island_rewards(options)
+        _fetch_rows(options, has_images=False)
+        return
     for flag in "data", "val_data":
         for text in filter(_is_remote, _sources(options, flag)):
             list_media(options, find_media(text), text, held_out=flag == "val_data")

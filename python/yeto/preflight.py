@@ -171,7 +171,8 @@ def _linear_attention_trouble(flags: argparse.Namespace) -> str | None:
 
 def trouble(flags: argparse.Namespace) -> str | None:
     trains = getattr(flags, "role", "trainer") == "trainer"
-    is_rl = getattr(flags, "training_mode", None) == "rl"
+    is_diffusion = getattr(flags, "model_kind", None) == "diffusion"
+    is_rl = getattr(flags, "training_mode", None) == "rl" and not is_diffusion
     # In RL, --island-backend names a part of the framework, which is not installed yet.
     backend = "torch" if is_rl else flags.island_backend
     is_native = not is_rl or getattr(flags, "rl_backend", None) == "native"
@@ -209,7 +210,7 @@ def main(arguments: list[str]) -> int:
     learner.add_argument("--device", default="auto")
     for name in (
         "--tuning", "--base-quantization", "--shard", "--training-mode", "--optimizer",
-        "--kernel-backend", "--rl-backend",
+        "--kernel-backend", "--rl-backend", "--model-kind",
     ):  # fmt: skip
         learner.add_argument(name)
     flags = parser.parse_known_args(arguments)[0]

@@ -3,7 +3,6 @@
 imports this module by name. Its check before a launch needs no PyTorch."""
 
 import asyncio
-import os
 import sys
 import tempfile
 from collections import defaultdict
@@ -41,7 +40,7 @@ from yeto.rl.engines.settings import ModelFacts
 from yeto.rl.ports import Generation, Sampling
 from yeto.rl.rewards import check_functions, check_reward_flags, open_rewards
 from yeto.rl.samples import VersionSpan
-from yeto.rl.user import user_code, user_packages
+from yeto.rl.user import user_packages
 from yeto.tasks.causal_lm.check import check_model
 
 # The defaults of `yeto eval`, so that it asks the same questions.
@@ -189,9 +188,7 @@ class BestMetric:
             rows = HeldoutRows(options, base, task.dataset, trainer.data, task.serving_files)
             self._rows = rows
             if options.reward_function:
-                if options.run_dir:
-                    os.environ[user_code.VARIABLE] = str(Path(options.run_dir, "code").absolute())
-                user_packages.prepare_rewards(options)
+                user_packages.prepare_island_rewards(options)
                 _check_rewards(options, rows)
             for example in (one for row in rows.pairs for one in row):
                 images = example.scored_images

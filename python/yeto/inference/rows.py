@@ -38,7 +38,8 @@ from yeto.learner.dataset import Dataset, open_dataset, plan
 from yeto.learner.options import Options
 from yeto.rl.agents.replies import ReplyParser
 from yeto.rl.prompts.images import PromptImages
-from yeto.rl.prompts.prompts import PromptRows, Prompts
+from yeto.rl.prompts.prompts import Prompts
+from yeto.rl.prompts.rows import PromptRows
 from yeto.rl.rewards import check_reasoning, check_rewards
 from yeto.rl.rewards.conventions import answer_of
 from yeto.rl.rewards.reasoning import final_answer

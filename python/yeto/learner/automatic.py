@@ -48,7 +48,7 @@ def choose_training(
     choice = automatic_training(flag_texts(vars(options)), facts)
     options = replace(options, batch_examples=options.batch_examples or choice.batch)
     if options.epochs == "auto":
-        options = replace(options, epochs=int(choice.epochs))
+        options = replace(options, epochs=int(choice.epochs) or choice.epochs)  # Or a part of one.
     if options.inner_lr is None:
         options = replace(options, inner_lr=choice.lr * (options.lr_scale or 1))
     if options.eval_every is None and not options.eval_steps:

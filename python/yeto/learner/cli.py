@@ -125,7 +125,7 @@ def run_check(options: Options) -> str:
         report = import_module("yeto.backends.megatron.check").check(options)
     else:
         report = load_backend(options).check(options)
-    if options.best_metric and not options.is_rl:
+    if options.best_metric and options.training_mode != "rl":
         import_module("yeto.inference.best_metric").check(options)
     if missing:  # Launch then refuses islands on this machine.
         report["missing_framework"] = missing.name

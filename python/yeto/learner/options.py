@@ -125,7 +125,8 @@ class Options(OptionValues):
 
     @property
     def is_rl(self) -> bool:
-        return bool(self.training_mode == "rl")
+        """Whether it is RL of a language model. That of a diffusion model is a `Task`."""
+        return bool(self.training_mode == "rl") and not self.is_diffusion
 
     @property
     def is_new_run(self) -> bool:
@@ -181,7 +182,7 @@ class Options(OptionValues):
 
     @property
     def task(self) -> str:
-        """The folder of yeto/tasks that trains this kind of job."""
+        """The task that trains this kind of job."""
         return self.kind.task
 
     def records(self, flag: Flag) -> bool:
@@ -306,7 +307,7 @@ def _resolve_auto(values: dict[str, Any]) -> None:
     kind = kind_of(values["training_mode"], values["model_kind"])
     if kind.name == "rl":
         _resolve_rl_auto(values)
-    elif values["training_mode"] != "sft":  # The mode decides what a row of the token cache is.
+    elif kind.name in ("dpo", "kto"):  # The mode decides what a row of the token cache is.
         values["recipe"] = values["recipe"] | {"training_mode": kind.name}
     choice = automatic_training(flag_texts(values), TrainingFacts())
     values["weight_decay"] = choice.weight_decay
@@ -321,7 +322,8 @@ def _resolve_auto(values: dict[str, Any]) -> None:
 def _check_seat(values: dict[str, Any]) -> None:
     seat, seats = values["seat"], values["seats"]
     # --seats counts neither rollout islands nor, in supervised training, islands that join.
-    may_be_extra = (values["training_mode"] == "rl") != bool(values["syncer"])
+    is_rl = kind_of(values["training_mode"], values["model_kind"]).name == "rl"
+    may_be_extra = is_rl != bool(values["syncer"])
     if seat is not None and seat >= seats and not may_be_extra:
         raise YetoError(
             "E_RANGE",

@@ -19,6 +19,7 @@ constexpr double kWidest = 4096;
 // The batch shrinks to give an epoch the first number of steps, and grows to keep it at the second.
 constexpr double kEpochStepsMin = 32;
 constexpr double kEpochSteps = 500;
+constexpr double kRlPrompts = 16;  // In a step of a diffusion model.
 
 // The batch of a small data set, for which JobKind has its rates.
 double small_batch(const JobKind& kind) { return kind.is_diffusion() ? 1 : 4; }
@@ -66,6 +67,9 @@ double batch_examples(const FlagValues& flags, const TrainingFacts& facts) {
     return facts.islands * std::round(each);
   }
   const double devices = facts.islands * facts.ranks;
+  if (kind_of(flags).bit == kDiffusionRl) {  // An example is a prompt, and takes many passes.
+    return kRlPrompts;
+  }
   const std::optional<double> micro_batch = number_of(flags.text("micro-batch-size"));
   const std::optional<double> passes = number_of(flags.text("grad-accum"));
   if (passes || (micro_batch && is_diffusion(flags))) {
@@ -76,9 +80,21 @@ double batch_examples(const FlagValues& flags, const TrainingFacts& facts) {
                                        : automatic_batch(kind_of(flags), facts.examples));
 }
 
+// Two digits can be typed, and do not depend on how a machine rounds std::pow.
+double with_two_digits(double rate) {
+  double scale = 1;
+  while (rate * scale < 10) {
+    scale *= 10;
+  }
+  return std::round(rate * scale) / scale;
+}
+
 double automatic_epochs(const FlagValues& flags, const TrainingFacts& facts) {
   constexpr double kImagesToLearn = 1500;
   constexpr double kRepeatedExamplesMax = 6000;
+  if (kind_of(flags).bit == kDiffusionRl && facts.examples > kImagesToLearn) {
+    return with_two_digits(kImagesToLearn / facts.examples);
+  }
   if (is_diffusion(flags)) {
     return std::ceil(kImagesToLearn / facts.examples);
   }
@@ -127,15 +143,6 @@ std::optional<double> published_rate(const FlagValues& flags, const TrainingFact
   return (is_full_tuning(flags) ? 5e-7 : 1e-5) * std::pow(size, -0.4) * hold;
 }
 
-// Two digits can be typed, and do not depend on how a machine rounds std::pow.
-double with_two_digits(double rate) {
-  double scale = 1;
-  while (rate * scale < 10) {
-    scale *= 10;
-  }
-  return std::round(rate * scale) / scale;
-}
-
 double rate_of_kind(const FlagValues& flags) {
   return is_full_tuning(flags) ? kind_of(flags).full_lr : kind_of(flags).lora_lr;
 }
@@ -164,7 +171,7 @@ double rate_for_batch(const FlagValues& flags, const TrainingFacts& facts, doubl
 // In RL, and on islands that have their own optimizers, the rate does not grow with the batch.
 double automatic_rate(const FlagValues& flags, const TrainingFacts& facts, double batch) {
   constexpr double kMuonLoraRate = 1e-3;  // Muon learns more slowly than AdamW at the usual rate.
-  if (is_rl(flags)) {
+  if (flags.text("training-mode") == "rl") {
     return rate_of_kind(flags);
   }
   if (!facts.merges_weights) {

@@ -10,8 +10,12 @@
 namespace yeto::config {
 
 // Gives the metric the name that yeto eval prints. A reward function moves to --reward-function.
+// RL of a diffusion model has no other metric than its reward.
 inline void resolve_best_metric(FlagValues& flags) {
-  if (!flags.has("best-metric") || is_rl(flags)) {
+  if (kind_of(flags).bit == kDiffusionRl && !flags.has("best-metric")) {
+    flags.set("best-metric", {"reward", "", "rule"});
+  }
+  if (!flags.has("best-metric") || flags.text("training-mode") == "rl") {
     return;
   }
   Setting setting = *flags.find("best-metric");
@@ -29,12 +33,12 @@ inline void resolve_best_metric(FlagValues& flags) {
 
 // Whether the run has code of the user's, which a launch packs for the islands.
 inline bool packs_code(const FlagValues& flags) {
-  return flags.text("training-mode") == "rl" || flags.text("best-metric") == "reward";
+  return is_rl(flags) || flags.text("best-metric") == "reward";
 }
 
 // Whether this flag of RL applies to a run of another kind, because a reward is its metric.
 inline bool serves_best_metric(const FlagSpec& spec, const FlagValues& flags) {
-  return flags.text("best-metric") == "reward" &&
+  return flags.text("best-metric") == "reward" && !is_diffusion(flags) &&
          is_among(
              "reward-function reward-weights reward-workers reward-timeout reward-memory-limit "
              "reward-env sandbox-url requirements code-host rollout-remote",

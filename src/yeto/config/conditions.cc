@@ -87,14 +87,13 @@ std::vector<std::string> ineffective_flags(Verb verb, const FlagValues& values,
 }
 
 std::string selection_of(unsigned kinds) {
-  std::string out;
+  std::string modes;
   for (const JobKind& kind : job_kinds()) {
-    if ((kinds & kind.bit) != 0) {
-      const std::string_view flag = kind.is_diffusion() ? "model-kind" : "training-mode";
-      out += out.empty() ? strf("--{} {}", flag, kind.name) : strf(" or {}", kind.name);
+    if ((kinds & kind.bit) != 0 && !kind.is_diffusion()) {
+      modes += strf("{}{}", modes.empty() ? "--training-mode " : " or ", kind.training_mode);
     }
   }
-  return out;
+  return modes.empty() ? "--model-kind diffusion" : modes;
 }
 
 std::optional<ExchangeMode> chosen_exchange(const FlagValues& values) {

@@ -343,7 +343,7 @@ class LineReader {
     if ((verb_ & kSshLaunch) != 0 && !out_.values.has("training-mode")) {
       out_.values.set("training-mode", {"rl", "", "rule"});
     }
-    if ((verb_ & kDataRows) != 0 && is_rl(out_.values)) {
+    if ((verb_ & kDataRows) != 0 && out_.values.text("training-mode") == "rl") {
       if (out_.values.find("training-mode")->origin ==
           "argv") {  // A config file may be a launch's.
         refuse(ErrorCode::kConflict, "--training-mode", "yeto data does not read the prompts of RL")

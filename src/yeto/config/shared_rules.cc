@@ -89,14 +89,16 @@ std::vector<FlagError> kind_conflicts(Verb verb, const FlagValues& values) {
   for (const FlagSpec& spec : flag_table()) {
     // A learner that is started by hand has always accepted flags of RL beside those of SFT.
     const bool is_tolerated =
-        verb == kLearner && (kind.bit == kRl ? !spec.is_foreign_to(kind) : spec.kinds == kRl);
+        verb == kLearner &&
+        (kind.bit == kRl ? !spec.is_foreign_to(kind) : (spec.kinds & ~kDiffusionRl) == kRl);
     if ((spec.verbs & verb) == 0 || (spec.kinds & kind.bit) != 0 || !values.given(spec.name) ||
         spec.selects_kind() || is_tolerated || serves_best_metric(spec, values)) {
       continue;
     }
     const std::string name = values.typed_name(spec.name), value = values.text(spec.name);
     const std::string hint = hint_for_kind(kind, spec.name);
-    if (spec.is_foreign_to(kind)) {
+    // RL of a diffusion model has both selections already.
+    if (spec.is_foreign_to(kind) && kind.bit != kDiffusionRl) {
       const std::string needed = selection_of(spec.kinds);
       out.push_back(error_at(ErrorCode::kConflict, {}, spec.name,
                              strf("--{} needs {}", name, needed),
@@ -104,7 +106,8 @@ std::vector<FlagError> kind_conflicts(Verb verb, const FlagValues& values) {
       break;  // The rest are most likely the same mistake.
     }
     // A launch passes the defaults of SFT on to every learner.
-    if (kind.bit == kRl || (value != "false" && check_value(spec, spec.preset) != value)) {
+    if (kind.bit == kRl || spec.is_foreign_to(kind) ||
+        (value != "false" && check_value(spec, spec.preset) != value)) {
       out.push_back(error_at(ErrorCode::kConflict, {}, spec.name,
                              strf("--{} does not apply to {}", name, kind.title),
                              hint.empty() ? "remove it" : hint));

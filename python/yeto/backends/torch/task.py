@@ -161,6 +161,8 @@ class Task(TaskBase):
 
 
 def find_task(name: str = "causal_lm") -> type[Task]:
-    """A task is imported by name, because it depends on this backend and not the reverse."""
-    task: type[Task] = import_module(f"yeto.tasks.{name}.task").TASK
+    """A task is imported by name, because it depends on this backend and not the reverse. `name`
+    is a folder of yeto/tasks, or the full name of another package."""
+    package = name if "." in name else f"yeto.tasks.{name}"
+    task: type[Task] = import_module(f"{package}.task").TASK
     return task

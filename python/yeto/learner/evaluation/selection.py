@@ -6,7 +6,7 @@ import json
 import math
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib import import_module
 from pathlib import Path
 from typing import Protocol, cast
@@ -22,10 +22,22 @@ class Metric(Protocol):
         """Computes the metric of the weights in the tensors. All ranks call it together."""
 
 
+class NegativeLoss:
+    """The reward, for a task whose held-out loss is its negative."""
+
+    def add_to(self, score: Score, is_stopping: Callable[[], bool]) -> Score:
+        rows = score.rows[LOSS]
+        rewards = replace(rows, totals=[-total for total in rows.totals])
+        metrics = score.metrics | {"reward": rewards.mean}
+        return replace(score, metric="reward", rows={"reward": rewards}, metrics=metrics)
+
+
 def open_metric(options: Options, trainer: Trainer, ranks: Ranks) -> Metric | None:
     """None if the loss selects. It is imported by name, because it uses the code of `yeto eval`."""
     if options.best_metric is None:
         return None
+    if options.is_diffusion:
+        return NegativeLoss()
     module = import_module("yeto.inference.best_metric")
     return cast(Metric, module.BestMetric(options, trainer, ranks))
 

@@ -166,7 +166,6 @@ class Window:
     push_bytes: int = 0
     applied: int = 0
     started: float = field(default_factory=time.monotonic)
-    sequences: int = 0
     weight: float = 0.0  # of `loss_sum`
     tally: Tally = field(default_factory=Tally)
 

@@ -62,7 +62,7 @@ class StepLog:
             **self._parts.trainer.step_metrics(window.tokens / max(1e-9, window.seconds)),
         }
         if self._parts.options.kind.unit == "images":
-            line["images_s"] = window.sequences / wall
+            line["images_s"] = window.weight / wall  # Each image has the weight 1.
         if is_complete or state.schedule.has_end:
             share = 1.0 if is_complete else state.schedule.progress
             line.update(progress=share, eta_s=self._progress.seconds_left(share))

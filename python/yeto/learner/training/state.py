@@ -115,7 +115,6 @@ class TrainingState(Stateful):
         self.schedule.trained(result.tokens)
         computed = result.computed or (result.tokens, result.tokens)
         self.window.add(result, computed, steps, batch.work.weight)
-        self.window.sequences += len(batch.bins)
 
     def hear(self, report: StepReport) -> None:
         """Takes each report of the boundary."""

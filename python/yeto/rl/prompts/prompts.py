@@ -5,9 +5,6 @@ import hashlib
 import json
 import os
 import re
-import sys
-import tempfile
-import weakref
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -17,7 +14,6 @@ from dataclasses import replace
 from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
 from yeto._core import data
 from yeto._model_config import describe
@@ -25,10 +21,10 @@ from yeto.errors import YetoError
 from yeto.json_text import parse_json
 from yeto.learner.base import BaseFolder
 from yeto.learner.checks.capabilities import require
-from yeto.learner.dataset import Dataset
 from yeto.learner.options import Options
 from yeto.rl.prompts.chat import ChatTokenizer, message_text, refuse_media
 from yeto.rl.prompts.images import PromptImages
+from yeto.rl.prompts.rows import PromptOrder, PromptRows
 from yeto.rl.prompts.starter_code import with_starter_code, with_tested_function
 from yeto.rl.rewards.built_in import is_code
 from yeto.rl.rewards.screening import SAMPLED_ROWS, RowScreen, SkippedRow
@@ -59,28 +55,6 @@ class _TooLong(YetoError):
     pass
 
 
-class PromptRows:
-    """The rows as the data engine reads them, for which it needs no model. Raises YetoError."""
-
-    def __init__(self, options: Options) -> None:
-        os.environ.setdefault("YETO_PYTHON", sys.executable)  # It reads Parquet and CSV files.
-        self._file = tempfile.TemporaryFile()
-        weakref.finalize(self, self._file.close)
-        try:
-            self.table = data.read_prompts(
-                options.recipe, self._file.fileno(), options.is_multi_turn
-            )
-            weights = [one["weight"] for one in self.table["sources"] if one["weight"]]
-            self.mixing = data.Mixing(weights) if weights else None
-        except data.DataError as error:
-            raise YetoError(error.code, error.what, error.where, error.hint) from None
-        self.has_images = bool(self.table["image_rows"])
-
-    def read(self, row: int) -> bytes:
-        begin, end = self.table["offsets"][row : row + 2].tolist()
-        return os.pread(self._file.fileno(), end - begin, begin)
-
-
 class Prompts:
     """The same flags give the same prompt at each position on every island. Thread-safe.
 
@@ -94,7 +68,7 @@ class Prompts:
         self._set_limit(base)
         read = read or PromptRows(options)
         self._table = table = read.table
-        self._mixing, self._read = read.mixing, read.read
+        self._rows, self._read, self._ends = read, read.read, read.ends
         self._open_model(base, read.has_images)
         sees = self.processor is not None
         self.image_tokens_max = 0  # Of one image, among the rows that have been read.
@@ -103,32 +77,27 @@ class Prompts:
         if options.system_prompt and options.rl_prompt_format == "text":
             what = "--system-prompt needs the chat template, but --rl-prompt-format is text"
             raise YetoError("E_CONFLICT", what, hint="remove one of these flags")
-        self._ends = ends = np.cumsum([source["rows"] for source in table["sources"]])
         self._choose_formats()
         self._datasets = self._dataset_names(False) | self._dataset_names(True)
         self._file_numbers = self._number_files() if options.rl_env else {}
-        train, heldout = self._split()
+        train, heldout, self._notes = read.split()
         settings = self._images.digest.encode() if sees else b""
         settings += b"chat" * any(map(all, zip(self._strings, self._is_chat, strict=True)))
         self._digest = hashlib.sha256(table["row_keys"][train].tobytes() + settings).hexdigest()
         checked = _IMAGE_ROWS_CHECKED_AT_START if sees else ROWS_CHECKED_AT_START
         self._screen = RowScreen(options, self._sample_of)
-        self._is_screened = np.zeros(ends[-1], bool)
+        self._is_screened = np.zeros(read.ends[-1], bool)
         if self._screen.reads_tests:
             checked = min(checked, _CODE_ROWS_CHECKED_AT_START)
         dropped = self._check([*(train if options.check else train[:checked]), *heldout])
         train, heldout = (rows[~np.isin(rows, dropped)] for rows in (train, heldout))
         self.heldout = [replace(self._prompt(row), is_heldout=True) for row in heldout]
-        parts = zip(np.split(train, np.searchsorted(train, ends)), table["sources"], strict=False)
-        self._sources = [(rows, one["repeat"]) for rows, one in parts if not one["held_out"]]
-        if not len(self) or (self._mixing and not all(len(rows) for rows, _ in self._sources)):
-            raise YetoError(
-                "E_DATA",
-                f"no prompt is left to train on{' in one of the sources' * bool(len(self))}",
-                self._removed(),
-                "hold out fewer rows, or raise the length limits; equal prompts are all held out "
-                "together, and with an agent or environment equal rows are",
-            )
+        self._train, self._order = train, PromptOrder(read, train, options.seed)
+        self._order.refuse_if_empty(
+            self._removed(),
+            "hold out fewer rows, or raise the length limits; equal prompts are all held out "
+            "together, and with an agent or environment equal rows are",
+        )
 
     def _open_model(self, base: BaseFolder, has_images: bool) -> None:
         options = self._options
@@ -180,7 +149,7 @@ class Prompts:
 
     def __len__(self) -> int:
         """The positions of one epoch."""
-        return sum(len(rows) * repeat for rows, repeat in self._sources)
+        return len(self._order)
 
     def at(self, position: int) -> Prompt:
         """The prompt at a position of the shuffled order, which is new in each epoch."""
@@ -192,12 +161,12 @@ class Prompts:
     def usable_row_at(self, position: int) -> int:
         if self._options.overlong == "drop" or self._screen.may_skip:
             return self._draw(position, need_ids=False)[0]
-        return self._row_at(position, 0)
+        return self._order.row_at(position)
 
     def _draw(self, position: int, need_ids: bool = True) -> tuple[int, Prompt]:
         for redraw in range(_REDRAWS_MAX):
             try:
-                row = self._row_at(position, redraw)
+                row = self._order.row_at(position, redraw)
                 return row, self._prompt(row, need_ids)
             except _TooLong:  # It is one of the rows that were not checked at the start.
                 if self._options.overlong != "drop":
@@ -209,13 +178,12 @@ class Prompts:
 
     def in_order(self) -> list[Prompt]:
         """Each training prompt once, in the order of the files. It needs `options.check`."""
-        return [self._prompt(row) for rows, _ in self._sources for row in rows]
+        return [self._prompt(row) for row in self._train]
 
     def each_row(self) -> Iterator[Prompt]:
         """Each training and held-out prompt once, possibly without its ids."""
-        for rows, _ in self._sources:
-            for row in rows:
-                yield self._prompt(row, need_ids=False)
+        for row in self._train:
+            yield self._prompt(row, need_ids=False)
         yield from self.heldout
 
     def with_images(self, group: Group) -> Group:
@@ -245,16 +213,13 @@ class Prompts:
 
     def sources(self) -> list[dict[str, Any]]:
         """The manifest's `data` list."""
-        sources = zip(self._table["sources"], self._strings, self._is_chat, strict=True)
-        found = [
-            one | {"format": "prompts", "prompt_format": "text" if strings and not chat else "chat"}
-            for one, strings, chat in sources
-        ]
-        return Dataset(None, {"sources": found}, {"recipe": {"sources": found}}).sources()
+        sources = zip(self._strings, self._is_chat, strict=True)
+        forms = ["text" if strings and not is_chat else "chat" for strings, is_chat in sources]
+        return self._rows.manifest_sources(forms)
 
     def describe(self) -> list[str]:
         """Lines for the plan and the log."""
-        row = self._row_at(0, 0)
+        row = self._order.row_at(0)
         first, column = self.at(0), json.loads(self._read(row))[1]
         form = "rendered with the chat template"
         if isinstance(content := first.rendered, str):
@@ -308,10 +273,6 @@ class Prompts:
 
     def _read_mappings(self) -> None:
         mappings, columns = self._table["mappings"], self._table["columns"]
-        for source in self._table["sources"]:
-            if source["format"] != "auto":
-                what = "format= does not apply to prompts"
-                raise YetoError("E_CONFLICT", what, source["source"], "remove this option")
         for field, column in mappings:
             where = f"--data-columns {field}={column}"
             if field not in (*_MAPPED, "prompt", "messages", "ignore"):
@@ -331,33 +292,6 @@ class Prompts:
                     self._renamed.setdefault("system", name)
         # The names in `Prompt.columns`. As in `datasets`, a row that lacks one has None there.
         self.columns = [name for name in [*columns, *self._renamed] if name not in self._ignored]
-
-    def _split(self) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
-        """The training rows in reading order, and those that are evaluated. As in SFT, a row's
-        content decides its side, and the smallest keys are held out."""
-        recipe, table = self._options.recipe, self._table
-        # An environment may make different tasks of one prompt, by the other columns.
-        keys = table["row_keys" if self._multi_turn else "prompt_keys"]
-        count = sum(source["rows"] for source in table["sources"] if not source["held_out"])
-        rows = np.arange(count)
-        if (dedup := recipe.get("dedup", "off")) != "off":
-            rows = np.sort(np.unique(table[f"{dedup}_keys"][:count], return_index=True)[1])
-        start = count if "val_data" in recipe else 0
-        held, first = np.unique(keys[start:], return_index=True)
-        if "val_data" not in recipe:
-            below = int((held < float(recipe.get("val_fraction", 0)) * 2.0**64).sum())
-            held = held[: max(below, int(recipe.get("val_rows", 0)))]
-        if not len(held) and float(recipe.get("val_fraction", 0)):
-            what = f"--val-fraction {recipe['val_fraction']} holds out none of the {count} rows"
-            raise YetoError("E_DATA", what, hint="raise it, or use --val-rows N")
-        train = rows[~np.isin(keys[rows], held)]
-        evaluated = start + first[: min(len(held), self._options.eval_rows)]
-        self._notes = [
-            (len(keys) - count or len(rows) - len(train), f"held out ({len(evaluated)} evaluated)"),
-            (start and len(rows) - len(train), "not trained because --val-data has them too"),
-            (count - len(rows), "duplicates dropped"),
-        ]
-        return train, evaluated
 
     def _check(self, rows: Iterable[int]) -> list[int]:
         """Returns the rows that --overlong drop or the reward skips, and refuses other faults."""
@@ -399,19 +333,6 @@ class Prompts:
                 raise
             return row, error
         return row, None
-
-    def _row_at(self, position: int, redraw: int) -> int:
-        seed = (self._options.seed + (redraw << 32)) % 2**64
-        if self._mixing:
-            source, before = self._mixing.draw(position)
-            rows = self._sources[source][0]
-            return int(rows[data.shuffled(len(rows), before, seed, source)])
-        visit = data.shuffled(len(self), position, seed)
-        for rows, repeat in self._sources:
-            if visit < len(rows) * repeat:
-                break
-            visit -= len(rows) * repeat
-        return int(rows[visit % len(rows)])
 
     def _file_of(self, row: int) -> str:
         place: str = json.loads(self._read(row), parse_int=str)[0]

@@ -229,6 +229,9 @@ def check_reward_flags(options: Options) -> None:
     for name in options.reward_function or ():
         if not user_code.BUILT_IN.match(name):
             user_code.split_name(name)
+        elif options.is_diffusion:
+            what = f"the built-in reward {shown_name(name)} scores text, not images"
+            raise YetoError("E_CONFLICT", what, hint="name a function of yours, as FILE.py:NAME")
         # math has nothing to parse and is slow to import. A URL's variables may be set later.
         elif name.partition(":")[0] != "math" and "${" not in name:
             load_built_in(name)
@@ -258,7 +261,7 @@ def check_rewards(options: Options, prompts: Prompts, score_references: bool = F
 
 def check_functions(
     options: Options,
-    chat: ChatTokenizer,
+    chat: ChatTokenizer | None,
     rows: Sequence[Prompt],
     columns: Sequence[str],
     score_references: bool = False,

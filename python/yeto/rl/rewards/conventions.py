@@ -3,7 +3,9 @@
 which one that is."""
 
 import ast
+import base64
 import inspect
+import io
 import textwrap
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -19,12 +21,17 @@ ANSWER = "<answer>"  # In `Function.columns`: any column that `answer_of` finds.
 # In an episode's metadata: all turns and tool results, which verl and Miles give to their rewards.
 WHOLE_RESPONSE = "whole_response"
 MILES_LABEL = "miles_label"  # There too: the label of the sample that a generate function returned.
+PNG_FRAMES = "png_frames"  # There too: a diffusion model's image, or a clip's frames, in Base64.
 _ANSWER_COLUMNS = "ground_truth label answer solution final_answer expected_answer".split()
 MilesSample = stand_ins.MilesSample
 _SIGNATURES = (
     "use fn(sample) for Yeto, fn(completions, **kwargs) for TRL, fn(data_source, solution_str, "
     "ground_truth, extra_info) for verl, fn(args, sample) or fn(args, samples) for Miles, or "
     "fn(prompt, completions, ...) for AReaL; if this makes the function, name its result instead"
+)
+_IMAGE_SIGNATURES = (
+    "a reward for a diffusion model is fn(image, prompt, **columns), or "
+    "fn(images, prompts, metadata) for a whole group"
 )
 
 
@@ -184,8 +191,40 @@ def _trl(samples: list[Sample], args: Any, metrics: Any) -> _Arguments:
     }
 
 
-def _convention(parameters: list[str]) -> tuple[str, bool, Callable[..., _Arguments]] | None:
-    """Its name, whether it takes a list of samples, and what makes its arguments."""
+def _picture(sample: Sample) -> Any:
+    """A PIL image, or the list of them for a clip. None for a sample that has no picture."""
+    from PIL import Image
+
+    files = (io.BytesIO(base64.b64decode(one)) for one in sample.metadata.get(PNG_FRAMES, ()))
+    frames = [Image.open(file).convert("RGB") for file in files]
+    return frames if len(frames) > 1 else next(iter(frames), None)
+
+
+def _image(samples: list[Sample], args: Any, metrics: Any) -> _Arguments:
+    (sample,) = samples
+    columns = {name: value for name, value in sample.columns.items() if name != "image"}
+    return [_picture(sample)], columns | {"prompt": sample.prompt}
+
+
+def _images(samples: list[Sample], args: Any, metrics: Any) -> _Arguments:
+    prompts, metadata = [one.prompt for one in samples], [one.columns for one in samples]
+    return [list(map(_picture, samples))], {"prompts": prompts, "metadata": metadata}
+
+
+# Its name, whether it takes a list of samples, and what makes its arguments.
+_Convention = tuple[str, bool, Callable[..., _Arguments]]
+
+
+def _image_convention(parameters: list[str]) -> _Convention | None:
+    match parameters:
+        case ["image", *_]:
+            return "one image", False, _image
+        case ["images", *_]:
+            return "a group of images", True, _images
+    return None
+
+
+def _convention(parameters: list[str]) -> _Convention | None:
     match parameters:
         case ["sample", *_]:
             return "Yeto", False, _yeto
@@ -206,19 +245,21 @@ def _convention(parameters: list[str]) -> tuple[str, bool, Callable[..., _Argume
 
 def adapt(name: str, function: Any, settings: Mapping[str, Any]) -> tuple[Function, Call]:
     """`settings` are those of the run, by their names in Miles. Raises YetoError (E_CONFIG)."""
+    scores_images = settings.get("scores_images")
+    hint = _IMAGE_SIGNATURES if scores_images else _SIGNATURES
     try:
         every = inspect.signature(function).parameters
     except (TypeError, ValueError):
-        raise YetoError("E_CONFIG", f"{name} is not a function", hint=_SIGNATURES) from None
+        raise YetoError("E_CONFIG", f"{name} is not a function", hint=hint) from None
     rest = next((key for key, one in every.items() if one.kind is one.VAR_KEYWORD), None)
     named = [key for key, one in every.items() if key != rest and one.kind != one.VAR_POSITIONAL]
     reads, subscripted = _uses(function, rest)
-    found = _convention(named)
-    if found is None and list(every) == [rest]:  # TRL and verl pass everything by keyword.
+    found = _image_convention(named) if scores_images else _convention(named)
+    if list(every) == [rest] and not scores_images:  # TRL and verl pass everything by keyword.
         found = _convention([*reads & {"solution_str", "solution_strs"}, "completions"])
     if found is None:
         what = f"the parameters of {name}({', '.join(every)}) fit no convention"
-        raise YetoError("E_CONFIG", what, hint=_SIGNATURES)
+        raise YetoError("E_CONFIG", what, hint=hint)
     convention, takes_list, arguments_of = found
     unset = dict.fromkeys(("reward_key", "rm_type", "rm_url", "custom_rm_path"))
     args = SimpleNamespace(**settings, **unset)
@@ -226,7 +267,7 @@ def adapt(name: str, function: Any, settings: Mapping[str, Any]) -> tuple[Functi
     leading, supplied = arguments_of([Sample("", "", {})], args, {})
     required = [key for key in named[len(leading) :] if every[key].default is every[key].empty]
     columns = [key for key in [*required, *subscripted] if key not in supplied]
-    if convention in ("Miles", "verl"):  # They pass fixed arguments, and no other columns.
+    if convention in ("Miles", "verl") or arguments_of is _images:  # They pass fixed arguments.
         if columns:
             what = f"{name} needs the argument `{columns[0]}`, which {convention} does not pass"
             raise YetoError("E_CONFIG", what, hint="give it a default, or use functools.partial")

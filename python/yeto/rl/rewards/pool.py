@@ -207,7 +207,7 @@ class Pool:
             "secrets": options.reward_env or [],
             "arguments": {name: getattr(options, name) for name in _ARGUMENTS}
             | {"num_rollout": self._rounds, "hf_checkpoint": options.model}
-            | {"multi_turn": options.is_multi_turn},
+            | {"multi_turn": options.is_multi_turn, "scores_images": options.is_diffusion},
         }
         try:
             reply = await self._ask(worker, json.dumps(settings).encode(), _IMPORT_SECONDS)

@@ -36,7 +36,8 @@ from yeto.learner.versions.saved import SavedVersions
 from yeto.rl.algorithms import load_spec
 from yeto.rl.elastic.link import Moved, SupervisorLink, fewest_ranks
 from yeto.rl.export import DESCRIPTION, DESCRIPTION_IN_CUT
-from yeto.rl.prompts.prompts import PromptRows, Prompts
+from yeto.rl.prompts.prompts import Prompts
+from yeto.rl.prompts.rows import PromptRows
 from yeto.rl.releases import Publisher
 from yeto.rl.releases.handover import Handover
 from yeto.rl.releases.manifest import release_keys, version_of

@@ -128,6 +128,13 @@ def prepare_rewards(options: Options, run_folder: Path | None = None) -> None:
         os.environ.update(with_overlay(os.environ, overlay))
 
 
+def prepare_island_rewards(options: Options) -> None:
+    """For an island whose only such code is rewards. It loads the run's copy of them."""
+    if options.run_dir:
+        os.environ[user_code.VARIABLE] = str(Path(options.run_dir, "code").absolute())
+    prepare_rewards(options)
+
+
 def check_reward_packages(options: Options) -> None:
     """As `prepare_launch` and `check_imports`, for islands whose only such code is rewards."""
     own = _install(options, _yeto_target(options, has_torch=True), records=not options.run_dir)
@@ -201,6 +208,8 @@ def _yeto_target(options: Options, has_torch: bool) -> Target:
     extras = ["object-store", "rl-rollout"]  # As extras_for in src/yeto/fleet/control/inputs.cc.
     if has_torch:
         extras.append("cuda" if device_of(options) == "cuda" else "train")
+    if options.is_diffusion:
+        extras.append(options.kind.extra)
     return Target("yeto", None, extras)
 
 

@@ -49,6 +49,7 @@ class Settings:
     prediction_type: str | None = None
     zero_terminal_snr: bool = False
     model_path: str | None = None  # A digest, like each of `model_files`.
+    guidance: float | None = None  # With which RL has drawn its images.
 
     @property
     def size(self) -> Size:

@@ -28,6 +28,10 @@ def key_of(*values: Any) -> str:
     return hashlib.sha256(json.dumps(values, sort_keys=True).encode()).hexdigest()
 
 
+def seed_of(*values: Any) -> int:
+    return int(key_of(*values)[:15], 16)
+
+
 class CacheFolder:
     """Files that are whole or absent. `yeto data gc` spares the folder while this object lives."""
 

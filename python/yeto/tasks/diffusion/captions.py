@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -13,7 +13,6 @@ from yeto.tasks.diffusion.families.stable_diffusion import StableDiffusion, Stab
 from yeto.tasks.diffusion.family import Family
 from yeto.tasks.diffusion.findings import Findings
 from yeto.tasks.diffusion.pipeline_folder import PipelineFolder
-from yeto.tasks.diffusion.sources import Entry
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -82,12 +81,13 @@ class ClipSettings:
 
 
 def report_long_captions(
-    options: Options, base: PipelineFolder, entries: Iterable[Entry], findings: Findings
+    options: Options, base: PipelineFolder, captions: Mapping[str, str], findings: Findings
 ) -> None:
-    """Needs no PyTorch, and no tokenizer if every caption has fewer bytes than the limit."""
+    """`captions` are by their places. Needs no PyTorch, and no tokenizer if every caption has fewer
+    bytes than the limit."""
     family = base.family
     limit = ClipSettings.of(options, family).limit(family)
-    long = {one.place: one.caption for one in entries if len(one.caption.encode()) + 2 > limit}
+    long = {place: text for place, text in captions.items() if len(text.encode()) + 2 > limit}
     if not long or family.tokenizer not in base.parts("tokenizer"):
         return
     try:

@@ -10,6 +10,7 @@ from yeto.learner.automatic import choose_training, resolved_flags
 from yeto.learner.base import weight_shapes
 from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
+from yeto.learner.trainer import Data
 from yeto.tasks.diffusion import model_check
 from yeto.tasks.diffusion.captions import report_long_captions
 from yeto.tasks.diffusion.data import MediaData
@@ -46,8 +47,19 @@ def _check_parent(options: Options, base: PipelineFolder) -> None:
             raise YetoError("E_MODEL", what, options.resume_from, hint)
 
 
+def open_checked(options: Options) -> PipelineFolder:
+    """The model without its weights. Raises YetoError if the flags do not fit it."""
+    base = open_pipeline(Choice.of(options), fetch_weights=False)
+    check_objective(options, base)
+    if base.tensors:
+        for denoiser in base.family.denoisers:
+            choose_targets(options.lora_targets, base, denoiser)
+        _check_parent(options, base)
+    return base
+
+
 def _resolved_model_flags(
-    options: Options, base: PipelineFolder, examples: Examples
+    options: Options, base: PipelineFolder, has_sizes: bool
 ) -> dict[str, str]:
     """A dataset config and some video models have sizes that --resolution cannot express."""
     if not options.is_new_run:
@@ -55,12 +67,45 @@ def _resolved_model_flags(
     family, resolved = base.family, {}
     if options.lora_targets == "auto":
         resolved["lora-targets"] = "all-linear"
-    has_sizes = any(one.entry.subset.sizes for one in examples.training + examples.heldout)
     if not (
         options.resolution or options.width or has_sizes or family.default_size or family.fixed_size
     ):
         resolved["resolution"] = str(family.trained_resolution)
     return resolved
+
+
+def training_report(
+    options: Options, base: PipelineFolder, data: Data, has_sizes: bool = False
+) -> dict[str, Any]:
+    """The keys of yeto.check/1 that supervised training and RL share. `has_sizes` says that the
+    data's config sets the sizes."""
+    training, digests = data.training, data.digests()
+    with_gradients = choose_training(replace(options, exchange="gradients"), training.epoch)
+    report: dict[str, Any] = {
+        "schema": "yeto.check/1",
+        "tokens": training.epoch.tokens,
+        "samples": training.epoch.examples,
+        **training.check_facts(),
+        **with_gradients.gradient_facts(),
+        "resolved": resolved_flags(training.options, has_heldout=bool(data.heldout))
+        | _resolved_model_flags(options, base, has_sizes),
+        "other_weights": model_check.other_weights(options, base),
+        "cache": digests["data"],
+        "tokenizer": digests["tokenizer"],
+        "sources": data.sources(),
+        "model_type": base.family.pipeline,
+        "model_revision": base.revision,
+        "model_parameters": base.parameters,
+    }
+    if options.resume_from is not None:  # Launch compares this with the parent's manifest.
+        known = {name: digest for name, digest in digests.items() if digest}
+        report["recipe"] = {
+            **trained_by(training.options),
+            **library_versions(),
+            **known,
+            "tokenizer_sha256": digests["tokenizer"],
+        }
+    return report
 
 
 def check(
@@ -71,12 +116,7 @@ def check(
     `yeto data check`, which has no training flags."""
     if not launches:  # It has no flag that would accept them.
         options = replace(options, allow_unused_tensors=True)
-    base = open_pipeline(Choice.of(options), fetch_weights=False)
-    check_objective(options, base)
-    if base.tensors:
-        for denoiser in base.family.denoisers:
-            choose_targets(options.lora_targets, base, denoiser)
-        _check_parent(options, base)
+    base = open_checked(options)
     of_model = model_check.model_warnings(options, base, compare=tensors)
     examples = Examples(options, base)
     for found in (*(source.findings for source in examples.sources), examples.findings):
@@ -86,7 +126,7 @@ def check(
             what = f"these settings of the dataset config are not applied: {keys}"
             model_check.refuse_unused(options, [what])
     entries = (one.entry for one in examples.training + examples.heldout)
-    report_long_captions(options, base, entries, examples.findings)
+    report_long_captions(options, base, {e.place: e.caption for e in entries}, examples.findings)
     batches = {one.entry.subset.batch_size for one in examples.training}
     report = examples.findings.warn if launches else examples.findings.note
     for size in sorted(batches - {1, options.micro_batch_size}):
@@ -95,37 +135,13 @@ def check(
         )
     examples.refuse_warnings_if_strict()
     data = MediaData(options, base, examples)
-    training, digests = data.training, data.digests()
-    with_gradients = choose_training(replace(options, exchange="gradients"), training.epoch)
-    findings: dict[str, Any] = {
-        "schema": "yeto.check/1",
+    has_sizes = any(one.entry.subset.sizes for one in examples.training + examples.heldout)
+    warnings = [*examples.warnings(listed), *data.training.warnings(), *of_model]
+    return training_report(options, base, data, has_sizes) | {
         "rows": sum(examples.rows),
         "trainable_rows": len({one.entry for one in examples.training}),
         "heldout_rows": len({one.entry for one in examples.heldout}),
         "left_out": [vars(problem) for problem in examples.problems[:listed]],
-        "tokens": training.epoch.tokens,
-        "samples": training.epoch.examples,
-        **training.check_facts(),
-        **with_gradients.gradient_facts(),
-        "resolved": resolved_flags(training.options, has_heldout=bool(data.heldout))
-        | _resolved_model_flags(options, base, examples),
         "media": model_check.describe_model(base) + examples.describe(),
-        "other_weights": model_check.other_weights(options, base),
-        "cache": digests["data"],
-        "tokenizer": digests["tokenizer"],
-        "sources": data.sources(),
-        "model_type": base.family.pipeline,
-        "model_revision": base.revision,
-        "model_parameters": base.parameters,
-        "warnings": [*examples.warnings(listed), *training.warnings()],
+        "warnings": warnings + model_check.few_steps(options, data.training),
     }
-    findings["warnings"] += of_model + model_check.few_steps(options, training)
-    if options.resume_from is not None:  # Launch compares this with the parent's manifest.
-        known = {name: digest for name, digest in digests.items() if digest}
-        findings["recipe"] = {
-            **trained_by(training.options),
-            **library_versions(),
-            **known,
-            "tokenizer_sha256": digests["tokenizer"],
-        }
-    return findings

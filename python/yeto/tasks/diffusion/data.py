@@ -16,7 +16,7 @@ from yeto.learner.data.training import Epoch
 from yeto.learner.dataset import check_share, mixture_of
 from yeto.learner.evaluation.row_scores import RowPart
 from yeto.learner.options import Options
-from yeto.tasks.diffusion.cache import key_of
+from yeto.tasks.diffusion.cache import key_of, seed_of
 from yeto.tasks.diffusion.examples import Example, Examples
 from yeto.tasks.diffusion.pipeline_folder import PipelineFolder
 
@@ -41,10 +41,6 @@ class Sample:
         return self.tokens
 
 
-def _seed(*values: Any) -> int:
-    return int(key_of(*values)[:15], 16)
-
-
 class MediaData:
     """It is also the `Order` of its feed. Raises YetoError if an island would get no example."""
 
@@ -62,7 +58,7 @@ class MediaData:
         for one in self.scored:
             steps = self.heldout.setdefault(examples.sources[one.source].name, [])
             for quantile in _HELDOUT_QUANTILES:
-                seed = _seed(one.pixels_key, quantile)
+                seed = seed_of(one.pixels_key, quantile)
                 sample = Sample(one, base.family.tokens(one.size), seed, quantile)
                 noise = seed, options.timestep_sampling, options.flow_shift
                 part = RowPart(one.entry.file.digest, key_of(one.entry.caption, *noise), 1.0)
@@ -116,7 +112,7 @@ class MediaData:
         return [f"data: {line}" for line in self.examples.describe() + self.examples.warnings()]
 
     def _sample(self, row: int, epoch: int, position: int) -> Sample:
-        example, seed = self._rows[row], _seed(self.training.options.seed, epoch, position)
+        example, seed = self._rows[row], seed_of(self.training.options.seed, epoch, position)
         return Sample(example, self._base.family.tokens(example.size), seed, rows=(row,))
 
     def _prepare(self, sample: Sample) -> None:

@@ -109,6 +109,37 @@ def _store_of(options: Options) -> str | None:
     return None if options.eval_worker else options.recipe.get("cache_store", beside)
 
 
+def _cache_folder(
+    options: Options, components: Components, label: str, parts: list[str], *more: Any
+) -> CacheFolder:
+    base, family = components.base, components.family
+    libraries = [version(name) for name in ("diffusers", "transformers")]
+    denoisers = [family.configs[part] for part in family.denoisers]
+    model = base.digest_of([INDEX, *parts]), denoisers, family.pipeline, base.family_digest
+    key = label, model, libraries, components.device.type, more
+    return CacheFolder(options, f"{label} of {base.id}", *key)
+
+
+def _begin(options: Options, rank: int) -> float:
+    return ((options.seat or 0) * options.ranks + rank) / (options.seats * options.ranks) % 1
+
+
+def encode_texts(
+    options: Options, components: Components, captions: list[str], rank: int
+) -> Encoded[str]:
+    """Fills the cache if the flags ask for one, and then frees the text encoders."""
+    clip, cache = ClipSettings.of(options, components.family), None
+    if options.cache_text_embeds:
+        cleans = find_spec("ftfy") and version("ftfy")  # Wan cleans captions only if it is there.
+        parts = components.base.parts("text_encoder", "tokenizer")
+        settings = str(components.dtype), cleans, vars(clip)
+        cache = _cache_folder(options, components, "text embeddings", parts, *settings)
+    texts = Encoded(partial(text_encoder, components, clip), key_of, cache, _store_of(options))
+    if texts.fill(captions, "text embeddings", _begin(options, rank)):
+        components.release_memory()
+    return texts
+
+
 def encode_all(
     options: Options,
     components: Components,
@@ -117,31 +148,14 @@ def encode_all(
     rank: int,
 ) -> tuple[Encoded[Example], Encoded[str]]:
     """Fills the caches that the flags ask for, with one kind of encoder in memory at a time."""
-    base, family = components.base, components.family
-    begin = ((options.seat or 0) * options.ranks + rank) / (options.seats * options.ranks) % 1
-
-    def cache(label: str, parts: list[str], *more: Any) -> CacheFolder:
-        libraries = [version(name) for name in ("diffusers", "transformers")]
-        denoisers = [family.configs[part] for part in family.denoisers]
-        model = base.digest_of([INDEX, *parts]), denoisers, family.pipeline, base.family_digest
-        key = label, model, libraries, components.device.type, more
-        return CacheFolder(options, f"{label} of {base.id}", *key)
-
-    store, clip = _store_of(options), ClipSettings.of(options, family)
-    text_cache = latent_cache = None
-    if options.cache_text_embeds:
-        cleans = find_spec("ftfy") and version("ftfy")  # Wan cleans captions only if it is there.
-        parts = base.parts("text_encoder", "tokenizer")
-        text_cache = cache("text embeddings", parts, str(components.dtype), cleans, vars(clip))
-    texts = Encoded(partial(text_encoder, components, clip), key_of, text_cache, store)
-    if texts.fill(captions, "text embeddings", begin):
-        components.release_memory()
+    texts, cache = encode_texts(options, components, captions, rank), None
     if options.cache_latents:
-        parts = base.parts("vae", "image_encoder", "image_processor")
-        latent_cache = cache("latents", parts, *map(version, ("pillow", "pillow-heif", "av")))
-    start = partial(image_encoder, components)
-    latents: Encoded[Example] = Encoded(start, lambda one: one.pixels_key, latent_cache, store)
-    if latents.fill(examples, "latents", begin):
+        parts = components.base.parts("vae", "image_encoder", "image_processor")
+        libraries = map(version, ("pillow", "pillow-heif", "av"))
+        cache = _cache_folder(options, components, "latents", parts, *libraries)
+    start, store = partial(image_encoder, components), _store_of(options)
+    latents: Encoded[Example] = Encoded(start, lambda one: one.pixels_key, cache, store)
+    if latents.fill(examples, "latents", _begin(options, rank)):
         components.release_memory()
     data.shrink_caches(options.recipe)
     return latents, texts

@@ -162,36 +162,48 @@ class DenoisingLoss:
                 t.shape for part in (one.tensors, one.text, one.condition) for t in part.values()
             ]
             groups[self._family.denoiser_at(one.level.time), *sorted(shapes)].append(one)
-        losses = torch.stack(
-            [self._loss(key[0], group, batch.device) for key, group in groups.items()]
-        )
+        losses = torch.stack([self._loss(group, batch.device) for group in groups.values()])
         if losses.requires_grad and self._scale != 1:
             losses.register_hook(lambda gradient: gradient * self._scale)
         return losses.sum()
 
-    def _loss(self, denoiser: str, group: list[Noised], device: Any) -> torch.Tensor:
-        def stacked(parts: list[Tensors], dtype: torch.dtype) -> Tensors:
-            joined = {name: torch.cat([part[name] for part in parts]) for name in parts[0]}
-            return {
-                name: value.to(device, dtype if value.is_floating_point() else value.dtype)
-                for name, value in joined.items()
-            }
+    def _loss(self, group: list[Noised], device: Any) -> torch.Tensor:
+        own = _stacked([one.tensors for one in group], device, torch.float32)
+        weights = own["crop"].new_tensor([one.weight for one in group])
+        return self.sum_over(self.predict(group, device), own, weights)
 
-        family, own = self._family, stacked([one.tensors for one in group], torch.float32)
-        time, weights = own["crop"].new_tensor([(one.level.time, one.weight) for one in group]).T
+    def predict(self, group: list[Noised], device: Any) -> torch.Tensor:
+        """In float32, like the noisy latents. The samples have one shape and one denoiser."""
+        inputs = [{name: one.tensors[name] for name in ("noisy", "crop")} for one in group]
+        family, own = self._family, _stacked(inputs, device, torch.float32)
+        time = own["crop"].new_tensor([one.level.time for one in group])
         batch = Batch(
             own["noisy"].to(self._dtype),
-            time.contiguous(),
-            stacked([one.text for one in group], self._dtype),
-            stacked([one.condition for one in group], self._dtype),
+            time,
+            _stacked([one.text for one in group], device, self._dtype),
+            _stacked([one.condition for one in group], device, self._dtype),
             own["crop"],
             torch.full_like(time, self._guidance),
             self._fps,
         )
-        arguments = family.arguments(self._pipe, batch)
-        output = getattr(self._pipe, denoiser)(**arguments, return_dict=False)[0]
-        error = family.prediction(self._pipe, output, batch).float() - own["target"]
-        squares = error[:, :, int(family.keeps_first_frame) :].square()
+        denoiser = getattr(self._pipe, family.denoiser_at(group[0].level.time))
+        output = denoiser(**family.arguments(self._pipe, batch), return_dict=False)[0]
+        return family.prediction(self._pipe, output, batch).float()
+
+    def sum_over(
+        self, prediction: torch.Tensor, own: Tensors, weights: torch.Tensor
+    ) -> torch.Tensor:
+        """The loss of samples with this prediction, these `Noised.tensors` and these weights."""
+        error = prediction - own["target"]
+        squares = error[:, :, int(self._family.keeps_first_frame) :].square()
         if MASK in own:  # As in kohya, the mean is over all positions.
             squares = squares * own[MASK]
         return squares.flatten(1).mean(1) @ weights
+
+
+def _stacked(parts: list[Tensors], device: Any, dtype: torch.dtype) -> Tensors:
+    joined = {name: torch.cat([part[name] for part in parts]) for name in parts[0]}
+    return {
+        name: value.to(device, dtype if value.is_floating_point() else value.dtype)
+        for name, value in joined.items()
+    }

@@ -3,6 +3,7 @@
 
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -46,12 +47,19 @@ class Sampler:
         self, text: Tensors, shot: Shot, seed: int, between: Callable[[], None] = lambda: None
     ) -> list[Image]:
         """`between` is called after each denoising step, and may raise."""
+        return self.clips(text, shot, [seed], between)[0]
+
+    def clips(
+        self, text: Tensors, shot: Shot, seeds: Sequence[int], between: Callable[[], None]
+    ) -> list[list[Image]]:
+        """As `frames`, for several seeds in one batch. That needs a shot without an image."""
         family, pipe = self._family, self._pipe
         arguments = family.sampling_arguments(shot.size, shot.fps)
         negative = shot.negative if family.takes_negative_prompt else {}
         for name, value in {**text, **{f"negative_{n}": v for n, v in negative.items()}}.items():
             dtype = self._components.dtype if value.is_floating_point() else value.dtype
-            arguments[name] = family.text_argument(value.to(self._components.device, dtype))
+            each = value.to(self._components.device, dtype).repeat_interleave(len(seeds), 0)
+            arguments[name] = family.text_argument(each)
         if shot.guidance is not None:
             arguments[family.guidance_name] = shot.guidance
         if shot.image is not None:
@@ -66,16 +74,34 @@ class Sampler:
 
         if "callback_on_step_end" in inspect.signature(pipe.__call__).parameters:
             arguments["callback_on_step_end"] = after_step
-        generator = torch.Generator().manual_seed(seed)
+        generators = [torch.Generator().manual_seed(seed) for seed in seeds]
         with training_adapter.disabled(getattr(pipe, part) for part in family.denoisers):
             made = pipe(
                 num_inference_steps=shot.steps,
-                generator=generator,
+                generator=generators if len(seeds) > 1 else generators[0],
                 output_type="pil",
                 return_dict=False,
                 **arguments,
-            )[0][0]
-        return made if isinstance(made, list) else [made]
+            )[0]
+        return [one if isinstance(one, list) else [one] for one in made]
+
+    @contextmanager
+    def recorded_latents(self) -> Iterator[list[torch.Tensor]]:
+        """Gets the final latents of each batch, on the host and in the form that training uses.
+        Every pipeline packs them in a way of its own, but all unpack them for the VAE."""
+        vae, seen = self._pipe.vae, []
+        decode = vae.decode
+
+        def recording(latents: torch.Tensor, *more: Any, **named: Any) -> Any:
+            framed = latents if latents.ndim == 5 else latents[:, :, None]
+            seen.append(self._family.normalize(vae, framed.float()).cpu())
+            return decode(latents, *more, **named)
+
+        vae.decode = recording
+        try:
+            yield seen
+        finally:
+            del vae.decode
 
 
 def write_samples(request: Request, job: Job, out: Path) -> Iterator[Path]:
@@ -95,7 +121,8 @@ def write_samples(request: Request, job: Job, out: Path) -> Iterator[Path]:
         denoisers[part] = components.denoiser(part, request.base_quantization == "nf4")
         _add_adapter(denoisers[part], factors.get(part, {}), request.adapter)
     sampler = Sampler(components, denoisers)
-    shot = Shot(job.size, job.fps, request.steps, request.guidance, negative, job.image)
+    guidance = trained.guidance if request.guidance is None else request.guidance
+    shot = Shot(job.size, job.fps, request.steps, guidance, negative, job.image)
     for number, (prompt, text) in enumerate(zip(job.prompts, texts, strict=True)):
         for seed in range(request.seed, request.seed + request.count):
             frames = sampler.frames(text, shot, seed)

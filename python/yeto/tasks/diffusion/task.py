@@ -9,7 +9,7 @@ import tempfile
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
@@ -31,8 +31,9 @@ from yeto.tasks.diffusion import adapter, components, export, sheet
 from yeto.tasks.diffusion.captions import ClipSettings
 from yeto.tasks.diffusion.check import check, check_objective
 from yeto.tasks.diffusion.data import MediaData, Sample
-from yeto.tasks.diffusion.encodings import encode_all
+from yeto.tasks.diffusion.encodings import Encoded, encode_all
 from yeto.tasks.diffusion.examples import Examples
+from yeto.tasks.diffusion.family import Size
 from yeto.tasks.diffusion.objective import DenoisingLoss, MicroBatch, Noiser, NoiseSchedule
 from yeto.tasks.diffusion.pipeline_folder import Choice, PipelineFolder, open_pipeline
 from yeto.tasks.diffusion.request import fill_trigger
@@ -42,8 +43,18 @@ from yeto.tasks.diffusion.sizes import denoiser_sizes
 _IMAGES_PER_PROMPT = 4
 
 
-class Diffusion(Task):
-    data: MediaData
+class DenoiserTask(Task):
+    """What supervised training and RL share: the model, its adapter's files and sample grids."""
+
+    _options: Options
+    _base: PipelineFolder
+    _components: components.Components
+    _texts: Encoded[str]
+    _prompts: list[str]  # Of the sample grids.
+    _size: Size  # Of samples.
+    _fps: float
+    _trigger: str | None = None
+    _guidance: float | None = None  # The default of samples, if it is not the pipeline's.
 
     @classmethod
     def import_libraries(cls, options: Options) -> None:
@@ -51,58 +62,23 @@ class Diffusion(Task):
             components.import_libraries()
 
     @classmethod
-    def check(cls, options: Options) -> dict[str, Any]:
-        return check(options)
-
-    @classmethod
     def fetch(cls, options: Options) -> BaseFolder:
         return open_pipeline(Choice.of(options), fetch_weights=True)
 
-    def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
+    def _load_model(self) -> tuple[Any, NoiseSchedule]:
+        """Returns the pipeline, which has only the denoisers, and its noise levels."""
         from yeto.tasks.diffusion.model import load_denoisers  # PEFT is slow to import.
 
-        assert isinstance(base, PipelineFolder)
-        check_objective(options, base)
-        self._options, self._base, family = options, base, base.family
-        examples = Examples(options, base)
-        self.data = MediaData(options, base, examples)
-        self.longest = self.data.largest()
-        lines = filter(str.strip, (options.sample_prompt or "").splitlines())
-        self._trigger = next(
-            filter(None, (e.entry.subset.trigger for e in examples.training)), None
-        )
-        self._prompts = [fill_trigger(line, self._trigger) for line in lines]
-        used, captions = self.data.to_encode()
-        captions += [*self._prompts, ""] if self._prompts else []
-        device, dtype = device_for_model(options.device, options.dtype, lambda: base.config)
-        self._components = parts = components.Components(base, device, dtype)
-        latents, self._texts = encode_all(options, parts, used, captions, ranks.rank)
-        self.model = model = load_denoisers(options, parts)
-        pipe = parts.pipeline(dict(model.model))
-        schedule = NoiseSchedule(options, family, pipe.scheduler)
-        self._noised = Noiser(options, family, schedule, (latents, self._texts))
-        if options.cache_latents and options.cache_text_embeds:
-            self.data.load = self._noised
-        self._fps = examples.buckets.fps
-        self.loss = DenoisingLoss(family, pipe, model.dtype, options.training_guidance, self._fps)
-        # Samples get the most common size among those with the most frames.
-        sizes = Counter(one.size for one in examples.training)
-        self._size = max(sizes, key=lambda size: (size.frames, sizes[size], size))
+        options, base = self._options, self._base
+        self.model = model = load_denoisers(options, self._components)
+        pipe = self._components.pipeline(dict(model.model))
+        schedule = NoiseSchedule(options, base.family, pipe.scheduler)
         log.info(
-            f"model {base.id}: {family.pipeline}, {base.parameters:,} denoiser parameters, "
+            f"model {base.id}: {base.family.pipeline}, {base.parameters:,} denoiser parameters, "
             f"{model.trainable:,} trainable in {len(model.names)} tensors, "
             f"{str(model.dtype).removeprefix('torch.')} on {model.device}; {schedule.describe()}"
         )
-
-    def collate(self, sequences: Sequence[Sample]) -> MicroBatch:
-        tokens = sum(one.tokens for one in sequences)
-        return MicroBatch([one.loaded or self._noised(one) for one in sequences], tokens, tokens)
-
-    def count_positions(self, sequences: Sequence[Sample], batch: Any = None) -> int:
-        caption = self._base.family.text_tokens
-        return sum(
-            one.tokens * (1 + len(one.example.entry.controls)) + caption for one in sequences
-        )
+        return pipe, schedule
 
     def describe_memory(self, memory: Memory) -> None:
         tokens = memory.train.seq_len = self.count_positions(self.longest[:1])
@@ -153,21 +129,20 @@ class Diffusion(Task):
             trigger_word=self._trigger,
             clip_skip=clip.skip,
             max_token_length=clip.tokens,
+            guidance=self._guidance,
         )
         adapter.write_config(folder, options, settings, self.model.targets)
         return True
 
+    def _grid_shot(self) -> Shot:
+        options = self._options
+        guidance = self._guidance if options.sample_guidance is None else options.sample_guidance
+        return Shot(self._size, self._fps, options.sample_steps, guidance, self._texts[""], None)
+
     def sample_grid(self, between: Callable[[], None]) -> bytes:
         """A row for each prompt: images from the same seeds each time, or frames of one clip."""
-        options, size = self._options, self._size
-        example = next(one for one in self.data.examples.training if one.size == size)
-        first_frame = self._base.family.takes == "first-frame"
-        image = example.frames()[0] if first_frame else example.control()
-        steps, guidance = options.sample_steps, options.sample_guidance
-        shot = Shot(
-            size, self._fps, steps, guidance, self._texts[""], image, example.controls()[1:]
-        )
-        seeds = range(_IMAGES_PER_PROMPT if size.frames == 1 else 1)
+        shot = self._grid_shot()
+        seeds = range(_IMAGES_PER_PROMPT if shot.size.frames == 1 else 1)
         tiles = []
         self.model.model.eval()
         try:
@@ -179,9 +154,62 @@ class Diffusion(Task):
         finally:
             self.model.model.train()
             self._components.release_memory()
-        content, side = io.BytesIO(), min(512, max(128, size.width, size.height))
+        content, side = io.BytesIO(), min(512, max(128, shot.size.width, shot.size.height))
         sheet.draw_sheet(tiles, 1, side).save(content, "JPEG", quality=90)
         return content.getvalue()
+
+
+class Diffusion(DenoiserTask):
+    """Trains on captioned images and clips."""
+
+    data: MediaData
+
+    @classmethod
+    def check(cls, options: Options) -> dict[str, Any]:
+        return check(options)
+
+    def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
+        assert isinstance(base, PipelineFolder)
+        check_objective(options, base)
+        self._options, self._base, family = options, base, base.family
+        examples = Examples(options, base)
+        self.data = MediaData(options, base, examples)
+        self.longest = self.data.largest()
+        lines = filter(str.strip, (options.sample_prompt or "").splitlines())
+        self._trigger = next(
+            filter(None, (e.entry.subset.trigger for e in examples.training)), None
+        )
+        self._prompts = [fill_trigger(line, self._trigger) for line in lines]
+        used, captions = self.data.to_encode()
+        captions += [*self._prompts, ""] if self._prompts else []
+        device, dtype = device_for_model(options.device, options.dtype, lambda: base.config)
+        self._components = parts = components.Components(base, device, dtype)
+        latents, self._texts = encode_all(options, parts, used, captions, ranks.rank)
+        pipe, schedule = self._load_model()
+        self._noised = Noiser(options, family, schedule, (latents, self._texts))
+        if options.cache_latents and options.cache_text_embeds:
+            self.data.load = self._noised
+        self._fps = examples.buckets.fps
+        self.loss = DenoisingLoss(family, pipe, dtype, options.training_guidance, self._fps)
+        # Samples get the most common size among those with the most frames.
+        sizes = Counter(one.size for one in examples.training)
+        self._size = max(sizes, key=lambda size: (size.frames, sizes[size], size))
+
+    def collate(self, sequences: Sequence[Sample]) -> MicroBatch:
+        tokens = sum(one.tokens for one in sequences)
+        return MicroBatch([one.loaded or self._noised(one) for one in sequences], tokens, tokens)
+
+    def count_positions(self, sequences: Sequence[Sample], batch: Any = None) -> int:
+        caption = self._base.family.text_tokens
+        return sum(
+            one.tokens * (1 + len(one.example.entry.controls)) + caption for one in sequences
+        )
+
+    def _grid_shot(self) -> Shot:
+        example = next(one for one in self.data.examples.training if one.size == self._size)
+        first_frame = self._base.family.takes == "first-frame"
+        image = example.frames()[0] if first_frame else example.control()
+        return replace(super()._grid_shot(), image=image, more_images=example.controls()[1:])
 
 
 TASK = Diffusion

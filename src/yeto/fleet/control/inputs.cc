@@ -196,7 +196,7 @@ Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
   out.insert(inputs.other_files.begin(), inputs.other_files.end());
   for (const bool held_out : {false, true}) {
     for (const std::string& text : held_out ? inputs.val_data : inputs.data) {
-      YETO_TRY(add_rows(text, held_out, spec.is_diffusion(), out));
+      YETO_TRY(add_rows(text, held_out, spec.job.kind.bit == config::kDiffusionSft, out));
     }
   }
   YETO_TRY(spec.is_diffusion() ? Unit{} : add_images(spec, row_flags(flags), out));

@@ -23,7 +23,7 @@ FlagError about_word(std::string_view flag, const std::string& word, Error error
 
 // The word as every process can use it. Asks no network.
 Result<std::string> settled(const data::SourceWord& word, const FlagValues& values) {
-  const bool is_media = config::is_diffusion(values);
+  const bool is_media = config::kind_of(values).bit == config::kDiffusionSft;
   data::Source source;
   source.word = word;
   YETO_ASSIGN(const bool here, is_media ? data::find_media(source) : data::find_here(source));

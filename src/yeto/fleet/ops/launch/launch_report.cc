@@ -247,7 +247,7 @@ std::string launched_text(const Launch& launch, std::size_t columns) {
                    "  yeto logs {0} -f          follow its logs\n{1}"
                    "  yeto stop-run {0}         stop it and save the result\n"
                    "  yeto down {0}             terminate it without saving\n",
-                   record.name, record.flags.text("training-mode") == "rl" ? samples : "");
+                   record.name, config::is_rl(record.flags) ? samples : "");
 }
 
 }  // namespace yeto::fleet::ops
