@@ -71,8 +71,7 @@ class MediaData:
 
     def largest(self) -> list[Sample]:
         """A step of the example with the most tokens, for probing what fits into memory."""
-        family = self._base.family
-        tokens = [family.tokens(one.size) * (1 + len(one.entry.controls)) for one in self._rows]
+        tokens = [one.input_tokens for one in self._rows]
         row = tokens.index(max(tokens))
         return [self._sample(row, 0, position) for position in range(self.training.at_once)]
 

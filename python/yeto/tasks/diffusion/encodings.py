@@ -154,7 +154,7 @@ def encode_all(
         libraries = map(version, ("pillow", "pillow-heif", "av"))
         cache = _cache_folder(options, components, "latents", parts, *libraries)
     start, store = partial(image_encoder, components), _store_of(options)
-    latents: Encoded[Example] = Encoded(start, lambda one: one.pixels_key, cache, store)
+    latents: Encoded[Example] = Encoded(start, lambda one: one.latents_key, cache, store)
     if latents.fill(examples, "latents", _begin(options, rank)):
         components.release_memory()
     data.shrink_caches(options.recipe)

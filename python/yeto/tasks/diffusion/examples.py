@@ -4,9 +4,11 @@
 import heapq
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
 from functools import cache, partial
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +19,7 @@ from yeto.learner.options import Options
 from yeto.tasks.diffusion import media
 from yeto.tasks.diffusion.buckets import Buckets
 from yeto.tasks.diffusion.cache import key_of
-from yeto.tasks.diffusion.family import Size
+from yeto.tasks.diffusion.family import Family, Size
 from yeto.tasks.diffusion.findings import Findings
 from yeto.tasks.diffusion.media import MediaError, Probe
 from yeto.tasks.diffusion.pipeline_folder import PipelineFolder
@@ -43,11 +45,25 @@ class Example:
     size: Size
     times: tuple[float, ...]
     resize_mode: str
-    is_flipped: bool = False
+    family: Family = field(compare=False, repr=False)
+    control_sizes: tuple[Size, ...] = ()  # Of each of the entry's control images.
+    is_flipped: bool = False  # With its mask and control images.
+
+    @property
+    def input_tokens(self) -> int:
+        """Its own tokens and those of its control images, without the caption's."""
+        return sum(map(self.family.tokens, (self.size, *self.control_sizes)))
+
+    @property
+    def latents_key(self) -> str:
+        """Its name in the cache, which also depends on how the family sizes references."""
+        if self.family.aligns_controls or not self.control_sizes:
+            return self.pixels_key
+        return key_of(self.pixels_key, list(map(str, self.control_sizes)))
 
     @property
     def pixels_key(self) -> str:
-        """Of all that decides its pixels and those of its control images and mask."""
+        """Of the files and settings that decide its pixels."""
         entry, size = self.entry, self.size
         control, mask = (file and file.digest for file in (entry.control, entry.mask))
         shape = size.width, size.height, size.frames
@@ -69,14 +85,20 @@ class Example:
         return probe.height, probe.width, round(half * top), round(half * left)
 
     def frames(self) -> list[Image]:
-        file, tone_map = self.entry.file, self.probe.is_hdr
-        if self.times:
-            return self._read(file, lambda path: media.read_clip(path, self.times, True, tone_map))
-        return self._read(file, lambda path: [media.read_image(path, self.entry.mask != file)])
+        file = self.entry.file
+        with self._reading(file):
+            if self.times:
+                clip = media.read_clip(file.path, self.times, True, self.probe.is_hdr)
+                return list(map(self._fitted, clip))
+            return [self._fitted(media.read_image(file.path, self.entry.mask != file))]
 
     def controls(self) -> list[Image]:
-        files = self.entry.controls
-        return [self._read(file, lambda path: [media.read_image(path)])[0] for file in files]
+        out = []
+        for file, size in zip(self.entry.controls, self.control_sizes, strict=True):
+            with self._reading(file):
+                image = media.read_image(file.path)
+            out.append(media.resized_control(image, self.family, size, self.resize_mode))
+        return list(map(self._flipped, out))
 
     def control(self) -> Image | None:
         return next(iter(self.controls()), None)
@@ -85,14 +107,19 @@ class Example:
         """Mode L: the weight of each pixel in the loss."""
         if (file := self.entry.mask) is None:
             return None
-        return self._read(file, lambda path: [media.read_mask(path, file == self.entry.file)])[0]
+        with self._reading(file):
+            return self._fitted(media.read_mask(file.path, file == self.entry.file))
 
-    def _read(self, file: MediaFile, read: Callable[[Path], Iterable[Image]]) -> list[Image]:
+    def _fitted(self, image: Image) -> Image:
+        return self._flipped(media.resized(image, self.size, self.resize_mode))
+
+    def _flipped(self, image: Image) -> Image:
+        return image.transpose(Transpose.FLIP_LEFT_RIGHT) if self.is_flipped else image
+
+    @contextmanager
+    def _reading(self, file: MediaFile) -> Iterator[None]:
         try:
-            frames = (media.resized(one, self.size, self.resize_mode) for one in read(file.path))
-            return [
-                f.transpose(Transpose.FLIP_LEFT_RIGHT) if self.is_flipped else f for f in frames
-            ]
+            yield
         except MediaError as error:
             what = f"{self.entry.place} has changed since it was checked: {error}"
             raise YetoError("E_DATA", what, str(file.path), "restore the file") from error
@@ -269,12 +296,13 @@ class Examples:
         if not shapes:
             size = f"{probe.width}x{probe.height}"
             raise MediaError("tiny", f"{size} would be enlarged more than {_ENLARGED_MAX} times")
-        mode = self._options.resize_mode
-        return [
-            Example(entry, source, probe, Size(*shape, len(times) or 1), times, mode)
-            for shape in shapes
-            for times in cuts
-        ]
+        originals = [Size(*probes[file][:2]) for file in entry.controls]
+        mode, out = self._options.resize_mode, []
+        for shape, times in product(shapes, cuts):
+            size = Size(*shape, len(times) or 1)
+            controls = tuple(family.control_size(one, Size(*shape)) for one in originals)
+            out.append(Example(entry, source, probe, size, times, mode, family, controls))
+        return out
 
     def _hold_out(self) -> None:
         """By content, so that copies of a file and its several sizes stay together."""

@@ -61,6 +61,9 @@ class Family(ABC):
     # What the model takes beside the caption: a control image, or the clip's first frame.
     takes: ClassVar[Literal["", "control", "optional-control", "first-frame"]] = ""
     controls_max: ClassVar[int] = 1  # `Batch.condition` has the Nth further one as NAME.N.
+    # Whether a control image lies over its target, and so is cropped like it. Otherwise it is a
+    # reference with a shape of its own: see `control_size` and `resize_control`.
+    aligns_controls: ClassVar[bool] = True
     guidance_name: ClassVar[str] = "guidance_scale"  # The pipeline's argument for --guidance.
     # For the planner, of the published text encoders: their parameters, whether they are stored in
     # another type than bfloat16, and the width of an embedding.
@@ -122,6 +125,16 @@ class Family(ABC):
         frames = (size.frames - 1) // self.time_factor + 1
         return frames * (size.width // self.patch) * (size.height // self.patch)
 
+    def control_size(self, original: Size, target: Size) -> Size:
+        """The size that the pipeline gives a control image. Raises MediaError if it refuses it."""
+        return target
+
+    def resize_control(self, image: Image, size: Size) -> Image:
+        """A reference at its `control_size`, with the pixels that the pipeline gives it."""
+        from PIL.Image import Resampling
+
+        return image.resize((size.width, size.height), Resampling.LANCZOS)
+
     # --- encoding
 
     @abstractmethod
@@ -150,7 +163,8 @@ class Family(ABC):
         return (latents - float(config.get("shift_factor") or 0)) * float(config.scaling_factor)
 
     def encode_condition(self, pipe: Any, image: Image, size: Size) -> dict[str, Tensor]:
-        """What the denoiser needs of a control image or first frame, which has the right size."""
+        """What the denoiser needs of a control image or first frame, already resized.
+        `size` is that of the target."""
         return {"latents": self.posterior(pipe.vae, to_pixels([image], pipe.vae.device))[0]}
 
     # --- training

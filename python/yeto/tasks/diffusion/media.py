@@ -17,7 +17,7 @@ from yeto.media.images import PIXELS_MAX as PIXELS_MAX
 from yeto.media.images import MediaError as MediaError
 from yeto.media.images import check_image, check_pixels, decoding, in_8_bits, in_srgb, opened
 from yeto.media.images import read_image as read_image
-from yeto.tasks.diffusion.family import Size
+from yeto.tasks.diffusion.family import Family, Size
 
 CLIP_SECONDS_MAX = 600
 CAPTION_SUFFIXES = (".txt", ".caption")
@@ -197,6 +197,13 @@ def resized(image: Image.Image, size: Size, mode: str = "crop") -> Image.Image:
     if mode == "crop":
         return ImageOps.fit(image, (size.width, size.height), Image.Resampling.LANCZOS)
     return image.resize((size.width, size.height), Image.Resampling.LANCZOS)
+
+
+def resized_control(image: Image.Image, family: Family, size: Size, mode: str) -> Image.Image:
+    """A control image at its `Family.control_size`. `mode` is that of its target."""
+    if family.aligns_controls:
+        return resized(image, size, mode)
+    return family.resize_control(image, size)
 
 
 def write_clip(path: Path, frames: Sequence[Image.Image], fps: float) -> None:

@@ -158,9 +158,8 @@ class DenoisingLoss:
         """Samples go through a denoiser together if all their shapes are equal. None is padded."""
         groups = defaultdict(list)
         for one in batch.samples:
-            shapes = [
-                t.shape for part in (one.tensors, one.text, one.condition) for t in part.values()
-            ]
+            parts = one.tensors, one.text, one.condition
+            shapes = [(name, t.shape) for part in parts for name, t in part.items()]
             groups[self._family.denoiser_at(one.level.time), *sorted(shapes)].append(one)
         losses = torch.stack([self._loss(group, batch.device) for group in groups.values()])
         if losses.requires_grad and self._scale != 1:

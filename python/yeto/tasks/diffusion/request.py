@@ -111,7 +111,9 @@ def _image(request: Request, base: PipelineFolder, size: Size) -> Image | None:
     if not takes:
         raise YetoError("E_CONFLICT", "this model takes no image", hint="remove --image")
     try:
-        return media.resized(media.read_image(Path(request.image)), size)
+        image = media.read_image(Path(request.image))
+        own = base.family.control_size(Size(*image.size), size)
+        return media.resized_control(image, base.family, own, "crop")
     except media.MediaError as error:
         raise YetoError(
             "E_DATA", f"--image: {error}", request.image, "use a PNG or JPEG"

@@ -201,9 +201,7 @@ class Diffusion(DenoiserTask):
 
     def count_positions(self, sequences: Sequence[Sample], batch: Any = None) -> int:
         caption = self._base.family.text_tokens
-        return sum(
-            one.tokens * (1 + len(one.example.entry.controls)) + caption for one in sequences
-        )
+        return sum(one.example.input_tokens + caption for one in sequences)
 
     def _grid_shot(self) -> Shot:
         example = next(one for one in self.data.examples.training if one.size == self._size)

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from typing import TYPE_CHECKING, Any
 
@@ -27,6 +28,9 @@ SINGLE_NAMES = renamed(
         "norm.linear": "modulation.lin",
     },
 )
+# The sizes that Kontext was trained on, which each have an upright form too.
+_KONTEXT_WIDTHS = (1024, 1104, 1184, 1248, 1328, 1392, 1456, 1504, 1568)
+_KONTEXT_HEIGHTS = (1024, 944, 880, 832, 800, 752, 720, 688, 672)
 
 
 def with_norm_scale(name: str) -> str:
@@ -92,8 +96,11 @@ class Flux(Family):
         tokens = pack(noisy)
         ids = pipe._prepare_latent_image_ids(1, rows, columns, noisy.device, noisy.dtype)
         if batch.condition:
-            tokens = joined(tokens, pack(batch.condition["latents"]), 1)
-            ids = joined(ids, ids + ids.new_tensor([1, 0, 0]), 0)
+            control = batch.condition["latents"]
+            rows, columns = control.shape[-2] // 2, control.shape[-1] // 2
+            own = pipe._prepare_latent_image_ids(1, rows, columns, noisy.device, noisy.dtype)
+            tokens = joined(tokens, pack(control), 1)
+            ids = joined(ids, own + own.new_tensor([1, 0, 0]), 0)
         return {
             "hidden_states": tokens,
             "timestep": batch.time / 1000,
@@ -111,6 +118,18 @@ class Flux(Family):
 class FluxKontext(Flux):
     pipeline = "FluxKontextPipeline"
     takes = "control"
+    aligns_controls = False
+
+    def control_size(self, original: Size, target: Size) -> Size:
+        """The pipeline's choice for a target of one megapixel. It shrinks with a smaller target."""
+        step = self.size_multiple
+        aspect = max(1, original.width // step) / max(1, original.height // step)
+        wide = list(zip(_KONTEXT_WIDTHS, _KONTEXT_HEIGHTS, strict=True))
+        shapes = sorted(wide + [(short, long) for long, short in wide])
+        shape = min(shapes, key=lambda one: abs(aspect - one[0] / one[1]))
+        megapixels = target.width * target.height / 1024**2
+        scale = 1 if megapixels > 0.9 else math.sqrt(megapixels)  # Buckets have a little less.
+        return Size(*(max(1, round(side * scale / step)) * step for side in shape))
 
     def sampling_arguments(self, size: Size, fps: float) -> dict[str, Any]:
         # Otherwise the pipeline scales both images to about one megapixel.

@@ -3,14 +3,29 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from yeto.media.images import MediaError
 from yeto.tasks.diffusion.families.flux import DOUBLE_ATTENTION, pack, with_norm_scale
-from yeto.tasks.diffusion.family import Batch, Family, joined, per_channel, renamed
+from yeto.tasks.diffusion.family import Batch, Family, Size, joined, per_channel, renamed
 
 if TYPE_CHECKING:
+    from PIL.Image import Image
     from torch import Tensor
+
+# The pipeline's limits for a reference image.
+_AREA_MAX, _SIDE_MIN, _ASPECT_MAX = 1024 * 1024, 64, 8
+
+
+def _within_limits(width: int, height: int) -> Size:
+    """Shrunk as by the pipeline, or enlarged if the pipeline would refuse it as too small."""
+    if width * height > _AREA_MAX:
+        scale = math.sqrt(_AREA_MAX / (width * height))
+        return Size(int(width * scale), int(height * scale))
+    scale = max(1, _SIDE_MIN / min(width, height))
+    return Size(round(width * scale), round(height * scale))
 
 
 class Flux2(Family):
@@ -21,6 +36,7 @@ class Flux2(Family):
     text_width = 15360
     takes = "optional-control"
     controls_max = 10
+    aligns_controls = False
     original_names = renamed(
         "transformer_blocks",
         "double_blocks",
@@ -43,6 +59,19 @@ class Flux2(Family):
     @property
     def takes_negative_prompt(self) -> bool:
         return False
+
+    def control_size(self, original: Size, target: Size) -> Size:
+        scaled, step = _within_limits(original.width, original.height), self.size_multiple
+        sides = scaled.width // step * step, scaled.height // step * step
+        if max(sides) > _ASPECT_MAX * min(sides):
+            what = f"a control image of {original} is too narrow: Flux.2 takes {_ASPECT_MAX}:1"
+            raise MediaError("control", what + " at most")
+        return Size(*sides)
+
+    def resize_control(self, image: Image, size: Size) -> Image:
+        scaled = super().resize_control(image, _within_limits(*image.size))
+        left, top = (scaled.width - size.width) // 2, (scaled.height - size.height) // 2
+        return scaled.crop((left, top, left + size.width, top + size.height))
 
     def encode_text(self, pipe: Any, caption: str, device: Any) -> dict[str, Tensor]:
         return {"prompt_embeds": pipe.encode_prompt(caption, device)[0]}
