@@ -6,6 +6,7 @@ import json
 import math
 import shutil
 from dataclasses import replace
+from statistics import NormalDist
 
 import diffusers
 import pytest
@@ -30,7 +31,6 @@ from yeto.learner.ranks import Ranks
 from yeto.tasks.diffusion import encodings
 from yeto.tasks.diffusion.components import Components
 from yeto.tasks.diffusion.families import FAMILIES
-from yeto.tasks.diffusion.family import Size
 from yeto.tasks.diffusion.objective import NoiseSchedule
 from yeto.tasks.diffusion.pipeline_folder import Choice, open_pipeline
 from yeto.tasks.diffusion.sampling import Sampler
@@ -56,7 +56,7 @@ def test_the_stock_scheduler_gets_the_clean_latent_from_the_target(predicts):
     else:
         pipeline = "StableDiffusionPipeline"
         scheduler = diffusers.DDIMScheduler(prediction_type=predicts, clip_sample=False)
-    schedule = schedule_of(pipeline, scheduler)
+    schedule = schedule_of(pipeline, scheduler, "--timestep-sampling=uniform")
     clean, epsilon = torch.randn(2, 1, 4, 3, 3, generator=torch.Generator().manual_seed(0))
     for quantile in (0.02, 0.5, 0.9):
         level = schedule.level(quantile, tokens=256)
@@ -86,28 +86,43 @@ def test_min_snr_weights_are_those_of_the_diffusers_scripts(predicts):
         assert schedule.weight(level) == pytest.approx(expected, rel=1e-3)
 
 
-@pytest.mark.parametrize(
-    "name", ["sd3", "flux", "flux2-klein", "qwen-image", "z-image", "ltx", "hunyuan-video"]
-)
-def test_noise_levels_are_shifted_as_the_pipeline_shifts_them(name):
-    pipe = make_pipeline(name)
-    family = FAMILIES[type(pipe).__name__]({"vae": pipe.vae.config})
-    size = Size(128, 96, 9 if family.frames > 1 else 1)
+# By pipeline, the shifts of published training at 1,024 and at 4,096 tokens.
+FLUX_SHIFTS = 1.878, 3.158
+SHIFTS = {
+    "StableDiffusion3": (3, 3),
+    **dict.fromkeys(["Flux", "FluxKontext", "Flux2", "Flux2Klein", "ZImage"], FLUX_SHIFTS),
+    **dict.fromkeys(["QwenImage"], (2.2, 2.2)),
+    **dict.fromkeys(["Wan", "WanImageToVideo"], (3, 3)),
+    **dict.fromkeys(["LTX", "LTXImageToVideo"], (2.586, 7.768)),
+    "HunyuanVideo": (7, 7),
+}
 
-    def interrupt(pipe, step, time, values):
-        pipe._interrupt = True
-        return values
 
-    sigmas = {} if name == "ltx" else {"sigmas": [1 - n / 50 for n in range(50)]}
-    pipe(
-        prompt="x", num_inference_steps=50, output_type="latent", callback_on_step_end=interrupt,
-        **family.sampling_arguments(size, 8), **sigmas,
-    )  # fmt: skip
-    uniform = NoiseSchedule(
-        diffusion_options("m", "d", "--timestep-sampling=uniform"), family, pipe.scheduler
+@pytest.mark.parametrize("pipeline", FAMILIES)
+def test_default_noise_levels_are_those_of_published_training_whatever_the_sampler(pipeline):
+    if not FAMILIES[pipeline].flow_matching:
+        schedule = schedule_of(pipeline, diffusers.DDPMScheduler())
+        assert [schedule.level(share, 1).time for share in (0.125, 0.5, 0.75)] == [125, 500, 750]
+        return
+    schedule = schedule_of(pipeline, diffusers.FlowMatchEulerDiscreteScheduler(shift=12.0))
+    for tokens, shift in zip((1024, 4096), SHIFTS[pipeline.removesuffix("Pipeline")], strict=True):
+        for normal in (-2, 0, 1):
+            level = schedule.level(NormalDist().cdf(normal), tokens)
+            odds = level.noise / level.signal
+            assert odds == pytest.approx(shift * math.exp(normal), rel=1e-3)
+
+
+@pytest.mark.parametrize("dynamic", [False, True])
+def test_a_family_without_a_training_shift_takes_that_of_its_scheduler(dynamic):
+    class Own(FAMILIES["FluxPipeline"]):
+        training_shift = None
+
+    scheduler = diffusers.FlowMatchEulerDiscreteScheduler(
+        shift=5.0, use_dynamic_shifting=dynamic, max_shift=0.9
     )
-    ours = [uniform.level(1 - n / 50, family.tokens(size)).time for n in range(50)]
-    assert ours == pytest.approx(pipe.scheduler.timesteps.tolist(), abs=0.01)
+    scheduler.set_timesteps(sigmas=[0.5], mu=0.9)
+    schedule = NoiseSchedule(diffusion_options("m", "d"), Own({}), scheduler)
+    assert schedule.level(0.5, 4096).time == pytest.approx(float(scheduler.timesteps[0]))
 
 
 def test_logit_normal_timesteps_and_a_shift_of_ones_own():

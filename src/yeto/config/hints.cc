@@ -238,7 +238,7 @@ constexpr Hint kValueHints[] = {
     {"cosine_with_restarts|polynomial|inverse_sqrt|reduce_lr_on_plateau|greedy", "schedule",
      "there is no such schedule; use cosine, linear, constant or wsd"},
     {"sigmoid", "timestep-sampling", "use logit-normal with --flow-shift 1"},
-    {"shift|flux_shift", "timestep-sampling", "use logit-normal; --flow-shift sets the shift, which by default is the pipeline's"},
+    {"shift|flux_shift", "timestep-sampling", "use logit-normal; --flow-shift sets the shift, which by default is the model family's"},
     {"adamw8bit|AdamW8bit|adamw_8bit|adamw_bnb_8bit|adamw_torch_8bit|paged_adamw_8bit", "optimizer", "use adamw-8bit"},
     {"adamw_*|paged_adamw_32bit", "optimizer", "use adamw"},
     {"gguf|GGUF", "o", kGguf},

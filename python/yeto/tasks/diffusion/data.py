@@ -60,7 +60,8 @@ class MediaData:
             for quantile in _HELDOUT_QUANTILES:
                 seed = seed_of(one.pixels_key, quantile)
                 sample = Sample(one, base.family.tokens(one.size), seed, quantile)
-                noise = seed, options.timestep_sampling, options.flow_shift
+                shift = base.family.training_shift and str(base.family.training_shift)
+                noise = seed, options.timestep_sampling, options.flow_shift or shift
                 part = RowPart(one.entry.file.digest, key_of(one.entry.caption, *noise), 1.0)
                 steps.append(Step([sample], parts=[part]))
         mean = sum(base.family.tokens(one.size) for one in self._rows) / len(self._rows)

@@ -44,6 +44,19 @@ class Batch:
     fps: float
 
 
+@dataclass(frozen=True)
+class DynamicShift:
+    """A shift of the noise levels whose logarithm is linear in a sample's tokens, through two
+    points. The defaults are those of Flux."""
+
+    tokens: tuple[int, int] = (256, 4096)
+    logarithms: tuple[float, float] = (0.5, 1.15)
+
+    def logarithm(self, tokens: int) -> float:
+        (few, many), (low, high) = self.tokens, self.logarithms
+        return low + (high - low) * (tokens - few) / (many - few)
+
+
 class Family(ABC):
     """`configs` has the configuration of each component, and the pipeline's own under "". It is
     empty when the planner knows only a model's name."""
@@ -52,6 +65,9 @@ class Family(ABC):
     denoiser: ClassVar[str] = "transformer"
     flow_matching: ClassVar[bool] = True  # Otherwise the scheduler says epsilon or v prediction.
     timestep_sampling: ClassVar[str] = "logit-normal"
+    # The shift of the noise levels in the model's published training. A sampler's shift is tuned
+    # for its number of steps, so the scheduler's is used only if this is None.
+    training_shift: ClassVar[float | DynamicShift | None] = None
     resolution: ClassVar[int] = 1024
     frames: ClassVar[int] = 1  # The default length of a clip; 1 for an image model.
     fps: ClassVar[float] = 0
@@ -180,16 +196,17 @@ class Family(ABC):
         return False
 
     def flow_shift(self, scheduler: Mapping[str, Any], tokens: int) -> float:
-        """The shift of the noise levels with which the pipeline samples so many tokens."""
+        """The default of --flow-shift for a sample of so many tokens."""
+        if isinstance(self.training_shift, DynamicShift):
+            return math.exp(self.training_shift.logarithm(tokens))
+        if self.training_shift is not None:
+            return self.training_shift
         if not scheduler.get("use_dynamic_shifting"):
             return float(scheduler.get("flow_shift", scheduler.get("shift", 1)))
-        mu = self.dynamic_mu(scheduler, tokens)
+        lengths = scheduler["base_image_seq_len"], scheduler["max_image_seq_len"]
+        shifts = scheduler["base_shift"], scheduler["max_shift"]
+        mu = DynamicShift(lengths, shifts).logarithm(tokens)
         return mu if scheduler.get("time_shift_type") == "linear" else math.exp(mu)
-
-    def dynamic_mu(self, scheduler: Mapping[str, Any], tokens: int) -> float:
-        low, high = scheduler["base_image_seq_len"], scheduler["max_image_seq_len"]
-        rise = scheduler["max_shift"] - scheduler["base_shift"]
-        return float(scheduler["base_shift"] + rise * (tokens - low) / (high - low))
 
     def denoiser_at(self, time: float) -> str:
         """The component that denoises at this time."""

@@ -7,7 +7,7 @@ import math
 import re
 from typing import TYPE_CHECKING, Any
 
-from yeto.tasks.diffusion.family import Batch, Family, Size, joined, renamed
+from yeto.tasks.diffusion.family import Batch, DynamicShift, Family, Size, joined, renamed
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -54,6 +54,7 @@ def unpack(tokens: Tensor, like: Tensor) -> Tensor:
 
 class Flux(Family):
     pipeline = "FluxPipeline"
+    training_shift = DynamicShift()  # As in musubi-tuner, OneTrainer and diffusion-pipe.
     text_parameters = 4.9e9
     tokenizer = "tokenizer_2"
     export_styles = {

@@ -4,12 +4,19 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from yeto.media.images import MediaError
 from yeto.tasks.diffusion.families.flux import DOUBLE_ATTENTION, pack, with_norm_scale
-from yeto.tasks.diffusion.family import Batch, Family, Size, joined, per_channel, renamed
+from yeto.tasks.diffusion.family import (
+    Batch,
+    DynamicShift,
+    Family,
+    Size,
+    joined,
+    per_channel,
+    renamed,
+)
 
 if TYPE_CHECKING:
     from PIL.Image import Image
@@ -32,6 +39,7 @@ class Flux2(Family):
     """Its latents hold the channels of 2 x 2 squares, because the VAE's statistics are of those."""
 
     pipeline = "Flux2Pipeline"
+    training_shift = DynamicShift()  # As in musubi-tuner and OneTrainer.
     text_parameters = 24e9
     text_width = 15360
     takes = "optional-control"
@@ -82,11 +90,6 @@ class Flux2(Family):
         deviation = (vae.bn.running_var + vae.config.batch_norm_eps).sqrt()
         centered = squares - per_channel(squares, vae.bn.running_mean)
         return centered / per_channel(squares, deviation)
-
-    def dynamic_mu(self, scheduler: Mapping[str, Any], tokens: int) -> float:
-        from diffusers.pipelines.flux2.pipeline_flux2 import compute_empirical_mu
-
-        return float(compute_empirical_mu(tokens, num_steps=50))
 
     def arguments(self, pipe: Any, batch: Batch) -> dict[str, Any]:
         latents, text = batch.noisy[:, :, 0], batch.text["prompt_embeds"]

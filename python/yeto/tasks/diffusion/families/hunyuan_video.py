@@ -34,6 +34,7 @@ def _makers_name(name: str) -> str:
 
 class HunyuanVideo(Family):
     pipeline = "HunyuanVideoPipeline"
+    training_shift = 7.0  # As in its makers' LoRA trainer, and in musubi-tuner.
     text_parameters = 7.6e9
     text_is_cast = True
     resolution = 512

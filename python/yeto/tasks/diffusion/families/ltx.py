@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from yeto.tasks.diffusion.family import (
     Batch,
+    DynamicShift,
     Family,
     Size,
     per_channel,
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
 
 class Ltx(Family):
     pipeline = "LTXPipeline"
+    training_shift = DynamicShift((1024, 4096), (0.95, 2.05))  # As in its makers' trainer.
     text_parameters = 4.8e9
     text_is_cast = True
     resolution = 512

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
 class QwenImage(Family):
     pipeline = "QwenImagePipeline"
+    training_shift = 2.2  # As in DiffSynth-Studio and musubi-tuner.
     text_parameters = 8.3e9
     text_width = 3584
     guidance_name = "true_cfg_scale"

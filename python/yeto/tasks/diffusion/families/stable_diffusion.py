@@ -95,6 +95,7 @@ class StableDiffusionXL(StableDiffusion):
 
 class StableDiffusion3(Family):
     pipeline = "StableDiffusion3Pipeline"
+    training_shift = 3.0  # As in Diffusers' training scripts.
     text_parameters = 5.6e9
     text_is_cast = True
     text_tokens = 256

@@ -25,9 +25,9 @@ _ATTENTION = {"to_q": "q", "to_k": "k", "to_v": "v", "to_out.0": "o"}
 
 class Wan(Family):
     pipeline = "WanPipeline"
+    training_shift = 3.0  # As in musubi-tuner; its makers have published none.
     text_parameters = 5.7e9
     text_is_cast = True
-    timestep_sampling = "uniform"
     resolution = 512
     frames = 33
     fps = 16

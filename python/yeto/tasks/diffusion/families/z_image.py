@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from yeto.tasks.diffusion.family import Batch, Family, renamed
+from yeto.tasks.diffusion.family import Batch, DynamicShift, Family, renamed
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -19,6 +19,7 @@ _ATTENTION = {
 
 class ZImage(Family):
     pipeline = "ZImagePipeline"
+    training_shift = DynamicShift()  # Its report says that it is that of Flux.
     text_parameters = 4e9
     text_width = 2560
     original_names = {
