@@ -37,6 +37,7 @@ slow = pytest.mark.slow(reason="a variant")
 NPU = ("--device", "npu")
 # Another pipeline has the same class of denoiser as each of these.
 SAME_OPERATORS = "sd15 sd2-v flux flux2-klein wan21 wan22 cogvideox cogvideox15".split()
+SAME_OPERATORS += ["qwen-image-edit", "qwen-image-edit-plus"]
 
 
 def first_steps(options, count=3):

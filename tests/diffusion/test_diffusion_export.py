@@ -43,6 +43,7 @@ DENOISERS = {
     "FluxPipeline": ("FluxTransformer2DModel", TWO),
     "Flux2Pipeline": ("Flux2Transformer2DModel", TWO),
     "QwenImagePipeline": ("QwenImageTransformer2DModel", {"num_layers": 2}),
+    "Krea2Pipeline": ("Krea2Transformer2DModel", {"num_layers": 2}),
     "ZImagePipeline": ("ZImageTransformer2DModel", {"n_layers": 2}),
     "WanPipeline": ("WanTransformer3DModel", {"num_layers": 2}),
     "WanImageToVideoPipeline": (
@@ -115,6 +116,7 @@ def converted(pipeline, path, denoiser):
 
 NO_CONVERTER = (
     "StableDiffusion3Pipeline",
+    "Krea2Pipeline",
     "LTXPipeline",
     "HunyuanVideoPipeline",
     "CogVideoXPipeline",
@@ -148,7 +150,7 @@ def test_a_fused_matrix_may_have_parts_without_an_adapter(tmp_path, pipeline):
     assert_deltas(probed(converted(pipeline, path, denoiser)), trained)
 
 
-@pytest.mark.parametrize("pipeline", ["LTXPipeline", "HunyuanVideoPipeline"])
+@pytest.mark.parametrize("pipeline", ["Krea2Pipeline", "LTXPipeline", "HunyuanVideoPipeline"])
 def test_kohya_names_without_a_converter_are_the_comfy_names_with_underscores(tmp_path, pipeline):
     write_adapter(tmp_path / "a", pipeline, {"transformer": skeleton(pipeline)})
     comfy, kohya = (

@@ -14,6 +14,7 @@ from shared.diffusion.diffusion_fixtures import (
     PIPELINES,
     diffusion_options,
     make_pipeline,
+    picture,
     write_clips,
     write_pictures,
 )
@@ -29,8 +30,27 @@ from yeto.tasks.diffusion.sampling import write_samples
 
 WIDTH, HEIGHT, FRAMES, FPS = 96, 64, 9, 8
 # Each case names a pipeline, and after a plus what else it is trained with.
-CASES = [*PIPELINES, "flux2+control", "ltx+first-frame", "wan22-ti2v+first-frame"]
+CASES = [
+    *PIPELINES,
+    "flux2+control",
+    "flux2-klein+control",
+    "ltx+first-frame",
+    "wan22-ti2v+first-frame",
+]
+# None has the target's shape. The first is no multiple of a patch, and changes its size again if
+# Qwen-Image-Edit's rule is applied twice.
+REFERENCES = [(70, 171), (130, 84)]
 DISTILLED = ("flux", "flux-kontext", "flux2", "hunyuan-video")
+
+
+def write_references(data, sizes):
+    """The same ones for both pictures of `data`."""
+    images = [picture(100 + number, size) for number, size in enumerate(sizes)]
+    for number, image in enumerate(images):
+        (data / "control").mkdir(exist_ok=True)
+        for target in range(2):
+            image.save(data / "control" / f"{target}_{number}.png")
+    return images
 
 
 class Case:
@@ -46,15 +66,19 @@ class Case:
             write_clips(folder / "data", 2, (WIDTH, HEIGHT), FRAMES, FPS)
             flags += [f"--num-frames={FRAMES}", f"--fps={FPS}"]
         else:
-            control = extra == "control" or self.name == "flux-kontext"
-            write_pictures(folder / "data", 2, (WIDTH, HEIGHT), control)
+            write_pictures(folder / "data", 2, (WIDTH, HEIGHT))
+        several = extra == "control" or self.name == "qwen-image-edit-plus"
+        count = 2 if several else int(self.name in ("flux-kontext", "qwen-image-edit"))
+        self.images = write_references(folder / "data", REFERENCES[:count])
         flags += ["--first-frame"] * (extra == "first-frame")
         self.options = diffusion_options(self.model, folder / "data", *flags, out=folder / "out")
         self.trainer = TorchTrainer(self.options, Ranks())
         self.task, self.family = self.trainer._task, self.trainer.base.family
         self.example = self.task.data.examples.training[0]
-        first_frame = self.family.takes == "first-frame"
-        self.image = self.example.frames()[0] if first_frame else self.example.control()
+        if self.family.takes == "first-frame":
+            self.images = self.example.frames()[:1]
+        if self.name == "flux-kontext":  # Its pipeline has only sizes of one megapixel.
+            self.images = self.example.controls()
 
     def stock(self):
         pipe = make_pipeline(self.name)
@@ -67,7 +91,8 @@ class Case:
     def sample(self, pipe, steps, **more):
         given = {"prompt": self.example.entry.caption, "width": WIDTH, "height": HEIGHT}
         given |= {"num_frames": FRAMES} if self.is_video else {}
-        given |= {"image": self.image} if self.image else {}
+        if images := more.pop("images", self.images):
+            given["image"] = images if len(images) > 1 else images[0]
         given |= {"frame_rate": FPS} if self.name == "ltx" else {}
         if self.name == "flux-kontext":
             given |= {"max_area": WIDTH * HEIGHT, "_auto_resize": False}
@@ -124,6 +149,16 @@ def given_arguments(arguments):
     }
 
 
+def without_padding(encoder_attention_mask, encoder_hidden_states, position_ids, **others):
+    """Krea 2's arguments without the text tokens that its mask hides."""
+    (mask,) = encoder_attention_mask
+    positions = torch.cat([position_ids[: len(mask)][mask], position_ids[len(mask) :]])
+    return others | {
+        "encoder_hidden_states": encoder_hidden_states[:, mask],
+        "position_ids": positions,
+    }
+
+
 @pytest.mark.slow(reason="builds every pipeline")
 def test_every_family_has_a_case(pipelines):
     tested = {type(make_pipeline(name)).__name__ for name in PIPELINES}
@@ -136,7 +171,7 @@ def test_the_learner_calls_the_denoiser_as_the_stock_pipeline_does(case):
         spy(getattr(pipe, name), "forward", calls)
     spy(pipe.scheduler, "step", steps)
     spy(pipe.vae, "decode", decoded)
-    guidance = 3.5 if case.name in DISTILLED else 0 if case.name == "z-image" else 1
+    guidance = 3.5 if case.name in DISTILLED else 0 if case.name in ("z-image", "krea2") else 1
     case.sample(pipe, 3, guidance_scale=guidance)
 
     sample = replace(case.task.longest[0], example=case.example)
@@ -174,7 +209,11 @@ def test_the_learner_calls_the_denoiser_as_the_stock_pipeline_does(case):
                 clean = drawn
             noisy[:, :, :1] = clean
         now = replace(batch, noisy=noisy, time=torch.tensor([time]))
-        assert_same(given_arguments(family.arguments(own_pipe, now)), given_arguments(theirs), "")
+        ours = given_arguments(family.arguments(own_pipe, now))
+        if case.name == "krea2":
+            assert_same(denoiser.forward.__wrapped__(**ours)[0], output[0], "without padding")
+            theirs = without_padding(**theirs)
+        assert_same(ours, given_arguments(theirs), "")
         predicted = family.prediction(own_pipe, output[0], now)
         expected = from_scheduler(step["model_output"])
         assert_same(predicted[:, :, first:], expected[:, :, first:], "prediction")
@@ -202,7 +241,8 @@ def test_an_adapter_trains_and_loads_in_diffusers_at_its_strength(case):
     trainer.save(out, trained=True)
 
     pipe = case.stock()
-    before = case.sample(pipe, 3)
+    images = case.images[:1]  # yeto diffusion sample takes one.
+    before = case.sample(pipe, 3, images=images)
     pipe.load_lora_weights(out)
     if case.name == "wan22":
         pipe.transformer_2.load_lora_adapter(out, prefix="transformer_2", use_safetensors=True)
@@ -218,11 +258,11 @@ def test_an_adapter_trains_and_loads_in_diffusers_at_its_strength(case):
         assert moved >= len(task.model.targets) - 4
 
     # Yeto's sampler has neither tokenizers nor text encoders when it denoises.
-    guided = {"negative_prompt": ""} if case.name == "qwen-image" else {}
-    expected = case.sample(pipe, 3, **guided)
-    image = case.image and str(case.folder / "image.png")
-    if image:
-        case.image.save(image)
+    guided = {"negative_prompt": ""} if case.name.startswith("qwen-image") else {}
+    expected = case.sample(pipe, 3, images=images, **guided)
+    image = str(case.folder / "image.png") if images else None
+    if images:
+        (picture(100, REFERENCES[0]) if case.name == "flux-kontext" else images[0]).save(image)
     request = Request(str(out), [case.example.entry.caption], image=image, steps=3)
     (path,) = write_samples(request, check_request(request, True), case.folder)
 

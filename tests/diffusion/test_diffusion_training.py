@@ -91,7 +91,8 @@ FLUX_SHIFTS = 1.878, 3.158
 SHIFTS = {
     "StableDiffusion3": (3, 3),
     **dict.fromkeys(["Flux", "FluxKontext", "Flux2", "Flux2Klein", "ZImage"], FLUX_SHIFTS),
-    **dict.fromkeys(["QwenImage"], (2.2, 2.2)),
+    **dict.fromkeys(["QwenImage", "QwenImageEdit", "QwenImageEditPlus"], (2.2, 2.2)),
+    "Krea2": (1.788, 2.475),
     **dict.fromkeys(["Wan", "WanImageToVideo"], (3, 3)),
     **dict.fromkeys(["LTX", "LTXImageToVideo"], (2.586, 7.768)),
     "HunyuanVideo": (7, 7),

@@ -442,6 +442,11 @@ def _family_of(folder: Path) -> _Family:
     return _LLAVA_TOWERS[_tower_type(config)] if kind == "llava" else MODEL_TYPES[str(kind)]
 
 
+def qwen2_vl_processor(folder: Path) -> Any:
+    """Qwen2VLProcessor for text and images, without torchvision. Raises YetoError."""
+    return _load(folder, _Qwen("Qwen2VLProcessor"), ImageLimits())
+
+
 def _load(folder: Path, family: _Family, limits: ImageLimits) -> Any:
     try:
         import transformers

@@ -63,8 +63,15 @@ def _decoder(kind, layers=3):
     elif kind == "qwen-vl":
         text["rope_parameters"] = {"rope_type": "default", "mrope_section": [1, 1, 2]}
         seeing |= {"depth": 1, "num_heads": 1, "out_hidden_size": 8}
-        config = t.Qwen2_5_VLConfig(text_config=text, vision_config=seeing)
+        tokenizer.add_tokens(["<|image_pad|>", "<|vision_start|>"], special_tokens=True)
+        config = t.Qwen2_5_VLConfig(
+            text_config=text, vision_config=seeing, image_token_id=257, vision_start_token_id=258
+        )
         model = t.Qwen2_5_VLForConditionalGeneration(config)
+    elif kind == "qwen3-vl":
+        text["rope_parameters"] = {"rope_type": "default", "mrope_section": [2, 1, 1]}
+        seeing |= {"depth": 1, "num_heads": 1, "out_hidden_size": 8, "deepstack_visual_indexes": []}
+        model = t.Qwen3VLModel(t.Qwen3VLConfig(text_config=text, vision_config=seeing))
     elif kind == "llama":
         model = t.LlamaModel(t.LlamaConfig(**text))
     else:
@@ -169,15 +176,52 @@ def flux2(klein=False):
     return kind(_flow(**DYNAMIC), vae, transformer=transformer, **text)
 
 
-def qwen_image():
+def _qwen_processor(tokenizer):
+    """Without its part for video, which needs torchvision."""
+    import transformers as t
+
+    class Qwen2VLProcessor(t.Qwen2VLProcessor):
+        __module__ = t.Qwen2VLProcessor.__module__
+
+        def check_argument_for_proper_class(self, *_):
+            pass
+
+        def save_pretrained(self, folder, **_):
+            self.tokenizer.save_pretrained(folder)
+            self.image_processor.save_pretrained(folder)
+
+    return Qwen2VLProcessor(t.Qwen2VLImageProcessorPil(max_pixels=112 * 112), tokenizer)
+
+
+def qwen_image(kind="QwenImagePipeline", **more):
     import diffusers as d
 
     transformer = d.QwenImageTransformer2DModel(
         in_channels=16, out_channels=4, num_layers=2, attention_head_dim=8, num_attention_heads=2,
-        joint_attention_dim=8, axes_dims_rope=(2, 2, 4),
+        joint_attention_dim=8, axes_dims_rope=(2, 2, 4), **more,
     )  # fmt: skip
     vae, text = _wan_vae("AutoencoderKLQwenImage"), _decoder("qwen-vl")
-    return d.QwenImagePipeline(_flow(**DYNAMIC), vae, transformer=transformer, **text)
+    if "Edit" in kind:
+        text["processor"] = _qwen_processor(text["tokenizer"])
+    return getattr(d, kind)(_flow(**DYNAMIC), vae, transformer=transformer, **text)
+
+
+def krea2():
+    import diffusers as d
+
+    transformer = d.Krea2Transformer2DModel(
+        in_channels=16, num_layers=2, attention_head_dim=8, num_attention_heads=2,
+        num_key_value_heads=1, intermediate_size=24, timestep_embed_dim=8, text_hidden_dim=8,
+        num_text_layers=2, text_num_attention_heads=1, text_num_key_value_heads=1,
+        text_intermediate_size=8, num_layerwise_text_blocks=1, num_refiner_text_blocks=1,
+        axes_dims_rope=(2, 2, 4),
+    )  # fmt: skip
+    for block in transformer.transformer_blocks:
+        block.scale_shift_table.data.normal_()
+    vae, text = _wan_vae("AutoencoderKLQwenImage"), _decoder("qwen3-vl")
+    return d.Krea2Pipeline(
+        _flow(**DYNAMIC), vae, transformer=transformer, text_encoder_select_layers=[1, 3], **text
+    )
 
 
 def z_image():
@@ -298,6 +342,9 @@ PIPELINES = {
     "flux2": flux2,
     "flux2-klein": lambda: flux2(klein=True),
     "qwen-image": qwen_image,
+    "qwen-image-edit": lambda: qwen_image("QwenImageEditPipeline"),
+    "qwen-image-edit-plus": lambda: qwen_image("QwenImageEditPlusPipeline", zero_cond_t=True),
+    "krea2": krea2,
     "z-image": z_image,
     "wan21": wan,
     "wan22": lambda: wan(two=True),

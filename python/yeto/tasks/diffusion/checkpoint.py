@@ -24,9 +24,10 @@ _PARTS = {
 }
 _T5_PREFIXES = ("text_encoders.t5xxl.transformer.", "text_encoders.umt5xxl.transformer.")
 # Neither training nor sampling reads these: EMA copies, tables that follow from the configuration,
-# and the end of SD 2's text encoder, which that model skips.
+# ComfyUI's mark of Qwen-Image-Edit-2511, and the end of SD 2's text encoder, which it skips.
 _REDUNDANT = re.compile(
     r"model_ema\..*|.*\.(position_ids|logit_scale)|\w*(betas|alphas_cumprod|posterior_|logvar)\w*"
+    r"|(.*\.)?__index_timestep_zero__"
     r"|denoiser\.sigmas|cond_stage_model\.model\.transformer\.resblocks\.23\..*"
 )
 _OBJECTIVES = {"v": "v_prediction", "epsilon": "epsilon"}

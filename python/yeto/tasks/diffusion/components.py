@@ -21,6 +21,7 @@ from yeto.tasks.causal_lm.check import quiet_libraries
 from yeto.tasks.diffusion import weights
 from yeto.tasks.diffusion.pipeline_folder import PipelineFolder, component_class, skeleton
 from yeto.tasks.diffusion.targets import block_layers
+from yeto.text.processor import qwen2_vl_processor
 
 
 def import_libraries() -> None:
@@ -85,9 +86,8 @@ class Components:
             device = torch.device("cpu")
             for model in models.values():
                 model.to(device)
-        return models | {
-            part: self._processor(part) for part in self.base.parts("tokenizer")
-        }, device
+        parts = self.base.text_processors()
+        return models | {part: self._processor(part) for part in parts}, device
 
     def pipeline(self, loaded: Mapping[str, Any]) -> Any:
         """The stock pipeline with these components. A denoiser that is not among them has no
@@ -102,7 +102,9 @@ class Components:
         arguments = {}
         for name, parameter in inspect.signature(kind).parameters.items():
             stored = self.base.config.get(name, parameter.default)
-            is_absent = isinstance(stored, list) or stored is parameter.empty
+            # A component is a list of two names. Krea 2 also has a list of layer numbers.
+            is_component = isinstance(stored, list) and not any(type(n) is int for n in stored)
+            is_absent = is_component or stored is parameter.empty
             arguments[name] = given.get(name, None if is_absent else stored)
         pipe = kind(**arguments)
         pipe.set_progress_bar_config(disable=True)
@@ -119,6 +121,8 @@ class Components:
         return component_class(self.base, part)
 
     def _processor(self, part: str) -> Any:
+        if part == "processor" and self.base.config[part][1].startswith("Qwen2"):
+            return qwen2_vl_processor(self.base.path / part)
         # Flux.2's tokenizer is a processor that needs torchvision for images, but gets only text.
         name = "AutoTokenizer" if part.startswith("tokenizer") else self.base.config[part][1]
         if self.base.config[part][1].endswith(("Tokenizer", "TokenizerFast")):

@@ -17,7 +17,7 @@ from yeto.learner.dataset import check_share, mixture_of
 from yeto.learner.evaluation.row_scores import RowPart
 from yeto.learner.options import Options
 from yeto.tasks.diffusion.cache import key_of, seed_of
-from yeto.tasks.diffusion.examples import Example, Examples
+from yeto.tasks.diffusion.examples import Example, Examples, Prompt
 from yeto.tasks.diffusion.pipeline_folder import PipelineFolder
 
 # Each held-out example is scored at these quantiles of the training's noise levels.
@@ -76,14 +76,14 @@ class MediaData:
         row = tokens.index(max(tokens))
         return [self._sample(row, 0, position) for position in range(self.training.at_once)]
 
-    def to_encode(self) -> tuple[list[Example], list[str]]:
-        """Every picture and caption that training or evaluation can ask for."""
-        training = self.examples.training
-        captions = [text for one in training for text in one.entry.caption_variants()]
-        captions += [one.entry.caption for one in self.scored]
-        drops = any(one.entry.subset.caption_dropout for one in training)
-        captions += [""] if drops or self.training.options.caption_dropout else []
-        return [each for one in training for each in one.variants()] + self.scored, captions
+    def to_encode(self) -> tuple[list[Example], list[Prompt]]:
+        """Every picture and prompt that training or evaluation can ask for."""
+        training = [each for one in self.examples.training for each in one.variants()]
+        prompts = [one.prompt(text) for one in training for text in one.entry.caption_variants()]
+        prompts += [one.prompt(one.entry.caption) for one in self.scored]
+        drops = self.training.options.caption_dropout
+        prompts += [one.prompt("") for one in training if drops or one.entry.subset.caption_dropout]
+        return training + self.scored, prompts
 
     def feed(self, share: tuple[int, int], leases: Leases | None) -> Feed:
         return Feed(self, self.training, share, leases, self._prepare if self.load else None)

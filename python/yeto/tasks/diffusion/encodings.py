@@ -8,6 +8,7 @@ from typing import Any
 
 import numpy as np
 import torch
+from PIL.Image import Image
 from safetensors.torch import load, save
 
 from yeto import version
@@ -17,7 +18,7 @@ from yeto.learner.options import Options
 from yeto.tasks.diffusion.cache import CacheFolder, key_of, with_progress
 from yeto.tasks.diffusion.captions import ClipSettings
 from yeto.tasks.diffusion.components import Components
-from yeto.tasks.diffusion.examples import Example
+from yeto.tasks.diffusion.examples import Example, Prompt
 from yeto.tasks.diffusion.family import to_pixels
 from yeto.tasks.diffusion.pipeline_folder import INDEX
 from yeto.tasks.diffusion.sharing import SharedCache, has_entry
@@ -27,14 +28,32 @@ CONDITION = "condition."  # The prefix of what `Family.encode_condition` gives.
 MASK = "mask"  # The loss weights, (1, 1, 1, height, width) at the size of the latents.
 
 
+def _prompt_key(prompt: Prompt) -> str:
+    return key_of(prompt) if isinstance(prompt, str) else key_of(prompt[0], prompt[1].latents_key)
+
+
 def text_encoder(
     components: Components, clip: ClipSettings | None = None
-) -> Callable[[str], Tensors]:
-    """Loads the text encoders, which stay in memory as long as the result does."""
+) -> Callable[[str, list[Image]], Tensors]:
+    """A function of a caption and its control images. Loads the text encoders, which stay in
+    memory as long as the result does."""
     loaded, device = components.text_encoders()
     family, pipe = components.family, components.pipeline(loaded)
     settings = clip or ClipSettings()
-    return lambda caption: settings.encode(family, pipe, caption, device)
+
+    def encode(caption: str, images: list[Image]) -> Tensors:
+        if images and family.text_sees_controls:
+            return family.encode_text_with_images(pipe, caption, images, device)
+        return settings.encode(family, pipe, caption, device)
+
+    return encode
+
+
+def _prompt_encoder(components: Components, clip: ClipSettings) -> Callable[[Prompt], Tensors]:
+    encode = text_encoder(components, clip)
+    return lambda one: (
+        encode(one, []) if isinstance(one, str) else encode(one[0], one[1].controls())
+    )
 
 
 def image_encoder(components: Components) -> Callable[[Example], Tensors]:
@@ -125,17 +144,20 @@ def _begin(options: Options, rank: int) -> float:
 
 
 def encode_texts(
-    options: Options, components: Components, captions: list[str], rank: int
-) -> Encoded[str]:
+    options: Options, components: Components, prompts: Iterable[Prompt], rank: int
+) -> Encoded[Prompt]:
     """Fills the cache if the flags ask for one, and then frees the text encoders."""
     clip, cache = ClipSettings.of(options, components.family), None
     if options.cache_text_embeds:
         cleans = find_spec("ftfy") and version("ftfy")  # Wan cleans captions only if it is there.
-        parts = components.base.parts("text_encoder", "tokenizer")
-        settings = str(components.dtype), cleans, vars(clip)
+        parts = components.base.parts("text_encoder") + components.base.text_processors()
+        settings = [str(components.dtype), cleans, vars(clip)]
+        if components.family.text_sees_controls:
+            settings += map(version, ("pillow", "pillow-heif"))
         cache = _cache_folder(options, components, "text embeddings", parts, *settings)
-    texts = Encoded(partial(text_encoder, components, clip), key_of, cache, _store_of(options))
-    if texts.fill(captions, "text embeddings", _begin(options, rank)):
+    start = partial(_prompt_encoder, components, clip)
+    texts: Encoded[Prompt] = Encoded(start, _prompt_key, cache, _store_of(options))
+    if texts.fill(prompts, "text embeddings", _begin(options, rank)):
         components.release_memory()
     return texts
 
@@ -144,11 +166,11 @@ def encode_all(
     options: Options,
     components: Components,
     examples: list[Example],
-    captions: list[str],
+    prompts: list[Prompt],
     rank: int,
-) -> tuple[Encoded[Example], Encoded[str]]:
+) -> tuple[Encoded[Example], Encoded[Prompt]]:
     """Fills the caches that the flags ask for, with one kind of encoder in memory at a time."""
-    texts, cache = encode_texts(options, components, captions, rank), None
+    texts, cache = encode_texts(options, components, prompts, rank), None
     if options.cache_latents:
         parts = components.base.parts("vae", "image_encoder", "image_processor")
         libraries = map(version, ("pillow", "pillow-heif", "av"))

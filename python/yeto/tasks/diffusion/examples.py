@@ -71,6 +71,10 @@ class Example:
         more = [one.digest for one in entry.more_controls], mask, self.is_flipped, self.probe.is_hdr
         return key_of(*first, *more) if any(more) else key_of(*first)
 
+    def prompt(self, caption: str) -> "Prompt":
+        """What the text encoder gets for this example with this caption."""
+        return (caption, self) if self.family.text_sees_controls and self.control_sizes else caption
+
     def variants(self) -> list["Example"]:
         """What is trained in its place, each equally often."""
         return [self, replace(self, is_flipped=True)] if self.entry.subset.flips else [self]
@@ -123,6 +127,9 @@ class Example:
         except MediaError as error:
             what = f"{self.entry.place} has changed since it was checked: {error}"
             raise YetoError("E_DATA", what, str(file.path), "restore the file") from error
+
+
+Prompt = str | tuple[str, Example]  # With the example whose control images the text encoder sees.
 
 
 class Examples:

@@ -80,6 +80,8 @@ class Family(ABC):
     # Whether a control image lies over its target, and so is cropped like it. Otherwise it is a
     # reference with a shape of its own: see `control_size` and `resize_control`.
     aligns_controls: ClassVar[bool] = True
+    # Whether the text encoder sees the control images: see `encode_text_with_images`.
+    text_sees_controls: ClassVar[bool] = False
     guidance_name: ClassVar[str] = "guidance_scale"  # The pipeline's argument for --guidance.
     # For the planner, of the published text encoders: their parameters, whether they are stored in
     # another type than bfloat16, and the width of an embedding.
@@ -146,7 +148,8 @@ class Family(ABC):
         return target
 
     def resize_control(self, image: Image, size: Size) -> Image:
-        """A reference at its `control_size`, with the pixels that the pipeline gives it."""
+        """A reference at its `control_size`, with the pixels that the pipeline gives it. A family
+        whose encoders need several sizes returns the original, and resizes it when it encodes."""
         from PIL.Image import Resampling
 
         return image.resize((size.width, size.height), Resampling.LANCZOS)
@@ -156,6 +159,12 @@ class Family(ABC):
     @abstractmethod
     def encode_text(self, pipe: Any, caption: str, device: Any) -> dict[str, Tensor]:
         """The embeddings of one caption, by the names under which the pipeline takes them."""
+
+    def encode_text_with_images(
+        self, pipe: Any, caption: str, images: list[Image], device: Any
+    ) -> dict[str, Tensor]:
+        """Replaces `encode_text` for a sample with control images, if `text_sees_controls`."""
+        raise NotImplementedError(f"{type(self).__name__} lacks encode_text_with_images")
 
     def posterior(self, vae: Any, pixels: Tensor) -> tuple[Tensor, Tensor]:
         """The mean and standard deviation of the latents of `pixels`, which lie in [-1, 1]."""

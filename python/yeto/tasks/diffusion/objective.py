@@ -13,7 +13,7 @@ import torch
 from yeto.learner.options import Options
 from yeto.tasks.diffusion.data import Sample
 from yeto.tasks.diffusion.encodings import CONDITION, MASK, Encoded, Tensors
-from yeto.tasks.diffusion.examples import Example
+from yeto.tasks.diffusion.examples import Example, Prompt
 from yeto.tasks.diffusion.family import Batch, Family
 
 
@@ -101,7 +101,7 @@ class Noiser:
 
     def __init__(
         self, options: Options, family: Family, schedule: NoiseSchedule,
-        encoded: tuple[Encoded[Example], Encoded[str]],
+        encoded: tuple[Encoded[Example], Encoded[Prompt]],
     ) -> None:  # fmt: skip
         self._dropout, self._family, self._schedule = options.caption_dropout, family, schedule
         self._latents, self._texts = encoded
@@ -136,7 +136,7 @@ class Noiser:
             level,
             schedule.weight(level) * (self._prior_weight if entry.is_regularization else 1),
             {"noisy": noisy, "target": target, "crop": crop, **mask},
-            self._texts[caption],
+            self._texts[example.prompt(caption)],
             {n.removeprefix(CONDITION): v for n, v in stored.items() if n.startswith(CONDITION)},
         )
 

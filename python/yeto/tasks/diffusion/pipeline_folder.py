@@ -85,6 +85,10 @@ class PipelineFolder(BaseFolder):
         found = {name.partition("/")[0] for name in self.files if "/" in name}
         return sorted(part for part in found if part.startswith(prefixes))
 
+    def text_processors(self) -> list[str]:
+        """The components that prepare the inputs of the text encoders."""
+        return self.parts("tokenizer", *["processor"] * self.family.text_sees_controls)
+
     def text_parameters(self) -> int:
         """Those of the text encoders, or 0 if the weights have not been fetched."""
         parts = self.parts("text_encoder")
@@ -121,7 +125,7 @@ class PipelineFolder(BaseFolder):
         return lines.hexdigest()
 
     def tokenizer_digest(self) -> str:
-        return self.digest_of(self.parts("tokenizer"))
+        return self.digest_of(self.text_processors())
 
 
 def open_pipeline(choice: Choice, *, fetch_weights: bool, offline: bool = False) -> PipelineFolder:

@@ -112,8 +112,10 @@ def write_samples(request: Request, job: Job, out: Path) -> Iterator[Path]:
     factors = adapter.read_factors(Path(request.adapter), request.strength)
     trained = adapter.read_settings(Path(request.adapter))
     encode = text_encoder(components, ClipSettings(trained.clip_skip, trained.max_token_length))
+    captions = [request.negative_prompt or "", *job.prompts]
+    images = [job.image] if job.image else []
     with torch.no_grad():
-        negative, *texts = map(encode, [request.negative_prompt or "", *job.prompts])
+        negative, *texts = [encode(caption, images) for caption in captions]
     del encode
     components.release_memory()
     denoisers = {}

@@ -32,7 +32,7 @@ from yeto.tasks.diffusion.captions import ClipSettings
 from yeto.tasks.diffusion.check import check, check_objective
 from yeto.tasks.diffusion.data import MediaData, Sample
 from yeto.tasks.diffusion.encodings import Encoded, encode_all
-from yeto.tasks.diffusion.examples import Examples
+from yeto.tasks.diffusion.examples import Examples, Prompt
 from yeto.tasks.diffusion.family import Size
 from yeto.tasks.diffusion.objective import DenoisingLoss, MicroBatch, Noiser, NoiseSchedule
 from yeto.tasks.diffusion.pipeline_folder import Choice, PipelineFolder, open_pipeline
@@ -49,7 +49,7 @@ class DenoiserTask(Task):
     _options: Options
     _base: PipelineFolder
     _components: components.Components
-    _texts: Encoded[str]
+    _texts: Encoded[Prompt]
     _prompts: list[str]  # Of the sample grids.
     _size: Size  # Of samples.
     _fps: float
@@ -134,10 +134,14 @@ class DenoiserTask(Task):
         adapter.write_config(folder, options, settings, self.model.targets)
         return True
 
+    def _grid_prompt(self, caption: str) -> Prompt:
+        return caption
+
     def _grid_shot(self) -> Shot:
         options = self._options
         guidance = self._guidance if options.sample_guidance is None else options.sample_guidance
-        return Shot(self._size, self._fps, options.sample_steps, guidance, self._texts[""], None)
+        negative = self._texts[self._grid_prompt("")]
+        return Shot(self._size, self._fps, options.sample_steps, guidance, negative, None)
 
     def sample_grid(self, between: Callable[[], None]) -> bytes:
         """A row for each prompt: images from the same seeds each time, or frames of one clip."""
@@ -148,7 +152,8 @@ class DenoiserTask(Task):
         try:
             sampler = Sampler(self._components, dict(self.model.model))
             for number, prompt in enumerate(self._prompts, 1):  # The grids may be published.
-                made = (sampler.frames(self._texts[prompt], shot, seed, between) for seed in seeds)
+                text = self._texts[self._grid_prompt(prompt)]
+                made = (sampler.frames(text, shot, seed, between) for seed in seeds)
                 tiles.append(sheet.Tile(sheet.some_frames(sum(made, [])), f"prompt {number}"))
             del sampler
         finally:
@@ -180,20 +185,21 @@ class Diffusion(DenoiserTask):
             filter(None, (e.entry.subset.trigger for e in examples.training)), None
         )
         self._prompts = [fill_trigger(line, self._trigger) for line in lines]
-        used, captions = self.data.to_encode()
-        captions += [*self._prompts, ""] if self._prompts else []
+        # Samples get the most common size among those with the most frames.
+        sizes = Counter(one.size for one in examples.training)
+        self._size = max(sizes, key=lambda size: (size.frames, sizes[size], size))
+        self._grid_example = next(one for one in examples.training if one.size == self._size)
+        used, prompts = self.data.to_encode()
+        prompts += map(self._grid_prompt, [*self._prompts, ""] if self._prompts else [])
         device, dtype = device_for_model(options.device, options.dtype, lambda: base.config)
         self._components = parts = components.Components(base, device, dtype)
-        latents, self._texts = encode_all(options, parts, used, captions, ranks.rank)
+        latents, self._texts = encode_all(options, parts, used, prompts, ranks.rank)
         pipe, schedule = self._load_model()
         self._noised = Noiser(options, family, schedule, (latents, self._texts))
         if options.cache_latents and options.cache_text_embeds:
             self.data.load = self._noised
         self._fps = examples.buckets.fps
         self.loss = DenoisingLoss(family, pipe, dtype, options.training_guidance, self._fps)
-        # Samples get the most common size among those with the most frames.
-        sizes = Counter(one.size for one in examples.training)
-        self._size = max(sizes, key=lambda size: (size.frames, sizes[size], size))
 
     def collate(self, sequences: Sequence[Sample]) -> MicroBatch:
         tokens = sum(one.tokens for one in sequences)
@@ -203,8 +209,11 @@ class Diffusion(DenoiserTask):
         caption = self._base.family.text_tokens
         return sum(one.example.input_tokens + caption for one in sequences)
 
+    def _grid_prompt(self, caption: str) -> Prompt:
+        return self._grid_example.prompt(caption)
+
     def _grid_shot(self) -> Shot:
-        example = next(one for one in self.data.examples.training if one.size == self._size)
+        example = self._grid_example
         first_frame = self._base.family.takes == "first-frame"
         image = example.frames()[0] if first_frame else example.control()
         return replace(super()._grid_shot(), image=image, more_images=example.controls()[1:])
