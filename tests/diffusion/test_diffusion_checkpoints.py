@@ -98,7 +98,13 @@ def test_every_component_comes_from_the_checkpoint(sdxl, tuned, tmp_path):
 
 @pytest.mark.parametrize(
     "name, rules",
-    [("wan22", made.WAN), ("z-image", made.Z_IMAGE), ("ltx", made.LTX), ("qwen-image", {})],
+    [
+        ("wan22", made.WAN),
+        ("z-image", made.Z_IMAGE),
+        ("ltx", made.LTX),
+        ("qwen-image", {}),
+        ("krea2", made.KREA2),
+    ],
 )
 def test_a_denoiser_file_in_scaled_fp8_gives_its_weights(name, rules, pipelines, tmp_path):
     pipe = fine_tuned(make_pipeline(name))
@@ -170,6 +176,24 @@ def test_scales_in_a_pipeline_folder_are_applied(pipelines, tmp_path):
         "FP8 weights of the transformer have no scale: transformer_blocks.0.attn.to_q.weight",
         "tensors of the transformer are not used: stray",
     ]
+
+
+@pytest.mark.parametrize("dtype", [torch.float8_e4m3fn, torch.float8_e5m2])
+def test_fp8_that_lost_all_its_scales_is_refused_but_a_plain_cast_is_not(
+    dtype, pipelines, tmp_path
+):
+    state = make_pipeline("qwen-image").transformer.state_dict()
+    matrices = {name: one for name, one in state.items() if one.ndim == 2}
+
+    def flag(name, factor):
+        cast = {key: (one * factor(one)).to(dtype) for key, one in matrices.items()}
+        return f"--model-file={write_tensors(tmp_path / name, state | cast)}"
+
+    assert warnings_of(pipelines("qwen-image"), flag("plain", lambda one: 1)) == ""
+    lost = flag("lost", lambda one: torch.finfo(dtype).max / one.abs().max())
+    with pytest.raises(YetoError, match="FP8 weights of the transformer have no scale") as raised:
+        warnings_of(pipelines("qwen-image"), lost)
+    assert "16-bit weights" in raised.value.hint
 
 
 def test_a_second_weight_file_in_a_component_is_reported_and_not_read(pipelines, tmp_path):

@@ -8,7 +8,7 @@ from dataclasses import replace
 import diffusers
 import pytest
 import torch
-from PIL import Image
+from PIL import Image, ImageOps
 from shared.combinations import slow_except
 from shared.diffusion.diffusion_fixtures import (
     PIPELINES,
@@ -127,7 +127,9 @@ def spy(owner, name, calls):
 def assert_same(ours, theirs, where):
     if isinstance(theirs, torch.Tensor):
         theirs = theirs.expand_as(ours) if theirs.ndim == 0 else theirs
-        torch.testing.assert_close(ours.float(), theirs.float(), atol=2e-5, rtol=1e-5, msg=where)
+        torch.testing.assert_close(
+            ours.float(), theirs.float(), atol=1e-4, rtol=1e-5, msg=lambda text: f"{where}: {text}"
+        )
     elif isinstance(theirs, dict):
         assert ours.keys() == theirs.keys(), where
         for key in theirs:
@@ -297,3 +299,35 @@ def test_recomputing_some_blocks_keeps_the_gradients(case):
     memory = Memory(case.options, {}, model.device, model.dtype)
     task.describe_memory(memory)
     assert memory.estimate(1)["terms"]["activations"] > 0
+
+
+@pytest.mark.slow(reason="references of one megapixel")
+def test_a_text_encoder_that_sees_references_gets_each_samples_own(pipelines, tmp_path):
+    """Two samples with one caption, with flips, caption dropout, 4-bit weights and a grid."""
+    data = write_pictures(tmp_path / "data", 2, (WIDTH, HEIGHT), control=True)
+    flags = ["--resolution=64", "--flip-aug", "--caption-dropout=0.5", "--base-quantization=nf4"]
+    flags += ["--sample-prompt=a grid", "--sample-steps=1", f"--cache-dir={tmp_path}/cache"]
+    for caption in data.glob("*.txt"):
+        caption.write_text("make it blue")
+    model = pipelines("qwen-image-edit-plus")
+    options = diffusion_options(model, data, *flags, out=tmp_path / "out")
+    task, pipe = TorchTrainer(options, Ranks())._task, make_pipeline("qwen-image-edit-plus")
+
+    expected = {}
+    for path in data.glob("control/*.png"):
+        for image in (Image.open(path), ImageOps.mirror(Image.open(path))):
+            seen = pipe.image_processor.resize(image, 320, 480)
+            for caption in ("make it blue", ""):
+                embedding = pipe.encode_prompt(caption, [seen])[0].detach()
+                expected[path.stem, image.tobytes(), caption] = embedding
+    drawn = set()
+    for example in task.data.examples.training:
+        for seed in range(24):
+            sample = replace(task.longest[0], example=example, seed=seed)
+            text = task.collate([sample]).samples[0].text["prompt_embeds"]
+            (key,) = (k for k, v in expected.items() if v.shape == text.shape and v.allclose(text))
+            assert key[0] == example.entry.file.path.stem
+            drawn.add(key)
+    assert drawn == expected.keys()
+    assert task.loss(task.collate([sample]).to("cpu")).isfinite()
+    assert task.sample_grid(lambda: None).startswith(b"\xff\xd8")

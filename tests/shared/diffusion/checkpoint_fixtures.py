@@ -40,6 +40,16 @@ WAN = {
 }  # fmt: skip
 Z_IMAGE = {r"all_(\w+).2-1": r"\1", "to_[qkv]": "qkv", "to_out.0": "out", "norm_([qk])": r"\1_norm"}
 LTX = {"proj_in": "patchify_proj", r"^time_embed": "adaln_single", "norm_([qk])": r"\1_norm"}
+KREA2 = {
+    "^img_in": "first", "time_embed.linear_1": "tmlp.0", "time_embed.linear_2": "tmlp.2",
+    "time_mod_proj": "tproj.1", "txt_in.norm.weight": "txtmlp.0.scale", "^transformer_": "",
+    "txt_in.linear_1": "txtmlp.1", "txt_in.linear_2": "txtmlp.3", "text_fusion": "txtfusion",
+    "final_layer.scale_shift_table": "last.modulation.lin", "final_layer": "last",
+    "last.norm.weight": "last.norm.scale", "to_gate": "gate", "to_out.0": "wo", "to_": "w",
+    r"norm_([qk]).weight": r"qknorm.\1norm.scale", r"\.ff\.": ".mlp.",
+    "norm1.weight": "prenorm.scale", "norm2.weight": "postnorm.scale",
+    "scale_shift_table": "mod.lin",
+}  # fmt: skip
 FLUX = {
     r"time_text_embed\.timestep_embedder": "time_in", "time_text_embed.text_embedder": "vector_in",
     "time_text_embed.guidance_embedder": "guidance_in", "linear_1": "in_layer",

@@ -12,18 +12,21 @@ from yeto.learner.data.training import Training
 from yeto.learner.options import Options
 from yeto.tasks.diffusion.lora_file import read_lora
 from yeto.tasks.diffusion.pipeline_folder import PipelineFolder, denoiser_shapes
-from yeto.tasks.diffusion.weight_file import Stored, listed
+from yeto.tasks.diffusion.weight_file import Stored, fills_fp8_range, listed
 from yeto.text.tokenizer import file_digest
 
 _DISTILLED = re.compile(r"turbo|schnell|lightning|distilled|(?<![a-z])(lcm|dmd2?)(?![a-z])")
 _UNDISTILLED = re.compile(r"(?<![a-z])(de|un)-?(turbo|distill)")
+_FP8_SAMPLED = 5  # Matrices that are read to tell scaled values from a plain cast.
 _STEPS_MIN = 250  # The planner keeps to this too.
 
 
-def refuse_unused(options: Options, problems: list[str]) -> list[str]:
+def refuse_unused(
+    options: Options, problems: list[str], remedy: str = "correct the files"
+) -> list[str]:
     """Returns these sentences about unused tensors or settings if the options accept them."""
     if problems and not options.accepts_unused_tensors:
-        hint = "correct the files, or pass --allow-unused-tensors to train with them as they are"
+        hint = f"{remedy}, or pass --allow-unused-tensors to train with them as they are"
         raise YetoError("E_MODEL", "; ".join(problems), hint=hint)
     return problems
 
@@ -40,7 +43,10 @@ def model_warnings(options: Options, base: PipelineFolder, compare: bool = True)
         notes.append(f"weight files are not used: {listed(left)}")
     for part, tensors in base.stored.items():
         if unscaled := _without_scale(tensors):
-            problems.append(f"FP8 weights of the {part} have no scale: {listed(unscaled)}")
+            what = f"FP8 weights of the {part} have no scale: {listed(unscaled)}"
+            notes += refuse_unused(
+                options, [what], "download the 16-bit weights or a complete FP8 file"
+            )
     if compare and base.stored and find_spec("torch") and find_spec("diffusers"):
         from yeto.tasks.diffusion import components, weights
 
@@ -95,9 +101,17 @@ def few_steps(options: Options, training: Training) -> list[str]:
 
 
 def _without_scale(tensors: Mapping[str, Stored]) -> list[str]:
-    matrices = [one for one in tensors.values() if one.dtype[:2] == "F8" and len(one.shape) == 2]
+    """The FP8 matrices that have lost their scale. Those of a plain cast to FP8 need none."""
+    matrices = [
+        one
+        for one in tensors.values()
+        if one.dtype in ("F8_E4M3", "F8_E5M2") and len(one.shape) == 2
+    ]
     unscaled = [one.key for one in matrices if not one.scale]
-    return unscaled if len(unscaled) < len(matrices) else []
+    if len(unscaled) < len(matrices):
+        return unscaled
+    some = matrices[:: len(matrices) // _FP8_SAMPLED + 1]
+    return unscaled if 2 * sum(map(fills_fp8_range, some)) > len(some) else []
 
 
 def _compare_sizes(base: PipelineFolder) -> list[str]:

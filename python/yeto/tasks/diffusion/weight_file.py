@@ -11,8 +11,10 @@ from safetensors import SafetensorError, safe_open
 
 from yeto.errors import YetoError, first_line
 from yeto.learner.base import weight_shapes
+from yeto.learner.model import tensor_file
 
 _FLOATS = ("F64", "F32", "F16", "BF16", "F8_E4M3", "F8_E5M2")
+_FP8_CODE_OF_128 = {"F8_E4M3": 0x70, "F8_E5M2": 0x58}
 _SCALES = ("scale_weight", "weight_scale")
 # Markers, and scales of activations, which only an FP8 matrix product needs.
 _FP8_EXTRAS = ("scaled_fp8", "comfy_quant", "scale_input", "input_scale")
@@ -89,6 +91,16 @@ def with_scales(tensors: Mapping[str, Stored]) -> dict[str, Stored]:
             what = f"{one.key} is an unknown kind of FP8 scale"
             raise YetoError("E_MODEL", what, str(one.path), hint)
     return out
+
+
+def fills_fp8_range(tensor: Stored) -> bool:
+    """Whether an FP8 tensor has a magnitude of 128 or more. Trained weights are far smaller, but
+    a scale brings their largest to the format's limit, which is 448 or 57,344."""
+    import numpy as np
+
+    offset = tensor_file.read_header(tensor.path)[tensor.key].offset
+    codes = np.fromfile(tensor.path, np.uint8, math.prod(tensor.shape), offset=offset)
+    return bool((codes & 0x7F).max(initial=0) >= _FP8_CODE_OF_128[tensor.dtype])
 
 
 def listed(names: Iterable[str]) -> str:
