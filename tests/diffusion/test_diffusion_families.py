@@ -282,7 +282,7 @@ def test_an_adapter_trains_and_loads_in_diffusers_at_its_strength(case):
     written, wanted = (
         list(media.read_clip(one, times)) for one in (path, case.folder / "expected.mp4")
     )
-    assert media.probe_clip(path) == media.Probe(WIDTH, HEIGHT, FRAMES / FPS)
+    assert media.probe_clip(path) == media.Probe(WIDTH, HEIGHT, FRAMES / FPS, frames=FRAMES)
     assert distance(written, wanted) < distance(expected, before)
 
 

@@ -86,8 +86,8 @@ def test_noise_offset_and_the_weight_of_regularization_images(options, tmp_path)
 @VARIANT
 def test_flux2_gets_several_control_images_as_its_pipeline_passes_them(options, tmp_path):
     (tmp_path / "data/control").mkdir()
-    for number in range(2):
-        picture(20 + number).save(tmp_path / f"data/control/0_{number}.png")
+    for number, size in enumerate([(64, 96), (96, 64)]):
+        picture(20 + number, size).save(tmp_path / f"data/control/0_{number}.png")
     flags = "--resolution=64", "--sample-prompt=x", "--sample-steps=1"
     task, calls = task_of(options(*flags, model="flux2-klein")), []
     denoiser = task.model.model["transformer"]
@@ -95,7 +95,7 @@ def test_flux2_gets_several_control_images_as_its_pipeline_passes_them(options, 
     task.loss(noised(task))
     task.sample_grid(lambda: None)
     (ours, stock), own = calls[:2], task.longest[0].tokens
-    assert ours["img_ids"].shape[1] == 3 * own and torch.equal(ours["img_ids"], stock["img_ids"])
+    assert ours["img_ids"].shape[1] == 4 * own and torch.equal(ours["img_ids"], stock["img_ids"])
     torch.testing.assert_close(ours["hidden_states"][:, own:], stock["hidden_states"][:, own:])
 
 

@@ -15,6 +15,7 @@ from yeto.tasks.diffusion import model_check
 from yeto.tasks.diffusion.captions import report_long_captions
 from yeto.tasks.diffusion.data import MediaData
 from yeto.tasks.diffusion.examples import LISTED, Examples
+from yeto.tasks.diffusion.findings import Findings
 from yeto.tasks.diffusion.pipeline_folder import Choice, PipelineFolder, open_pipeline
 from yeto.tasks.diffusion.targets import choose_targets
 
@@ -108,6 +109,18 @@ def training_report(
     return report
 
 
+def _report_unapplied(options: Options, found: Findings, launches: bool) -> None:
+    """Refuses the settings of a dataset config that would change training, unless accepted."""
+    what, keys = "settings of the dataset config that are not applied", found.unapplied
+    hint = "remove them, or launch with --allow-unused-tensors to train without them"
+    if not launches:
+        found.warn(what, keys, hint)
+    elif options.accepts_unused_tensors or not options.is_new_run:
+        found.note(what, keys)
+    elif keys:
+        raise YetoError("E_DATA", f"{what}: {', '.join(dict.fromkeys(keys))}", hint=hint)
+
+
 def check(
     options: Options, listed: int = LISTED, tensors: bool = True, launches: bool = True
 ) -> dict[str, Any]:
@@ -119,12 +132,14 @@ def check(
     base = open_checked(options)
     of_model = model_check.model_warnings(options, base, compare=tensors)
     examples = Examples(options, base)
+    asks = any(one.entry.subset.wants_first_frame for one in examples.training if one.times)
+    if asks and base.family.takes != "first-frame" and base.family.image_to_video():
+        what = "do_i2v in the dataset config is not applied without --first-frame"
+        examples.findings.refuse(what, "", "add --first-frame, or remove do_i2v")
     for found in (*(source.findings for source in examples.sources), examples.findings):
         if found.refusal and (options.is_new_run or not launches):
             raise found.refusal
-        if keys := ", ".join(dict.fromkeys(found.unapplied)):
-            what = f"these settings of the dataset config are not applied: {keys}"
-            model_check.refuse_unused(options, [what])
+        _report_unapplied(options, found, launches)
     entries = (one.entry for one in examples.training + examples.heldout)
     report_long_captions(options, base, {e.place: e.caption for e in entries}, examples.findings)
     batches = {one.entry.subset.batch_size for one in examples.training}

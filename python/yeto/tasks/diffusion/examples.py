@@ -6,7 +6,7 @@ import math
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from functools import cache, partial
 from itertools import product
 from pathlib import Path
@@ -28,6 +28,7 @@ from yeto.tasks.diffusion.sources import Entry, MediaFile, Problem, Source
 LISTED = 20
 _NAMED = 5  # In one line of a launch's warnings.
 _ENLARGED_MAX = 4  # Per side. A smaller file would teach the model to blur.
+_PROBE_FIELDS = len(fields(Probe))  # A cached probe with fewer is made again.
 _HINTS = {
     "uncaptioned": "add NAME.txt beside each file, --prompt-column NAME, or --instance-prompt TEXT",
     "tiny": "lower --resolution, or use larger files",
@@ -159,6 +160,9 @@ class Examples:
             left -= len(entries) * is_trained
             self.rows.append(len(entries))
             (self.training if is_trained else self.heldout).extend(self._check(index, entries))
+        # If a config sets one frame rate for all clips, the model and its samples get that too.
+        if len(rates := {one.entry.subset.fps for one in self.training if len(one.times) > 1}) == 1:
+            self.buckets.fps = rates.pop() or self.buckets.fps
         self._hold_out()
         self._balance_regularization()
         self._report_missing_side_files()
@@ -196,8 +200,7 @@ class Examples:
                 "of these: " + ", ".join(f"{n:,} {role}" for role, n in roles.items() if n)
             )
         if seconds := sum({e.file: one.probe.seconds for e, one in entries.items()}.values()):
-            frames = {(one.entry.file, time) for one in self.training for time in one.times}
-            share = min(1, len(frames) / self.buckets.fps / seconds)
+            share = min(1, _trained_seconds(self.training, self.buckets.fps) / seconds)
             hint = "; --frame-extraction chunk uses more" * (share < 0.5)
             lines.append(f"{100 * share:.0f} % of the clips' {seconds:,.1f} s are trained{hint}")
         repeats = Counter(entry.repeats for entry in entries)
@@ -255,7 +258,7 @@ class Examples:
         readers = {file: media.probe_image for e in entries for file in (e.file, *e.controls)}
         readers |= {e.mask: media.probe_mask for e in entries if e.mask and e.mask != e.file}
         readers |= dict.fromkeys(filter(self._is_clip, readers), media.probe_clip)
-        keys = [f"{file.digest} {read.__name__}" for file, read in readers.items()]
+        keys = [f"{file.digest} {read.__name__} {_PROBE_FIELDS}" for file, read in readers.items()]
         jobs = (partial(_probe_fields, read, file.path) for file, read in readers.items())
         known = source.known.probes(dict(zip(keys, jobs, strict=True)))
         return {file: known[key] for file, key in zip(readers, keys, strict=True)}
@@ -294,7 +297,9 @@ class Examples:
                 what = "files with a black mask, from which next to nothing is learned"
                 self.sources[source].findings.warn(what, [entry.place], "paint the subject white")
         _report_lost_content(entry, probes, self.sources[source].findings)
-        cuts = buckets.cuts(probe) if self._is_clip(entry.file) else [()]
+        # Where a config asks for pictures, an animation gives its first frame.
+        may_move = entry.subset.reads_clips or entry.file.path.suffix.lower() in media.CLIP_SUFFIXES
+        cuts = buckets.cuts(probe) if may_move and self._is_clip(entry.file) else [()]
         if family.takes == "first-frame" and not (cuts := [cut for cut in cuts if len(cut) > 1]):
             raise MediaError("short", "image-to-video needs a clip of several frames")
         if (fixed := family.fixed_size) and fixed.frames > max(1, len(cuts[-1])):
@@ -422,6 +427,16 @@ def _identity(example: Example) -> tuple[Any, ...]:
     more = entry.is_regularization, subset.flips, shuffled, subset.caption_dropout
     first = example.pixels_key, entry.caption, entry.repeats, example.source
     return (*first, *more) if any(more) else first
+
+
+def _trained_seconds(examples: list[Example], fps: float) -> float:
+    """Each frame stands for the time until the next one of its sample."""
+    frames: dict[tuple[MediaFile, float], float] = {}
+    for one in examples:
+        steps = len(set(one.times)) - 1
+        step = (one.times[-1] - one.times[0]) / steps if steps > 0 else 1 / fps
+        frames |= {(one.entry.file, time): step for time in one.times}
+    return sum(frames.values())
 
 
 def _enlarged(probe: Probe, size: Size) -> float:

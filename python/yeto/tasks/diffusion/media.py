@@ -38,6 +38,7 @@ class Probe:
     is_dark: bool = False  # A mask that hides everything, as labels of 0 and 1 do.
     loss: str = ""  # What it loses in conversion.
     loss_on_white: str = ""  # The same, only if transparent areas are made white.
+    frames: int = 1  # As stored.
 
 
 def probe_image(path: Path) -> Probe:
@@ -139,7 +140,7 @@ def probe_clip(path: Path) -> Probe:
                 raise too_long
             if number == 0 or loss:  # Single frames may be blank on purpose.
                 loss = _lost_content.on_white(image, in_srgb(image))
-            found = Probe(image.width, image.height, end, loss_on_white=loss)
+            found = Probe(image.width, image.height, end, loss_on_white=loss, frames=number + 1)
         return found
     with _video(path) as (container, stream):
         if (container.duration or 0) > CLIP_SECONDS_MAX * 1_000_000:
@@ -152,7 +153,7 @@ def probe_clip(path: Path) -> Probe:
         stated = _stated_seconds(stream)
         if first is None or end < 0.9 * stated - 0.2:
             raise MediaError("broken", f"it ends after {end:.1f} of {stated:.1f} s")
-        return Probe(first.width, first.height, end if count > 1 else 0, _is_hdr(stream))
+        return Probe(*first.size, end if count > 1 else 0, _is_hdr(stream), frames=count)
 
 
 def read_clip(

@@ -26,6 +26,7 @@ from yeto.learner.parameters import Parameters
 from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import StepResult, Trainer, TrainerState
 from yeto.tasks.diffusion.cache import key_of
+from yeto.tasks.diffusion.media import read_image
 from yeto.tasks.diffusion.pipeline_folder import Choice
 from yeto.tasks.diffusion.request import Request, check_request
 
@@ -36,8 +37,8 @@ _REQUEST, _IMAGE = "request.txt", "image.png"
 def write_request(request: Request, folder: Path) -> list[str]:
     """Checks the request and stores it. Returns the flags of its launch."""
     job = check_request(request, fetch_weights=False)
-    if job.image is not None:
-        job.image.save(folder / _IMAGE)
+    if request.image is not None:
+        read_image(Path(request.image)).save(folder / _IMAGE)
     (folder / _REQUEST).write_text(json.dumps(asdict(request)), encoding="utf-8")
     flags = {
         "model-kind": "diffusion",

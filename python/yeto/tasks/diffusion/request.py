@@ -2,6 +2,8 @@
 """What `yeto diffusion sample` is asked for, checked without loading the model."""
 
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -10,7 +12,7 @@ from PIL.Image import Image
 from yeto.errors import YetoError
 from yeto.learner.private_text import kept_folder, kept_text
 from yeto.tasks.diffusion import adapter, media
-from yeto.tasks.diffusion.buckets import check_size
+from yeto.tasks.diffusion.buckets import check_size, with_aspect
 from yeto.tasks.diffusion.family import Size
 from yeto.tasks.diffusion.pipeline_folder import Choice, PipelineFolder, open_pipeline
 
@@ -75,13 +77,20 @@ def check_request(request: Request, fetch_weights: bool, revision: str | None = 
         request.num_frames or settings.frames,
     )
     check_size(family, size)
+    image = _image(request, base)
+    if image and family.aligns_controls and not (request.width or request.height):
+        size = size if family.fixed_size else with_aspect(size, family, image.width / image.height)
     if request.negative_prompt and not family.takes_negative_prompt:
         what = "this model is guidance-distilled, and takes no negative prompt"
         raise YetoError("E_CONFLICT", what, hint="remove --negative-prompt")
     if request.fps and family.frames == 1:
         raise YetoError("E_CONFLICT", "--fps needs a video model", hint="remove it")
     prompts = [fill_trigger(prompt, settings.trigger_word) for prompt in request.prompt]
-    return Job(base, prompts, size, request.fps or settings.fps, _image(request, base, size))
+    if image:
+        with _image_errors(request):
+            own = family.control_size(Size(*image.size), size)
+        image = media.resized_control(image, family, own, "crop")
+    return Job(base, prompts, size, request.fps or settings.fps, image)
 
 
 def _model_files(settings: adapter.Settings) -> list[str]:
@@ -101,7 +110,7 @@ def file_stem(number: int, prompt: str, seed: int) -> str:
     return "-".join(filter(None, [f"{number:02}", words, f"seed{seed}"]))
 
 
-def _image(request: Request, base: PipelineFolder, size: Size) -> Image | None:
+def _image(request: Request, base: PipelineFolder) -> Image | None:
     takes = base.family.takes
     if request.image is None:
         if takes in ("control", "first-frame"):
@@ -110,11 +119,14 @@ def _image(request: Request, base: PipelineFolder, size: Size) -> Image | None:
         return None
     if not takes:
         raise YetoError("E_CONFLICT", "this model takes no image", hint="remove --image")
+    with _image_errors(request):
+        return media.read_image(Path(request.image))
+
+
+@contextmanager
+def _image_errors(request: Request) -> Iterator[None]:
     try:
-        image = media.read_image(Path(request.image))
-        own = base.family.control_size(Size(*image.size), size)
-        return media.resized_control(image, base.family, own, "crop")
+        yield
     except media.MediaError as error:
-        raise YetoError(
-            "E_DATA", f"--image: {error}", request.image, "use a PNG or JPEG"
-        ) from error
+        hint = "pad it or crop it" if error.rule == "control" else "use a PNG or JPEG"
+        raise YetoError("E_DATA", f"--image: {error}", request.image or "", hint) from error

@@ -31,7 +31,13 @@ from yeto.tasks.diffusion.columns import ColumnFinder, Columns
 from yeto.tasks.diffusion.findings import Findings
 from yeto.tasks.diffusion.known_files import KnownFiles
 from yeto.tasks.diffusion.listing import Listing, bucket_listing, hub_listing, local_listing
-from yeto.tasks.diffusion.media import CAPTION_SUFFIXES, TABLE_SUFFIXES, MediaError
+from yeto.tasks.diffusion.media import (
+    CAPTION_SUFFIXES,
+    CLIP_SUFFIXES,
+    TABLE_SUFFIXES,
+    MediaError,
+    is_animation,
+)
 from yeto.tasks.diffusion.side_files import (
     REPEATS_FOLDER,
     SideFiles,
@@ -45,6 +51,7 @@ from yeto.tasks.diffusion.subsets import Subset, read_subsets
 CAPTION_BYTES_MAX = 65536
 TAG_ORDERS = 8  # Of a shuffled caption. Each is encoded and cached.
 _LEFT_OUT_MAX = 0.05  # Of the images and clips.
+_KIND_HINT = "image_directory reads only pictures, and video_directory only clips"
 # Documents, settings, and what other trainers cache.
 _NO_DATA = re.compile(
     r"\.(md|npz|safetensors|pt|toml|ya?ml|py|sh|bat|db|ini|log)$"
@@ -315,10 +322,27 @@ class Source:
         if (config := self._listing.config) and subset.folder:
             # Of the three trainers, only ai-toolkit reads subfolders.
             inside = ((name, name_within(subset.folder, name)) for name in media)
-            return [name for name, rest in inside if rest and (config.is_job or "/" not in rest)]
+            names = [name for name, rest in inside if rest and (config.is_job or "/" not in rest)]
+            return self._of_kind(subset, names)
         if config or self._listing.named:
             return []
         return [name for name in media if name not in self._used and name not in self._unassigned]
+
+    def _of_kind(self, subset: Subset, names: list[str]) -> list[str]:
+        """Those that the other trainer reads. An animation can be a picture as well as a clip."""
+
+        def is_read(name: str) -> bool:
+            if name.lower().endswith(CLIP_SUFFIXES):
+                return subset.reads_clips
+            is_gif = name.lower().endswith(".gif")
+            return subset.reads_pictures or is_gif or is_animation(self._listing.paths[name])
+
+        if (kept := list(filter(is_read, names))) or not names:
+            return kept
+        what = f"the config asks for {'clips' if subset.reads_clips else 'pictures'}"
+        hint = "set num_frames" if subset.is_job else _KIND_HINT
+        self.findings.refuse(f"{what} in a folder that has none", str(subset.folder), hint)
+        return names  # Which a resumed run has trained so far.
 
     def _report_unused(self) -> None:
         listing, findings = self._listing, self.findings
@@ -344,6 +368,10 @@ class Source:
             elif _is_media(name):
                 hint = "a mask or control image needs the name of its image"
                 hint += ", and a subfolder needs its own subset" * bool(listing.config)
+                if listing.config and name.lower().endswith(CLIP_SUFFIXES):
+                    hint += "; clips need video_directory, or in a job num_frames"
+                elif any(not one.reads_pictures for one in self._subsets):
+                    hint += f"; {_KIND_HINT}"
                 if any(one.captions_file for one in self._subsets):
                     hint += "; an image needs exactly one key in its metadata_file"
                 findings.warn("images and clips that are not used", [name], hint)
