@@ -173,7 +173,7 @@ def test_the_learner_calls_the_denoiser_as_the_stock_pipeline_does(case):
         spy(getattr(pipe, name), "forward", calls)
     spy(pipe.scheduler, "step", steps)
     spy(pipe.vae, "decode", decoded)
-    guidance = 3.5 if case.name in DISTILLED else 0 if case.name in ("z-image", "krea2") else 1
+    guidance = 3.5 if case.name in DISTILLED else family.no_guidance
     case.sample(pipe, 3, guidance_scale=guidance)
 
     sample = replace(case.task.longest[0], example=case.example)
@@ -331,3 +331,22 @@ def test_a_text_encoder_that_sees_references_gets_each_samples_own(pipelines, tm
     assert drawn == expected.keys()
     assert task.loss(task.collate([sample]).to("cpu")).isfinite()
     assert task.sample_grid(lambda: None).startswith(b"\xff\xd8")
+
+
+@pytest.mark.slow(reason="images of one megapixel")
+def test_at_one_megapixel_kontext_gets_the_reference_that_its_pipeline_makes(pipelines, tmp_path):
+    data = write_pictures(tmp_path / "data", 2, (1024, 1024))
+    (reference,) = write_references(data, REFERENCES[:1])
+    flags = f"--cache-dir={tmp_path}/cache", "--max-rows=1"
+    options = diffusion_options(pipelines("flux-kontext"), data, *flags, out=tmp_path / "out")
+    task, pipe, calls = TorchTrainer(options, Ranks())._task, make_pipeline("flux-kontext"), []
+    # On so many pixels, the CPU's group norm rounds differently in the pipeline's memory layout.
+    pipe.vae.encoder.register_forward_pre_hook(lambda _, given: given[0].contiguous())
+    spy(pipe.transformer, "forward", calls)
+    spy(task.loss._pipe.transformer, "forward", calls)
+    pipe(reference, "a disc", num_inference_steps=1, output_type="latent")
+    with torch.no_grad():
+        task.loss(task.collate(task.longest[:1]).to("cpu"))
+    theirs, ours = (given for _, given, _ in calls)
+    assert_same(ours["img_ids"], theirs["img_ids"], "positions")
+    assert_same(ours["hidden_states"][:, 4096:], theirs["hidden_states"][:, 4096:], "reference")

@@ -56,7 +56,9 @@ class DiffusionRl(DenoiserTask):
         self._texts = encode_texts(options, self._components, list(self._encoded), ranks.rank)
         pipe, self._schedule = self._load_model()
         # Images must come from the model that is trained, so there is no classifier-free guidance.
-        self._guidance = 1.0 if family.takes_negative_prompt else options.training_guidance
+        self._guidance = (
+            family.no_guidance if family.takes_negative_prompt else options.training_guidance
+        )
         kl_coef = KL_COEF if options.rl_kl_coef is None else options.rl_kl_coef
         self.loss = AwmLoss(family, pipe, dtype, options.training_guidance, data.fps, kl_coef)
         self.has_reference = kl_coef > 0

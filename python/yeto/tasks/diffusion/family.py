@@ -83,6 +83,7 @@ class Family(ABC):
     # Whether the text encoder sees the control images: see `encode_text_with_images`.
     text_sees_controls: ClassVar[bool] = False
     guidance_name: ClassVar[str] = "guidance_scale"  # The pipeline's argument for --guidance.
+    no_guidance: ClassVar[float] = 1  # Its value that turns classifier-free guidance off.
     # For the planner, of the published text encoders: their parameters, whether they are stored in
     # another type than bfloat16, and the width of an embedding.
     text_parameters: ClassVar[float] = 0

@@ -30,6 +30,7 @@ class Krea2(QwenImage):
     text_parameters = 4.4e9
     text_width = 12 * 2560
     guidance_name = "guidance_scale"
+    no_guidance = 0
     blocks = r"(^|\.)(transformer|layerwise|refiner)_blocks\.\d+\."
     original_names = {
         **renamed("transformer_blocks", "blocks", _LAYERS),

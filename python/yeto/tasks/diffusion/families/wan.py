@@ -25,7 +25,7 @@ _ATTENTION = {"to_q": "q", "to_k": "k", "to_v": "v", "to_out.0": "o"}
 
 class Wan(Family):
     pipeline = "WanPipeline"
-    training_shift = 3.0  # As in musubi-tuner; its makers have published none.
+    training_shift = 3.0  # As in musubi-tuner.
     text_parameters = 5.7e9
     text_is_cast = True
     resolution = 512

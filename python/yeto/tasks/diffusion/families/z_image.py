@@ -22,6 +22,7 @@ class ZImage(Family):
     training_shift = DynamicShift()  # Its report says that it is that of Flux.
     text_parameters = 4e9
     text_width = 2560
+    no_guidance = 0
     original_names = {
         ours: theirs
         for blocks in ("layers", "noise_refiner", "context_refiner")
