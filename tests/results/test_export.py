@@ -91,10 +91,8 @@ def test_an_export_has_the_bytes_of_what_was_delivered(life: Life, tmp_path: Pat
     assert told["kind"] == "adapter" and told["global_step"] == life.run.step()
     made, delivered = files_of(tmp_path / "a"), files_of(life.run.output)
     assert "adapter_model.safetensors" in made and "tokenizer.json" in made
-    # A checkpoint has no score.
-    card, scores = re.subn(rb"\| their held-out loss .*\n", b"", delivered["MODEL_CARD.md"])
-    assert scores == 1
-    assert made == {name: delivered[name] for name in made} | {"MODEL_CARD.md": card}
+    assert made == {name: delivered[name] for name in made}
+    assert b"| their held-out loss " in made["MODEL_CARD.md"]
     manifest, theirs = manifest_of(tmp_path / "a"), manifest_of(life.run.output)
     for key in ("base", "adapter", "data", "cache_sha256", "recipe"):
         assert manifest[key] == theirs[key], key

@@ -21,7 +21,7 @@ constexpr std::pair<const char*, const char*> kCardSettings[] = {
     {"epochs", "epochs"},
     {"batch_examples", "examples per step"},
     {"rollout_batch_size", "prompts per round"},
-    {"n_samples_per_prompt", "responses per prompt"},
+    {"n_samples_per_prompt", "samples per prompt"},
     {"seq_len", "sequence length"},
     {"optimizer", "optimizer"},
     {"val_rows", "rows held out"},
@@ -160,8 +160,11 @@ std::string training_section(const Manifest& manifest) {
                      (name.empty() ? "a private source" : name) +
                          (source.rows ? strf(", {} rows", *source.rows) : ""));
   }
+  const bool has_text = card_value(part_of(manifest.recipe, "model_kind")) != "diffusion";
   for (const auto& [key, name] : kCardSettings) {
-    text += card_row(name, card_value(part_of(manifest.recipe, key)));
+    if (has_text || key != std::string_view("seq_len")) {
+      text += card_row(name, card_value(part_of(manifest.recipe, key)));
+    }
   }
   const std::optional<std::int64_t> step = step_of(manifest);
   text += card_row("step of these weights", step ? strf("{}", *step) : "");

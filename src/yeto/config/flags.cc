@@ -371,6 +371,8 @@ class LineReader {
     }
     if (is_rl(out_.values)) {
       set_rl_defaults(out_.values);
+    } else if (kind.bit == kDiffusionRl && !out_.values.given("schedule")) {
+      out_.values.set("schedule", {"constant", "", "default"});
     }
     set_simpo_default(out_.values);
     check_explain();

@@ -15,6 +15,9 @@ ParsedLine job_line(Verb verb, const std::string& line) {
   return parse_line(verb, split("--model=m --data=d " + line, ' '));
 }
 
+constexpr std::string_view kDiffusionRlLine =
+    "--training-mode=rl --model-kind=diffusion --reward-function=r.py:f";
+
 std::string kind_refusal(Verb verb, const std::string& line) {
   const ParsedLine parsed = job_line(verb, line);
   const auto errors = parsed.errors.empty() ? kind_conflicts(verb, parsed.values) : parsed.errors;
@@ -23,7 +26,9 @@ std::string kind_refusal(Verb verb, const std::string& line) {
 
 TEST(JobKind, ARunHasNoFlagsOfOtherKindsAndItsLearnerTakesAllThatItHas) {
   for (const JobKind& kind : job_kinds()) {
-    const FlagValues values = job_line(kLaunch, selection_of(kind.bit)).values;
+    const std::string line =
+        kind.bit == kDiffusionRl ? std::string(kDiffusionRlLine) : selection_of(kind.bit);
+    const FlagValues values = job_line(kLaunch, line).values;
     EXPECT_EQ(kind_of(values).name, kind.name);
     for (const FlagSpec& spec : flag_table()) {
       if ((spec.verbs & kLaunch) != 0 && !spec.preset.empty() && !spec.selects_kind()) {
@@ -47,12 +52,16 @@ TEST(JobKind, AFlagThatTheKindDoesNotTakeIsRefused) {
       {"--training-mode=dpo --model-kind=diffusion", "dpo does not apply to diffusion models"},
       {"--training-mode=rl --eval-every=5", "does not apply to RL: use --rl-eval-every"},
       {"--model-kind=diffusion --max-length=64", "--max-length does not apply to diffusion"},
+      {"--model-kind=diffusion --training-mode=rl", "RL needs a reward"},
+      {"--model-kind=diffusion --reward-function=r.py:f", "needs --training-mode rl"},
       {"--model-kind=diffusion --width=64", "must be given together"}};
   for (const auto& [line, wanted] : cases) {
     EXPECT_NE(kind_refusal(kLaunch, line).find(wanted), std::string::npos)
         << kind_refusal(kLaunch, line);
   }
   EXPECT_NE(kind_refusal(kDataCheck, "--training-mode=rl"), "");
+  EXPECT_EQ(kind_refusal(kLaunch, strf("{} --flip-aug", kDiffusionRlLine)),
+            "--flip-aug does not apply to RL of diffusion models: remove it");
   EXPECT_EQ(kind_refusal(kDataCheck, "--training-mode=kto"), "");
   EXPECT_EQ(kind_refusal(kLaunch, "--model-kind=diffusion --seq-len=2048 --no-dora"), "");
   EXPECT_EQ(kind_refusal(kLearner, "--training-mode=rl --log-every=1"), "");

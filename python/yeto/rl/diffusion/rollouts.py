@@ -4,8 +4,9 @@
 import asyncio
 import base64
 import io
+import weakref
 from collections import deque
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from pathlib import Path
 
 import torch
@@ -35,9 +36,11 @@ class Scorer:
 
     def __init__(self, options: Options) -> None:
         prepare_island_rewards(options)
-        self._loop, self._workers = asyncio.new_event_loop(), AsyncExitStack()
-        opening = self._workers.enter_async_context(open_rewards(options, None))
-        self._rewards = self._loop.run_until_complete(opening)
+        self._loop = loop = asyncio.new_event_loop()
+        workers = AsyncExitStack()
+        opening = workers.enter_async_context(open_rewards(options, None))
+        self._rewards = loop.run_until_complete(opening)
+        weakref.finalize(self, _close, loop, workers)
 
     def __call__(self, prompt: Prompt, clips: list[list[Image]]) -> list[Episode]:
         episodes = [Episode([], "stop", metadata={PNG_FRAMES: [*map(_png, one)]}) for one in clips]
@@ -46,6 +49,11 @@ class Scorer:
             self._loop.run_until_complete(asyncio.wait([scoring], timeout=_POLL_SECONDS))
             report_progress()
         return scoring.result()
+
+
+def _close(loop: asyncio.AbstractEventLoop, workers: AsyncExitStack) -> None:
+    with closing(loop):
+        loop.run_until_complete(workers.aclose())
 
 
 def _png(image: Image) -> str:

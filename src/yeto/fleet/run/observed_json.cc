@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
+#include <cmath>
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
@@ -118,7 +119,7 @@ std::optional<BetterVersion> read_better_version(const std::filesystem::path& su
   const Json json = try_parse_json(read_text_file(summary).value_or(""));
   const std::optional<double> best = number_in(json, "heldout_loss_best");
   const std::optional<double> delivered = number_in(json, "heldout_loss_after");
-  if (!best || !delivered || *best > 0.99 * *delivered) {
+  if (!best || !delivered || *delivered - *best <= 0.01 * std::abs(*delivered)) {
     return std::nullopt;
   }
   return BetterVersion{*best, *delivered};
