@@ -96,7 +96,9 @@ def test_flux2_gets_several_control_images_as_its_pipeline_passes_them(options, 
     task.sample_grid(lambda: None)
     (ours, stock), own = calls[:2], task.longest[0].tokens
     assert ours["img_ids"].shape[1] == 4 * own and torch.equal(ours["img_ids"], stock["img_ids"])
-    torch.testing.assert_close(ours["hidden_states"][:, own:], stock["hidden_states"][:, own:])
+    # The pipeline's pixels have another memory layout, in which convolutions round differently.
+    references = [one["hidden_states"][:, own:] for one in (ours, stock)]
+    torch.testing.assert_close(*references, atol=2e-4, rtol=0)
 
 
 @pytest.mark.parametrize("model, skip", [("sd15", 1), ("sd15", 2), ("sdxl", 1)])

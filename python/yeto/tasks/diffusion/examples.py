@@ -306,8 +306,8 @@ class Examples:
             raise MediaError("short", f"this model needs clips of {fixed.frames} frames")
         shapes = [s for s in buckets.shapes(probe) if _enlarged(probe, Size(*s)) <= _ENLARGED_MAX]
         if not shapes:
-            size = f"{probe.width}x{probe.height}"
-            raise MediaError("tiny", f"{size} would be enlarged more than {_ENLARGED_MAX} times")
+            own = f"{probe.width}x{probe.height}"
+            raise MediaError("tiny", f"{own} would be enlarged more than {_ENLARGED_MAX} times")
         originals = [Size(*probes[file][:2]) for file in entry.controls]
         mode, out = self._options.resize_mode, []
         for shape, times in product(shapes, cuts):
