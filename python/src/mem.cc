@@ -61,14 +61,23 @@ int fewest_recomputed(const ModelShape& model, const TrainShape& train, double u
 void bind_savings(nb::module_& module) {
   module.attr("LONGEST_TILE") = static_cast<int>(fleet::kLongestTile);
   nb::class_<fleet::Savings>(module, "Savings")
-      .def_static("of",
-                  [](const std::string& tiled_mlp, const std::string& activation_offload) {
-                    return fleet::Savings::of(tiled_mlp, activation_offload);
-                  })
+      .def_static(
+          "of",
+          [](const std::string& tiled_mlp, const std::string& activation_offload,
+             const std::string& weight_offload) {
+            return fleet::Savings::of(tiled_mlp, activation_offload, weight_offload);
+          },
+          nb::arg("tiled_mlp"), nb::arg("activation_offload"), nb::arg("weight_offload") = "off")
+      .def_ro("parks", &fleet::Savings::parks)
       .def_rw("may_tile", &fleet::Savings::may_tile)
       .def_rw("may_offload", &fleet::Savings::may_offload)
       .def_rw("tiled", &fleet::Savings::tiled)
       .def_rw("offloaded_layers", &fleet::Savings::offloaded_layers);
+  nb::class_<fleet::OffloadedWeights>(module, "OffloadedWeights")
+      .def_ro("streamed_layers", &fleet::OffloadedWeights::streamed_layers)
+      .def_ro("host_bytes", &fleet::OffloadedWeights::host_bytes);
+  module.def("offloaded_weights", &fleet::offloaded_weights);
+  module.def("with_fewest_streamed", &fleet::with_fewest_streamed);
   module.def("with_fewest_savings", &fleet::with_fewest_savings);
   module.def("tile_tokens", &fleet::tile_tokens);
 }

@@ -14,8 +14,14 @@ class Savings:
     may_offload: bool
     tiled: bool
     offloaded_layers: float
+    @property
+    def parks(self) -> bool: ...
     @staticmethod
-    def of(tiled_mlp: str, activation_offload: str, /) -> Savings: ...
+    def of(tiled_mlp: str, activation_offload: str, weight_offload: str = "off") -> Savings: ...
+
+class OffloadedWeights:
+    streamed_layers: float
+    host_bytes: float
 
 class TrainShape:
     full: bool
@@ -107,6 +113,10 @@ def calibrated(
     model: ModelShape, train: TrainShape, gpu: str, kernels: str, calibration: str, /
 ) -> TrainShape: ...
 def fewest_recomputed(model: ModelShape, train: TrainShape, usable_bytes: float, /) -> int: ...
+def offloaded_weights(model: ModelShape, train: TrainShape, /) -> OffloadedWeights: ...
+def with_fewest_streamed(
+    model: ModelShape, train: TrainShape, usable_bytes: float, may_recompute: bool, /
+) -> Savings: ...
 def with_fewest_savings(
     model: ModelShape, train: TrainShape, usable_bytes: float, /
 ) -> TrainShape: ...

@@ -263,7 +263,8 @@ ModelShape read_denoiser_shape(std::string_view sizes_json) {
           .text_parameters = size("text_parameters"),
           .loading_bytes = size("loading_bytes"),
           .cache_bytes = size("cache_bytes"),
-          .encoding_s = size("encoding_s")};
+          .encoding_s = size("encoding_s"),
+          .unused_parameters = size("unused_parameters")};
 }
 
 }  // namespace yeto::model

@@ -109,12 +109,15 @@ struct ModelShape {
   double loading_bytes = 0;    // host memory of a process for weights that it casts or converts
   double cache_bytes = 0;      // of the latents and the text embedding of one image or clip
   double encoding_s = 0;       // that one GPU takes to compute them
+  // Of a denoiser that is downloaded but not loaded. The other sizes leave it out.
+  double unused_parameters = 0;
   // Only of a quantized checkpoint.
   std::string saved_by = {};  // The version of Transformers.
   WeightFormat format = WeightFormat::kPlain;
   QuantizedShares quantized = {};
 
   bool is_diffusion() const { return sample_tokens > 0; }
+  double denoisers() const { return is_diffusion() && parameters > 1.5 * active ? 2 : 1; }
   bool is_known() const { return layers > 0; }
   bool has_experts() const { return experts > 0 || (!is_known() && active < parameters); }
   // Of `linears` in all blocks.

@@ -62,7 +62,8 @@ LongRows long_rows_of(const ModelShape& model, const TrainShape& fullest,
           .above_tokens = split ? split->above_tokens : 0,
           .is_tiled = fullest.savings.tiled,
           .offloaded_layers = offloaded_layers(model, fullest),
-          .offloaded_bytes = offloaded_bytes(model, fullest)};
+          .offloaded_bytes = offloaded_bytes(model, fullest),
+          .weights = offloaded_weights(model, fullest)};
 }
 
 double slow_kernel_ratio(const Job& job, const Slot& slot, const TrainShape& pass) {

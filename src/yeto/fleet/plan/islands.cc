@@ -231,6 +231,7 @@ void add_passes(const Job& job, const Card& card, Freedom freedom, Island& out) 
     limits.given_samples = job.packs ? train.micro_batch : 0;
   }
   train.pass_tokens = std::max(limits.given_tokens, step.max_tokens);
+  train.savings = with_fewest_streamed(job.model, train, limits.usable_bytes, limits.may_recompute);
   train.sharded = fit(job.model, train, freedom, limits.usable_bytes).train.sharded;
 
   const IslandStep whole_step = step_of_island(job, train, step);
@@ -333,7 +334,10 @@ void add_host_memory(const Job& job, const Card& card, Island& out) {
                        .machines = static_cast<double>(out.slot.nodes),
                        .merges_in_background = merges_in_background(job, card),
                        .saved_value_bytes = out.fitted.train.value_bytes};
-  const double rank_bytes = kProcessBytes + job.model.loading_bytes + out.long_rows.offloaded_bytes;
+  // The last denoiser is loaded beside the offloaded weights of the other.
+  const double loading =
+      job.model.loading_bytes + out.long_rows.weights.host_bytes * (1 - 1 / job.model.denoisers());
+  const double rank_bytes = kProcessBytes + std::max(loading, out.long_rows.host_bytes());
   out.host_need_gb = (state_copy_bytes(job, use) + (cores ? 1 : out.slot.count) * rank_bytes) / kGb;
 }
 
@@ -567,7 +571,7 @@ double Island::usable_host_gb() const { return kHostShare * host_gb.value_or(0);
 bool Island::fits_host() const { return !host_gb || host_need_gb <= usable_host_gb(); }
 
 bool Island::may_fit_host() const {
-  return fits_host() || (long_rows.offloaded_bytes == 0 && host_need_gb <= host_gb.value_or(0));
+  return fits_host() || (long_rows.host_bytes() == 0 && host_need_gb <= host_gb.value_or(0));
 }
 
 std::optional<double> on_demand_usd_h(const Job& job, const Slot& slot) {

@@ -78,7 +78,9 @@ struct LongRows {
   bool is_tiled = false;
   double offloaded_layers = 0;
   double offloaded_bytes = 0;  // Of each GPU.
+  OffloadedWeights weights = {};
 
+  double host_bytes() const { return offloaded_bytes + weights.host_bytes; }
   bool any() const { return gpus > 1 || is_tiled || offloaded_layers > 0; }
 };
 

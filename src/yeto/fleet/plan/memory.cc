@@ -26,6 +26,9 @@ constexpr double kUnpackedValues = 1 << 27;      // of the experts that leave NF
 constexpr double kShardedShare = 0.95;           // Of the usable memory; see fits_with_reserve().
 constexpr double kGroupValues = 1 << 27;  // As in python/yeto/tasks/causal_lm/linear_attention.py.
 constexpr double kResidentInputs = 2;     // Of offloaded layers: one in use, and one being copied.
+constexpr double kResidentBlocks = 2;     // The same for streamed blocks.
+constexpr double kStreamingShare = 0.9;   // Of the usable memory. Sampling needs a VAE beside it.
+constexpr double kCodeBytes = 0.5;        // Of a 4-bit value. Its scale stays on the GPU.
 
 // The bytes that the weights in 4 bits save.
 double quantization_savings(const ModelShape& m, const TrainShape& t) {
@@ -155,7 +158,8 @@ double weight_bytes(const ModelShape& m, const TrainShape& t) {
   const double unpacked = std::max(m.hidden * std::max(m.ff, m.expert_ff), experts);
   // MXFP4 has no kernel, and is unpacked through a 32-bit index for each two values.
   const double each = t.value_bytes + (base_format_key(m, t) == "mxfp4" ? 2 : 0);
-  return frozen_bytes(m, t) / parts + (quantized_in_memory(m, t).any() ? each * unpacked : 0);
+  const double frozen = frozen_bytes(m, t) - offloaded_weights(m, t).saved_bytes;
+  return frozen / parts + (quantized_in_memory(m, t).any() ? each * unpacked : 0);
 }
 
 // What exists beside the weights while they are used: gathered blocks, or a copy to compute with.
@@ -257,11 +261,15 @@ TrainShape without_chosen_savings(TrainShape train) {
 
 }  // namespace
 
-Savings Savings::of(std::string_view tiled_mlp, std::string_view activation_offload) {
+Savings Savings::of(std::string_view tiled_mlp, std::string_view activation_offload,
+                    std::string_view weight_offload) {
   return {.may_tile = tiled_mlp == "auto",
           .may_offload = activation_offload == "auto",
           .tiled = tiled_mlp == "on",
-          .offloaded_layers = activation_offload == "on" ? HUGE_VAL : 0};
+          .offloaded_layers = activation_offload == "on" ? HUGE_VAL : 0,
+          .may_stream = weight_offload == "auto",
+          .parks = weight_offload == "on",
+          .streamed_layers = weight_offload == "on" ? HUGE_VAL : 0};
 }
 
 double MemoryEstimate::total_bytes() const {
@@ -286,6 +294,22 @@ double offloaded_layers(const ModelShape& model, const TrainShape& train) {
 
 double offloaded_bytes(const ModelShape& model, const TrainShape& train) {
   return offloaded_layers(model, train) * train.tokens() * model.hidden * input_bytes(train);
+}
+
+OffloadedWeights offloaded_weights(const ModelShape& model, const TrainShape& train) {
+  if (!model.is_diffusion() || (!train.savings.parks && train.savings.streamed_layers == 0)) {
+    return {};
+  }
+  const double all = model.block_linear * (train.nf4 ? kCodeBytes : train.value_bytes);
+  const double active = all / model.denoisers();
+  const double layers = std::min(train.savings.streamed_layers, model.layers);
+  const double block = active / model.layers;
+  const bool has_idle = model.denoisers() > 1;
+  return {.streamed_layers = layers,
+          .streamed_bytes = layers * block,
+          .switched_bytes = has_idle ? active - layers * block : 0,
+          .saved_bytes = all - active + std::max(0.0, layers - kResidentBlocks) * block,
+          .host_bytes = has_idle ? all : layers * block};
 }
 
 // A tile of `hidden` tokens takes about as much memory as the MLP's weights. An expert gets only
@@ -389,9 +413,24 @@ bool fits_with_reserve(const ModelShape& model, const TrainShape& train, double 
   return bytes <= memory.total_bytes() + 1;
 }
 
+Savings with_fewest_streamed(const ModelShape& model, TrainShape train, double usable_bytes,
+                             bool may_recompute) {
+  train.checkpointing |= may_recompute;
+  Savings& savings = train.savings;
+  const auto bytes = [&] { return estimate_memory(model, train).total_bytes(); };
+  if (!savings.may_stream || !model.is_diffusion() || bytes() <= usable_bytes) {
+    return savings;
+  }
+  savings.parks = true;
+  while (savings.streamed_layers < model.layers && bytes() > kStreamingShare * usable_bytes) {
+    ++savings.streamed_layers;
+  }
+  return savings;
+}
+
 TrainShape with_fewest_savings(const ModelShape& model, TrainShape train, double usable_bytes) {
   train = without_chosen_savings(train);
-  if (!model.is_known() || model.is_diffusion() || recomputed_share(model, train) < 1 ||
+  if (!model.is_known() || recomputed_share(model, train) < 1 ||
       estimate_memory(model, train).total_bytes() <= usable_bytes) {
     return train;
   }

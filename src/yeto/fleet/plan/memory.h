@@ -28,8 +28,14 @@ struct Savings {
   bool tiled = false;           // The MLP is computed in tiles of `tile_tokens()`.
   double offloaded_layers = 0;  // So many of the recomputed layers keep their input on the host.
 
-  // From the values of --tiled-mlp and --activation-offload.
-  static Savings of(std::string_view tiled_mlp, std::string_view activation_offload);
+  // Only for diffusion models, and alike in all passes of a run.
+  bool may_stream = false;     // `with_fewest_streamed` sets the next two.
+  bool parks = false;          // The blocks of an idle denoiser wait on the host.
+  double streamed_layers = 0;  // So many blocks of the active one are on the GPU only as they run.
+
+  // From the values of --tiled-mlp, --activation-offload and --weight-offload.
+  static Savings of(std::string_view tiled_mlp, std::string_view activation_offload,
+                    std::string_view weight_offload = "off");
   auto operator<=>(const Savings&) const = default;
 };
 
@@ -101,6 +107,16 @@ double offloaded_layers(const ModelShape& model, const TrainShape& train);
 // The host memory that one GPU's offloaded layer inputs take.
 double offloaded_bytes(const ModelShape& model, const TrainShape& train);
 
+// Frozen weights that are not always on the GPU.
+struct OffloadedWeights {
+  double streamed_layers = 0;
+  double streamed_bytes = 0;  // Are copied for each forward and each backward pass.
+  double switched_bytes = 0;  // Are copied when the other denoiser becomes active.
+  double saved_bytes = 0;     // Of the GPU's memory.
+  double host_bytes = 0;
+};
+OffloadedWeights offloaded_weights(const ModelShape& model, const TrainShape& train);
+
 // The most tokens for which a tiled MLP is computed at once.
 double tile_tokens(const ModelShape& model);
 
@@ -137,6 +153,14 @@ MemoryEstimate estimate_memory(const ModelShape& model, const TrainShape& train)
 // Whether memory may be used like this for the sake of speed. GPUs that share a model or a pass
 // cannot retry a step that runs out of memory, so they leave more unused.
 bool fits_with_reserve(const ModelShape& model, const TrainShape& train, double usable_bytes);
+
+// Places the frozen weights for a run whose largest pass is `train`. If that does not fit, even
+// with all layers recomputed where it `may_recompute`, the idle denoiser is parked. If that is not
+// enough, as few blocks are streamed as leave a reserve for sampling, or else all. This comes
+// before offloading layer inputs, because streaming the blocks of a parked denoiser takes no more
+// host memory.
+Savings with_fewest_streamed(const ModelShape& model, TrainShape train, double usable_bytes,
+                             bool may_recompute);
 
 // If `train` recomputes all layers and does not fit, it gets a tiled MLP and then as few offloaded
 // layers as fit with that reserve, or else all, as far as `savings` allow.

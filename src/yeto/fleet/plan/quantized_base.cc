@@ -120,7 +120,7 @@ double quantized_parameters(const ModelShape& model, const QuantizedShares& shar
 double download_bytes(const ModelShape& model) {
   const double quantized = quantized_parameters(model, model.quantized);
   return model.quantized.value_bytes * quantized +
-         2 * (model.parameters + model.text_parameters - quantized);
+         2 * (model.parameters + model.unused_parameters + model.text_parameters - quantized);
 }
 
 std::string base_format_text(const ModelShape& model, const TrainShape& train) {

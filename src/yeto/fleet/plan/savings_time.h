@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// What a tiled MLP and offloaded layer inputs add to the time of a pass. A pure function.
+// What a tiled MLP and offloaded inputs and weights add to the time of a pass. A pure function.
 #pragma once
 
 #include "yeto/fleet/plan/step_time.h"

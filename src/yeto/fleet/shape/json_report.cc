@@ -51,7 +51,9 @@ Json memory_json(const Island& island) {
           {"split_above_tokens", rows.gpus > 1 ? Json(rows.above_tokens) : Json()},
           {"tiled_mlp", rows.is_tiled},
           {"offloaded_layers", rows.offloaded_layers},
-          {"offloaded_gb", rows.offloaded_bytes / kGb}};
+          {"offloaded_gb", rows.offloaded_bytes / kGb},
+          {"streamed_layers", rows.weights.streamed_layers},
+          {"offloaded_weights_gb", rows.weights.host_bytes / kGb}};
 }
 
 Json price_json(const Island& island) {

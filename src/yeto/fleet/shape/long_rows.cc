@@ -30,6 +30,16 @@ std::string techniques_text(const LongRows& rows) {
   if (rows.is_tiled) {
     parts.emplace_back("the MLP is computed in tiles");
   }
+  if (const OffloadedWeights& weights = rows.weights; weights.host_bytes > 0) {
+    if (weights.host_bytes > weights.streamed_bytes) {
+      parts.emplace_back("only the active denoiser is on the GPU");
+    }
+    if (weights.streamed_layers > 0) {
+      parts.push_back(strf("{:.0f} blocks are streamed from the host", weights.streamed_layers));
+    }
+    parts.back() +=
+        strf(" ({} of weights in host memory per GPU)", human_bytes(weights.host_bytes));
+  }
   if (rows.offloaded_layers > 0) {
     parts.push_back(strf("the inputs of {:.0f} layers are offloaded to the host ({} per GPU)",
                          rows.offloaded_layers, human_bytes(rows.offloaded_bytes)));
@@ -75,8 +85,8 @@ bool fits_with(const ShapeAnswer& answer, const Island& island, const FlagTexts&
 std::string automatic_settings(const ShapeAnswer& answer, const Island& island) {
   FlagTexts given;
   for (const FlagName flag :
-       FlagNames{"context-parallel", "activation-offload", "tiled-mlp", "gradient-checkpointing",
-                 "shard", "micro-batch-size", "memory-limit"}) {
+       FlagNames{"context-parallel", "activation-offload", "weight-offload", "tiled-mlp",
+                 "gradient-checkpointing", "shard", "micro-batch-size", "memory-limit"}) {
     if (answer.asked.text(flag, "auto") != "auto") {
       given.push_back({flag, "auto"});
       if (fits_with(answer, island, {given.back()})) {
@@ -151,11 +161,12 @@ double longest_length(const ShapeAnswer& answer, const Island& island, const Fla
 std::string long_row_lines(const ShapeAnswer& answer) {
   std::string out;
   std::string before;
+  const char* const label = answer.request.job.model.is_diffusion() ? "offloading" : "long rows";
   for (std::size_t seat = 0; seat < answer.plan.islands.size(); ++seat) {
     const Island& island = answer.plan.islands[seat];
     const std::string text = techniques_text(island.long_rows);
     if (!text.empty() && island.fitted.fits) {
-      out += strf("{:<11}island {}: {}\n", out.empty() ? "long rows" : "", seat,
+      out += strf("{:<11}island {}: {}\n", out.empty() ? label : "", seat,
                   text == before ? "the same" : text);
     }
     before = text;
@@ -211,6 +222,9 @@ std::vector<std::string> ways_to_fit(const ShapeAnswer& answer, const Island& is
     out.push_back(with_qlora);
   }
   if (job.model.is_diffusion()) {
+    if (job.model.denoisers() > 1 && !answer.asked.has("denoiser")) {
+      out.emplace_back("training one denoiser at a time with --denoiser halves the weights");
+    }
     return out;
   }
   if (const double length = longest_length(answer, island, {}); length > 0) {

@@ -64,9 +64,10 @@ TrainShape train_shape(const FlagValues& flags) {
   out.seq_len = flags.number("seq-len");
   out.micro_batch = flags.number("micro-batch-size", 1);
   out.checkpointing = flags.text("gradient-checkpointing") == "on";
-  if (!config::is_diffusion(flags)) {
-    out.savings = Savings::of(flags.text("tiled-mlp"), flags.text("activation-offload"));
-  }
+  out.savings =
+      config::is_diffusion(flags)
+          ? Savings::of("off", flags.text("activation-offload"), flags.text("weight-offload"))
+          : Savings::of(flags.text("tiled-mlp"), flags.text("activation-offload"));
   out.sharded = flags.text("shard") == "fsdp";
   out.loss_chunk_bytes = flags.number("loss-chunk");
   const bool has_one_buffer = optimizer == "sgd" || config::exchanges_gradients(flags);
