@@ -16,6 +16,10 @@ speed     the median step of Qwen3-8B LoRA on long rows with default flags, agai
 longest   the longest row that `yeto shape` accepts on H100s of AWS, for models without their
           context limit, confirmed by a trace: Qwen3.5-9B LoRA and Llama 70B QLoRA on one GPU, and
           full Llama 8B on eight. `--seq-len` ends at 1,048,576.
+video     Wan 2.2 A14B in bf16 on a clip of 81 frames, with default flags: the peak of tensors at
+          832 x 480 on an RTX 4090 with 96 GiB of host memory, and at 1280 x 720 on an H100 with
+          200 GiB. Also the first job's step over one that recomputes all blocks too but offloads
+          nothing, on an RTX 4090 that is given enough memory.
 
 default_time   the default's median step over the best that pass_search.py finds, in the worst job.
 planner_speed  tokens/s of `yeto shape` over those of the traced median step, on five GPUs.
@@ -54,6 +58,7 @@ from bench.gpu_trace.estimates import (  # noqa: E402
 from bench.gpu_trace.exchange_wait import exchange_wait  # noqa: E402
 from bench.gpu_trace.long_speed import long_speed  # noqa: E402
 from bench.gpu_trace.longest import longest  # noqa: E402
+from bench.gpu_trace.video import video  # noqa: E402
 
 
 def report(name: str, value: float, of: str, **bound: float) -> None:
@@ -120,7 +125,7 @@ def group(folder: Path) -> None:
 
 
 def main() -> None:
-    counted = planner, sft, backends, group, calls, longest
+    counted = planner, sft, backends, group, calls, longest, video
     estimated = speed, default_time, planner_speed, exchange_wait, long_speed, published_error
     parts = {part.__name__: part for part in (*counted, *estimated)}
     parser = argparse.ArgumentParser(prog="bench.gpu_trace", description=__doc__)

@@ -69,7 +69,6 @@ CASES = list(_cases())
 TOO_LARGE = {
     *(case for case in CASES if FULL in case.flags and case.gb == 24),
     Case("llama-70b", 40, NF4, ranks=1),
-    Case("wan", 40, DIFFUSION),
 }
 
 

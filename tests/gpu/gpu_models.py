@@ -180,10 +180,11 @@ def _pipeline_parts(name):
 
     xxl = {"d_model": 4096, "d_ff": 10240, "num_layers": 24, "num_heads": 64}
     xxl["feed_forward_proj"] = "gated-gelu"
-    if name == "wan":
+    if name.startswith("wan"):
         text = t.UMT5EncoderModel(t.UMT5Config(vocab_size=256384, **xxl))
         parts = {"transformer": d.WanTransformer3DModel(), "vae": d.AutoencoderKLWan()}
-        return parts | {"text_encoder": text}
+        second = {"transformer_2": parts["transformer"]} if name == "wan22" else {}
+        return parts | second | {"text_encoder": text}
     clip = t.CLIPTextConfig(hidden_size=768, intermediate_size=3072, num_attention_heads=12)
     vae = d.AutoencoderKL(
         down_block_types=["DownEncoderBlock2D"] * 4, up_block_types=["UpDecoderBlock2D"] * 4,
@@ -218,7 +219,7 @@ def _write_pipeline(name, folder):
 
 
 def model_folder(name, parent):
-    """`name` is one of LANGUAGE_MODELS, "sdxl", "flux" or "wan"."""
+    """`name` is one of LANGUAGE_MODELS, "sdxl", "flux", "wan" or "wan22"."""
     folder = parent / name
     if not folder.exists():
         (_write_language_model if name in LANGUAGE_MODELS else _write_pipeline)(name, folder)

@@ -177,7 +177,7 @@ def test_running_out_of_memory_escalates_to_tiling_and_then_offloading(make_trai
 
 def test_a_host_without_the_memory_is_refused_before_training(make_trainer, monkeypatch):
     monkeypatch.setattr(_activation_offload, "host_bytes", lambda: 100_000)
-    with pytest.raises(YetoError, match="activation offloading needs .* of host memory"):
+    with pytest.raises(YetoError, match="offloading needs .* of host memory"):
         make_trainer("--memory-limit=1MB")
     trainer = make_trainer("--memory-limit=1MB --activation-offload=off --tiled-mlp=off")
     assert trainer._sizing.describe().endswith("(gradient checkpointing)")

@@ -29,9 +29,10 @@ def check_host_memory(size: float, ranks: int) -> None:
     if ranks * size > usable:
         raise YetoError(
             "E_CONFLICT",
-            f"activation offloading needs {ranks * size / 1e9:.1f} GB of host memory",
+            f"offloading needs {ranks * size / 1e9:.1f} GB of host memory",
             f"this machine can spare {usable / 1e9:.1f} GB",
-            "lower --seq-len, or use a machine with more host memory or more GPUs",
+            "use a machine with more host memory or GPU memory, --base-quantization nf4, or "
+            "shorter samples (--seq-len, --num-frames)",
         )
 
 
@@ -122,7 +123,8 @@ _Reference = Callable[[], _Input | None]
 
 class ActivationOffload:
     """Offloads the inputs of the first `count` of these decoder layers, if they are recomputed.
-    Checkpointing must have been enabled."""
+    Checkpointing must have been enabled. A model that checkpoints its layers itself passes none,
+    and calls `run_layer`."""
 
     def __init__(self, layers: Sequence[Any], device: torch.device) -> None:
         self.count = 0
@@ -130,9 +132,9 @@ class ActivationOffload:
         self._last: _Reference = lambda: None
         for index, layer in enumerate(layers):
             checkpoint = layer._gradient_checkpointing_func
-            layer._gradient_checkpointing_func = partial(self._run_layer, index, checkpoint)
+            layer._gradient_checkpointing_func = partial(self.run_layer, index, checkpoint)
 
-    def _run_layer(
+    def run_layer(
         self, index: int, checkpoint: Callable[..., Any], forward: Any, *args: Any, **kwargs: Any
     ) -> Any:
         if not (self.count and args):

@@ -33,9 +33,9 @@ class Savings:
         self._extra_tiling = False
         self._extra_layers = 0
         self._failed_tokens = math.inf
-        if memory_level() >= HIGHEST and model.decoder_layers:
+        if memory_level() >= HIGHEST and model.offloadable_layers:
             self._extra_tiling = allowed.may_tile
-            self._extra_layers = len(model.decoder_layers) if allowed.may_offload else 0
+            self._extra_layers = model.offloadable_layers if allowed.may_offload else 0
             self._failed_tokens = 0
         if allowed.may_tile and memory.train.sequences * memory.train.seq_len > mem.LONGEST_TILE:
             self._tile(False)
@@ -57,7 +57,7 @@ class Savings:
 
     def escalate(self, tokens: int, recomputed: int) -> bool:
         """After a pass of so many tokens has run out of memory. False if nothing more helps."""
-        layers, current = len(self._model.decoder_layers), self._memory.train.savings
+        layers, current = self._model.offloadable_layers, self._memory.train.savings
         if not layers or recomputed < layers:
             return False
         if self._allowed.may_tile and not current.tiled:
@@ -93,13 +93,11 @@ class Savings:
         self._tiling.switch(on)
 
     def _offload_inputs(self, layers: int, tokens: int) -> None:
-        model = self._model
-        if self._offload is None:
-            self._offload = ActivationOffload(model.decoder_layers, model.device)
-        embedding = model.base.get_input_embeddings().weight
-        dtype = model.dtype if model.sharded else embedding.dtype
-        self._offloaded_bytes = layers * tokens * embedding.shape[1] * dtype.itemsize
+        self._offload = self._model.activation_offload
+        self._offloaded_bytes = layers * tokens * self._model.input_bytes
         if self._offloaded_bytes > self._checked_bytes:
-            check_host_memory(self._offloaded_bytes, self._local_ranks)
+            shape, train = self._memory.shape, self._memory.train
+            weights = mem.offloaded_weights(shape, train).host_bytes if shape else 0
+            check_host_memory(weights + self._offloaded_bytes, self._local_ranks)
             self._checked_bytes = self._offloaded_bytes
         self._offload.count = layers

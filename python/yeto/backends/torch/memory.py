@@ -76,7 +76,11 @@ class Memory:
         if images and self.shape is not None:
             tokens, pixels, tool = ImageLimits.of(options.recipe)
             train.image_tokens = self.shape.largest_image(tokens or 0, pixels or 0, bool(tool))
-        if options.island_backend != "megatron" and not options.is_diffusion:
+        if options.is_diffusion:
+            train.savings = mem.Savings.of(
+                "off", options.activation_offload, options.weight_offload
+            )
+        elif options.island_backend != "megatron":
             train.savings = mem.Savings.of(options.tiled_mlp, options.activation_offload)
         train.cards = options.ranks
         train.has_runtime = bool(self.gpu or not self.usable_bytes)
@@ -138,7 +142,8 @@ class Memory:
         run's folder, where plans on another machine find it."""
         found = self.estimate(rows, positions / rows)
         measured = self._kind.peak_memory()
-        has_savings = self.train.savings.tiled or self.train.savings.offloaded_layers
+        savings = self.train.savings
+        has_savings = savings.tiled or savings.offloaded_layers or savings.parks
         if found is None or measured is None or has_savings:  # Those would skew other plans.
             return None
         estimate = round(sum(self.bytes_by_use(positions).values()))

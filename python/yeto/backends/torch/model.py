@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 import numpy as np
 import torch
 
+from yeto.backends.torch._activation_offload import ActivationOffload
 from yeto.backends.torch._pinned import PinnedStaging, pinned_like
 from yeto.backends.torch.mirrors import Mirrors
 from yeto.backends.torch.offload import restore
@@ -155,6 +156,22 @@ class TrainableModel(Parameters):
             and all(hasattr(layer, "gradient_checkpointing") for layer in stack)
         ]
         return stacks[-1] if stacks else []
+
+    @property
+    def offloadable_layers(self) -> int:
+        """So many layers can keep their input in host memory."""
+        return len(self.decoder_layers)
+
+    @property
+    def input_bytes(self) -> int:
+        """Of one token of such an input."""
+        embedding = self.base.get_input_embeddings().weight
+        return int(embedding.shape[1] * (self.dtype if self.sharded else embedding.dtype).itemsize)
+
+    @cached_property
+    def activation_offload(self) -> ActivationOffload:
+        """Checkpointing must have been enabled."""
+        return ActivationOffload(self.decoder_layers, self.device)
 
     @cached_property
     def _checkpointed_modules(self) -> list[Any]:

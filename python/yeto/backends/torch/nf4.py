@@ -131,8 +131,12 @@ class Nf4Linear(torch.nn.Linear):
 
     @property
     def weight(self) -> torch.Tensor:
+        shape = self.out_features, self.in_features
+        if not torch.compiler.is_compiling() and not self.codes.untyped_storage().nbytes():
+            # The codes are offloaded, and PEFT asks for the weight's type and device.
+            return self.mean.new_full((), math.nan, dtype=self.compute_dtype).expand(shape)
         packed = Packed(self.codes, self.scales, self.scale_codes, self.mean)
-        return dequantize(packed, (self.out_features, self.in_features), self.compute_dtype)
+        return dequantize(packed, shape, self.compute_dtype)
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         return _FrozenLinear.apply(x, self)

@@ -137,7 +137,8 @@ class TorchTrainerBase[T: TaskBase](TorchRanks):
             log.info(sizing.describe())
         log.info(self._memory.estimate_text(passes.size, sizing.largest_pass / passes.size))
         if options.memory_limit and not self._memory.fits(1, sizing.largest_pass):
-            log.warning("the largest pass probably needs more than --memory-limit; lower --seq-len")
+            flag = "--resolution" if options.is_diffusion else "--seq-len"
+            log.warning(f"the largest pass probably needs more than --memory-limit; lower {flag}")
         state.seed_generators(options.seed, options.seat or 0, self._ranks.rank)
 
     def parameters(self) -> TrainableModel:

@@ -54,6 +54,7 @@ class DiffusionRl(DenoiserTask):
         self._components = Components(base, device, dtype)
         self._encoded = dict.fromkeys([*data.captions(), *self._prompts, ""])
         self._texts = encode_texts(options, self._components, list(self._encoded), ranks.rank)
+        self.longest = data.trial[:1] * data.training.at_once
         pipe, self._schedule = self._load_model()
         # Images must come from the model that is trained, so there is no classifier-free guidance.
         self._guidance = (
@@ -65,7 +66,6 @@ class DiffusionRl(DenoiserTask):
         self._reference: ReferenceWeights | None = None
         self._constant_weights: Callable[[], AbstractContextManager[None]] = nullcontext
         self._sampler = Sampler(self._components, dict(self.model.model))
-        self.longest = data.trial[:1] * data.training.at_once
 
     def use_constant_weights(self, context: Callable[[], AbstractContextManager[None]]) -> None:
         self._constant_weights = context

@@ -119,12 +119,17 @@ def _answer_error(error: YetoError) -> None:
 def import_lora(words: list[str]) -> None:
     from yeto.tasks.diffusion.lora_file import read_lora, write_adapter
     from yeto.tasks.diffusion.model_check import refuse_unused
+    from yeto.tasks.diffusion.noise_range import trained_denoisers
     from yeto.tasks.diffusion.pipeline_folder import Choice, denoiser_shapes, open_pipeline
 
     try:
         own, options = _data_flags(words)
         base = open_pipeline(Choice.of(options), fetch_weights=False, offline=own.offline)
-        lora = read_lora(Path(own.lora), base.family, denoiser_shapes(base, own.offline))
+        shapes, trained = (
+            denoiser_shapes(base, own.offline),
+            trained_denoisers(options, base.family),
+        )
+        lora = read_lora(Path(own.lora), base.family, shapes, only=trained)
         problems = refuse_unused(options, lora.problems)
         summary = f"--branch-from: imported {write_adapter(lora, Path(own.out))}"
         print(json.dumps({"notes": [summary, *map(show_controls, problems)]}))

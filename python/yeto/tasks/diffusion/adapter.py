@@ -35,7 +35,7 @@ class Settings:
     model: str
     model_revision: str | None
     pipeline: str
-    denoisers: list[str]
+    denoisers: list[str]  # Those with an adapter.
     own_family: bool  # Whether --diffusion-adapter was used.
     first_frame: bool
     width: int
@@ -50,6 +50,7 @@ class Settings:
     zero_terminal_snr: bool = False
     model_path: str | None = None  # A digest, like each of `model_files`.
     guidance: float | None = None  # With which RL has drawn its images.
+    untrained_denoisers: Sequence[str] = ()
 
     @property
     def size(self) -> Size:

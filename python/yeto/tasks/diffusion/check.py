@@ -16,6 +16,7 @@ from yeto.tasks.diffusion.captions import report_long_captions
 from yeto.tasks.diffusion.data import MediaData
 from yeto.tasks.diffusion.examples import LISTED, Examples
 from yeto.tasks.diffusion.findings import Findings
+from yeto.tasks.diffusion.noise_range import trained_denoisers, trained_range
 from yeto.tasks.diffusion.pipeline_folder import Choice, PipelineFolder, open_pipeline
 from yeto.tasks.diffusion.targets import choose_targets
 
@@ -24,6 +25,7 @@ def check_objective(options: Options, base: PipelineFolder) -> None:
     if options.flow_shift is not None and not base.family.flow_matching:
         what = f"--flow-shift needs a flow-matching model, and {base.family.pipeline} is none"
         raise YetoError("E_CONFLICT", what, hint="remove --flow-shift")
+    trained_range(options, base.family)
 
 
 def _check_parent(options: Options, base: PipelineFolder) -> None:
@@ -32,7 +34,7 @@ def _check_parent(options: Options, base: PipelineFolder) -> None:
     if options.resume_from is None or not path.is_file():
         return
     own = {}
-    for part in base.family.denoisers:
+    for part in trained_denoisers(options, base.family):
         for layer in choose_targets(options.lora_targets, base, part):
             outputs, inputs = base.tensors[f"{part}.{layer}.weight"]
             own[f"{part}.{layer}.lora_A.weight"] = (options.lora_r, inputs)
@@ -44,7 +46,7 @@ def _check_parent(options: Options, base: PipelineFolder) -> None:
                 f"the adapter does not fit: {name} is {stored.get(name, 'missing')} in it, and "
                 f"{own.get(name, 'missing')} in this run"
             )
-            hint = "use the model and --lora-targets that it was trained with"
+            hint = "use the model, --lora-targets and --denoiser that it was trained with"
             raise YetoError("E_MODEL", what, options.resume_from, hint)
 
 

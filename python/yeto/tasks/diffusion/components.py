@@ -14,13 +14,14 @@ from typing import Any
 import torch
 
 from yeto.backends.torch import nf4
+from yeto.backends.torch._weight_offload import WeightOffload
 from yeto.backends.torch.devices import device_kind
 from yeto.errors import YetoError, first_line
 from yeto.learner.log import log
 from yeto.tasks.causal_lm.check import quiet_libraries
 from yeto.tasks.diffusion import weights
 from yeto.tasks.diffusion.pipeline_folder import PipelineFolder, component_class, skeleton
-from yeto.tasks.diffusion.targets import block_layers
+from yeto.tasks.diffusion.targets import block_layers, by_block
 from yeto.text.processor import qwen2_vl_processor
 
 
@@ -40,9 +41,16 @@ class Components:
     def scheduler(self) -> Any:
         return self._class("scheduler").from_config(dict(self.family.configs["scheduler"]))
 
-    def denoiser(self, part: str, quantized: bool = False, doubled: bool = True) -> Any:
-        layers = list(block_layers(self.family, self.base.tensors, part)) if quantized else []
-        if layers and self._is_float32(part):
+    def denoiser(
+        self,
+        part: str,
+        quantized: bool = False,
+        doubled: bool = True,
+        offload: WeightOffload | None = None,
+    ) -> Any:
+        """Its blocks go to the device one at a time, and `offload` takes each from there."""
+        layers = block_layers(self.family, self.base.tensors, part)
+        if quantized and layers and self._is_float32(part):
             # Weights that are not cast stay mapped files. A cast 14B model needs 28 GB of RAM.
             model = self._model(part, torch.float32)
             weights.cast(model, self.dtype, {f"{name}.weight" for name in layers})
@@ -51,8 +59,19 @@ class Components:
         for buffer in model.buffers():
             if buffer.dtype == torch.float64:  # such as CogVideoX's position embedding
                 buffer.data = buffer.data.to(device_kind(self.device.type).widest_float)
+        blocks = by_block(self.family, layers)
+
+        def on_device(name: str) -> Any:
+            if quantized:
+                nf4.quantize_model(model, blocks[name], doubled, self.device, self.dtype)
+            return model.get_submodule(name).to(self.device)
+
+        in_order = [name for name, _ in model.named_modules() if name in blocks]
         try:
-            nf4.quantize_model(model, layers, doubled, self.device, self.dtype)
+            if offload:
+                offload.add(map(on_device, in_order))
+            elif quantized:
+                nf4.quantize_model(model, list(layers), doubled, self.device, self.dtype)
             return model.to(self.device)
         except torch.OutOfMemoryError as error:
             hint = "use --base-quantization nf4, or a device with more memory"

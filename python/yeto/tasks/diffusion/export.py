@@ -55,9 +55,11 @@ def styled_files(
         hint = f"use --style {' or '.join(['diffusers', *family.export_styles])}"
         raise YetoError("E_CONFLICT", f"{family.pipeline} has no {style} style", hint=hint)
     metadata = {"format": "pt"}
-    if trigger := adapter.read_settings(folder).trigger_word:
+    settings = adapter.read_settings(folder)
+    if trigger := settings.trigger_word:
         metadata["modelspec.trigger_phrase"] = trigger
     factors, out = adapter.read_factors(folder), {}
+    has_two = len(factors) > 1 or settings.untrained_denoisers
     for denoiser, modules in factors.items():
         tensors = {
             n: np.asarray(t, np.float32, order="C")
@@ -65,7 +67,7 @@ def styled_files(
         }
         if dtype == "fp16":
             tensors = _to_fp16(tensors, rounding)
-        ending = f"{_NOISE_RANGES[denoiser] if len(factors) > 1 else ''}.safetensors"
+        ending = f"{_NOISE_RANGES[denoiser] if has_two else ''}.safetensors"
         out[ending] = adapter.serialize(tensors, metadata)
     return out
 

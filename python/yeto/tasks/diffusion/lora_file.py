@@ -5,7 +5,7 @@ import json
 import math
 import re
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -50,9 +50,12 @@ class Lora:
     problems: list[str] = field(default_factory=list)  # What was left out.
 
 
-def read_lora(place: Path, family: Family, shapes: Shapes, frozen: bool = False) -> Lora:
+def read_lora(
+    place: Path, family: Family, shapes: Shapes, frozen: bool = False, only: Sequence[str] = ()
+) -> Lora:
     """`place` is a file, or a folder with a file for each denoiser. `shapes` are the denoisers'.
-    A `frozen` adapter may be on any linear layer. Raises YetoError (E_MODEL)."""
+    A `frozen` adapter may be on any linear layer. `only` are the denoisers that are wanted, if
+    not all are. Raises YetoError (E_MODEL)."""
     paths = sorted(place.glob("[!.]*.safetensors")) if place.is_dir() else [place]
     if not 0 < len(paths) <= len(family.denoisers):
         what = f"the folder has {len(paths)} .safetensors files"
@@ -72,6 +75,10 @@ def read_lora(place: Path, family: Family, shapes: Shapes, frozen: bool = False)
                 f"{len(unused):,} tensors of {path.name} are left out, because only linear layers "
                 f"in the denoiser's blocks are adapted: {listed(unused)}"
             )
+    out.deltas = {part: out.deltas[part] for part in only or family.denoisers}
+    if not any(out.deltas.values()):
+        what = f"the LoRA has nothing for the {' or '.join(out.deltas)}, which this run trains"
+        raise YetoError("E_MODEL", what, str(place), "check --denoiser and --noise-range")
     out.problems += [
         f"{place.name} has nothing for the {p}" for p, d in out.deltas.items() if not d
     ]

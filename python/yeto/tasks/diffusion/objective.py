@@ -15,6 +15,7 @@ from yeto.tasks.diffusion.data import Sample
 from yeto.tasks.diffusion.encodings import CONDITION, MASK, Encoded, Tensors
 from yeto.tasks.diffusion.examples import Example, Prompt
 from yeto.tasks.diffusion.family import Batch, Family
+from yeto.tasks.diffusion.noise_range import trained_range
 
 
 @dataclass(frozen=True)
@@ -32,22 +33,37 @@ class NoiseSchedule:
         self._predicts = "flow" if family.flow_matching else scheduler.config.prediction_type
         sampling = options.timestep_sampling
         self._sampling = family.timestep_sampling if sampling == "auto" else sampling
+        self._range = trained_range(options, family)
 
     def describe(self) -> str:
         names = {"flow": "flow matching", "epsilon": "epsilon prediction"}
-        return f"{names.get(self._predicts, 'v prediction')}, {self._sampling} timesteps"
+        text = f"{names.get(self._predicts, 'v prediction')}, {self._sampling} timesteps"
+        low, high = self._range
+        return text if high - low == 1 else f"{text} at noise levels from {low:.4g} to {high:.4g}"
 
     def level(self, quantile: float, tokens: int) -> Level:
-        share, config = min(max(quantile, 1e-9), 1 - 1e-9), self._scheduler.config
-        if self._sampling == "logit-normal":
-            share = 1 / (1 + math.exp(-NormalDist().inv_cdf(share)))
+        """At this quantile of the part of the distribution that lies in the trained range."""
+        config, shift = self._scheduler.config, 1.0
         if self._predicts == "flow":
             shift = self._options.flow_shift or self._family.flow_shift(config, tokens)
-            sigma = shift * share / (1 + (shift - 1) * share)
+        low, high = self._range
+        first, last = self._quantile_of(low, shift), self._quantile_of(high, shift)
+        share = first + (last - first) * min(max(quantile, 1e-9), 1 - 1e-9)
+        if self._sampling == "logit-normal" and 0 < share < 1:
+            share = 1 / (1 + math.exp(-NormalDist().inv_cdf(share)))
+        sigma = min(max(shift * share / (1 + (shift - 1) * share), low), high)
+        if self._predicts == "flow":
             return Level(config.num_train_timesteps * sigma, 1 - sigma, sigma)
-        step = int(share * config.num_train_timesteps)
+        step = min(int(sigma * config.num_train_timesteps), config.num_train_timesteps - 1)
         kept = float(self._scheduler.alphas_cumprod[step])
         return Level(step, math.sqrt(kept), math.sqrt(1 - kept))
+
+    def _quantile_of(self, level: float, shift: float) -> float:
+        """The share of the whole distribution that lies below this level."""
+        share = level / (level + shift * (1 - level))
+        if self._sampling == "logit-normal" and 0 < share < 1:
+            return NormalDist().cdf(math.log(share / (1 - share)))
+        return share
 
     def target(self, level: Level, clean: torch.Tensor, epsilon: torch.Tensor) -> torch.Tensor:
         if self._predicts == "flow":

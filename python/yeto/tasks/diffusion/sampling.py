@@ -18,6 +18,7 @@ from yeto.tasks.diffusion.captions import ClipSettings
 from yeto.tasks.diffusion.components import Components, import_libraries
 from yeto.tasks.diffusion.encodings import Tensors, text_encoder
 from yeto.tasks.diffusion.family import Size
+from yeto.tasks.diffusion.placement import offload_for_sampling
 from yeto.tasks.diffusion.request import Job, Request, file_stem
 
 
@@ -118,10 +119,13 @@ def write_samples(request: Request, job: Job, out: Path) -> Iterator[Path]:
         negative, *texts = [encode(caption, images) for caption in captions]
     del encode
     components.release_memory()
-    denoisers = {}
-    for part in components.family.denoisers:
-        denoisers[part] = components.denoiser(part, request.base_quantization == "nf4")
-        _add_adapter(denoisers[part], factors.get(part, {}), request.adapter)
+    family, quantized = components.family, request.base_quantization == "nf4"
+    offload = offload_for_sampling(components, family.tokens(job.size), quantized)
+    denoisers = {
+        one: components.denoiser(one, quantized, True, offload) for one in family.denoisers
+    }
+    for part in sorted({*denoisers, *factors} - {*trained.untrained_denoisers}):
+        _add_adapter(denoisers.get(part), factors.get(part, {}), request.adapter)
     sampler = Sampler(components, denoisers)
     guidance = trained.guidance if request.guidance is None else request.guidance
     shot = Shot(job.size, job.fps, request.steps, guidance, negative, job.image)

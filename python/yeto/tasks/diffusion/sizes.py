@@ -13,6 +13,12 @@ from yeto.tasks.diffusion.buckets import Buckets
 from yeto.tasks.diffusion.captions import ClipSettings
 from yeto.tasks.diffusion.families import find_family
 from yeto.tasks.diffusion.family import Family
+from yeto.tasks.diffusion.noise_range import (
+    draws_samples,
+    given_range,
+    refuse_denoiser_flag,
+    trained_denoisers,
+)
 from yeto.tasks.diffusion.pipeline_folder import (
     Choice,
     PipelineFolder,
@@ -20,7 +26,7 @@ from yeto.tasks.diffusion.pipeline_folder import (
     open_pipeline,
 )
 from yeto.tasks.diffusion.sources import TAG_ORDERS, local_subsets
-from yeto.tasks.diffusion.targets import block_layers, may_have_adapter
+from yeto.tasks.diffusion.targets import block_layers, by_block, may_have_adapter
 
 # Typical of large diffusion transformers, for a model of which only the size is known.
 _WIDTH_PER_LAYER = 80
@@ -65,6 +71,7 @@ class Sizes:
     loading_bytes: float = 0  # Host memory for the weights that cannot stay mapped files.
     cache_bytes: float = 0  # Of one image or clip with its caption, at all resolutions.
     encoding_s: float = 0  # The same in GPU time.
+    unused_parameters: float = 0  # Of a denoiser that the run does not load.
 
 
 def find_sizes(options: Options, known: Known | None, offline: bool) -> Sizes:
@@ -76,19 +83,39 @@ def find_sizes(options: Options, known: Known | None, offline: bool) -> Sizes:
         if known is None or error.code not in ("E_UNREACHABLE", "E_CREDENTIALS", "E_NOT_FOUND"):
             raise
         family = find_family(known.pipeline, {}, options.diffusion_adapter)
-        return _with_encoders(_estimated(family, _tokens(options, family), known), options, family)
-    sizes = denoiser_sizes(options, base, tensors, _tokens(options, family))
-    return _with_encoders(sizes, options, family, base)
+        sizes = _estimated(family, _tokens(options, family), known)
+        return _with_encoders(of_used_denoisers(sizes, options, family), options, family)
+    sizes = denoiser_sizes(base, tensors, _tokens(options, family))
+    return _with_encoders(of_used_denoisers(sizes, options, family), options, family, base)
+
+
+def of_used_denoisers(sizes: Sizes, options: Options, family: Family) -> Sizes:
+    """Without what the run does not load or train. Raises YetoError as `trained_denoisers`."""
+    count = round(sizes.parameters / sizes.active)
+    if family.denoisers:
+        trained = len(trained_denoisers(options, family))
+    else:  # The catalog does not say at which level two denoisers meet.
+        given_range(options)
+        if count == 1:
+            refuse_denoiser_flag(options)
+        trained = 1 if options.denoiser else count
+    loaded = 1 if draws_samples(options) else trained / count
+    return replace(
+        sizes,
+        parameters=loaded * sizes.parameters,
+        unused_parameters=(1 - loaded) * sizes.parameters,
+        block_linear=loaded * sizes.block_linear,
+        adapter_width=trained / count * sizes.adapter_width,
+    )
 
 
 def denoiser_sizes(
-    options: Options, base: PipelineFolder, tensors: Mapping[str, tuple[int, ...]], tokens: int
+    base: PipelineFolder, tensors: Mapping[str, tuple[int, ...]], tokens: int
 ) -> Sizes:
     family = base.family
     layers = block_layers(family, tensors, family.denoisers[0])
     if not layers:
-        raise YetoError("E_MODEL", "the denoiser has no transformer blocks", options.model)
-    blocks = {found[0] for name in layers if (found := re.match(f".*?({family.blocks})", name))}
+        raise YetoError("E_MODEL", "the denoiser has no transformer blocks", base.id)
     count, parameters = len(family.denoisers), sum(map(math.prod, tensors.values()))
     sizes = Sizes(
         family.pipeline,
@@ -96,7 +123,7 @@ def denoiser_sizes(
         tokens,
         parameters,
         parameters / count,
-        len(blocks),
+        len(by_block(family, layers)),
         Counter(inputs for _, inputs in layers.values()).most_common(1)[0][0],
         count * sum(map(math.prod, layers.values())),
         count * sum(sum(shape) for name, shape in layers.items() if may_have_adapter(name)),

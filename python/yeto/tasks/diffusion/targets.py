@@ -2,7 +2,7 @@
 """Which layers of a denoiser get an adapter, from the shapes of its stored tensors."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from yeto.learner.model import targets
 from yeto.tasks.diffusion.export import original_name
@@ -28,6 +28,15 @@ def block_layers(
     """The linear layers in the denoiser's blocks."""
     layers = linear_layers(tensors, denoiser)
     return {name: shape for name, shape in layers.items() if re.search(family.blocks, name)}
+
+
+def by_block(family: Family, layers: Iterable[str]) -> dict[str, list[str]]:
+    """These `block_layers`, by the name of their block."""
+    blocks: dict[str, list[str]] = {}
+    for name in layers:
+        if found := re.match(f".*?({family.blocks})", name):
+            blocks.setdefault(found[0].rstrip("."), []).append(name)
+    return blocks
 
 
 def may_have_adapter(layer: str) -> bool:

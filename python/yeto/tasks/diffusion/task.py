@@ -2,14 +2,13 @@
 """The `Task` that trains a LoRA adapter for the denoisers of a Diffusers pipeline."""
 
 import io
-import json
 import re
 import shutil
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -34,11 +33,13 @@ from yeto.tasks.diffusion.data import MediaData, Sample
 from yeto.tasks.diffusion.encodings import Encoded, encode_all
 from yeto.tasks.diffusion.examples import Examples, Prompt
 from yeto.tasks.diffusion.family import Size
+from yeto.tasks.diffusion.noise_range import trained_denoisers
 from yeto.tasks.diffusion.objective import DenoisingLoss, MicroBatch, Noiser, NoiseSchedule
 from yeto.tasks.diffusion.pipeline_folder import Choice, PipelineFolder, open_pipeline
+from yeto.tasks.diffusion.placement import shape_of
 from yeto.tasks.diffusion.request import fill_trigger
 from yeto.tasks.diffusion.sampling import Sampler, Shot
-from yeto.tasks.diffusion.sizes import denoiser_sizes
+from yeto.tasks.diffusion.sizes import denoiser_sizes, of_used_denoisers
 
 _IMAGES_PER_PROMPT = 4
 
@@ -70,7 +71,8 @@ class DenoiserTask(Task):
         from yeto.tasks.diffusion.model import load_denoisers  # PEFT is slow to import.
 
         options, base = self._options, self._base
-        self.model = model = load_denoisers(options, self._components)
+        self._memory = self._plan_memory()
+        self.model = model = load_denoisers(options, self._components, self._memory)
         pipe = self._components.pipeline(dict(model.model))
         schedule = NoiseSchedule(options, base.family, pipe.scheduler)
         log.info(
@@ -80,11 +82,26 @@ class DenoiserTask(Task):
         )
         return pipe, schedule
 
-    def describe_memory(self, memory: Memory) -> None:
+    def _plan_memory(self) -> Memory:
+        """Decides where the weights go, before they are loaded."""
+        options, base, parts = self._options, self._base, self._components
+        memory = Memory(options, base.config, parts.device, parts.dtype)
         tokens = memory.train.seq_len = self.count_positions(self.longest[:1])
         with suppress(YetoError):  # A denoiser without transformer blocks has no estimate.
-            sizes = denoiser_sizes(self._options, self._base, self._base.tensors, tokens)
-            memory.shape = mem.denoiser_shape(json.dumps(asdict(sizes)))
+            sizes = denoiser_sizes(base, base.tensors, tokens)
+            memory.shape = shape_of(of_used_denoisers(sizes, options, base.family))
+        if memory.shape and memory.usable_bytes:
+            largest, may_recompute = memory.calibrated(), options.gradient_checkpointing == "auto"
+            largest.pass_tokens = memory.given_tokens()
+            memory.train.savings = mem.with_fewest_streamed(
+                memory.shape, largest, memory.usable_bytes, may_recompute
+            )
+        return memory
+
+    def describe_memory(self, memory: Memory) -> None:
+        planned = self._memory.train
+        memory.shape = self._memory.shape
+        memory.train.seq_len, memory.train.savings = planned.seq_len, planned.savings
 
     def contents(self) -> Contents:
         kinds = {re.sub(r".*(blocks|layers|refiner)\.\d+\.", "", n) for n in self.model.targets}
@@ -111,6 +128,7 @@ class DenoiserTask(Task):
     def save_config(self, folder: Path) -> bool:
         options, base, size = self._options, self._base, self._size
         clip = ClipSettings.of(options, base.family)
+        trained = trained_denoisers(options, base.family)
         settings = adapter.Settings(
             model=base.public_name,
             model_path=None if base.revision else keep_text(base.place),
@@ -119,7 +137,8 @@ class DenoiserTask(Task):
             prediction_type=options.prediction_type,
             zero_terminal_snr=options.zero_terminal_snr,
             pipeline=base.family.pipeline,
-            denoisers=base.family.denoisers,
+            denoisers=trained,
+            untrained_denoisers=[one for one in base.family.denoisers if one not in trained],
             own_family=bool(base.family_digest),
             first_frame=options.first_frame,
             width=size.width,

@@ -132,6 +132,25 @@ TEST(Memory, ALongRowIsTiledAndThenOffloadedOnlyAsNecessary) {
   EXPECT_FALSE(with_fewest_recomputed(k8b, offloaded, kCard).savings.tiled);
 }
 
+TEST(Memory, TheIdleDenoiserIsParkedBeforeBlocksAreStreamed) {
+  const ModelShape wan = model::read_denoiser_shape(
+      R"({"family": "WanPipeline", "tokens": 33272, "parameters": 28.6e9, "active": 14.3e9,
+          "layers": 40, "hidden": 5120, "block_linear": 28.1e9, "adapter_width": 9.6e6})");
+  const auto on = [&](double usable_gb, std::string_view flag) {
+    TrainShape train = {.seq_len = wan.sample_tokens, .savings = Savings::of("off", "auto", flag)};
+    train.savings = with_fewest_streamed(wan, train, usable_gb * kGb, true);
+    return with_fewest_recomputed(wan, train, usable_gb * kGb);
+  };
+  EXPECT_EQ(offloaded_weights(wan, on(134, "auto")).host_bytes, 0);
+  EXPECT_DOUBLE_EQ(offloaded_weights(wan, on(76, "auto")).host_bytes, 56.2e9);
+  EXPECT_EQ(on(76, "auto").savings.streamed_layers, 0);
+  EXPECT_GT(on(45, "auto").savings.streamed_layers, 0);
+  EXPECT_EQ(offloaded_bytes(wan, on(45, "auto")), 0);
+  EXPECT_GT(offloaded_bytes(wan, on(22.8, "auto")), 0);
+  EXPECT_LE(gb(wan, on(22.8, "auto")), 22.8);
+  EXPECT_GT(gb(wan, on(45, "off")), 45);
+}
+
 TEST(Memory, FlagsOverrideTheSavings) {
   EXPECT_GT(gb(k8b, long_row(200000, "auto", "off")), kCard / kGb);
   EXPECT_FALSE(long_row(120000, "off", "auto").savings.tiled);
