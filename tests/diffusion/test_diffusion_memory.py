@@ -25,9 +25,9 @@ def trainer(pipelines, tmp_path):
         data = tmp_path / "data"
         if name.startswith(("wan", "ltx", "cog", "hunyuan")):
             write_clips(data, 4, (32, 32))
-            flags = "--num-frames=5", "--fps=8", *flags
+            flags = "--num-frames=9", "--fps=8", *flags
         else:
-            write_pictures(data, 4, (32, 32), control="kontext" in name or "edit" in name)
+            write_pictures(data, 4, (32, 32), control="kontext" in name)
         flags = "--width=32", "--height=32", "--batch-examples=4", *flags
         return trainer_of(diffusion_options(pipelines(name), data, *flags, out=tmp_path / "out"))
 
@@ -52,11 +52,13 @@ def present_blocks(trainer):
     }
 
 
+# Qwen-Image-Edit has the denoiser of Qwen-Image, and references of a megapixel.
+MODELS = [name for name in PIPELINES if "edit" not in name]
 VARIANTS = ["--gradient-checkpointing=off", "--base-quantization=nf4", "--lora-dropout=0.1"]
 
 
 @pytest.mark.parametrize(
-    "case", slow_except([*PIPELINES, *(f"wan22 {flag}" for flag in VARIANTS)], "wan22")
+    "case", slow_except([*MODELS, *(f"wan22 {flag}" for flag in VARIANTS)], "wan22")
 )
 def test_offloading_changes_neither_the_adapter_nor_the_samples(trainer, case):
     name, *flags = case.split()

@@ -23,7 +23,7 @@ def test_ligers_kernels_give_the_gradients_of_transformers(tmp_path):
 
 
 def test_estimated_times_follow_from_the_data_sheet(tmp_path):
-    assert run_with_gpu([HERE / "time_checks.py"], tmp_path).count("passed: ") == 8
+    assert run_with_gpu([HERE / "time_checks.py"], tmp_path).count("passed: ") == 9
 
 
 @pytest.mark.parametrize("gpu", ["t4", "h100"])

@@ -10,6 +10,7 @@ from pytest import approx
 from simulated_gpu import counted, timeline
 from torch import distributed
 from torch.nn.attention.varlen import varlen_attn
+from torch.utils.checkpoint import checkpoint
 
 FLOPS, FLOAT32_FLOPS, BANDWIDTH = 0.68 * 312e12, 0.68 * 19.5e12, 0.8 * 1555e9
 ATTENTION_FLOPS = 0.6 * 312e12
@@ -108,6 +109,17 @@ def check_races_between_streams():
         x[0].zero_()
     torch.cuda.current_stream().wait_stream(side)
     x[0].zero_()
+
+
+def check_recomputation_may_run_out_of_memory():
+    sizes = iter([1, 10**11])
+
+    def layer(x):
+        return (x * empty(next(sizes))[0]).sin()
+
+    out = checkpoint(layer, empty(4).requires_grad_(), use_reentrant=False)
+    with pytest.raises(torch.OutOfMemoryError):
+        out.sum().backward()
 
 
 def check_collectives():

@@ -38,6 +38,15 @@ def _install_guard():
     symbol = "_ZN3c104impl26device_guard_impl_registryE"
     guards = (ctypes.c_void_p * (_PRIVATE_USE + 1)).in_dll(_library("libc10.so"), symbol)
     guards[_CUDA], guards[_PRIVATE_USE] = guards[_PRIVATE_USE], None
+    # Destructors ask for the guard's type, which is its first method. If a recomputed layer has
+    # raised, that exception is still set, and a method in Python would abort the process. So a C
+    # function that returns 1 answers.
+    pointer, header = ctypes.c_void_p.from_address(guards[_CUDA]), 8 * _VTABLE_HEADER
+    kind = ctypes.c_void_p * _VTABLE_SIZE
+    table = kind(*kind.from_address(pointer.value - header))
+    table[_VTABLE_HEADER] = ctypes.cast(ctypes.pythonapi.Py_IsInitialized, ctypes.c_void_p)
+    pointer.value = ctypes.addressof(table) + header
+    _kept.append(table)
 
 
 def _install_hooks():

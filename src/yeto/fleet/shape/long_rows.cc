@@ -222,7 +222,9 @@ std::vector<std::string> ways_to_fit(const ShapeAnswer& answer, const Island& is
     out.push_back(with_qlora);
   }
   if (job.model.is_diffusion()) {
-    if (job.model.denoisers() > 1 && !answer.asked.has("denoiser")) {
+    const bool samples =
+        answer.asked.has("sample-prompt") || answer.asked.text("training-mode", "sft") == "rl";
+    if (job.model.denoisers() > 1 && !samples) {
       out.emplace_back("training one denoiser at a time with --denoiser halves the weights");
     }
     return out;
