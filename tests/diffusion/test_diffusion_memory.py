@@ -24,7 +24,8 @@ def trainer(pipelines, tmp_path):
     def trainer_with(name, *flags):
         data = tmp_path / "data"
         if name.startswith(("wan", "ltx", "cog", "hunyuan")):
-            write_clips(data, 4, (32, 32))
+            if not data.exists():  # The encoder does not always give the same bytes.
+                write_clips(data, 4, (32, 32))
             flags = "--num-frames=9", "--fps=8", *flags
         else:
             write_pictures(data, 4, (32, 32), control="kontext" in name)

@@ -100,7 +100,7 @@ def limit_for(trainer, offloaded_layers):
 def watch(trainer, monkeypatch):
     """The most tokens that the last MLP computes at once, and the copies back from the host."""
     seen = {"tokens": 0, "copies": 0}
-    start_copy = _activation_offload._Host.start_copy
+    start_copy = _activation_offload.HostMemory.start_copy
 
     def counted(host, tensor, blocks, to_host):
         seen["copies"] += not to_host
@@ -109,7 +109,7 @@ def watch(trainer, monkeypatch):
     def note(_module, inputs):
         seen["tokens"] = max(seen["tokens"], inputs[0][..., 0].numel())
 
-    monkeypatch.setattr(_activation_offload._Host, "start_copy", counted)
+    monkeypatch.setattr(_activation_offload.HostMemory, "start_copy", counted)
     next(trainer.parameters().decoder_layers[-1].mlp.children()).register_forward_pre_hook(note)
     return seen
 

@@ -36,7 +36,7 @@ def check_host_memory(size: float, ranks: int) -> None:
         )
 
 
-class _Host:
+class HostMemory:
     """Blocks of host memory, and the stream that copies to and from them."""
 
     def __init__(self, device: torch.device) -> None:
@@ -79,7 +79,7 @@ class _Host:
 class _Input:
     """The input of one layer, which the autograd graph owns. `below` is the previous layer's."""
 
-    def __init__(self, host: _Host, tensor: torch.Tensor, below: "_Reference") -> None:
+    def __init__(self, host: HostMemory, tensor: torch.Tensor, below: "_Reference") -> None:
         self._host = host
         self._below = below
         self._blocks: list[torch.Tensor] = []
@@ -128,7 +128,7 @@ class ActivationOffload:
 
     def __init__(self, layers: Sequence[Any], device: torch.device) -> None:
         self.count = 0
-        self._host = _Host(device)
+        self._host = HostMemory(device)
         self._last: _Reference = lambda: None
         for index, layer in enumerate(layers):
             checkpoint = layer._gradient_checkpointing_func

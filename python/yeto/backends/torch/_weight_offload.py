@@ -19,7 +19,7 @@ from typing import Any
 import torch
 from torch.utils._pytree import tree_leaves
 
-from yeto.backends.torch._activation_offload import _Host
+from yeto.backends.torch._activation_offload import HostMemory
 
 _ALIGNMENT = 512  # As that of PyTorch's allocator.
 
@@ -27,7 +27,7 @@ _ALIGNMENT = 512  # As that of PyTorch's allocator.
 class _Weights:
     """The matrices of a block's linear layers, or their 4-bit codes. They start on the host."""
 
-    def __init__(self, host: _Host, block: torch.nn.Module) -> None:
+    def __init__(self, host: HostMemory, block: torch.nn.Module) -> None:
         layers = [one for one in block.modules() if isinstance(one, torch.nn.Linear)]
         tensors = [max([*one.parameters(), *one.buffers()], key=torch.numel) for one in layers]
         sizes = [-(-one.nbytes // _ALIGNMENT) * _ALIGNMENT for one in tensors]
@@ -69,7 +69,7 @@ class WeightOffload:
     """
 
     def __init__(self, device: torch.device, streamed: Fraction, parks: bool) -> None:
-        self._host = _Host(device)
+        self._host = HostMemory(device)
         self._streamed, self._parks = streamed, parks
         self._blocks: list[_Block] = []
 
