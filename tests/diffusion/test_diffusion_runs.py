@@ -203,8 +203,8 @@ def test_check_preview_and_shape_need_no_training(islands):
     values = sum(4 * (one.in_features + one.out_features) for one in adapted)
     assert f'"trained_values": {values}' in json.dumps(plan).replace(".0", "")
     for model in ("flux", "qwen-image", "wan21-t2v-14b"):
-        ways = [], ["--weight-offload=off"], ["--weight-offload=off", "--load-in-4bit"]
-        assert [shape(f"--model={model}", *more)[0] for more in ways] == [0, 1, 0]
+        ways = ["--weight-offload=off"], ["--load-in-4bit"]
+        assert [shape(f"--model={model}", *more)[0] for more in ways] == [1, 0]
 
     assert (
         "add --model-kind diffusion" in islands("launch", "--gpu=local:1xcpu", *flags[1:3]).stderr

@@ -11,15 +11,19 @@ def folder(tmp_path_factory):
     return tmp_path_factory.mktemp("video")
 
 
-def test_the_plan_rents_a_host_for_the_offloaded_weights(folder):
+@pytest.mark.slow(reason="each plan starts Python")
+def test_the_plan_needs_a_host_for_the_offloaded_weights(folder):
     def memory(*flags):
-        job = DIFFUSION, "--model=wan22", "--width=832", "--height=480", "--num-frames=81"
-        return yeto(folder, "shape", "--gpu=aws:1xl4", *job, *flags)["islands"][0]["memory"]
+        job = DIFFUSION, "--model=wan22", "--num-frames=81"
+        return yeto(folder, "shape", *job, *flags)["islands"][0]["memory"]
 
-    both, one = memory(), memory("--denoiser=low-noise")
-    assert both["fits"] and one["fits"]
-    assert both["offloaded_weights_gb"] + both["offloaded_gb"] < 0.85 * both["host_gb"]
-    assert one["offloaded_weights_gb"] == pytest.approx(both["offloaded_weights_gb"] / 2)
+    large = "--gpu=nebius:1xh100", "--width=1280", "--height=720"
+    both = memory(*large)
+    assert both["fits"] and 50 < both["offloaded_weights_gb"] < both["host_need_gb"]
+    one = memory(*large, "--denoiser=low-noise")
+    assert one["offloaded_weights_gb"] <= both["offloaded_weights_gb"] / 2
+    small = memory("--gpu=aws:1xl4", "--width=832", "--height=480")  # It has 16 GiB of RAM.
+    assert small["per_gpu_gb"] < small["card_gb"] and not small["fits"]
 
 
 @pytest.mark.slow(reason="traces denoisers of real size")
