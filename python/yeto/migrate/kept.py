@@ -56,5 +56,8 @@ def comparable_recipe(
 
 
 def upgrade_state(state: Mapping[str, Any]) -> Mapping[str, Any]:
-    """A snapshot's state.json. Up to release 0.3.0, the agenda was only the evaluator's."""
+    """A snapshot's state.json. Up to release 0.3.0, the agenda was only the evaluator's, and
+    up to 0.7.0 the window of metrics counted sequences."""
+    if window := state.get("window"):
+        state = {**state, "window": {key: window[key] for key in window if key != "sequences"}}
     return {"agenda": {"evaluator": state["judge"]}, **state} if "judge" in state else state
