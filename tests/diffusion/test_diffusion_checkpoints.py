@@ -338,12 +338,11 @@ def test_a_unet_is_planned_by_the_size_of_each_level(name, config, pipelines, tm
     assert (found.layers, found.hidden) == (named.layers, named.hidden)
 
 
-def test_the_plan_counts_caches_and_text_encoders():
+def test_the_plan_counts_text_encoders_in_host_memory():
     def planned(pipeline):
         return sizes.find_sizes(
             diffusion_options("a/b", "d"), sizes.Known(pipeline, 1e10, 1e10), True
         )
 
-    assert planned("FluxPipeline").cache_bytes == 512 * 4096 * 2 + 2 * 16 * 128 * 128 * 4
     assert planned("FluxPipeline").loading_bytes == 0
     assert planned("WanPipeline").loading_bytes == 11.4e9

@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """A diffusion run from the files that users of other tools have, and the plan of a large one."""
 
+import io
 import json
 import re
 
 import pytest
 import torch
+from PIL import Image
 from safetensors.torch import load_file
 from shared.diffusion.launches import WEIGHTS, ok, prepare
 from shared.runs.islands import RunOf, islands
@@ -68,11 +70,14 @@ def test_an_ssh_host_continues_a_kohya_lora_on_a_v_prediction_checkpoint(lab):
 
 @pytest.mark.slow(reason="plans four jobs, each with several Python processes")
 def test_the_plan_follows_the_number_of_images(islands):
+    Image.new("1", (1024, 1024)).save(content := io.BytesIO(), "PNG")
+
     def planned(images, *words):
         folder = islands.folder / str(images)
         folder.mkdir(exist_ok=True)
         for number in range(images):
-            (folder / f"{number}.png").touch()
+            (folder / f"{number}.png").write_bytes(content.getvalue())
+        words += ("--instance-prompt=a toy",)
         return ok(
             islands(
                 *words, "--model-kind=diffusion", "--model=flux", f"--data={folder}", "--offline"
@@ -82,6 +87,6 @@ def test_the_plan_follows_the_number_of_images(islands):
     for images, most in (20, 1), (500, 6):
         plan = json.loads(planned(images, "shape", "--budget=40", "-o", "json"))
         assert 0 < sum(one["gpus_per_node"] for one in plan["islands"]) <= most
-    assert "up to 252 GB" in planned(40_000, "shape", "--gpu=aws:1xl40s")
-    shown = planned(40_000, "launch", "--gpu=aws:1xl40s", "--dry-run", "-o", "json")
-    assert int(re.search(r"disk\D{1,20}(\d+)", shown)[1]) > 252 + 150
+    assert "up to 126 GB" in planned(20_000, "shape", "--gpu=aws:1xl40s")
+    shown = planned(20_000, "launch", "--gpu=aws:1xl40s", "--dry-run", "-o", "json")
+    assert int(re.search(r"disk\D{1,20}(\d+)", shown)[1]) > 126 + 150

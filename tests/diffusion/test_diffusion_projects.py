@@ -26,7 +26,7 @@ from yeto.tasks.diffusion.check import check
 from yeto.tasks.diffusion.examples import Examples
 from yeto.tasks.diffusion.findings import Findings
 from yeto.tasks.diffusion.pipeline_folder import Choice, open_pipeline
-from yeto.tasks.diffusion.sizes import find_sizes
+from yeto.tasks.diffusion.sizes import count_samples
 from yeto.tasks.diffusion.subsets import read_subsets
 
 assert read and s3  # fixtures
@@ -396,13 +396,15 @@ def test_a_config_that_only_lies_in_the_folder_names_nothing_outside(read, tmp_p
 
 def test_the_plan_has_the_sizes_and_caches_of_a_config(pipelines, tmp_path):
     def sizes(*flags):
-        return find_sizes(diffusion_options(pipelines("sd15"), tmp_path, *flags), None, True)
+        options = diffusion_options(pipelines("sd15"), tmp_path, "--instance-prompt=a, b", *flags)
+        return count_samples(options, None, True)["sample_sizes"]
 
+    write(tmp_path, "1.png")
     plain, flipped = sizes("--resolution=64"), sizes("--resolution=64", "--flip-aug")
     config = "[[datasets]]\nimage_directory='.'\nresolution=64\nflip_aug=true"
-    write(tmp_path, "1.png", texts={"set.toml": config})
+    write(tmp_path, texts={"set.toml": config})
     assert sizes() == flipped
-    assert plain.cache_bytes < flipped.cache_bytes < sizes("--shuffle-caption").cache_bytes
+    assert plain["cache_bytes"] < flipped["cache_bytes"] < sizes("--shuffle-caption")["cache_bytes"]
 
 
 def test_a_job_of_ai_toolkit_gives_its_datasets(load, tmp_path):

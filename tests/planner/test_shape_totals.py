@@ -138,6 +138,9 @@ def test_a_search_only_offers_a_fleet_that_trains_differently():
     cost = answer(*job)["cost"]
     assert cost["exchange"] == "none"
     assert cost["with_weights"]["job"]["hours"] < cost["job"]["hours"]
+    given = answer(*job, "--exchange=weights")["cost"]["job"]
+    assert cost["with_weights"]["job"]["hours"] == pytest.approx(given["hours"])
+    assert cost["with_weights"]["job"]["usd"] == pytest.approx(given["usd"])
     for flag in ("--exchange=weights", f"--max-hours={0.6 * cost['job']['hours']}"):
         assert "trains differently from one machine" in shape(*job, flag).stdout
 

@@ -45,6 +45,7 @@ class Hub:
         self.gated: dict[str, str] = {}  # the token that a repository's files need
         self.cards: dict[str, dict[str, Any]] = {}
         self.requests: list[str] = []
+        self.downloads_left: int | None = None  # until one is refused by the rate limit
         self.break_after: int | None = None  # bytes of the next download, then the line is cut
         handler = type("Handler", (Answers,), {"hub": self})
         self.server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
@@ -121,6 +122,8 @@ class Answers(BaseHTTPRequestHandler):
             self.list_files(self.hub.branch(name, tree[2]))
         elif name in self.hub.gated and self.token() != self.hub.gated[name]:
             self.answer(403, b"", {"X-Error-Code": "GatedRepo"})
+        elif file and self.is_limited():
+            self.answer(429, b"", {"RateLimit": '"resolvers";r=0;t=0'})
         elif file:
             self.give(self.hub.branch(name, file[2]), file[3])
 
@@ -150,6 +153,11 @@ class Answers(BaseHTTPRequestHandler):
             commit = self.hub.commit(name)
             url = f"{self.hub.url}/{found[1]}/commit/{commit}"
             self.tell({"success": True, "commitOid": commit, "commitUrl": url, "hookOutput": ""})
+
+    def is_limited(self) -> bool:
+        left = self.hub.downloads_left
+        self.hub.downloads_left = left - 1 if left else None
+        return left == 0
 
     def may_write(self, name: str) -> bool:
         hub, owner = self.hub, name.split("/")[0].lower()
@@ -248,7 +256,8 @@ class Answers(BaseHTTPRequestHandler):
         folders = sorted({path.rpartition("/")[0] for path in files} - {""})
         listing = [{"type": "directory", "path": path, "oid": "0" * 40} for path in folders]
         for path, content in files.items():
-            listing.append({"type": "file", "path": path, "size": len(content), "oid": "0" * 40})
+            blob = hashlib.sha1(content).hexdigest()
+            listing.append({"type": "file", "path": path, "size": len(content), "oid": blob})
             if path.endswith(".safetensors"):
                 digest = hashlib.sha256(content).hexdigest()
                 listing[-1]["lfs"] = {"size": len(content), "oid": digest, "pointerSize": 130}

@@ -37,10 +37,11 @@ try:
         hf_hub_url,
         set_client_factory,
         snapshot_download,
+        try_to_load_from_cache,
     )
     from huggingface_hub.hf_api import RepoFile
     from huggingface_hub.lfs import UploadInfo, post_lfs_batch_info
-    from huggingface_hub.utils import _auth
+    from huggingface_hub.utils import _auth, build_hf_headers, hf_raise_for_status, http_backoff
 except ImportError as error:
     raise YetoError(
         "E_SETUP",
@@ -251,12 +252,12 @@ def _choose_split(splits: dict[str, list[str]], split: str, where: str) -> tuple
 
 
 @answered_by_login("dataset_files")
-def dataset_files(id: str, revision: str) -> tuple[str, list[str]]:
-    """A dataset's commit, and its files that are not hidden."""
+def dataset_files(id: str, revision: str) -> tuple[str, dict[str, dict[str, Any]]]:
+    """A dataset's commit, and the `bytes` and Git `blob` of its files that are not hidden."""
     with hub_errors(f"{id}@{revision}" if revision else id):
         info = repository_info(id, revision, "dataset")
-    names = (one.rfilename for one in info.siblings)
-    return str(info.sha), sorted(name for name in names if "/." not in f"/{name}")
+    files = {one.rfilename: {"bytes": one.size, "blob": one.blob_id} for one in info.siblings}
+    return str(info.sha), {name: files[name] for name in sorted(files) if "/." not in f"/{name}"}
 
 
 @answered_by_login("resolve_media")
@@ -351,6 +352,24 @@ def fetch(id: str, commit: str, name: str) -> dict[str, Any]:
     with hub_errors(f"{id}/{name}"):
         path = hf_hub_download(id, name, repo_type="dataset", revision=commit)
     return {"path": path, "bytes": os.path.getsize(path)}
+
+
+def read_small_file(id: str, commit: str, name: str, size: int) -> bytes:
+    """A dataset's file in one request, where `fetch` makes two. It waits out the rate limit."""
+    with hub_errors(f"{id}/{name}"):
+        cached = try_to_load_from_cache(id, name, revision=commit, repo_type="dataset")
+        if isinstance(cached, str):
+            return Path(cached).read_bytes()
+        response = http_backoff(
+            "GET",
+            hf_hub_url(id, name, repo_type="dataset", revision=commit),
+            headers=build_hf_headers(),
+            retry_on_status_codes=(408, 429, 500, 502, 503, 504),
+        )
+        hf_raise_for_status(response)
+    if (received := len(response.content)) != size:
+        raise YetoError("E_UNREACHABLE", f"the Hub sent {received} of {size} bytes", f"{id}/{name}")
+    return bytes(response.content)
 
 
 def is_offline() -> bool:

@@ -262,8 +262,6 @@ ModelShape read_denoiser_shape(std::string_view sizes_json) {
           .adapter_width = size("adapter_width"),
           .text_parameters = size("text_parameters"),
           .loading_bytes = size("loading_bytes"),
-          .cache_bytes = size("cache_bytes"),
-          .encoding_s = size("encoding_s"),
           .unused_parameters = size("unused_parameters")};
 }
 

@@ -3,6 +3,7 @@
 
 import sys
 from contextlib import redirect_stdout
+from dataclasses import asdict
 from typing import Any
 
 from yeto.errors import YetoError
@@ -37,6 +38,7 @@ def check(options: Options) -> dict[str, Any]:
         "trainable_rows": len(data.train_rows),
         "heldout_rows": len(data.heldout_prompts),
         "left_out": [],
+        "sample_sizes": asdict(data.sample_sizes()),
         "media": [*model_check.describe_model(base), *data.describe(), *rewards],
         "warnings": [*of_data, *data.training.warnings(), *of_model],
     }

@@ -21,6 +21,7 @@ from yeto.rl.samples import Prompt
 from yeto.tasks.diffusion.buckets import Buckets
 from yeto.tasks.diffusion.cache import key_of, seed_of
 from yeto.tasks.diffusion.pipeline_folder import PipelineFolder
+from yeto.tasks.diffusion.sizes import SampleSizes, encoding_costs
 
 LEVELS = 4  # The noise levels at which each image is trained.
 _PASS_TOKENS = 1024  # Small images share a pass up to this size.
@@ -120,6 +121,18 @@ class PromptData:
         count = min(len(self._order), (training.steps or len(self._order)) * training.batch)
         prompts = [self.prompt(self._order.row_at(position)) for position in range(count)]
         return [str(one.content) for one in (*prompts, *self.heldout_prompts.values())]
+
+    def sample_sizes(self) -> SampleSizes:
+        """For the planner. Only the prompts that the run uses are encoded."""
+        family, rows = self._base.family, len(self.train_rows)
+        tokens = self.image_tokens + family.text_tokens
+        work = self.training.epoch.example_tokens * tokens / self.image_tokens
+        largest = tokens * max(len(part.images) for part in self.trial)
+        used = min(rows, (self.training.steps or rows) * self.training.batch)
+        cache_bytes, encoding_s = encoding_costs(
+            self._options, family, [], used, self._base.text_parameters()
+        )
+        return SampleSizes(work, largest, tokens, cache_bytes / rows, encoding_s / rows, "prompts")
 
     def feed(self, share: tuple[int, int], leases: Leases | None) -> Feed:
         return Feed(self, self.training, share, leases, None)

@@ -5,6 +5,7 @@ import argparse
 import json
 import math
 import sys
+from collections.abc import Callable
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
@@ -101,13 +102,25 @@ def preview(words: list[str]) -> None:
 
 
 def sizes(words: list[str]) -> None:
-    from yeto.tasks.diffusion.sizes import Known, find_sizes
+    from yeto.tasks.diffusion.sizes import find_sizes
+
+    _answer_planner(words, lambda *asked: asdict(find_sizes(*asked)))
+
+
+def samples(words: list[str]) -> None:
+    from yeto.tasks.diffusion.sizes import count_samples
+
+    _answer_planner(words, count_samples)
+
+
+def _answer_planner(words: list[str], find: Callable[..., dict[str, Any]]) -> None:
+    from yeto.tasks.diffusion.sizes import Known
 
     try:
         own, options = _data_flags(words)
         pipeline, *counts = (own.known or "").split(",")
         known = Known(pipeline, *map(float, counts)) if counts else None
-        print(json.dumps(asdict(find_sizes(options, known, own.offline))))
+        print(json.dumps(find(options, known, own.offline)))
     except YetoError as error:
         _answer_error(error)
 
@@ -186,7 +199,7 @@ def export(words: list[str]) -> None:
 
 
 def main(words: list[str]) -> int:
-    known = check, preview, sizes, import_lora, add_comfyui, sample, request, export
+    known = check, preview, sizes, samples, import_lora, add_comfyui, sample, request, export
     commands = {one.__name__: one for one in known}
 
     def run() -> int:

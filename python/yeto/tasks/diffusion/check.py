@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The check before launch, from configuration files and data alone. Needs no PyTorch."""
 
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +16,10 @@ from yeto.tasks.diffusion.captions import report_long_captions
 from yeto.tasks.diffusion.data import MediaData
 from yeto.tasks.diffusion.examples import LISTED, Examples
 from yeto.tasks.diffusion.findings import Findings
+from yeto.tasks.diffusion.listing import hub_facts
 from yeto.tasks.diffusion.noise_range import trained_denoisers, trained_range
 from yeto.tasks.diffusion.pipeline_folder import Choice, PipelineFolder, open_pipeline
+from yeto.tasks.diffusion.sizes import measure_samples
 from yeto.tasks.diffusion.targets import choose_targets
 
 
@@ -154,7 +156,12 @@ def check(
     data = MediaData(options, base, examples)
     has_sizes = any(one.entry.subset.sizes for one in examples.training + examples.heldout)
     warnings = [*examples.warnings(listed), *data.training.warnings(), *of_model]
+    sizes = measure_samples(options, base.family, examples, base.text_parameters())
+    of_hub = hub_facts([source.listing for source in examples.sources])
+    warnings += filter(None, [of_hub["download_note"]])
     return training_report(options, base, data, has_sizes) | {
+        **of_hub,
+        "sample_sizes": asdict(sizes),
         "rows": sum(examples.rows),
         "trainable_rows": len({one.entry for one in examples.training}),
         "heldout_rows": len({one.entry for one in examples.heldout}),

@@ -136,10 +136,14 @@ Prompt = str | tuple[str, Example]  # With the example whose control images the 
 class Examples:
     """Raises YetoError or DataError if the data would be refused, unless `lenient`."""
 
-    def __init__(self, options: Options, base: PipelineFolder, lenient: bool = False) -> None:
-        self._options, self._base, self._family = options, base, base.family
-        self.buckets = Buckets(options, base.family)
-        self._buckets_of = cache(partial(Buckets, options, base.family))
+    def __init__(
+        self, options: Options, base: PipelineFolder | Family, lenient: bool = False
+    ) -> None:
+        family = base if isinstance(base, Family) else base.family
+        self._options, self._family = options, family
+        self._family_digest = "" if isinstance(base, Family) else base.family_digest
+        self.buckets = Buckets(options, family)
+        self._buckets_of = cache(partial(Buckets, options, family))
         self._is_animation = cache(media.is_animation)
         self.findings = Findings()
         self.training: list[Example] = []
@@ -172,7 +176,7 @@ class Examples:
     def digest(self) -> str:
         """Of what is trained and evaluated, in its order. Paths and names are no part of it."""
         lists = [[_identity(one) for one in part] for part in (self.training, self.heldout)]
-        return key_of(lists, self._family.pipeline, self._base.family_digest, self.buckets.fps)
+        return key_of(lists, self._family.pipeline, self._family_digest, self.buckets.fps)
 
     def records(self) -> list[dict[str, Any]]:
         return [source.record(rows) for source, rows in zip(self.sources, self.rows, strict=True)]

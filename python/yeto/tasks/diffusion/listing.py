@@ -3,21 +3,34 @@
 
 import os
 import posixpath
+import sys
+import time
 import uuid
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from yeto._shared_answers import LOGIN_VARIABLE
 from yeto.bridge import stores
 from yeto.bridge.dataset_config import MEDIA_NAME, SUFFIXES, DatasetConfig, names_below
 from yeto.bridge.stores import is_url
 from yeto.errors import YetoError
+from yeto.learner.heartbeat import report_progress
 from yeto.learner.options import Options
 from yeto.learner.process.outage import retrying, retrying_hub
-from yeto.tasks.diffusion.cache import CacheFolder, key_of, with_progress
+from yeto.tasks.diffusion.cache import CacheFolder, key_of
 from yeto.tasks.diffusion.media import TABLE_SUFFIXES
 from yeto.tasks.diffusion.tables import choose_split
+
+# A smaller file of a Hub dataset costs one request, and the launch passes it on to the islands.
+# Each machine gets a larger one from the Hub, which is faster than the launching machine's uplink.
+_SMALL_BYTES = 10**7
+_FROM_LAUNCH = Path("inputs/hub-files")  # In a node's folder, as fleet/control/inputs.cc puts them.
+# The downloads that the Hub allows a free account in each period (hub-docs, rate-limits.md).
+_QUOTA, _QUOTA_MINUTES = 5000, 5
+_SHOW_EVERY_S = 10
 
 
 @dataclass
@@ -36,6 +49,8 @@ class Listing:
     unassigned: list[str] = field(default_factory=list)  # In no split, although there are splits.
     revision: str | None = None
     downloads: CacheFolder | None = None  # Keeps them from `yeto data gc`.
+    hub_bytes: dict[str, int] = field(default_factory=dict)  # Of each file from the Hub.
+    shared: list[str] = field(default_factory=list)  # Those in `downloads` that islands are sent.
 
     def use_config(self, candidates: dict[str, Path]) -> None:
         """Reads the dataset config among these files. It can name only files of this listing."""
@@ -77,8 +92,8 @@ def hub_listing(
 
     dataset, _, revision = place.removeprefix("hub:").partition("@")
     revision = options.recipe.get("data_revision", revision)
-    commit, every = retrying_hub(lambda: hub.dataset_files(dataset, revision))
-    out = Listing(dataset, "hub", commit, {}, revision=commit)
+    commit, files = retrying_hub(lambda: hub.dataset_files(dataset, revision))
+    out, every = Listing(dataset, "hub", commit, {}, revision=commit), list(files)
     if any(map(hub.MEDIA_TABLE_NAME.search, every)):
         found = retrying_hub(lambda: hub.resolve_media(dataset, commit, config, split))
         _, names, out.other_splits = found
@@ -90,13 +105,80 @@ def hub_listing(
         out.other_splits, out.unassigned = parts.other_splits, parts.unassigned
         names = sorted(parts.chosen + parts.unassigned)
 
-    def fetch(name: str) -> Path:
-        return Path(retrying_hub(lambda: hub.fetch(dataset, commit, name))["path"])
+    cache = out.downloads = CacheFolder(options, f"downloads of {dataset}", "downloads", dataset)
 
+    def cached(name: str) -> Path:
+        """A later commit that has the same file finds it too."""
+        key = key_of(name, files[name]) + posixpath.splitext(name)[1]
+        return _FROM_LAUNCH.absolute() / key if (_FROM_LAUNCH / key).exists() else cache.path / key
+
+    def is_here(name: str) -> bool:
+        return (path := cached(name)).is_file() and path.stat().st_size == files[name]["bytes"]
+
+    def fetch(name: str) -> Path:
+        if (size := files[name]["bytes"]) >= _SMALL_BYTES:
+            return Path(retrying_hub(lambda: hub.fetch(dataset, commit, name))["path"])
+        if not is_here(name):
+            content = retrying_hub(lambda: hub.read_small_file(dataset, commit, name, size))
+            cache.put(cached(name).name, content)
+        return cached(name)
+
+    configs = list(filter(_is_top_toml, out.unread))
+    if LOGIN_VARIABLE in os.environ:  # Its Slurm jobs get the small files from the launch.
+        names, configs = [name for name in names if files[name]["bytes"] >= _SMALL_BYTES], []
+    out.hub_bytes = {name: files[name]["bytes"] for name in names + configs}
+    if note := _quota_note({name: n for name, n in out.hub_bytes.items() if not is_here(name)}):
+        print(f"downloading {dataset}: {note}", file=sys.stderr, flush=True)
     with ThreadPoolExecutor(8) as pool:
-        out.paths = dict(zip(names, pool.map(fetch, names), strict=True))
-    out.use_config({name: fetch(name) for name in out.unread if _is_top_toml(name)})
+        fetched = _reported(pool.map(fetch, out.hub_bytes), len(out.hub_bytes), dataset)
+        paths = dict(zip(out.hub_bytes, fetched, strict=True))
+    out.paths = {name: paths[name] for name in names}
+    out.shared = [path.name for path in paths.values() if path.parent == cache.path]
+    out.use_config({name: paths[name] for name in configs})
     return out
+
+
+def hub_facts(listings: Sequence[Listing]) -> dict[str, Any]:
+    """The keys of yeto.check/1 about Hub datasets. Each of `hub_file_lists` names the files beside
+    it that the launch passes on to the islands."""
+    sizes = {f"{one.name}/{name}": n for one in listings for name, n in one.hub_bytes.items()}
+    lists = [
+        one.downloads.put(key_of(one.shared), "\n".join(one.shared).encode())
+        for one in listings
+        if one.downloads and one.shared
+    ]
+    if _quota_note(large := {name: n for name, n in sizes.items() if n >= _SMALL_BYTES}):
+        note = f"each machine downloads the large files of the data itself: {_quota_note(large)}"
+    elif note := _quota_note(sizes):
+        note = f"this machine downloads the data once, and passes it on to the islands: {note}"
+    return {
+        "hub_file_lists": [str(path.absolute()) for path in lists],
+        "hub_bytes": sum(sizes.values()),
+        "download_note": note,
+    }
+
+
+def _quota_note(sizes: Mapping[str, int]) -> str:
+    """Empty unless the Hub's rate limit makes the download of these files wait."""
+    requests = sum(1 if size < _SMALL_BYTES else 2 for size in sizes.values())
+    if requests <= _QUOTA:
+        return ""
+    return (
+        f"{len(sizes):,} files take at least {(requests - 1) // _QUOTA * _QUOTA_MINUTES} minutes, "
+        f"because the Hub allows a free account {_QUOTA:,} requests in {_QUOTA_MINUTES} minutes; "
+        "a dataset in Parquet files needs only a few"
+    )
+
+
+def _reported(paths: Iterable[Path], total: int, source: str) -> Iterator[Path]:
+    """Each file counts as progress of an island's set-up. `yeto` shows a check's lines at once."""
+    shown = time.monotonic()
+    for done, path in enumerate(paths, 1):
+        yield path
+        report_progress()
+        if time.monotonic() - shown > _SHOW_EVERY_S:
+            print(f"downloading {source}: {done:,} of {total:,} files", file=sys.stderr, flush=True)
+            shown = time.monotonic()
 
 
 def bucket_listing(options: Options, url: str) -> Listing:
@@ -117,7 +199,7 @@ def bucket_listing(options: Options, url: str) -> Listing:
         return retrying(lambda: _download(prefix, objects[name], cache))
 
     with ThreadPoolExecutor(16) as pool:
-        fetched = with_progress(pool.map(fetch, names), len(names), "downloading", options.check)
+        fetched = _reported(pool.map(fetch, names), len(names), prefix)
         paths = dict(zip(names, fetched, strict=True))
     out = Listing(url, "store", posixpath.basename(prefix), paths, named, downloads=cache)
     if named.lower().endswith(SUFFIXES):

@@ -11,7 +11,6 @@ import struct
 import sys
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import islice
@@ -123,7 +122,7 @@ class Source:
         self._repeat_folders = RepeatFolders()
         self._table_sides: dict[Subset, SideFiles] = {}
         self._is_held_out = held_out
-        self._listing = listing = list_media(options, word, text, held_out)
+        self.listing = listing = list_media(options, word, text, held_out)
         self.name, self.revision = listing.name, listing.revision
         place = os.path.abspath(word["place"]) if word["names"] else word["place"]
         self.known = KnownFiles(options, self.name, os.fsdecode(place))
@@ -148,9 +147,9 @@ class Source:
     def record(self, rows: int) -> dict[str, Any]:
         """Its entry in a manifest's `data`."""
         return {
-            "source": self._listing.kind, "id": self.name.encode(errors="replace").decode(),
+            "source": self.listing.kind, "id": self.name.encode(errors="replace").decode(),
             "revision": self.revision, "content_sha256": self.digest, "format": "media",
-            "rows": rows, "weight": self.weight, "files": len(self._listing.paths),
+            "rows": rows, "weight": self.weight, "files": len(self.listing.paths),
         } | ({"held_out": True} if self._is_held_out else {})  # fmt: skip
 
     def entries(self, most: int | None = None) -> Iterator[Entry | Problem]:
@@ -170,7 +169,7 @@ class Source:
 
     def _all_entries(self) -> Iterator[Entry | Problem]:
         """Of each subset the rows of its tables, and then the files that no table lists."""
-        self._used = {self._listing.config_name}
+        self._used = {self.listing.config_name}
         for subset in self._subsets:
             sides = self._side_files(subset)
             listed: dict[str, str] = {}  # The table that names each file first.
@@ -178,7 +177,7 @@ class Source:
                 yield from self._table_entries(table, listed, subset, sides)
             captions = self._captions_json(subset.captions_file) if subset.captions_file else None
             unlisted = self._unlisted(subset, sides.media)
-            if not self._listing.config:
+            if not self.listing.config:
                 unlisted = self._without_skipped_folders(unlisted, sides)
             for name in unlisted:
                 caption = _caption_in(captions, name) if captions else ""
@@ -193,7 +192,7 @@ class Source:
     def _names_by_folder(self) -> dict[str, list[str]]:
         """The listing's names at any depth below each folder, in their order."""
         out = defaultdict(list)
-        for name in self._listing.paths:
+        for name in self.listing.paths:
             for folder in map(str, PurePosixPath(name).parents):
                 if name_within(folder, name):
                     out[folder].append(name)
@@ -238,7 +237,7 @@ class Source:
 
     def _report_shortened_paths(self) -> None:
         """An absolute path is usually from another machine, but a relative one may be a mistake."""
-        config = self._listing.config
+        config = self.listing.config
         for path, name in config.found_by_end.items() if config else ():
             what = "paths that do not exist, matched by their end"
             if not ABSOLUTE_PATH.match(path):
@@ -249,7 +248,7 @@ class Source:
 
     def _choose_split(self, wanted: str | None, text: str, held_out: bool) -> list[str]:
         """Returns the files of the other splits."""
-        listing = self._listing
+        listing = self.listing
         others, unassigned = listing.other_splits, listing.unassigned
         if listing.kind != "hub" and not (listing.named or listing.config):
             split = tables.choose_split(list(listing.paths), wanted, text, held_out)
@@ -279,14 +278,14 @@ class Source:
 
     def _generated_files(self) -> set[str]:
         """ai-toolkit's depth maps and the like, and the samples of Yeto or a kohya project."""
-        listing = self._listing
+        listing = self.listing
         is_project = any(re.match(r"(img|images?)/\d+_", name) for name in listing.paths)
         pattern = r"(^|/)(_controls/|__MACOSX/|samples/step-\d{6,}-[0-9a-f]{6}\.jpg$)"
         pattern += "|^(model|log|output)s?/" * (is_project and not listing.config)
         return {name for name in (*listing.paths, *listing.unread) if re.search(pattern, name)}
 
     def _read_subsets(self, caption: str, regularization: bool | None) -> list[Subset]:
-        listing, subsets = self._listing, [Subset()]
+        listing, subsets = self.listing, [Subset()]
         if listing.config:
             subsets = read_subsets(listing.config, self.findings)
             # Such a folder would be missing on other machines, which get copies of files.
@@ -311,7 +310,7 @@ class Source:
         return [one.with_flags(self._options) for one in used]
 
     def _tables(self, subset: Subset) -> list[str]:
-        if self._listing.config:
+        if self.listing.config:
             return [subset.table] if subset.table else []
         names = [name for name in self._digests if name.lower().endswith(TABLE_SUFFIXES)]
         names = [name for name in names if _is_metadata(name) or name not in self._unassigned]
@@ -319,12 +318,12 @@ class Source:
 
     def _unlisted(self, subset: Subset, media: list[str]) -> list[str]:
         """The files of a subset that are trained although no table names them."""
-        if (config := self._listing.config) and subset.folder:
+        if (config := self.listing.config) and subset.folder:
             # Of the three trainers, only ai-toolkit reads subfolders.
             inside = ((name, name_within(subset.folder, name)) for name in media)
             names = [name for name, rest in inside if rest and (config.is_job or "/" not in rest)]
             return self._of_kind(subset, names)
-        if config or self._listing.named:
+        if config or self.listing.named:
             return []
         return [name for name in media if name not in self._used and name not in self._unassigned]
 
@@ -335,7 +334,7 @@ class Source:
             if name.lower().endswith(CLIP_SUFFIXES):
                 return subset.reads_clips
             is_gif = name.lower().endswith(".gif")
-            return subset.reads_pictures or is_gif or is_animation(self._listing.paths[name])
+            return subset.reads_pictures or is_gif or is_animation(self.listing.paths[name])
 
         if (kept := list(filter(is_read, names))) or not names:
             return kept
@@ -345,7 +344,7 @@ class Source:
         return names  # Which a resumed run has trained so far.
 
     def _report_unused(self) -> None:
-        listing, findings = self._listing, self.findings
+        listing, findings = self.listing, self.findings
         # What a table or config does not name is left out on purpose, unless it is in its folders.
         folders = {folder for one in self._subsets for folder in one.folders}
         has_split_tables = any(name.lower().endswith(TABLE_SUFFIXES) for name in self._other_splits)
@@ -384,7 +383,7 @@ class Source:
 
     def _file(self, name: str) -> MediaFile:
         self._used.add(name)
-        return MediaFile(self._listing.paths[name], self._digests[name])
+        return MediaFile(self.listing.paths[name], self._digests[name])
 
     def _captions_json(self, name: str) -> dict[str, set[str]]:
         """The captions of kohya's metadata_file, by every ending of each key."""
@@ -413,7 +412,7 @@ class Source:
             columns = self._columns.find(row)
             if is_first:
                 is_meant = (
-                    self._listing.named or subset.table or self.revision or _is_metadata(table)
+                    self.listing.named or subset.table or self.revision or _is_metadata(table)
                 )
                 if columns.media is None and not is_meant:
                     hint = "--image-column names that column"
@@ -456,11 +455,11 @@ class Source:
 
     def _relative(self, table: str, cell: str) -> str:
         """An absolute path counts from the data folder's name on, so that the folder can move."""
-        if config := self._listing.config:
+        if config := self.listing.config:
             return normal(config.locate(cell, posixpath.dirname(table)) or cell)
         path = normal(cell).replace("\\", "/")
         if re.match(r"/|[A-Za-z]:/", path):
-            marks = re.finditer(f"(?=/{re.escape(normal(self._listing.folder_name))}/(.*))", path)
+            marks = re.finditer(f"(?=/{re.escape(normal(self.listing.folder_name))}/(.*))", path)
             return next((mark[1] for mark in marks if mark[1] in self._names), path)
         return posixpath.normpath(posixpath.join(posixpath.dirname(normal(table)), path))
 
@@ -538,7 +537,7 @@ class Source:
 
     def _side_images(self, found: list[str], name: str) -> tuple[MediaFile, ...]:
         for one in found:  # A config may give several folders the same masks on purpose.
-            if self._owners.setdefault(one, name) != name and not self._listing.config:
+            if self._owners.setdefault(one, name) != name and not self.listing.config:
                 what = "the name of a mask or control image fits several images"
                 self.findings.refuse(what, one, "give it the subfolder of its image")
         return tuple(self._file(one) for one in found if one != name)
@@ -569,19 +568,6 @@ class Source:
         if not isinstance(caption := value["caption"] or "", str):
             raise MediaError("uncaptioned", f"`caption` in {name} is not text")
         return caption.strip()
-
-
-def local_subsets(options: Options) -> list[Subset]:
-    """For the planner: those of the sources on this machine, without reading an image."""
-    out = []
-    texts = options.recipe["data"]
-    for text in texts[texts[0] == "." :]:  # The planner's first --data is this placeholder.
-        config = None
-        with suppress(data.DataError):  # A plan needs no data.
-            word = find_media(text)
-            config = list_media(options, word, text).config if word["names"] else None
-        out += read_subsets(config, Findings()) if config else [Subset()]
-    return [one.with_flags(options) for one in out or [Subset()]]
 
 
 def with_trigger(caption: str, trigger: str | None) -> str:

@@ -3,10 +3,12 @@
 
 #include <fnmatch.h>
 
+#include <map>
 #include <set>
 
 #include "yeto/artifact/pipeline.h"
 #include "yeto/base/files.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
 #include "yeto/config/secrets.h"
 #include "yeto/data/build/build_recipe.h"
@@ -30,6 +32,7 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr std::size_t kDigestDigits = 64;
+constexpr const char* kHubFiles = "hub-files";  // Where tasks/diffusion/listing.py looks.
 
 bool is_model_file(const fs::path& file) {
   static const std::set<fs::path> suffixes = {".safetensors", ".json",     ".txt", ".model",
@@ -146,6 +149,29 @@ Status add_images(const RunSpec& spec, const data::FlagTexts& texts, std::set<fs
   return found || found.error().code == ErrorCode::kData ? Status(Unit{}) : fail(found.error());
 }
 
+// The files that nodes get, by their place below inputs/. These include the small files of Hub
+// datasets, which the learner's check has downloaded and listed, so that nodes do not use up the
+// Hub's rate limit.
+Result<std::map<fs::path, fs::path>> staged_files(const RunRecord& record) {
+  constexpr std::size_t kListBytesMax = std::size_t{1} << 30;
+  std::map<fs::path, fs::path> out;
+  YETO_ASSIGN(const std::vector<fs::path> files, input_files(record.flags));
+  for (const fs::path& file : files) {
+    out[file.relative_path()] = file;
+  }
+  const Json check = try_parse_json(record.check_json);
+  for (const Json& path : member(check, "hub_file_lists")) {
+    const fs::path list = path.is_string() ? path.get<std::string>() : "";
+    // After `yeto data gc` the list is gone, and nodes download the files.
+    for (const std::string& name : split(read_text_file(list, kListBytesMax).value_or(""), '\n')) {
+      if (!name.empty()) {
+        out[fs::path(kHubFiles) / name] = list.parent_path() / name;
+      }
+    }
+  }
+  return out;
+}
+
 // Where the Hub's own client looks.
 std::string hub_token() {
   const std::string home = variable(
@@ -204,14 +230,21 @@ Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
 }
 
 Status stage_inputs(const RunPaths& paths, const RunRecord& record) {
-  YETO_ASSIGN(const std::vector<fs::path> files, input_files(record.flags));
+  YETO_ASSIGN(const auto files, staged_files(record));
   std::string stamps;
-  for (const fs::path& file : files) {
+  for (const auto& [name, file] : files) {
     stamps += input_stamp(file) + "\n";
-    const fs::path link = paths.inputs() / file.relative_path();
+    const fs::path link = paths.inputs() / name;
     std::error_code problem;
     fs::create_directories(link.parent_path(), problem);
-    fs::create_symlink(file, link, problem);
+    // A replacement node needs these files even if the cache has dropped them by then.
+    const bool is_cached = *name.begin() == kHubFiles;
+    if (is_cached) {
+      fs::create_hard_link(file, link, problem);
+    }
+    if (!is_cached || problem) {
+      fs::create_symlink(file, link, problem);
+    }
     if (problem) {
       return fail(io_error("cannot link an input file", link.string(), problem.value()));
     }

@@ -566,7 +566,13 @@ Purchases best_buy(const PlanRequest& asked, const TrafficFreedom& freedom, cons
     out.quickest = found.purchase;
   }
   if (weights && nearly_as_quick_h(*weights) < found.hours) {
-    out.with_weights = weights->purchase;
+    TrafficFreedom only_weights = freedom;  // The plan that --exchange weights would give.
+    only_weights.gradients.reset();
+    only_weights.avoids_weights = false;
+    const Rated given = rated(best_buy(asked, only_weights, size, economize).chosen, size);
+    if (given.purchase.plan.islands.size() > 1 && given.hours < chosen.hours) {
+      out.with_weights = given.purchase;
+    }
   }
   if (freedom.gradients) {
     out.other_exchange = best_exchange(asked, freedom, size, plan).other_exchange;

@@ -47,7 +47,7 @@ double batch_compute_s(const LearnerCheck& check, const ShapeAnswer& answer) {
                         : island.pace.tokens_per_s;
   }
   const double tokens = job.model.is_diffusion()
-                            ? check.gradient_batch.value_or(0) * job.model.sample_tokens
+                            ? check.gradient_batch.value_or(0) * answer.model.unit_tokens
                             : check.gradient_batch_tokens.value_or(0);
   return tokens_per_s > 0 ? tokens / tokens_per_s : 0;
 }

@@ -40,7 +40,7 @@ std::shared_ptr<ShapeAnswer> sized_estimate(const Draft& run, double spent_usd) 
   ShapeAnswer sized = *run.estimate;
   sized.spent_usd = spent_usd;
   if (run.facts.check) {
-    sized.data = data_size_of(*run.facts.check, run.flags(), sized.model.shape);
+    sized.data = data_size_of(*run.facts.check, run.flags());
   }
   for (const auto& [seat, offers] : run.record.offers) {
     sized.chosen.offers.at(static_cast<std::size_t>(seat)) = offers;

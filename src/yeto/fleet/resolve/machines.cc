@@ -224,6 +224,10 @@ void allow_for_images_and_parent(Draft& run) {
     // The download, the token cache's copy of each image, and another one while that is written.
     grow_disks(run, 3 * *bytes);
   }
+  if (const auto bytes = number_in(try_parse_json(run.record.check_json), "hub_bytes")) {
+    allow_time_to_fetch(run, *bytes);
+    grow_disks(run, *bytes);
+  }
   if (run.facts.parent_bytes > 0 && !config::is_diffusion(run.flags())) {
     // Merging the frozen tensors may rewrite every weight file.
     const double start_model = (workload->dtype == "fp32" ? 4 : 2) * workload->model.parameters;

@@ -60,7 +60,7 @@ Result<Slot> parse_controller_job(const std::string& text);
 // Whether the run has --epochs, or will get it because it has no limit.
 bool counts_epochs(FlagValues flags);
 // `flags` are those that the check ran with, or that were resolved from it.
-DataSize data_size_of(const LearnerCheck& check, const FlagValues& flags, const ModelShape& model);
+DataSize data_size_of(const LearnerCheck& check, const FlagValues& flags);
 // A field of the parent's recipe, as JSON.
 std::optional<std::string> told_by(const lineage::Parent& parent, const std::string& field);
 // Whether --branch-from would accept the parent.

@@ -92,7 +92,7 @@ void take_check(Draft& run, const std::optional<LearnerCheck>& found) {
   }
 }
 
-DataSize data_size_of(const LearnerCheck& check, const FlagValues& flags, const ModelShape& model) {
+DataSize data_size_of(const LearnerCheck& check, const FlagValues& flags) {
   const auto value_of = [&](FlagName flag) {
     const auto chosen = check.resolved.find(std::string(flag));
     return number_of(chosen == check.resolved.end() ? flags.text(flag)
@@ -110,16 +110,15 @@ DataSize data_size_of(const LearnerCheck& check, const FlagValues& flags, const 
   if (const auto heldout = number_in(found, "heldout_tokens"); heldout && epoch_tokens > 0) {
     out.heldout_share = *heldout / *epoch_tokens;
   }
-  if (model.is_diffusion()) {
+  out.samples = read_sample_sizes(check.json);
+  if (out.samples) {
     out.examples = check.trainable_rows;
-    // The plan's speed is that of samples of the largest size, with their captions.
-    if (out.epoch_examples) {
-      epoch_tokens = *out.epoch_examples * model.sample_tokens;
-    }
+    // Unlike the learner's tokens, these include captions and reference images.
+    epoch_tokens = out.epoch_examples.value_or(0) * out.samples->mean_tokens;
   } else if (out.batch && check.gradient_batch_tokens) {
     out.sample_tokens = *check.gradient_batch_tokens / *out.batch;
   }
-  if (!model.is_diffusion() && found.contains("lengths")) {
+  if (found.contains("lengths")) {
     out.longest_row = number_in(found["lengths"], "longest");
     out.target_share =
         number_in(found, "targets").value_or(1) / number_in(found, "tokens").value_or(1);

@@ -78,13 +78,9 @@ JobSize job_size(const ShapeAnswer& answer) {
   return out;
 }
 
-const char* work_unit(const SizedModel& model) {
-  return !model.shape.is_diffusion() ? "tokens" : model.makes_video ? "clips" : "images";
-}
+const char* work_unit(const SizedModel& model) { return model.unit.c_str(); }
 
-double in_work_units(const SizedModel& model, double tokens) {
-  return model.shape.is_diffusion() ? tokens / model.shape.sample_tokens : tokens;
-}
+double in_work_units(const SizedModel& model, double tokens) { return tokens / model.unit_tokens; }
 
 std::string work_text(const SizedModel& model, const JobTotal& total) {
   return total.unit == "tokens"

@@ -134,14 +134,14 @@ Result<SizedModel> read_sizes(const fs::path& config) {
 }
 
 // Python knows how each model family turns pixels into tokens. It needs no PyTorch for this.
-Result<SizedModel> size_pipeline(const FlagValues& flags) {
+Result<std::string> ask_about_pipeline(const char* command, const FlagValues& flags,
+                                       std::string_view what) {
   const std::string model = flags.text("model");
   std::error_code problem;
   YETO_ASSIGN(const std::string id, fs::exists(model, problem) ? model : model_id(flags, model));
-  std::vector<std::string> argv = {"sizes", "--data=."};
-  for (const std::string& word : config::forward_argv(flags, config::kToLearner)) {
-    argv.push_back(word.starts_with("--model=") ? "--model=" + id : word);
-  }
+  const FlagValues asked = with_flags(flags, {{"model", id}, {"data", flags.text("data", ".")}});
+  std::vector<std::string> argv = config::forward_argv(asked, config::kToLearner);
+  argv.insert(argv.begin(), command);
   if (const KnownModel* const known = catalogue().model(model);
       known != nullptr && known->parameters) {
     argv.push_back(strf("--known={},{},{}", known->family, *known->parameters,
@@ -150,10 +150,18 @@ Result<SizedModel> size_pipeline(const FlagValues& flags) {
   if (flags.on("offline")) {
     argv.emplace_back("--offline");
   }
-  YETO_ASSIGN(const std::string answer, ask_diffusion(argv, "the model's sizes"));
+  return ask_diffusion(argv, what);
+}
+
+// Until the data is read, a sample has the size that the flags or the family give.
+Result<SizedModel> size_pipeline(const FlagValues& flags) {
+  YETO_ASSIGN(const std::string answer, ask_about_pipeline("sizes", flags, "the model's sizes"));
   const Json json = try_parse_json(answer);
-  return SizedModel{id, model::read_denoiser_shape(answer), text_in(json, "source"), "",
-                    {}, json.value("video", false)};
+  SizedModel out{text_in(json, "model"), model::read_denoiser_shape(answer),
+                 text_in(json, "source")};
+  out.unit = json.value("video", false) ? "clips" : "images";
+  out.unit_tokens = out.shape.sample_tokens;
+  return out;
 }
 
 Result<SizedModel> model_sizes(const FlagValues& flags) {
@@ -216,6 +224,20 @@ Result<std::string> ask_diffusion(std::vector<std::string> argv, std::string_vie
                 text_in(json, "hint"));
   }
   return ran.out;
+}
+
+Result<std::string> count_samples(const FlagValues& flags) {
+  return ask_about_pipeline("samples", flags, "the images and clips");
+}
+
+std::optional<SampleSizes> read_sample_sizes(std::string_view report_json) {
+  const Json sizes = member(try_parse_json(report_json), "sample_sizes");
+  if (!sizes.is_object()) {
+    return std::nullopt;
+  }
+  const auto number = [&](const char* key) { return number_in(sizes, key).value_or(0); };
+  return SampleSizes{number("mean_tokens"), number("largest_tokens"), number("attended_tokens"),
+                     number("cache_bytes"), number("encoding_s"),     text_in(sizes, "unit")};
 }
 
 Result<fs::path> fetch_chat_template(const std::string& id, const FlagValues& flags) {

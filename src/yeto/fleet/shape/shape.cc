@@ -694,6 +694,15 @@ void set_planned_costs(ShapeAnswer& answer) {
       (is_direct ? figures.first_upload_usd + figures.ending.upload_usd : 0);
 }
 
+// Memory depends on the largest sample, and time on the mean.
+void take_sample_sizes(const SampleSizes& samples, SizedModel& model) {
+  model.shape.sample_tokens = samples.largest_tokens;
+  model.shape.cache_bytes = samples.cache_bytes;
+  model.shape.encoding_s = samples.encoding_s;
+  model.unit = samples.unit;
+  model.unit_tokens = samples.mean_tokens;
+}
+
 // A launch takes the islands of --gpu as they are written: it does not `choose_layouts`.
 Result<ShapeAnswer> plan_from(const FlagValues& given, bool choose_layouts,
                               const DataSize& data = {}) {
@@ -715,6 +724,9 @@ Result<ShapeAnswer> plan_from(const FlagValues& given, bool choose_layouts,
   }
   if (config::is_diffusion(flags)) {
     out.model.facts["model.model_type"] = out.model.shape.family;
+  }
+  if (data.samples) {
+    take_sample_sizes(*data.samples, out.model);
   }
   add_model(flags, out.model, out.request.job);
   add_batch(flags, data, out.request.job);

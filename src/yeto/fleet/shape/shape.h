@@ -18,14 +18,26 @@ namespace yeto::fleet {
 
 struct ShapeAnswer;
 
+// The checked samples of a diffusion job, as `SampleSizes` in tasks/diffusion/sizes.py has them.
+struct SampleSizes {
+  double mean_tokens = 1;
+  double largest_tokens = 1;
+  double attended_tokens = 1;
+  double cache_bytes = 0;
+  double encoding_s = 0;
+  std::string unit = "images";
+};
+// From a report with `sample_sizes`. Nothing if it has none.
+std::optional<SampleSizes> read_sample_sizes(std::string_view report_json);
+
 // What has been counted of the data.
 struct DataSize {
   std::optional<double> tokens = {};          // Of all epochs.
   std::optional<double> steps = {};           // Optimizer steps per island.
   std::optional<double> examples = {};        // The images or clips of a diffusion job.
   std::optional<double> batch = {};           // The examples of a step on all islands.
-  std::optional<double> sample_tokens = {};   // Their mean length, for text.
-  std::optional<double> example_tokens = {};  // The mean length of a row of text.
+  std::optional<double> sample_tokens = {};   // Their mean length.
+  std::optional<double> example_tokens = {};  // The mean length of a row.
   std::optional<double> image_tokens = {};    // As in TrainShape.
   std::optional<double> image_share = {};
   std::optional<double> epoch_examples = {};  // With repeats.
@@ -38,6 +50,7 @@ struct DataSize {
   std::optional<double> trained_share = {};    // Of the target tokens.
   std::vector<std::string> length_lines = {};  // That share, and what was split.
   std::string length_note = {};                // Why the length is below what the data needs.
+  std::optional<SampleSizes> samples = {};
 };
 
 struct ChosenFleet {
@@ -84,7 +97,8 @@ struct SizedModel {
   std::string source;         // "config.json", "weights", "table" or "--weights-gb"
   std::string revision = {};  // the commit of a config.json from the Hub
   config::Facts facts = {};
-  bool makes_video = false;
+  std::string unit = "tokens";             // Of work. In diffusion "images", "clips" or "prompts",
+  double unit_tokens = 1;                  // with so many tokens on average.
   std::optional<ModelShape> teacher = {};  // One that the run starts itself.
 };
 
@@ -92,6 +106,9 @@ struct SizedModel {
 // had, or --offline forbids it, the table of models may still know how large the model is. kModel
 // for one that cannot be trained as it is stored.
 Result<SizedModel> size_model(const FlagValues& flags);
+// Reads the images and clips of --data as the learner's check does, but needs only the model's
+// family. The JSON answer has the keys of that check that tell the size of the data.
+Result<std::string> count_samples(const FlagValues& flags);
 // The JSON answer of `python -m yeto.tasks.diffusion ARGV`. kModel if it cannot read `what`.
 Result<std::string> ask_diffusion(std::vector<std::string> argv, std::string_view what);
 // The folder in the Hub's cache with the model's chat template, which is fetched unless --offline.
@@ -157,7 +174,7 @@ Status read_priors(Priors& priors);
 Status add_experience(const FlagValues& flags, ShapeAnswer& answer);
 
 JobSize job_size(const ShapeAnswer& answer);
-// "tokens", or in diffusion "images" or "clips" of the largest size; and so many tokens in it.
+// SizedModel::unit, and so many tokens in it.
 const char* work_unit(const SizedModel& model);
 double in_work_units(const SizedModel& model, double tokens);
 // Such as "1.2 B tokens".

@@ -109,6 +109,11 @@ void add_batch(const FlagValues& flags, const DataSize& data, Workload& job) {
     train.attended_tokens = data.attended_tokens.value_or(0);
     train.target_share = data.target_share.value_or(train.target_share);
   }
+  if (data.samples) {
+    job.row_tokens = exchange.sample_tokens = data.samples->mean_tokens;
+    job.train.example_tokens = std::min(exchange.sample_tokens, job.train.seq_len);
+    job.train.attended_tokens = data.samples->attended_tokens;
+  }
   if (job.rl || is_batch_per_island(flags)) {
     return;
   }

@@ -267,6 +267,8 @@ Result<Captured> run_check_once(const std::vector<std::string>& argv, std::int64
     for (std::size_t end = pending.find('\n'); end != pending.npos; end = pending.find('\n')) {
       if (const auto progress = data::parse_progress(std::string_view(pending).substr(0, end))) {
         context.tokenizing(*progress);
+      } else if (pending.starts_with(kDownloadLine)) {
+        context.say(pending.substr(0, end + 1));
       }
       pending.erase(0, end + 1);
     }

@@ -7,6 +7,9 @@
 
 namespace yeto::fleet::ops {
 
+// Lines of the check's stderr that begin like this are shown while it runs.
+inline constexpr std::string_view kDownloadLine = "downloading ";
+
 enum class CheckScope {
   kAll,
   kData  // A language model is not checked, which saves the seconds of importing PyTorch.

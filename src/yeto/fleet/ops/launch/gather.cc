@@ -82,11 +82,15 @@ Checked Gatherer::plan_machines() {
     }
     // The run keeps its offers, but its default --max-cost needs an estimate.
     facts.fleet = choose_fleet(
-        with_flags(flags, {{"resume-run", launch.record.name}, {"skip-capacity-check", "true"}}));
+        with_flags(flags, {{"resume-run", launch.record.name}, {"skip-capacity-check", "true"}}),
+        {.samples = estimate_samples(flags).samples});
     return check_providers(launch, context_);
   }
   YETO_TRY(gather_request());
-  const bool measures = has_known_links(flags) || config::is_multi_turn(flags);
+  const auto has_gpus = [](const Slot& slot) { return slot.gpu != "cpu"; };
+  const bool measures = has_known_links(flags) || config::is_multi_turn(flags) ||
+                        (config::is_diffusion(flags) &&
+                         std::ranges::any_of(parse_fleet(flags.text("gpu")).fleet.slots, has_gpus));
   facts.fleet = choose_fleet(flags, measures ? measure_data(flags, context_) : DataSize{});
   YETO_TRY(resolve(Stage::kMachines));
   YETO_TRY(gather_sizes(launch, facts));
@@ -129,8 +133,9 @@ Checked Gatherer::run_check_if_reachable() {
 // Without these facts the run keeps gradients in q4, whatever its links are.
 void Gatherer::gather_for_link_check() {
   const FlagValues& flags = launch.record.flags;
+  const DataSize data = data_size_of(*facts.check, flags);
   const Result<ShapeAnswer> plan =
-      make_plan(flags, {.seq_len = data_size_of(*facts.check, flags, {}).seq_len});
+      make_plan(flags, {.seq_len = data.seq_len, .samples = data.samples});
   if (plan) {
     facts.link_plan = *plan;
   }
@@ -158,7 +163,7 @@ Checked Gatherer::check_training() {
   YETO_TRY(check_sandboxes(launch));
   YETO_TRY(run_check_if_reachable());
   if (facts.check) {
-    facts.length = lower_length(flags, data_size_of(*facts.check, flags, {}));
+    facts.length = lower_length(flags, data_size_of(*facts.check, flags));
   }
   if (facts.length) {  // Other rows may be split or dropped at that length.
     YETO_TRY(resolve(Stage::kLearner));

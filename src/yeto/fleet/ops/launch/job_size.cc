@@ -6,10 +6,8 @@
 #include <fstream>
 
 #include "yeto/base/json_impl.h"
-#include "yeto/base/words.h"
 #include "yeto/config/agents.h"
 #include "yeto/config/conditions.h"
-#include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/sources.h"
 #include "yeto/fleet/control/boot.h"
 #include "yeto/fleet/ops/checks/input_checks.h"
@@ -23,28 +21,6 @@
 
 namespace yeto::fleet::ops {
 namespace {
-
-// The images and clips in local folders. This needs neither the model nor Python.
-std::optional<double> count_images(const FlagValues& flags, bool with_repeats = false) {
-  double out = 0;
-  for (const std::string& text : flags.list("data")) {
-    data::Source source;
-    source.word = data::parse_source(text).value_or(data::SourceWord{});
-    if (source.word.place.empty() || !data::find_media(source).value_or(false)) {
-      return std::nullopt;
-    }
-    for (const data::SourceFile& file : source.files) {
-      const std::string kind = plain_name(std::filesystem::path(file.name).extension().string());
-      if (kind == ".parquet" || kind == ".arrow") {  // These may hold any number of images.
-        return std::nullopt;
-      }
-      if (kind != ".txt" && kind != ".caption" && kind != ".jsonl" && kind != ".csv") {
-        out += with_repeats ? static_cast<double>(source.word.repeat) : 1;
-      }
-    }
-  }
-  return out > 0 ? std::optional(out) : std::nullopt;
-}
 
 // The mean length of the first lines of a plain JSONL file.
 std::optional<double> row_bytes(const data::SourceFile& file) {
@@ -84,19 +60,6 @@ DataSize estimate_text(const FlagValues& flags, const ModelShape& model) {
                    : DataSize{};
 }
 
-// A rough size of local SFT or diffusion data, for when the learner cannot count it.
-DataSize estimate_data(const FlagValues& flags, const ModelShape& model) {
-  if (!config::is_diffusion(flags)) {
-    return config::is_rl(flags) ? DataSize{} : estimate_text(flags, model);
-  }
-  DataSize out;
-  if (const std::optional<double> samples = count_images(flags, true)) {
-    out = estimate_training(flags, model, *samples, model.sample_tokens);
-    out.examples = count_images(flags);
-  }
-  return out;
-}
-
 // Fails if the learner's check cannot run here yet, which says nothing against the plan.
 Checked prepare_check(const FlagValues& flags, Facts& facts) {
   const Located inputs = locate_inputs(flags);
@@ -127,8 +90,12 @@ Checked count_for_plan(const FlagValues& flags, Facts& facts, ShapeAnswer& answe
       prepared ? run_learner_check(run.record, {}, context, scope) : fail(prepared.error());
   if (check) {
     facts.check = *check;
-    answer.data = data_size_of(*check, run.record.flags, answer.model.shape);
-    const Json length = member(try_parse_json(check->json), "at_seq_len");
+    answer.data = data_size_of(*check, run.record.flags);
+    const Json report = try_parse_json(check->json);
+    if (std::string note = text_in(report, "download_note"); !note.empty()) {
+      answer.chosen.notes.push_back(std::move(note));
+    }
+    const Json length = member(report, "at_seq_len");
     if (const std::string problem = text_in(length, "problem"); !problem.empty()) {
       answer.chosen.notes.push_back(strf("{}; {}", problem, text_in(length, "remedy")));
     }
@@ -143,7 +110,12 @@ Checked count_for_plan(const FlagValues& flags, Facts& facts, ShapeAnswer& answe
                    error.code == ErrorCode::kRange || error.code == ErrorCode::kData)) {
     return fail(check.error());
   }
-  answer.data = estimate_data(run.record.flags, answer.model.shape);
+  if (config::is_diffusion(flags)) {
+    answer.data = estimate_samples(run.record.flags);
+  } else {
+    answer.data =
+        config::is_rl(flags) ? DataSize{} : estimate_text(run.record.flags, answer.model.shape);
+  }
   answer.chosen.notes.push_back(
       strf("the size of the data is {}: {}",
            answer.data.batch ? "a rough estimate from its files" : "unknown", error.what));
@@ -165,7 +137,9 @@ Checked try_launch(ShapeAnswer& answer, Stage until, CheckScope scope, const Con
         strf("a launch needs other flags, because {}; {}", error->what, error->hint));
   }
   YETO_TRY(check_learner_flags(run.record));
-  if ((data_sets_length(flags) || needs_count(flags)) && answer.plan.figures.egress_usd_h) {
+  // In diffusion, memory depends on the data too, even where the speed is unknown.
+  const bool uses_size = answer.plan.figures.egress_usd_h || config::is_diffusion(flags);
+  if ((data_sets_length(flags) || needs_count(flags)) && uses_size) {
     YETO_TRY(count_for_plan(flags, facts, answer, scope, context));
   }
   if (run.cannot_connect || until != Stage::kRun) {
@@ -180,14 +154,13 @@ Checked try_launch(ShapeAnswer& answer, Stage until, CheckScope scope, const Con
 }
 
 DataSize count_data(const FlagValues& flags, const Context& context) {
-  DataSize out;
-  out.examples = config::is_diffusion(flags) ? count_images(flags) : std::nullopt;
   // The planner knows no speed of CPUs.
   const std::vector<Slot> slots = parse_fleet(flags.text("gpu")).fleet.slots;
-  const bool is_estimated = slots.empty() || std::ranges::count(slots, "cpu", &Slot::gpu) == 0;
+  const bool is_estimated =
+      config::is_diffusion(flags) || std::ranges::count(slots, "cpu", &Slot::gpu) == 0;
   if (!(is_estimated && needs_count(flags)) &&
       (!sizes_fleet_to_job(flags) || !data_sets_length(flags))) {
-    return out;
+    return {};
   }
   // The learner's check needs a fleet, and any data is enough for that of the smallest job.
   FlagValues asked = without_capacity_check(flags);
@@ -195,14 +168,16 @@ DataSize count_data(const FlagValues& flags, const Context& context) {
     asked = without_flags(asked, {"budget"});  // The traffic is not known yet.
   }
   DataSize least = {.tokens = 1, .steps = 1, .examples = 1};
-  if (!config::is_diffusion(flags) && needs_count(flags)) {
+  if (config::is_diffusion(flags)) {
+    least.samples.emplace();  // Samples of the default size might not fit.
+  } else if (needs_count(flags)) {
     least.longest_row = 1;  // Rows of --seq-len might not fit, although the real ones do.
   }
   Result<ShapeAnswer> smallest = make_plan(asked, least);
   if (!smallest || !smallest->chosen.errors.empty()) {
-    return out;
+    return estimate_samples(flags);
   }
-  smallest->data = out;
+  smallest->data = {};
   // Only the size is wanted, and the parent has not been fetched yet.
   smallest->launch = without_flags(launch_flags(*smallest), {"resume-from", "branch-from"});
   if (!exchange_by_flags(smallest->asked)) {  // Fleets are compared on one machine's epochs.
@@ -210,13 +185,36 @@ DataSize count_data(const FlagValues& flags, const Context& context) {
                                   {{"exchange", "gradients"}});
   }
   Context quiet = context;
-  quiet.say = [](const std::string&) {};
+  quiet.say = [&](const std::string& text) {
+    if (text.starts_with(kDownloadLine)) {
+      context.say(text);
+    }
+  };
   // With given islands this is usually the final check too, whose output is then reused.
   const CheckScope scope = slots.empty() ? CheckScope::kData : CheckScope::kAll;
-  return try_launch(*smallest, Stage::kLearner, scope, quiet) ? smallest->data : out;
+  return try_launch(*smallest, Stage::kLearner, scope, quiet) ? smallest->data
+                                                              : estimate_samples(flags);
 }
 
 }  // namespace
+
+DataSize estimate_samples(const FlagValues& flags) {
+  if (config::kind_of(flags).bit != config::kDiffusionSft || !flags.has("data")) {
+    return {};
+  }
+  const std::string answer = count_samples(flags).value_or("");
+  const std::optional<SampleSizes> samples = read_sample_sizes(answer);
+  if (!samples) {
+    return {};
+  }
+  const Json json = try_parse_json(answer);
+  DataSize out =
+      estimate_training(flags, {.sample_tokens = samples->largest_tokens},
+                        number_in(json, "epoch_examples").value_or(1), samples->mean_tokens);
+  out.examples = number_in(json, "trainable_rows");
+  out.samples = samples;
+  return out;
+}
 
 DataSize measure_data(const FlagValues& flags, const Context& context) {
   const DataSize whole = count_data(flags, context);

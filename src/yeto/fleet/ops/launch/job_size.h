@@ -9,6 +9,10 @@ namespace yeto::fleet::ops {
 // Counts the data if the choice of the fleet depends on it. What cannot be counted stays unknown.
 DataSize measure_data(const FlagValues& flags, const Context& context);
 
+// The size of a diffusion job's images and clips, for when the learner's check cannot run. Empty
+// for other jobs, and if the data cannot be read.
+DataSize estimate_samples(const FlagValues& flags);
+
 // Resolves the flags as far as a launch does before it plans, and plans.
 Outcome<ShapeAnswer> plan_run(const FlagValues& flags, const Context& context);
 

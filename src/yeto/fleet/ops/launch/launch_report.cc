@@ -7,6 +7,7 @@
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/ops/launch/job_size.h"
 #include "yeto/fleet/ops/launch/launch.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/shape/shape.h"
@@ -126,9 +127,9 @@ std::string dry_run_text(Launch launch, std::size_t columns, bool explains) {
   const auto has_no_speed = [](const Slot& slot) { return slot.gpu.empty() || slot.gpu == "cpu"; };
   if (!launch.estimate && std::ranges::none_of(record.islands, has_no_speed)) {
     // A launch on the user's own GPUs keeps no estimate.
-    const Result<SizedModel> model = size_model(record.flags);
-    const Result<ShapeAnswer> plan = make_plan(
-        record.flags, model ? data_size_of(launch.check, record.flags, model->shape) : DataSize{});
+    const DataSize data = launch.check.json.empty() ? estimate_samples(record.flags)
+                                                    : data_size_of(launch.check, record.flags);
+    const Result<ShapeAnswer> plan = make_plan(record.flags, data);
     if (plan && !record.islands.empty() && !plan->plan.islands.empty()) {
       launch.estimate = std::make_shared<ShapeAnswer>(*plan);
     }
