@@ -78,6 +78,18 @@ def moved(trainer):
     return trainer
 
 
+@pytest.mark.slow(reason="draws clips with two trainers")
+def test_offloading_changes_no_update(options):
+    def updated(*more):
+        flags = "--num-frames=1", "--batch-examples=2", "--gradient-checkpointing=on", *more
+        trainer = moved(trainer_of(options(*flags, "--n-samples-per-prompt=2", model="wan22")))
+        assert trainer.step(trainer.data.feed((0, 1), None).next(), 0.01).applied
+        return trainer.parameters().tensors
+
+    offloaded = updated("--weight-offload=on", "--activation-offload=on")
+    torch.testing.assert_close(offloaded, updated(), rtol=0, atol=1e-6)
+
+
 def test_advantages_are_standard_scores_within_the_group():
     assert advantages([1, 3, None]) == pytest.approx([-1, 1, 0], rel=1e-3)
     assert advantages([1000, 3000, None]) == pytest.approx([-1, 1, 0], rel=1e-3)

@@ -68,6 +68,7 @@ def _cudnn_takes(call):
 
 
 def install():
+    torch.backends.cudnn.version = lambda: None  # `varlen_attn` asks, and a CUDA build raises.
     torch.backends.cuda.can_use_cudnn_attention = _cudnn_takes
     torch.nn.functional.scaled_dot_product_attention = _sdpa
     cpu_kernels.update(_flash_attention_forward=_varlen, _flash_attention_backward=_varlen_backward)

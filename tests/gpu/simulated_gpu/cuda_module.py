@@ -3,6 +3,7 @@
 
 import ctypes
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -38,15 +39,33 @@ def _install_guard():
     symbol = "_ZN3c104impl26device_guard_impl_registryE"
     guards = (ctypes.c_void_p * (_PRIVATE_USE + 1)).in_dll(_library("libc10.so"), symbol)
     guards[_CUDA], guards[_PRIVATE_USE] = guards[_PRIVATE_USE], None
-    # Destructors ask for the guard's type, which is its first method. If a recomputed layer has
-    # raised, that exception is still set, and a method in Python would abort the process. So a C
-    # function that returns 1 answers.
-    pointer, header = ctypes.c_void_p.from_address(guards[_CUDA]), 8 * _VTABLE_HEADER
-    kind = ctypes.c_void_p * _VTABLE_SIZE
-    table = kind(*kind.from_address(pointer.value - header))
-    table[_VTABLE_HEADER] = ctypes.cast(ctypes.pythonapi.Py_IsInitialized, ctypes.c_void_p)
-    pointer.value = ctypes.addressof(table) + header
-    _kept.append(table)
+
+
+def _defer_recomputation_errors():
+    """PyTorch unwinds from a failed unpack hook with the Python exception still set. A destructor
+    then calls `_Guard`, which aborts the process. So the hook returns no tensor, which is an error
+    of C++, and its own error is raised once the backward pass has ended."""
+    push = torch._C._autograd._push_saved_tensors_default_hooks
+    run_backward, errors = torch.autograd._engine_run_backward, []
+
+    def deferring(unpack, saved):
+        try:
+            return unpack(saved)
+        except torch.OutOfMemoryError as error:
+            errors.append(error)
+            return None
+
+    def backward(*args, **kwargs):
+        try:
+            return run_backward(*args, **kwargs)
+        finally:
+            if errors:
+                raise errors.pop() from None
+
+    torch.autograd._engine_run_backward = backward
+    torch._C._autograd._push_saved_tensors_default_hooks = lambda pack, unpack: push(
+        pack, partial(deferring, unpack)
+    )
 
 
 def _install_hooks():
@@ -92,6 +111,7 @@ def install():
     # The first backward pass starts a thread for each device, and after that nothing can fork.
     torch.ones(1, requires_grad=True).backward()
     _install_guard()
+    _defer_recomputation_errors()
     _install_hooks()
     torch.autograd.set_multithreading_enabled(False)
     generator = torch.Generator()
