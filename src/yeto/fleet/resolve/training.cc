@@ -110,7 +110,7 @@ DataSize data_size_of(const LearnerCheck& check, const FlagValues& flags) {
   if (const auto heldout = number_in(found, "heldout_tokens"); heldout && epoch_tokens > 0) {
     out.heldout_share = *heldout / *epoch_tokens;
   }
-  out.samples = read_sample_sizes(check.json);
+  out.samples = parse_sample_sizes(check.json);
   if (out.samples) {
     out.examples = check.trainable_rows;
     // Unlike the learner's tokens, these include captions and reference images.

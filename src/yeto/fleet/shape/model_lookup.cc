@@ -230,7 +230,7 @@ Result<std::string> count_samples(const FlagValues& flags) {
   return ask_about_pipeline("samples", flags, "the images and clips");
 }
 
-std::optional<SampleSizes> read_sample_sizes(std::string_view report_json) {
+std::optional<SampleSizes> parse_sample_sizes(std::string_view report_json) {
   const Json sizes = member(try_parse_json(report_json), "sample_sizes");
   if (!sizes.is_object()) {
     return std::nullopt;

@@ -28,7 +28,7 @@ struct SampleSizes {
   std::string unit = "images";
 };
 // From a report with `sample_sizes`. Nothing if it has none.
-std::optional<SampleSizes> read_sample_sizes(std::string_view report_json);
+std::optional<SampleSizes> parse_sample_sizes(std::string_view report_json);
 
 // What has been counted of the data.
 struct DataSize {

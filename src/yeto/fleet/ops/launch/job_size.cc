@@ -203,7 +203,7 @@ DataSize estimate_samples(const FlagValues& flags) {
     return {};
   }
   const std::string answer = count_samples(flags).value_or("");
-  const std::optional<SampleSizes> samples = read_sample_sizes(answer);
+  const std::optional<SampleSizes> samples = parse_sample_sizes(answer);
   if (!samples) {
     return {};
   }
