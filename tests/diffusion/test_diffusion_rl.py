@@ -280,8 +280,9 @@ def test_a_launch_reports_the_reward_that_diffusers_gets_with_the_delivered_adap
 def test_two_islands_with_a_kill_and_two_ranks_train_what_one_island_trains(islands):
     flags = *launch_flags(islands), "--max-steps=10", "--exchange=gradients", "--lockstep"
     updates = []
-    for name, fleet in ("one", "local:1xcpu"), ("two", "2*local:1xcpu"), ("ranks", "local:2xcpu"):
-        ok(islands(*flags, f"--gpu={fleet}", f"--name={name}", f"--output={name}"))
+    fleets = {"one": "local:1xcpu", "two": "2*local:1xcpu", "ranks": "local:1xcpu --ranks=2"}
+    for name, fleet in fleets.items():
+        ok(islands(*flags, *f"--gpu={fleet} --name={name} --output={name}".split()))
         run = RunOf(islands, name, islands.folder / name)
         if name == "two":
             run.wait_for_step(3)
