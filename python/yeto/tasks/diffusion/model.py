@@ -76,9 +76,9 @@ def load_denoisers(options: Options, components: Components, memory: Memory) -> 
     adapted = trained_denoisers(options, base.family)
     loaded = base.family.denoisers if draws_samples(options) else adapted
     ranks = int(os.environ.get("LOCAL_WORLD_SIZE", options.ranks))
-    offload = memory.shape and weight_offload(
-        memory.shape, memory.train, len(loaded), device, ranks
-    )
+    offload = None
+    if memory.shape:
+        offload = weight_offload(memory.shape, memory.train, len(loaded), device, ranks)
     quantized = options.base_quantization == "nf4"
     for part in loaded:
         model[part] = components.denoiser(part, quantized, options.nf4_double, offload)

@@ -5,6 +5,7 @@ import io
 import re
 import shutil
 import tempfile
+from abc import abstractmethod
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -81,6 +82,10 @@ class DenoiserTask(Task):
             f"{str(model.dtype).removeprefix('torch.')} on {model.device}; {schedule.describe()}"
         )
         return pipe, schedule
+
+    @abstractmethod
+    def count_positions(self, sequences: Sequence[Any], batch: Any = None) -> int:
+        """The tokens of these samples, with their captions and references."""
 
     def _plan_memory(self) -> Memory:
         """Decides where the weights go, before they are loaded."""
