@@ -175,5 +175,9 @@ def run(case, folder, second_rank=True):
     # A sample for each rank. With FSDP a second pass needs more, since the gradients exist by then.
     samples = case.ranks // int(flag_value(flags, "--tensor-parallel") or 1) * (1 + (FULL in flags))
     groups = max(1, samples // 2), 2, 1024, 8192
-    found = trace(model, case.gb, [*flags, *data], groups, case.ranks, second_rank=second_rank)
+    host = None if case.model in LANGUAGE_MODELS else 1 << 40  # As a machine with eight GPUs has.
+    found = trace(
+        model, case.gb, [*flags, *data], groups, case.ranks,
+        second_rank=second_rank, host_bytes=host,
+    )  # fmt: skip
     return Result(case, plan, found)
