@@ -7,6 +7,7 @@ import shlex
 from datetime import UTC, date, datetime
 
 import pytest
+from PIL import Image
 from shared.clouds.rented_fleet import LAUNCH, cloud
 from shared.combinations import VARIANT, variant
 from shared.runs.lab import lab
@@ -91,8 +92,8 @@ def test_the_best_single_machine_is_shown_as_it_would_be_planned(model):
 def test_twenty_photos_get_one_gpu_even_if_the_model_cannot_be_read(model, tmp_path):
     (tmp_path / "photos").mkdir()
     for number in range(20):
-        for suffix in ("JPG", "txt"):
-            (tmp_path / f"photos/{number}.{suffix}").write_text("a dog")
+        Image.new("RGB", (1024, 1024), (number, 0, 0)).save(tmp_path / f"photos/{number}.JPG")
+        (tmp_path / f"photos/{number}.txt").write_text("a dog")
     job = (*FLUX, f"--data={tmp_path}/photos")
     plan = answer(*job)
     assert gpus(plan) == 1 and all(":1x1x" in slot for slot in slots(plan["islands"][0]))
