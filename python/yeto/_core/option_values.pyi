@@ -213,6 +213,9 @@ class OptionValues:
     caption_dropout: float
     timestep_sampling: Literal["auto", "uniform", "logit-normal"]
     flow_shift: float | None
+    noise_range: str | None
+    denoiser: Literal["high-noise", "low-noise"] | None
+    weight_offload: Literal["auto", "on", "off"]
     prediction_type: Literal["epsilon", "v_prediction"] | None
     zero_terminal_snr: bool
     training_adapter: str | None

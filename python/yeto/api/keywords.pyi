@@ -299,6 +299,9 @@ class LaunchFlags(TypedDict, total=False):
     timestep_sampling: Literal["auto", "uniform", "logit-normal"] | None
     flow_shift: float | Literal["auto"] | None
     discrete_flow_shift: float | Literal["auto"] | None
+    noise_range: Text | None
+    denoiser: Literal["high-noise", "low-noise"] | None
+    weight_offload: Literal["auto", "on", "off"] | bool | None
     prediction_type: Literal["epsilon", "v_prediction"] | None
     zero_terminal_snr: bool | None
     training_adapter: Text | None
