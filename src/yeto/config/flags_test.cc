@@ -333,7 +333,7 @@ TEST(Flags, OnlyAnRlRunHasValuesForRlFlags) {
     const bool in_rl_group = spec.section == "rl" || spec.section == "rewards" ||
                              spec.section == "rollout" || spec.section == "rl-placement";
     if ((spec.verbs & kLaunch) != 0) {
-      EXPECT_EQ(spec.kinds == kRl, in_rl_group) << spec.name;
+      EXPECT_EQ((spec.kinds & ~kDiffusionRl) == kRl, in_rl_group) << spec.name;
       EXPECT_FALSE(in_rl_group && sft.has(spec.name)) << spec.name;
       EXPECT_TRUE(spec.preset.empty() || spec.is_foreign_to(kind_of(rl)) || rl.has(spec.name))
           << spec.name;

@@ -101,7 +101,9 @@ TEST(Address, LoopbackIsRecognised) {
 TEST_F(NetTest, AChildProcessDoesNotKeepThePort) {
   auto listener = Listener::open(loop, {"127.0.0.1", 0}, [](auto) {}).value();
   const Address address = listener->address();
-  std::FILE* const child = ::popen("cat", "w");
+  std::FILE* const child = ::popen("yes 2>/dev/null", "r");
+  // popen may return before the kernel has closed the child's descriptors.
+  EXPECT_EQ(std::fgetc(child), 'y');
   listener.reset();
   EXPECT_TRUE(Listener::open(loop, address, [](auto) {}));
   ::pclose(child);
