@@ -211,6 +211,17 @@ def test_the_higher_step_wins_and_weights_alone_cannot_move_to_a_fleet(syncer):
     assert np.array_equal(lone_island(syncer).take_state().values, values)
 
 
+@pytest.mark.parametrize("value", [0, 0.5])
+def test_a_state_arrives_whose_values_would_fit_into_16_bits(syncer, value):
+    """The moments of an adapter that never gets a gradient are all zero."""
+    syncer.start(**NONE)
+    island = lone_island(syncer)
+    island.send_state(1, 0, [], b"", 3, lambda out: out.fill(value))
+    assert island.await_state(WAIT_S)
+    island.close()
+    assert np.array_equal(lone_island(syncer).take_state().values, np.full((3, ROWS), value))
+
+
 def test_bad_states_and_settings_are_refused(syncer):
     assert "for a run on one island" in syncer.refused(exchange="none")[1]
     syncer.start(**NONE)

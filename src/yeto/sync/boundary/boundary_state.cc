@@ -6,6 +6,7 @@
 
 #include "yeto/base/digest.h"
 #include "yeto/base/format.h"
+#include "yeto/codec/codec.h"
 #include "yeto/sync/boundary/boundary_impl.h"
 #include "yeto/wire/state.h"
 
@@ -178,7 +179,9 @@ void Boundary::Impl::continue_upload() {
     const std::shared_ptr<Bytes> body = pool_.take(piece.offer.bytes);
     std::memcpy(body->data(), values->data() + piece.offer.first_value * sizeof(float),
                 body->size());
-    encode_init(piece.id, client::FlatValues(body, DType::kF32));
+    // A piece is offered as float32, even if a narrower type could hold its values.
+    keep_body(piece.id, body);
+    feed(client::InitEncoded{piece.id, codec::public_digest(*body), CodecId::kF32});
     MutexLock done(mutex_);
     --upload_readers_;
     changed();
