@@ -213,10 +213,13 @@ class Family(ABC):
             return self.training_shift
         if not scheduler.get("use_dynamic_shifting"):
             return float(scheduler.get("flow_shift", scheduler.get("shift", 1)))
+        mu = self.dynamic_mu(scheduler, tokens)
+        return mu if scheduler.get("time_shift_type") == "linear" else math.exp(mu)
+
+    def dynamic_mu(self, scheduler: Mapping[str, Any], tokens: int) -> float:
         lengths = scheduler["base_image_seq_len"], scheduler["max_image_seq_len"]
         shifts = scheduler["base_shift"], scheduler["max_shift"]
-        mu = DynamicShift(lengths, shifts).logarithm(tokens)
-        return mu if scheduler.get("time_shift_type") == "linear" else math.exp(mu)
+        return DynamicShift(lengths, shifts).logarithm(tokens)
 
     def denoiser_at(self, time: float) -> str:
         """The component that denoises at this time."""
