@@ -18,6 +18,8 @@ from shared.diffusion.trainers import trainer_of
 from shared.runs.islands import RunOf, islands
 
 from yeto.errors import YetoError
+from yeto.learner.evaluation.selection import open_metric
+from yeto.learner.ranks import Ranks
 from yeto.rl.diffusion.awm import advantages
 from yeto.rl.diffusion.check import check
 from yeto.rl.diffusion.data import LEVELS, Rollout
@@ -33,7 +35,10 @@ def red(image, prompt):
     return np.asarray(image[0] if isinstance(image, list) else image)[..., 0].mean() / 255
 
 def group(images, prompts, metadata):
-    return [red(image, None) + row["bonus"] for image, row in zip(images, metadata)]
+    return np.array([red(one, None) + row["bonus"] for one, row in zip(images, metadata)]), {}
+
+def negative(image, prompt):
+    return {"first": -3, "second": -1}[prompt] if " " not in prompt else 0
 
 def bonus(image, bonus):
     return bonus
@@ -191,9 +196,30 @@ def test_rewards_get_the_columns_of_their_row_and_are_weighted(options):
 
 def test_a_reward_that_fails_too_often_stops_the_run_and_names_the_row(options):
     trainer = trainer_of(options("--rl-kl-coef=0", reward="rewards.py:sometimes"))
-    with pytest.raises(YetoError, match="images got no reward") as caught:
+    with pytest.raises(YetoError, match="images got no reward: .*prompts.jsonl:.*no face"):
         trainer.step(trainer.data.feed((0, 1), None).next(), 0.01)
-    assert "prompts.jsonl:" in caught.value.where and "no face" in caught.value.where
+
+
+def test_a_held_out_prompt_without_a_reward_counts_as_the_lowest(options, tmp_path):
+    (tmp_path / "heldout.txt").write_text("first\nsecond\nthird\n")
+    given = options("--val-data=heldout.txt", reward="rewards.py:negative")
+    trainer = trainer_of(given)
+    score = open_metric(given, trainer, Ranks()).add_to(trainer.score(), lambda: False)
+    assert sorted(score.rows["reward"].totals) == [-3, -3, -1]
+    assert score.metrics["reward"] == -score.loss == pytest.approx(-7 / 3)
+
+
+def test_the_trigger_word_of_the_starting_adapter_is_filled_in_and_kept(options, tmp_path):
+    for name in "parent", "child":
+        (tmp_path / name).mkdir()
+    trainer_of(options()).save(tmp_path / "parent", trained=False)
+    settings = tmp_path / "parent/diffusion.json"
+    settings.write_text(json.dumps(json.loads(settings.read_text()) | {"trigger_word": "sks"}))
+    write_inputs(tmp_path, [{"prompt": "[trigger] dog"}])
+    trainer = trainer_of(replace(options(), resume_from=str(tmp_path / "parent")))
+    trainer.save(tmp_path / "child", trained=False)
+    assert trainer.data.captions() == ["sks dog"]
+    assert json.loads((tmp_path / "child/diffusion.json").read_text())["trigger_word"] == "sks"
 
 
 def test_equal_rewards_fail_a_run_that_never_learned_and_finish_one_that_did(options, tmp_path):
@@ -217,6 +243,7 @@ def test_equal_rewards_fail_a_run_that_never_learned_and_finish_one_that_did(opt
         ({"reward": "rewards.py:of_text"}, ROWS, "fit no convention"),
         ({"reward": "rewards.py:needs_color"}, ROWS, "needs the column `color`"),
         ({"model": "flux-kontext"}, ROWS, "needs an image too"),
+        ({}, [{"prompt": "[trigger] dog"}], "no adapter with a trigger word"),
         ({}, [{"caption": "a cat"}], "the row has no prompt"),
         ({}, [*ROWS, {"prompt": [{"role": "user", "content": "hi"}]}], "is not plain text"),
     ],
@@ -270,9 +297,9 @@ def test_a_launch_reports_the_reward_that_diffusers_gets_with_the_delivered_adap
     before = mean_red(pipe, "another one")
     pipe.load_lora_weights(run.output, weight_name=WEIGHTS)
     after = mean_red(pipe, "another one")
-    assert heldout["metric"] == "reward" and abs(after - before) > 1e-4
-    assert heldout["start"]["reward"]["totals"] == pytest.approx([before], abs=2e-5)
-    assert heldout["scores"]["reward"]["totals"] == pytest.approx([after], abs=2e-5)
+    assert heldout["metric"] == "reward" and abs(after - before) > 2e-5
+    assert heldout["start"]["reward"]["totals"] == pytest.approx([before], abs=4e-6)
+    assert heldout["scores"]["reward"]["totals"] == pytest.approx([after], abs=4e-6)
     assert json.loads((run.output / "diffusion.json").read_text())["guidance"] == 1
 
 

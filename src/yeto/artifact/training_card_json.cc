@@ -17,6 +17,7 @@ namespace {
 constexpr std::pair<const char*, const char*> kCardSettings[] = {
     {"inner_lr", "learning rate"},
     {"beta", "beta"},
+    {"denoiser", "denoiser"},
     {"schedule", "schedule"},
     {"epochs", "epochs"},
     {"batch_examples", "examples per step"},

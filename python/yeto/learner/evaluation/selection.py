@@ -23,13 +23,20 @@ class Metric(Protocol):
 
 
 class NegativeLoss:
-    """The reward, for a task whose held-out loss is its negative."""
+    """The reward, for a task whose held-out loss is its negative. A row without one counts as 0 or
+    as the lowest, whichever is less."""
 
     def add_to(self, score: Score, is_stopping: Callable[[], bool]) -> Score:
         rows = score.rows[LOSS]
-        rewards = replace(rows, totals=[-total for total in rows.totals])
-        metrics = score.metrics | {"reward": rewards.mean}
-        return replace(score, metric="reward", rows={"reward": rewards}, metrics=metrics)
+        pairs = list(zip(rows.totals, rows.weights, strict=True))
+        known = [-total / weight for total, weight in pairs if math.isfinite(total)]
+        if not known:
+            return replace(score, metric="reward", rows={})
+        lowest = min(0.0, *known)
+        totals = [-total if math.isfinite(total) else lowest * weight for total, weight in pairs]
+        rewards = replace(rows, totals=totals)
+        score = replace(score, loss=-rewards.mean, metrics=score.metrics | {"reward": rewards.mean})
+        return replace(score, metric="reward", rows={"reward": rewards})
 
 
 def open_metric(options: Options, trainer: Trainer, ranks: Ranks) -> Metric | None:

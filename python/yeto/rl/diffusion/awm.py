@@ -5,6 +5,7 @@ The model's own denoising loss stands for an image's negative log-probability. S
 gradient is that loss times the image's advantage, and needs no record of how it was sampled.
 """
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import fmean, pstdev
@@ -53,11 +54,12 @@ class AwmLoss(DenoisingLoss):
         return super().__call__(batch)
 
     def example_losses(self, batch: ScoredBatch) -> list[float]:
-        """The negative mean reward of each held-out prompt. A failure counts as a low reward, or a
-        version would gain from images that the reward function cannot read."""
+        """The negative mean reward of each held-out prompt, or NaN if it has none. A failure counts
+        as a low reward, or a version would gain from images that the function cannot read."""
         losses = []
         for rollout in batch.rollouts:
-            lowest = min([0.0, *(one for one in rollout.rewards if one is not None)])
+            known = [one for one in rollout.rewards if one is not None]
+            lowest = min(0.0, *known) if known else math.nan
             losses.append(-fmean(lowest if one is None else one for one in rollout.rewards))
         return losses
 

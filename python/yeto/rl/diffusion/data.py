@@ -6,6 +6,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
+from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
@@ -18,9 +19,11 @@ from yeto.learner.evaluation.row_scores import RowPart
 from yeto.learner.options import Options
 from yeto.rl.prompts.rows import PromptOrder, PromptRows
 from yeto.rl.samples import Prompt
+from yeto.tasks.diffusion import adapter
 from yeto.tasks.diffusion.buckets import Buckets
 from yeto.tasks.diffusion.cache import key_of, seed_of
 from yeto.tasks.diffusion.pipeline_folder import PipelineFolder
+from yeto.tasks.diffusion.request import fill_trigger
 from yeto.tasks.diffusion.sizes import SampleSizes, encoding_costs
 
 LEVELS = 4  # The noise levels at which each image is trained.
@@ -87,6 +90,9 @@ class PromptData:
             )
         self.size, self.fps = buckets.largest[0], buckets.fps
         self.image_tokens = base.family.tokens(self.size)
+        parent = Path(options.resume_from or "")
+        has_parent = options.resume_from and (parent / adapter.SETTINGS).is_file()
+        self.trigger = adapter.read_settings(parent).trigger_word if has_parent else None
         self._rows = PromptRows(options)
         self.rows_read, self.columns = self._rows.table["rows_read"], self._columns()
         self.train_rows, held, notes = self._rows.split()
@@ -113,7 +119,12 @@ class PromptData:
         if not isinstance(fields[name], str) or not fields[name].strip():
             what = f"the prompt in `{name}` is empty, or is not plain text"
             raise YetoError("E_DATA", what, place, "fix or remove this row")
-        return Prompt((), fields[name], {one: fields.get(one) for one in self.columns}, place)
+        if "[trigger]" in (text := fill_trigger(fields[name], self.trigger)):
+            what = (
+                "the prompt has [trigger], but the run starts from no adapter with a trigger word"
+            )
+            raise YetoError("E_DATA", what, place, "write the word itself")
+        return Prompt((), text, {one: fields.get(one) for one in self.columns}, place)
 
     def captions(self) -> list[str]:
         """Those that the run will use. A short run reads only a part of a large file."""

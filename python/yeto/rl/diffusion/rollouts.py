@@ -112,6 +112,6 @@ class RewardWatch:
             log.warning(f"an image got no reward, and is not trained: {rollout.error}")
         self._failed.extend(one is None for one in rollout.rewards)
         if sum(self._failed) > self._options.reward_max_failures * _RECENT_IMAGES:
-            what = f"{sum(self._failed)} of the last {len(self._failed)} images got no reward"
-            hint = "fix the reward function, or raise --reward-max-failures"
-            raise YetoError("E_DATA", what, rollout.error, hint)
+            count = f"{sum(self._failed)} of the last {len(self._failed)} images"
+            hint = "fix the reward function and start a new run, or raise --reward-max-failures"
+            raise YetoError("E_DATA", f"{count} got no reward: {rollout.error}", hint=hint)

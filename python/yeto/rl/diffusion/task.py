@@ -14,6 +14,7 @@ from yeto.backends.torch.devices import device_for_model
 from yeto.learner.base import BaseFolder
 from yeto.learner.batches import Step
 from yeto.learner.heartbeat import report_progress
+from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.rl.diffusion.awm import AwmLoss, ScoredBatch, advantages
@@ -26,6 +27,7 @@ from yeto.tasks.diffusion.components import Components
 from yeto.tasks.diffusion.encodings import Tensors, encode_texts
 from yeto.tasks.diffusion.objective import Noised
 from yeto.tasks.diffusion.pipeline_folder import PipelineFolder
+from yeto.tasks.diffusion.request import fill_trigger
 from yeto.tasks.diffusion.sampling import Sampler, Shot
 from yeto.tasks.diffusion.task import DenoiserTask
 from yeto.tasks.preference.reference import ReferenceWeights
@@ -48,8 +50,9 @@ class DiffusionRl(DenoiserTask):
         self.data = data = PromptData(options, base)
         self._scorer = Scorer(options)
         self._watch = RewardWatch(options, data.training.island_batch)
-        self._size, self._fps = data.size, data.fps
-        self._prompts = list(filter(str.strip, (options.sample_prompt or "").splitlines()))
+        self._size, self._fps, self._trigger = data.size, data.fps, data.trigger
+        lines = filter(str.strip, (options.sample_prompt or "").splitlines())
+        self._prompts = [fill_trigger(line, data.trigger) for line in lines]
         device, dtype = device_for_model(options.device, options.dtype, lambda: base.config)
         self._components = Components(base, device, dtype)
         self._encoded = dict.fromkeys([*data.captions(), *self._prompts, ""])
@@ -82,6 +85,8 @@ class DiffusionRl(DenoiserTask):
         for group in groups[ranks.rank :: ranks.size]:
             self._roll_out(group)
         if not step.positions:  # It is held out.
+            for error in filter(None, (group.rollout and group.rollout.error for group in groups)):
+                log.warning(f"a held-out image got no reward, and counts as a low one: {error}")
             return
         drawn = ranks.gather([group.rollout for group in groups[ranks.rank :: ranks.size]])
         for number, group in enumerate(groups):

@@ -31,7 +31,7 @@ _SIGNATURES = (
 )
 _IMAGE_SIGNATURES = (
     "a reward for a diffusion model is fn(image, prompt, **columns), or "
-    "fn(images, prompts, metadata) for a whole group"
+    "fn(images, prompts, metadata) for a whole group; if this makes the function, name its result"
 )
 
 
@@ -277,7 +277,10 @@ def adapt(name: str, function: Any, settings: Mapping[str, Any]) -> tuple[Functi
 
     def call(samples: list[Sample], metrics: dict[str, Any]) -> Any:
         leading, keywords = arguments_of(samples, args, metrics)
-        return function(*leading, **{k: v for k, v in keywords.items() if rest or k in named})
+        result = function(*leading, **{k: v for k, v in keywords.items() if rest or k in named})
+        # The functions of DDPO and Flow-GRPO return the rewards together with a dict.
+        is_pair = arguments_of is _images and isinstance(result, tuple) and len(result) == 2
+        return result[0] if is_pair and hasattr(result[0], "__len__") else result
 
     is_async = any(map(inspect.iscoroutinefunction, (function, type(function).__call__)))
     may_not_apply = convention == "TRL"

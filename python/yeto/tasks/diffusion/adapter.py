@@ -22,7 +22,7 @@ from yeto.text.tokenizer import optional_json
 
 SCHEMA = "yeto.diffusion-adapter/1"
 WEIGHTS = "adapter_model.safetensors"
-CONFIG, _SETTINGS = "adapter_config.json", "diffusion.json"
+CONFIG, SETTINGS = "adapter_config.json", "diffusion.json"
 METADATA = "lora_adapter_metadata"
 
 Factors = tuple[np.ndarray, np.ndarray]  # A and B, whose product B @ A is added to a weight.
@@ -67,7 +67,7 @@ def write_config(folder: Path, options: Options, settings: Settings, targets: li
     }
     files = {
         CONFIG: {"peft_type": "LORA", "base_model_name_or_path": settings.model, **lora},
-        _SETTINGS: {"schema": SCHEMA, **asdict(settings)},
+        SETTINGS: {"schema": SCHEMA, **asdict(settings)},
         f"{METADATA}.json": {f"{d}.{key}": lora[key] for d in settings.denoisers for key in lora},
     }
     for name, content in files.items():
@@ -89,11 +89,11 @@ def serialize(tensors: dict[str, np.ndarray], metadata: dict[str, str]) -> bytes
 
 
 def read_settings(folder: Path) -> Settings:
-    if not (folder / _SETTINGS).is_file():
+    if not (folder / SETTINGS).is_file():
         hint = "pass the --output of yeto launch --model-kind diffusion"
-        what = f"this is not a diffusion adapter: it has no {_SETTINGS}"
+        what = f"this is not a diffusion adapter: it has no {SETTINGS}"
         raise YetoError("E_NOT_FOUND", what, str(folder), hint)
-    stored = optional_json(folder / _SETTINGS)
+    stored = optional_json(folder / SETTINGS)
     if stored.get("schema") != SCHEMA:
         what = f"the adapter has the schema {stored.get('schema')}, and this version reads {SCHEMA}"
         raise YetoError("E_NOT_IN_BUILD", what, str(folder), "update Yeto")

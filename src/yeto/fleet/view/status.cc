@@ -338,12 +338,18 @@ Json value_json(const std::optional<Measurement>& score) {
   return score ? Json(score->value) : Json();
 }
 
+// That is so in RL of a diffusion model.
+bool is_loss_negative_reward(const RunStatus& run) {
+  return run.counts_images && run.heldout.metric == "reward";
+}
+
 // A line for the held-out loss and for each held-out metric, and one for the metrics of training.
-std::string metrics_text(const RunFacts& facts, bool delivered_best) {
+std::string metrics_text(const RunStatus& run) {
+  const RunFacts& facts = run.facts;
   const ScoreChange& loss = facts.heldout_loss;
-  const char* const when = !loss.is_final   ? "at the last evaluation"
-                           : delivered_best ? "at the last step, which was not delivered"
-                                            : "after training";
+  const char* const when = !loss.is_final       ? "at the last evaluation"
+                           : run.delivered_best ? "at the last step, which was not delivered"
+                                                : "after training";
   const auto line = [&](std::string_view name, std::optional<double> before,
                         std::optional<double> latest) {
     std::string scores = before ? strf(", {:.4f} before training", *before) : "";
@@ -353,7 +359,9 @@ std::string metrics_text(const RunFacts& facts, bool delivered_best) {
     return scores.empty() ? "" : strf("  held-out {}{}\n", name, scores.substr(1));
   };
   const auto value = [](const auto& one) { return one ? std::optional(one->value) : std::nullopt; };
-  std::string out = line("loss", value(loss.before), value(loss.latest)), training;
+  std::string training;
+  std::string out =
+      is_loss_negative_reward(run) ? "" : line("loss", value(loss.before), value(loss.latest));
   for (const auto& [name, _] : loss.latest ? facts.heldout_latest : facts.heldout_before) {
     out += line(name, mean_of(facts.heldout_before, name), mean_of(facts.heldout_latest, name));
   }
@@ -381,8 +389,11 @@ std::string best_version_text(const RunStatus& run) {
                    best->round.value_or(0), heldout ? "held-out" : "training", best->score);
     }
   } else if (const auto better = read_better_version(run.paths.artifacts() / "summary.json")) {
-    found = strf("an earlier version has a lower validation loss ({:.4f}, not {:.4f})",
-                 better->best, better->delivered);
+    found = is_loss_negative_reward(run)
+                ? strf("an earlier version has a higher held-out reward ({:.4f}, not {:.4f})",
+                       -better->best, -better->delivered)
+                : strf("an earlier version has a lower validation loss ({:.4f}, not {:.4f})",
+                       better->best, better->delivered);
   }
   return found.empty() ? ""
                        : strf("  {}; to save it:\n  yeto export {} --version best --out DIR\n",
@@ -585,7 +596,7 @@ std::string result_text(const RunStatus& run) {
   out += run.gradients ? gradients_text(*run.gradients) : "";
   out += interval_text(run);
   out += run.delivered_best ? best_version_text(run) : "";
-  out += metrics_text(run.facts, run.delivered_best);
+  out += metrics_text(run);
   if (run.facts.stopped_early) {
     out += strf("  finished early: the held-out {} no longer improved\n", run.heldout.metric);
   }

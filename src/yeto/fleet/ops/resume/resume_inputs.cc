@@ -248,7 +248,7 @@ Checked compare_code(const FlagValues& given, const Launch& launch, const Contex
   }
   FlagError error = input_differs(named, split(changed.front(), '/').front(),
                                   "it differs from the copy in " + launch.paths.code().string());
-  error.hints = {"remove the flag: the run loads that copy"};
+  error.hints = {"remove the flag: the run loads that copy; changed code needs a new run"};
   return fail(error);
 }
 
