@@ -179,6 +179,13 @@ def test_the_trained_latents_are_those_that_the_pipeline_sampled(options, model)
         torch.testing.assert_close(*sorted_values, atol=1e-4, rtol=1e-4)
 
 
+def test_only_the_noisier_half_of_the_levels_is_trained_by_default(options):
+    """The lower half made the demo's model brighter when it was rewarded for dark images."""
+    task = trainer_of(options(model="sd15")).loaded_task
+    samples = task.collate(task.data.sequences(task.data.at([0, 1]))).samples
+    assert 500 <= min(one.level.time for one in samples) < 625
+
+
 def test_held_out_prompts_get_new_images_from_the_same_noise(options):
     trainer = trainer_of(options("--val-rows=2"))
     first = trainer.score().loss

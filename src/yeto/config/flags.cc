@@ -78,6 +78,17 @@ void set_rl_defaults(FlagValues& values) {
   }
 }
 
+// A slightly noised image shows what it will be, so it teaches nothing about what to draw. Its loss
+// mostly measures the sampler's error, which can move the model against the reward.
+void set_diffusion_rl_defaults(FlagValues& values) {
+  const FlagText defaults[] = {{"schedule", "constant"}, {"noise-range", "0.5,1"}};
+  for (const auto& [name, text] : defaults) {
+    if (!values.given(name)) {
+      values.set(name, {text, "", "default"});
+    }
+  }
+}
+
 // SimPO's rewards are means over tokens, which DPO's beta would leave far below the margin.
 void set_simpo_default(FlagValues& values) {
   if (values.text("loss-type").find("simpo") != std::string::npos && !values.given("beta")) {
@@ -371,8 +382,8 @@ class LineReader {
     }
     if (is_rl(out_.values)) {
       set_rl_defaults(out_.values);
-    } else if (kind.bit == kDiffusionRl && !out_.values.given("schedule")) {
-      out_.values.set("schedule", {"constant", "", "default"});
+    } else if (kind.bit == kDiffusionRl) {
+      set_diffusion_rl_defaults(out_.values);
     }
     set_simpo_default(out_.values);
     check_explain();
