@@ -191,7 +191,8 @@ def test_kohya_folders_repeat_and_name_their_pictures(read, tmp_path, pipelines)
     assert captions(examples) == {"2024_holiday/a.png": "a beach", "3_sks dog/a.png": "sks dog"}
     assert "1 files 3 times" in examples.describe()[-1]
     options = diffusion_options(pipelines("sd15"), tmp_path, "--epochs=1")
-    feed = MediaData(options, examples._base, examples).feed((0, 1), None)
+    base = open_pipeline(Choice.of(options), fetch_weights=False)
+    feed = MediaData(options, base, examples).feed((0, 1), None)
     visited = [step.bins[0].example.entry.caption for step in iter(feed.next, None)]
     assert sorted(visited) == ["a beach", "sks dog", "sks dog", "sks dog"]
 

@@ -174,7 +174,7 @@ def test_the_last_epoch_becomes_a_saved_version_when_the_run_is_made_longer(isla
 def test_the_last_weights_do_not_wait_for_the_upload_of_a_version(islands):
     """No node empties this outbox, as if the upload took for ever."""
     write_noise(islands)
-    flags = "--max-steps=20000 --save-steps=20 --save-total-limit=1000"
+    flags = "--max-steps=20000 --save-steps=20 --save-total-limit=1000 --no-load-best-model-at-end"
     job = launch(islands, "job", ONE, f"{STEADY} {flags}")
     (outbox := job.folder / "islands/0/outbox").mkdir(parents=True)
     job.until(lambda: any(outbox.iterdir()), "a request to upload")
