@@ -64,7 +64,9 @@ SUBJECTS = {
     ),
     "dashboard": paths(python="report bridge/wandb"),
     "data": paths("data", "text bridge/dataset_config json_text", "python/src/data"),
-    "diffusion": paths("data/rows/media", "tasks/diffusion rl/diffusion media", "examples/diffusion"),
+    "diffusion": paths(
+        "data/rows/media", "tasks/diffusion rl/diffusion media", "examples/diffusion"
+    ),
     "docs": paths("config/flags base/*.def", other="*.md docs examples"),
     "fleet": paths("fleet/run fleet/control fleet/ops fleet/resolve fleet/sim", "bridge/notify"),
     "gpu": paths(

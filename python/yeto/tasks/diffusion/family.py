@@ -14,6 +14,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, Literal
 
+from yeto.errors import YetoError
+
 if TYPE_CHECKING:
     from PIL.Image import Image
     from torch import Tensor
@@ -165,7 +167,8 @@ class Family(ABC):
         self, pipe: Any, caption: str, images: list[Image], device: Any
     ) -> dict[str, Tensor]:
         """Replaces `encode_text` for a sample with control images, if `text_sees_controls`."""
-        raise NotImplementedError(f"{type(self).__name__} lacks encode_text_with_images")
+        what = f"{type(self).__name__} sets text_sees_controls, but lacks encode_text_with_images"
+        raise YetoError("E_CONFIG", what, hint="add that method to the family")
 
     def posterior(self, vae: Any, pixels: Tensor) -> tuple[Tensor, Tensor]:
         """The mean and standard deviation of the latents of `pixels`, which lie in [-1, 1]."""
