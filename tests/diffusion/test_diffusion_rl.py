@@ -311,18 +311,28 @@ def test_a_launch_reports_the_reward_that_diffusers_gets_with_the_delivered_adap
 
 
 @pytest.mark.slow(reason="three runs")
-def test_two_islands_with_a_kill_and_two_ranks_train_what_one_island_trains(islands):
+def test_two_islands_and_two_ranks_train_what_one_island_trains(islands):
     flags = *launch_flags(islands), "--max-steps=10", "--exchange=gradients", "--lockstep"
     updates = []
     fleets = {"one": "local:1xcpu", "two": "2*local:1xcpu", "ranks": "local:1xcpu --ranks=2"}
     for name, fleet in fleets.items():
         ok(islands(*flags, *f"--gpu={fleet} --name={name} --output={name}".split()))
         run = RunOf(islands, name, islands.folder / name)
-        if name == "two":
-            run.wait_for_step(3)
-            os.kill(run.island(1)["pid"], signal.SIGKILL)
         run.expect_end("SUCCEEDED")
         stored = load_file(run.output / WEIGHTS)
         updates.append(torch.cat([one.flatten() for key, one in stored.items() if "lora_B" in key]))
     assert updates[0].norm() > 0
-    assert all((one - updates[0]).norm() < 0.05 * updates[0].norm() for one in updates)
+    assert all((one - updates[0]).norm() < 0.01 * updates[0].norm() for one in updates)
+
+
+@pytest.mark.slow(reason="two islands and a restart")
+def test_a_run_makes_all_its_steps_although_an_island_is_killed(islands):
+    """The step of the kill is made without that island's prompts, so the weights differ."""
+    flags = "--gpu=2*local:1xcpu", "--max-steps=10", "--name=run", "--output=out"
+    ok(islands(*launch_flags(islands), *flags))
+    run = RunOf(islands, "run", islands.folder / "out")
+    run.wait_for_step(3)
+    os.kill(run.island(1)["pid"], signal.SIGKILL)
+    run.expect_end("SUCCEEDED")
+    run.expect_balanced_ledger()
+    assert run.step() == 10
