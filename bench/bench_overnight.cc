@@ -58,7 +58,7 @@ double crash_minutes(const std::string& flags) {
     YETO_CHECK(outcome.exit == 0 && !outcome.has_gap, "a job has not survived one crash");
     lost_s += seconds(outcome.paid_node_time - undisturbed);
   }
-  return lost_s / 60 / static_cast<double>(kHour / kTick);
+  return lost_s / 60 / (seconds(kHour) / seconds(kTick));
 }
 
 // The worst of all sequences of four defects.

@@ -13,6 +13,7 @@
 #include "yeto/artifact/versions.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/log.h"
+#include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/control/rescued.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
