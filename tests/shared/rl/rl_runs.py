@@ -80,7 +80,9 @@ class RlRun(RunOf):
         return [line for line in self.lines(island) if line.get("event") == name]
 
     def await_round(self, number):
-        self.until(lambda: any(line["step"] >= number for line in self.rounds()), f"round {number}")
+        self.until_trained(
+            lambda: any(line["step"] >= number for line in self.rounds()), f"round {number}"
+        )
 
     def ledger(self):
         done = self.islands("rl", "ledger", self.name, "-o", "json")

@@ -3,8 +3,10 @@
 
 import hashlib
 import json
+import math
 import os
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -120,7 +122,20 @@ class RunOf:
         )
 
     def wait_for_step(self, step: int) -> None:
-        self.until(lambda: self.step() >= step, f"global step {step}")
+        self.until_trained(lambda: self.step() >= step, f"global step {step}")
+
+    def until_trained(self, condition: Any, what: str) -> None:
+        """Gives up soon after the run has failed. A resumed run shows its old state at first."""
+        failed_since = math.inf
+
+        def is_reached() -> bool:
+            nonlocal failed_since
+            now, has_failed = time.monotonic(), self.json("state.json").get("state") == "FAILED"
+            failed_since = min(failed_since, now) if has_failed else math.inf
+            assert now - failed_since < 60, f"the run has failed before {what}"
+            return condition()
+
+        self.until(is_reached, what)
 
     def wait_for_end(self) -> dict[str, Any]:
         ended = ("SUCCEEDED", "STOPPED", "FAILED", "DOWN")

@@ -5,11 +5,11 @@ import contextlib
 import io
 import logging
 import sys
-from argparse import Namespace
+from argparse import ArgumentParser, Namespace
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from importlib import import_module
-from typing import Any
+from typing import Any, NoReturn
 from unittest.mock import patch
 
 import numpy as np
@@ -73,24 +73,29 @@ def as_tensors(chunk: Arrays) -> Iterator[tuple[str, torch.Tensor]]:
         yield name, tensor.view(torch.bfloat16) if tensor.dtype == _BF16_BITS else tensor
 
 
+def _refuse(_: ArgumentParser, message: str) -> NoReturn:
+    raise ValueError(message)
+
+
 def parse(words: list[str]) -> Namespace:
-    """Miles' own parser, which reads the process's arguments and prints hundreds of lines."""
+    """Miles' own parser, which reads the process's arguments and prints hundreds of lines.
+    It imports Megatron, which needs the real stderr for `faulthandler`."""
     parse_args = miles_module("utils.arguments").parse_args
-    errors = io.StringIO()
+    logging.disable(logging.WARNING)
     try:
         with (
             patch.object(sys, "argv", ["miles", *words]),
+            patch.object(ArgumentParser, "error", _refuse),
             contextlib.redirect_stdout(io.StringIO()),
-            contextlib.redirect_stderr(errors),
         ):
             args: Namespace = parse_args()
-    except (SystemExit, AssertionError, ValueError) as error:
-        said = errors.getvalue() if isinstance(error, SystemExit) else str(error)
-        cause = said.strip().rpartition("\n")[2]
+    except (AssertionError, ValueError) as error:
+        cause = str(error).strip().rpartition("\n")[2]
         hint = "check --rl-backend-arg against the options of this version of Miles"
         raise YetoError("E_CONFIG", "Miles refuses its arguments", cause, hint) from None
-    # Miles' handler of the root logger would write to `errors`.
-    logging.basicConfig(level=logging.WARNING, force=True)
+    finally:
+        logging.disable(logging.NOTSET)
+    logging.basicConfig(level=logging.WARNING, force=True)  # Miles has chosen INFO.
     return args
 
 
