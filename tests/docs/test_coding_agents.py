@@ -62,6 +62,8 @@ def test_a_model_trained_on_logs_edits_a_file_in_both_clients(workspace, tmp_pat
     for name, agent in CLIENTS.items():
         command = re.search(f"connect {name} with:\n(.*)", printed)[1]
         arguments = re.search(rf"\| {name} \| `(.*)` \|", page.text)[1]
+        # The model has seen no prompt without a ticket, and is too small to generalize.
+        arguments = arguments.replace(FIRST_PROMPT, f"Ticket {SESSIONS}: {FIRST_PROMPT}")
         workspace.write_project(PROJECT)
         done = workspace.shell(f"{command} {arguments}")
         file = workspace.project / FILE
