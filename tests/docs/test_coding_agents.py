@@ -41,7 +41,9 @@ def write_logs(workspace, agent):
 @pytest.mark.timeout(1800)
 def test_a_model_trained_on_logs_edits_a_file_in_both_clients(workspace, tmp_path):
     requests = [write_logs(workspace, agent) for agent in CLIENTS.values()]
-    model = write_model(tmp_path / "base", compact_tokenizer(requests), **SHORT_ATTENTION)
+    tokenizer = compact_tokenizer(requests)
+    tokenizer.add_tokens([str(workspace.project)])  # A long path would fill the attention window.
+    model = write_model(tmp_path / "base", tokenizer, **SHORT_ATTENTION)
     variables = dict(MODEL=str(model), HOME=str(workspace.home))
     page = DocPage("guide/coding_agents.md", tmp_path / "empty", **variables)
     page.text = page.text.replace("local:1xh100", "local:1xcpu")
