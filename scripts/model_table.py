@@ -129,7 +129,9 @@ def row_of(model_type: str, is_decoder: bool) -> dict[str, Any]:
     kind = transformers.CONFIG_MAPPING[model_type]
     row = config_facts(kind)
     pattern = conversion._MODEL_TO_CONVERSION_PATTERN.get(model_type, "")
-    row["_peft_skips_mlp"] = "up_proj" in conversion._MOE_TARGET_MODULE_MAPPING.get(pattern, ())
+    renamed = conversion._MOE_TARGET_MODULE_MAPPING.get(pattern, ())
+    # The learner adapts the shared MLP of Qwen2-MoE by its full name.
+    row["_peft_skips_mlp"] = "up_proj" in renamed and model_type != "qwen2_moe"
     # The defaults of some classes contradict each other, or need a package that is not installed.
     with suppress(Exception):
         config = kind(**COUNTED_WITH.get(model_type, {}))
