@@ -147,7 +147,10 @@ Result<Reply> RelayClient::call(const Request& request) {
   };
   Nanos moved_at = monotonic_now();
   auto is_over = [&, seen = moved()]() mutable {
-    moved_at = std::exchange(seen, moved()) == moved() ? moved_at : monotonic_now();
+    // A lost connection has nothing unacknowledged, which is no progress.
+    if (!received_ && std::exchange(seen, moved()) != moved()) {
+      moved_at = monotonic_now();
+    }
     return received_.has_value();
   };
   for (std::uint64_t before = 0; !received_ && std::exchange(before, moved()) != moved();) {
