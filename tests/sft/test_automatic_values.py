@@ -4,6 +4,7 @@
 import json
 
 import pytest
+from safetensors.numpy import load_file
 from shared.models.chat_fixtures import make_model, talk, write_rows
 from shared.models.family_fixtures import make_published
 from shared.training.scripted_island import handlers
@@ -78,3 +79,13 @@ def test_a_mixture_of_experts_reports_its_targets_and_the_experts_rank(inputs, t
     assert (found["lora-targets"], found["lora-expert-r"]) == ("attention", "2")
     typed = ["--lora-targets=attention", "--lora-expert-r=2"]
     assert train(line, tmp_path / "typed", typed) == train(line, tmp_path / "auto", [])
+
+
+@pytest.mark.parametrize("form", ["peft", "axolotl-mlp"])
+def test_reported_values_keep_the_experts_that_peft_selects(inputs, tmp_path, form):
+    model = make_published(tmp_path, "qwen3_moe")
+    line = [f"--model={model}", *inputs[1:], "--max-steps=1", f"--lora-expert-r={form}"]
+    targets = resolved(line, []).get("lora-targets", "auto")
+    train(line, tmp_path / "out", [f"--lora-targets={targets}"])
+    trained = load_file(tmp_path / "out/adapter/adapter_model.safetensors")
+    assert any(".experts." in name for name in trained)

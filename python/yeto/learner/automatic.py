@@ -134,7 +134,7 @@ def resolved_lora(
     shape = describe(config)
     if shape.layers and not shape.experts:
         targets, rank = "all-linear", 0
-    elif ask_model:
+    elif ask_model and not isinstance(options.lora_expert_r, str):  # PEFT needs the typed targets.
         targets, rank = ask_model()
     else:
         return {}
