@@ -80,6 +80,22 @@ def test_texts_to_continue_stay_plain(read, row, settings, reason):
     assert reason in summary["prompt_lines"][0]
 
 
+@pytest.mark.parametrize(
+    ("eos", "trained", "form"),
+    [
+        ("<|endoftext|>", "text", "text"),
+        ("<|endoftext|>", "chat", "chat"),
+        ("<|im_end|>", "text", "chat"),
+    ],
+)
+def test_a_base_model_stays_one_until_it_is_trained_on_chats(read, tmp_path, eos, trained, form):
+    (folder := tmp_path / "model").mkdir()
+    stops = make_tokenizer("chatml").convert_tokens_to_ids(["<|endoftext|>", "<|im_end|>"])
+    (folder / "generation_config.json").write_text(json.dumps({"eos_token_id": stops}))
+    (folder / "yeto_manifest.json").write_text(json.dumps({"data": [{"prompt_format": trained}]}))
+    assert read(ASKED, eos=eos)[0]["prompt_format"] == form
+
+
 def test_a_base_model_gets_a_template_that_is_named(read):
     summary, _ = read(ASKED, eos="<|endoftext|>", chat_template="chatml")
     assert summary["prompt_format"] == "chat"

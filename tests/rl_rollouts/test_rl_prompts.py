@@ -382,3 +382,11 @@ def test_the_rows_of_open_r1_may_have_solved_messages_beside_the_problem(read, m
 @pytest.mark.parametrize("column", ["problem_statement", "instruction"])
 def test_other_names_of_a_prompt(read, column):
     assert read([{column: "2+2"}]).at(0).content == "2+2"
+
+
+@pytest.mark.parametrize(("prompt", "first"), [("Why?", "<|end_of_text|>"), (ASK, "<|eot_id|>")])
+def test_a_base_model_keeps_its_eos_token_unless_the_template_is_used(read, prompt, first):
+    prompts = read([{"prompt": prompt}], shape="llama3")
+    stop_ids, uses_template = prompts.chat_settings()
+    assert len(stop_ids) == 2 and uses_template == (prompt == ASK)
+    assert prompts.chat.tokenizer.text_of(stop_ids[0]) == first

@@ -17,6 +17,7 @@ from yeto.learner.options import Options, parse
 from yeto.learner.private_text import kept_folder, kept_text
 from yeto.migrate.kept import kept_options
 from yeto.migrate.results import base_in_record
+from yeto.text.chat_model import trained_prompt_format
 from yeto.text.tokenizer import file_digests, optional_json
 
 _MANIFEST = "yeto_manifest.json"
@@ -47,10 +48,7 @@ class Result:
 
     @property
     def prompt_format(self) -> str | None:
-        """The form in which all its prompts were trained: "chat" or "text". None if they had
-        several, or if the manifest does not say."""
-        forms = {one.get("prompt_format") for one in self.manifest.get("data") or ()} - {None}
-        return forms.pop() if len(forms) == 1 else None
+        return trained_prompt_format(self.manifest)
 
     def teacher(self, client: str) -> str | None:
         """The model that wrote most of its rows from this client's logs."""

@@ -121,7 +121,7 @@ class _Training:
 
         NativeTrainer.import_libraries(options)
         self._trainer = trainer = NativeTrainer(options, Ranks(), self._spec)
-        trainer.set_chat(prompts.chat.stop_ids, not isinstance(prompts.at(0).rendered, str))
+        trainer.set_chat(*prompts.chat_settings())
         trainer.prepare(lambda event: None)
         model = trainer.parameters()
         device, dtype = str(model.device), str(model.dtype).removeprefix("torch.")

@@ -2,11 +2,12 @@
 """Tells instruction-tuned models from base models, many of which ship a chat template too."""
 
 import re
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
 
 from yeto.text.template import ChatTemplate
-from yeto.text.tokenizer import TextTokenizer
+from yeto.text.tokenizer import TextTokenizer, optional_json
 
 # A folder's name says nothing, because users choose it.
 _NAME_IN_HUB_CACHE = re.compile(r"/models--[^/]+?--([^/]+)/snapshots/")
@@ -38,4 +39,15 @@ def _sign_of_base(tokenizer: TextTokenizer, template: ChatTemplate) -> str:
         return "its name says so"
     if unknown := template.stop_ids - tokenizer.end_ids:
         return f"it does not stop at {tokenizer.text_of(min(unknown))}"
+    # RL adds the template's stop token to its result, also if the prompts were plain text.
+    manifest = optional_json(Path(tokenizer.place, "yeto_manifest.json"))
+    if trained_prompt_format(manifest) == "text" and template.answer_ids - {tokenizer.end_id}:
+        return "it was trained on plain text"
     return ""
+
+
+def trained_prompt_format(manifest: Mapping[str, Any]) -> str | None:
+    """The form in which all prompts of a result were trained: "chat" or "text". None if they had
+    several, or if its manifest does not say."""
+    forms = {one.get("prompt_format") for one in manifest.get("data") or ()} - {None}
+    return forms.pop() if len(forms) == 1 else None

@@ -86,7 +86,8 @@ class ChatTemplate:
         self.generation_prompt = self._frame.prompt
         self.stop_texts = self._frame.stops
         # Ends generation; some templates close earlier turns with yet another token.
-        self.stop_ids = tokenizer.end_ids | _ids(added, {self._frame.answer_stop})
+        self.answer_ids = _ids(added, {self._frame.answer_stop})
+        self.stop_ids = tokenizer.end_ids | self.answer_ids
         self.closing_ids = self.stop_ids | _ids(added, set(self.stop_texts))
         self._finder = Finder(renderer, self._dialect, self._frame, options.untrained)
         self.untrained = options.untrained

@@ -217,6 +217,14 @@ class Prompts:
         forms = ["text" if strings and not is_chat else "chat" for strings, is_chat in sources]
         return self._rows.manifest_sources(forms)
 
+    def chat_settings(self) -> tuple[list[int], bool]:
+        """The arguments of `PolicyTrainer.set_chat`. The first stop id may become the result's EOS
+        token, so it is the template's only if that is used."""
+        uses_template = not isinstance(self.at(0).rendered, str)
+        own = self.chat.tokenizer.end_ids
+        stop_ids = sorted(self.chat.stop_ids, key=lambda one: (one in own) == uses_template)
+        return stop_ids, uses_template
+
     def describe(self) -> list[str]:
         """Lines for the plan and the log."""
         row = self._order.row_at(0)

@@ -98,7 +98,7 @@ class TrainerIsland:
         )
         for line in (*prompts.describe(), spec.describe()):
             log.info(line)
-        trainer.set_chat(prompts.chat.stop_ids, not isinstance(prompts.at(0).rendered, str))
+        trainer.set_chat(*prompts.chat_settings())
         trainer.prepare(process.metrics.emit)
         self._parameters = parameters = trainer.parameters()
         self._digests = {
