@@ -55,6 +55,7 @@ def test_numpy_backend_survives_launch_kill_resume_and_export(
     islands: Islands, imported: Path
 ) -> None:
     flags = ("--island-backend", "numpy_backend", "--inner-lr", "0.01", "--warmup", "0")
+    flags += ("--no-load-best-model-at-end",)  # The model overfits after the first stop.
     run = islands.launch(
         "numpy", 2, *flags, "--epochs", "100000", "--min-round-ms", "100", exchange="weights"
     )

@@ -181,7 +181,7 @@ def test_a_rollout_island_gets_no_pytorch(node):
 @pytest.mark.slow(reason="resolves on PyPI")
 @pytest.mark.parametrize(
     ("build", "processor", "cuda"),
-    [(CUDA_12, "x86_64", "12.8"), (CUDA_13, "x86_64", "13.0"), (CUDA_13, "aarch64", "13.0")],
+    [(CUDA_12, "x86_64", "12.8"), (CUDA_13, "x86_64", "13.2"), (CUDA_13, "aarch64", "13.2")],
 )
 def test_pypi_has_that_build_and_all_else_that_a_node_installs(build, processor, cuda):
     extras = "train,data,object-store,qlora,linear-attention,a100-liger,rl".split(",")

@@ -53,22 +53,23 @@ def test_rollout_islands_are_watched_restarted_and_ended_with_the_run(islands: I
     assert resumed.returncode == 0, resumed.stderr
 
     run.until(lambda: run.json("state.json")["islands"], "the new controller")
-    attempts = {1: -1, 2: -1}
+    newest = {1: "", 2: ""}
 
     def next_process(seat: int) -> int:
-        def running() -> dict | None:
+        def new_pid() -> str | None:
             state = run.json("state.json")
             assert state["state"] != "FAILED", state["error"]
-            row = state["islands"][seat]
-            return row if row["state"] == "RUNNING" and row["attempt"] > attempts[seat] else None
+            file = islands.folder / f"pid-{seat}"
+            is_running = state["islands"][seat]["state"] == "RUNNING" and file.exists()
+            return pid if is_running and (pid := file.read_text()) != newest[seat] else None
 
-        attempts[seat] = run.until(running, f"a new process of island {seat}")["attempt"]
-        return int((islands.folder / f"pid-{seat}").read_text())
+        newest[seat] = run.until(new_pid, f"a new process of island {seat}")
+        return int(newest[seat])
 
     for fault in (signal.SIGKILL, signal.SIGUSR1):
-        for seat in attempts:
+        for seat in newest:
             os.kill(next_process(seat), fault)
-    pids = [next_process(seat) for seat in attempts]
+    pids = [next_process(seat) for seat in newest]
     run.wait_for_step(2)  # The syncer waits for the one trainer only.
     assert [seat["seat"] for seat in run.json("status.json")["seats"]] == [0]
     assert [row["state"] for row in run.status()["islands"]][1:] == ["RUNNING"] * 2

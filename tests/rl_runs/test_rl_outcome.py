@@ -50,7 +50,8 @@ def steer(rl, how):
 
 
 def export_best(run):
-    assert "yeto export job --version best" in run.islands("status", "job").stdout
+    if not run.status()["delivered_best"]:
+        assert "yeto export job --version best" in run.islands("status", "job").stdout
     done = run.islands("export", "job", "--version", "best", "--out", "best")
     assert done.returncode == 0, done.stderr
     return json.loads((run.islands.folder / "best/yeto_manifest.json").read_text())["rl"]
@@ -63,7 +64,9 @@ def test_a_collapse_is_reported_and_the_best_version_is_kept(numpy_rl, flags):
     run.await_round(12)
     steer(numpy_rl, "zero")
     status = run.wait_for_end()
-    assert outcome_codes(status) == ["worse_than_base", "ended_early"] and status["progress"] < 1
+    # With held-out prompts, the run delivers its best version instead of the collapsed one.
+    assert status["delivered_best"] == bool(flags) and status["progress"] < 1
+    assert outcome_codes(status) == ["worse_than_base"] * (not flags) + ["ended_early"]
     assert run.json("artifacts/summary.json")["problems"] == status["problems"]
     best = export_best(run)
     if flags:
