@@ -54,8 +54,8 @@ def test_the_reward_rises_with_a_server_at_the_default_address(gym):
     from transformers import AutoModelForCausalLM, AutoTokenizer
 
     here, out = gym, gym.folder / "out"
-    done = run_beside_default_server(here, "--total-steps", 10)
-    assert done.returncode == 0 and "round 10/10 reward" in done.stdout, done.stdout + done.stderr
+    done = run_beside_default_server(here, "--total-steps", 20)
+    assert done.returncode == 0 and "round 20/20 reward" in done.stdout, done.stdout + done.stderr
     rounds = [line["rl"] for line in read_metrics(out / "metrics.jsonl")]
     rewards = [one["reward"] for one in rounds]
     assert fmean(rewards[-3:]) > fmean(rewards[:3]) + 0.3, rewards
