@@ -68,6 +68,20 @@ def test_an_outage_that_ends_within_the_first_group_after_a_restart_loses_no_res
     assert errors_after(lambda item: next(answers, ""), "ab", has_trained=True) == ["", ""]
 
 
+def test_an_outage_that_ends_within_a_group_while_another_waits_loses_no_response(monkeypatch):
+    monkeypatch.setenv(outage.VARIABLE, "1200")
+    answers = iter(["", "away", "away", "away"])  # A good call, a failed one, its probe, and "c".
+
+    async def call(items):
+        return [SimpleNamespace(error=next(answers, "")) for _ in items]
+
+    async def groups():
+        guard = OutageGuard("the judge", call)
+        return await asyncio.gather(*(guard.run(list(one), True) for one in ("a", "b", "cd")))
+
+    assert not any(one.error for group in asyncio.run(groups()) for one in group)
+
+
 def test_failures_of_single_responses_prompts_and_broken_functions_are_not_waited_for(clock):
     assert errors_after(lambda item: "bad" * (item == "x"), "ab", "ax") == ["", "bad"]
     assert errors_after(lambda item: REFUSED * (item == "x"), "ab", "xx") == [REFUSED] * 2

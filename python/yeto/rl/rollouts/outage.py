@@ -50,7 +50,7 @@ class OutageGuard[Item, Result: _Outcome]:
         try:
             while backoff.timeout and (errors := self._errors(items, results)):
                 network, all_failed = any(map(is_network_error, errors)), len(errors) == len(items)
-                suspect = network or all_failed or backoff in self._waiting
+                suspect = network or all_failed or bool(self._waiting)
                 if self._succeeded:
                     away = (suspect or self._should_probe(results)) and await self._fails_too(
                         errors
