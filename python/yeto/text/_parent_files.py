@@ -3,6 +3,7 @@
 
 import filecmp
 import hashlib
+import json
 import os
 import shutil
 import tempfile
@@ -13,6 +14,7 @@ from typing import Any
 
 from yeto import _core, home
 from yeto.errors import YetoError
+from yeto.text.chat_model import trained_prompt_format
 from yeto.text.tokenizer import (
     CONFIGS,
     FILES,
@@ -23,6 +25,7 @@ from yeto.text.tokenizer import (
 )
 
 _IMAGE_SIZE_FLAGS = ("image_max_tokens", "image_max_pixels")
+_MANIFEST = "yeto_manifest.json"
 
 
 def with_parent_files(
@@ -37,7 +40,8 @@ def with_parent_files(
     text_files = (*FILES, TEMPLATE_FOLDER, *PROCESSOR_FILES, *CONFIGS)
     if not any((parent / name).exists() for name in text_files):
         return model
-    recipe = optional_json(parent / "yeto_manifest.json").get("recipe") or {}
+    manifest = optional_json(parent / _MANIFEST)
+    recipe = manifest.get("recipe") or {}
     arguments = recipe.get("template_arg") or []
     arguments += sorted(template_args, key=lambda word: word.partition("=")[0])
     with cache_draft() as draft:
@@ -57,6 +61,10 @@ def with_parent_files(
         equal, _, _ = filecmp.cmpfiles(draft, model, names, shallow=False)
         if len(equal) == len(names):
             return model
+        # `chat_model` asks in which form these files were trained.
+        sources = [{"prompt_format": trained_prompt_format(manifest)}]
+        (draft / _MANIFEST).write_text(json.dumps({"data": sources}), encoding="utf-8")
+        names.append(_MANIFEST)
         key = hashlib.sha256(tree_digest(draft, names).encode())
         for path in sorted(model.absolute().iterdir()):
             if path.name not in (*names, *FILES, TEMPLATE_FOLDER, "tekken.json"):
