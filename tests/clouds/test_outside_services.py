@@ -134,7 +134,8 @@ def test_folders_need_no_obstore_and_a_second_delivery_spares_other_files(island
     first = json.loads((out / "yeto_manifest.json").read_text())
     (out / "merged.safetensors").write_text("mine")
     resume = ("launch", "--resume-run", "twice", "--total-steps=16")
-    assert islands(*resume).returncode and (out / "merged.safetensors").read_text() == "mine"
+    assert "--output" in islands(*resume).stderr
+    assert (out / "merged.safetensors").read_text() == "mine"
     (out / "merged.safetensors").unlink()
     done = islands(*resume)
     assert done.returncode == 0, done.stderr

@@ -186,7 +186,11 @@ Status check_store(const RunLook& run, const RunRecord& record) {
   YETO_ASSIGN(const auto store, ControlStore::of(run.paths, record));
   if (store) {
     const std::string place = record.flags.text("control-store");
-    YETO_TRY(check_name(place, record.name));
+    if (!check_name(place, record.name)) {
+      // A controller that has just ended the run may still be telling the store.
+      static_cast<void>(lock_run(run.paths, 60 * kSecond));
+      YETO_TRY(check_name(place, record.name));
+    }
     YETO_ASSIGN(const bool ahead, store->is_ahead());
     // A folder that has followed the store has its journal, but keeps its own record.
     YETO_ASSIGN(const std::vector<JournalEntry> entries, read_journal(run.paths.journal()));
