@@ -126,7 +126,7 @@ def test_islands_share_a_fraction_of_an_epoch(contest):
 
 @VARIANT
 def test_every_island_gets_work_in_a_run_of_very_few_steps(contest):
-    run, said = contest.launch("few", 2, "--grad-accum", "4", *contest.islands.backend)
+    run, said = contest.launch("few", 2, "--batch-examples=50", *contest.islands.backend)
     assert "too short to learn" in said
     first, second = (run.island(seat)["tokens"] for seat in range(2))
     assert first == pytest.approx(second, rel=0.1) and first > 0
