@@ -116,7 +116,9 @@ def test_hosts_that_share_only_s3_pass_an_acceptance_run(rl, hosts):  # noqa: F8
     manifest = expect_delivery(run, 6)
 
     checks = [row["check"] for row in ssh(hosts, "verify", "--strict")["rows"]]
-    assert checks.count("recovery") == 2 and {"ledger", "releases", "result"} <= set(checks)
+    # The restart is a third fault if the killed engine was back by then.
+    assert checks.count("recovery") == 2 + ("engine 0 was killed by signal 15" in run.logs())
+    assert {"ledger", "releases", "result"} <= set(checks)
     ssh(hosts, "export", "--out", "exported")
     weights = "adapter_model.safetensors"
     assert (hosts.folder / "exported" / weights).read_bytes() == (run.output / weights).read_bytes()
