@@ -34,7 +34,7 @@ def test_a_published_model_trains_merges_and_stops(islands, name):
         pairs = [{"prompt": one, "completion": " No."} for one in (*questions, "long " * 1400)]
         rows.write_text("\n".join(map(json.dumps, pairs)))
     flags = "--local-steps=8 --lr=2e-3 --warmup=0 --schedule=constant --micro-batch-size=1"
-    said = train(islands, base, rows, *flags.split())
+    said = train(islands, base, rows, *flags.split(), "--overlong=drop")
     assert ("--seq-len 1024" in said) == name.endswith("gpt2") and "never learned" not in said
     assert islands("merge", "--adapter=out", "--out=merged", "--dtype=fp32").returncode == 0
 

@@ -43,7 +43,7 @@ def test_a_mixed_fleet_with_a_remote_island_delivers_and_exports_the_frozen_part
     fleet = "--gpu=ssh:1xcpu@box1[backend=mlx],local:1xcpu"
     run, said = launch(lab, "child", base, fleet, f"--branch-from={parent}")
     assert "2 of the parent's tensors are not trained" in said
-    expect_continued(base, parent, run.folder / "islands/0", run.output)
+    expect_continued(base, parent, run.folder / "islands", run.output)
     ok(lab("export", "child", "--out=exported"))
     assert peft_loss(base, lab.folder / "exported").expected == peft_loss(base, run.output)
     ok(lab("verify", "exported", f"--adapter={parent}", f"--base={base}", "--deep"))
@@ -90,7 +90,7 @@ def test_a_branch_with_its_own_template_argument_can_be_resumed(lab):
 )
 def test_rollouts_and_exports_of_rl_have_the_frozen_part(rl, backend, kind):
     rl.lab.model, parent = make_parent(rl.lab.folder, kind, 0)
-    flags = [f"--rl-backend={backend}", f"--branch-from={parent}"]
+    flags = [f"--rl-backend={backend}", f"--branch-from={parent}", "--prompt-format=text"]
     if backend != "native":
         flags.append(f"--rl-trainer-python={engine_python(backend)}")
     # The run stops if the engine's log-probs are not the trainer's.

@@ -185,6 +185,8 @@ def test_a_cost_limit_that_is_reached_while_the_trainer_restarts_delivers_its_cu
     assert (
         end["state"] == "STOPPED" and "--max-cost" in json.dumps(end) and not run.events("resume")
     )
+    model.rmdir()
+    model.with_suffix(".away").rename(model)  # yeto verify checks the base model too.
     expect_policy(run, run.output, newest(run.folder))
 
 

@@ -120,7 +120,9 @@ def learner_flags(base: Path, out: Path) -> list[str]:
 
 
 def heldout_losses(island: Path) -> dict[str, float]:
-    events = map(json.loads, (island / "metrics.jsonl").read_text().splitlines())
+    """`island` may be the folder of all islands, since another one may evaluate at the end."""
+    files = sorted(island.rglob("metrics.jsonl"))
+    events = (json.loads(line) for file in files for line in file.read_text().splitlines())
     return {one["when"]: one["loss"] for one in events if one.get("event") == "eval"}
 
 
