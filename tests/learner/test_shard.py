@@ -17,6 +17,7 @@ from shared.training.forked_ranks import on_ranks, together
 from shared.training.scripted_island import metrics_of, poison
 from shared.training.sharding import FULL, apart, last_state, line
 from shared.training.snapshots import losses
+from transformers import AutoModelForCausalLM
 
 from yeto.backends.torch.shard import Shards
 from yeto.errors import YetoError
@@ -24,6 +25,7 @@ from yeto.learner.exchange import boundary as exchange
 from yeto.learner.parameters import Slice
 from yeto.learner.ranks import Ranks
 from yeto.learner.snapshots.snapshot import State, Writer, newest
+from yeto.tasks.causal_lm.packing_check import PackingCheck
 
 importlib.import_module("torch.distributed.fsdp")  # here, and not again in every forked rank
 
@@ -189,6 +191,26 @@ def test_ranks_may_use_different_parameters_and_continue_after_an_error():
                 whole.mul_(2)
         shards.run(lambda: model[1](model[0](values, ranks.rank)).square().sum()).backward()
         sum(plain[1](plain[0](values, branch)).square().sum() for branch in (0, 1)).backward()
+        for shared, whole in zip(model.parameters(), plain.parameters(), strict=True):
+            torch.testing.assert_close(shared.grad.to_local(), whole.grad.chunk(2)[ranks.rank])
+
+    assert on_ranks(2, check) == [0, 0]
+
+
+def test_ranks_still_train_after_a_kernel_has_failed_in_the_backward_pass_of_a_check(llama_folder):
+    def fail(*_):
+        raise RuntimeError("no kernel for this gradient")
+
+    def check(ranks):
+        model = AutoModelForCausalLM.from_pretrained(llama_folder)
+        plain, ids, cpu = copy.deepcopy(model), torch.arange(8)[None], torch.device("cpu")
+        shards = Shards(model, cpu, [], None)
+        probe = PackingCheck(model, cpu, torch.float32, shards.run)
+        with model.model.layers[0].mlp.register_full_backward_hook(fail):
+            with pytest.raises(RuntimeError, match="no kernel"):
+                probe.packed_problem()
+        shards.run(lambda: model(ids, labels=ids).loss).backward()
+        (2 * plain(ids, labels=ids).loss).backward()
         for shared, whole in zip(model.parameters(), plain.parameters(), strict=True):
             torch.testing.assert_close(shared.grad.to_local(), whole.grad.chunk(2)[ranks.rank])
 

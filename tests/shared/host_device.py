@@ -41,7 +41,8 @@ class Stream(Event):
     """Kernels have finished when they return, so nothing ever waits."""
 
     wait_stream = wait_event = __enter__ = __exit__ = nothing
-    cuda_stream = 0
+    cuda_stream = stream_id = device_index = 0
+    device_type = 20  # PrivateUse1
 
     def record_event(self, event=None):
         return event or Event()

@@ -25,13 +25,14 @@ def reduce_unused_parameters(root: Any) -> None:
 
 
 def reset_after_error(root: Any) -> None:
-    """Makes the model ready for another pass after an exception in a forward pass."""
+    """Makes the model ready for another pass after an exception in one."""
     if hasattr(root, "reset_iter_state"):
         root.reset_iter_state()
         return
     for state in _states(root):
         state._training_state = idle = type(state._training_state).IDLE
         state._state_ctx.iter_forward_root = None
+        state._state_ctx.post_backward_final_callback_queued = False
         if group := state._fsdp_param_group:
             group._training_state = idle
             group.finalize_backward()  # It waits for a prefetch.

@@ -12,6 +12,7 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any
+from weakref import WeakSet
 
 import torch
 
@@ -22,6 +23,7 @@ from yeto.learner.process.full_disk import waiting_for_space
 from yeto.learner.ranks import Ranks
 
 _SUMMED_TOGETHER = 1 << 22  # Summing takes 8 bytes of temporary memory for each byte.
+_roots: WeakSet[Any] = WeakSet()  # Those that have made a pass.
 
 
 class _Pass(torch.nn.Module):
@@ -108,6 +110,7 @@ def _byte_sum(tensor: torch.Tensor) -> int:
 
 def run_sharded[T](root: Any, call: Callable[[], T]) -> T:
     """As `Shards.run`, for an FSDP root whose forward pass calls its argument."""
+    _roots.add(root)
     try:
         result = root(call)
     except Exception:
@@ -117,6 +120,12 @@ def run_sharded[T](root: Any, call: Callable[[], T]) -> T:
         # No backward pass will let go of them, and the next pass may find other values.
         root.reshard()
     return result
+
+
+def reset_after_failed_backward() -> None:
+    """Without this, FSDP silently leaves out gradients in all later passes."""
+    for root in _roots:
+        fsdp_compat.reset_after_error(root)
 
 
 def rank_mesh(device: torch.device) -> Any:

@@ -11,6 +11,7 @@ from typing import Any
 
 import torch
 
+from yeto.backends.torch.shard import reset_after_failed_backward
 from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.rows import Ends, rows
 
@@ -99,9 +100,14 @@ def watched_embeddings(model: Any) -> Iterator[list[torch.Tensor]]:
         embedded.append(output.detach().requires_grad_())
         return embedded[-1].clone()  # Some models scale their embeddings in place.
 
-    with torch.enable_grad(), model.get_input_embeddings().register_forward_hook(watch):
-        yield embedded
-    model.zero_grad()  # FSDP gives its parameters gradients even so.
+    try:
+        with torch.enable_grad(), model.get_input_embeddings().register_forward_hook(watch):
+            yield embedded
+    except Exception:  # The caller may train on with another kernel.
+        reset_after_failed_backward()
+        raise
+    finally:
+        model.zero_grad()  # FSDP gives its parameters gradients even so.
 
 
 @contextmanager
