@@ -99,6 +99,8 @@ class Lab(Islands):
         path = f"{Path(self.native).parent}:/usr/bin:/bin"
         variables = {"HOME": str(home), "PATH": path, "YETO_PYTHON": sys.executable} | variables
         variables.setdefault("PYTHONPATH", self.env.get("PYTHONPATH", ""))
+        if kernel := self.env.get("OPENBLAS_CORETYPE"):  # It changes NumPy's rounding.
+            variables["OPENBLAS_CORETYPE"] = kernel
         (home / "sshd_config").write_text(
             f"HostKey {home}.key\nAuthorizedKeysFile {self.folder}/login.pub\nPidFile {home}/pid\n"
             "StrictModes no\nLogLevel ERROR\nKexAlgorithms curve25519-sha256\n"
