@@ -123,7 +123,7 @@ def test_the_versions_of_an_orphan_reach_the_user(lab):
     lab.add_host("box2")
     saves = "--save-steps=5", "--save-total-limit=2", "--val-rows=2", "--eval-every=0.0002"
     run = launch_lone_island(lab, *ON_HOSTS, *SOON_ORPHANED, *saves)
-    run.until(lambda: any(lab.nodes("box1").glob("**/versions/*10")), "two versions")
+    run.until(lambda: any(lab.nodes("box1").glob("**/held-versions/*10")), "two versions")
     stop_follower(run)
     destroy(lab, "box2")
     run.until(lambda: not processes_with(f"YETO_NODE={lab.nodes('box1')}"), "the orphan ends")

@@ -9,6 +9,7 @@
 #include "yeto/base/child_process.h"
 #include "yeto/base/process.h"
 #include "yeto/base/transfer_time.h"
+#include "yeto/fleet/node/version_uploader.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/relay/folder_transfer.h"
 #include "yeto/fleet/relay/link_files.h"
@@ -94,6 +95,8 @@ Status Rescuer::link_state(const fs::path& to, const fs::path& snapshot) const {
     YETO_TRY(has_artifact(folder) ? link_files(folder, folder, draft / name) : Unit{});
   }
   YETO_TRY(link_files(node.root, artifact::versions_folder(node.root), draft));
+  const fs::path held = held_versions_folder(node);  // The run may end here.
+  YETO_TRY(link_files(held, held, artifact::versions_folder(draft)));
   fs::permissions(draft, fs::perms::owner_all, problem);
   fs::remove_all(to, problem);
   return move_file(draft, to);

@@ -21,10 +21,12 @@ void remove_requests(const std::vector<fs::path>& requests) {
 
 }  // namespace
 
+fs::path held_versions_folder(const RunPaths& paths) { return paths.root / "held-versions"; }
+
 void release_held_versions(const RunPaths& paths) {
   const fs::path versions = artifact::versions_folder(paths.root);
   std::error_code problem;
-  for (const auto& held : fs::directory_iterator(paths.root / "held-versions", problem)) {
+  for (const auto& held : fs::directory_iterator(held_versions_folder(paths), problem)) {
     fs::create_directories(versions, problem);
     fs::rename(held.path(), versions / held.path().filename(), problem);
   }

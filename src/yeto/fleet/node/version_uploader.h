@@ -9,8 +9,9 @@
 
 namespace yeto::fleet {
 
-// The learner keeps versions in held-versions/ if --save-total-limit will discard them. This makes
-// them saved versions like the others, for a run that has ended before that.
+// The learner keeps versions here if --save-total-limit will discard them.
+std::filesystem::path held_versions_folder(const RunPaths& paths);
+// Makes them saved versions like the others, for a run that has ended before that.
 void release_held_versions(const RunPaths& paths);
 
 class VersionUploader {
