@@ -294,6 +294,8 @@ def test_down_releases_the_islands_of_a_head_that_may_still_be_working(lab):
     run = launch(lab, ONE, ON_BOX1, ENDLESS, QUICK, pinned)
     reach(run, 5)
     lab.shell("hub", "ip link set box1 down")
+    # The first advice comes before the follower has examined the head.
+    run.until(lambda: "--discard-artifact" in advice(run, "head_silent")["down"], "a finding")
     commands = advice(run, "head_silent")
     assert commands.keys() == {"status", "down"}
     refused = lab("down", "job")

@@ -44,7 +44,9 @@ def qlora(folder):
 
 
 def rslora(folder):
-    return tiny.bpe_model(folder), tiny.topic_rows(), ["--rslora", "--lora-alpha=8"]
+    # llama.cpp and Ollama give an adapter the base's template, in which thinking is on.
+    flags = ["--rslora", "--lora-alpha=8", "--template-arg=enable_thinking=true"]
+    return tiny.bpe_model(folder), tiny.topic_rows(), flags
 
 
 def sentencepiece(folder):

@@ -14,7 +14,7 @@ def sums(pairs):
     return [talk(f"What is {a} + {b}?", f"The sum of {a} and {b} is {a + b}.") for a, b in pairs]
 
 
-FREQUENT_SNAPSHOTS = "from yeto.learner import checkpointer; checkpointer.APART_S = 0"
+FREQUENT_SNAPSHOTS = "from yeto.learner.snapshots import checkpointer; checkpointer.APART_S = 0"
 
 
 def on_start(folder: Path, code: str) -> str:
