@@ -13,7 +13,7 @@ namespace yeto::config {
 // RL of a diffusion model has no other metric than its reward.
 inline void resolve_best_metric(FlagValues& flags) {
   if (kind_of(flags).bit == kDiffusionRl && !flags.has("best-metric")) {
-    flags.set("best-metric", {"reward", "", "rule"});
+    flags.set("best-metric", {"reward", "", "default"});
   }
   if (!flags.has("best-metric") || flags.text("training-mode") == "rl") {
     return;
