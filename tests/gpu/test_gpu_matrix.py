@@ -101,9 +101,7 @@ def test_a_job_runs_as_planned(case, folder):
             assert chosen["micro_batch"] == planned["micro_batch_size"]
             assert chosen["largest_pass"] == pytest.approx(planned["pass_tokens"], rel=0.05)
         assert result.traced < 0.95e9 * case.gb - 0.9e9
-        assert result.has_larger_passes == (
-            case in (Case("qwen3-30b-a3b", 24, NF4, ranks=1), Case("gpt-oss-20b", 24, ranks=1))
-        )
+        assert result.has_larger_passes == (case == Case("gpt-oss-20b", 24, ranks=1))
         assert "out of memory" not in result.trace["log"]
         if chosen["checkpointing"]:  # No more layers are recomputed than necessary.
             assert result.traced > 0.7e9 * case.gb
