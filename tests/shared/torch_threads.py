@@ -13,6 +13,9 @@ def use_one_thread():
     # A fork replaces the pool at its first use, without a lock. If two of Transformers' loading
     # threads get there first, one fails with "Invalid thread pool".
     os.register_at_fork(after_in_child=lambda: torch.set_num_threads(1))
+    # The first backward pass starts a thread for each device, and forks then refuse such passes.
+    # There is no device yet, but torch.compile registers a fake GPU.
+    torch.ones(1, requires_grad=True).sum().backward()
 
 
 def schedule_as_batch() -> None:
