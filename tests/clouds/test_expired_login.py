@@ -101,6 +101,7 @@ def test_without_a_new_login_result_and_state_reach_this_machine(lab, cloud, acc
     assert account.read(f"out/{WEIGHTS}") == weights and run.status()["state"] == "SUCCEEDED"
 
 
+@slow
 def test_a_command_hands_a_newer_login_to_head_and_island(lab, cloud, account):
     account.guard_machines_too()
     run = launch_until_expiry(lab, account, "--local-steps=100000", OUTPUT)

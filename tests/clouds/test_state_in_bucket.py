@@ -160,7 +160,8 @@ def test_a_replacement_resumes_from_the_bucket_and_nothing_passes_the_head(lab, 
     assert (lab.folder / "saved" / WEIGHTS).read_bytes() == saved.read_bytes()
 
 
-@pytest.mark.parametrize("has_store", [True, pytest.param(False, marks=slow)])
+@slow
+@pytest.mark.parametrize("has_store", [True, False])
 def test_discard_checkpoint_keeps_only_the_result(lab, bucket, has_store):
     run = launch(
         lab, "--local-steps=5", "--output=job", "--discard-checkpoint", *[STORE] * has_store

@@ -175,6 +175,7 @@ def test_rl_with_an_agent_and_a_judge(planted, server):  # noqa: F811
     assert JUDGE_KEY in seen and SECRET not in seen.replace(JUDGE_KEY, "")
 
 
+@pytest.mark.slow(reason="launches a diffusion run with PyTorch")
 def test_diffusion(planted):
     from shared.diffusion.diffusion_fixtures import make_pipeline, write_pictures
 

@@ -51,6 +51,7 @@ def test_json_has_every_key_of_an_sft_plan(model):
     assert all(name.startswith("rl_") for name in set(found["constants"]) - set(sft["constants"]))
 
 
+@pytest.mark.slow(reason="searches several budgets")
 def test_more_budget_gives_more_rounds_and_traffic_is_inside_it(model):
     speeds = []
     for budget in (4, 12, 60):

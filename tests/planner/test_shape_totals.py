@@ -133,6 +133,7 @@ def test_a_fleet_that_waits_is_offered_fewer_islands():
     assert len(offer["slots"]) < 8 and offer["total_usd_h"] < cost["total_usd_h"] / 2
 
 
+@pytest.mark.slow(reason="searches all machines")
 def test_a_search_only_offers_a_fleet_that_trains_differently():
     job = (LLAMA, "--budget=300", "--tuning=full", "--tokens=50B", "--global-batch-size=512")
     cost = answer(*job)["cost"]

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from shared.clouds.rented_fleet import cloud, machines  # noqa: F401
+from shared.combinations import variant
 from shared.runs.faults import WEIGHTS
 from shared.runs.islands import RunOf, islands  # noqa: F401
 from shared.runs.lab import lab, processes_with  # noqa: F401
@@ -68,7 +69,7 @@ def test_a_misspelled_url_is_refused_and_never_becomes_a_folder(islands):
         assert "scheme" not in islands("export", "job", f"--to={scheme}://a/b").stderr
 
 
-@pytest.mark.parametrize("spelling", [str, Path.as_uri])
+@pytest.mark.parametrize("spelling", [str, variant(Path.as_uri)])
 def test_a_rented_run_delivers_a_folder_on_this_machine(lab, cloud, spelling):
     rented = ("--gpu=aws:1xl4@us-west-2", "--offline", "-y", "--controller-poll=1", "--name=job")
     out = lab.folder / "disk/out"
