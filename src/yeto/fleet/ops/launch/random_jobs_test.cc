@@ -73,7 +73,7 @@ class RandomJobsTest : public OpsTest {
 
 TEST_F(RandomJobsTest, EveryCommandGivesTheControllersStoppingAmount) {
   std::map<std::string, int> seen;
-  const int jobs = search_size(1000);
+  const int jobs = search_size(1000, 25);
   for (int job = 0; job < jobs && !HasFailure(); ++job) {
     const std::string words = any_job();
     SCOPED_TRACE(words);
