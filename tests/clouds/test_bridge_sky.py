@@ -362,6 +362,7 @@ def test_a_launch_that_lost_the_race_for_a_security_group_is_repeated(bridge, mo
     assert not race
 
 
+@slow
 def test_aws_needs_no_default_region_which_a_head_lacks(sdk):
     assert sdk("from yeto.bridge.sky import methods\nresult = methods.check('aws')") == {}
 

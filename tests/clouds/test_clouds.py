@@ -229,7 +229,8 @@ def test_cards_that_pytorch_cannot_use_make_a_machine_unfit(lab: Lab, cloud: Pat
     assert "cannot train on GPU 0" in run.json("state.json")["error"]
 
 
-@pytest.mark.parametrize("head_lives", [True, pytest.param(False, marks=slow)])
+@slow
+@pytest.mark.parametrize("head_lives", [True, False])
 def test_down_needs_no_head(lab: Lab, cloud: Path, head_lives: bool) -> None:
     """FB-21, FB-23."""
     run = lab.launch("paid", "aws:1xl4", *ENDLESS, "--offline", "-y")

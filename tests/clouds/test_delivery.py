@@ -180,6 +180,7 @@ def slow_plot(lab, cloud):
     hold_python(lab, '"$2" = *plot && -e "$HOME/boot/run/hold-plot"')
 
 
+@slow
 def test_a_successor_trains_the_lost_steps_again(lab, cloud, slow_plot):
     close_gates(lab, "slow")  # Or a fast machine's first backup would have the last step.
     let_uploads_take(lab, 2)

@@ -86,6 +86,7 @@ def island_log(cloud):
     return "".join(file.read_text() for file in cloud.glob("*-l0-*/boot/node.log"))
 
 
+@slow
 def test_without_a_new_login_result_and_state_reach_this_machine(lab, cloud, account):
     run = launch_until_expiry(lab, account, "--local-steps=100", OUTPUT)
     status = run.wait_for_end()

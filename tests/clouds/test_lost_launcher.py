@@ -52,6 +52,7 @@ def expect_delivery(run, cloud, weights):
     assert "global step 6" in succeed(run.islands, "export", "job", "--out=again")
 
 
+@slow
 def test_any_command_restarts_the_follower(lab, cloud, undisturbed):
     run = launch(lab, cloud)
     switch_off(lab)

@@ -39,6 +39,7 @@ def expect_one_history(run: RunOf) -> None:
     assert manifest["run"]["global_step"] == run.step()
 
 
+@slow
 def test_a_run_that_ended_on_a_head_is_resumed_on_this_machine(lab: Lab) -> None:
     lab.add_host("box1")
     lab.add_host("box2")

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from shared import warm_start
+from shared.combinations import variant
 from shared.data.data_command import data
 from shared.data.long_sessions import session
 from shared.models.chat_fixtures import make_model, talk
@@ -54,7 +55,7 @@ def plan(data):
     return run
 
 
-@pytest.mark.parametrize("fleet", ["--gpu=aws:1xl4", "--budget=20"])
+@pytest.mark.parametrize("fleet", ["--gpu=aws:1xl4", variant("--budget=20")])
 def test_a_plan_checks_the_model_once_and_counts_small_data_exactly(data, plan, fleet):
     found, checks = plan(data.rows(*(dialogue(number, 40) for number in range(3))), fleet)
     assert sum("--only-data" not in line for line in checks) == 1

@@ -31,6 +31,7 @@ def expect_fallback(run, without):
         assert f"island 0 crashed twice, and was restarted without {without};" in problem["message"]
 
 
+@slow
 def test_an_island_that_crashes_before_its_first_step_trains_without_the_path(islands):  # noqa: F811
     break_lora(islands, "error 0 0")
     run = islands.launch("first", 1, *STEPS)

@@ -9,6 +9,7 @@ from contextlib import suppress
 
 import psutil
 import pytest
+from shared.combinations import VARIANT
 from shared.hub_server import hub  # noqa: F401
 from shared.models.chat_fixtures import make_model, talk, write_rows
 from shared.openai_server import server  # noqa: F401
@@ -138,6 +139,7 @@ def test_supervised_training_on_two_ranks(planted, tuning):
     yeto.env["YETO_HOME"] = str(yeto.home)
 
 
+@VARIANT
 def test_a_local_adapter_finds_its_base_and_loses_the_path_when_it_is_uploaded(planted):
     from peft import AutoPeftModelForCausalLM
 

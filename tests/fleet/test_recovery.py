@@ -119,6 +119,7 @@ def test_two_machines_whose_collectives_always_hang_end_the_island(islands):  # 
     assert (run.island(0)["attempt"], run.island(0)["restarts"]) == (1, 3)
 
 
+@slow
 def test_the_gpu_watchdog_of_macos_is_relaxed(islands):  # noqa: F811
     expected = undisturbed(islands)
     inject(islands, "watchdog")

@@ -9,6 +9,7 @@ import re
 
 import pytest
 import yaml
+from shared.combinations import VARIANT, variant
 from shared.runs.islands import Islands, RunOf, islands
 from shared.runs.resuming import ENDLESS, steps_of, succeed
 
@@ -69,7 +70,7 @@ def test_the_plan_of_a_resume_says_how_far_the_rate_rises(islands: Islands) -> N
         assert int(percent) / 100 == pytest.approx(rate / peak, abs=0.03)
 
 
-@pytest.mark.parametrize("count", [1, 2])
+@pytest.mark.parametrize("count", [1, variant(2)])
 def test_the_printed_config_of_a_run_repeats_its_training(islands: Islands, count: int) -> None:
     first = islands.launch("first", count)
     first.expect_end("SUCCEEDED")
@@ -90,6 +91,7 @@ def test_the_printed_config_of_a_run_repeats_its_training(islands: Islands, coun
         assert (first.output / name).read_bytes() == (again.output / name).read_bytes()
 
 
+@VARIANT
 def test_more_epochs_on_another_fleet_keep_the_rate_and_the_batch(islands: Islands) -> None:
     run = islands.launch("longer", 2, exchange="gradients")
     run.expect_end("SUCCEEDED")

@@ -118,6 +118,7 @@ def test_a_preempted_island_hands_its_last_step_to_the_syncer(islands, undisturb
     assert step >= 10 and step in [line["round"] for line in run.tape("round")]
 
 
+@slow
 def test_the_checkpoint_alone_continues_a_run_on_one_island_or_two(islands: Islands) -> None:
     # With this schedule, a short run is the beginning of a longer one.
     flags = "--schedule=constant", "--warmup=0"

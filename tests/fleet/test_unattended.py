@@ -12,6 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
+from shared.combinations import VARIANT
 from shared.runs.cli_fakes import LIMIT_S, Run, is_alive, until
 from shared.runs.fake_runs import yeto
 from shared.runs.faults import (
@@ -68,6 +69,7 @@ def files_with_secret(folder):
     return [path for path in files if SECRET.encode() in path.read_bytes()]
 
 
+@VARIANT
 def test_a_waiting_launch_stops_cleanly_and_notifies_also_after_a_resume(islands, hook):
     hook.answers = [503]
     with waiting(islands, *line(islands, *ENDLESS, "--notify", hook.url)) as (process, run):

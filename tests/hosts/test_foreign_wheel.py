@@ -40,6 +40,7 @@ def submit_from_a_mac(lab: Lab, sources: str = "sources.tar.gz") -> None:
     lab.env["YETO_PYTHON"] = str(write_program(lab.folder / f"mac-{sources}", text))
 
 
+@pytest.mark.slow(reason="a long test of a rare case")
 def test_a_build_or_a_refusal_is_told_before_the_price_question(lab: Lab, cloud: Path) -> None:
     def start_up_minutes() -> int:
         plan = lab(*LAUNCH, "--gpu=aws:1xl4").stderr

@@ -301,7 +301,8 @@ def test_gradients_are_reduced_once_and_without_failed_micro_batches():
     assert on_ranks(2, train) == [0, 0]
 
 
-@pytest.mark.parametrize(("codec", "limit"), [variant("f32", 0), variant("bf16", 0), ("q4", 0.1)])
+@VARIANT
+@pytest.mark.parametrize(("codec", "limit"), [("f32", 0), ("bf16", 0), ("q4", 0.1)])
 def test_direct_transfers_train_as_the_host_does(start_syncer, text_job, monkeypatch, codec, limit):
     """With q4, the gradient's rounding to bf16 moves some values to the next of the 16 codes."""
 

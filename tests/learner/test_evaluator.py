@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 import torch
 from safetensors.torch import load_file
-from shared.combinations import VARIANT
+from shared.combinations import VARIANT, variant
 from shared.training.fake_boundary import FakeBoundary
 from shared.training.loading import load, make_options
 from shared.training.scripted_island import Lab, flags, handlers, lab, metrics_of, scripted
@@ -266,9 +266,9 @@ def test_an_island_alone_ends_early_and_keeps_its_best(
     ("more", "during"),
     [
         ("--local-steps=20", 1),
-        ("--local-steps=20 --eval-rows=2", 6),
-        ("--local-steps=20 --eval-every=5", 19),
-        ("--local-steps=20 --early-stop=patience=99", 19),
+        variant("--local-steps=20 --eval-rows=2", 6),
+        variant("--local-steps=20 --eval-every=5", 19),
+        variant("--local-steps=20 --early-stop=patience=99", 19),
     ],
 )
 def test_automatic_validation_takes_a_share_of_the_trained_tokens(lab, heldout_file, more, during):

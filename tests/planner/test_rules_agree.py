@@ -14,6 +14,7 @@ from collections import Counter
 
 import pytest
 from shared.clouds.rented_fleet import cloud  # noqa: F401
+from shared.combinations import VARIANT
 from shared.paths import ROOT
 from shared.runs.lab import lab  # noqa: F401
 from shared.runs.shape_fixtures import dry_run, printed_launch  # noqa: F401
@@ -249,6 +250,7 @@ QUICK_START = "--gpu aws:8xa100@us-east-1,aws:8xa100@us-west-2 --rollout-batch-s
 QUICK_START += " --n-samples-per-prompt 4 --total-steps 8"
 
 
+@VARIANT
 def test_the_quick_start_plans_at_real_size_with_each_backend(dry_run, models):  # noqa: F811
     for model, flags, backend in [
         ("qwen3", "", "miles"),

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from shared.combinations import variant
+from shared.combinations import VARIANT
 from shared.hub_server import hub
 from shared.runs.shape_fixtures import CONFIG, answer, model, shape
 
@@ -116,6 +116,7 @@ def test_an_agents_default_sequence_is_lowered_to_what_the_gpus_hold():
     assert "an agent's limits allow" in planned_agent("--gpu=aws:1xa10g")
 
 
+@VARIANT
 def test_an_agents_tokens_fit_the_context_of_a_model_on_the_hub(hub, tmp_path):
     config = json.dumps(CONFIG | {"max_position_embeddings": 2048}).encode()
     hub.add("org/short", {"config.json": config, "model.safetensors": b"x"})
@@ -130,9 +131,10 @@ def test_a_template_argument_turns_thinking_on():
     assert not gets_long_responses("--model=glm45-air", "--template-arg=thinking=false")
 
 
+@VARIANT
 @pytest.mark.parametrize(
     ("name", "template", "thinks"),
-    [("org/plain", "<|channel|>analysis", True), variant("org/qwen3-thinking", "{{ x }}", False)],
+    [("org/plain", "<|channel|>analysis", True), ("org/qwen3-thinking", "{{ x }}", False)],
 )
 def test_a_template_on_the_hub_decides_and_not_the_name(hub, tmp_path, name, template, thinks):
     files = {"config.json": json.dumps(CONFIG).encode(), "chat_template.jinja": template.encode()}

@@ -66,6 +66,7 @@ def hub_cache(tmp_path, monkeypatch):
         (folder / "config.json").write_text(json.dumps(config))
 
 
+@pytest.mark.slow(reason="a long test of a rare case")
 def test_a_long_start_up_does_not_rule_out_a_spot_machine():
     plan = answer("--model=qwen35-397b-a17b", *JOB)["cost"]["job"]
     safe = answer("--model=qwen35-397b-a17b", *JOB, "--risk=0.05")["cost"]["job"]

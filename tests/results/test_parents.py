@@ -160,6 +160,7 @@ def test_target_modules_are_compared_by_what_they_select(islands: Islands) -> No
         assert islands("down", f"child-{number}").returncode == 0
 
 
+@pytest.mark.slow(reason="a long test of a rare case")
 def test_of_an_adapter_from_elsewhere_only_the_lora_settings_are_compared(islands: Islands) -> None:
     adapter = finished(islands, "parent", "--local-steps", "2").output
     (adapter / "yeto_manifest.json").unlink()

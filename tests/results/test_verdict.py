@@ -4,6 +4,7 @@
 import json
 
 import pytest
+from shared.combinations import VARIANT
 from shared.hub_server import hub
 from shared.models.chat_fixtures import talk, write_rows
 from shared.runs.faults import codes
@@ -85,6 +86,7 @@ def launcher(islands, hub, tmp_path):
     return islands
 
 
+@VARIANT
 def test_a_worse_model_goes_to_a_new_repository_that_is_private(launcher, hub):
     _, done = train_worse(launcher, "hf://org/tuned", "--hf-public")
     assert done.returncode == E_WORSE, done.stderr
@@ -92,6 +94,7 @@ def test_a_worse_model_goes_to_a_new_repository_that_is_private(launcher, hub):
     assert b"Worse than before training" in hub.files["org/tuned"]["README.md"]
 
 
+@VARIANT
 def test_a_worse_model_is_kept_out_of_a_public_repository_until_the_user_insists(launcher, hub):
     hub.add("org/tuned", there := {"README.md": b"Coming soon."})
     hub.public.add("org/tuned")

@@ -5,6 +5,7 @@ import json
 import shutil
 
 import pytest
+from shared.combinations import VARIANT
 from shared.runs.faults import codes
 from shared.runs.islands import Islands, islands
 from shared.runs.resuming import succeed
@@ -91,6 +92,7 @@ def test_the_start_and_every_version_have_a_score(run):
         assert versions[step]["score"] == pytest.approx(manifest["score"]["eval_loss"], abs=1e-4)
 
 
+@VARIANT
 def test_a_name_may_carry_the_settings_and_be_used_again(islands):
     name = "Qwen3-8B_sft-r16-lr0.0003"
     write_noise(islands)
@@ -202,6 +204,7 @@ def test_a_version_that_the_limit_will_discard_is_not_waited_for(islands):
     assert [f"{one.parent.name}/{one.name}" for one in saved] == ["versions/step-000000009"]
 
 
+@VARIANT
 def test_a_fleet_has_the_versions_of_one_island(run, islands):
     write_noise(islands)
     flags = f"{LONG} --save-steps=4 --save-total-limit=3 --early-stop=patience=2"
@@ -239,6 +242,7 @@ def test_islands_that_exchange_weights_save_and_deliver_merged_versions(islands)
     assert note["evaluator"]["worse_in_a_row"] == 3
 
 
+@VARIANT
 def test_a_lost_optimizer_state_and_a_lost_best_version_are_problems(islands):
     write_noise(islands)
     first = launch(islands, "job", ONE, f"{STEADY} --max-steps=40")

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import pytest
 from shared import engine_envs
+from shared.combinations import slow_except
 from shared.models.family_fixtures import PUBLISHED, make_published, open_published
 from shared.models.model_fixtures import load, make_family, stir
 from shared.paths import SHARED
@@ -115,9 +116,7 @@ def check_ragged_batches(folder, reference):
 
 
 @pytest.mark.parametrize(
-    "family",
-    ["gemma2", "mamba"]
-    + [pytest.param(name, marks=slow) for name in ("mistral", "gpt2", "phi", "mixtral")],
+    "family", slow_except(["gemma2", "mamba", "mistral", "gpt2", "phi", "mixtral"], "gemma2")
 )
 def test_hf_batches_sliding_window_and_recurrent_models(family, tmp_path):
     changes = {"attn_logit_softcapping": 0.5} if family == "gemma2" else {}
@@ -133,6 +132,7 @@ def test_hf_batches_the_published_families(family, tmp_path, monkeypatch):
     check_conversations(folder, reference, monkeypatch)
 
 
+@slow
 def test_hf_appends_to_its_cache_without_copying_it_for_each_token(base, monkeypatch):
     model, keys = Model(base, "cpu", "float32"), []
     compute = model.next_logits

@@ -6,6 +6,7 @@ import json
 import pytest
 import torch
 from safetensors.torch import load_file
+from shared.combinations import VARIANT
 from shared.models.chat_fixtures import make_model
 from shared.rl.rl_fleet import Fleet
 
@@ -143,6 +144,7 @@ def test_async_islands_end_early_and_join_late_and_the_merged_policy_is_scored(t
     assert digests(fleet, 0)[30] == digests(fleet, 1)[2] == digests(fleet, 2)[counts[2]]
 
 
+@VARIANT
 def test_a_killed_async_island_counts_the_merged_rounds_that_it_trains_again(tmp_path, model):
     with Fleet(tmp_path / "run", model, 2, "async", ENDLESS, PAIRS, SLOW, "--lr=3e-4") as fleet:
         fleet.start_syncer(awaited=1)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from safetensors.torch import load, save_file
+from shared.combinations import VARIANT
 from shared.models.family_fixtures import PUBLISHED, make_published
 from shared.models.model_fixtures import make_family
 from shared.models.parents import make_parent
@@ -236,6 +237,7 @@ def test_miles_parses_the_megatron_configuration(run, tuning, model, sizes):
     run("miles", "miles_parses", model, 8, (*MEGATRON, *tuning, *sizes))
 
 
+@VARIANT
 @pytest.mark.parametrize("flags", [(*FULL, *RECOMPUTE), (*LORA, *TP, *RECOMPUTE)], ids=str)
 def test_options_for_miles_are_passed_on_unless_they_are_ours_or_unknown(run, flags):
     run("miles", "miles_takes_an_option", "moe", 2, flags)

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from shared.combinations import VARIANT
 from shared.rl.rl_prompt_fixtures import rl_options
 
 from yeto.errors import YetoError
@@ -101,6 +102,7 @@ def test_two_modules_of_one_name_are_refused(tmp_path):
         pack(tmp_path / "code", *flags)
 
 
+@VARIANT
 def test_too_much_code_and_a_missing_file_are_refused(tmp_path):
     write({"pkg/__init__.py": ""} | {f"pkg/{i}.bin": "" for i in range(5)})
     for path in Path("pkg").glob("*.bin"):

@@ -9,6 +9,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
+from shared.combinations import variant
 from shared.models.model_fixtures import VOCABULARY, make_family
 from shared.rl.fake_pool import fake, in_event_loop, until  # noqa: F401
 from shared.rl.rl_engine_fixtures import (
@@ -104,7 +105,7 @@ def test_the_expected_gradient_is_that_of_the_exact_kl(llama_folder, tmp_path):
         assert np.linalg.norm(gradient - expected) < 1e-3 * np.linalg.norm(expected), name
 
 
-@pytest.mark.parametrize("family", ["llama", "gemma2", "mamba"])
+@pytest.mark.parametrize("family", ["llama", variant("gemma2"), variant("mamba")])
 def test_hf_scores_a_long_sequence_in_parts(family, tmp_path, monkeypatch):
     monkeypatch.setattr("yeto.rl.engines.hf_model._SCORE_POSITIONS", 8)
     folder, ids = make_family(tmp_path, family), list(range(5, 35))

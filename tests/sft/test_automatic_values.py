@@ -5,6 +5,7 @@ import json
 
 import pytest
 from safetensors.numpy import load_file
+from shared.combinations import variant
 from shared.models.chat_fixtures import make_model, talk, write_rows
 from shared.models.family_fixtures import make_published
 from shared.training.scripted_island import handlers
@@ -54,7 +55,7 @@ def test_the_check_reports_a_value_for_each_automatic_flag(inputs):
 
 
 @pytest.mark.parametrize(
-    "flags", ["--epochs=auto", "--epochs=1 --seats=2 --lr-scale=1.4 --batch-tokens=300"]
+    "flags", ["--epochs=auto", variant("--epochs=1 --seats=2 --lr-scale=1.4 --batch-tokens=300")]
 )
 def test_the_reported_values_train_as_the_automatic_run_did(inputs, tmp_path, flags):
     given = dict(word[2:].split("=") for word in flags.split())

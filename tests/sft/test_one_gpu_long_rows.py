@@ -8,7 +8,7 @@ from copy import copy
 
 import pytest
 import torch
-from shared.combinations import slow_except
+from shared.combinations import VARIANT, slow_except
 from shared.models.model_fixtures import make_family
 from shared.rl.rl_trainer_fixtures import SGD, distance, make_round, native, open_plain
 from torch.utils._python_dispatch import TorchDispatchMode
@@ -157,6 +157,7 @@ def test_the_native_rl_trainer_tiles_and_offloads_under_a_limit(tmp_path, monkey
     assert seen["copies"] > 0 and 0 < seen["tokens"] <= 4
 
 
+@VARIANT
 def test_fused_lora_in_bf16_adds_up_the_gradients_of_all_tiles(make_trainer):
     expected = updates(make_trainer("--dtype=bf16"))
     assert_same_updates(updates(make_trainer("--dtype=bf16 --tiled-mlp=on")), expected, 0.05)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from shared.clouds.rented_fleet import cloud, machines  # noqa: F401
-from shared.combinations import variant
+from shared.combinations import VARIANT
 from shared.runs.faults import WEIGHTS
 from shared.runs.islands import RunOf, islands  # noqa: F401
 from shared.runs.lab import lab, processes_with  # noqa: F401
@@ -69,7 +69,8 @@ def test_a_misspelled_url_is_refused_and_never_becomes_a_folder(islands):
         assert "scheme" not in islands("export", "job", f"--to={scheme}://a/b").stderr
 
 
-@pytest.mark.parametrize("spelling", [str, variant(Path.as_uri)])
+@VARIANT
+@pytest.mark.parametrize("spelling", [str, Path.as_uri])
 def test_a_rented_run_delivers_a_folder_on_this_machine(lab, cloud, spelling):
     rented = ("--gpu=aws:1xl4@us-west-2", "--offline", "-y", "--controller-poll=1", "--name=job")
     out = lab.folder / "disk/out"
@@ -110,6 +111,7 @@ def test_a_folder_belongs_to_the_run_that_was_launched_first(islands):
     train(islands, "second", "--output=out")
 
 
+@VARIANT
 def test_a_bucket_belongs_to_one_run_also_for_other_machines_and_exports(islands, s3):
     output = "--output=s3://runs/out"
     first_home = islands.env["YETO_HOME"]
@@ -130,6 +132,7 @@ def test_a_bucket_belongs_to_one_run_also_for_other_machines_and_exports(islands
     assert {key[4:] for key in s3.objects} == {*manifest["files"], "yeto_manifest.json"}
 
 
+@VARIANT
 def test_an_upload_is_compared_by_content_and_only_its_own_run_continues_it(islands, s3):
     train(islands, "first", "--output=first")
     train(islands, "second", "--lr=0.01")

@@ -5,9 +5,11 @@ this process: a child that calls obstore without those threads would wait for ev
 import subprocess
 import sys
 
+import pytest
 from shared.paths import SHARED
 
 
+@pytest.mark.slow(reason="a long test of a rare case")
 def test_all_stores_keep_one_contract(tmp_path):
     checks = SHARED / "rl/rl_store_checks.py"
     flags = [

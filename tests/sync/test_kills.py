@@ -13,6 +13,7 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
+from shared.combinations import VARIANT
 from shared.models.chat_fixtures import make_model, talk, write_rows
 from shared.runs.syncer_process import Syncer
 from shared.stranger.wire import key_of
@@ -84,6 +85,7 @@ def test_rows_of_a_killed_island_settle_once(syncer: Syncer) -> None:
     assert (syncer.folder / "island" / "adapter").is_dir()
 
 
+@VARIANT
 def test_an_island_without_its_snapshots_pushes_nothing_of_its_first_values(
     syncer: Syncer,
 ) -> None:
