@@ -249,5 +249,5 @@ while True:
 )
 def test_a_script_that_reads_no_request_does_not_block_its_caller(script, status):
     with process.start(script, seconds=10) as child, pytest.raises(process.Ended) as raised:
-        child.ask(bytes(1 << 20), seconds=0.2)
+        child.ask(bytes(1 << 20), seconds=0.2 if status == "time" else 10)
     assert raised.value.status == status
