@@ -14,6 +14,7 @@ from yeto.learner.reporting.metrics import read_metrics
 
 __all__ = ["islands"]  # a fixture
 EXAMPLE = ROOT / "examples/preference"
+WORSE_THAN_BASE = 12  # The exit code.
 
 
 def write_pairs(path, rows):
@@ -21,14 +22,14 @@ def write_pairs(path, rows):
     return path
 
 
-def train_with_a_kill(islands, *flags):
+def train_with_a_kill(islands, *flags, end=("SUCCEEDED", 0)):
     """The run, and its held-out metrics before and after."""
     done = islands("launch", "--name=run", "--output=out", *flags)
     assert done.returncode == 0, done.stdout + done.stderr
     run = RunOf(islands, "run", islands.folder / "out")
     run.wait_for_step(2)
     os.kill(run.until(lambda: run.island(1)["pid"], "a process"), signal.SIGKILL)
-    run.expect_end("SUCCEEDED")
+    run.expect_end(*end)
     lines = read_metrics(run.folder / "islands/0/metrics.jsonl")
     before, *_, after = (one["metrics"] | one for one in lines if one.get("event") == "eval")
     print(islands("status", "run").stdout, before, after)
@@ -98,7 +99,8 @@ def test_the_example_learns_and_swapped_labels_unlearn(islands, swapped, monkeyp
         rows = map(json.loads, (EXAMPLE / "pairs.jsonl").read_text().splitlines())
         rows = (row | {"chosen": row["rejected"], "rejected": row["chosen"]} for row in rows)
         flags.append(f"--data={write_pairs(islands.folder / 'swapped.jsonl', rows)}")
-    _, before, after = train_with_a_kill(islands, *flags)
+    end = ("FAILED", WORSE_THAN_BASE) if swapped else ("SUCCEEDED", 0)
+    _, before, after = train_with_a_kill(islands, *flags, end=end)
     sign = -1 if swapped else 1
     assert before["accuracy"] == 0.5
     assert sign * (after["accuracy"] - 0.5) >= 0.2 and sign * after["margin"] > 0

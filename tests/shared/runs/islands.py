@@ -141,9 +141,9 @@ class RunOf:
         ended = ("SUCCEEDED", "STOPPED", "FAILED", "DOWN")
         return self.until(lambda: (s := self.status())["state"] in ended and s, "the end", 1.0)
 
-    def expect_end(self, state: str) -> None:
+    def expect_end(self, state: str, code: int = 0) -> None:
         end = self.wait_for_end()
-        assert (end["state"], end["exit"]) == (state, 0), self.islands("logs", self.name).stdout
+        assert (end["state"], end["exit"]) == (state, code), self.islands("logs", self.name).stdout
 
     def until(self, condition: Any, what: str, pause_max_s: float = 0.25) -> Any:
         try:
