@@ -10,6 +10,7 @@
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/base/place.h"
 #include "yeto/base/words.h"
 #include "yeto/data/rows/field_formats.h"
 #include "yeto/data/rows/fields.h"
