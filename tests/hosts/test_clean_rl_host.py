@@ -14,18 +14,34 @@ from uv import find_uv_bin
 from yeto.node_install import CPU
 from yeto.rl.environments import _baseline
 
-REQUIREMENTS = ["verifiers==0.1.14", "openai"]
+REQUIREMENTS = ["verifiers==0.5.2", "openai"]
 TASK = """
-def load_environment():
-    import verifiers as vf
-    from datasets import Dataset
+import verifiers.v1 as vf
+from openai import AsyncOpenAI
+from verifiers.v1.runtimes import ProgramResult
 
-    def is_odd(completion):
-        return float(len(completion[-1]["content"] or "") % 2)
+class Greeting(vf.Task[vf.TaskData]):
+    @vf.reward
+    async def is_odd(self, trace):
+        return float(len(trace.last_reply or "") % 2)
 
-    rows = Dataset.from_list([{"question": "Hi", "answer": ""}])
-    return vf.SingleTurnEnv(dataset=rows, rubric=vf.Rubric(funcs=[is_odd]))
+class Greetings(vf.Taskset[Greeting, vf.TasksetConfig]):
+    def load(self):
+        for number in range(16):
+            yield Greeting(vf.TaskData(prompt=f"{number}?"), self.config.task)
 
+class Ask(vf.Harness[vf.HarnessConfig]):  # The built-in harnesses download packages.
+    EXECUTES_CODE = NEEDS_CONTAINER = False
+
+    async def launch(self, ctx, trace, runtime, endpoint, secret, mcp_urls, data):
+        said = [{"role": "user", "content": data.prompt}]
+        async with AsyncOpenAI(base_url=endpoint, api_key=secret) as client:
+            await client.chat.completions.create(model=ctx.model, messages=said)
+        return ProgramResult(0, "", "")
+
+__all__ = ["Greetings", "Ask"]
+"""
+REWARD = """
 def judge(sample):
     import openai
 
@@ -41,7 +57,8 @@ def download_wheels(folder):
     subprocess.run([*pip, *ours, *pins, f"torch=={CPU.version}"], check=True)
     resolve = [find_uv_bin(), "pip", "compile", "--quiet", "-", f"-o{folder}/all.txt"]
     resolve.append(f"--python={sys.executable}")
-    subprocess.run(resolve, input="\n".join([*REQUIREMENTS, *pins]), text=True, check=True)
+    wanted = [*REQUIREMENTS, *pins, "renderers<0.5"]  # Yeto adds that bound.
+    subprocess.run(resolve, input="\n".join(wanted), text=True, check=True)
     subprocess.run([*pip, "--no-deps", f"-r{folder}/all.txt"], check=True)
 
 
@@ -54,14 +71,15 @@ def test_a_clean_host_installs_the_requirements_and_trains(rl, tmp_path):  # noq
     yeto.env |= index | {"PYTHONPATH": ""}
     yeto.add_host("box1", PATH=f"{sys.base_prefix}/bin:/usr/bin:/bin", YETO_PYTHON="", **index)
     (tmp_path / "task.py").write_text(TASK)
+    (tmp_path / "reward.py").write_text(REWARD)
     (tmp_path / "needs.txt").write_text("\n".join(REQUIREMENTS))
-    rows = ({"prompt": [{"role": "user", "content": f"{n}?"}], "example_id": n} for n in range(16))
+    rows = ({"prompt": f"{n}?", "task_data": json.dumps({"prompt": f"{n}?"})} for n in range(16))
     (tmp_path / "tasks.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
 
     def prepare(*flags):
         command = [
             yeto.program, "rl-ssh", "prepare", "--name=far", "--hosts=1xcpu@box1", "--output=out",
-            f"--model={yeto.model}", "--data=tasks.jsonl", "--reward-function=task:judge",
+            f"--model={yeto.model}", "--data=tasks.jsonl", "--reward-function=reward:judge",
             "--rollout-batch-size=2", "--rollout-max-response-len=6", "--total-steps=2",
             "--rollout-max-prompt-len=64", *flags,
         ]  # fmt: skip
@@ -73,7 +91,7 @@ def test_a_clean_host_installs_the_requirements_and_trains(rl, tmp_path):  # noq
     done = prepare()  # This machine has openai, and the host does not.
     assert done.returncode == 1 and "your code imports openai" in done.stdout + done.stderr
     before = own_packages()
-    done = prepare("--requirements=needs.txt", "--rl-env=task:load_environment")
+    done = prepare("--requirements=needs.txt", "--rl-env=task:Greetings")
     assert done.returncode == 0, done.stdout + done.stderr
     assert yeto("rl-ssh", "start", "far").returncode == 0
     run = RlRun(yeto, "far", tmp_path / "out")

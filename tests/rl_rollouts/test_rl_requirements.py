@@ -187,6 +187,16 @@ def test_verifiers_gets_the_renderers_that_it_can_import(wheels):
     assert _overlay.versions_in(overlay) == {"renderers": "0.4.1", "verifiers": "0.5.2"}
 
 
+def test_datasets_that_fail_on_this_python_are_refused_with_the_reason(wheels):
+    write_wheel(wheels, "tasks", "1.0", needs=["datasets<4.2"])
+    for version in ("4.1.1", "4.4.0"):
+        write_wheel(wheels, "datasets", version)
+    Path("needs.txt").write_text("tasks")
+    _requirements_file.pack("needs.txt", Path("packed").absolute(), ())
+    with pytest.raises(YetoError, match=r"added datasets>=4.4, because older ones fail on Python"):
+        _overlay.install(Path("packed").absolute(), _baseline.of_yeto())
+
+
 def test_the_islands_of_harbors_tasks_need_its_package():
     found = imports_of("verifiers.v1.tasksets.harbor:HarborTaskset")
     assert {one.module for one in found} == {"verifiers", "harbor"}

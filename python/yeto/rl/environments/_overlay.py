@@ -120,15 +120,22 @@ def _fill(folder: Path, packed: Path, baseline: Baseline, pins: Mapping[str, str
             required.append(str(need))
     arguments = [f"--target={folder}", f"--python={baseline.python}"]
     # For a lock file, the interpreter is only a stand-in, and may have another version.
-    arguments.append("--python-version=" + baseline.tag.replace("cpython-3", "3."))
+    python = baseline.tag.replace("cpython-3", "3.")
+    arguments.append(f"--python-version={python}")
     with tempfile.TemporaryDirectory() as scratch:
         for option, lines in (("requirements", required), ("constraints", constraints)):
             Path(scratch, f"{option}.txt").write_text("\n".join(lines))
             arguments.append(f"--{option}={scratch}/{option}.txt")
         _uv.install(packed, arguments)
-        if bounds := _undeclared_bounds(versions_in(folder)):
-            Path(scratch, "requirements.txt").write_text("\n".join(required + bounds))
-            _uv.install(packed, arguments)
+        if bounds := _undeclared_bounds(versions_in(folder), Version(python)):
+            Path(scratch, "requirements.txt").write_text("\n".join([*required, *bounds]))
+            try:
+                _uv.install(packed, arguments)
+            except YetoError as error:
+                added = "".join(
+                    f"Yeto added {one}, because {why}.\n" for one, why in bounds.items()
+                )
+                raise YetoError(error.code, added + error.what, hint=error.hint) from None
     for name, info in placeholders.items():
         if (info / _PLACEHOLDER).exists():
             shutil.rmtree(info)
@@ -138,11 +145,15 @@ def _fill(folder: Path, packed: Path, baseline: Baseline, pins: Mapping[str, str
         origin.unlink()
 
 
-def _undeclared_bounds(versions: Mapping[str, str]) -> list[str]:
-    """What installed packages need beyond their metadata, which allows versions that break them."""
+def _undeclared_bounds(versions: Mapping[str, str], python: Version) -> dict[str, str]:
+    """What installed packages need beyond their metadata, each with its reason."""
+    bounds = {}
     verifiers, renderers = (Version(versions.get(one, "0")) for one in ("verifiers", "renderers"))
-    is_broken = Version("0.4") <= verifiers <= Version("0.5.2") and renderers >= Version("0.5")
-    return ["renderers<0.5"] if is_broken else []
+    if Version("0.4") <= verifiers <= Version("0.5.2") and renderers >= Version("0.5"):
+        bounds["renderers<0.5"] = f"verifiers {verifiers} cannot import a newer one"
+    if python >= Version("3.14") and Version(versions.get("datasets", "4.4")) < Version("4.4"):
+        bounds["datasets>=4.4"] = f"older ones fail on Python {python}"
+    return bounds
 
 
 def _write_placeholder(folder: Path, name: str, baseline: Baseline) -> Path:
