@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // The keys for evaluations and for saved and best versions, which all three trainers take from
 // Transformers.
+#include <cmath>
+
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/translate/trainers.h"
