@@ -7,6 +7,7 @@
 
 #include "yeto/artifact/best.h"
 #include "yeto/base/digest.h"
+#include "yeto/base/home.h"
 #include "yeto/base/process.h"
 #include "yeto/config/agents.h"
 #include "yeto/fleet/control/handover.h"

@@ -9,6 +9,7 @@
 #include <cstdlib>
 
 #include "yeto/base/digest.h"
+#include "yeto/base/home.h"
 #include "yeto/fleet/node/input_fetcher.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/relay/files.h"

@@ -1,4 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
+#include "yeto/config/conditions.h"
 #include "yeto/fleet/resolve/rules.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/spec/run_place.h"
