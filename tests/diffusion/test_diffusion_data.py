@@ -382,6 +382,21 @@ def test_what_cannot_work_is_refused_by_the_check(pipelines, tmp_path, model, fl
         )
 
 
+@pytest.mark.parametrize("flag", ["--early-stop=patience=2", "--load-best-model-at-end"])
+def test_stored_losses_of_other_noise_levels_decide_nothing(pipelines, tmp_path, flag):
+    def checked(model, *flags):
+        line = "--resolution=64", "--val-rows=1", *flags
+        return check(diffusion_options(pipelines(model), write_pictures(tmp_path), *line))
+
+    stored = "--accept-inputs"
+    with pytest.raises(YetoError, match="measured at other noise levels"):
+        checked("flux2", flag, stored)
+    assert checked("flux2", flag)["samples"] == 3
+    assert checked("flux2", stored, "--early-stop=off")["samples"] == 3
+    assert checked("flux2", flag, stored, "--flow-shift=3")["samples"] == 3
+    assert checked("flux", flag, stored)["samples"] == 3
+
+
 def test_control_pictures_are_not_passed_over(read, tmp_path):
     write_pictures(tmp_path, control=True)
     with pytest.raises(YetoError, match="has a control image, but"):
