@@ -4,6 +4,7 @@
 import json
 import os
 import random
+import shutil
 import subprocess
 import sys
 import unicodedata
@@ -397,6 +398,18 @@ def test_stored_losses_of_other_noise_levels_decide_nothing(pipelines, tmp_path,
     assert checked("flux", flag, stored)["samples"] == 3
 
 
+@pytest.mark.slow(reason="a quick test covers Flux.2")
+@pytest.mark.parametrize("name", ["flux", "flux2-klein", "qwen-image", "z-image", "wan21", "ltx"])
+def test_each_family_with_other_noise_levels_is_refused(pipelines, tmp_path, name):
+    model = shutil.copytree(pipelines(name), tmp_path / "model")
+    if name == "flux":  # Without guidance it is schnell.
+        path = model / "transformer/config.json"
+        path.write_text(json.dumps(json.loads(path.read_text()) | {"guidance_embeds": False}))
+    flags = "--resolution=64", "--val-rows=1", "--early-stop=patience=2", "--accept-inputs"
+    with pytest.raises(YetoError, match="measured at other noise levels"):
+        check(diffusion_options(model, write_pictures(tmp_path / "data"), *flags))
+
+
 def test_control_pictures_are_not_passed_over(read, tmp_path):
     write_pictures(tmp_path, control=True)
     with pytest.raises(YetoError, match="has a control image, but"):
@@ -406,8 +419,6 @@ def test_control_pictures_are_not_passed_over(read, tmp_path):
 
 
 def test_an_unknown_pipeline_and_a_damaged_one_are_refused(pipelines, tmp_path):
-    import shutil
-
     model = shutil.copytree(pipelines("sd15"), tmp_path / "model")
     options = diffusion_options(model, write_pictures(tmp_path / "data"), "--resolution=64")
     weights = model / "vae/diffusion_pytorch_model.safetensors"
