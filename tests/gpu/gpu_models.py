@@ -5,69 +5,22 @@ import json
 import shutil
 import struct
 
+from shared.real_sizes import PUBLISHED, decoder
+
 _SHARD_BYTES = 5e9
 _FLUX_LATENTS = {
     "latent_channels": 16, "scaling_factor": 0.36, "shift_factor": 0.11,
     "use_quant_conv": False, "use_post_quant_conv": False,
 }  # fmt: skip
-
-
-def _decoder(kind, layers, hidden, ff, heads, kv_heads, vocabulary=151936, **more):
-    return {
-        "model_type": kind, "num_hidden_layers": layers, "hidden_size": hidden,
-        "intermediate_size": ff, "num_attention_heads": heads, "num_key_value_heads": kv_heads,
-        "head_dim": 128, "vocab_size": vocabulary, "max_position_embeddings": 40960,
-        "tie_word_embeddings": False, "eos_token_id": 2, **more,
-    }  # fmt: skip
-
-
-LANGUAGE_MODELS = {
-    "qwen3-8b": _decoder("qwen3", 36, 4096, 12288, 32, 8),
-    "qwen3-14b": _decoder("qwen3", 40, 5120, 17408, 40, 8),
-    # The linear attention and the vision tower have the sizes that are Transformers' defaults.
-    "qwen3.5-9b": {
-        "model_type": "qwen3_5",
-        "text_config": _decoder("qwen3_5_text", 32, 4096, 12288, 16, 4, 248320, head_dim=256),
-        "vision_config": {"out_hidden_size": 4096},
-    },
-    "qwen3-vl-8b": {
-        "model_type": "qwen3_vl",
-        "text_config": _decoder("qwen3_vl_text", 36, 4096, 12288, 32, 8),
-        "vision_config": {"out_hidden_size": 4096},
-    },
-    "llama-70b": _decoder("llama", 80, 8192, 28672, 64, 8, 128256),
-    "qwen3-30b-a3b": _decoder(
-        "qwen3_moe", 48, 2048, 6144, 32, 4,
-        num_experts=128, num_experts_per_tok=8, moe_intermediate_size=768, norm_topk_prob=True,
-    ),
-    "gemma4-12b": {
-        "model_type": "gemma4_unified",
-        "text_config": _decoder(
-            "gemma4_unified_text", 48, 3840, 15360, 16, 8, 262144, head_dim=256,
-            attention_k_eq_v=True, num_global_key_value_heads=1, final_logit_softcapping=30.0,
-            tie_word_embeddings=True,
-        ),
-        "vision_config": {},
-    },
-    "glm4-9b": _decoder("glm4", 40, 4096, 13696, 32, 2, 151552),
-    "glm4.5-air": _decoder(
-        "glm4_moe", 46, 4096, 10944, 96, 8, 151552, attention_bias=True, n_routed_experts=128,
-        num_experts_per_tok=8, moe_intermediate_size=1408,
-    ),
-    "granite3-8b": _decoder("granite", 40, 4096, 12800, 32, 8, 49152, logits_scaling=16.0),
-    "gpt-oss-20b": _decoder(
-        "gpt_oss", 24, 2880, 2880, 64, 8, 201088, head_dim=64, num_local_experts=32,
-        num_experts_per_tok=4, quantization_config={"quant_method": "mxfp4"},
-    ),
-}  # fmt: skip
+LANGUAGE_MODELS = dict(PUBLISHED)
 _QWEN3_5 = LANGUAGE_MODELS["qwen3.5-9b"]
 LANGUAGE_MODELS |= {  # For quick trials.
     "qwen3-2-layers": LANGUAGE_MODELS["qwen3-8b"] | {"num_hidden_layers": 2},
     "qwen3-4-layers": LANGUAGE_MODELS["qwen3-8b"] | {"num_hidden_layers": 4},
     "qwen3-moe-4-layers": LANGUAGE_MODELS["qwen3-30b-a3b"] | {"num_hidden_layers": 4},
     "qwen3-moe-2-layers": LANGUAGE_MODELS["qwen3-30b-a3b"] | {"num_hidden_layers": 2},
-    "gemma3-2-layers": _decoder("gemma3_text", 2, 3840, 15360, 16, 8, 262208, head_dim=256),
-    "granite4-2-layers": _decoder(
+    "gemma3-2-layers": decoder("gemma3_text", 2, 3840, 15360, 16, 8, 262208, head_dim=256),
+    "granite4-2-layers": decoder(
         "granitemoehybrid", 2, 2048, 8192, 32, 8, 100352, head_dim=64, num_local_experts=0,
         layer_types=["mamba", "attention"], shared_intermediate_size=8192, mamba_n_heads=64,
         mamba_d_state=128,
@@ -85,7 +38,7 @@ def _with_long_context(config):
     return config | {"max_position_embeddings": 1 << 23}
 
 
-LANGUAGE_MODELS["llama-8b"] = _decoder("llama", 32, 4096, 14336, 32, 8, 128256)
+LANGUAGE_MODELS["llama-8b"] = decoder("llama", 32, 4096, 14336, 32, 8, 128256)
 # "NAME-long" is the same model without its context limit.
 LANGUAGE_MODELS |= {
     f"{name}-long": _with_long_context(one) for name, one in LANGUAGE_MODELS.items()
