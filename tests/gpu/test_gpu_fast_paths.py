@@ -23,7 +23,7 @@ FAILURES = {
     ),
     FastPath.CUDNN_ATTENTION: (DENSE, f"{TASK}._cudnn_attention._padded"),
     FastPath.EXPERTS: (EXPERTS, f"{TASK}._expert_kernels.matrix_gradient"),
-    FastPath.FLASH_ATTENTION: (DENSE, "torch.nn.attention.varlen._normalize_window_size"),
+    FastPath.FLASH_ATTENTION: (DENSE, f"{TASK}._flash_operator._backward"),
     FastPath.LIGER: (DENSE, "liger_kernel.ops.rms_norm.rms_norm_backward"),
     FastPath.LINEAR_ATTENTION: (RECURRENT, "fla.ops.gated_delta_rule.chunk_gated_delta_rule"),
     FastPath.LORA: (DENSE, f"{BACKEND}._lora_groups.project"),

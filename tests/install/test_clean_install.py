@@ -24,7 +24,7 @@ TRAINING_TESTS = [
     "sft/test_training.py::test_loss_at_targets_equals_full_logits",
     "sft/test_optimize.py::test_an_update_does_not_depend_on_how_its_rows_are_split",
     "models/test_packing.py::test_rows_have_the_loss_and_gradients_that_they_have_alone",
-    "models/test_attention.py::test_rows_are_one_call_each_where_pytorch_is_too_old_for_one_in_all",
+    "models/test_attention.py::test_the_variable_length_kernel_is_given_rows_windows_and_sinks",
     "learner/test_shard.py::test_a_shared_out_model_gets_the_update_of_one_process",
     "learner/test_shard.py::test_a_shared_out_model_is_judged_asked_and_saved_whole",
     "learner/test_shard.py::test_ranks_may_use_different_parameters_and_continue_after_an_error",
@@ -32,10 +32,6 @@ TRAINING_TESTS = [
     "rl_training/test_rl_update.py::test_each_algorithm_makes_the_update_of_plain_autograd",
     "rl_training/test_rl_update.py::test_a_restored_snapshot_makes_a_bit_equal_next_round",
 ]
-# This calls a private operator, which the lowest version is not asked for.
-VARLEN_TEST = (
-    "models/test_attention.py::test_the_variable_length_kernel_is_given_rows_windows_and_sinks"
-)
 LOSSES = """
 import json, sys, torch
 from peft import PeftModel
@@ -159,8 +155,7 @@ def test_two_islands_fine_tune_and_peft_loads_the_adapter(installations, inputs,
 def test_training_is_right_at_both_ends_of_the_range_of_pytorch(installations, version):
     yeto = installations(version)
     yeto.install("wheel")
-    names = TRAINING_TESTS + [VARLEN_TEST] * (version == max(TORCH_BY_PYTHON))
-    tests = [ROOT / "tests" / name for name in names]
+    tests = [ROOT / "tests" / name for name in TRAINING_TESTS]
     command = [yeto.python, "-m", "pytest", "-q", "-pno:cacheprovider", "-mnot slow", *tests]
     variables = {"PYTHONPATH": str(yeto.venv / "tools"), "PATH": f"{yeto.venv}/bin:/usr/bin:/bin"}
     said = yeto(*command, f"--basetemp={yeto.home}/tests", **variables)

@@ -135,7 +135,7 @@ def test_blocks_of_queries_give_the_same_values_and_gradients(window, softcap, s
 
 
 class FlashOnCpu:
-    """The two CUDA operators under `varlen_attn`, after algorithms 1 and 2 of FlashAttention-2.
+    """The two CUDA operators, after algorithms 1 and 2 of FlashAttention-2.
     Like them, the backward pass trusts the output and the log-sum-exp that it is given."""
 
     def __init__(self):
@@ -310,12 +310,6 @@ def test_128_rows_are_one_kernel_call(layer):
     many, two = (count(32, 8, 128, rows, **layer) for rows in (ends, (0, 100, ends[-1])))
     assert many.calls["_varlen_attn"] == many.calls["_varlen_attn_backward"] == 1
     assert many.calls == two.calls
-
-
-def test_rows_are_one_call_each_where_pytorch_is_too_old_for_one_in_all(capsys):
-    has_varlen = torch.__version__ >= (2, 12)
-    assert count(32, 8, 128, (0, 100, 300)).calls["_varlen_attn"] == has_varlen
-    assert "warning" not in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("window", [None, 128])

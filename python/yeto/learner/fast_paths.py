@@ -32,11 +32,7 @@ _MODULES = {
     FastPath.COMPILE: ("yeto.backends.torch._compile",),
     FastPath.CUDNN_ATTENTION: (_TASK + "_cudnn_attention",),
     FastPath.EXPERTS: (_TASK + "_expert_", _TASK + "_megatron_experts"),
-    FastPath.FLASH_ATTENTION: (
-        _TASK + "_flash_attention",
-        "flash_attn",
-        "torch.nn.attention.varlen",
-    ),
+    FastPath.FLASH_ATTENTION: (_TASK + "_flash_", "flash_attn"),
     FastPath.LIGER: (_TASK + "liger", _TASK + "_fused_", "liger_kernel"),
     FastPath.LINEAR_ATTENTION: (_TASK + "linear_attention", "fla.", "causal_conv1d", "mamba_ssm"),
     FastPath.LORA: ("yeto.backends.torch._lora_",),

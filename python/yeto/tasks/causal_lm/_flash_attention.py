@@ -2,7 +2,7 @@
 """Which FlashAttention computes packed rows.
 
 PyTorch has a copy of version 2, and can put the packages of versions 3 and 4 in its place for the
-whole process. The package of version 2 adds soft caps, and also works with an older PyTorch.
+whole process. The package of version 2 adds soft caps.
 """
 
 from collections.abc import Callable
@@ -49,7 +49,7 @@ def has_package(device: torch.device) -> bool:
 
 
 def with_package(*inputs: Any, scale: float, reach: tuple[int, int], softcap: float | None) -> Any:
-    """`inputs` are those of `varlen_attn`, and `reach` is its window."""
+    """`inputs` are queries, keys, values and their layout, and `reach` is the window."""
     from flash_attn import flash_attn_varlen_func
 
     return flash_attn_varlen_func(

@@ -5,22 +5,19 @@ Queries, keys and values are [batch, heads, length, width]; keys and values may 
 """
 
 from dataclasses import dataclass
-from typing import Any
 
 import torch
 from torch.nn import functional
 from torch.utils.checkpoint import checkpoint
 
-from yeto.tasks.causal_lm import _flash_attention, kernel_check
+from yeto.tasks.causal_lm import _flash_attention, _flash_operator, kernel_check
 from yeto.tasks.causal_lm.rows import Ends, lengths, offsets
 
 VARLEN = "PyTorch's variable-length FlashAttention"
-# Before PyTorch 2.12, `varlen_attn` takes no grouped heads. The version compares by its numbers.
-VARLEN_DEVICES = ("cuda", "meta") if torch.__version__ >= (2, 12) else ()
+VARLEN_DEVICES = ("cuda", "meta")
 BLOCK_SCORES = 1 << 26  # The most scores in a block of queries: 256 MiB in float32.
 _FLASH_WIDTH_MAX = 256
 _NPU_WIDTH_MAX = 512
-_CAUSAL = (-1, 0)  # FlashAttention's window of all earlier tokens.
 
 
 @dataclass(frozen=True)
@@ -165,59 +162,12 @@ class Kernel:
         if width < query.shape[-1]:  # Latent attention has narrower values than keys.
             value = functional.pad(value, (0, query.shape[-1] - width))
         flat = [t.transpose(1, 2).flatten(0, 1).contiguous() for t in (query, key, value)]
-        reach = _CAUSAL if window is None or window >= layout[3] else (window - 1, 0)
+        reach = -1 if window is None or window >= layout[3] else window - 1
         if self.uses_package:
             out = _flash_attention.with_package(
-                *flat, *layout, scale=self.scale, reach=reach, softcap=self.softcap
+                *flat, *layout, scale=self.scale, reach=(reach, 0), softcap=self.softcap
             )
-        elif self.sinks is None:
-            from torch.nn.attention.varlen import varlen_attn
-
-            out = varlen_attn(*flat, *layout, scale=self.scale, window_size=reach, enable_gqa=True)
         else:
-            out = _VarlenWithSinks.apply(layout, self.scale, reach, self.sinks, *flat)
+            query, key, value = flat
+            out = _flash_operator.attend(query, key, value, self.sinks, layout, self.scale, reach)
         return out[..., :width].unflatten(0, (batch, -1))
-
-
-class _VarlenWithSinks(torch.autograd.Function):
-    """A sink only adds to the softmax's denominator. FlashAttention's backward pass rebuilds the
-    softmax from the log-sum-exp (Dao, 2023, algorithm 2), so it is exact when it is given the
-    corrected one. Autograd cannot do this, because `varlen_attn` ignores that output's gradient."""
-
-    @staticmethod
-    def forward(
-        ctx: Any,
-        layout: tuple[Any, ...],
-        scale: float,
-        reach: tuple[int, int],
-        sinks: torch.Tensor,
-        *flat: torch.Tensor,
-    ) -> torch.Tensor:
-        from torch.nn.attention.varlen import AuxRequest, varlen_attn
-
-        out, without = varlen_attn(
-            *flat,
-            *layout,
-            return_aux=AuxRequest(lse=True),
-            scale=scale,
-            window_size=reach,
-            enable_gqa=True,
-        )
-        total = torch.logaddexp(without, sinks.float()[:, None])  # [heads, tokens]
-        out.mul_((without - total).exp().t()[..., None])
-        ctx.save_for_backward(sinks, *flat, out, total)
-        ctx.layout, ctx.scale, ctx.reach = layout, scale, reach
-        return out
-
-    @staticmethod
-    def backward(ctx: Any, *grads: Any) -> Any:
-        sinks, *flat, out, total = ctx.saved_tensors
-        grad = grads[0].contiguous()
-        no_dropout = torch.zeros(2, dtype=torch.uint64, device=grad.device)
-        settings = (ctx.reach == _CAUSAL, no_dropout, ctx.scale, list(ctx.reach))
-        inputs = torch.ops.torch_attn._varlen_attn_backward(
-            grad, *flat, out, total, *ctx.layout, *settings
-        )
-        share = (sinks.float()[:, None] - total).exp()
-        grad_sinks = -(share * (grad.float() * out).sum(dim=-1).t()).sum(dim=1)
-        return None, None, None, grad_sinks.to(sinks.dtype), *inputs
