@@ -16,9 +16,9 @@ _FOR_DATASETS = ("dill==0.4.1", "multiprocess==0.70.19")
 RIVALS = {
     # Transformers, PEFT, Liger and bitsandbytes are the ones that Yeto uses.
     "trl": ("trl==1.21.1", "datasets==5.3.0", *_FOR_DATASETS),
-    # TRL and Datasets are the latest that Unsloth accepts.
+    # The others are the latest that Unsloth accepts without a warning.
     "unsloth": (
-        "unsloth==2026.10.9", "unsloth_zoo==2027.1.1", "trl==1.15.0", "datasets==4.8.5",
+        "unsloth==2026.10.9", "unsloth_zoo==2026.10.9", "trl==1.15.0", "datasets==4.8.5",
         "peft==0.22.0", "cut-cross-entropy==25.1.1", "nest-asyncio==1.6.0", *_FOR_DATASETS,
     ),
 }  # fmt: skip
