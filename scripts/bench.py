@@ -3,14 +3,17 @@
 
     make bench [BENCH=name]
     scripts/bench [name …] [--update] [--gate] [-- arguments of the one benchmark]
+    scripts/bench --enter FILE [--commit COMMIT]
 
 A benchmark is a target bench_NAME, or a Python package bench/NAME (run as `python -m bench.NAME`).
 The targets are the short set, which runs when no name is given; the packages take longer and run
 only by name. A benchmark prints one JSON object per figure on stdout: {"figure", "value", "unit",
 "goal", "aim", "pass", "n", "spread"}, and "limit" where less is better; other lines are for people.
+A figure that was not measured on the CPU also has "hardware".
 Command and commit are added here, and the lines go to bench/out/NAME.jsonl.
 --update writes the rows of what was measured into bench/README.md. Exits with 1 if a benchmark
-fails; with --gate also if a figure misses its goal or limit.
+fails; with --gate also if a figure misses its goal or limit. --enter runs nothing, and writes the
+rows of figures that a benchmark has printed on another machine.
 """
 
 from __future__ import annotations
@@ -290,9 +293,10 @@ def markdown(figures: list[dict[str, Any]], before: str, partial: bool = False) 
     machine = f"{os.cpu_count()} × {processor()}"
     for figure in figures:
         name, *rest = cells(figure)
-        rows[name] = f"| `{name}` | {' | '.join(rest)} | {figure['commit']} | {machine} |"
+        hardware = figure.get("hardware", machine)
+        rows[name] = f"| `{name}` | {' | '.join(rest)} | {figure['commit']} | {hardware} |"
     head = [
-        f"| {' | '.join(COLUMNS)} | commit | cores |",
+        f"| {' | '.join(COLUMNS)} | commit | hardware |",
         "|---|---:|---|" + "---:|" * 5 + "---|" * 3,
     ]
     return "\n".join(head + [rows[name] for name in sorted(rows) if is_listed(name, rows[name])])
@@ -309,6 +313,21 @@ def split_readme(text: str) -> tuple[str, str, str]:
 def updated_readme(text: str, figures: list[dict[str, Any]], partial: bool = False) -> str:
     before, inside, after = split_readme(text)
     return f"{before}{BEGIN}\n{markdown(figures, inside, partial)}\n{END}{after}"
+
+
+def enter(path: Path, head: str) -> None:
+    """`head` is the commit of figures that name none."""
+    try:
+        lines = path.read_text().splitlines()
+    except OSError as error:
+        raise BenchError(f"{path} cannot be read: {error.strerror}") from error
+    figures = [{"commit": head} | figure for figure in map(figure_of, lines) if figure]
+    if not figures:
+        raise BenchError(f"{path} has no figure")
+    if unknown := [figure["figure"] for figure in figures if "hardware" not in figure]:
+        raise BenchError(f"{', '.join(unknown)} must say on which hardware it was measured")
+    print(table(figures))
+    README.write_text(updated_readme(README.read_text(), figures, partial=True))
 
 
 def run_all(names: list[str], update: bool, gate: bool, arguments: list[str]) -> int:
@@ -332,8 +351,15 @@ def main() -> int:
     parser.add_argument("names", nargs="*", help="only these")
     parser.add_argument("--update", action="store_true", help="write bench/README.md's rows")
     parser.add_argument("--gate", action="store_true", help="a missed goal or limit is a failure")
+    parser.add_argument("--enter", type=Path, metavar="FILE", help="write this output's rows")
+    parser.add_argument(
+        "--commit", help="the commit that --enter's figures measured (default HEAD)"
+    )
     arguments = parser.parse_args(given[:cut])
     try:
+        if arguments.enter:
+            enter(arguments.enter, arguments.commit or commit())
+            return 0
         return run_all(arguments.names, arguments.update, arguments.gate, given[cut + 1 :])
     except (BenchError, setup.SetupError) as error:
         print(f"bench: {error}", file=sys.stderr)
