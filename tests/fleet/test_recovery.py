@@ -99,7 +99,7 @@ def test_memory_that_is_full_whatever_is_saved_ends_with_that_cause(islands):  #
 
 
 @slow
-@pytest.mark.parametrize("when", ["first", "later"])
+@pytest.mark.parametrize("when", ["connecting", "first", "later"])
 def test_a_hanging_collective_shows_all_stacks_and_is_retried_without_peer_links(islands, when):  # noqa: F811
     islands.use_torch()
     expected = undisturbed(islands)

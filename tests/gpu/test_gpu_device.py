@@ -16,6 +16,10 @@ def test_tiny_models_train_right_on_the_simulated_gpu(tmp_path):
     assert "fused kernels are not used" in output and "FlashAttention for shared" not in output
 
 
+def test_nccl_gets_the_gpus_of_a_machines_second_island(tmp_path):
+    run_with_gpu([HERE / "second_island.py"], tmp_path)
+
+
 def test_ligers_kernels_give_the_gradients_of_transformers(tmp_path):
     families = ["qwen3", "llama", "gemma3", "qwen3_5", "qwen3_vl"]
     output = run_with_gpu([HERE / "liger_values.py", *families], tmp_path)

@@ -24,6 +24,7 @@ class Ranks:
 
     rank = 0
     size = 1
+    hang_watch: HangWatch | None = None  # It ends with `close`.
 
     def sum_(self, values: Any) -> None:
         """Adds `values` up over the ranks, in place; all get the same bits."""
@@ -67,10 +68,6 @@ class Ranks:
     def zeros(self, count: int, device: str) -> Any:
         """Float32 zeros for `sum_`, in the memory of this --device."""
         return np.zeros(count, np.float32)
-
-    def watch(self, on_hang: Callable[[], None]) -> HangWatch | None:
-        """Starts to watch for hanging collectives, if there are any."""
-        return None
 
     @collective_work()
     def bandwidth(self, device: str) -> float | None:

@@ -17,6 +17,7 @@ CONTEXT_BYTES = 1_300_000_000  # An assumption of what CUDA and NCCL take outsid
 _CUDA, _PRIVATE_USE = 1, 20  # Values of c10::DeviceType.
 _VTABLE_HEADER, _VTABLE_SIZE = 2, 90
 _kept = []  # C++ points to these.
+selected = 0  # By `set_device`. Tensors always claim to be on the first GPU.
 
 
 class _Guard(torch._C._acc.DeviceGuard):
@@ -107,6 +108,11 @@ def _is_bf16_supported(including_emulation=True):
     return including_emulation or gpu.kind.capability >= (8, 0)
 
 
+def _select(device):
+    global selected
+    selected = torch.cuda._get_device_index(device, optional=True)
+
+
 def install():
     # The first backward pass starts a thread for each device, and after that nothing can fork.
     torch.ones(1, requires_grad=True).backward()
@@ -115,13 +121,12 @@ def install():
     _install_hooks()
     torch.autograd.set_multithreading_enabled(False)
     generator = torch.Generator()
-    idle = "_lazy_init init set_device empty_cache ipc_collect manual_seed manual_seed_all"
+    idle = "_lazy_init init empty_cache ipc_collect manual_seed manual_seed_all"
     constants = dict(
         is_available=True,
         is_initialized=True,
         is_current_stream_capturing=False,
         device_count=8,
-        current_device=0,
         default_stream=timeline.default_stream,
         get_device_capability=gpu.kind.capability,
         get_device_name=gpu.kind.driver_name,
@@ -132,6 +137,8 @@ def install():
         **dict.fromkeys([*idle.split(), "set_rng_state"], nothing),
         **dict.fromkeys(["memory_allocated", "memory_reserved"], lambda *_: gpu.used),
         **dict.fromkeys(["max_memory_allocated", "max_memory_reserved"], lambda *_: gpu.peak),
+        set_device=_select,
+        current_device=lambda: selected,
         reset_peak_memory_stats=lambda *_: setattr(gpu, "peak", gpu.used),
         mem_get_info=lambda *_: (gpu.total - gpu.used, gpu.total + CONTEXT_BYTES),
         get_device_properties=properties,

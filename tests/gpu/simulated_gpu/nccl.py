@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """This process as one rank of several. The other ranks do not exist, and nothing is sent."""
 
+import os
 import pickle
 from functools import partial
 
@@ -31,6 +32,7 @@ broadcasts = []  # The objects that rank 0 has sent, pickled. Another rank recei
 # A group that is made for one of these has no backend for the other's tensors, and so raises.
 _BACKENDS = {"nccl": "cuda:fake", "gloo": "cpu:fake", None: None}
 _library = torch.library.Library("c10d", "IMPL")
+_bound = None  # The only GPU whose tensors NCCL takes. Subgroups inherit it.
 
 
 def from_other_rank(own):
@@ -69,6 +71,8 @@ def _collective(operator, kernel, keys, *args):
         timeline.host().work(LATENCY_SECONDS + sent / GLOO_BYTES_PER_S)
     else:
         gpu.check(operator, tensors)
+        if _bound not in (None, own := torch.cuda.current_device()):
+            raise RuntimeError(f"NCCL is bound to GPU {_bound}, but the tensor is on GPU {own}")
         seconds = LATENCY_SECONDS + sent / (gpu.kind.bus_gb_s * 1e9)
         written = [] if name == "send" else tensors_in(args[:1])
         count_call(name, Cost(bytes_of(tensors)), tensors, written, seconds)
@@ -78,8 +82,19 @@ def _collective(operator, kernel, keys, *args):
     return (args[0], work) if len(operator._schema.returns) == 2 else work
 
 
+def _gpu_of_group(device_id):
+    """From PyTorch 2.15 on, NCCL ignores `set_device`; see `_nccl2_device` in c10d."""
+    if device_id is not None:
+        return device_id.index
+    if hasattr(c10d, "_nccl2_device"):
+        return int(os.environ.get("LOCAL_RANK", rank)) % torch.cuda.device_count()
+    return None
+
+
 def install(size):
-    def init_process_group(backend=None, *_args, **_kwargs):
+    def init_process_group(backend=None, *_args, device_id=None, **_kwargs):
+        global _bound
+        _bound = _gpu_of_group(device_id)
         backend, store = _BACKENDS.get(backend) or "fake", distributed.HashStore()
         c10d.init_process_group(backend, store=store, rank=rank, world_size=size)
 

@@ -10,7 +10,6 @@ import torch
 from megatron.core import parallel_state, tensor_parallel
 from megatron.core.packed_seq_params import PackedSeqParams
 from megatron.core.pipeline_parallel import get_forward_backward_func
-from torch import distributed
 from torch.nn import functional
 
 from yeto.backends.megatron.checkpoint import HEAD, Checkpoint
@@ -21,12 +20,13 @@ from yeto.backends.megatron.model import build_model, is_tied, meta_model
 from yeto.backends.megatron.pieces import load_pieces, pieces_of
 from yeto.backends.torch.cuda import OutOfMemoryErrors
 from yeto.backends.torch.devices import choose_device, device_kind
-from yeto.backends.torch.distributed import Group
+from yeto.backends.torch.distributed import start_alone
 from yeto.errors import YetoError, first_line
 from yeto.learner.base import BaseFolder
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.options import Options
 from yeto.learner.process.crash import OutOfMemory
+from yeto.learner.process.hang_watch import collective_work
 from yeto.learner.process.memory_level import HIGHEST, memory_level
 from yeto.learner.ranks import Ranks
 
@@ -60,17 +60,18 @@ def join_groups(options: Options, ranks: Ranks) -> None:
     if not computes_on(device):
         what = f"--island-backend megatron needs NVIDIA GPUs, but this island uses {device.type}"
         raise YetoError("E_CONFLICT", what, device_kind(device.type).build(), USE_TORCH)
-    if ranks.size == 1 and not distributed.is_initialized():
-        Group([], device.type, store=distributed.HashStore(), rank=0, world_size=1)
+    if ranks.size == 1:
+        start_alone(device.type)
     parallel_state.destroy_model_parallel()
-    parallel_state.initialize_model_parallel(
-        tensor_model_parallel_size=options.tensor_parallel,
-        pipeline_model_parallel_size=options.pipeline_parallel,
-        expert_model_parallel_size=options.expert_parallel,
-        expert_tensor_parallel_size=1,
-        create_gloo_process_groups=False,
-        distributed_timeout_minutes=1440,  # Loading may take long. `HangWatch` finds a hang.
-    )
+    with collective_work():
+        parallel_state.initialize_model_parallel(
+            tensor_model_parallel_size=options.tensor_parallel,
+            pipeline_model_parallel_size=options.pipeline_parallel,
+            expert_model_parallel_size=options.expert_parallel,
+            expert_tensor_parallel_size=1,
+            create_gloo_process_groups=False,
+            distributed_timeout_minutes=1440,  # Loading may take long. `HangWatch` finds a hang.
+        )
     tensor_parallel.model_parallel_cuda_manual_seed(0)
 
 

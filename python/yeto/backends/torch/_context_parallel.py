@@ -14,6 +14,7 @@ from typing import Any
 import torch
 
 from yeto.backends.torch.distributed import PATIENCE
+from yeto.learner.process.hang_watch import collective_work
 
 _TOKENS_PER_RANK_MIN = 2  # Each rank needs one, also if the rows of a pair share their prompt.
 
@@ -22,6 +23,7 @@ class RowGroup:
     """`size` consecutive ranks, among them this one. All ranks of an island create theirs together.
     Sequences of more than `above_tokens` are split."""
 
+    @collective_work()
     def __init__(self, size: int, above_tokens: float = 0) -> None:
         from torch import distributed
 

@@ -23,6 +23,13 @@ class Cuda(Device):
     def build(self) -> str:
         return f"{super().build()} for CUDA {torch.version.cuda}"
 
+    def group_device(self) -> torch.device | None:
+        """From PyTorch 2.15 on, NCCL would take the GPU that has the rank's number. Earlier ones
+        follow the tensors, and with a `device_id` would split NCCL even for a gloo subgroup."""
+        if Version(torch.__version__).release < (2, 15):
+            return None
+        return torch.device(self.name, self.module.current_device())
+
     def default_dtype(self) -> torch.dtype:
         native = self.module.is_bf16_supported(including_emulation=False)
         return torch.bfloat16 if native else torch.float16
@@ -53,8 +60,9 @@ def use_expandable_segments() -> None:
 
 
 @cache
-def linear_attention_problem(device: torch.device) -> str | None:
-    """Why flash-linear-attention must not even be tried on this device."""
+def linear_attention_problem(device: torch.device, for_mamba: bool = False) -> str | None:
+    """Why flash-linear-attention must not even be tried on this device. Its Mamba-2 scan has one
+    more condition than the gated delta rule, the convolution and the gated norm."""
     if device.type != "cuda":
         return None
     major, _ = torch.cuda.get_device_capability(device)
@@ -64,6 +72,13 @@ def linear_attention_problem(device: torch.device) -> str | None:
         return (
             "on Blackwell GPUs it needs Triton 3.7.1, which comes with PyTorch 2.13 and needs "
             "NVIDIA driver 580 or newer"
+        )
+    # That Triton miscompiles the gated `chunk_bwd_dqkwg`, so the library refuses to run it. Its
+    # substitute in TileLang does not take the scan's float32 states.
+    if major == 9 and for_mamba and _has_old_triton():
+        return (
+            "on Hopper GPUs its Mamba-2 scan needs Triton 3.7.1, so install PyTorch 2.13 or newer "
+            "(for an NVIDIA driver before 580, the build for CUDA 12.6)"
         )
     return None
 

@@ -42,6 +42,10 @@ class Device:
         """Makes a device this process's own. The first one follows the last."""
         self.module.set_device(index % self.count())
 
+    def group_device(self) -> torch.device | None:
+        """The `device_id` of a process group; None if the backend follows `select` without it."""
+        return None
+
     def default_dtype(self) -> torch.dtype:
         return torch.bfloat16 if self.module.is_bf16_supported() else torch.float16
 

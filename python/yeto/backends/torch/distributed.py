@@ -34,26 +34,34 @@ _LOST_RANK_WAIT_S = 10
 
 
 class Group(Ranks):
-    """Ranks of torch.distributed: gloo for host memory and objects, and the device's backend."""
+    """Ranks of torch.distributed: gloo for host memory and objects, and the device's backend on the
+    selected device. With `on_hang`, a `HangWatch` runs from before the ranks connect."""
 
     def __init__(
-        self, children: Sequence["subprocess.Popen[bytes]"], device: str = "auto", **where: Any
+        self,
+        children: Sequence["subprocess.Popen[bytes]"],
+        device: str = "auto",
+        on_hang: Callable[[], None] | None = None,
+        **where: Any,
     ) -> None:
         from torch import distributed
 
-        kind = device_kind(device)
-        backend = kind.collectives if kind.is_host else f"cpu:gloo,{kind.name}:{kind.collectives}"
-        distributed.init_process_group(backend, timeout=PATIENCE, **where)
         self._dist = distributed
         self._group: Any = None  # all ranks
         self._children = children
-        self._store = where.get("store")
-        self._is_on_cpu = kind.is_host or not kind.available()
-        self.rank = distributed.get_rank()
-        self.size = distributed.get_world_size()
         self._closed = threading.Event()
         for rank, child in enumerate(children, 1):
             threading.Thread(target=self._watch, args=(rank, child), daemon=True).start()
+        kind = device_kind(device)
+        if on_hang:
+            self.hang_watch = _watch_for_hangs(on_hang, kind.is_host, **where)
+        backend = kind.collectives if kind.is_host else f"cpu:gloo,{kind.name}:{kind.collectives}"
+        with collective_work():  # From PyTorch 2.15 on, NCCL connects here. Subgroups keep its GPU.
+            distributed.init_process_group(
+                backend, timeout=PATIENCE, device_id=kind.group_device(), **where
+            )
+        self.rank = distributed.get_rank()
+        self.size = distributed.get_world_size()
 
     def _watch(self, rank: int, child: "subprocess.Popen[bytes]") -> None:
         """Devices do not notice that a peer has died, and would wait for it without end."""
@@ -62,18 +70,6 @@ class Group(Ranks):
         lost = f"rank {rank} has exited with code {child.returncode}, so the island ends"
         os.write(2, f"error: {lost}\n".encode())
         os._exit(child.returncode if child.returncode > 0 else _LOST)  # The others follow.
-
-    def watch(self, on_hang: Callable[[], None]) -> HangWatch | None:
-        store_type = self._dist.TCPStore
-        if isinstance(self._store, store_type):
-            host, port = self._store.host, self._store.port
-        elif self._store is None and "MASTER_PORT" in os.environ:
-            host, port = os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"])
-        else:
-            return None
-        # A connection of its own, because a hanging rank may block the group's.
-        store = store_type(host, port, is_master=False, wait_for_workers=False)
-        return HangWatch(self.rank, partial(store.add, "yeto/moves"), self._is_on_cpu, on_hang)
 
     @collective_work()
     def sum_(self, values: Any) -> None:
@@ -109,6 +105,7 @@ class Group(Ranks):
         kind = device_kind(device)
         return torch.zeros(count, device=kind.name if kind.available() else "cpu")
 
+    @collective_work()
     def apart(self) -> Ranks:
         other = copy.copy(self)
         other._group = self._dist.new_group(backend="gloo", timeout=PATIENCE)
@@ -116,6 +113,8 @@ class Group(Ranks):
 
     def close(self, failed: bool) -> None:
         self._closed.set()
+        if self.hang_watch:
+            self.hang_watch.close()
         for child in self._children:
             if failed:
                 child.kill()
@@ -124,17 +123,41 @@ class Group(Ranks):
             self._dist.destroy_process_group()
 
 
-def start(ranks: int, arguments: Sequence[str], seat: int = 0, device: str = "auto") -> Ranks:
+def _watch_for_hangs(
+    on_hang: Callable[[], None], on_cpu: bool, store: Any, rank: int, world_size: int
+) -> HangWatch:
+    """Returns once all ranks have started, because one that is late would look like a hang."""
+    store.set(f"yeto/started/{rank}", "")
+    store.wait([f"yeto/started/{one}" for one in range(world_size)], PATIENCE)
+    # A connection of its own, because a hanging rank may block the group's.
+    own = torch.distributed.TCPStore(store.host, store.port, wait_for_workers=False)
+    return HangWatch(rank, partial(own.add, "yeto/moves"), on_cpu, on_hang)
+
+
+def start_alone(device: str) -> None:
+    """Creates a process group of one rank if there is none, for frameworks that always need one."""
+    if not torch.distributed.is_initialized():
+        Group([], device, store=torch.distributed.HashStore(), rank=0, world_size=1)
+
+
+def start(
+    ranks: int,
+    arguments: Sequence[str],
+    seat: int = 0,
+    device: str = "auto",
+    on_hang: Callable[[], None] | None = None,
+) -> Ranks:
     """This process's place among `ranks`. `arguments` are those of this process, for the others.
     Islands that share a machine take its cards in the order of their seats."""
     first_card = int(os.environ.get("YETO_FIRST_CARD", seat * ranks))  # a node shares none
     if _is_on_one_machine():
         keep_collectives_on_loopback()
     if RANK_STORE in os.environ:
-        return _join_parent(ranks, first_card, device)
+        return _join_parent(ranks, first_card, device, on_hang)
     if int(os.environ.get("WORLD_SIZE", "1")) > 1:  # torchrun has started us
         choose_card(int(os.environ.get("LOCAL_RANK", "0")), device)
-        return _quiet(Group([], device))
+        store, rank, size = next(torch.distributed.rendezvous("env://", timeout=PATIENCE))
+        return _quiet(Group([], device, on_hang, store=store, rank=rank, world_size=size))
     choose_card(first_card, device)
     if ranks == 1:
         return Ranks()
@@ -147,7 +170,7 @@ def start(ranks: int, arguments: Sequence[str], seat: int = 0, device: str = "au
         children.append(
             subprocess.Popen(command, env={**os.environ, **place}, stdin=subprocess.PIPE)
         )
-    return Group(children, device, store=store, rank=0, world_size=ranks)
+    return Group(children, device, on_hang, store=store, rank=0, world_size=ranks)
 
 
 def _is_on_one_machine() -> bool:
@@ -156,14 +179,16 @@ def _is_on_one_machine() -> bool:
     return all_are_local or os.environ.get("MASTER_ADDR") == LOOPBACK
 
 
-def _join_parent(ranks: int, first_card: int, device: str) -> Ranks:
+def _join_parent(
+    ranks: int, first_card: int, device: str, on_hang: Callable[[], None] | None
+) -> Ranks:
     from torch.distributed import TCPStore
 
     port, rank = map(int, os.environ[RANK_STORE].split(","))
     end_with_parent()
     choose_card(first_card + rank, device)
     store = TCPStore(LOOPBACK, port, ranks, is_master=False)
-    return _quiet(Group([], device, store=store, rank=rank, world_size=ranks))
+    return _quiet(Group([], device, on_hang, store=store, rank=rank, world_size=ranks))
 
 
 def end_with_parent() -> None:

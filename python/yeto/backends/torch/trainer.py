@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from itertools import cycle, islice
 from pathlib import Path
 from typing import Any, cast
@@ -35,6 +36,7 @@ from yeto.learner.data.training import ONE_EXAMPLE
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
+from yeto.learner.process.crash import record_hung_collective
 from yeto.learner.process.memory_level import memory_level, reduced
 from yeto.learner.ranks import Ranks
 from yeto.learner.tally import Tally
@@ -60,7 +62,8 @@ class TorchRanks(TrainerBase):
 
     @classmethod
     def start_ranks(cls, options: Options, arguments: Sequence[str]) -> Ranks:
-        return distributed.start(options.ranks, arguments, options.seat or 0, options.device)
+        seat, on_hang = options.seat or 0, partial(record_hung_collective, Path(options.out_dir))
+        return distributed.start(options.ranks, arguments, seat, options.device, on_hang)
 
     @classmethod
     def device_problem(cls, device: str, count: int) -> str | None:

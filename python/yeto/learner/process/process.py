@@ -13,7 +13,7 @@ from yeto.learner.heartbeat import count_loading, watch_progress
 from yeto.learner.log import log
 from yeto.learner.model.start_model import remove_start_model
 from yeto.learner.options import Options
-from yeto.learner.process.crash import record_crash, record_hung_collective
+from yeto.learner.process.crash import record_crash
 from yeto.learner.process.kernel_cache import shared_kernels
 from yeto.learner.process.signals import PREEMPTED, Preempted, StopRequest
 from yeto.learner.ranks import RANK_STORE, Ranks, follows
@@ -49,7 +49,7 @@ def run_process(
         if not follows():
             watcher.enter_context(metrics.gpus.sampling(options))
         options = replace(options, ranks=ranks.size)  # torchrun may have said so
-        _test_links(options, ranks, watcher)
+        _test_links(options, ranks)
         if not options.run_dir:  # A launched run has these in its record.
             kept = ranks.share(kept_options(saved_flags(options)))
             of_cache = {name: kept.pop(name) for name in kept.keys() - vars(options).keys()}
@@ -78,14 +78,12 @@ def _is_first_on_machine() -> bool:
     return RANK_STORE not in os.environ and os.environ.get("LOCAL_RANK", "0") == "0"
 
 
-def _test_links(options: Options, ranks: Ranks, watcher: ExitStack) -> None:
+def _test_links(options: Options, ranks: Ranks) -> None:
     """Runs the first collective early, so that GPUs that cannot communicate are found at once."""
-    if watch := ranks.watch(lambda: record_hung_collective(Path(options.out_dir))):
-        watcher.callback(watch.close)
     if rate := ranks.bandwidth(options.device):
         log.info(f"all-reduce bandwidth of {ranks.size} ranks: {rate / 1e6:,.0f} MB/s")
-    if watch:
-        watch.note_links_work()
+    if ranks.hang_watch:
+        ranks.hang_watch.note_links_work()
 
 
 def _open_metrics(folder: Path | None) -> Metrics:

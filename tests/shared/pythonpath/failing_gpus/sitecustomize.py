@@ -66,8 +66,8 @@ def full_memory(needs_level="1"):
 
 
 def hung_links(when="first", cure="NCCL_P2P_DISABLE"):
-    """Every all-reduce hangs, from the first or from the third step, unless `cure` is set. The
-    limits are 4 s, and not minutes."""
+    """Every all-reduce hangs, from the first or from the third step, or else the connecting does,
+    unless `cure` is set. The limits are 4 s, and not minutes."""
     import torch.distributed
 
     from yeto.learner.process import hang_watch
@@ -82,7 +82,10 @@ def hung_links(when="first", cure="NCCL_P2P_DISABLE"):
                 3600
             )
 
-    hang() if when == "first" else at_step(3, hang)
+    if when != "connecting":
+        hang() if when == "first" else at_step(3, hang)
+    elif os.environ.get(cure) != "1":
+        torch.distributed.init_process_group = lambda *_, **__: time.sleep(3600)
 
 
 def watchdog(cure="AGX_RELAX_CDM_CTXSTORE_TIMEOUT"):

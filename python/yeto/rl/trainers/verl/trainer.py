@@ -8,9 +8,8 @@ from typing import Any
 
 import numpy as np
 import torch
-from torch import distributed
 
-from yeto.backends.torch.devices import device_kind
+from yeto.backends.torch.distributed import start_alone
 from yeto.backends.torch.model import disable_dropout
 from yeto.backends.torch.offload import offload, restore
 from yeto.backends.torch.trainer import TorchRanks, configure_torch
@@ -28,13 +27,9 @@ from yeto.tasks.causal_lm.model import ADAPTER
 
 class VerlTrainer(FrameworkTrainer, TorchRanks):
     def start(self) -> None:
-        options, kind = self.options, device_kind(self.device.type)
+        options = self.options
         configure_torch(options)
-        if not distributed.is_initialized():  # verl needs a process group even for one rank.
-            name = kind.collectives if kind.is_host else f"cpu:gloo,{kind.name}:{kind.collectives}"
-            distributed.init_process_group(
-                name, store=distributed.HashStore(), rank=0, world_size=1
-            )
+        start_alone(self.device.type)
         self._fsdp = self.backend.island_backend == "fsdp"
         import_engine(self.backend.island_backend)
         overrides = command_line(options, self.start_base, self.backend.island_backend)

@@ -22,6 +22,7 @@ from verl.workers.config import TrainingWorkerConfig
 from verl.workers.engine_workers import TrainingWorker
 
 from yeto.errors import YetoError, first_line
+from yeto.learner.process.hang_watch import collective_work
 from yeto.rl.samples import Sample
 
 # The one file of verl that configures a worker alone. Its trainer and its data are not used.
@@ -81,7 +82,8 @@ def start_worker(overrides: Sequence[str], trainer: Any = None) -> Any:
     before = {name: os.environ.get(name) for name in (*place, "LOCAL_WORLD_SIZE")}
     os.environ.update({name: str(value) for name, value in place.items()})
     try:
-        worker = TrainingWorker(config)
+        with collective_work():  # This creates verl's process groups.
+            worker = TrainingWorker(config)
         worker.engine.trainer = trainer
         worker.reset()
     except YetoError:
