@@ -10,6 +10,7 @@ import functools
 import os
 import platform
 import re
+import shlex
 import subprocess
 import sys
 from contextlib import suppress
@@ -46,9 +47,9 @@ class Gpu:
         return None
 
     @property
-    def needs_tilelang(self) -> bool:
-        """The Triton of PyTorch for CUDA 12 computes a wrong gradient of the gated delta rule on
-        Hopper, so flash-linear-attention refuses it there."""
+    def is_hopper_on_cuda_12(self) -> bool:
+        """The Triton of PyPI's PyTorch for CUDA 12 miscompiles a kernel of flash-linear-attention
+        on Hopper, so that refuses the backward pass of the Mamba-2 scan."""
         return bool(self.cuda_13_problem and re.search(r"\bG?H(100|200|800|20)\b", self.name))
 
 
@@ -64,6 +65,7 @@ ASCEND = Build("2.14.0", "CPUs", "cpu")
 CUDA_13 = Build("2.16.0", "CUDA 13.2")
 CUDA_12 = Build("2.10.0", "CUDA 12.8")  # PyPI's last one for CUDA 12, and for the V100.
 CUDA_12_ARM = Build("2.10.0", "CUDA 12.8", "cu128")
+CUDA_12_HOPPER = Build("2.14.0", "CUDA 12.6", "cu126")  # The last for CUDA 12. It has Triton 3.8.
 
 
 @functools.cache
@@ -123,13 +125,14 @@ def install(extras: str) -> int:
         return _install_for_ascend(ours)
     if "train" not in extras.split(","):
         return _pip(*ours)
-    build, reason = choose_build(first_gpu(), platform.machine())
+    gpu = first_gpu()
+    build, reason = choose_build(gpu, platform.machine())
     torch = f"torch=={build.version}"
-    if "linear-attention" in extras.split(",") and (gpu := first_gpu()) and gpu.needs_tilelang:
-        _say("adding TileLang for linear attention on this GPU; it uses the machine's nvcc")
-        ours.append("flash-linear-attention[tilelang]")
+    variables = ", ".join(name for name in _USERS_CHOICE if os.environ.get(name))
+    if gpu and gpu.is_hopper_on_cuda_12 and not variables and _install_for_hopper(ours, reason):
+        return 0
     _say(f"choosing PyTorch {build.version} for {build.target}: {reason}")
-    if variables := ", ".join(name for name in _USERS_CHOICE if os.environ.get(name)):
+    if variables:
         _say(f"pip follows {variables}, which may lead to another build")
         if _pip(*ours, torch) == 0:
             return 0
@@ -140,11 +143,29 @@ def install(extras: str) -> int:
     return _pip(*ours, torch)
 
 
-def _install_from_pytorchs_index(build: Build) -> None:
+def _install_from_pytorchs_index(build: Build) -> bool:
     """Only PyTorch comes from there, so an unreachable index costs one request."""
     index, torch = f"{PYTORCH_INDEX}/{build.variant}", f"torch=={build.version}+{build.variant}"
-    if _pip("--no-deps", "--retries=1", f"--index-url={index}", torch):
+    if code := _pip("--no-deps", "--retries=1", f"--index-url={index}", torch):
         _say(f"cannot install from {index}; using the build of pip's default index")
+    return code == 0
+
+
+def _install_for_hopper(ours: list[str], reason: str) -> bool:
+    """Whether it has worked. PyPI's build of this version is no substitute: it is for CUDA 13."""
+    build = CUDA_12_HOPPER
+    _say(f"choosing PyTorch {build.version} for {build.target}: {reason}")
+    torch = f"torch=={build.version}+{build.variant}"
+    return _install_from_pytorchs_index(build) and _pip(*ours, torch) == 0
+
+
+def newer_triton_command(gpu: Gpu) -> str | None:
+    """The command that gives this Python a PyTorch with Triton 3.7.1 or newer, if there is one."""
+    pip, build = [sys.executable, "-m", "pip", "install"], CUDA_12_HOPPER
+    if gpu.is_hopper_on_cuda_12:
+        index = f"--index-url={PYTORCH_INDEX}/{build.variant}"
+        return shlex.join([*pip, index, f"torch=={build.version}+{build.variant}"])
+    return None if gpu.cuda_13_problem else shlex.join([*pip, f"torch=={CUDA_13.version}"])
 
 
 def _install_for_ascend(ours: list[str]) -> int:

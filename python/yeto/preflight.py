@@ -15,7 +15,6 @@ from pathlib import Path
 
 import yeto
 from yeto import _shared_answers, ascend
-from yeto._model_config import describe
 from yeto.errors import EXIT_CODES, YetoError, install_hint
 from yeto.host import host_bytes
 from yeto.learner.base import open_base, read_json, stored_commit
@@ -150,13 +149,6 @@ def _linear_attention_trouble(flags: argparse.Namespace) -> str | None:
     gpu = first_gpu() if flags.cards and flags.device in ("auto", "cuda") else None
     if not (gpu and gpu.cuda_13_problem):
         return None
-    import torch
-
-    from yeto.backends.torch.cuda import linear_attention_problem
-
-    problem = linear_attention_problem(torch.device("cuda"))
-    if not problem or torch.cuda.get_device_capability() < (8, 0):
-        return None
     try:
         if flags.weights_bytes > 0:
             config = read_json(_SENT_CONFIG)
@@ -164,9 +156,8 @@ def _linear_attention_trouble(flags: argparse.Namespace) -> str | None:
             config = open_base(flags.model, fetch_weights=False, revision=flags.revision).config
     except YetoError:  # It is a diffusion model, or the learner will say what is wrong.
         return None
-    if not describe(config).delta_rule:
-        return None
-    return f"this model uses flash-linear-attention; {problem}, but this one is {gpu.driver}"
+    problem = cuda_packages.old_triton_problem(config)
+    return f"{problem}; this machine has driver {gpu.driver}" if problem else None
 
 
 def trouble(flags: argparse.Namespace) -> str | None:

@@ -18,6 +18,7 @@ from yeto import node_install
 from yeto.node_install import CPU, CUDA_12, CUDA_12_ARM, CUDA_13, Gpu, choose_build
 
 H100 = "NVIDIA H100 80GB HBM3, 81559, "
+A100 = "NVIDIA A100-SXM4-40GB, 40960, "
 
 
 @pytest.mark.parametrize(
@@ -65,7 +66,7 @@ class Node:
             f"Provides-Extra: rl-rollout\nRequires-Dist: {TORCH}; extra == 'train'\n"
             "Provides-Extra: ascend\nRequires-Dist: torch-npu; extra == 'ascend'\n"
         )
-        self.publish("pypi", "2.9.1", "2.10.0", "2.12.1", "2.13.0", "2.16.0")
+        self.publish("pypi", "2.9.1", "2.10.0", "2.12.1", "2.13.0", "2.14.0", "2.16.0")
         (folder / "pip.conf").write_text(f"[global]\nindex-url = {(folder / 'pypi').as_uri()}\n")
         (folder / "wheels").mkdir()
         (folder / "wheels/constraints.txt").touch()
@@ -106,7 +107,7 @@ def node(tmp_path):
 
 
 def test_an_old_driver_gets_cuda_12_and_the_node_says_so_first(node):
-    versions, said = node.install(H100 + "570.86.10")
+    versions, said = node.install(A100 + "570.86.10")
     assert versions == ["2.10.0"]
     assert said.startswith(
         "choosing PyTorch 2.10.0 for CUDA 12.8: CUDA 13 needs driver 580 or newer, and this is "
@@ -115,20 +116,17 @@ def test_an_old_driver_gets_cuda_12_and_the_node_says_so_first(node):
 
 
 @pytest.mark.parametrize(
-    ("name", "driver", "needed"),
-    [
-        ("NVIDIA H100 80GB HBM3", "570.86", True),
-        ("NVIDIA H200", "575.57", True),
-        ("NVIDIA H100 80GB HBM3", "580.65", False),
-        ("NVIDIA A100-SXM4-40GB", "570.86", False),
-    ],
+    ("gpu", "version"),
+    [(H100 + "535.1", "2.14.0+cu126"), (H100 + "580.65", "2.16.0"), (A100 + "535.1", "2.10.0")],
 )
-def test_hopper_with_cuda_12_gets_tilelang(name, driver, needed, monkeypatch):
-    asked = []
-    monkeypatch.setattr(node_install, "first_gpu", lambda: Gpu(name, driver))
-    monkeypatch.setattr(node_install, "_pip", lambda *words: asked.extend(words) or 0)
-    assert node_install.install("train,linear-attention") == 0
-    assert ("flash-linear-attention[tilelang]" in asked) == needed
+def test_hopper_gets_a_triton_whose_gradients_are_right(node, gpu, version):
+    node.publish("cu126", "2.14.0+cu126")
+    assert node.install(gpu)[0] == [version]
+
+
+def test_hopper_with_an_old_driver_never_gets_pypis_build_for_cuda_13(node):
+    versions, said = node.install(H100 + "535.1")
+    assert versions == ["2.10.0"] and "cannot install from" in said
 
 
 def test_a_node_without_a_gpu_gets_the_cpu_build(node):

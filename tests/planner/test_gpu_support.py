@@ -4,6 +4,7 @@
 import json
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -16,6 +17,7 @@ from yeto import preflight
 from yeto.backends.torch import cuda
 from yeto.backends.torch.devices import choose_device
 from yeto.errors import YetoError
+from yeto.learner.checks import cuda_packages
 from yeto.learner.options import parse
 from yeto.node_install import Gpu
 from yeto.rl import engines
@@ -28,6 +30,8 @@ LEARNER = [RL, "--reward-function=math", "--data=d", "--out-dir=o", "--device=cu
 LINEAR = {"layer_types": ["linear_attention", "full_attention"], "linear_num_value_heads": 8}
 LINEAR |= {"linear_num_key_heads": 8, "linear_key_head_dim": 128, "linear_value_head_dim": 128}
 LINEAR |= {"model_type": "qwen3_5_text", "num_hidden_layers": 2}
+MAMBA = {"model_type": "granitemoehybrid", "layer_types": ["mamba", "attention"]}
+MAMBA |= {"num_hidden_layers": 2, "mamba_d_state": 128, "mamba_n_heads": 8, "mamba_d_head": 64}
 
 
 def small(folder, kind="llama", **more):
@@ -129,29 +133,76 @@ def test_a_learner_on_a_t4_decides_as_the_plan_does(tmp_path, monkeypatch, kind,
         engines.check_engine_flags(options)
 
 
-@pytest.mark.parametrize(
-    ("major", "triton", "config", "has_kernels", "is_fit"),
-    [
-        (10, "3.6.0", {"text_config": LINEAR}, False, False),
-        (12, "3.6.0", LINEAR, False, False),
-        (10, "3.6.0", {}, False, True),
-        (10, "3.7.1", LINEAR, True, True),
-        (9, "3.6.0", LINEAR, True, True),
-        (7, "3.6.0", LINEAR, False, True),
-    ],
-)
-def test_blackwell_with_an_old_driver_is_unfit_for_linear_attention(
-    tmp_path, monkeypatch, capsys, major, triton, config, has_kernels, is_fit
-):
+def pretend_gpu(monkeypatch, major, triton):
+    """Returns the rule without its cache."""
     problem = cuda.linear_attention_problem.__wrapped__
     monkeypatch.setattr(cuda, "linear_attention_problem", problem)
-    monkeypatch.setattr(cuda.metadata, "version", lambda _: triton)
+    monkeypatch.setattr(cuda, "metadata", SimpleNamespace(version=lambda _: triton))
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
     monkeypatch.setattr(torch.cuda, "get_device_capability", lambda *_: (major, 0))
+    return problem
+
+
+@pytest.mark.parametrize(
+    ("major", "triton", "has_scan", "has_others"),
+    [
+        (7, "3.9.0", False, False),
+        (8, "3.6.0", True, True),
+        (9, "3.7.0", False, True),
+        (9, "3.7.1", True, True),
+        (10, "3.6.0", False, False),
+        (10, "3.7.1", True, True),
+    ],
+)
+def test_an_old_triton_costs_hopper_only_the_scan(monkeypatch, major, triton, has_scan, has_others):
+    problem = pretend_gpu(monkeypatch, major, triton)
+    assert (problem(torch.device("cuda"), for_mamba=True) is None) == has_scan
+    assert (problem(torch.device("cuda")) is None) == has_others
+
+
+@pytest.mark.parametrize(
+    ("config", "triton", "driver", "install"),
+    [
+        (MAMBA, "3.6.0", "580.65", "pip install torch==2.16.0 && "),
+        (MAMBA, "3.6.0", "570.86", "/whl/cu126 torch==2.14.0+cu126 && "),
+        (MAMBA, "3.7.1", "580.65", None),
+        (LINEAR, "3.6.0", "580.65", None),
+        ({}, "3.6.0", "580.65", None),
+    ],
+)
+def test_the_plan_for_a_local_hopper_gpu_says_what_to_install(
+    monkeypatch, config, triton, driver, install
+):
+    pretend_gpu(monkeypatch, 9, triton)
+    base = SimpleNamespace(config=config)
+    monkeypatch.setattr(cuda_packages, "first_gpu", lambda: Gpu("NVIDIA H200", driver))
+    monkeypatch.setattr(cuda_packages, "open_model", lambda *_, **__: base)
+    report = cuda_packages.report(parse(["--check", "--model=m", "--data=d"]))
+    assert ("needs Triton 3.7.1" in report["recommended"]) == bool(install)
+    assert install in report["install"] if install else "torch==" not in report["install"]
+
+
+@pytest.mark.parametrize(
+    ("major", "triton", "config", "is_fit"),
+    [
+        (10, "3.6.0", {"text_config": LINEAR}, False),
+        (12, "3.6.0", LINEAR, False),
+        (10, "3.6.0", {}, True),
+        (10, "3.7.1", LINEAR, True),
+        (9, "3.6.0", LINEAR, True),
+        (9, "3.6.0", MAMBA, False),
+        (9, "3.8.0", MAMBA, True),
+        (7, "3.6.0", LINEAR, True),
+    ],
+)
+def test_a_node_whose_old_driver_costs_it_linear_attention_is_unfit(
+    tmp_path, monkeypatch, capsys, major, triton, config, is_fit
+):
+    pretend_gpu(monkeypatch, major, triton)
     monkeypatch.setattr(preflight, "first_gpu", lambda: Gpu("NVIDIA", "570.86"))
     monkeypatch.setattr(preflight, "card_trouble", lambda *_: None)
     monkeypatch.chdir(tmp_path)
     Path("model-config.json").write_text(json.dumps(config))
-    assert (problem(torch.device("cuda")) is None) == has_kernels
     code = preflight.main(["--cards=1", "--weights-bytes=4", "--model=./inputs/model"])
     assert code == (0 if is_fit else preflight.UNFIT)
-    assert is_fit or "driver 580" in capsys.readouterr().out
+    assert is_fit or "needs Triton 3.7.1" in capsys.readouterr().out

@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Orders for GPU pods name the oldest CUDA version that their host's driver may have.
 
-With CUDA 13 every job can run, and none needs the nvcc that SkyPilot's default image lacks: only
-the PyTorch for older drivers needs TileLang (see yeto/node_install.py).
+With CUDA 13 every job can run, and PyPI has its PyTorch (see yeto/node_install.py).
 """
 
 from typing import Any
