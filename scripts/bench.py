@@ -24,6 +24,7 @@ import os
 import platform
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 import threading
@@ -148,6 +149,8 @@ def build(names: list[str], arguments: list[str]) -> list[Benchmark]:
     if set(wanted) & set(packages):
         # Packages import yeto from .venv and run programs of the build.
         setup.set_up("test", True, setup.Reporter(quiet=True))
+        if "gpu" in wanted and shutil.which("nvidia-smi"):
+            setup.set_up("gpu", True, setup.Reporter(quiet=True))
         helpers = helper_environment(prepare_helpers())
     made = []
     for name in wanted:

@@ -15,6 +15,8 @@ from typing import Any
 from bench.gpu.jobs import Job
 
 POLL_S = 0.05
+ARM_VARIABLE = "YETO_BENCH_ARM"  # Tells Yeto's island the path of its arm.
+ISLAND_RESULT = "island.json"  # What only that island can measure, in the arm's scratch folder.
 
 
 class Signal(StrEnum):

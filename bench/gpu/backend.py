@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The --island-backend of Yeto's arm. It is the PyTorch backend, except that it waits for its turn
-on the GPU and profiles the last step. The timed steps run unchanged."""
+"""The trainer of Yeto's arm. It is the PyTorch backend's, except that it waits for its turn on the
+GPU and profiles the last step. The timed steps run unchanged."""
 
 from __future__ import annotations
 
@@ -11,8 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.gpu import device
-from bench.gpu.arm import Arm, Result, Signal, write_json
-from bench.gpu.yeto_arm import ARM_VARIABLE, ISLAND_RESULT
+from bench.gpu.arm import ARM_VARIABLE, ISLAND_RESULT, Arm, Result, Signal, write_json
 from yeto.backends.torch.trainer import TorchTrainer
 from yeto.learner.batches import Step
 from yeto.learner.options import Options

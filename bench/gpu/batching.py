@@ -41,7 +41,7 @@ def small(examples: Sequence[Example], count: int, variant: int) -> list[list[Ex
     from each other and between variants, as those of real steps do."""
     batches = []
     for index in range(count):
-        tokens = 67 + 13 * index + 45 * variant
+        tokens = (67 + 13 * (index % 4) + 45 * variant) // len(examples[0].sequences)
         batches.append([_shortened(one, tokens + 5 * k) for k, one in enumerate(examples)])
     return [batch[: 2 + variant] for batch in batches]
 

@@ -33,8 +33,7 @@ def set_up(work: Path) -> None:
 def of_arms(arms: Collection[str], work: Path, on_gpu: bool) -> dict[str, dict[str, str]]:
     """Installs what the rivals lack. Ends the program if Yeto's own libraries are missing."""
     if on_gpu and (missing := [name for name in _FOR_CUDA if not find_spec(name)]):
-        command = f"{sys.executable} -m pip install 'yeto[cuda]'"
-        raise SystemExit(f"gpu: {' and '.join(missing)} must be installed; run {command}")
+        raise SystemExit(f"gpu: {' and '.join(missing)} must be installed; run scripts/setup gpu")
     environments = {"yeto": dict(os.environ)}
     for name in set(arms) - {"yeto"}:
         needed = [name, *(one for one in ("pandas", "einops") if not find_spec(one))]

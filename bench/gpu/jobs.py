@@ -24,7 +24,7 @@ class Job:
     shortest: int = 200  # Tokens of a row, without the chat template's.
     longest: int = 3900
     seq_len: int = 4096
-    batch: int = 26  # Examples in a step, which gives about 32,000 tokens.
+    batch: int = 24  # Examples in a step, which gives about 32,000 tokens.
     micro_batches: int = 4  # In a rival's step. Yeto chooses its own.
     warmup_steps: int = 1
     timed_steps: int = 4
@@ -70,7 +70,7 @@ ROUNDS = (
     ),
     (
         _short("short_8b", "qwen3-8b", 2),
-        Job("dpo_8b", "qwen3-8b", 2, is_dpo=True, batch=13, micro_batches=6),
+        Job("dpo_8b", "qwen3-8b", 2, is_dpo=True, batch=12, micro_batches=6),
     ),
     (Job("experts", "qwen3-30b-a3b", 2, layers=12, micro_batches=3),),
     (Job("hybrid", "qwen3.5-9b", 1.4),),

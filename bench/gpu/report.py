@@ -94,7 +94,7 @@ def figure_line(job: Job, results: Mapping[str, Result], gpu: str) -> str | None
 
 def _handicaps(result: Result) -> list[str]:
     found = []
-    if result.kernels.get("attention") == "memory-efficient":
+    if result.kernels.get("attention") in ("memory-efficient", "unknown"):
         found.append("without FlashAttention")
     if result.kernels.get("delta rule") == "plain PyTorch":
         found.append("without the delta rule's kernel")

@@ -92,7 +92,7 @@ def _packed_convolution(
     hidden: torch.Tensor, weight: torch.Tensor, bias: torch.Tensor | None = None, **options: Any
 ) -> torch.Tensor:
     """Stands in for the package causal-conv1d. `hidden` is [rows, channels, tokens]."""
-    from fla.modules.conv.causal_conv1d import causal_conv1d
+    from fla.modules.causal_conv1d import causal_conv1d
 
     out, _ = causal_conv1d(
         hidden.transpose(1, 2).contiguous(), weight, bias, activation=options.get("activation"),

@@ -42,6 +42,7 @@ class Unsloth(Rival):
             self.arm.model,
             max_seq_length=tokens_max,
             dtype=torch.bfloat16,
+            device_map={"": 0},
             load_in_4bit=job.tuning == "qlora",
             load_in_16bit=job.tuning == "lora",
             full_finetuning=job.tuning == "full",

@@ -5,30 +5,38 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import shutil
 import signal
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from bench.gpu.arm import Arm, Result, Signal, read_json
+from bench.gpu.arm import ARM_VARIABLE, ISLAND_RESULT, Arm, Result, Signal, read_json
 from bench.gpu.inputs import yeto_program
 from bench.gpu.jobs import LORA_RANK
 
-ARM_VARIABLE = "YETO_BENCH_ARM"
-ISLAND_RESULT = "island.json"
 _RUN = "bench"
 _PROFILE_S = 25
 _SHORT_RUN = "too short to learn"  # A warning that every run here gets.
 # None of these changes a step. As with the rivals, nothing is saved while steps are timed.
 _OBSERVING = (
-    "--island-backend", "bench.gpu.backend", "--log-every", "1", "--no-island-relaunch",
+    "--log-every", "1", "--no-island-relaunch",
     "--checkpoint-every", "3600", "--snapshot-every", "3600",
 )  # fmt: skip
+# The launch's YETO_PYTHON. It starts an island through learner.py, and all else as it is.
+_PYTHON = """#!/bin/sh
+if [ "$1 $2" = "-m yeto.learner" ] && [ "$3" != --check ]; then
+    shift 2
+    exec {python} -m bench.gpu.learner "$@"
+fi
+exec {python} "$@"
+"""
 
 
 def job_flags(arm: Arm) -> list[str]:
@@ -54,7 +62,12 @@ class Launch:
     def __init__(self, arm: Arm) -> None:
         self._arm = arm
         self._runs = Path(arm.work, "runs")
-        os.environ.update(YETO_HOME=arm.work, YETO_RUNS_DIR=str(self._runs))
+        python = Path(arm.work, "python")
+        python.write_text(_PYTHON.format(python=shlex.quote(sys.executable)))
+        python.chmod(0o755)
+        os.environ.update(
+            YETO_HOME=arm.work, YETO_RUNS_DIR=str(self._runs), YETO_PYTHON=str(python)
+        )
         os.environ[ARM_VARIABLE] = str(arm.path)
         self._result = Result(settings=job_flags(arm)[6:])
 
@@ -68,7 +81,8 @@ class Launch:
         print(" ".join(command), flush=True)
         launch = subprocess.Popen(command)
         try:
-            if shape.wait() == 0:
+            shape.wait()
+            with suppress(ValueError, KeyError, TypeError):  # Its error is in the log.
                 self._read_plan()
             self._follow(launch)
         finally:
