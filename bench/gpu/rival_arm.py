@@ -51,7 +51,7 @@ def _row(example: Example) -> dict[str, list[int]]:
     """As TRL's collators take it."""
     if len(example.sequences) == 1:
         (ids,), (labels,) = example.sequences, example.labels
-        return {"input_ids": ids, "labels": labels, "seq_lengths": [len(ids)]}
+        return {"input_ids": ids, "labels": labels}
     (chosen, rejected), cut = example.sequences, batching.prompt_tokens(example)
     return {"prompt_ids": chosen[:cut], "chosen_ids": chosen[cut:], "rejected_ids": rejected[cut:]}
 
