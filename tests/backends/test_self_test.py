@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 import torch
 from shared.combinations import VARIANT, variant
+from shared.models.kernel_fixtures import available
 from shared.training.forked_ranks import on_ranks
 from shared.training.self_test_inputs import BY_NAME, inputs
 
@@ -17,13 +18,14 @@ from yeto.backends.torch._context_parallel import RowGroup
 from yeto.backends.torch.cuda import Cuda
 from yeto.backends.torch.optimizer import Gradients
 from yeto.errors import install_hint
+from yeto.kernels.flash_attention import VARLEN
+from yeto.learner.fast_paths import FastPath
 from yeto.learner.ranks import Ranks
 from yeto.self_test import __main__ as program
 from yeto.self_test import cases, launch
 from yeto.self_test.cases import CASES, Case, skipped
 from yeto.self_test.compare import run_case
-from yeto.tasks.causal_lm import kernel_check, task
-from yeto.tasks.causal_lm.attention_kernels import VARLEN, Kernel
+from yeto.tasks.causal_lm import task
 from yeto.tasks.causal_lm.placement import Placement
 
 assert inputs  # fixtures
@@ -114,12 +116,10 @@ def test_split_rows_pass_until_a_gradient_is_not_sent_back(inputs):
 
 
 @VARIANT
-def test_a_rejected_kernel_is_named_in_the_row_of_the_path_that_replaced_it(inputs, monkeypatch):
-    monkeypatch.setattr(Kernel, "fits_varlen", lambda *_: True)  # which a CPU cannot run
-    monkeypatch.setattr(kernel_check, "_verdicts", {})
-    for _ in range(2):  # Also after an earlier case has rejected it.
+def test_a_rejected_kernel_is_named_in_the_row_of_the_path_that_replaced_it(inputs):
+    with available(FastPath.FLASH_ATTENTION):  # which a CPU cannot run
         finding = run_case(BY_NAME["packing, 16-bit"], inputs, Ranks())
-        assert finding.verdict == "warning" and f"warning: {VARLEN} is not used" in finding.found
+    assert finding.verdict == "warning" and f"warning: {VARLEN} is not used" in finding.found
 
 
 @pytest.mark.slow(reason="a run saves its first snapshot after 30 s")

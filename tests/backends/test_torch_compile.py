@@ -138,7 +138,7 @@ def test_attention_with_a_dense_mask_has_no_graph_break():
 
 def test_a_model_with_experts_trains_as_without_the_flag(tmp_path, capfd):
     assert not compile_layers(load(make_family(tmp_path / "m", "qwen3_moe")), has_images=False)
-    assert "torch.compile is not used: the model has experts" in "".join(capfd.readouterr())
+    assert "torch.compile is skipped: the model has experts" in "".join(capfd.readouterr())
 
 
 class Block(torch.nn.Linear):
@@ -157,7 +157,7 @@ def missing_compiler(_graph, _inputs):
 @pytest.mark.parametrize(
     ("compiler", "warning"),
     [
-        (wrong_compiler, "Block differs from eager mode by 0.1"),
+        (wrong_compiler, "Block differs from the reference by 0.1"),
         (missing_compiler, "there is no C compiler"),
         ("eager", "new shapes of Block are not compiled"),
     ],

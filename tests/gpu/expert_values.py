@@ -3,23 +3,23 @@
 
 import os
 from pathlib import Path
-from unittest.mock import patch
 
 os.environ["TRITON_INTERPRET"] = "1"
 
 import torch  # noqa: E402
 from shared.models.family_fixtures import make_published  # noqa: E402
+from shared.models.kernel_fixtures import available  # noqa: E402
 from shared.models.model_fixtures import load, stir  # noqa: E402
 
-from yeto.tasks.causal_lm import _expert_kernels, _expert_projection, kernel_check  # noqa: E402
-from yeto.tasks.causal_lm._expert_projection import NAME, Adapter, Routes, project  # noqa: E402
+from yeto.kernels import expert_kernels, expert_projection, plan  # noqa: E402
+from yeto.kernels.expert_projection import Adapter, Experts, Routes, project  # noqa: E402
+from yeto.learner.fast_paths import FastPath  # noqa: E402
 
-with_kernels = patch.object(_expert_projection, "_has_tensor_cores", lambda _: True)
+with_kernels = available(FastPath.EXPERTS)
 
 
 def gradients(model):
     model.zero_grad()
-    kernel_check.used.clear()
     ids = torch.arange(3, 20)[None]
     loss = model(input_ids=ids, labels=ids, use_cache=False).loss
     loss.backward()
@@ -31,6 +31,7 @@ def tiny_model(family, flags):
     if not folder.exists():
         make_published(folder, family)
     adapted = load(folder, *flags.split())
+    torch.manual_seed(0)
     if "--tuning=full" not in flags:
         stir(adapted)
     return adapted.model
@@ -55,13 +56,16 @@ def check_tile_edges():
 
 
 def check_half_precision():
-    with with_kernels, patch.object(kernel_check, "TOLERANCE", 1e-3):
-        for weights in (torch.float16, torch.float32):
-            assert _expert_projection.is_usable(torch.device("cpu"), torch.float16, weights)
+    for weights in (torch.float16, torch.float32):
+        with with_kernels:
+            kernels = plan.choose(
+                [Experts.of(torch.float16, weights, 144, 80)], torch.device("cpu")
+            )
+        assert kernels.choices[0].trials[0].ratio < 0.5
 
 
 def check_models():
-    _expert_projection._UNPACKED_VALUES = 3500  # Several uneven parts.
+    expert_projection._UNPACKED_VALUES = 3500  # Several uneven parts.
     for family, flags in [
         ("qwen3_moe", "--base-quantization=nf4 --gradient-checkpointing=on"),
         ("qwen3_moe", "--lora-expert-r=0"),
@@ -71,23 +75,21 @@ def check_models():
         ("llama4", "--base-quantization=nf4"),
         ("nemotron_h", "--lora-expert-r=3"),
     ]:
+        assert has_kernel_and_same_gradients(family, flags), (family, flags)
+
+
+def has_kernel_and_same_gradients(family, flags):
+    expected = gradients(tiny_model(family, flags))
+    with with_kernels:
         model = tiny_model(family, flags)
-        expected = gradients(model)
-        with with_kernels:
-            torch.testing.assert_close(gradients(model), expected, rtol=1e-3, atol=1e-5)
-        assert NAME in kernel_check.used, (family, flags)
+    torch.testing.assert_close(gradients(model), expected, rtol=1e-3, atol=1e-5)
+    return plan.plan_of(model).uses(Experts)
 
 
 def check_a_wrong_kernel_is_not_used():
-    _expert_projection._matches_reference.cache_clear()
-    kernel_check._verdicts.clear()
-    _expert_kernels.matrix_gradient = lambda matrices, *_: torch.zeros_like(matrices)
+    expert_kernels.matrix_gradient = lambda matrices, *_: torch.zeros_like(matrices)
     for flags in ("--lora-expert-r=3", "--tuning=full"):
-        model = tiny_model("qwen3_moe", flags)
-        expected = gradients(model)
-        with with_kernels:
-            torch.testing.assert_close(gradients(model), expected)
-        assert NAME not in kernel_check.used
+        assert not has_kernel_and_same_gradients("qwen3_moe", flags)
 
 
 torch.manual_seed(0)

@@ -12,16 +12,17 @@ import triton
 
 def main():
     simulated_gpu.install(80e9, ranks=1)
+    from yeto.kernels.check import Comparison
+    from yeto.kernels.operation import ENDS, Operation
     from yeto.learner.options import parse
-    from yeto.tasks.causal_lm import kernel_check
 
-    compare = kernel_check._problem
     gpu_trainer.skip_value_checks()
 
-    def launch_and_pass(fast, _plain, samples, device):
-        compare(fast, lambda *inputs: sum(one.sum() for one in inputs), samples, device)
+    def launch_and_pass(operation, kernel, device):
+        operation.results(kernel, ENDS, operation.inputs(ENDS, device))
+        return Comparison("", 0, 1)
 
-    kernel_check._problem = launch_and_pass
+    Operation.compare = launch_and_pass
     launch, tokens = triton.JITFunction.run, {}
 
     def noting(kernel, *args, **kwargs):

@@ -32,15 +32,9 @@ def skip_value_checks():
     """Without values, the start-up checks cannot compare anything."""
     from yeto.backends.megatron import checkpoint
     from yeto.backends.torch import autoscale, model, shard
+    from yeto.kernels import check, operation
     from yeto.learner import base, lora_init
-    from yeto.tasks.causal_lm import (
-        attention_kernels,
-        kernel_check,
-        liger,
-        loss,
-        packing_check,
-        prefixes,
-    )
+    from yeto.tasks.causal_lm import loss, packing_check, prefixes
     from yeto.tasks.diffusion import pipeline_folder
     from yeto.tasks.preference import reference
     from yeto.tasks.vision import encoder
@@ -56,13 +50,11 @@ def skip_value_checks():
     reference._bytes_of = lambda _: bytearray()
     reference.ReferenceSums.write = lambda *_: None  # Every step has new rows.
     encoder.CACHE_BYTES = 0  # And new images.
-    kernel_check._problem = liger._difference = lambda *_: None
-    packing_check.PackingCheck.__init__ = packing_check.PackingCheck.packed_problem = Mock(
+    operation.Operation.compare = check.Tolerance.compare = lambda *_: check.Comparison("", 0, 1)
+    packing_check.PackingCheck.take_reference = packing_check.PackingCheck.packed_problem = Mock(
         return_value=None
     )
     loss.TargetLoss.agrees = prefixes.gives_same_states = lambda *_: True
-    if simulated_gpu.gpu.kind.capability < (8, 0):  # The check would end with the kernel's error.
-        attention_kernels.VARLEN_DEVICES = ()
 
 
 def start_ranks(options, kind):

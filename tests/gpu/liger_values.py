@@ -9,12 +9,15 @@ os.environ["TRITON_INTERPRET"] = "1"
 
 import numpy as np  # noqa: E402
 from shared.models.family_fixtures import make_published  # noqa: E402
+from shared.models.kernel_fixtures import available  # noqa: E402
 from shared.models.model_fixtures import load, make_bin, stir  # noqa: E402
 from triton import language  # noqa: E402
 from triton.language.extra import libdevice  # noqa: E402
 from triton.runtime import autotuner, interpreter  # noqa: E402
 
-from yeto.tasks.causal_lm import _fused_norms, kernel_check, liger  # noqa: E402
+from yeto.kernels import norms  # noqa: E402
+from yeto.learner.fast_paths import FastPath  # noqa: E402
+from yeto.tasks.causal_lm import liger  # noqa: E402
 from yeto.tasks.causal_lm.batch import pack  # noqa: E402
 from yeto.tasks.causal_lm.loss import TargetLoss  # noqa: E402
 
@@ -40,7 +43,7 @@ libdevice.tanh = lambda x: 1 - 2 / (language.exp(2 * x) + 1)
 autotuner.Autotuner.prune_configs = lambda tuner, _: tuner.configs[:1]
 autotuner.Autotuner._bench = lambda *_, **__: [0.0]  # It has no timer.
 liger._check_device = lambda _: None
-_fused_norms._MANY_ROWS = 40  # The interpreter would take minutes.
+norms._MANY_ROWS = 40  # The interpreter would take minutes.
 for family in sys.argv[1:]:
     flags = ["--gradient-checkpointing=on"]
     if family == "qwen3_vl":  # Liger changes its tower too, which the start-up check does not run.
@@ -59,11 +62,12 @@ for family in sys.argv[1:]:
     stir(adapted)
     loss, batch = TargetLoss(adapted.model), pack([rows])
     expected = gradients(adapted, loss, batch)
-    liger.switch(adapted, loss, pack([make_bin((3,))]))
+    with available(FastPath.LIGER, FastPath.LINEAR_ATTENTION):
+        kernels = liger.switch(adapted, loss, pack([make_bin((3,))]))
     assert "LigerRMSNorm" in repr(adapted.base) and loss.share_prefixes()
-    assert loss.form.is_fused and kernel_check.all_passed()
+    assert loss.form.is_fused and all(one.taken for one in kernels.choices)
     forwards = {getattr(layer.forward, "__func__", None) for layer in adapted.base.modules()}
-    assert (_fused_norms._gated_norm in forwards) == (family == "qwen3_5")
+    assert (norms.gated_forward in forwards) == (family == "qwen3_5")
     # Liger overwrites its inputs. Unlike the start-up check, this pass recomputes activations.
     apart = np.linalg.norm(gradients(adapted, loss, batch) - expected)
     assert apart <= 1e-4 * np.linalg.norm(expected), (family, apart)

@@ -9,19 +9,19 @@ from simulated_gpu import gpu, triton_compiler
 
 from yeto.backends.torch.distributed import Group
 from yeto.backends.torch.mirrors import Mirrors
-from yeto.tasks.causal_lm import _flash_operator
+from yeto.kernels import flash_operator
 from yeto.tasks.causal_lm.loss import TargetLoss
 
 _KEYS, _OFFSETS = 1, 3  # Among the arguments of the operator.
 
 
 def _change_attention_input(position, change):
-    attend = _flash_operator._forward
+    attend = flash_operator._forward
 
     def changed(*args, **kwargs):
         return attend(*args[:position], change(args[position]), *args[position + 1 :], **kwargs)
 
-    _flash_operator._forward = changed
+    flash_operator._forward = changed
 
 
 def offsets_on_host():

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow(reason="test_gpu_matrix.py has a quick test on the
 def test_tiny_models_train_right_on_the_simulated_gpu(tmp_path):
     output = run_with_gpu([HERE / "gpu_values.py"], tmp_path)
     assert output.count("passed: ") == 4
-    assert "fused kernels are not used" in output and "FlashAttention for shared" not in output
+    assert "Liger is not used" in output and "FlashAttention is not used" not in output
 
 
 def test_nccl_gets_the_gpus_of_a_machines_second_island(tmp_path):

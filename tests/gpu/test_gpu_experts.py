@@ -10,7 +10,7 @@ pytestmark = pytest.mark.slow(reason="each starts PyTorch and Triton in another 
 
 def test_the_kernels_give_the_gradients_of_plain_pytorch(tmp_path):
     output = run_with_gpu([HERE / "expert_values.py"], tmp_path)
-    assert output.count("passed: ") == 4 and output.count("for experts is not used") == 1
+    assert output.count("passed: ") == 4 and output.count("for experts is not used") == 2
 
 
 def one_pass(folder, gpu, flag):

@@ -13,7 +13,7 @@ from yeto.learner.fast_paths import FastPath
 pytestmark = pytest.mark.slow(reason="each starts PyTorch and Triton in another process")
 
 DENSE, EXPERTS, RECURRENT = "qwen3-2-layers", "qwen3-moe-2-layers", "qwen3.5-4-layers"
-TASK, BACKEND = "yeto.tasks.causal_lm", "yeto.backends.torch"
+TASK, BACKEND, KERNELS = "yeto.tasks.causal_lm", "yeto.backends.torch", "yeto.kernels"
 # A model, a function that the path calls in each pass, and flags.
 FAILURES = {
     FastPath.COMPILE: (
@@ -21,9 +21,9 @@ FAILURES = {
         f"{BACKEND}._compile._CompiledForward._run_compiled",
         "--torch-compile",
     ),
-    FastPath.CUDNN_ATTENTION: (DENSE, f"{TASK}._cudnn_attention._padded"),
-    FastPath.EXPERTS: (EXPERTS, f"{TASK}._expert_kernels.matrix_gradient"),
-    FastPath.FLASH_ATTENTION: (DENSE, f"{TASK}._flash_operator._backward"),
+    FastPath.CUDNN_ATTENTION: (DENSE, f"{KERNELS}.cudnn_attention._padded"),
+    FastPath.EXPERTS: (EXPERTS, f"{KERNELS}.expert_kernels.matrix_gradient"),
+    FastPath.FLASH_ATTENTION: (DENSE, f"{KERNELS}.flash_operator._backward"),
     FastPath.LIGER: (DENSE, "liger_kernel.ops.rms_norm.rms_norm_backward"),
     FastPath.LINEAR_ATTENTION: (RECURRENT, "fla.ops.gated_delta_rule.chunk_gated_delta_rule"),
     FastPath.LORA: (DENSE, f"{BACKEND}._lora_groups.project"),

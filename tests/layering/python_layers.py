@@ -30,19 +30,21 @@ LAYERS = {
     "ascend": 3,
     "learner": 4,
     "backends": 5,
-    "tasks": 6,
-    "rl": 7,
-    "preflight": 7,
-    "self_test": 8,
-    "_login_fetch": 8,
-    "_prefetch": 8,
-    "inference": 8,
-    "gguf": 8,
-    "__main__": 7,
-    "wheel": 8,
+    "kernels": 6,
+    "tasks": 7,
+    "rl": 8,
+    "preflight": 8,
+    "self_test": 9,
+    "_login_fetch": 9,
+    "_prefetch": 9,
+    "inference": 9,
+    "gguf": 9,
+    "__main__": 8,
+    "wheel": 9,
 }
 # These modules need the part whose stored work they upgrade, and count as a member of it.
 HELPERS = {"yeto.migrate.results": "inference", "yeto.migrate.tensors": "tasks"}
+HELPERS["yeto.kernels.check"] = "backends"  # Their own fast paths are compared by it too.
 FRAMEWORKS = {"torch", "transformers", "peft", "bitsandbytes", "mlx", "megatron", "diffusers"}
 WITHOUT_FRAMEWORK = {"", "api", "errors", "bridge", "report", "learner", "__main__"}
 

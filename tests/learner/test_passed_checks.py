@@ -8,10 +8,11 @@ import pytest
 from shared.combinations import VARIANT
 from shared.training.scripted_island import flags
 
+from yeto.kernels.attention import Attention
 from yeto.learner.cli import main
-from yeto.tasks.causal_lm import _passed_checks, attention, kernel_check, loss, prefixes
+from yeto.tasks.causal_lm import _passed_checks, loss, packing_check, prefixes
 
-CHECKS = (attention, "PackingCheck"), (loss, "probe_of"), (prefixes, "gives_same_states")
+CHECKS = (packing_check, "state_difference"), (loss, "probe_of"), (prefixes, "gives_same_states")
 
 
 @pytest.fixture
@@ -19,7 +20,6 @@ def start(llama_folder, rows_file, tmp_path, monkeypatch):
     """Trains two steps, and returns how many checks ran."""
     model, out = shutil.copytree(llama_folder, tmp_path / "model"), tmp_path / "out"
     monkeypatch.setenv("YETO_HOME", str(tmp_path))
-    monkeypatch.setattr(kernel_check, "_verdicts", {})
     for module, name in CHECKS:
         monkeypatch.setattr(module, name, Mock(wraps=getattr(module, name)))
 
@@ -62,5 +62,9 @@ def test_a_change_repeats_them(start, tmp_path, monkeypatch):
 def test_a_failure_is_not_remembered(start):
     prefixes.gives_same_states.return_value = False
     assert (start(), start()) == (3, 1)
-    kernel_check._verdicts["a kernel"] = False
-    assert start("--dora") == start("--dora") == 3
+
+
+def test_other_kernels_repeat_the_checks_of_the_layers(start, monkeypatch):
+    assert start() == 3
+    monkeypatch.setattr(Attention, "reference_name", "another kernel")
+    assert start() == 2

@@ -2,8 +2,8 @@
 """Attention by rows: its values, its kernels and their guard, and its cost at real shapes."""
 
 import sys
-from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -11,17 +11,16 @@ from typing import Any
 import pytest
 import torch
 from shared.combinations import VARIANT
+from shared.models.kernel_fixtures import available
 from shared.models.model_fixtures import load, make_family, make_options
 from shared.training.meta_counter import Counted
 
 from yeto.errors import YetoError
-from yeto.tasks.causal_lm import (
-    _cudnn_attention,
-    _flash_attention,
-    attention,
-    attention_kernels,
-    kernel_check,
-)
+from yeto.kernels import cudnn_attention, flash_attention, plan
+from yeto.kernels.attention import Attention
+from yeto.kernels.flash_attention import PACKAGE, VARLEN
+from yeto.learner.fast_paths import FastPath
+from yeto.tasks.causal_lm import attention
 from yeto.tasks.causal_lm.task import CausalLM
 
 HEADS, GROUPS, WIDTH = 4, 2, 8
@@ -90,7 +89,7 @@ def test_masks_of_the_library_take_over_where_ours_do_not_fit(
     def refuse(*_: Any) -> Any:
         raise ValueError
 
-    monkeypatch.setattr(attention, "_row", refuse)
+    monkeypatch.setattr("yeto.kernels.attention._row", refuse)
     adapted = load(folder)
     assert adapted.packs and adapted.base.config._attn_implementation == "sdpa"
 
@@ -106,8 +105,18 @@ def test_flash_attention_needs_no_package_on_cuda():
         attention.check_backend("flash-attn-2", torch.device("cuda"), torch.float32)
 
 
-def compare(window, softcap, sinks, dtype, tolerance, batch=1, value_width=WIDTH):
-    """Checks the output and all gradients against autograd through one dense mask."""
+def planned(call, backend="auto"):
+    """A layer with the plan for what `call` computes with it."""
+    layer, recorder = torch.nn.Identity(), plan.Recorder()
+    recorder.attach(layer)
+    call(layer)
+    plan.choose(recorder.operations, CPU, backend).attach(layer)
+    return layer
+
+
+def compare(window, softcap, sinks, dtype, tolerance, batch=1, value_width=WIDTH, backend="auto"):
+    """Checks the output and all gradients against autograd through one dense mask. Returns the
+    names in the plan."""
     ends = (0, 3, 20, 37) if batch == 1 else (0, 37)
     generator = torch.Generator().manual_seed(2)
     shapes = [(HEADS, WIDTH), (GROUPS, WIDTH), (GROUPS, value_width)]
@@ -115,7 +124,13 @@ def compare(window, softcap, sinks, dtype, tolerance, batch=1, value_width=WIDTH
     leaves += [torch.randn(HEADS, generator=generator)] * sinks
     leaves = [leaf.to(dtype).requires_grad_() for leaf in leaves]
     more = {"softcap": softcap, "s_aux": leaves[3] if sinks else None}
-    found, _ = attention.attend(None, *leaves[:3], attention.RowMask(ends, window), **more)
+
+    def call(layer):
+        return attention.attend(layer, *leaves[:3], attention.RowMask(ends, window), **more)[0]
+
+    layer = planned(call, backend)
+    with Counted() as compare.counted:
+        found = call(layer)
     wanted = expected(*(leaf.float() for leaf in leaves[:3]), ends, {"window": window, **more})
     weights = torch.randn(wanted.shape, generator=generator)
     ours, theirs = (
@@ -123,15 +138,15 @@ def compare(window, softcap, sinks, dtype, tolerance, batch=1, value_width=WIDTH
     )
     for got, want in zip(ours, theirs, strict=True):
         assert (got.float() - want.float()).norm() <= tolerance * want.float().norm()
+    return set(plan.plan_of(layer).names)
 
 
 @pytest.mark.parametrize("window", [None, 5, 16])
 @pytest.mark.parametrize(("softcap", "sinks"), [(0.7, False), (None, True), (None, False)])
 def test_blocks_of_queries_give_the_same_values_and_gradients(window, softcap, sinks, monkeypatch):
-    monkeypatch.setattr(attention_kernels, "BLOCK_SCORES", 150)
-    kernel_check.used.clear()
+    monkeypatch.setattr("yeto.kernels.attention.BLOCK_SCORES", 150)
     compare(window, softcap, sinks, torch.float32, 1e-5, value_width=4)
-    assert "attention in blocks of queries" in kernel_check.used
+    assert compare.counted.calls["_softmax"] > 3  # There are three rows.
 
 
 class FlashOnCpu:
@@ -139,47 +154,46 @@ class FlashOnCpu:
     Like them, the backward pass trusts the output and the log-sum-exp that it is given."""
 
     def __init__(self):
-        self.calls = Counter()
         self.fault = None
 
-    def scores(self, q, k, ends, causal, scale, window_size_left, window_size_right, **_):
+    def scores(self, q, k, ends, key_ends, causal, scale, window_size_left, window_size_right, **_):
         assert q.dtype != torch.float32 and ends.dtype == torch.int32 and q.stride(-1) == 1
         assert window_size_right == 0 and causal == (window_size_left == -1)
         if self.fault == "old GPU":
             raise RuntimeError("FlashAttention only supports Ampere GPUs or newer.")
-        at = torch.arange(len(q))
-        row, back = torch.bucketize(at, ends[1:], right=True), at[:, None] - at
-        seen = ((row[:, None] == row) | (self.fault == "leak")) & (back >= 0)
+        asking, at = torch.arange(len(q)), torch.arange(len(k))
+        row = torch.bucketize(asking, ends[1:], right=True)
+        back = (asking + (key_ends - ends)[row + 1])[:, None] - at
+        seen = row[:, None] == torch.bucketize(at, key_ends[1:], right=True)
+        seen = (seen | (self.fault == "leak")) & (back >= 0)
         seen &= causal | (back <= window_size_left)
         return (torch.einsum("qhd,khd->hqk", q.float(), k) * scale).masked_fill(~seen, -torch.inf)
 
-    def forward(self, q, k, v, ends, _ends, longest, _longest, _p, causal, _debug, **options):
-        self.calls["forward"] += 1
+    def forward(self, q, k, v, ends, key_ends, longest, _longest, _p, causal, _debug, **options):
         assert longest == ends.diff().max() and k.shape == v.shape
         k, v = (t.float().repeat_interleave(q.shape[1] // t.shape[1], 1) for t in (k, v))
-        scores = self.scores(q, k, ends, causal, **options)
+        scores = self.scores(q, k, ends, key_ends, causal, **options)
         out = torch.einsum("hqk,khd->qhd", scores.softmax(-1), v).to(q.dtype).contiguous()
         return out, scores.logsumexp(-1), *(torch.empty(0) for _ in range(3))
 
-    def backward(self, grad, q, k, v, out, lse, ends, _e, _q, _k, _p, causal, *_, **options):
-        self.calls["backward"] += 1
+    def backward(self, grad, q, k, v, out, lse, ends, key_ends, _q, _k, _p, causal, *_, **options):
         groups, grad = q.shape[1] // k.shape[1], grad.float()
         k, v = (t.float().repeat_interleave(groups, 1) for t in (k, v))
-        p = (self.scores(q, k, ends, causal, **options) - lse[..., None]).exp()
+        p = (self.scores(q, k, ends, key_ends, causal, **options) - lse[..., None]).exp()
         ds = p * (torch.einsum("qhd,khd->hqk", grad, v) - (grad * out).sum(-1).t()[..., None])
-        ds *= options["scale"] * (2 if self.fault == "gradient" else 1)
+        ds *= options["scale"] * (1.04 if self.fault == "gradient" else 1)
         dk, dv = (torch.einsum("hqk,qhd->khd", a, b) for a, b in ((ds, q.float()), (p, grad)))
         dk, dv = (t.unflatten(1, (-1, groups)).sum(2) for t in (dk, dv))
         return tuple(t.to(q.dtype) for t in (torch.einsum("hqk,khd->qhd", ds, k), dk, dv))
 
 
 @pytest.fixture
-def flash(monkeypatch) -> Iterator[FlashOnCpu]:
-    monkeypatch.setattr(attention_kernels, "VARLEN_DEVICES", ("cpu",))
-    monkeypatch.setattr(kernel_check, "_verdicts", {})
-    kernel_check.used.clear()
+def flash() -> Iterator[FlashOnCpu]:
     double = FlashOnCpu()
-    with torch.library._scoped_library("aten", "IMPL") as library:
+    with (
+        torch.library._scoped_library("aten", "IMPL") as library,
+        available(FastPath.FLASH_ATTENTION),
+    ):
         library.impl("_flash_attention_forward", double.forward, "CPU")
         library.impl("_flash_attention_backward", double.backward, "CPU")
         yield double
@@ -189,11 +203,8 @@ def flash(monkeypatch) -> Iterator[FlashOnCpu]:
 @pytest.mark.parametrize("sinks", [False, True])
 @pytest.mark.parametrize("shape", [{}, {"batch": 2}, {"value_width": 4}])
 def test_the_variable_length_kernel_is_given_rows_windows_and_sinks(flash, window, sinks, shape):
-    compare(window, None, sinks, torch.bfloat16, 0.02, **shape)
-    flash.calls.clear()  # The first use has also checked the kernel.
-    compare(window, None, sinks, torch.bfloat16, 0.02, **shape)
-    assert flash.calls == {"forward": 1, "backward": 1}
-    assert kernel_check.used == {attention_kernels.VARLEN}
+    assert compare(window, None, sinks, torch.bfloat16, 0.02, **shape) == {VARLEN}
+    assert compare.counted.calls["_varlen_attn"] == 1
 
 
 @pytest.mark.parametrize("fault", [None, "old GPU", "leak", "gradient"])
@@ -203,7 +214,7 @@ def test_a_wrong_variable_length_kernel_is_left_at_start(flash, fault, tmp_path,
     assert adapted.packs
     attention.report(adapted.base, CPU)
     said = capsys.readouterr()
-    taken = "scaled_dot_product_attention" if fault else attention_kernels.VARLEN
+    taken = "scaled_dot_product_attention" if fault else VARLEN
     assert f"attention: yeto_rows ({taken})" in said.out
     assert not torch.backends.cuda.cudnn_sdp_enabled()
     assert said.err.count("FlashAttention is not used") == bool(fault)
@@ -213,18 +224,22 @@ def test_a_wrong_variable_length_kernel_is_left_at_start(flash, fault, tmp_path,
 def test_the_package_flash_attn_is_called_by_our_attention(flash, monkeypatch, window, softcap):
     """It takes what PyTorch's copy cannot, and with --attention-backend flash-attn-2 all."""
 
-    def varlen_func(q, k, v, ends, *_, softmax_scale, causal, window_size, softcap, deterministic):
-        assert causal and softmax_scale == WIDTH**-0.5 and not deterministic
-        more = {"window": window_size[0] + 1, "softcap": softcap, "s_aux": None}
+    def varlen_func(q, k, v, ends, key_ends, *_, softmax_scale, causal, window_size, **more):
+        assert causal and softmax_scale == WIDTH**-0.5 and not more.pop("deterministic")
+        more |= {"window": window_size[0] + 1, "s_aux": None}
+        rows = zip(key_ends[1:], ends.diff(), strict=True)
+        kept = [at for end, count in rows for at in range(end - count, end)]
+        q = q.new_zeros(len(k), *q.shape[1:]).index_copy(0, torch.tensor(kept), q)
         heads = (one.float().transpose(0, 1)[None] for one in (q, k, v))
-        return expected(*heads, ends.tolist(), more)[0].to(q.dtype)
+        return expected(*heads, key_ends.tolist(), more)[0, kept].to(q.dtype)
 
     package = SimpleNamespace(flash_attn_varlen_func=varlen_func)
     monkeypatch.setitem(sys.modules, "flash_attn", package)
-    monkeypatch.setattr(_flash_attention, "has_package", lambda _: True)
-    monkeypatch.setattr(_flash_attention, "wants_second", softcap is None)
-    compare(window, softcap, False, torch.bfloat16, 0.02)
-    assert kernel_check.used == {_flash_attention.PACKAGE} and not flash.calls
+    monkeypatch.setattr(
+        flash_attention.metadata, "distributions", lambda name: [name == "flash-attn"]
+    )
+    backend = "auto" if softcap else "flash-attn-2"
+    assert compare(window, softcap, False, torch.bfloat16, 0.02, backend=backend) == {PACKAGE}
 
 
 @pytest.mark.parametrize(
@@ -243,44 +258,46 @@ def test_the_first_newer_flash_attention_that_is_right_is_taken(flash, monkeypat
     for name, fault in zip(("FA3", "FA4"), faults, strict=True):
         monkeypatch.setitem(registry._FLASH_ATTENTION_IMPLS, name, lambda f=fault: register(f))
     monkeypatch.setattr(registry, "_FLASH_ATTENTION_ACTIVE", None)
-    monkeypatch.setattr(_flash_attention, "_installed_versions", lambda _: [3, 4])
-    monkeypatch.setattr(_flash_attention, "_rejected", set())
-    monkeypatch.setattr(_flash_attention, "_active", 0)
-    compare(5, None, False, torch.bfloat16, 0.02)
+    monkeypatch.setattr(flash_attention, "_version_obstacle", lambda *_: None)
+    monkeypatch.setattr(flash_attention, "_active", 2)
+    names = compare(5, None, False, torch.bfloat16, 0.02)
     assert registry.current_flash_attention_impl() == (taken and f"FA{taken}")
-    newer = kernel_check.used - {attention_kernels.VARLEN}
-    assert newer == ({f"FlashAttention-{taken}"} if taken else set())
+    assert names == {f"FlashAttention-{taken}" if taken else VARLEN}
 
 
 @pytest.fixture
 def cudnn(flash, monkeypatch):
     """The CPU's SDPA stands for cuDNN, and a row of 17 tokens is long."""
-    monkeypatch.setattr(_cudnn_attention, "fits", lambda _: True)
-    monkeypatch.setattr(_cudnn_attention, "LONG_ROW", 17)
+    monkeypatch.setattr(cudnn_attention, "_device_obstacle", lambda *_: None)
+    monkeypatch.setattr(cudnn_attention, "LONG_ROW", 17)
+    with available(FastPath.FLASH_ATTENTION, FastPath.CUDNN_ATTENTION):
+        yield
 
 
 @pytest.mark.parametrize("shape", [{}, {"batch": 2}, {"value_width": 4}])
 def test_long_rows_are_padded_for_cudnn_beside_short_ones(cudnn, shape):
-    compare(None, None, False, torch.bfloat16, 0.02, **shape)
-    assert kernel_check.used == {attention_kernels.VARLEN, _cudnn_attention.NAME}
+    assert compare(None, None, False, torch.bfloat16, 0.02, **shape) == {
+        VARLEN,
+        cudnn_attention.NAME,
+    }
+    assert compare.counted.calls["_varlen_attn"] == ("batch" not in shape)
 
 
 @pytest.mark.parametrize("more", [(5, None, False), (None, 0.7, False), (None, None, True)])
 def test_cudnn_gets_no_window_soft_cap_or_sinks(cudnn, more):
-    compare(*more, torch.bfloat16, 0.02)
-    assert _cudnn_attention.NAME not in kernel_check.used
+    assert cudnn_attention.NAME not in compare(*more, torch.bfloat16, 0.02)
 
 
 def test_a_wrong_cudnn_is_left_at_start(cudnn, monkeypatch, capsys):
-    honest = _cudnn_attention._long_row
-    monkeypatch.setattr(_cudnn_attention, "_long_row", lambda qkv, scale: honest(qkv, 2 * scale))
-    compare(None, None, False, torch.bfloat16, 0.02)
-    assert f"{_cudnn_attention.NAME} is not used" in capsys.readouterr().err
+    honest = cudnn_attention._padded
+    monkeypatch.setattr(cudnn_attention, "_padded", lambda *given: 1.02 * honest(*given))
+    assert compare(None, None, False, torch.bfloat16, 0.02) == {VARLEN}
+    assert f"{cudnn_attention.NAME} is not used" in capsys.readouterr().err
 
 
 def test_cudnn_builds_few_plans_and_gets_little_padding():
-    lengths = range(_cudnn_attention.LONG_ROW, 1 << 18, 61)
-    padded = [_cudnn_attention.padded_length(length) for length in lengths]
+    lengths = range(cudnn_attention.LONG_ROW, 1 << 18, 61)
+    padded = [cudnn_attention.padded_length(length) for length in lengths]
     assert len(set(padded)) < 100
     assert all(1 <= more / length <= 17 / 16 for more, length in zip(padded, lengths, strict=True))
 
@@ -289,17 +306,23 @@ def test_full_tuning_takes_the_variable_length_kernel_under_autocast(flash, tmp_
     adapted = load(make_family(tmp_path, "gpt_oss"), "--dtype", "bf16", "--tuning", "full")
     assert adapted.packs
     attention.report(adapted.base, CPU)
-    assert f"attention: yeto_rows ({attention_kernels.VARLEN})" in capsys.readouterr().out
+    assert f"attention: yeto_rows ({VARLEN}, " in capsys.readouterr().out
 
 
-def count(heads, groups, width, ends, window=None, sinks=False, **more):
+def count(heads, groups, width, ends, window=None, sinks=False, varlen=True, **more):
     """One layer's attention in bf16 on the meta device, forward and backward."""
     meta = dict(device="meta", dtype=torch.bfloat16, requires_grad=True)
     inputs = [torch.empty(1, ends[-1], n, width, **meta) for n in (heads, groups, groups)]
     more["s_aux"] = torch.empty(heads, **meta) if sinks else None
+    layer = torch.nn.Identity()
+    if varlen and width <= 256 and "softcap" not in more:
+        kernel = partial(flash_attention.with_pytorch, version=2)
+        layer.kernel_plan = SimpleNamespace(
+            kernel=lambda one: kernel if type(one) is Attention else None
+        )
     with Counted() as counted:
         mask = attention.RowMask(tuple(ends), window)
-        out, _ = attention.attend(None, *(t.transpose(1, 2) for t in inputs), mask, **more)
+        out, _ = attention.attend(layer, *(t.transpose(1, 2) for t in inputs), mask, **more)
         out.backward(torch.empty_like(out))
     return counted
 

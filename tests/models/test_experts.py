@@ -27,11 +27,12 @@ from yeto.backends.torch import nf4
 from yeto.backends.torch.muon import make_muon
 from yeto.backends.torch.optimizer import tensor_roles
 from yeto.errors import YetoError
+from yeto.kernels import expert_projection
 from yeto.learner.base import open_base
 from yeto.learner.checks.capabilities import expert_rank, facts_of, trainer_of
 from yeto.learner.exchange.optimizer_recipe import optimizer_recipe
 from yeto.learner.ranks import Ranks
-from yeto.tasks.causal_lm import _expert_projection, compare
+from yeto.tasks.causal_lm import compare
 from yeto.tasks.causal_lm.model import check_targets
 
 CPU = torch.device("cpu")
@@ -107,7 +108,7 @@ def test_the_checks_of_a_merge_load_experts_without_a_false_warning(base, tmp_pa
 
 @pytest.mark.parametrize("family", FAMILIES)
 def test_nf4_equals_transformers_with_dequantized_weights(base, tmp_path, monkeypatch, family):
-    monkeypatch.setattr(_expert_projection, "_UNPACKED_VALUES", 2500)  # Several uneven steps.
+    monkeypatch.setattr(expert_projection, "_UNPACKED_VALUES", 2500)  # Several uneven steps.
     ours, saved = delivered(base(family), tmp_path, RANK, NF4)
     assert any(isinstance(one, nf4.Nf4Weight) for one in ours.model.modules())
     theirs = compare.as_trained(base(family), saved, len(ours.base.get_input_embeddings().weight))

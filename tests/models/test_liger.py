@@ -7,9 +7,11 @@ from typing import Any
 
 import pytest
 import torch
+from shared.models.kernel_fixtures import available
 from shared.models.model_fixtures import load, make_bin, make_family, stir
 
 from yeto.errors import YetoError
+from yeto.learner.fast_paths import FastPath
 from yeto.tasks.causal_lm import liger
 from yeto.tasks.causal_lm.batch import pack
 from yeto.tasks.causal_lm.loss import TargetLoss
@@ -40,7 +42,8 @@ def test_a_missing_package_is_named(tmp_path: Path, any_device: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize(
-    ("wrong", "name"), [(lambda x: 1.1 * x, "loss"), (lambda x: 2 * x - x.detach(), "gradient")]
+    ("wrong", "name"),
+    [(lambda x: 1.04 * x, "(state|gradient)"), (lambda x: x + 0.04 * (x - x.detach()), "gradient")],
 )
 def test_a_kernel_that_computes_something_else_is_found(
     tmp_path: Path, any_device: pytest.MonkeyPatch, wrong: Any, name: str
@@ -55,6 +58,7 @@ def test_a_kernel_that_computes_something_else_is_found(
 
     any_device.setattr(liger, "_setup_problem", lambda _: None)
     any_device.setattr(liger, "_patch", patch)
-    with pytest.raises(YetoError, match=f"the {name} differs"):
+    any_device.setattr(liger, "_model_obstacle", lambda _: None)
+    with available(FastPath.LIGER), pytest.raises(YetoError, match=f"{name} differs"):
         liger.switch(adapted, loss, batch)
     assert "forward" not in vars(norm) and torch.equal(loss(batch), before)

@@ -5,17 +5,20 @@ import sys
 import tomllib
 from collections import Counter
 from itertools import pairwise
-from types import SimpleNamespace
 
 import pytest
 import torch
 from shared.combinations import variant
 from shared.models.family_fixtures import make_published, open_published
+from shared.models.kernel_fixtures import available
 from shared.paths import ROOT
 from shared.training.meta_counter import Counted
 from torch.nn import functional
 
-from yeto.tasks.causal_lm import attention, kernel_check, linear_attention
+from yeto.kernels import plan
+from yeto.kernels.recurrent import DeltaRule
+from yeto.learner.fast_paths import FastPath
+from yeto.tasks.causal_lm import attention, linear_attention
 
 CPU = torch.device("cpu")
 
@@ -94,16 +97,16 @@ class Kernels:
 
 @pytest.fixture
 def on_gpu(tmp_path, monkeypatch):
-    """Loads a family, and makes the named packages look installed and the CPU like their device."""
+    """Gives a family its plan, as on a GPU with the named packages."""
 
-    def prepare(family, packages):
+    def prepare(family, packages, fault=None):
         model, kernels = open_published(make_published(tmp_path, family)), Kernels()
+        kernels.fault = fault
         for name in ("ops.gated_delta_rule", "ops.simple_gla", "modules.causal_conv1d"):
             monkeypatch.setitem(sys.modules, f"fla.{name}", kernels)
         monkeypatch.setitem(sys.modules, "causal_conv1d", kernels)
-        monkeypatch.setattr(linear_attention, "_is_installed", packages.__contains__)
-        monkeypatch.setattr(linear_attention, "KERNEL_DEVICES", ("cpu",))
-        monkeypatch.setattr(kernel_check, "_verdicts", {})
+        with available(FastPath.LINEAR_ATTENTION, packages=packages):
+            assert attention.choose(model, "auto", CPU)
         return model, kernels
 
     return prepare
@@ -118,7 +121,6 @@ def on_gpu(tmp_path, monkeypatch):
 )
 def test_installed_kernels_get_all_rows_in_one_call(on_gpu, family, packages, calls, capsys):
     model, kernels = on_gpu(family, packages)
-    assert attention.choose(model, "auto", CPU)
     attention.report(model, CPU)
     said = capsys.readouterr()
     assert "of flash-linear-attention" in said.out and "slower" not in said.out + said.err
@@ -130,9 +132,7 @@ def test_installed_kernels_get_all_rows_in_one_call(on_gpu, family, packages, ca
 
 @pytest.mark.parametrize("fault", ["compiler", "leak"])
 def test_a_broken_kernel_leaves_the_rows_to_the_reference_code(on_gpu, fault, capsys):
-    model, kernels = on_gpu("qwen3_5", {"fla"})
-    kernels.fault = fault
-    assert attention.choose(model, "auto", CPU)
+    model, kernels = on_gpu("qwen3_5", {"fla"}, fault)
     attention.report(model, CPU)
     said = capsys.readouterr()
     assert "the gated delta rule of flash-linear-attention is not used" in said.err
@@ -140,11 +140,10 @@ def test_a_broken_kernel_leaves_the_rows_to_the_reference_code(on_gpu, fault, ca
     assert kernels.calls == {"delta": 1, "convolution": 1}
 
 
-def test_the_warning_on_cuda_names_an_extra_that_nodes_install(monkeypatch, capsys):
-    monkeypatch.setattr(attention, "linear_attention_problem", lambda _: None)
-    monkeypatch.setattr(kernel_check, "used", {f"a layer in {linear_attention.REFERENCE}"})
-    model = SimpleNamespace(config=SimpleNamespace(_attn_implementation=attention.OWN))
-    attention.report(model, torch.device("cuda"))
+def test_the_warning_on_cuda_names_an_extra_that_nodes_install(capsys):
+    with available():
+        kernels = plan.choose([DeltaRule(torch.bfloat16, (), print, True)], CPU)
+    linear_attention.warn_if_slow(kernels, torch.device("cuda"))
     assert "pip install 'yeto[linear-attention]==" in capsys.readouterr().err
     root = ROOT
     extras = tomllib.loads((root / "pyproject.toml").read_text())["project"]

@@ -64,12 +64,13 @@ def test_a_leak_below_the_rounding_error_is_found(dtype, tmp_path):
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
 def test_attention_that_is_wrong_without_a_leak_is_left(dtype, tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr(attention, "_row", lambda _kernel, query, *_: [query])
+    monkeypatch.setattr("yeto.kernels.attention._row", lambda _kernel, query, *_: [query])
     model = open_published(make_published(tmp_path, "llama"), dtype)
     assert attention.choose(model, "auto", CPU)
     attention.report(model, CPU)
-    said = capsys.readouterr().out
-    assert "yeto_rows is not used: hidden states differ" in said and "attention: sdpa" in said
+    said = capsys.readouterr()
+    assert "yeto_rows is not used: a hidden state differs" in said.err
+    assert "attention: sdpa" in said.out
 
 
 @pytest.mark.slow(reason="downloads a model of 135M parameters")

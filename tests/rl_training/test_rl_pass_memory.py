@@ -9,7 +9,6 @@ from yeto.rl.algorithms import AlgorithmSpec
 from yeto.rl.samples import Sample
 from yeto.rl.trainers.native import NativeTrainer
 from yeto.rl.trainers.port import TrainingSample
-from yeto.tasks.causal_lm import attention, kernel_check
 
 
 def test_repeated_tokens_count_by_what_they_keep(llama_folder, monkeypatch):
@@ -24,7 +23,6 @@ def test_repeated_tokens_count_by_what_they_keep(llama_folder, monkeypatch):
     task, (bins, _) = trainer._task, trainer._bins(samples)
     batch = task.collate(bins)
     computed, repeated = 100 + 16 * 7, 15 * 100
-    monkeypatch.setattr(kernel_check, "used", set())
     assert task.count_positions(bins, batch) == computed + repeated
-    kernel_check.used.add(attention.VARLEN)
+    monkeypatch.setattr(type(task.kernels), "uses", lambda *_: True)
     assert repeated / 14 < task.count_positions(bins, batch) - computed <= repeated / 5

@@ -13,7 +13,6 @@ from yeto.learner.options import Options
 
 ALL = "all"
 FAILED_VARIABLE = "YETO_FAILED_FAST_PATHS"
-_TASK = "yeto.tasks.causal_lm."
 
 
 class FastPath(Enum):
@@ -27,18 +26,7 @@ class FastPath(Enum):
     SHARED_PREFIXES = "shared-prefixes"
 
 
-# How the names of each path's modules begin.
-_MODULES = {
-    FastPath.COMPILE: ("yeto.backends.torch._compile",),
-    FastPath.CUDNN_ATTENTION: (_TASK + "_cudnn_attention",),
-    FastPath.EXPERTS: (_TASK + "_expert_", _TASK + "_megatron_experts"),
-    FastPath.FLASH_ATTENTION: (_TASK + "_flash_", "flash_attn"),
-    FastPath.LIGER: (_TASK + "liger", _TASK + "_fused_", "liger_kernel"),
-    FastPath.LINEAR_ATTENTION: (_TASK + "linear_attention", "fla.", "causal_conv1d", "mamba_ssm"),
-    FastPath.LORA: ("yeto.backends.torch._lora_",),
-    FastPath.SHARED_PREFIXES: (_TASK + "prefixes",),
-}
-
+_owners: dict[str, FastPath] = {}
 _off: frozenset[FastPath] = frozenset()
 
 
@@ -69,7 +57,12 @@ def kernels_key(options: Options) -> str:
     return "-no-".join([options.kernel_backend, *names_off()])
 
 
+def claim(path: FastPath, *modules: str) -> None:
+    """A crash inside these modules or packages is put down to `path`."""
+    _owners.update(dict.fromkeys(modules, path))
+
+
 def path_of(module: str) -> FastPath | None:
-    """The path that a Python module belongs to, if that path is on."""
-    owners = (path for path, names in _MODULES.items() if module.startswith(names))
-    return next(filter(is_on, owners), None)
+    """The path that has claimed a Python module, if that path is on."""
+    path = _owners.get(module) or _owners.get(module.partition(".")[0])
+    return path if path and is_on(path) else None

@@ -19,6 +19,8 @@ from torch.utils._pytree import tree_leaves, tree_map_only
 from yeto.backends.torch._pinned import pinned_like, start_copies
 from yeto.backends.torch.devices import device_kind
 from yeto.backends.torch.trainer import TorchTrainer
+from yeto.kernels.plan import plan_of
+from yeto.kernels.recurrent import Recurrent
 from yeto.learner.options import parse
 from yeto.learner.ranks import Ranks
 from yeto.self_test._costs import CALL_SECONDS
@@ -26,7 +28,7 @@ from yeto.self_test._stopwatch import Times, time_function
 from yeto.self_test.cases import BITSANDBYTES, LONG_ROWS, NF4, Case, skipped
 from yeto.self_test.compare import captured_warnings
 from yeto.self_test.inputs import MODELS, write_models, write_rows
-from yeto.tasks.causal_lm import attention, kernel_check, linear_attention
+from yeto.tasks.causal_lm import attention, linear_attention
 from yeto.tasks.causal_lm.decoder import decoder_of
 
 # Two layers of Qwen3-8B, Qwen3.5-9B and Qwen3-30B-A3B. To save disk space they have a smaller
@@ -76,7 +78,7 @@ class _Training:
         self.device = trainer.parameters().device
         self.layer = decoder_of(trainer.parameters().base).layers[-1]
         self.loss = trainer.loaded_task.loss
-        self.has_liger = trainer.loaded_task.fused_kernels
+        self.kernels = plan_of(trainer.parameters().base)
 
     def time_call(self, owner: Any, name: str = "forward") -> Times:
         """Forward and backward of the first call of `owner.name` in a step."""
@@ -198,16 +200,13 @@ def _write_job(model: str, folder: Path, is_gpu: bool) -> None:
 def _time_job(case: Case, paths: Paths, folder: Path) -> list[Timing]:
     with captured_warnings() as warnings:
         training = _Training(case, folder)
-        kernel_check.used.clear()
         training.step()
     refused = [
         text.partition("not used")[0] + "not used" for text in warnings if "not used" in text
     ]
-    kernels = sorted(kernel_check.used)
-    refused += [kernel for kernel in kernels if linear_attention.REFERENCE in kernel]
-    if training.has_liger:
-        kernels.append("Liger")
-    common = Timing("", note="; ".join(refused), kernels=kernels)
+    plain = (one for one in training.kernels.choices if not one.taken)
+    refused += [one.name for one in plain if isinstance(one.operation, Recurrent)]
+    common = Timing("", note="; ".join(refused), kernels=training.kernels.names)
     timings = []
     for name, time_path in paths.items():
         try:

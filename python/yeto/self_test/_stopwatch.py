@@ -43,12 +43,17 @@ def rates_of(device: torch.device) -> costs.Rates | None:
     return costs.Rates.of(properties, *peaks) if is_known else None
 
 
-def time_function(function: Callable[[], object], device: torch.device) -> Times:
-    """The median of several runs, each on an idle device. The estimate is that of eager mode."""
+def measure(function: Callable[[], object], device: torch.device) -> float:
+    """The median seconds of several runs, each on an idle device."""
     for _ in range(_WARMUP_RUNS):
         function()
     runs = _GPU_RUNS if device.type == "cuda" else _OTHER_RUNS
-    measured = statistics.median(_seconds(function, device) for _ in range(runs))
+    return statistics.median(_seconds(function, device) for _ in range(runs))
+
+
+def time_function(function: Callable[[], object], device: torch.device) -> Times:
+    """The estimate is that of eager mode."""
+    measured = measure(function, device)
     rates = rates_of(device)
     estimate = _Estimate(device, rates)
     with torch.compiler.set_stance("force_eager"), estimate, estimate.with_triton():

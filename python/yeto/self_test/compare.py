@@ -21,7 +21,6 @@ from yeto.learner.ranks import Ranks
 from yeto.self_test.cases import SHOW_LOG, Case, Finding
 from yeto.self_test.inputs import LONG_SEQ_LEN
 from yeto.self_test.reference import Reference
-from yeto.tasks.causal_lm import kernel_check
 
 _STEPS = 3
 # With SGD an update is proportional to the gradients. AdamW would hide a wrong scale, and magnify
@@ -58,7 +57,6 @@ def run_case(case: Case, folder: Path, ranks: Ranks) -> Finding:
     line += [f"--out-dir={folder}", f"--dtype={dtype}", f"--ranks={ranks.size}"]
     line += [] if "--optimizer" in case.flags else [_OPTIMIZER]
     options = parse([*line, *sizes, *case.flags.split()])
-    kernel_check.forget()  # A rejected kernel warns only when it is checked.
     with captured_warnings() as warnings:
         own = _train(options, ranks)
     warnings = [text for texts in ranks.gather(warnings) for text in texts]

@@ -10,8 +10,8 @@ from typing import Any
 
 import torch
 
+from yeto.kernels.cudnn_attention import LONG_ROW
 from yeto.self_test.quantized import write_quantized
-from yeto.tasks.causal_lm._cudnn_attention import LONG_ROW
 
 LONG_SEQ_LEN = LONG_ROW + 256  # A long row has enough tokens for cuDNN's attention.
 _WORDS = [f"w{index}" for index in range(254)]

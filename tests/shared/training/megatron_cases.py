@@ -118,20 +118,25 @@ def same_as_torch(flags, tolerance="2e-5"):
 
 def same_with_expert_kernel(flags):
     """Triton's interpreter runs the kernel, and PyTorch's island does without it."""
-    from yeto.tasks.causal_lm import _expert_projection, _megatron_experts
+    from shared.models.kernel_fixtures import available
+    from yeto.kernels import expert_projection
+    from yeto.learner.fast_paths import FastPath
+    from yeto.tasks.causal_lm import _megatron_experts
 
     honest, calls = _megatron_experts.install, []
 
     def install(*models):
-        with patch.object(_expert_projection, "_has_tensor_cores", lambda _: True):
-            assert honest(*models)
+        with available(FastPath.EXPERTS):
+            kernels = honest(*models)
+        assert kernels.uses(expert_projection.Experts)
+        return kernels
 
-    def project(*arguments, real=_expert_projection.project):
+    def project(*arguments, real=expert_projection.project):
         calls.append(torch.is_grad_enabled())
         return real(*arguments)
 
     with patch.object(_megatron_experts, "install", install):
-        with patch.object(_expert_projection, "project", project):
+        with patch.object(expert_projection, "project", project):
             same_as_torch(flags)
     assert calls.count(True) > 2  # The kernel's own check makes two calls.
 

@@ -15,18 +15,20 @@ from torch.utils._pytree import tree_leaves, tree_map_only
 from yeto.backends.torch.cuda import OutOfMemoryErrors
 from yeto.backends.torch.devices import kind_of
 from yeto.errors import first_line
-from yeto.learner.fast_paths import FastPath, is_on
+from yeto.kernels.check import Tolerance, as_rows, jittered, uniform, worst
+from yeto.learner.fast_paths import FastPath, claim, is_on
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
 
 # For each class of block. Its width, a batch of one and an input without a gradient each need one.
 GRAPHS_MAX = 16
-_TOLERANCE_FP32 = 1e-3
-_TOLERANCE_HALF = 0.1
+_SLACK = 3  # The compiler rounds elsewhere, and replaces some functions.
 
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 # Gives a block's arguments a form that does not make each batch a new graph.
 Convert = Callable[[Arguments], Arguments]
+
+claim(FastPath.COMPILE, __name__)
 
 
 def compile_blocks(
@@ -37,10 +39,10 @@ def compile_blocks(
     from torch.fx.experimental import _config as shape_config
 
     if not blocks:
-        warn_unused("the model names no repeated blocks")
+        warn_skipped("the model names no repeated blocks")
         return False
     if not is_on(FastPath.COMPILE):
-        warn_unused("the island has crashed with it")
+        warn_skipped("the island has crashed with it")
         return False
     torch._dynamo.config.recompile_limit = GRAPHS_MAX
     shape_config.use_duck_shape = False  # Two sizes of the first batch may be equal by chance.
@@ -54,7 +56,11 @@ def compile_blocks(
     return True
 
 
-def warn_unused(reason: str) -> None:
+def warn_skipped(reason: str) -> None:
+    log.warning(f"torch.compile is skipped: {reason}; remove --torch-compile")
+
+
+def _warn_rejected(reason: str) -> None:
     log.warning(f"torch.compile is not used: {reason}; remove --torch-compile")
 
 
@@ -72,7 +78,7 @@ def _compiled_subclass(kind: type[torch.nn.Module], dtype: torch.dtype, convert:
 class _CompiledForward:
     def __init__(self, kind: type[torch.nn.Module], dtype: torch.dtype, convert: Convert) -> None:
         self._name = kind.__name__
-        self._tolerance = _TOLERANCE_FP32 if dtype == torch.float32 else _TOLERANCE_HALF
+        self._dtype = dtype
         self._convert = convert
         self._eager = inspect.unwrap(
             kind.forward, stop=lambda one: one.__code__.co_name != "forward_with_checkpointing"
@@ -103,6 +109,7 @@ class _CompiledForward:
     def _check(self, block: torch.nn.Module, arguments: Arguments) -> bool:
         log.info(f"compiling {self._name}, which can take minutes")
         expected = _results(self._eager, block, arguments)
+        plain = _results(self._eager, block, _jittered(arguments, self._dtype))
         try:
             with OutOfMemoryErrors():
                 found = _results(self._run_compiled, block, arguments)
@@ -110,15 +117,15 @@ class _CompiledForward:
             raise  # The caller retries with a smaller pass.
         except Exception as failure:  # Compilers raise all kinds.
             cause = first_line(getattr(failure, "inner_exception", failure))
-            warn_unused(f"{self._name} cannot be compiled ({cause})")
+            _warn_rejected(f"{self._name} cannot be compiled ({cause})")
             return False
         report_progress()
-        for got, want in zip(found, expected, strict=True):
-            error = float((got - want).norm() / want.norm().clamp(min=1e-30))
-            if not error <= self._tolerance:
-                allowed = f"{self._tolerance:g} is allowed"
-                warn_unused(f"{self._name} differs from eager mode by {error:.2g}, and {allowed}")
-                return False
+        tolerance = Tolerance.of(self._dtype, _SLACK)
+        results = zip(found, expected, plain, strict=True)
+        comparison = worst(tolerance.compare(self._name, *three) for three in results)
+        if not comparison.passed:
+            _warn_rejected(str(comparison))
+            return False
         log.info(f"compiled {self._name}")
         return True
 
@@ -126,8 +133,8 @@ class _CompiledForward:
 def _results(
     forward: Callable[..., Any], block: torch.nn.Module, arguments: Arguments
 ) -> list[torch.Tensor]:
-    """All outputs as one float32 vector, and all gradients as another. The pass that is under way
-    keeps its graph and its random numbers."""
+    """The rows of each output, and all gradients as one row. The pass that is under way keeps its
+    graph and its random numbers."""
     args, kwargs = tree_map_only(
         torch.Tensor, lambda one: one.detach().requires_grad_(one.requires_grad), arguments
     )
@@ -137,14 +144,22 @@ def _results(
     try:
         # These hooks replace those of activation checkpointing.
         with torch.autograd.graph.saved_tensors_hooks(torch.Tensor.detach, lambda saved: saved):
-            outputs = _joined(_tensors(forward(block, *args, **kwargs)))
+            outputs = _tensors(forward(block, *args, **kwargs))
     finally:
         device.set_rng_state(generator)
-    if not outputs.requires_grad:
-        return [outputs]
-    weights = torch.randn(len(outputs), generator=torch.Generator().manual_seed(2))
-    gradients = torch.autograd.grad(outputs, leaves, weights.to(outputs), materialize_grads=True)
-    return [outputs.detach(), _joined(gradients)]
+    rows, joined = [as_rows(one.detach()) for one in outputs], _joined(outputs)
+    if not joined.requires_grad:
+        return rows
+    weights = uniform(joined.shape, joined.device, seed=2)
+    gradients = torch.autograd.grad(joined, leaves, weights, materialize_grads=True)
+    return [*rows, _joined(gradients)[None]]
+
+
+def _jittered(arguments: Arguments, dtype: torch.dtype) -> Arguments:
+    """The first tensor is the block's hidden states."""
+    states = _tensors(arguments)[0]
+    changed = jittered(states.detach(), dtype).requires_grad_(states.requires_grad)
+    return tree_map_only(torch.Tensor, lambda one: changed if one is states else one, arguments)
 
 
 def _tensors(nested: Any) -> list[torch.Tensor]:

@@ -7,6 +7,7 @@ from typing import Any
 import torch
 
 from yeto.backends.torch._lora_products import Prepared, Projection, Recomputed, project
+from yeto.learner.fast_paths import FastPath, claim
 
 # Children of one module, in the order in which Transformers and Diffusers call them. The names are
 # only a guess, and `LoraGroup` checks it at each call.
@@ -20,6 +21,8 @@ _SAME_INPUT = (
     ("add_q_proj", "add_k_proj", "add_v_proj"),
 )
 _CROSS_ATTENTION_QUERY = "attn2.to_q"
+
+claim(FastPath.LORA, __name__)
 
 
 class LoraGroup:

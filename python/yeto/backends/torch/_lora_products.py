@@ -11,6 +11,10 @@ from typing import Any, NamedTuple
 
 import torch
 
+from yeto.learner.fast_paths import FastPath, claim
+
+claim(FastPath.LORA, __name__)
+
 
 class Recomputed(NamedTuple):
     """A layer's input as a cheap function of tensors that the backward pass keeps anyway. The

@@ -20,11 +20,14 @@ from yeto.backends.torch._lora_products import (
     trained_factors,
 )
 from yeto.errors import first_line
+from yeto.kernels.check import Tolerance, as_rows, worst
+from yeto.learner.fast_paths import FastPath, claim
 from yeto.learner.log import log
 
 # Adding up a bucket takes a float32 copy of it. That is 256 MiB, which the loss has freed by then.
 _BUCKET_VALUES = 1 << 26
-_TOLERANCE = 0.05  # Rounding in bf16 gives about 0.005.
+
+claim(FastPath.LORA, __name__)
 
 
 class LoraStep:
@@ -156,9 +159,14 @@ def _problem(device: torch.device, dtype: torch.dtype) -> str | None:
         for width in (48, 16)
     ]
     leaves = [x, *trained_factors(group)]
-    plain = torch.cat([plain_projection(x, one) for one in group], dim=1)
-    weights = draw(*plain.shape).detach()
-    expected = [plain.detach(), *torch.autograd.grad(plain, leaves, weights)]
+    weights = draw(37, 64).detach()
+
+    def formula(precision: torch.dtype) -> list[torch.Tensor]:
+        cast = [one._replace(weight=partial(one.weight().to, precision)) for one in group]
+        out = torch.cat([plain_projection(x.to(precision), one) for one in cast], dim=1)
+        return [out, *torch.autograd.grad(out, leaves, weights.to(precision))]
+
+    expected, plain = formula(torch.float32), formula(dtype)
     for leaf in leaves:
         leaf.grad = torch.zeros_like(leaf)
     try:
@@ -168,8 +176,6 @@ def _problem(device: torch.device, dtype: torch.dtype) -> str | None:
         bucket.add_gradients()
     except RuntimeError as failure:
         return first_line(failure)
-    pairs = zip([fast.detach(), *(leaf.grad for leaf in leaves)], expected, strict=True)
-    error = float(torch.stack([(got - want).norm() / want.norm() for got, want in pairs]).max())
-    if error <= _TOLERANCE:
-        return None
-    return f"they differ from the reference by {error:.2g}, and {_TOLERANCE:g} is allowed"
+    results = zip([fast, *(leaf.grad for leaf in leaves)], expected, plain, strict=True)
+    found = worst(Tolerance.of(dtype).compare("a result", *map(as_rows, one)) for one in results)
+    return None if found.passed else str(found)

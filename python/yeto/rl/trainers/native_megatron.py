@@ -82,7 +82,7 @@ class _Task(MegatronCausalModel, PolicyTask):
         options = self._options
         self.loss = self.reference_loss = _PipelineLoss(self.model, self.stage, options, spec)
         if spec.kl_coef and options.tuning == "full":
-            frozen = Stage(options, self._base, attention_class(options.attention_backend))
+            frozen = Stage(options, self._base, attention_class(options))
             frozen.load_frozen()
             self.reference_loss = _PipelineLoss(self.model, frozen, options, spec)
 

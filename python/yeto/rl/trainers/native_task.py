@@ -14,6 +14,7 @@ from yeto.backends.serving import ServingFiles
 from yeto.backends.torch._context_parallel import group_of, whole
 from yeto.backends.torch.model import TrainableModel, disable_dropout
 from yeto.errors import YetoError
+from yeto.kernels.attention import Attention
 from yeto.learner.base import BaseFolder
 from yeto.learner.model.stop_rows import inherited_rows
 from yeto.learner.options import Options
@@ -23,7 +24,7 @@ from yeto.rl.trainers.batch_loss import BatchLoss, split_scores
 from yeto.rl.trainers.native_batch import Bin, PolicyBatch, collate
 from yeto.rl.trainers.port import Scores
 from yeto.rl.trainers.value_head import ValueHead
-from yeto.tasks.causal_lm import attention, kernel_check, linear_attention, prefixes
+from yeto.tasks.causal_lm import linear_attention, prefixes
 from yeto.tasks.causal_lm.artifact import Saver
 from yeto.tasks.causal_lm.batch import Batch
 from yeto.tasks.causal_lm.check import check_policy
@@ -127,7 +128,7 @@ class PolicyTask(CausalModel):
         """With the varlen kernel, a token that repeats another row's keeps only its keys and
         values. Otherwise, and in recurrent layers, it counts in full."""
         tokens = super().count_positions(sequences, batch)
-        is_cheap = attention.VARLEN in kernel_check.used and self.repeat_cost == _KEYS_COST
+        is_cheap = self.kernels.uses(Attention) and self.repeat_cost == _KEYS_COST
         shared = prefixes.find(batch.inputs) if is_cheap and not batch.inputs.group else None
         if shared is None:
             return tokens

@@ -7,14 +7,16 @@ from functools import lru_cache, partial
 import torch
 from torch.utils._pytree import tree_map_only
 
-from yeto.backends.torch._compile import Arguments, compile_blocks, warn_unused
+from yeto.backends.torch._compile import Arguments, compile_blocks, warn_skipped
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.shard import blocks
-from yeto.tasks.causal_lm import attention, kernel_check, layers
+from yeto.kernels import flash_attention
+from yeto.kernels.attention import Attention
+from yeto.kernels.plan import plan_of
+from yeto.kernels.rows import lengths, offsets, row_numbers
+from yeto.tasks.causal_lm import attention, layers
 from yeto.tasks.causal_lm.attention import RowMask, VarlenRows
-from yeto.tasks.causal_lm.attention_kernels import VARLEN
 from yeto.tasks.causal_lm.decoder import decoder_of
-from yeto.tasks.causal_lm.rows import lengths, offsets, row_numbers
 
 # These are for Transformers' own kernels.
 _FLASH_KEYWORDS = ("cu_seq_lens_q", "cu_seq_lens_k", "max_length_q", "max_length_k")
@@ -23,9 +25,13 @@ _FLASH_KEYWORDS = ("cu_seq_lens_q", "cu_seq_lens_k", "max_length_q", "max_length
 def compile_layers(model: TrainableModel, has_images: bool) -> bool:
     """Call it after `attention.choose`. If this model cannot be compiled, it warns and is False."""
     if reason := _obstacle(model, has_images):
-        warn_unused(reason)
+        warn_skipped(reason)
         return False
-    convert = partial(_with_tensor_rows, VARLEN in kernel_check.used)
+    kernels = plan_of(model.base)
+    has_varlen = kernels.uses(Attention) and flash_attention.PACKAGE not in kernels.names
+    # FlashAttention is given no dropout.
+    has_varlen &= not getattr(model.base.config.get_text_config(), "attention_dropout", 0)
+    convert = partial(_with_tensor_rows, has_varlen)
     return compile_blocks(blocks(decoder_of(model.base)), model.dtype, convert)
 
 
@@ -39,7 +45,7 @@ def _obstacle(model: TrainableModel, has_images: bool) -> str | None:
         return "the model has experts"
     if any(isinstance(layer, torch.nn.Conv1d) for layer in decoder.modules()):
         return "the model has recurrent or convolutional layers"
-    if decoder.config._attn_implementation not in attention.BY_ROWS:
+    if decoder.config._attn_implementation != attention.OWN:
         return f"the model's attention is {decoder.config._attn_implementation}"
     return None
 

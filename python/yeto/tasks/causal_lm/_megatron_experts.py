@@ -13,24 +13,30 @@ import torch
 from megatron.core.fusions.fused_bias_swiglu import weighted_bias_swiglu_impl
 
 from yeto.backends.torch.expert_lora import unscaled_factors, wrappers_of
-from yeto.tasks.causal_lm import _expert_projection
-from yeto.tasks.causal_lm._expert_projection import Adapter, Routes
+from yeto.kernels import expert_projection
+from yeto.kernels.expert_projection import Adapter, Experts, Routes
+from yeto.kernels.plan import PLAIN, KernelPlan, choose
+from yeto.learner.fast_paths import FastPath, claim
+
+claim(FastPath.EXPERTS, __name__)
 
 
-def install(model: Any, original: Any) -> bool:
+def install(model: Any, original: Any) -> KernelPlan:
     """`model` is a rank's GPTModel, and `original` the Transformers model with the adapters, if
-    there are any. Returns whether a layer has got the kernel."""
-    has_kernel = False
-    for layer in model.decoder.layers:
-        experts: Any = getattr(layer.mlp, "experts", None)
-        if len(getattr(experts, "local_experts", ())) < 2:
-            continue
-        weight = experts.local_experts[0].linear_fc1.weight
-        if _expert_projection.is_usable(weight.device, weight.dtype, weight.dtype):
-            adapted = original.model.layers[layer.layer_number - 1].mlp.experts
-            experts.forward = _Experts(layer.mlp, wrappers_of(adapted))
-            has_kernel = True
-    return has_kernel
+    there are any. Gives the layers the kernel if the plan that it returns has that."""
+    layers = [
+        layer
+        for layer in model.decoder.layers
+        if len(getattr(getattr(layer.mlp, "experts", None), "local_experts", ())) > 1
+    ]
+    if not layers:
+        return PLAIN
+    weight = layers[0].mlp.experts.local_experts[0].linear_fc2.weight
+    kernels = choose([Experts.of(weight.dtype, weight.dtype, *weight.shape)], weight.device)
+    for layer in layers if kernels.uses(Experts) else ():
+        adapted = original.model.layers[layer.layer_number - 1].mlp.experts
+        layer.mlp.experts.forward = _Experts(layer.mlp, wrappers_of(adapted))
+    return kernels
 
 
 class _Experts:
@@ -74,7 +80,7 @@ class _Projection:
         if self._wrapper is not None and not self._wrapper.disable_adapters:
             a, b, scale = unscaled_factors(self._wrapper)
             adapter = Adapter(a[self._own], b[self._own], scale)
-        return _expert_projection.project(rows, weight, True, adapter, routes)
+        return expert_projection.project(rows, weight, True, adapter, routes)
 
 
 class _Stacked(torch.autograd.Function):

@@ -20,7 +20,6 @@ from yeto.backends.torch.devices import choose_device, kind_of
 from yeto.learner.base import BaseFolder
 from yeto.learner.fast_paths import names_off
 from yeto.learner.options import Options
-from yeto.tasks.causal_lm import kernel_check
 
 
 class PassedChecks:
@@ -45,25 +44,23 @@ class PassedChecks:
         return cls(Path(home(), "cache", "checks", f"{key}.json"))
 
     def passes(self, name: str, check: Callable[[], bool]) -> bool:
-        """Calls `check`, unless it has passed before."""
+        """Calls `check`, unless it has passed before. `name` must say with which kernels."""
         known = self._read()
         if name in known:
-            kernel_check.used.update(known[name])
             return True
         passed = check()
-        # A kernel that has failed may be used at the next start, and this check has not run it.
-        if passed and self._path and kernel_check.all_passed():
+        if passed and self._path:
             with suppress(OSError):
                 self._path.parent.mkdir(parents=True, exist_ok=True)
-                self._path.write_text(json.dumps(known | {name: sorted(kernel_check.used)}))
+                self._path.write_text(json.dumps([*known, name]))
         return passed
 
-    def _read(self) -> dict[str, list[str]]:
-        """The kernels that each check has used. A half-written file counts as empty."""
+    def _read(self) -> list[str]:
+        """A half-written file counts as empty."""
         with suppress(OSError, TypeError, ValueError):
             if self._path:
-                return dict(json.loads(self._path.read_bytes()))
-        return {}
+                return list(json.loads(self._path.read_bytes()))
+        return []
 
 
 def _stamps(files: Iterable[Path]) -> list[tuple[str, int, int]]:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The forward pass of fused experts.
 
-GPUs from Ampere on use `_expert_projection`. Elsewhere, plain experts are left to Transformers. For
+The plan may give them `expert_projection`. Otherwise, plain experts are left to Transformers. For
 those with an adapter or in NF4, tokens are sorted by expert and multiplied in groups; their weights
 get no gradient and are not kept for the backward pass, which unpacks them again.
 """
@@ -14,8 +14,9 @@ import torch
 
 from yeto.backends.torch.expert_lora import add_update, unscaled_factors, wrappers_of
 from yeto.backends.torch.nf4 import Nf4Weight
-from yeto.tasks.causal_lm import _expert_projection
-from yeto.tasks.causal_lm._expert_projection import Adapter, Routes, unpacked_together
+from yeto.kernels import expert_projection
+from yeto.kernels.expert_projection import Adapter, Experts, Routes, unpacked_together
+from yeto.kernels.plan import plan_of
 from yeto.tasks.causal_lm.experts import weight_names
 
 
@@ -32,6 +33,12 @@ def install(model: Any) -> None:
             module.forward = MethodType(_llama4, module)
 
 
+def operations(model: Any, dtype: torch.dtype) -> list[Experts]:
+    """Those of the model's fused experts, if it computes in `dtype`."""
+    weights = (one.down_proj for one in model.modules() if weight_names(one))
+    return [Experts.of(dtype, one.dtype, *sorted(one.shape[1:], reverse=True)) for one in weights]
+
+
 def _is_plain(module: Any) -> bool:
     return not wrappers_of(module) and not isinstance(module.down_proj, Nf4Weight)
 
@@ -43,8 +50,7 @@ def _compute_dtype(base: Any, x: torch.Tensor) -> torch.dtype:
 
 
 def _has_kernel(base: Any, x: torch.Tensor) -> bool:
-    dtypes = _compute_dtype(base, x), base.down_proj.dtype
-    return len(x) > 0 and _expert_projection.is_usable(x.device, *dtypes)
+    return len(x) > 0 and plan_of(base).kernel(Experts(_compute_dtype(base, x), ())) is not None
 
 
 def _base_of(module: Any) -> Any:
@@ -115,7 +121,7 @@ def _project(
     if isinstance(groups, Routes):
         x = x.to(_compute_dtype(base, x))
         transpose = not getattr(base, "is_transposed", True)
-        out = _expert_projection.project(x, weight, transpose, adapter, groups, tokens)
+        out = expert_projection.project(x, weight, transpose, adapter, groups, tokens)
     else:
         x = x.to(weight.dtype)
         out = _FrozenProduct.apply(x, base, name, groups)

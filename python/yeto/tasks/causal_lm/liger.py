@@ -4,7 +4,7 @@ loss stays ours, which makes logits for targets only, and gets Liger's softmax."
 
 import logging
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import MethodType
 from typing import Any
@@ -13,23 +13,32 @@ import torch
 
 from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError, first_line, install_hint
-from yeto.learner.fast_paths import FastPath, is_on
+from yeto.kernels import norms
+from yeto.kernels.check import Comparison, as_rows, worst
+from yeto.kernels.norms import GatedNorm, Layers, Norm
+from yeto.kernels.plan import PLAIN, KernelPlan, choose
+from yeto.learner.fast_paths import FastPath, claim, is_on
 from yeto.learner.log import log
 from yeto.learner.ranks import Ranks
-from yeto.tasks.causal_lm import _fused_norms, expert_forward
+from yeto.tasks.causal_lm import expert_forward
+from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.loss import Batch, TargetLoss
-from yeto.tasks.causal_lm.packing_check import evaluating, watched_embeddings
+from yeto.tasks.causal_lm.packing_check import (
+    evaluating,
+    jittered_embeddings,
+    model_tolerance,
+    watched_embeddings,
+)
 
 _WAY_OUT = "use --kernel-backend native"
-# Relative, of loss and gradient. The gradient has been rounded in every layer.
-_EXACT, _HALF = (1e-5, 1e-4), (1e-2, 1e-1)
+_NEEDS = "Liger needs the package liger-kernel and a C compiler"
 _PROBE_TEXT = (
     "The train left the station early in the morning, and by noon it had reached the coast. Most "
     "of the passengers were on their way to the market, where they hoped to buy fresh fish. If a "
     "ticket costs 12 dollars, then three tickets cost 36 dollars."
 )
 
-_Results = tuple[torch.Tensor, torch.Tensor]  # The loss, and the gradients as one vector.
+claim(FastPath.LIGER, __name__)
 
 
 def enable(
@@ -39,44 +48,58 @@ def enable(
     flag: str,
     ranks: Ranks,
     probe: Batch,
-) -> bool:
+) -> KernelPlan:
     """Gives a Transformers model Liger's kernels if --kernel-backend `flag` allows it and they
-    leave loss and gradients as they were. Otherwise the model is unchanged. All ranks call this.
+    leave states and gradients as they were. Otherwise the model is unchanged. Returns these
+    choices. All ranks call this.
 
-    With the flag "liger" it raises YetoError instead of returning False: E_CONFLICT without CUDA,
+    With the flag "liger" it raises YetoError instead of doing without: E_CONFLICT without CUDA,
     E_SETUP if the package does not work, E_MODEL if it cannot compute this model.
     """
     device = probe.ids.device
     if flag == "native" or (flag == "auto" and device.type != "cuda") or not is_on(FastPath.LIGER):
-        return False
+        return PLAIN
     _check_device(device)
-    try:
-        # A rank that failed inside a sharded pass would leave the others waiting.
-        if problem := next(filter(None, ranks.gather(_setup_problem(device))), None):
-            what = "Liger needs the package liger-kernel and a C compiler"
-            raise YetoError("E_SETUP", what, problem, install_hint("a100-liger"))
-        _patch_and_compare(model, loss, dtype, probe)
-    except YetoError as error:
-        if flag == "liger":
-            raise
-        log.warning(f"fused kernels are not used: {error.what} ({error.where})")
-        return False
-    loss.fuse_softmax(dtype, device)
-    log.info("fused kernels: Liger")
-    return True
+    # A rank that failed inside a sharded pass would leave the others waiting.
+    problem = next(filter(None, ranks.gather(_setup_problem(device))), None)
+    hint = install_hint("a100-liger")
+    if problem and flag == "liger":
+        raise YetoError("E_SETUP", _NEEDS, problem, hint)
+    of_norms = PLAIN
+
+    def trial() -> Comparison:
+        nonlocal of_norms
+        if problem:
+            raise RuntimeError(f"{_NEEDS} ({problem})")
+        found, of_norms = _patch_and_compare(model, loss, dtype, probe)
+        return found
+
+    obstacle = None if problem else _model_obstacle(model)
+    if problem and problem.startswith(ModuleNotFoundError.__name__):
+        obstacle = problem
+        log.warning(f"training is slower without Liger; to install it: {hint}")
+    kernels = choose([Layers(dtype, (), trial, obstacle)], device)
+    if kernels.uses(Layers):
+        kernels += of_norms + loss.fuse_softmax(dtype, device)
+        log.info("fused kernels: Liger")
+    elif flag == "liger":
+        what = f"Liger cannot compute this model: {kernels.choices[0].trials[0].reason}"
+        raise YetoError("E_MODEL", what, model.config.model_type, _WAY_OUT)
+    kernels.report(device)
+    return kernels
 
 
 def text_probe(tokenizer: Any, device: torch.device) -> Batch:
     """A probe for `enable`. It must be ordinary text: on arbitrary tokens, rounding in bf16 alone
-    changes a pretrained model's gradient by more than the check allows."""
+    changes a pretrained model's gradient so much that the check would show little."""
     ids = torch.tensor(tokenizer(_PROBE_TEXT).input_ids, device=device)
     count = len(ids) - 1
     return Batch(ids[None, :-1], torch.arange(count, device=device), ids[1:], count, ())
 
 
-def switch(adapted: TrainableModel, loss: TargetLoss, probe: Batch) -> None:
+def switch(adapted: TrainableModel, loss: TargetLoss, probe: Batch) -> KernelPlan:
     """As `enable` with the flag "liger"."""
-    enable(adapted.base, loss, adapted.dtype, "liger", Ranks(), probe)
+    return enable(adapted.base, loss, adapted.dtype, "liger", Ranks(), probe)
 
 
 def _check_device(device: torch.device) -> None:
@@ -88,7 +111,7 @@ def _check_device(device: torch.device) -> None:
 def _setup_problem(device: torch.device) -> str | None:
     logging.getLogger("liger_kernel").setLevel(logging.ERROR)  # It lists other vendors' kernels.
     try:
-        from liger_kernel.transformers import LigerRMSNorm
+        from liger_kernel.transformers import LigerRMSNorm, monkey_patch  # noqa: F401
 
         LigerRMSNorm(64).to(device)(torch.ones(1, 64, device=device))
     except Exception as error:  # Compilers raise all kinds.
@@ -96,24 +119,54 @@ def _setup_problem(device: torch.device) -> str | None:
     return None
 
 
-def _patch_and_compare(model: Any, loss: TargetLoss, dtype: torch.dtype, probe: Batch) -> None:
-    with _undone_on_error(model):
-        try:
-            before = _loss_and_gradient(model, loss, probe)
-            _patch(model)
-            _fused_norms.install(model, dtype, probe.ids.device)
-            problem = _difference(before, _loss_and_gradient(model, loss, probe), dtype)
-        except Exception as error:  # The model's code and Liger's do not fit together.
-            problem = f"Liger cannot compute this model: {first_line(error)}"
-        if problem:
-            raise YetoError("E_MODEL", problem, model.config.model_type, _WAY_OUT)
+def _model_obstacle(model: Any) -> str | None:
+    from liger_kernel.transformers import monkey_patch
+
+    is_known = model.config.model_type in monkey_patch.MODEL_TYPE_TO_APPLY_LIGER_FN
+    return None if is_known else "it has no kernels for this model type"
+
+
+def _patch_and_compare(
+    model: Any, loss: TargetLoss, dtype: torch.dtype, probe: Batch
+) -> tuple[Comparison, KernelPlan]:
+    """Also returns the plan of the norms. Unless the comparison passes, the model is unchanged."""
+    expected = _results(model, loss, probe)
+    with jittered_embeddings(model, dtype):
+        jittered = _results(model, loss, probe)
+    with _undone_on_error(model) as undo:
+        _patch(model)
+        kernels = _choose_norms(model, dtype, probe.ids.device)
+        tolerance = model_tolerance(model, dtype)
+        found = worst(
+            tolerance.compare(name, rows, expected[name], jittered[name])
+            for name, rows in _results(model, loss, probe).items()
+        )
+        if not found.passed:
+            undo()
+    return found, kernels
+
+
+def _choose_norms(model: Any, dtype: torch.dtype, device: torch.device) -> KernelPlan:
+    """The model's comparison has too few tokens for the kernels that large passes get."""
+    operations: list[Norm] = []
+    for norm in model.modules():
+        is_gated = type(norm).__name__.endswith("RMSNormGated")
+        if is_gated and getattr(norm, "activation", None) == "silu":
+            operations.append(GatedNorm.of(norm, dtype))
+        elif hasattr(norm, "row_mode") and getattr(norm, "weight", None) is not None:
+            operations.append(Norm.of(norm, dtype))
+    kernels = choose(operations, device)
+    for operation in operations:
+        if not kernels.kernel(operation):
+            vars(operation.layer).pop("forward", None)
+        elif isinstance(operation, GatedNorm):
+            operation.layer.forward = MethodType(norms.gated_forward, operation.layer)
+    return kernels
 
 
 def _patch(model: Any) -> None:
     from liger_kernel.transformers import monkey_patch
 
-    if model.config.model_type not in monkey_patch.MODEL_TYPE_TO_APPLY_LIGER_FN:
-        raise LookupError("it has no kernels for this model type")
     # The entry that Transformers' Trainer uses too. `layer_norm` would replace PyTorch's class.
     monkey_patch._apply_liger_kernel_to_instance(
         model, cross_entropy=False, fused_linear_cross_entropy=False, layer_norm=False
@@ -143,43 +196,44 @@ def _recompute_gated_products(model: Any) -> None:
 
 
 @contextmanager
-def _undone_on_error(model: Any) -> Iterator[None]:
+def _undone_on_error(model: Any) -> Iterator[Callable[[], None]]:
     """Liger changes the layers and the modules that define them. Their classes always come back,
-    so that models which are built later are unchanged."""
+    so that models which are built later are unchanged. It yields what undoes the rest."""
     homes = {type(layer).__module__ for layer in model.modules()}
     spaces = [vars(sys.modules[home]) for home in homes if home.startswith("transformers.models.")]
     spaces += [space for layer in model.modules() for space in (vars(layer), layer._modules)]
     saved = [(space, dict(space)) for space in spaces]
-    try:
-        yield
-    except BaseException:
+
+    def undo() -> None:
         for space, old in saved:
             space.clear()
             space.update(old)
+
+    try:
+        yield undo
+    except BaseException:
+        undo()
         raise
     for space, old in saved:
         space.update({name: value for name, value in old.items() if isinstance(value, type)})
 
 
-def _difference(before: _Results, after: _Results, dtype: torch.dtype) -> str | None:
-    limits = _EXACT if dtype == torch.float32 else _HALF
-    for name, old, new, limit in zip(("loss", "gradient"), before, after, limits, strict=True):
-        apart = float((new - old).norm() / old.norm())
-        if not apart <= limit:
-            return f"with Liger's kernels the {name} differs by {apart:.2g}; {limit:g} is allowed"
-    return None
-
-
-def _loss_and_gradient(model: Any, loss: TargetLoss, probe: Batch) -> _Results:
-    """The gradients are those of the embedded tokens, which have passed every kernel, and of the
-    adapters and norms that this rank holds whole. Those of experts or a model may not fit."""
+def _results(model: Any, loss: TargetLoss, probe: Batch) -> dict[str, torch.Tensor]:
+    """Each is [rows, values]. The gradients are those of the embedded tokens, which have passed
+    every kernel, and of the adapters and norms that this rank holds whole. Those of experts or a
+    model may not fit."""
     small = [
         one
         for name, one in model.named_parameters()
         if type(one) is torch.nn.Parameter and one.requires_grad
         if one.dim() == 1 or (".lora_" in name and ".experts." not in name)
     ]
-    with evaluating(model), watched_embeddings(model) as embedded:
-        total = loss(probe)
-        parts = torch.autograd.grad(total, [*embedded, *small], materialize_grads=True)
-    return total.detach(), torch.cat([part.flatten().float() for part in parts])
+    states: list[torch.Tensor] = []
+    watch = decoder_of(model).register_forward_hook(lambda _m, _in, out: states.append(out[0]))
+    with watch, evaluating(model), watched_embeddings(model) as embedded:
+        parts = torch.autograd.grad(loss(probe), [*embedded, *small], materialize_grads=True)
+    return {
+        "a hidden state": as_rows(states[0].detach(), 1),
+        "a token's gradient": as_rows(parts[0], 1),
+        "the whole gradient": torch.cat([part.flatten().float() for part in parts])[None],
+    }

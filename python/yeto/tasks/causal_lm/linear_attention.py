@@ -3,48 +3,38 @@
 
 Transformers computes these layers through functions of each modeling module, and its reference
 code for them knows no rows. `install` wraps those functions. A call that carries the keyword `ROWS`
-goes to a GPU kernel that has passed `kernel_check`, or else to the reference code row by row. Other
+goes to the GPU kernel that its `PLAN` has, or else to the reference code row by row. Other
 calls, such as those of generation, get the reference code. The rows travel as a keyword, so that
 they are still there when activation checkpointing repeats a layer.
 """
 
 import inspect
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
-from functools import cache, cached_property, partial
-from importlib.util import find_spec
+from functools import cached_property, partial
 from typing import Any
 
 import torch
-from torch.nn import functional
 
 from yeto.backends.torch._context_parallel import TokenSplit
-from yeto.backends.torch.cuda import linear_attention_problem
 from yeto.backends.torch.triangular import SolveByProducts
-from yeto.learner.fast_paths import FastPath, is_on
-from yeto.tasks.causal_lm import _tuning, kernel_check
-from yeto.tasks.causal_lm.kernel_check import Sample
+from yeto.errors import install_hint
+from yeto.kernels.operation import Operation, Sample, compute_dtype
+from yeto.kernels.plan import NOT_INSTALLED, PLAIN, KernelPlan, Verdict
+from yeto.kernels.recurrent import Convolution, DeltaRule, MambaScan, Recurrent
+from yeto.kernels.rows import Ends
+from yeto.learner.log import log
 from yeto.tasks.causal_lm.prefixes import SharedPrefixes
-from yeto.tasks.causal_lm.rows import Ends, lengths, offsets, row_numbers
 
 ROWS = "yeto_rows"
 SHARED = "yeto_shared"  # The pass's `SharedPrefixes`, if it has any.
 SPLIT = "yeto_split"  # Its `TokenSplit`, if several ranks compute it.
-REFERENCE = "reference code"
-KERNEL_DEVICES = ("cuda",)
+PLAN = "yeto_plan"  # The model's `KernelPlan`.
 GROUP_VALUES = 1 << 27  # The most in one call of the delta rule: 32,768 tokens of Qwen3.5-9B.
-_PACKAGES = {
-    "fla": "flash-linear-attention",
-    "causal_conv1d": "causal-conv1d",
-    "mamba_ssm": "mamba-ssm",
-}
-# The reference loop's backward pass is quadratic in its input's length, so it gets short pieces.
-_PIECE_TOKENS = 256
-
-# It takes the rows' ends and then the tensors.
-_Compute = Callable[..., torch.Tensor]
+# The gradient of a decay or a step size is a small difference of sums over many tokens.
+_DECAY_SLACK = 4
 
 
 @dataclass(frozen=True)
@@ -128,36 +118,24 @@ def install(model: Any) -> bool:
     return found
 
 
-@cache
-def _is_installed(package: str) -> bool:
-    return find_spec(package) is not None
-
-
-def _fastest(
-    what: str,
-    kernels: Mapping[str, _Compute],
-    plain: _Compute,
-    samples: Sequence[Sample],
-    device: torch.device,
-) -> _Compute:
-    """The first of `kernels`, by package, that is installed and right; otherwise `plain`."""
-    has_kernels = device.type in KERNEL_DEVICES and is_on(FastPath.LINEAR_ATTENTION)
-    for package, kernel in kernels.items() if has_kernels else ():
-        name = f"{what} of {_PACKAGES[package]}"
-        pair = partial(kernel, kernel_check.ENDS), partial(plain, kernel_check.ENDS)
-        if not _is_installed(package) or (package == "fla" and linear_attention_problem(device)):
+def warn_if_slow(kernels: KernelPlan, device: torch.device) -> None:
+    """Says what would give these layers a kernel. float32 has none, and is meant to be exact."""
+    for choice in kernels.choices if device.type == "cuda" else ():
+        operation, trial = choice.operation, choice.trials[-1]
+        if choice.taken or not isinstance(operation, Recurrent) or operation.dtype == torch.float32:
             continue
-        _tuning.tune(name, kernel, samples, device)
-        if kernel_check.verified(name, *pair, samples, device):
-            kernel_check.used.add(name)
-            return kernel
-    kernel_check.used.add(f"{what} in {REFERENCE}")
-    return plain
+        reason = trial.reason
+        if trial.verdict is Verdict.REJECTED:
+            reason = "it has failed its check"
+        elif reason == NOT_INSTALLED:
+            reason += f"; to install it: {install_hint('linear-attention')}"
+        log.warning(f"{operation.name} is much slower without flash-linear-attention: {reason}")
 
 
-def _one_sequence(*tensors: torch.Tensor) -> list[torch.Tensor]:
-    """[batch, length, ...] as [1, batch * length, ...], which kernels need with `cu_seqlens`."""
-    return [tensor.flatten(0, 1)[None] for tensor in tensors]
+def _planned(operation: Operation, ends: Ends, more: dict[str, Any]) -> Callable[..., torch.Tensor]:
+    """It takes the operation's tensors. `more` are the call's other keywords."""
+    kernel = more.get(PLAN, PLAIN).kernel(operation) or type(operation).reference
+    return partial(kernel, operation, ends)
 
 
 def delta_rule(
@@ -170,38 +148,15 @@ def delta_rule(
     g: torch.Tensor,
     beta: torch.Tensor,
     use_qk_l2norm_in_kernel: bool = False,
-    **_: Any,
+    **more: Any,
 ) -> tuple[torch.Tensor, None]:
     """All tensors are [batch, length, heads, ...]. `g` is the logarithm of the decay."""
-    options = {"use_qk_l2norm_in_kernel": use_qk_l2norm_in_kernel}
-
-    def plain(ends: Ends, *tensors: torch.Tensor) -> torch.Tensor:
-        parts = []
-        for row in zip(*(t.split(lengths(ends), dim=1) for t in tensors), strict=True):
-            state = None
-            for piece in zip(*(t.split(_PIECE_TOKENS, dim=1) for t in row), strict=True):
-                out, state = wrapped.reference(
-                    *piece,
-                    chunk_size=min(64, piece[0].shape[1]),
-                    initial_state=state,
-                    output_final_state=True,
-                    **options,
-                )
-                parts.append(out)
-        return torch.cat(parts, dim=1)
-
-    def fla(ends: Ends, *tensors: torch.Tensor) -> torch.Tensor:
-        from fla.ops.gated_delta_rule import chunk_gated_delta_rule
-
-        batch = tensors[0].shape[0]
-        starts = offsets(ends, batch, query.device)
-        out, _ = chunk_gated_delta_rule(*_one_sequence(*tensors), cu_seqlens=starts, **options)
-        return out.squeeze(0).unflatten(0, (batch, -1))
-
-    samples = [Sample.like(tensor, 1) for tensor in (query, key, value)]
-    samples += [Sample.like(g, 1, -0.2, 0.0), Sample.like(beta, 1, 0.0, 1.0)]
-    compute = _fastest("the gated delta rule", {"fla": fla}, plain, samples, query.device)
-    return _in_head_groups(partial(compute, ends), query, key, value, g, beta), None
+    samples = [Sample.like("the queries", query, 1), Sample.like("the keys", key, 1)]
+    samples += [Sample.like("the values", value, 1)]
+    samples += [Sample.like("the decay", g, 1, -0.2, 0.0, _DECAY_SLACK)]
+    samples += [Sample.like("beta", beta, 1, 0.0, 1.0, _DECAY_SLACK)]
+    rule = DeltaRule(compute_dtype(value), samples, wrapped.reference, use_qk_l2norm_in_kernel)
+    return _in_head_groups(_planned(rule, ends, more), query, key, value, g, beta), None
 
 
 def _in_head_groups(compute: Callable[..., torch.Tensor], *tensors: torch.Tensor) -> torch.Tensor:
@@ -223,42 +178,15 @@ def convolution(
     bias: torch.Tensor | None = None,
     activation: str | None = None,
     dilation: int = 1,
-    **_: Any,
+    **more: Any,
 ) -> torch.Tensor:
     """`states` are [batch, channels, length], and `weight` is [channels, taps]."""
-    options: dict[str, Any] = {"activation": activation}
-    if dilation != 1:
-        options["dilation"] = dilation
-
-    def plain(ends: Ends, x: torch.Tensor, *parameters: torch.Tensor) -> torch.Tensor:
-        if len(ends) == 2:
-            return wrapped.reference(x, *parameters, **options)
-        gap = (weight.shape[-1] - 1) * dilation  # So many zeros are put between the rows.
-        places = torch.arange(ends[-1], device=x.device) + gap * row_numbers(ends, 1, x.device)[0]
-        spaced = x.new_zeros(*x.shape[:2], ends[-1] + gap * (len(ends) - 2))
-        out = wrapped.reference(spaced.index_copy(2, places, x), *parameters, **options)
-        return out.index_select(2, places)
-
-    def cuda(ends: Ends, x: torch.Tensor, *parameters: torch.Tensor) -> torch.Tensor:
-        from causal_conv1d import causal_conv1d_fn
-
-        channels_last = x.transpose(1, 2).contiguous().transpose(1, 2)  # `seq_idx` needs this.
-        numbers = row_numbers(ends, x.shape[0], x.device)
-        return causal_conv1d_fn(channels_last, *parameters, seq_idx=numbers, **options)
-
-    def fla(ends: Ends, x: torch.Tensor, *parameters: torch.Tensor) -> torch.Tensor:
-        from fla.modules.causal_conv1d import causal_conv1d
-
-        (flat,) = _one_sequence(x.transpose(1, 2).contiguous())
-        starts = offsets(ends, x.shape[0], x.device)
-        out, _ = causal_conv1d(flat, *parameters, cu_seqlens=starts, **options)
-        return out.squeeze(0).unflatten(0, (x.shape[0], -1)).transpose(1, 2)
-
-    parameters = [weight] if bias is None else [weight, bias]
-    samples = [Sample.like(states, 2), *(Sample.like(tensor, None) for tensor in parameters)]
-    kernels = {"causal_conv1d": cuda, "fla": fla} if dilation == 1 else {}
-    compute = _fastest("the convolution", kernels, plain, samples, states.device)
-    return compute(ends, states, *parameters)
+    parameters = {"the weight": weight} | ({} if bias is None else {"the bias": bias})
+    samples = [Sample.like("the input", states, 2)]
+    samples += [Sample.like(name, tensor, None) for name, tensor in parameters.items()]
+    settings = weight.shape[-1], activation, dilation
+    operation = Convolution(compute_dtype(states), samples, wrapped.reference, *settings)
+    return _planned(operation, ends, more)(states, *parameters.values())
 
 
 def _mamba_scan(
@@ -270,43 +198,18 @@ def _mamba_scan(
     dt_bias: torch.Tensor,
     dt_softplus: bool = False,
     dt_limit: tuple[float, float] = (0.0, float("inf")),
-    **_: Any,
+    **more: Any,
 ) -> torch.Tensor:
     """`inputs` are x, dt, A, B and C of Mamba-2 (Dao and Gu, 2024). A, D and `dt_bias` are
     [heads], and the others are [batch, length, ...]."""
-    options = {"dt_softplus": dt_softplus, "dt_limit": dt_limit}
-    device = inputs[0].device
-
-    def plain(ends: Ends, *tensors: torch.Tensor) -> torch.Tensor:
-        x, dt, a, b, c, d, bias = tensors
-        scan = partial(wrapped.reference, D=d, dt_bias=bias, **options)
-        by_row = zip(*(t.split(lengths(ends), dim=1) for t in (x, dt, b, c)), strict=True)
-        parts = [scan(*row[:2], a, *row[2:], min(chunk_size, row[0].shape[1])) for row in by_row]
-        return torch.cat(parts, dim=1)
-
-    def mamba_ssm(ends: Ends, *tensors: torch.Tensor) -> torch.Tensor:
-        *first, d, bias = tensors
-        numbers = row_numbers(ends, first[0].shape[0], device)
-        return wrapped.library(*first, chunk_size, D=d, dt_bias=bias, seq_idx=numbers, **options)
-
-    def fla(ends: Ends, *tensors: torch.Tensor) -> torch.Tensor:
-        """The scan is linear attention with a decay: C is the query, and B is the key."""
-        from fla.ops.simple_gla import chunk_simple_gla
-
-        x, dt, a, b, c, d, bias = tensors
-        dt = dt.float() + bias
-        dt = (functional.softplus(dt) if dt_softplus else dt).clamp(*dt_limit)
-        query, key = (t.repeat_interleave(x.shape[2] // t.shape[2], dim=2) for t in (c, b))
-        flat = _one_sequence(query, key, (x * dt[..., None]).to(x.dtype), a * dt)
-        out, _ = chunk_simple_gla(*flat, scale=1.0, cu_seqlens=offsets(ends, x.shape[0], device))
-        return out.reshape(x.shape) + d[:, None] * x
-
     x, dt, a, b, c = inputs
-    samples = [Sample.like(x, 1), Sample.like(dt, 1, 0.0, 1.0), Sample.like(a, None, -0.2, -0.05)]
-    samples += [Sample.like(b, 1), Sample.like(c, 1), Sample.like(D, None)]
-    samples += [Sample.like(dt_bias, None, 0.0, 1.0)]
-    kernels = {"mamba_ssm": mamba_ssm, "fla": fla}
-    return _fastest("the Mamba-2 scan", kernels, plain, samples, device)(ends, *inputs, D, dt_bias)
+    samples = [Sample.like("x", x, 1), Sample.like("dt", dt, 1, 0.0, 1.0, _DECAY_SLACK)]
+    samples += [Sample.like("A", a, None, -0.2, -0.05, _DECAY_SLACK)]
+    samples += [Sample.like("B", b, 1), Sample.like("C", c, 1), Sample.like("D", D, None)]
+    samples += [Sample.like("the bias of dt", dt_bias, None, 0.0, 1.0, _DECAY_SLACK)]
+    settings = chunk_size, dt_softplus, (dt_limit[0], dt_limit[1])
+    scan = MambaScan(compute_dtype(x), samples, wrapped.reference, wrapped.library, *settings)
+    return _planned(scan, ends, more)(*inputs, D, dt_bias)
 
 
 def _not_fused(*_args: Any, **_kwargs: Any) -> None:

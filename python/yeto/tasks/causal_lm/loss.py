@@ -10,7 +10,6 @@ logits in a way this file does not know is found by `agrees` and goes through it
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Any
 
 import torch
@@ -20,8 +19,11 @@ from yeto.backends.torch._context_parallel import RowGroup
 from yeto.backends.torch.device import Device
 from yeto.backends.torch.devices import DEVICES
 from yeto.errors import first_line
-from yeto.tasks.causal_lm import _split_rows, attention, kernel_check, prefixes
-from yeto.tasks.causal_lm._fused_loss import cross_entropy_
+from yeto.kernels.check import Tolerance, as_rows, worst
+from yeto.kernels.cross_entropy import CrossEntropy, cross_entropy_
+from yeto.kernels.plan import PLAIN, KernelPlan, choose, plan_of
+from yeto.learner.log import log
+from yeto.tasks.causal_lm import _split_rows, attention, prefixes
 from yeto.tasks.causal_lm._neftune import embedding_noise
 from yeto.tasks.causal_lm._passed_checks import PassedChecks
 from yeto.tasks.causal_lm._split_rows import OwnPart
@@ -78,15 +80,6 @@ def _take_loss_(
     if form.scale * form.gradients != 1.0:
         logits.mul_(form.scale * form.gradients)
     return losses.sum() if weights is None else losses.dot(weights)
-
-
-def _checked_loss(form: _Form, logits: torch.Tensor) -> torch.Tensor:
-    """`_take_loss_` for `kernel_check`. Each row gets one likely token, or else the gradient of a
-    large vocabulary would show nothing but the label."""
-    gradient = logits.detach().clone()
-    gradient[:, -1] += 24
-    loss = _take_loss_(gradient, torch.arange(len(logits), device=logits.device), None, form)
-    return loss + ((logits - logits.detach()) * gradient).sum()
 
 
 class _HeadLoss(torch.autograd.Function):
@@ -200,16 +193,14 @@ class TargetLoss:
         is_fused = self.form.is_fused and factor == 1
         self.form = replace(self.form, gradients=factor, is_fused=is_fused)
 
-    def fuse_softmax(self, dtype: torch.dtype, device: torch.device) -> None:
-        """Takes Liger's kernel if it passes its check. The kernel cannot scale logits, nor
-        gradients before it rounds them to float16."""
-        if not self.selective or self.form.scale != 1 or dtype == torch.float16:
-            return
-        fused = replace(self.form, is_fused=True)
-        logits = kernel_check.Sample((4, len(self._head.weight)), dtype, -8.0, 8.0)
-        fast, plain = partial(_checked_loss, fused), partial(_checked_loss, self.form)
-        if kernel_check.verified("Liger's cross-entropy", fast, plain, [logits], device):
-            self.form = fused
+    def fuse_softmax(self, dtype: torch.dtype, device: torch.device) -> KernelPlan:
+        """Takes Liger's kernel if the plan that it returns has that."""
+        if not self.selective:
+            return PLAIN
+        form, vocabulary = self.form, len(self._head.weight)
+        kernels = choose([CrossEntropy.of(vocabulary, dtype, form.softcap, form.scale)], device)
+        self.form = replace(form, is_fused=kernels.uses(CrossEntropy))
+        return kernels
 
     def _sum(self, batch: Batch) -> torch.Tensor:
         with self._precision(batch), attention.rows(batch.cu_seqlens, batch.ids.shape[1]):
@@ -250,13 +241,13 @@ class TargetLoss:
             with self._precision(batch), attention.rows(batch.cu_seqlens, batch.ids.shape[1]):
                 return self._run(lambda: self._forward(self._decoder, batch).last_hidden_state)
 
-        if not self.selective or self._decoder.config._attn_implementation not in attention.BY_ROWS:
+        if not self.selective or self._decoder.config._attn_implementation != attention.OWN:
             return False
-        exact = (dtype or self._compute or next(self._decoder.parameters()).dtype) == torch.float32
+        precision = dtype or self._compute or next(self._decoder.parameters()).dtype
         try:
             self._shares_prefixes = (checks or PassedChecks()).passes(
-                f"shared prefixes with {self._decoder.config._attn_implementation}",
-                lambda: prefixes.gives_same_states(self._model, decode, exact),
+                f"shared prefixes with {plan_of(self._decoder).names}",
+                lambda: prefixes.gives_same_states(self._model, decode, precision),
             )
         except (IndexError, RuntimeError, ValueError):  # Some layer needs the whole rows.
             self._shares_prefixes = False
@@ -271,12 +262,11 @@ class TargetLoss:
 
         if not self.selective:
             return "the model makes its logits in an unknown way"
-        if (name := self._decoder.config._attn_implementation) not in attention.BY_ROWS:
+        if (name := self._decoder.config._attn_implementation) != attention.OWN:
             return f"the model's attention is {name}"
-        device = self._head.weight.device
         try:
             with evaluating(self._model):
-                return _split_rows.problem(group, decode, device, dtype == torch.float32)
+                return _split_rows.problem(group, self._model, decode, dtype)
         except (IndexError, RuntimeError, ValueError) as error:
             return f"a layer needs whole rows: {first_line(error)}"
 
@@ -327,12 +317,18 @@ class TargetLoss:
                 (chosen_grad,) = torch.autograd.grad(chosen, kept)
         finally:
             hook.remove()
-        exact = kept[0].dtype == torch.float32 and self._compute is None
-        tolerance = 1e-5 if exact else 1e-2
-        expected, found = float(plain.detach()), float(chosen.detach())
-        size = float(plain_grad.float().norm())
-        near = abs(expected - found) <= tolerance * max(1.0, abs(expected))
-        return near and float((plain_grad - chosen_grad).float().norm()) <= tolerance * size
+        # Both ways round the logits and their gradients alike, so the floor is the whole bound.
+        tolerance = Tolerance.of(self._compute or kept[0].dtype)
+        losses = as_rows(chosen.cpu()), as_rows(plain), as_rows(plain)
+        found = worst(
+            [
+                tolerance.compare("the loss", *losses),
+                tolerance.compare("the gradient", chosen_grad[0], plain_grad[0], plain_grad[0]),
+            ]
+        )
+        if not found.passed:
+            log.warning(f"the chunked loss is not used: {found}")
+        return found.passed
 
     def _precision(self, batch: Batch) -> AbstractContextManager[Any]:
         if self._compute is None:

@@ -49,7 +49,7 @@ class MegatronCausalModel(CausalModel):
         float32 = choose_device(options)[1] == torch.float32
         start = start_model(options, base, inherit_from_parent(options, base), float32)
         join_groups(options, ranks)
-        self.stage = stage = Stage(options, start, attention_class(options.attention_backend))
+        self.stage = stage = Stage(options, start, attention_class(options))
         if options.tuning == "full":
             self.model = _with_master_weights(options, base, stage, ranks)
         else:
@@ -63,8 +63,8 @@ class MegatronCausalModel(CausalModel):
             f"{options.pipeline_parallel}, expert parallel {options.expert_parallel}, "
             f"data parallel {stage.data_ranks.size}"
         )
-        if _megatron_experts.install(stage.model, self.model.base):
-            log.info("a layer's experts are computed together, by Yeto's Triton kernel")
+        self.kernels = _megatron_experts.install(stage.model, self.model.base)
+        self.kernels.report(stage.device)
         difference = compare_with_transformers(stage, ranks)
         log.info(f"all layers match Transformers; largest relative difference {difference:.1e}")
 

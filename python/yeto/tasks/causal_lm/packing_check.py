@@ -5,44 +5,55 @@ A leak is found by a gradient, which is exactly zero between separate rows in an
 depend on rounding and on which experts a token gets, so their comparison only finds wrong kernels.
 """
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
 import torch
 
 from yeto.backends.torch.shard import reset_after_failed_backward
+from yeto.kernels.check import Comparison, Tolerance, jittered, worst
+from yeto.kernels.rows import Ends, rows
 from yeto.tasks.causal_lm.decoder import decoder_of
-from yeto.tasks.causal_lm.rows import Ends, rows
+from yeto.tasks.causal_lm.layers import has_experts
 
 Run = Callable[[Callable[[], torch.Tensor]], torch.Tensor]
+Problem = str | Comparison  # What does not fit, or a comparison that has failed.
 
 _FIRST, _SECOND = 23, 17
-# Limits for the relative error of a token's hidden state: of the worst token in float32, and of
-# each row's median token in half precision. SmolLM2-135M has 3e-6 and 0.02; deep models have more.
-_EXACT, _HALF = 1e-4, 0.2
+_MODEL_SLACK = 3  # Other kernels add their own errors in every layer.
+_ROUTING_FLOOR = 0.05  # In half precision, rounding gives some tokens other experts.
 
 
 class PackingCheck:
-    """The model's present attention is the reference. The model must be in evaluation mode, and
-    `run` calls what passes data through it. `dtype` is the precision that it computes in."""
+    """The model must be in evaluation mode, and `run` calls what passes data through it. `dtype` is
+    the precision that it computes in."""
 
     def __init__(self, model: Any, device: torch.device, dtype: torch.dtype, run: Run) -> None:
         self._model, self._decoder = model, decoder_of(model)
         self._run = run
-        self._exact = dtype == torch.float32
+        self._dtype = dtype
         self._autocast = torch.autocast(device.type, dtype, enabled=dtype != model.dtype)
         vocabulary = model.get_input_embeddings().num_embeddings
         generator = torch.Generator().manual_seed(1)
         # The end of the second row stands for padding, which a causal model never looks at.
         self._ids = torch.randint(vocabulary, (2, _FIRST), generator=generator).to(device)
-        self._expected = self._padded(None)
 
-    def padded_problem(self) -> str | None:
+    def shortest_pass(self) -> None:
+        with torch.no_grad():
+            self._states(self._ids[:1, :2], None, (0, 2))
+
+    def take_reference(self) -> None:
+        """The model's present attention is the reference for the two checks."""
+        self._expected = self._padded(None)
+        with jittered_embeddings(self._model, self._dtype):
+            self._jittered = self._padded(None)
+
+    def padded_problem(self) -> Problem | None:
         """What is wrong with rows that lie side by side, or None."""
         return self._difference(self._padded((0, _FIRST)))
 
-    def packed_problem(self) -> str | None:
+    def packed_problem(self) -> Problem | None:
         """What is wrong with rows that share a sequence, or None."""
         ids = self._ids.view(1, -1)[:, : _FIRST + _SECOND]
         positions = torch.cat([torch.arange(_FIRST), torch.arange(_SECOND)])[None].to(ids.device)
@@ -72,23 +83,33 @@ class PackingCheck:
 
         return self._run(forward)
 
-    def _difference(self, states: torch.Tensor) -> str | None:
-        return state_difference(states, self._expected, _FIRST, self._exact)
+    def _difference(self, states: torch.Tensor) -> Comparison | None:
+        three = states, self._expected, self._jittered
+        return state_difference(three, _FIRST, model_tolerance(self._model, self._dtype))
+
+
+def model_tolerance(model: Any, dtype: torch.dtype) -> Tolerance:
+    """For values that have passed all layers of a model that computes in `dtype`."""
+    if dtype == torch.float32:
+        return Tolerance.of(dtype, _MODEL_SLACK)
+    floor = _ROUTING_FLOOR if has_experts(model) else Tolerance.of(dtype, _MODEL_SLACK).floor
+    return Tolerance(floor, of_median=True)
 
 
 def state_difference(
-    states: torch.Tensor, expected: torch.Tensor, split: int, exact: bool
-) -> str | None:
-    """What is wrong with hidden states [tokens, width], or None. Unless they are `exact`, the
-    median tokens before and after `split` count."""
-    expected = expected.float()
-    errors = (states.float() - expected).norm(dim=-1) / expected.norm(dim=-1).clamp(min=1e-30)
-    if not exact:
-        errors = torch.stack([errors[:split].median(), errors[split:].median()])
-    error, limit = float(errors.max()), _EXACT if exact else _HALF
-    if error <= limit:
-        return None
-    return f"hidden states differ from the reference by {error:.2g}, and {limit:g} is allowed"
+    states: Sequence[torch.Tensor], split: int, tolerance: Tolerance
+) -> Comparison | None:
+    """None if hidden states [tokens, width] pass, both before and after token `split`. `states`
+    are those found, those expected, and those expected with `jittered_embeddings`."""
+    parts = zip(*(one.tensor_split([split]) for one in states), strict=True)
+    found = worst(tolerance.compare("a hidden state", *part) for part in parts)
+    return None if found.passed else found
+
+
+def jittered_embeddings(model: Any, dtype: torch.dtype) -> AbstractContextManager[object]:
+    """A pass inside differs from another one by the model's own rounding errors."""
+    layer = model.get_input_embeddings()
+    return layer.register_forward_hook(lambda _layer, _inputs, out: jittered(out, dtype))
 
 
 @contextmanager

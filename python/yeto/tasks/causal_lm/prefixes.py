@@ -16,15 +16,25 @@ from typing import Any
 import numpy as np
 import torch
 
+from yeto.kernels.rows import Ends
+from yeto.learner.fast_paths import FastPath, claim
+from yeto.learner.log import log
 from yeto.tasks.causal_lm.batch import Batch
-from yeto.tasks.causal_lm.packing_check import evaluating, state_difference, watched_embeddings
-from yeto.tasks.causal_lm.rows import Ends
+from yeto.tasks.causal_lm.packing_check import (
+    evaluating,
+    jittered_embeddings,
+    model_tolerance,
+    state_difference,
+    watched_embeddings,
+)
 
 # Below this share of repeated tokens, the copies around attention cost more than is saved.
 _REPEATED_MIN = 0.03
 # The last row shares two tokens with the second. The first is its reference and shares nothing.
 _PROBE = ((11, 12, 15, 16), (11, 12, 13, 14), (11, 12, 15, 16))
 _PROBE_SHARED = 2
+
+claim(FastPath.SHARED_PREFIXES, __name__)
 
 
 @dataclass(frozen=True)
@@ -117,11 +127,12 @@ def computed_once(batch: Batch, shared: SharedPrefixes | None) -> Iterator[Batch
         current.reset(token)
 
 
-def gives_same_states(model: Any, decode: Callable[[Batch], torch.Tensor], exact: bool) -> bool:
+def gives_same_states(
+    model: Any, decode: Callable[[Batch], torch.Tensor], dtype: torch.dtype
+) -> bool:
     """Whether a row with a shared prefix has the hidden states that it has alone. `decode` gives
-    those of a batch, and `exact` says that it computes in float32. In half precision values are
-    too coarse, so the row must also have a gradient of zero to the tokens that lie between its
-    prefix and its rest.
+    those of a batch, and computes in `dtype`. In half precision values are too coarse, so the row
+    must also have a gradient of zero to the tokens that lie between its prefix and its rest.
 
     The model must have passed `PackingCheck` with packed rows. That rules out a dependence on the
     whole sequence, so one pass can hold both the shared row and its reference."""
@@ -131,6 +142,10 @@ def gives_same_states(model: Any, decode: Callable[[Batch], torch.Tensor], exact
     batch = Batch(ids, every, ids[0], len(every), (), None, every[None] % length, ends)
     # The search sees other tokens in the first row, and so leaves that row whole.
     shared = find(replace(batch, ids=ids * (every >= length)))
+    exact = dtype == torch.float32
+    with evaluating(model), torch.no_grad(), jittered_embeddings(model, dtype):
+        with computed_once(batch, shared) as computed:
+            jittered = decode(computed)[0, :length]
     with evaluating(model), watched_embeddings(model) as embedded:
         with torch.set_grad_enabled(not exact), computed_once(batch, shared) as computed:
             alone, _, sharing = decode(computed)[0, computed.positions].split(length)
@@ -138,4 +153,7 @@ def gives_same_states(model: Any, decode: Callable[[Batch], torch.Tensor], exact
             (gradient,) = torch.autograd.grad(sharing, embedded[0], alone.detach().flip(1))
             if gradient[:, length + _PROBE_SHARED : 2 * length].any():
                 return False
-    return state_difference(sharing.detach(), alone.detach(), _PROBE_SHARED, exact) is None
+    tolerance = model_tolerance(model, dtype)
+    if problem := state_difference((sharing, alone, jittered), _PROBE_SHARED, tolerance):
+        log.warning(f"shared prefixes are not used: {problem}")
+    return problem is None

@@ -17,6 +17,9 @@ from yeto.backends.torch.memory import Memory
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.task import Task, TaskBase
 from yeto.errors import YetoError
+from yeto.kernels.expert_projection import Experts
+from yeto.kernels.norms import Layers
+from yeto.kernels.plan import PLAIN, plan_of
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.dataset import Dataset, open_dataset
 from yeto.learner.fast_paths import FastPath, is_on
@@ -51,6 +54,7 @@ class CausalModel(TaskBase):
     _known_data: Dataset | None = None  # RL has none.
     _is_compiled = False
     shares_prefixes = False
+    kernels = PLAIN
 
     @classmethod
     def import_libraries(cls, options: Options) -> None:
@@ -100,6 +104,7 @@ class CausalModel(TaskBase):
         log.info(describe(model, base))
         attention.report(model.base, model.device)
         self.model = model
+        self.kernels = plan_of(model.base)
         self.packing = self._can_pack()
 
     def _choose_kernels(self, model: TrainableModel, loss: TargetLoss, probe: Batch) -> None:
@@ -113,7 +118,10 @@ class CausalModel(TaskBase):
             self._is_compiled = True
             return  # Liger's kernels and shared prefixes would break the graphs.
         text = liger.text_probe(self.tokenizer, model.device)
-        fused = liger.enable(model.base, loss, model.dtype, flag, ranks, text)
+        kernels = plan_of(model.base)
+        kernels += liger.enable(model.base, loss, model.dtype, flag, ranks, text)
+        kernels.attach(model.base)
+        self.kernels, fused = plan_of(self.model.base), kernels.uses(Layers)
         if fused:  # The layers are others now.
             checks = PassedChecks.of(model.model, self._options, self._base, model.sharded)
         may_share = self.packing and is_on(FastPath.SHARED_PREFIXES)
@@ -127,6 +135,8 @@ class CausalModel(TaskBase):
             log.info("packed examples that begin with the same tokens compute them once")
 
     def describe_memory(self, memory: Memory) -> None:
+        if self.kernels.of(Experts):
+            memory.train.expert_kernels &= self.kernels.uses(Experts)
         loss = getattr(self.loss, "logprobs", self.loss)
         if isinstance(loss, TargetLoss):
             memory.train.fused_loss &= loss.selective and loss.form.is_fused

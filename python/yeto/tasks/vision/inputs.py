@@ -15,7 +15,8 @@ from typing import Any
 import numpy as np
 import torch
 
-from yeto.tasks.causal_lm import attention, rows
+from yeto.kernels import rows
+from yeto.tasks.causal_lm import attention
 from yeto.tasks.causal_lm.batch import Batch, PlacedImage, place_images
 from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.prefixes import SharedPrefixes
@@ -48,9 +49,7 @@ class VisionInputs:
             ids, positions = shared.select(ids), positions.index_select(-1, shared.kept)
         inputs = self._embeddings(ids, batch.images, places, features) | {"position_ids": positions}
         if bidirectional_layers(self._model.config):
-            own = (
-                rows.current.get() and self._model.config._attn_implementation in attention.BY_ROWS
-            )
+            own = rows.current.get() and self._model.config._attn_implementation == attention.OWN
             inputs["attention_mask"] = (
                 self._row_masks(batch, shared, places) if own else self._dense_masks(batch, inputs)
             )

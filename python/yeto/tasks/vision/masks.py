@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import torch
 
-from yeto.tasks.causal_lm.attention_kernels import Kernel
+from yeto.kernels.attention import Kernel
 
 
 class Span(NamedTuple):

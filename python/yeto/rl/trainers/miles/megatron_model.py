@@ -30,7 +30,7 @@ def provide(pre_process: bool, post_process: bool) -> Any:
     """This rank's stage. With LoRA it has the base model's weights, and they are frozen."""
     args = get_args()
     job: Job = args.yeto_job
-    empty, attention = meta_model(job.base), attention_class(job.options.attention_backend)
+    empty, attention = meta_model(job.base), attention_class(job.options)
     model = build_model(job.options, empty, attention, core_transformer_config_from_args(args))
     for name, parameter in model.named_parameters():
         if ".experts." in name:  # Else, without expert parallelism, tensor-parallel copies diverge.

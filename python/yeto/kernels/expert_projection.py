@@ -1,27 +1,32 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One projection of all experts on a GPU, with its adapter, and its start-up comparison.
+"""One projection of all experts on a GPU, with its adapter.
 
 The kernels are ours because the maintained ones wait for the device. PyTorch's `grouped_mm` loops
 over the experts, except in bf16 on Hopper and data-centre Blackwell. Liger's reads a count back in
 each layer, takes neither an adapter nor NF4, and computes gradients of frozen weights.
 """
 
-from functools import cache
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 import torch
 
 from yeto.backends.torch.nf4 import Nf4Weight
-from yeto.learner.fast_paths import FastPath, is_on
-from yeto.tasks.causal_lm import kernel_check
-from yeto.tasks.causal_lm.kernel_check import Sample
+from yeto.kernels.operation import ENDS, Operation, Sample
+from yeto.kernels.rows import Ends
+from yeto.learner.fast_paths import FastPath, claim
 
 NAME = "the Triton kernel for experts"
 _UNPACKED_VALUES = 1 << 27  # Of the experts that leave NF4 together. The planner counts as many.
+_CHOSEN = ((3, 0), (2, 3), (0, 3))  # The experts of the comparison's tokens. One gets none.
+_EXPERTS, _RANK, _SCALE = 4, 2, 0.5
+_HIDDEN_MAX, _WIDTH_MAX = 2048, 1024  # Wider experts would only cost the comparison memory.
+
+claim(FastPath.EXPERTS, __name__, "yeto.kernels.expert_kernels")
 
 
 class Routes:
-    """`ids` has the expert of each slot; `order` and `bounds` are as in `_expert_kernels`."""
+    """`ids` has the expert of each slot; `order` and `bounds` are as in `expert_kernels`."""
 
     def __init__(self, ids: torch.Tensor, experts: int) -> None:
         self.ids = ids
@@ -82,7 +87,7 @@ class _Projection(torch.autograd.Function):
 
     @staticmethod
     def backward(ctx: Any, *grads: Any) -> Any:
-        from yeto.tasks.causal_lm._expert_kernels import matrix_gradient
+        from yeto.kernels.expert_kernels import matrix_gradient
 
         x, weight, a, b, narrow = ctx.saved_tensors
         grad = grads[0].contiguous()
@@ -105,7 +110,7 @@ class _Projection(torch.autograd.Function):
 
 def _narrow(x: torch.Tensor, adapter: Adapter | None, routes: Routes) -> Any:
     """The scaled product with A, [slots, r]. None without an adapter."""
-    from yeto.tasks.causal_lm._expert_kernels import multiply  # Only GPU builds have Triton.
+    from yeto.kernels.expert_kernels import multiply  # Only GPU builds have Triton.
 
     if adapter is None:
         return None
@@ -124,7 +129,7 @@ def _multiply(
 ) -> None:
     """Fills `out`, which has a row for each slot, or one for the sum of each token's slots.
     `low_rank` is the result of `_narrow`, and the adapter's B."""
-    from yeto.tasks.causal_lm._expert_kernels import multiply
+    from yeto.kernels.expert_kernels import multiply
 
     slots = out if len(out) == len(routes.ids) else out.new_empty(len(routes.ids), out.shape[1])
 
@@ -142,41 +147,46 @@ def _multiply(
         torch.sum(slots.unflatten(0, (len(out), -1)), dim=1, out=out)
 
 
-def is_usable(device: torch.device, dtype: torch.dtype, weight_dtype: torch.dtype) -> bool:
-    """Whether `project` is fast on this device, and has matched plain PyTorch in these types."""
-    usable = is_on(FastPath.EXPERTS) and _has_tensor_cores(device)
-    usable = usable and _matches_reference(device, dtype, weight_dtype)
-    if usable:
-        kernel_check.used.add(NAME)
-    return usable
+@dataclass(frozen=True)
+class Experts(Operation):
+    """Projects tokens to slots and back, with both layouts of a weight. It stands for all uses of
+    `project` that compute in this type."""
+
+    name = "experts"
+    time = 0
+
+    dtype: torch.dtype
+
+    @classmethod
+    def of(cls, dtype: torch.dtype, stored: torch.dtype, hidden: int, width: int) -> "Experts":
+        hidden, width = min(hidden, _HIDDEN_MAX), min(width, _WIDTH_MAX)
+        size = hidden**-0.5
+        samples = [
+            Sample("the input", (ENDS[-1], hidden), dtype, 0),
+            Sample("the weight", (_EXPERTS, width, hidden), stored, None, -size, size),
+            Sample("LoRA's A", (_EXPERTS, _RANK, hidden), torch.float32, None, -size, size),
+            Sample("LoRA's B", (_EXPERTS, width, _RANK), torch.float32),
+        ]
+        return cls(dtype, samples)
+
+    def reference(self, ends: Ends, *tensors: torch.Tensor) -> torch.Tensor:
+        x, weight, a, b = (one.to(tensors[0].dtype) for one in tensors)
+        chosen, out = _chosen(x), torch.zeros_like(x)
+        for expert in range(_EXPERTS):
+            tokens = (chosen == expert).nonzero()[:, 0]
+            own = x[tokens]
+            rows = own @ weight[expert].mT + (_SCALE * (own @ a[expert].mT)) @ b[expert].mT
+            out = out.index_add(0, tokens, rows @ weight[expert])
+        return out
 
 
-@cache
-def _has_tensor_cores(device: torch.device) -> bool:
-    """Triton does not use those of the T4 and V100, which have eight times their plain speed."""
-    return device.type == "cuda" and torch.cuda.get_device_capability(device) >= (8, 0)
+def there_and_back(_operation: Experts, _ends: Ends, *tensors: torch.Tensor) -> torch.Tensor:
+    x, weight, a, b = tensors
+    routes = Routes(_chosen(x).flatten(), _EXPERTS)
+    rows = project(x, weight, True, Adapter(a, b, _SCALE), routes)
+    # FSDP gives the kernel float32 weights in the type that it computes in.
+    return project(rows, weight.to(x.dtype), False, None, routes, len(x))
 
 
-@cache
-def _matches_reference(device: torch.device, dtype: torch.dtype, weight_dtype: torch.dtype) -> bool:
-    """Projects tokens to slots and back, with both layouts of a weight. Every size ends inside a
-    tile, and one expert gets no token."""
-    tokens, hidden, width, experts, rank, scale = 83, 144, 80, 4, 2, 0.5
-    chosen = torch.tensor([[3, 0], [2, 3], [0, 3]] * tokens, device=device)[:tokens]
-
-    def fast(x: Any, weight: Any, a: Any, b: Any) -> torch.Tensor:
-        routes = Routes(chosen.flatten(), experts)
-        rows = project(x, weight, True, Adapter(a, b, scale), routes)
-        return project(rows, weight, False, None, routes, tokens)
-
-    def plain(x: Any, weight: Any, a: Any, b: Any) -> torch.Tensor:
-        by_expert = x @ (weight + scale * b @ a).mT @ weight
-        return by_expert[chosen, torch.arange(tokens, device=device)[:, None]].sum(dim=1)
-
-    samples = [
-        Sample((tokens, hidden), dtype),
-        Sample((experts, width, hidden), weight_dtype, -0.2, 0.2),
-        Sample((experts, rank, hidden), torch.float32, -0.2, 0.2),
-        Sample((experts, width, rank), torch.float32),
-    ]
-    return kernel_check.verified(NAME, fast, plain, samples, device)
+def _chosen(x: torch.Tensor) -> torch.Tensor:
+    return torch.tensor(_CHOSEN, device=x.device).repeat(len(x), 1)[: len(x)]

@@ -14,8 +14,10 @@ import torch
 from torch.nn import functional
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
-from yeto.learner.fast_paths import FastPath, is_on
-from yeto.tasks.causal_lm.rows import Ends, lengths
+from yeto.kernels.attention import LongAttention
+from yeto.kernels.flash_attention import is_newer_in_use
+from yeto.kernels.rows import Ends, lengths
+from yeto.learner.fast_paths import FastPath, claim
 
 NAME = "cuDNN's attention for long rows"
 LONG_ROW = 4096  # Tokens. In shorter rows, attention is a small part of a layer.
@@ -23,37 +25,40 @@ _LENGTHS_PER_DOUBLING = 16  # The padding adds 3 % to a row on average.
 _PADDED_MULTIPLE_MIN = 128
 
 Inputs = tuple[torch.Tensor, ...]  # Queries, keys and values, [batch, heads, length, width].
+Rows = Callable[..., torch.Tensor]  # It takes the rows' ends, and then the inputs.
+
+claim(FastPath.CUDNN_ATTENTION, __name__)
 
 
-def fits(inputs: Inputs) -> bool:
-    """Whether cuDNN is the faster kernel on this GPU, and PyTorch lets it take these inputs."""
-    if not (is_on(FastPath.CUDNN_ATTENTION) and _is_faster(inputs[0].device)):
-        return False
-    query, key, value = inputs
+def obstacle(operation: LongAttention, device: torch.device) -> str | None:
+    if operation.softcap is not None or operation.has_sinks:
+        return "it takes no soft cap and no sinks"
+    if is_newer_in_use():
+        return "a newer FlashAttention is as fast, and needs neither padding nor plans"
+    return _device_obstacle(operation, device)
+
+
+def attend(operation: LongAttention, ends: Ends, *inputs: torch.Tensor) -> torch.Tensor:
+    query, key, value = (_padded(tensor, padded_length(ends[-1])) for tensor in inputs)
     with _preferred():
-        call = torch.backends.cuda.SDPAParams(query, key, value, None, 0.0, True, True)
-        return torch.backends.cuda.can_use_cudnn_attention(call)
+        out = functional.scaled_dot_product_attention(
+            query, key, value, is_causal=True, scale=operation.scale, enable_gqa=True
+        )
+    return out.transpose(1, 2)[:, : ends[-1]]
 
 
-def attend(
-    inputs: Inputs,
-    ends: Ends,
-    scale: float,
-    short_rows: Callable[[Inputs, Ends], torch.Tensor],
-    long_row: int,
-) -> torch.Tensor:
-    """[batch, length, heads, width]. At least one row has `long_row` tokens or more, and the others
-    are left to `short_rows`."""
-    runs = list(_runs(ends, long_row))
+def by_length(inputs: Inputs, ends: Ends, long_row: Rows, short_rows: Rows) -> torch.Tensor:
+    """[batch, length, heads, width]. At least one row must be long."""
+    runs = list(_runs(ends))
     if len(runs) == 1:  # Splitting and joining would copy the row and its gradients.
-        return _long_row(inputs, scale)
+        return long_row(ends, *inputs)
     pieces = zip(*(t.split([run[-1] for run in runs], dim=2) for t in inputs), strict=True)
     parts = []
     for piece, run in zip(pieces, runs, strict=True):
-        if run[1] >= long_row:
-            parts.append(_long_row(piece, scale))
+        if run[1] >= LONG_ROW:
+            parts.append(long_row(run, *piece))
         else:  # Views would keep all rows for the backward pass, beside their padded copies.
-            parts.append(short_rows(tuple(tensor.clone() for tensor in piece), run))
+            parts.append(short_rows(run, *(tensor.clone() for tensor in piece)))
     return torch.cat(parts, dim=1)
 
 
@@ -62,21 +67,11 @@ def padded_length(length: int) -> int:
     return length + -length % multiple
 
 
-def _runs(ends: Ends, long_row: int) -> Iterator[Ends]:
+def _runs(ends: Ends) -> Iterator[Ends]:
     """The ends within each long row, and within each stretch of short ones."""
-    for is_long, run in groupby(lengths(ends), lambda length: length >= long_row):
+    for is_long, run in groupby(lengths(ends), lambda length: length >= LONG_ROW):
         sizes = list(run)
         yield from [(0, size) for size in sizes] if is_long else [(0, *accumulate(sizes))]
-
-
-def _long_row(inputs: Inputs, scale: float) -> torch.Tensor:
-    length = inputs[0].shape[2]
-    query, key, value = (_padded(tensor, padded_length(length)) for tensor in inputs)
-    with _preferred():
-        out = functional.scaled_dot_product_attention(
-            query, key, value, is_causal=True, scale=scale, enable_gqa=True
-        )
-    return out.transpose(1, 2)[:, :length]
 
 
 def _padded(heads: torch.Tensor, length: int) -> torch.Tensor:
@@ -87,8 +82,17 @@ def _padded(heads: torch.Tensor, length: int) -> torch.Tensor:
     return torch.cat([tokens, padding], dim=1).contiguous().transpose(1, 2)
 
 
-def _is_faster(device: torch.device) -> bool:
-    return device.type == "cuda" and torch.cuda.get_device_capability(device)[0] in (9, 10)
+def _device_obstacle(operation: LongAttention, device: torch.device) -> str | None:
+    if torch.cuda.get_device_capability(device)[0] not in (9, 10):
+        return "it is no faster on this GPU"
+    query, key, value = (
+        _padded(torch.zeros(one.shape, dtype=one.dtype, device=device), LONG_ROW).requires_grad_()
+        for one in operation.samples
+    )
+    with _preferred(), torch.enable_grad():
+        call = torch.backends.cuda.SDPAParams(query, key, value, None, 0.0, True, True)
+        fits = torch.backends.cuda.can_use_cudnn_attention(call)
+    return None if fits else "PyTorch does not give it heads of this width and type"
 
 
 def _preferred() -> AbstractContextManager[object]:
