@@ -206,6 +206,13 @@ def test_nf4_leaves_the_other_weights_in_the_types_that_diffusers_gives_them(opt
     assert [name for name in shared if plain[name].dtype != packed[name].dtype] == []
 
 
+def test_a_text_encoder_will_not_fetch_kernels_from_the_hub(pipelines):
+    """By default Transformers would, once the model is on a GPU."""
+    base = open_pipeline(Choice.of(diffusion_options(pipelines("sd15"), "d")), fetch_weights=True)
+    loaded = Components(base, torch.device("cpu"), torch.float32).text_encoders()
+    assert loaded[0]["text_encoder"].use_kernels is False
+
+
 def test_a_llama_3_tokenizer_splits_words_as_its_file_says(pipelines, tmp_path):
     model = shutil.copytree(pipelines("hunyuan-video"), tmp_path / "model")
     for name, key, value in (

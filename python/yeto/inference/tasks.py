@@ -127,6 +127,7 @@ def _run(models: Models, side: Side, names: list[str], manager: Any) -> _Output:
         batch_size=1 if settings.on_cpu else "auto",
         max_length=models.length_max + 1,
         trust_remote_code=models.options.trust_remote_code,
+        use_kernels=False,
         chat_template_args=models.template_args,
         think_end_token=THINK_CLOSE if thinks else None,
     )

@@ -72,6 +72,7 @@ def quantized_weights(base: BaseFolder) -> dict[str, "_core.ModelWeight"]:
 def from_pretrained(loader: Any, base: BaseFolder, **settings: Any) -> Any:
     """`loader.from_pretrained` for a plain or quantized checkpoint. The model has plain layers."""
     settings["trust_remote_code"] = base.code
+    settings["use_kernels"] = False  # Else a model on a GPU downloads and runs code from the Hub.
     if not stored_format(base):
         return loader.from_pretrained(base.path, **settings)
     from transformers import modeling_utils

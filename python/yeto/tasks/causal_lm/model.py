@@ -279,7 +279,6 @@ def load_base(base: BaseFolder, dtype: torch.dtype, images: bool = False) -> Any
             base,
             dtype=dtype,
             use_safetensors=True,
-            use_kernels=False,  # else a model on a GPU downloads and runs code from the Hub
             output_loading_info=True,
         )
     except torch.OutOfMemoryError as error:

@@ -161,6 +161,8 @@ class Components:
         if is_scaled or part in self.base.checkpoint.parts:
             return weights.load(self.base, part, dtype).requires_grad_(False).eval()
         variant = re.search(r"\.(\w+)(-\d+-of-\d+)?\.safetensors$", self.base.weights_of(part)[0])
+        # On a GPU, Transformers would download kernels from the Hub and run them.
+        more = {"use_kernels": False} if self.base.config[part][0] == "transformers" else {}
         model, info = self._load(
             part,
             self._class(part),
@@ -168,6 +170,7 @@ class Components:
             variant=variant and variant[1],
             use_safetensors=True,
             output_loading_info=True,
+            **more,
         )
         if missing := sorted(info["missing_keys"]):  # They would be random numbers.
             what = f"{len(missing)} weights of the {part} are missing, starting with {missing[0]}"
