@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 # Thin on purpose: what each target does is written in scripts/.
-.PHONY: help demo demo-rl demo-diffusion test bench soak fuzz format lint check-all check-release dist docs clean
+.PHONY: help demo demo-rl demo-diffusion test test-gpu gpu-archive bench soak fuzz format lint check-all check-release dist docs clean
 
 help:
 	@echo "make demo       set up, then two islands fine-tune a small model on this machine"
 	@echo "make demo-rl    set up, then reinforcement learning teaches that model to add"
 	@echo "make demo-diffusion  set up, then two islands teach an image model a new look (MODEL=a real one)"
 	@echo "make test       set up, then the linters and the quick tests, as in CI"
+	@echo "make test-gpu   set up, then real launches on this machine's GPU (ARGS=names for some of them)"
+	@echo "make gpu-archive  those tests and the GPU benchmark for a machine without a network, in dist/"
 	@echo "make bench      the short benchmarks (BENCH=name for one of them)"
 	@echo "make soak       what CI has no time for: more seeds (SEEDS=A..B), a longer run beside TRL"
 	@echo "make fuzz       every fuzzer, at least ten million inputs together"
@@ -29,6 +31,12 @@ demo-diffusion:
 
 test:
 	@scripts/test $(ARGS)
+
+test-gpu:
+	@set -f; scripts/test-gpu $(ARGS)
+
+gpu-archive:
+	@scripts/setup build --quiet && .venv/bin/python scripts/gpu_archive.py
 
 bench:
 	@scripts/bench $(BENCH)

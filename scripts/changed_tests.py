@@ -116,7 +116,7 @@ SUBJECTS = {
     "storage": paths("store bridge", "bridge rl/stores"),
     "sync": paths("sync wire net codec merge tensor", other="python/src tests/golden"),
     "text": paths("data/build", "text backends/chat"),
-    "tooling": paths(other="scripts bench Makefile .github"),
+    "tooling": paths(other="scripts bench Makefile .github tests/real_gpu"),
     "vision": paths("data/rows/image", "tasks/vision */image"),
 }
 

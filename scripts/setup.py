@@ -7,6 +7,7 @@ build      system packages, and .venv with `yeto` built and installed into it
 run        build, and the packages for training and evaluating language models (the default)
 demo       run, and the language model of the demos
 diffusion  run, and the packages for diffusion models
+gpu        diffusion, and the kernels for NVIDIA GPUs
 test       diffusion, and the packages of the tests and linters, the RL frameworks among them
 check      test, and clang with its sanitizers and clang-tidy
 lint       only the Python packages of the linters
@@ -62,7 +63,7 @@ from setup_system import (
     system_packages,
 )
 
-PROFILES = ("build", "run", "demo", "diffusion", "test", "check", "lint")
+PROFILES = ("build", "run", "demo", "diffusion", "gpu", "test", "check", "lint")
 TEST_PROFILES = ("test", "check")
 WHEEL_FOLDER = ROOT / "build" / "installed"  # It holds the wheel that .venv has.
 # What the wheel is made from; tests and READMEs of rooms are not part of it.
@@ -165,8 +166,10 @@ def runtime_packages(profile: str, say: Reporter) -> None:
     if profile == "demo":
         run([str(PYTHON), "scripts/demo_model.py"], "downloading the demo's model")
         precompile_imports()
-    if profile in ("diffusion", *TEST_PROFILES):
+    if profile in ("diffusion", "gpu", *TEST_PROFILES):
         python_packages("diffusion", [TORCH, *extras(["diffusion"])], say)
+    if profile == "gpu":
+        python_packages("gpu", [TORCH, *extras(["cuda"])], say)
     if profile in TEST_PROFILES:
         names = ["object-store", "modal", "wandb", "mlx", "test", "dev"]
         python_packages("test", extras(names), say)

@@ -64,6 +64,10 @@ PUBLISHED = {
         ),
         "vision_config": {},
     },
+    "gemma3-4b": decoder(
+        "gemma3_text", 34, 2560, 10240, 8, 4, 262208, head_dim=256, sliding_window=1024,
+        tie_word_embeddings=True,
+    ),
     "gemma4-e2b": decoder(
         "gemma4_text", 35, 1536, 6144, 8, 1, 262144, head_dim=256, global_head_dim=512,
         sliding_window=512, num_kv_shared_layers=20, final_logit_softcapping=30.0,
@@ -86,9 +90,10 @@ PUBLISHED = {
 }  # fmt: skip
 
 
-def write_model(name, folder, layers=None, tiny=False, **changes):
+def write_model(name, folder, layers=None, tiny=False, stored=None, **changes):
     """Saves the text model of `PUBLISHED[name]` with random bf16 weights and a ChatML tokenizer.
-    A `tiny` one is narrow, and has four layers by default. `changes` are those to its config."""
+    A `tiny` one is narrow, and has four layers by default. `stored` is another type for its files,
+    and `changes` are those to its config."""
     import torch
     import transformers
 
@@ -107,7 +112,9 @@ def write_model(name, folder, layers=None, tiny=False, **changes):
     for key, weight in model.named_parameters():
         if key.endswith("sinks"):  # Near zero they would hardly change the attention.
             weight.data.normal_(3, 1)
-    model.save_pretrained(folder, max_shard_size="4GB")
+        if config.model_type == "gemma4_text" and "q_norm" in key:  # Nothing else scales scores.
+            weight.data.fill_(len(weight) ** -0.5)
+    model.to(stored).save_pretrained(folder, max_shard_size="4GB")
     del model
     torch.cuda.empty_cache()
     _tokenizer(config.vocab_size).save_pretrained(folder)
