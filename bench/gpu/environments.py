@@ -22,6 +22,7 @@ _OFFLINE = {
 def set_up(work: Path) -> None:
     """Sets what all child processes share, such as the caches of compiled kernels."""
     os.environ.update(_OFFLINE, YETO_HOME=str(work / "home"))
+    os.environ["USE_JAX"] = "0"  # Datasets could import it, and it takes most of a GPU.
     os.environ.setdefault("CUDA_VISIBLE_DEVICES", "0")
     os.environ.setdefault("TRITON_CACHE_AUTOTUNING", "1")
     for variable, name in ("TRITON_CACHE_DIR", "triton"), ("TORCHINDUCTOR_CACHE_DIR", "inductor"):

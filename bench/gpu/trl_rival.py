@@ -22,7 +22,9 @@ class Trl(Rival):
         needs_delta_rule = self.job.is_hybrid and self.arm.on_gpu
         if needs_delta_rule:
             _check_delta_rule()
-        model = AutoModelForCausalLM.from_pretrained(self.arm.model, **self._model_options())
+        # By default, Transformers would download kernels from the Hub.
+        options = self._model_options() | {"use_kernels": False}
+        model = AutoModelForCausalLM.from_pretrained(self.arm.model, **options)
         if needs_delta_rule:
             sys.modules[type(model).__module__].causal_conv1d_fn = _packed_convolution
         if self.job.tuning != "full":
