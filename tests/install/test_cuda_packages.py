@@ -61,3 +61,12 @@ def test_a_dry_run_for_a_local_gpu_is_refused(llama_folder, rows_file, tmp_path)
     done = subprocess.run(command, env=env, cwd=tmp_path, capture_output=True, text=True)
     assert "error[E_SETUP]" in done.stderr, done.stdout + done.stderr
     assert "needs the package bitsandbytes" in done.stderr and "yeto[cuda]" in done.stderr
+
+
+def test_the_plan_for_a_local_gpu_says_what_to_install(llama_folder, rows_file, tmp_path):
+    (tmp_path / "sitecustomize.py").write_text("import sys; sys.modules['liger_kernel'] = None")
+    command = [os.environ["YETO_BIN"], "shape", "--gpu=local:1xl4", "--offline"]
+    command += [f"--model={llama_folder}", f"--data={rows_file}"]
+    env = os.environ | {"PYTHONPATH": str(tmp_path), "YETO_PYTHON": sys.executable}
+    plan = " ".join(subprocess.check_output(command, env=env, cwd=tmp_path, text=True).split())
+    assert plan.count("without liger-kernel") == 1 and "yeto[cuda]" in plan, plan

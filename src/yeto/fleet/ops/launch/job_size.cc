@@ -95,6 +95,13 @@ Checked count_for_plan(const FlagValues& flags, Facts& facts, ShapeAnswer& answe
     if (std::string note = text_in(report, "download_note"); !note.empty()) {
       answer.chosen.notes.push_back(std::move(note));
     }
+    // The estimate counts on these kernels. The check warns of them only for a local GPU.
+    const std::string missing = text_in(member(report, "cuda_packages"), "recommended");
+    for (const std::string& warning : check->warnings) {
+      if (!missing.empty() && warning.find(missing) != std::string::npos) {
+        answer.chosen.notes.push_back(warning);
+      }
+    }
     const Json length = member(report, "at_seq_len");
     if (const std::string problem = text_in(length, "problem"); !problem.empty()) {
       answer.chosen.notes.push_back(strf("{}; {}", problem, text_in(length, "remedy")));
