@@ -64,12 +64,8 @@ def judge_steps(bench, base, data, kernels=FUSED, spoil=None, **flags):
         torch.cuda.empty_cache()
     bench.note(loss=[second["loss"], loss], gradient_norm=[second["grad_norm"], norm])
     bench.note(worst_tensor=worst, gradient_error=error, gradient_limit=limit)
-    assert error <= limit, (
-        f"the gradient of {worst} is off by {error:.3f}; the limit is {limit:.3f}"
-    )
-    assert abs(second["grad_norm"] / norm - 1) <= norm_limit, (
-        f"{second['grad_norm']} against {norm}"
-    )
+    assert error <= limit, f"the gradient of {worst} is off by {error:.3f}, over {limit:.3f}"
+    assert abs(second["grad_norm"] / norm - 1) <= norm_limit, f"the judge's norm is {norm}"
     # DPO's loss is a small difference of large sums.
     judge.check_loss(second["loss"], loss, judge.LOSS_ERROR if len(rows[0]) == 1 else 0.05)
     return run

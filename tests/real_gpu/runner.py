@@ -109,12 +109,11 @@ def main():
         os.environ.update(CUDA_VISIBLE_DEVICES="", OMP_NUM_THREADS="1")
     device = describe_device()
     if not (arguments.rehearse or device["memory"]):
-        sys.exit(
-            "PyTorch finds no NVIDIA GPU; --rehearse runs the cases with tiny sizes on the CPU"
-        )
+        sys.exit("PyTorch finds no NVIDIA GPU; --rehearse runs tiny cases on the CPU")
     jobs = len(os.sched_getaffinity(0))
     if device["memory"]:
         jobs = max(1, min(jobs, int(device["memory"] / _CASE_BYTES)))
+    jobs = arguments.jobs or jobs
     out, failed = arguments.out.absolute(), 0
     for name in arguments.names:
         shutil.rmtree(out / name, ignore_errors=True)
@@ -127,9 +126,7 @@ def main():
             return Workbench(out / name, Path(scratch), gpu_flag(device["name"]))
 
         deadline = begin + arguments.seconds - _CLEANUP_SECONDS
-        for name, code, seconds in run_all(
-            arguments.names, bench, arguments.jobs or jobs, deadline
-        ):
+        for name, code, seconds in run_all(arguments.names, bench, jobs, deadline):
             report(out / name, code, seconds)
             failed += code != 0
     where = "Rehearsed on the CPU" if arguments.rehearse else "Ran"

@@ -49,9 +49,8 @@ def _check_result(bench, run, base):
     found = judge.loss(judge.load(base, result_of(run)), judge.read_rows("heldout.jsonl", base))
     bench.note(loss_before=before, loss_after=[claimed, found], steps=len(steps_of(run)))
     judge.check_loss(claimed, found)
-    assert found < (1 if bench.is_rehearsal else 0.99) * before, (
-        f"the loss went from {before} to {found}"
-    )
+    highest = before if bench.is_rehearsal else 0.99 * before
+    assert found < highest, f"the loss went from {before} to {found}"
 
 
 def lora_8b(bench):
