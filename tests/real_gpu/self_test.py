@@ -6,6 +6,8 @@ from dataclasses import asdict
 
 import torch
 
+from real_gpu import judge
+from yeto.backends.torch.cuda import linear_attention_problem
 from yeto.self_test import _fast_paths, _report, launch
 from yeto.self_test.__main__ import Suite, run_all
 from yeto.self_test.cases import CASES as COMPARED
@@ -17,7 +19,14 @@ def _check(bench, findings):
     for finding in findings:
         found.append(finding)
         bench.note(findings=list(map(asdict, found)))
-    failed = [one for one in found if one.verdict in ("bad", "warning")]
+    # With an old Triton this kernel is not even tried, and the plan says what to install.
+    known = linear_attention_problem(torch.device(judge.DEVICE), for_mamba=True)
+    excused = [one for one in found if one.check == "Mamba-2" and known and known in one.found]
+    failed = [
+        one
+        for one in found
+        if one.verdict == "bad" or (one.verdict == "warning" and one not in excused)
+    ]
     assert not failed, "; ".join(f"{one.check}: {one.found}" for one in failed)
 
 
