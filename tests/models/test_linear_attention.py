@@ -15,8 +15,9 @@ from shared.paths import ROOT
 from shared.training.meta_counter import Counted
 from torch.nn import functional
 
-from yeto.kernels import plan
-from yeto.kernels.recurrent import DeltaRule
+from yeto.backends.torch import cuda
+from yeto.kernels import plan, recurrent
+from yeto.kernels.recurrent import DeltaRule, MambaScan
 from yeto.learner.fast_paths import FastPath
 from yeto.tasks.causal_lm import attention, linear_attention
 
@@ -138,6 +139,18 @@ def test_a_broken_kernel_leaves_the_rows_to_the_reference_code(on_gpu, fault, ca
     assert "the gated delta rule of flash-linear-attention is not used" in said.err
     assert "the gated delta rule in reference code" in said.out
     assert kernels.calls == {"delta": 1, "convolution": 1}
+
+
+def test_an_old_triton_on_hopper_makes_only_the_scan_unavailable(monkeypatch):
+    monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (9, 0))
+    monkeypatch.setattr(cuda, "_has_old_triton", lambda: True)
+    monkeypatch.setattr(
+        recurrent, "linear_attention_problem", cuda.linear_attention_problem.__wrapped__
+    )
+    gpu, common = torch.device("cuda"), (torch.bfloat16, (), print)
+    assert recurrent.obstacle(DeltaRule(*common, True), gpu, "fla") is None
+    scan = MambaScan(*common, print, 64, True, (0, 1))
+    assert "install PyTorch 2.13" in recurrent.obstacle(scan, gpu, "fla")
 
 
 def test_the_warning_on_cuda_names_an_extra_that_nodes_install(capsys):

@@ -164,7 +164,8 @@ def obstacle(operation: Operation, device: torch.device, package: str) -> str | 
     has_products = isinstance(operation, DeltaRule | MambaScan)
     if has_products and operation.dtype == torch.float32 and device.type == "cuda":
         return "it would round float32 to TF32"
-    return linear_attention_problem(device) if package == "fla" else None
+    is_mamba = isinstance(operation, MambaScan)
+    return linear_attention_problem(device, is_mamba) if package == "fla" else None
 
 
 def _one_sequence(*tensors: torch.Tensor) -> list[torch.Tensor]:
