@@ -221,7 +221,7 @@ def _operations(model: Any, check: PackingCheck) -> list[Operation]:
     return [one for one in recorder.operations if isinstance(one, Attention | Recurrent)]
 
 
-def _without(kernels: KernelPlan, kind: type[Operation]) -> KernelPlan:
+def _without(kernels: KernelPlan, kind: type) -> KernelPlan:
     return KernelPlan(tuple(one for one in kernels.choices if not isinstance(one.operation, kind)))
 
 
