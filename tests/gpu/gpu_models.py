@@ -20,11 +20,6 @@ LANGUAGE_MODELS |= {  # For quick trials.
     "qwen3-moe-4-layers": LANGUAGE_MODELS["qwen3-30b-a3b"] | {"num_hidden_layers": 4},
     "qwen3-moe-2-layers": LANGUAGE_MODELS["qwen3-30b-a3b"] | {"num_hidden_layers": 2},
     "gemma3-2-layers": decoder("gemma3_text", 2, 3840, 15360, 16, 8, 262208, head_dim=256),
-    "granite4-2-layers": decoder(
-        "granitemoehybrid", 2, 2048, 8192, 32, 8, 100352, head_dim=64, num_local_experts=0,
-        layer_types=["mamba", "attention"], shared_intermediate_size=8192, mamba_n_heads=64,
-        mamba_d_state=128,
-    ),
     "qwen3.5-4-layers": {
         **_QWEN3_5,
         "text_config": _QWEN3_5["text_config"] | {"num_hidden_layers": 4},

@@ -107,20 +107,21 @@ def wide_heads(bench, **flags):
 _FLOAT32 = SMALL | {"stored": torch.float32}  # A result in bf16 would round the update.
 _SINKS = SMALL | {"num_local_experts": 4, "sliding_window": 128}
 _SINK_ROWS = *range(100, 600, 16), 4200
+_RECURRENT = "delta rule of", "convolution of", "gated norm of"
 _LFM2 = SMALL | {"full_attn_idxs": [2]}
 CASES = {
-    "hybrid": case("qwen3.5-9b", 4, (*_SHORT, 600)),
-    "hybrid_unpacked": case("qwen3.5-9b", 4, _SHORT, packing="off", kernels=["Liger"]),
+    "hybrid": case("qwen3.5-9b", 4, (*_SHORT, 600), kernels=[*FUSED, *_RECURRENT]),
+    "hybrid_unpacked": case("qwen3.5-9b", 4, _SHORT, packing="off", kernels=_RECURRENT),
     "wide_heads": wide_heads,
     "wide_heads_recomputed": partial(wide_heads, gradient_checkpointing="on"),
     "sinks": case("gpt-oss-20b", 2, _SINK_ROWS, _SINKS, spoil=_without_sinks),
     "sinks_full": case("gpt-oss-20b", 2, _MIXED, _SINKS | _FLOAT32, tuning="full"),
     "long_row": case("qwen3-1.7b", 2, (50, 9000, 300), kernels=[*FUSED, "cuDNN"]),
-    "experts": case("qwen3-30b-a3b", 2, _MIXED),
+    "experts": case("qwen3-30b-a3b", 2, _MIXED, kernels=[*FUSED, "Triton"]),
     "dense": case("qwen3-8b", 2, _MIXED, {}),
     "windowed": case("gemma3-4b", 2, _MIXED, SMALL | {"sliding_window_pattern": 2}),
-    "convolution": case("lfm2-1.2b", 4, _SHORT, _LFM2, kernels=["FlashAttention"]),
-    "convolution_unpacked": case("lfm2-1.2b", 4, _SHORT, _LFM2, packing="off", kernels=[]),
+    "convolution": case("lfm2-1.2b", 4, _SHORT, _LFM2, kernels=["convolution of"]),
+    "convolution_unpacked": case("lfm2-1.2b", 4, _SHORT, _LFM2, packing="off", kernels=["convolution of"]),
     "nf4": case("qwen3-8b", 2, _MIXED, base_quantization="nf4"),
     "full": case("qwen3-1.7b", 2, _MIXED, _FLOAT32, tuning="full"),
     "dpo": dpo,

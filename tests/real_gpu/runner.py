@@ -21,12 +21,12 @@ from pathlib import Path
 
 from shared.real_device import describe_device, gpu_flag
 
-from real_gpu import diffusion, gradients, preferences, runs, self_test
+from real_gpu import diffusion, gradients, kernels, preferences, runs, self_test
 from real_gpu.workbench import Workbench
 
 # The longest come first.
-CASES = self_test.CASES | runs.CASES | gradients.CASES | diffusion.CASES | preferences.CASES
-CASES |= runs.LAST_CASES
+CASES = self_test.CASES | kernels.CASES | runs.CASES | gradients.CASES | diffusion.CASES
+CASES |= preferences.CASES | runs.LAST_CASES
 _CASE_BYTES = 8e9  # Of the GPU's memory, on average.
 _CLEANUP_SECONDS = 15
 

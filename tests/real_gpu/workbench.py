@@ -19,9 +19,10 @@ from yeto.api.command import call, environment, program
 
 # What the learner logs when it computes in a slower way than it meant to.
 FALLBACK = re.compile(
-    r"warning: .*(not used|much slower)|attention \S+ is not used|segments are not used"
+    r"warning: .*(not used|much slower)|does not fit this model|segments are not used"
     r"|fast paths are off|out of memory|using full logits|packing is disabled|Traceback"
 )
+_KERNEL = re.compile(r"kernel for [^:]+: ([^(]+) \(")  # The rest names those that were not taken.
 _ACTIVE = "PENDING", "RUNNING"
 
 
@@ -103,7 +104,7 @@ class Workbench:
         return run
 
     def finish(self, run, kernels=(), restarts=0):
-        """Waits for a result that took no fallback. On a GPU, the log must name `kernels`."""
+        """Waits for a result that took no fallback. On a GPU, it must use `kernels`."""
         if not restarts:  # A crash need not use up the time with its restarts.
             self.wait_until(run, lambda: run.status()["state"] not in _ACTIVE)
         status = run.wait(progress=False)
@@ -111,8 +112,10 @@ class Workbench:
         fallbacks = list(filter(FALLBACK.search, run.logs().splitlines()))
         assert not fallbacks, f"a fallback: {fallbacks[0]}"
         assert status["exit"] == 0, f"the run has ended with {status['exit']}"
-        missing = [name for name in kernels if name not in run.logs()]
-        assert self.is_rehearsal or not missing, f"the log does not name {missing}"
+        taken = sorted(set(_KERNEL.findall(run.logs())))
+        self.note(kernels=taken)
+        missing = [name for name in kernels if not any(name in one for one in taken)]
+        assert self.is_rehearsal or not missing, f"the run has not used {missing}"
         for step in steps_of(run):
             assert not step.get("skipped"), f"a step was skipped: {step}"
             assert math.isfinite(step["loss"] + step.get("grad_norm", 0)), step

@@ -20,6 +20,9 @@ _TINY_PARTS = {
         "linear_num_key_heads": 2, "linear_num_value_heads": 4, "linear_key_head_dim": 16,
         "linear_value_head_dim": 16, "head_dim": 32,
     },
+    "granitemoehybrid": {
+        "shared_intermediate_size": 128, "mamba_n_heads": 4, "mamba_d_state": 16,
+    },
     "gemma4_text": {"global_head_dim": 32, "hidden_size_per_layer_input": 16},
 }  # fmt: skip
 
@@ -83,6 +86,11 @@ PUBLISHED = {
         num_experts_per_tok=8, moe_intermediate_size=1408,
     ),
     "granite3-8b": decoder("granite", 40, 4096, 12800, 32, 8, 49152, logits_scaling=16.0),
+    "granite4-2-layers": decoder(
+        "granitemoehybrid", 2, 2048, 8192, 32, 8, 100352, head_dim=64, num_local_experts=0,
+        layer_types=["mamba", "attention"], shared_intermediate_size=8192, mamba_n_heads=64,
+        mamba_d_state=128,
+    ),
     "gpt-oss-20b": decoder(
         "gpt_oss", 24, 2880, 2880, 64, 8, 201088, head_dim=64, num_local_experts=32,
         num_experts_per_tok=4, quantization_config={"quant_method": "mxfp4"},

@@ -49,7 +49,7 @@ def test_cases_that_run_out_of_time_fail_and_leave_a_result(unpacked):
     "line",
     [
         "warning: Liger's cross-entropy is not used: it differs from the reference",
-        "attention yeto_rows is not used: packed examples would attend to each other",
+        "attention yeto_rows does not fit this model: packed examples would attend to each other",
         "warning: after repeated crashes, these fast paths are off: liger",
         "out of memory: retrying with passes of up to 6,144 tokens",
     ],
