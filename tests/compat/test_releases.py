@@ -17,6 +17,7 @@ QUICK_CHECKS = {
     "57f95b6": "set flags config python json caches export gradients",
     "d8cbbc4": "set flags config python json export rounding alone",
     "1689372": "set flags config python json traces parts rented calls versions bucket",
+    "45598b5": "set status record compare export scored",
 }
 
 
