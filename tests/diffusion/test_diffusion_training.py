@@ -213,6 +213,26 @@ def test_a_text_encoder_will_not_fetch_kernels_from_the_hub(pipelines):
     assert loaded[0]["text_encoder"].use_kernels is False
 
 
+@pytest.mark.parametrize("model", ["qwen-image-edit", "qwen-image-edit-plus"])
+def test_a_reference_gets_rows_and_columns_in_the_text_encoder(pipelines, model):
+    base = open_pipeline(Choice.of(diffusion_options(pipelines(model), "d")), fetch_weights=True)
+    components = Components(base, torch.device("cpu"), torch.float32)
+    pipe, seen = components.pipeline(components.text_encoders()[0]), {}
+    encoder = pipe.text_encoder
+    for part in encoder, encoder.model.language_model:
+        part.register_forward_pre_hook(
+            lambda _, __, given: seen.update({k: v for k, v in given.items() if v is not None}),
+            with_kwargs=True,
+        )
+    base.family.encode_text_with_images(pipe, "make it blue", [picture(0, (64, 96))], "cpu")
+    is_image = seen["input_ids"][0] == encoder.config.image_token_id
+    _, rows, columns = (seen["image_grid_thw"][0] // 2).tolist()
+    grid = torch.cartesian_prod(torch.arange(rows), torch.arange(columns))
+    first = int(is_image.nonzero()[0])
+    assert rows > columns > 1
+    assert torch.equal(seen["position_ids"][-2:, 0, is_image].t(), first + grid)
+
+
 def test_a_llama_3_tokenizer_splits_words_as_its_file_says(pipelines, tmp_path):
     model = shutil.copytree(pipelines("hunyuan-video"), tmp_path / "model")
     for name, key, value in (

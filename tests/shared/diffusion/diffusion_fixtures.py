@@ -202,7 +202,13 @@ def qwen_image(kind="QwenImagePipeline", **more):
     )  # fmt: skip
     vae, text = _wan_vae("AutoencoderKLQwenImage"), _decoder("qwen-vl")
     if "Edit" in kind:
-        text["processor"] = _qwen_processor(text["tokenizer"])
+        text["processor"] = processor = _qwen_processor(text["tokenizer"])
+
+        def as_the_processor_asks(_encoder, _args, given):  # Diffusers drops this input.
+            types = processor.create_mm_token_type_ids(given["input_ids"].tolist())
+            given["mm_token_type_ids"] = given["input_ids"].new_tensor(types)
+
+        text["text_encoder"].register_forward_pre_hook(as_the_processor_asks, with_kwargs=True)
     return getattr(d, kind)(_flow(**DYNAMIC), vae, transformer=transformer, **text)
 
 

@@ -153,7 +153,7 @@ def encode_texts(
         parts = components.base.parts("text_encoder") + components.base.text_processors()
         settings = [str(components.dtype), cleans, vars(clip)]
         if components.family.text_sees_controls:
-            settings += map(version, ("pillow", "pillow-heif"))
+            settings += ["rows and columns", *map(version, ("pillow", "pillow-heif"))]
         cache = _cache_folder(options, components, "text embeddings", parts, *settings)
     start = partial(_prompt_encoder, components, clip)
     texts: Encoded[Prompt] = Encoded(start, _prompt_key, cache, _store_of(options))

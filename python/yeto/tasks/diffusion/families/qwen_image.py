@@ -55,6 +55,13 @@ def _with_area(original: Size, side: int) -> Size:
     return Size(round(width / 32) * 32, round(width / ratio / 32) * 32)
 
 
+def _mark_image_tokens(encoder: Any, _args: Any, kwargs: dict[str, Any]) -> None:
+    """Diffusers leaves this argument out. Without it, the encoder gives an image's tokens the
+    positions of one line of text, instead of the rows and columns that it was trained with."""
+    is_image = kwargs["input_ids"] == encoder.config.image_token_id
+    kwargs.setdefault("mm_token_type_ids", is_image.int())
+
+
 class QwenImageEdit(QwenImage):
     """Its VAE and its text encoder both get the reference at one megapixel."""
 
@@ -86,7 +93,8 @@ class QwenImageEdit(QwenImage):
         self, pipe: Any, caption: str, images: list[Image], device: Any
     ) -> dict[str, Tensor]:
         seen = [self._resized(image, self._seen_side) for image in images]
-        return {"prompt_embeds": pipe.encode_prompt(caption, seen, device)[0]}
+        with pipe.text_encoder.register_forward_pre_hook(_mark_image_tokens, with_kwargs=True):
+            return {"prompt_embeds": pipe.encode_prompt(caption, seen, device)[0]}
 
 
 class QwenImageEditPlus(QwenImageEdit):
