@@ -26,6 +26,7 @@ import boto3
 import pytest
 import yaml
 from moto import settings
+from moto.ec2.models import ec2_backends
 from shared.clouds.bridge_fixtures import Bridge
 from shared.clouds.sky_fixtures import ROWS, SECRET, Clouds, make_home, shared_sdk, with_sdk
 from shared.paths import ROOT, SHARED
@@ -139,12 +140,12 @@ def eventually(condition: Callable[[], Any]) -> None:
         time.sleep(0.3)  # polled: SkyPilot's server and moto tell nobody of a change
 
 
-def rent_by_hand(ec2: Any, name: str) -> list[str]:
+def rent_by_hand(ec2: Any, name: str, **options: str) -> list[str]:
     labels = TAGS | {"yeto-name": name, "ray-cluster-name": f"{name}-0a1b2c3d"}
     tags = [{"Key": key, "Value": value} for key, value in labels.items()]
     made = ec2.run_instances(
         ImageId="ami-12c6146b", InstanceType="g5.xlarge", MinCount=2, MaxCount=2,
-        TagSpecifications=[{"ResourceType": "instance", "Tags": tags}],
+        TagSpecifications=[{"ResourceType": "instance", "Tags": tags}], **options,
     )  # fmt: skip
     return [one["InstanceId"] for one in made["Instances"]]
 
@@ -519,6 +520,46 @@ def test_a_machine_of_a_lost_head_is_adopted_and_ended(
         assert elsewhere.call("observe", **machine)["state"] == "gone"
     other_account = machine | {"id": found["id"].replace("123456789012", "1")}
     assert elsewhere.call("observe", **other_account)["state"] == "unknown"
+
+
+def test_an_aws_machine_is_terminated_in_a_region_without_a_default_vpc(elsewhere, url):
+    ec2 = boto3.Session("key", "secret", region_name="us-west-1").client("ec2", endpoint_url=url)
+    vpc = ec2.create_vpc(CidrBlock="10.1.0.0/16")["Vpc"]["VpcId"]
+    subnet = ec2.create_subnet(VpcId=vpc, CidrBlock="10.1.0.0/24")["Subnet"]["SubnetId"]
+    name = "vpc-abc123-l0-a0"
+    ours = rent_by_hand(ec2, name, SubnetId=subnet)
+    others = rent_by_hand(ec2, "vpc-abc123-l1-a0", SubnetId=subnet)
+    for one in ec2_backends["123456789012"]["us-west-1"].vpcs.values():
+        one.is_default = False
+    group = {"GroupName": "", "ManagedBySkyPilot": False}
+    where = {"region": "us-west-1", "account": "123456789012", "security_group": group}
+    id = json.dumps({"cluster": f"{name}-0a1b2c3d", "where": where})
+    for _ in range(2):
+        elsewhere.call("terminate", cloud="aws", name=name, id=id)
+    for ids, state in ((ours, "terminated"), (others, "running")):
+        (found,) = ec2.describe_instances(InstanceIds=ids)["Reservations"]
+        assert [one["State"]["Name"] for one in found["Instances"]] == [state] * 2
+
+
+SUBNETS = """
+from sky import skypilot_config
+from yeto.bridge.sky import tasks
+from yeto.errors import YetoError
+result = []
+for vpc in ({}, {"vpc_name": "mine"}, {"vpc_names": ["mine"]}):
+    config = skypilot_config.to_dict()
+    config["aws"] = {"subnet_names": ["private"]} | vpc
+    with skypilot_config.replace_skypilot_config(config):
+        try:
+            result.append(tasks.rent("y", tasks.Offer("aws", "us-east-1"), {}, []).name)
+        except YetoError as error:
+            result.append(error.text())
+"""
+
+
+def test_aws_subnets_without_their_vpc_are_refused_because_the_timer_would_fail(sdk):
+    refusal, *accepted = sdk(SUBNETS)
+    assert "E_CLOUD_RULE" in refusal and "aws.vpc_names" in refusal and accepted == ["y", "y"]
 
 
 def test_without_labels_the_name_finds_it(elsewhere: Bridge) -> None:

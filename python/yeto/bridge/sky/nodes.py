@@ -225,6 +225,9 @@ def end(cloud: str, place: Place) -> None:
             key for key, state in left.items() if state not in ("deleting", verda_disks.STATE)
         ):
             verda.VerdaClient().instance_action(instance_id=key, action="delete")
+    elif cloud == "aws":  # SkyPilot would first look for a VPC, and fail without a default one.
+        if left:
+            market.aws("ec2", place.where["region"]).terminate_instances(InstanceIds=list(left))
     # The resource group that SkyPilot made on Azure may hold an address though it has no machine.
     elif left or place.where.get("use_external_resource_group") is False:
         provision.terminate_instances(cloud, place.cluster, place.where)

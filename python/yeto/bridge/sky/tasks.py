@@ -67,6 +67,18 @@ def has_infiniband(offer: Offer) -> bool:
     return is_cluster and supports(offer.cloud, Feature.CUSTOM_NETWORK_TIER, cards)
 
 
+def _check_aws_network(region: str) -> None:
+    """A machine's timer looks for the default VPC unless one is named, and fails in any other."""
+
+    def setting(key: str) -> Any:
+        return skypilot_config.get_effective_region_config("aws", (key,), region or None)
+
+    if setting("subnet_names") and not (setting("vpc_name") or setting("vpc_names")):
+        what = "with aws.subnet_names but no VPC name, a machine could not terminate itself"
+        hint = "add the Name tag of the subnets' VPC as aws.vpc_names"
+        raise YetoError("E_CLOUD_RULE", what, "~/.sky/config.yaml", hint)
+
+
 def rent(name: str, offer: Offer, tags: dict[str, str], ports: list[int]) -> Any:
     cloud = offer.cloud
     usd_h_max = None
@@ -82,7 +94,10 @@ def rent(name: str, offer: Offer, tags: dict[str, str], ports: list[int]) -> Any
     ):
         if broken:
             raise YetoError("E_CLOUD_RULE", f"{cloud} does not support {what}", name)
-    zone = market.aws_zone(offer.region, offer.zone) if cloud == "aws" else offer.zone
+    zone = offer.zone
+    if cloud == "aws":
+        _check_aws_network(offer.region)
+        zone = market.aws_zone(offer.region, offer.zone)
     autodown = {"idle_minutes": START_WAIT_S // 60, "down": True, "wait_for": "jobs"}
     cards = {offer.accelerator: offer.count or 1} if offer.accelerator else None
     resources = sky.Resources(
