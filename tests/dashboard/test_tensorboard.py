@@ -6,6 +6,7 @@ import json
 import pytest
 from shared.runs.islands import islands
 from shared.runs.resuming import succeed
+from tensorboard.backend.event_processing import plugin_event_accumulator
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from yeto.bridge.tensorboard import EventFiles
@@ -38,6 +39,8 @@ def test_steps_that_a_restart_has_lost_are_dropped(tmp_path):
     files.write_new_rows()
     files.close()
     assert curve(tmp_path / "tensorboard/island-0", "train/loss") == [(1, 9), (2, 5)]
+    server = plugin_event_accumulator.EventAccumulator(str(tmp_path / "tensorboard/island-0"))
+    assert [event.step for event in server.Reload().Tensors("train/loss")] == [1, 2]
 
 
 @pytest.mark.parametrize("key", ["report_to: [tensorboard]", "use_tensorboard: true"])

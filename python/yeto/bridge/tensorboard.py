@@ -32,15 +32,19 @@ class EventFiles:
         for writer in self._writers.values():
             writer.close()
 
+    def _mark_start(self, row: Row, step: int) -> None:
+        start = Event(session_log=SessionLog(status=SessionLog.START))
+        self._writers[row.owner].file_writer.add_event(start, step, row.time)
+
     def _write(self, row: Row) -> None:
         if row.owner not in self._writers:
             name = "syncer" if row.owner == SYNCER else f"island-{row.owner}"
             self._writers[row.owner] = SummaryWriter(str(self._folder / name))
+            self._mark_start(row, 0)  # TensorBoard takes only later marks for restarts.
         writer, values = self._writers[row.owner], dict(row.values)
         step = int(values.pop(step_key(row.owner)))
         if step < self._steps.get(row.owner, 0):  # TensorBoard drops the steps that were lost.
-            restart = Event(session_log=SessionLog(status=SessionLog.START))
-            writer.file_writer.add_event(restart, step + 1, row.time)
+            self._mark_start(row, step + 1)
         self._steps[row.owner] = step
         step = int(values.pop("eval/at_step", step))
         for name, value in values.items():
