@@ -6,9 +6,12 @@ Real processes on the cloud of cloud_double.py, with moto as its S3.
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
+from urllib.error import HTTPError
+from urllib.request import OpenerDirector
 
 import numpy as np
 import pytest
@@ -21,6 +24,7 @@ from shared.runs.lab import kill_all, lab
 from shared.runs.resuming import succeed
 from shared.runs.shape_fixtures import dry_run, model
 
+from yeto.bridge.credentials import aws
 from yeto.bridge.stores import METHODS
 from yeto.errors import YetoError
 
@@ -56,8 +60,8 @@ def trained_here(folder, *flags):
     return (folder / "out" / WEIGHTS).read_bytes()
 
 
-def launch(lab, *flags):
-    start_service(lab, "s3")
+def launch(lab, *flags, service="s3"):
+    start_service(lab, service)
     lab.shell("hub", "ip addr add 10.8.0.1/24 dev lan")  # of the second head
     said = succeed(lab, *JOB, *RENTED, *flags)
     (name,) = buckets(lab)
@@ -176,6 +180,55 @@ def test_a_launch_that_fails_leaves_neither_bucket_nor_machine(lab, cloud):
     lab.env["AWS_ENDPOINT_URL"] = "http://127.0.0.1:9"
     refused = lab(*JOB, *RENTED)
     assert "cannot create a temporary bucket" in refused.stderr and not machines(cloud)
+
+
+@slow
+def test_a_launch_waits_while_s3_denies_that_the_new_bucket_exists(lab, cloud):
+    launch(lab, "--local-steps=2", service="late-s3").expect_end("SUCCEEDED")
+    assert not buckets(lab) and not machines(cloud)
+
+
+@slow
+def test_a_new_bucket_that_cannot_be_used_is_deleted(lab, cloud):
+    start_service(lab, "closed-s3")
+    refused = lab(*JOB, *RENTED)
+    assert not buckets(lab) and not machines(cloud)
+    assert "AccessDenied" in refused.stderr and "--no-temporary-bucket" in refused.stderr
+
+
+def test_the_region_of_a_bucket_that_aws_does_not_know_yet_is_asked_again(tmp_path, monkeypatch):
+    answers = [(404, {}), (403, {"x-amz-bucket-region": "eu-north-1"})]
+
+    def refuse(_, request, timeout):
+        status, headers = answers.pop(0)
+        raise HTTPError(request.full_url, status, "", headers, None)
+
+    monkeypatch.setattr(os, "environ", {"HOME": str(tmp_path)})
+    monkeypatch.setattr(OpenerDirector, "open", refuse)
+    assert [aws.bucket_region("yeto-tmp-new", 1) for _ in range(3)] == [None, *["eu-north-1"] * 2]
+
+
+def test_a_bucket_on_google_cloud_is_in_the_machines_project_and_needs_no_gcloud_on_the_path(
+    tmp_path, monkeypatch
+):
+    def project(**variables):
+        for name, value in variables.items():
+            monkeypatch.setenv(name, value)
+        METHODS["create_bucket"](url="gs://yeto-tmp-1", region="us-east4")
+        return re.findall(r"--project=(\S+)", (tmp_path / "line").read_text())
+
+    (tmp_path / "google-cloud-sdk/bin").mkdir(parents=True)
+    script = f'#!/bin/sh\necho "$@" >{tmp_path}/line\n'
+    write_program(tmp_path / "google-cloud-sdk/bin/gcloud", script)
+    (tmp_path / "key.json").write_text('{"project_id": "of-key"}')
+    (tmp_path / "sky.yaml").write_text("workspaces: {default: {gcp: {project_id: of-workspace}}}")
+    for name in list(os.environ):
+        if name.startswith(("GOOGLE_", "GCLOUD_", "CLOUDSDK_", "SKYPILOT_")):
+            monkeypatch.delenv(name)
+    assert project(HOME=str(tmp_path), PATH=str(tmp_path)) == []
+    assert project(GOOGLE_APPLICATION_CREDENTIALS=f"{tmp_path}/key.json") == ["of-key"]
+    assert project(GOOGLE_CLOUD_PROJECT="of-variable") == ["of-variable"]
+    assert project(SKYPILOT_CONFIG=f"{tmp_path}/sky.yaml") == ["of-workspace"]
 
 
 def test_a_bucket_on_google_cloud_is_private_and_a_refusal_keeps_its_cause(tmp_path, monkeypatch):

@@ -2,9 +2,13 @@
 """A Hub or an object store inside the network namespace of a `Lab`."""
 
 import json
+import math
 import signal
 import sys
+from collections import Counter
 from pathlib import Path
+
+from werkzeug import Request, Response
 
 from shared.paths import TESTS
 from shared.runs.cli_fakes import until
@@ -14,7 +18,8 @@ def start_service(lab, kind: str) -> dict[str, str]:
     """Starts "hub", "s3", "strict-s3", "oss" or "oss-versioned", and gives the lab its variables.
     The Hub has the lab's model as org/tiny, and the stores have the bucket `runs`. "strict-s3"
     accepts the key ids that the lab's folder `s3-keys` has files for, and "private-hub" is a Hub
-    that accepts only the token in the lab's file `hub-token`."""
+    that accepts only the token in the lab's file `hub-token`. "late-s3" denies at first that a
+    temporary bucket exists, and "closed-s3" lets it be created and deleted, but not used."""
     file = lab.folder / f"{kind}.json"
     module = ("-m", "shared.clouds.services", kind, str(file))
     lab.spawn("hub", "env", f"PYTHONPATH={TESTS}", sys.executable, *module)
@@ -42,6 +47,23 @@ class _FileText:
         return self._file.read_text()
 
 
+def _refuse_temporary_buckets(server, code: str, status: int, count: float) -> None:
+    """Refuses the first `count` listings of them, and as many writes."""
+    moto, refused = server.app, Counter()
+
+    def answer(environ, respond):
+        request = Request(environ)
+        bucket, _, key = request.path.strip("/").partition("/")
+        is_use = request.method == "GET" or (request.method == "PUT" and key)
+        if bucket.startswith("yeto-tmp-") and is_use and refused[request.method] < count:
+            refused[request.method] += 1
+            request.get_data()
+            return Response(f"<Error><Code>{code}</Code></Error>", status)(environ, respond)
+        return moto(environ, respond)
+
+    server.app = answer
+
+
 def _serve(kind: str, model: Path) -> dict[str, str]:
     if kind in ("hub", "private-hub"):
         from shared.hub_server import Hub
@@ -63,7 +85,11 @@ def _serve(kind: str, model: Path) -> dict[str, str]:
 
     s3 = S3()
     s3.check_signatures(False)
-    if kind == "s3":
+    if kind == "late-s3":
+        _refuse_temporary_buckets(s3.server._server, "NoSuchBucket", 404, 2)
+    if kind == "closed-s3":
+        _refuse_temporary_buckets(s3.server._server, "AccessDenied", 403, math.inf)
+    if kind.endswith("s3"):
         return {"AWS_ENDPOINT_URL": s3.url, "AWS_REGION": "us-east-1"}
     from shared.rl.rl_stores_fixtures import OSS_ENDPOINT, OssFront
 

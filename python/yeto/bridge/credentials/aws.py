@@ -243,7 +243,8 @@ def _tls() -> ssl.SSLContext:
 
 def bucket_region(bucket: str, timeout_s: float) -> str | None:
     """S3 tells anybody a bucket's region, even with a refusal, but signs nothing for another one.
-    Other servers get the configured region. None if the server does not answer."""
+    Other servers get the configured region. None if the server does not answer, or if AWS does not
+    know the bucket yet."""
     told = dict(one.split("=", 1) for one in os.environ.get(REGIONS, "").split(",") if "=" in one)
     if bucket in told:
         return told[bucket]
@@ -261,7 +262,8 @@ def bucket_region(bucket: str, timeout_s: float) -> str | None:
             return None
         with answer:
             region = answer.headers.get("x-amz-bucket-region", "")
-            if answer.status >= 500 and not region:
+            may_be_new = answer.status == 404 and not endpoint()
+            if (answer.status >= 500 or may_be_new) and not region:
                 return None
         _regions[server, bucket] = (
             region if re.fullmatch(r"[a-z-]+-[a-z]+-\d+", region) else default

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
-from yeto.bridge.credentials import login
+from yeto.bridge.credentials import login, sky_config
 from yeto.bridge.credentials.login import NEVER, Login
 from yeto.bridge.provider import LOGIN
 from yeto.errors import YetoError
@@ -66,6 +66,16 @@ def for_machines() -> Login | None:
         return Login("a service account", login.variables(_VARIABLES), files)
     advice = f"{_ADVICE}; also run gcloud auth activate-service-account"
     return Login("a user login", login.variables(_VARIABLES), files, None, advice)
+
+
+def named_project() -> str | None:
+    """The project that SkyPilot rents in. None if that is gcloud's own."""
+    named = login.variables("GOOGLE_CLOUD_PROJECT GCLOUD_PROJECT")
+    project = sky_config.section("gcp").get("project_id") or next(iter(named.values()), None)
+    if not project and (path := _key_file("GOOGLE_APPLICATION_CREDENTIALS")):
+        with login.reading(path):
+            project = json.loads(path.read_text()).get("project_id")
+    return project
 
 
 def _key() -> dict[str, Any] | None:

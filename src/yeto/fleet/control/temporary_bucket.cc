@@ -1,6 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/control/temporary_bucket.h"
 
+#include <thread>
+
+#include "yeto/base/clock.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
@@ -17,8 +20,22 @@ namespace {
 
 namespace fs = std::filesystem;
 
+constexpr Nanos kNewBucketWait = 120 * kSecond;
+
 bool is_missing_bucket(const Error& error) {
   return error.code == ErrorCode::kConfig && error.what.find("no such bucket") != error.what.npos;
+}
+
+// For a while, S3 may say that a new bucket does not exist, or is in another region. It may do so
+// even after a request that has succeeded.
+Status claim_name_in_new_bucket(const RunPaths& paths, const RunRecord& record) {
+  const Nanos end = monotonic_now() + kNewBucketWait;
+  Status claimed = claim_name(paths, record);
+  while (!claimed && claimed.error().code == ErrorCode::kConfig && monotonic_now() < end) {
+    std::this_thread::sleep_for(std::chrono::seconds(1));
+    claimed = claim_name(paths, record);
+  }
+  return claimed;
 }
 
 // The logs, and a result that has not been collected. Returns false if another machine has resumed
@@ -113,15 +130,18 @@ Error bucket_stays(const std::string& url, const std::string& run, const Error& 
 
 }  // namespace
 
-Status create_temporary_bucket(const RunRecord& record) {
+Status create_temporary_bucket(const RunPaths& paths, const RunRecord& record) {
   const std::string url = record.run_spec().places.control.text();
   YETO_ASSIGN(const auto bucket, store::RemoteStore::open(url));
   const Status created = bucket->create_bucket(head_offer(record).slot.region);
-  if (created) {
-    return created;
+  const Status claimed = created ? claim_name_in_new_bucket(paths, record) : created;
+  if (claimed) {
+    return claimed;
   }
-  return fail(created.error().code,
-              "cannot create a temporary bucket for the run's checkpoint: " + created.error().what,
+  const bool may_stay = created && !bucket->delete_bucket();
+  return fail(claimed.error().code,
+              strf("cannot create a temporary bucket for the run's checkpoint: {}{}",
+                   claimed.error().what, may_stay ? "; if the bucket is listed, delete it" : ""),
               url,
               "allow this login to create and delete buckets, or name one with --control-store; "
               "with --no-temporary-bucket, losing the head node can lose the training");

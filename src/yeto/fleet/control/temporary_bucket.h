@@ -7,8 +7,10 @@
 
 namespace yeto::fleet {
 
-// In the region of the run's head node. The error says how to do without it.
-Status create_temporary_bucket(const RunRecord& record);
+// Creates it in the region of the run's head node, and claims the run's name in it, for which it
+// waits up to two minutes. A bucket that cannot be used is deleted again. The error says how to do
+// without one.
+Status create_temporary_bucket(const RunPaths& paths, const RunRecord& record);
 
 enum class BucketContents { kDownload, kDiscard };
 

@@ -55,8 +55,10 @@ Status fill_folder(Launch& launch, const Registry& registry) {
   }
   YETO_TRY(record.offers.empty() ? Unit{} : make_wheels(paths));
   YETO_TRY(note_first_login(paths, record));
-  YETO_TRY(launch.creates_bucket ? create_temporary_bucket(record) : Unit{});
-  YETO_TRY(record.flags.has("control-store") ? claim_name(paths, record) : Unit{});
+  if (record.flags.has("control-store")) {
+    YETO_TRY(launch.creates_bucket ? create_temporary_bucket(paths, record)
+                                   : claim_name(paths, record));
+  }
   return registry.link_newest(record.name, paths);
 }
 

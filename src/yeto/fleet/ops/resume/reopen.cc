@@ -115,9 +115,12 @@ Status reopen_run(Launch& launch, const Context& context) {
   YETO_TRY(renew_keys(launch));
   YETO_TRY(renew_node_files(paths, record));
   YETO_TRY(note_first_login(paths, record));
-  YETO_TRY(launch.creates_bucket ? create_temporary_bucket(record) : Unit{});
-  YETO_TRY(drop_outdated_checkpoint(paths, record));
-  YETO_TRY(record.flags.has("control-store") ? claim_name(paths, record) : Unit{});
+  if (launch.creates_bucket) {
+    YETO_TRY(create_temporary_bucket(paths, record));
+  } else {
+    YETO_TRY(drop_outdated_checkpoint(paths, record));
+    YETO_TRY(record.flags.has("control-store") ? claim_name(paths, record) : Unit{});
+  }
   YETO_TRY(launch.resized ? set_snapshots_aside(paths, record.resumed) : Unit{});
   YETO_TRY(write_resumed_record(paths, record));
   YETO_TRY(forget_controller(paths, record));
