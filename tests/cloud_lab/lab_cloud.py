@@ -270,6 +270,8 @@ class Cloud:
             answer = (f"<R><regionInfo>{items}</regionInfo></R>", 200)
         elif action == "PutRolePolicy":  # moto demands a version of the policy, and AWS does not.
             answer = ("<R/>", 200)
+        elif action == "SimulatePrincipalPolicy":  # Few logins may use it.
+            answer = ("<R><Error><Code>AccessDenied</Code></Error></R>", 403)
         elif action == "GetSpotPlacementScores":
             item = "<item><score>9</score></item>"
             answer = (f"<R><spotPlacementScoreSet>{item}</spotPlacementScoreSet></R>", 200)

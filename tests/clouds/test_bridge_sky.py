@@ -364,6 +364,76 @@ def test_a_launch_that_lost_the_race_for_a_security_group_is_repeated(bridge, mo
 
 
 @slow
+def test_a_launch_is_repeated_while_ec2_does_not_know_the_new_role(bridge, monkeypatch):
+    monkeypatch.setattr(CLOUDS, "unknown_profiles", 5)  # As often as one launch of SkyPilot asks.
+    monkeypatch.setitem(CLOUDS.refusals, "RunInstances", "VcpuLimitExceeded")  # ends the next try
+    assert refused(bridge, "create", **request("aws", "new-abc123-l0-a1", False)).code == "E_QUOTA"
+
+
+@slow
+def test_a_spot_order_without_its_service_role_names_the_missing_right(bridge, monkeypatch):
+    code = "AuthFailure.ServiceLinkedRoleCreationNotPermitted"
+    monkeypatch.setitem(CLOUDS.refusals, "RunInstances", code)
+    error = refused(bridge, "create", **request("aws", "spot-abc123-l0-a1", False, spot=True))
+    assert "iam:CreateServiceLinkedRole" in error.hint
+
+
+NEW_ROLE = """
+import os
+from yeto.bridge.sky import _aws_roles, market
+from yeto.errors import YetoError
+_aws_roles.ISLAND, _aws_roles._PROPAGATION_S = os.environ["ROLE"], 0
+try:
+    with _aws_roles.with_role("aws", "y-abc123-l0-a0", create=True):
+        error = ""
+except YetoError as refusal:
+    error = refusal.what
+iam = market.aws("iam")
+names = [one["RoleName"] for one in iam.list_roles()["Roles"]]
+names += [one["InstanceProfileName"] for one in iam.list_instance_profiles()["InstanceProfiles"]]
+result = [error, names.count(os.environ["ROLE"])]
+"""
+
+
+def test_a_role_that_iam_does_not_know_yet_is_waited_for(sdk, monkeypatch):
+    late = dict.fromkeys(["PutRolePolicy", "AddRoleToInstanceProfile"], "NoSuchEntity")
+    monkeypatch.setattr(CLOUDS, "refusals_once", late)
+    assert sdk(NEW_ROLE, ROLE="late") == ["", 2] and not late
+
+
+@pytest.mark.parametrize(
+    "action", ["PutRolePolicy", "CreateInstanceProfile", "AddRoleToInstanceProfile"]
+)
+def test_a_role_that_cannot_be_completed_is_deleted(sdk, monkeypatch, action):
+    monkeypatch.setitem(CLOUDS.refusals, action, "AccessDenied")
+    error, parts_left = sdk(NEW_ROLE, ROLE=action)
+    assert "cannot set up the IAM role" in error and parts_left == 0
+
+
+def test_missing_iam_rights_are_refused_before_renting_if_the_simulator_is_sure(
+    elsewhere, monkeypatch
+):
+    on_demand, spot = (
+        {"offer": request("aws", "", spot=one)["offer"], "ports": []} for one in (False, True)
+    )
+    right = "iam:CreateServiceLinkedRole"
+    monkeypatch.setattr(CLOUDS, "denied_rights", {right: ""})
+    assert elsewhere.call("check_offer", **on_demand) == {}
+    assert refused(elsewhere, "check_offer", **spot).what.endswith(f"lacks {right}")
+    for doubt in (
+        "<MissingContextValues><member>iam:AWSServiceName</member></MissingContextValues>",
+        "<OrganizationsDecisionDetail><AllowedByOrganizations>false</AllowedByOrganizations>"
+        "</OrganizationsDecisionDetail>",
+    ):
+        CLOUDS.denied_rights[right] = doubt
+        assert elsewhere.call("check_offer", **spot) == {}
+    CLOUDS.denied_rights["iam:PassRole"] = ""
+    assert refused(elsewhere, "check_offer", **on_demand).what.endswith("lacks iam:PassRole")
+    monkeypatch.setitem(CLOUDS.refusals, "SimulatePrincipalPolicy", "AccessDenied")
+    assert elsewhere.call("check_offer", **on_demand) == {}
+
+
+@slow
 def test_aws_needs_no_default_region_which_a_head_lacks(sdk):
     assert sdk("from yeto.bridge.sky import methods\nresult = methods.check('aws')") == {}
 

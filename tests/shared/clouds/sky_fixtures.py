@@ -184,6 +184,26 @@ def shared_sdk(environment: dict[str, str]) -> Iterator[Callable[..., Any]]:
         yield call
 
 
+UNKNOWN_PROFILE = (
+    "Value (yeto-island-v1) for parameter iamInstanceProfile.name is invalid. "
+    "Invalid IAM Instance Profile name"
+)
+
+
+def _refusal(request: Request, code: str, message: str) -> Response:
+    error = f"<Error><Code>{code}</Code><Message>{message}</Message></Error>"
+    if "/iam/" in request.headers.get("Authorization", ""):
+        return Response(f"<ErrorResponse>{error}</ErrorResponse>", 400)
+    return Response(f"<Response><Errors>{error}</Errors></Response>", 400)
+
+
+def _simulated_policy(denial: str | None) -> Response:
+    decision = "allowed" if denial is None else "implicitDeny"
+    member = f"<member><EvalDecision>{decision}</EvalDecision>{denial or ''}</member>"
+    tag = "SimulatePrincipalPolicyResult"
+    return Response(f"<R><{tag}><EvaluationResults>{member}</EvaluationResults></{tag}></R>")
+
+
 class Clouds:
     """moto, and before it what moto lacks: quotas of EC2, scores, refusals, and a list of Verda."""
 
@@ -192,6 +212,8 @@ class Clouds:
         self._lock = threading.Lock()  # moto is not thread-safe.
         self.refusals: dict[str, str] = {}  # by action
         self.refusals_once: dict[str, str] = {}
+        self.unknown_profiles = 0  # So many more orders fail as those with a new role do.
+        self.denied_rights: dict[str, str] = {}  # By action, more XML of the simulator's verdict.
         self.actions: list[str] = []  # All that were asked of AWS.
         self.signature = ""  # Of the last request.
         self.quota = 64
@@ -233,9 +255,13 @@ class Clouds:
         if request.path.startswith("/verda/instance-"):
             told = self.verda_market.get(request.full_path.removeprefix("/verda/instance-"))
             return Response(json.dumps(told or {"message": "down"}), 200 if told else 503)
+        if action == "RunInstances" and self.unknown_profiles > 0:
+            self.unknown_profiles -= 1
+            return _refusal(request, "InvalidParameterValue", UNKNOWN_PROFILE)
         if code := self.refusals_once.pop(action, None) or self.refusals.get(action):
-            error = f"<Error><Code>{code}</Code><Message>no</Message></Error>"
-            return Response(f"<Response><Errors>{error}</Errors></Response>", 400)
+            return _refusal(request, code, "no")
+        if action == "SimulatePrincipalPolicy":
+            return _simulated_policy(self.denied_rights.get(request.form["ActionNames.member.1"]))
         if request.headers.get("X-Amz-Target", "").endswith(".GetServiceQuota"):
             return Response(json.dumps({"Quota": {"Value": self.quota}}))
         if action == "GetSpotPlacementScores":

@@ -22,6 +22,11 @@ from yeto.errors import YetoError
 # Each names a role and its instance profile. They are never updated: new rights need new names.
 ISLAND, HEAD = "yeto-island-v1", "yeto-head-v1"
 _PROPAGATION_S = 15  # EC2 does not know a new profile at once.
+WAIT_S = 120  # IAM is eventually consistent, and sometimes takes this long.
+UNKNOWN_PROFILE = r"Invalid IAM Instance Profile|has no associated IAM Roles"
+SPOT_ROLE = "AWSServiceRoleForEC2Spot"  # EC2 creates it with an account's first spot order.
+_RIGHTS_HINT = 'allow that; see "AWS roles" in docs/guide/clouds.md'
+_POLICY = "end-itself"
 _TRUST = {"Principal": {"Service": "ec2.amazonaws.com"}, "Action": "sts:AssumeRole"}
 
 
@@ -50,23 +55,93 @@ def _policy(role: str) -> str:
     )
 
 
-def _create(role: str) -> None:
-    """Other launches may do the same at the same time, or may have stopped halfway."""
-    iam = market.aws("iam")
-    try:
+def _profile(iam: Any, role: str) -> dict[str, Any] | None:
+    """The instance profile, if it exists and has its role."""
+    with suppress(iam.exceptions.NoSuchEntityException):
         profile = iam.get_instance_profile(InstanceProfileName=role)["InstanceProfile"]
-    except iam.exceptions.NoSuchEntityException:
-        profile = {}
-    if not profile.get("Roles"):
-        with suppress(iam.exceptions.EntityAlreadyExistsException):
-            iam.create_role(RoleName=role, AssumeRolePolicyDocument=_document(_TRUST))
-        iam.put_role_policy(RoleName=role, PolicyName="end-itself", PolicyDocument=_policy(role))
-        with suppress(iam.exceptions.EntityAlreadyExistsException):
-            iam.create_instance_profile(InstanceProfileName=role)
-        with suppress(iam.exceptions.LimitExceededException):  # It already has its one role.
-            iam.add_role_to_instance_profile(InstanceProfileName=role, RoleName=role)
-    age_s = time.time() - profile["CreateDate"].timestamp() if profile.get("Roles") else 0
+        return profile if profile["Roles"] else None
+    return None
+
+
+def _add_parts(iam: Any, role: str) -> None:
+    """Other launches may do the same at the same time, or may have stopped halfway."""
+    with suppress(iam.exceptions.EntityAlreadyExistsException):
+        iam.create_role(RoleName=role, AssumeRolePolicyDocument=_document(_TRUST))
+    iam.put_role_policy(RoleName=role, PolicyName=_POLICY, PolicyDocument=_policy(role))
+    with suppress(iam.exceptions.EntityAlreadyExistsException):
+        iam.create_instance_profile(InstanceProfileName=role)
+    with suppress(iam.exceptions.LimitExceededException):  # It already has its one role.
+        iam.add_role_to_instance_profile(InstanceProfileName=role, RoleName=role)
+
+
+def _delete_parts(iam: Any, role: str) -> None:
+    """As far as the login may. A complete role stays: another launch's timer may depend on it."""
+    if _profile(iam, role):
+        return
+    with suppress(ClientError):
+        iam.delete_instance_profile(InstanceProfileName=role)
+    with suppress(ClientError):
+        iam.delete_role_policy(RoleName=role, PolicyName=_POLICY)
+    with suppress(ClientError):
+        iam.delete_role(RoleName=role)
+
+
+def _create(role: str) -> None:
+    iam, end = market.aws("iam"), time.monotonic() + WAIT_S
+    profile = _profile(iam, role)
+    while not profile:
+        try:
+            _add_parts(iam, role)
+            break
+        except ClientError as error:
+            if error.response["Error"].get("Code") != "NoSuchEntity" or time.monotonic() > end:
+                _delete_parts(iam, role)
+                raise
+            time.sleep(1)
+    age_s = time.time() - profile["CreateDate"].timestamp() if profile else 0
     time.sleep(max(0, _PROPAGATION_S - max(0, age_s)))
+
+
+def _needed_rights(iam: Any, is_head: bool, spot: bool) -> Iterator[tuple[str, str]]:
+    """The IAM actions that renting the machine takes in this account, each with its resource."""
+    if not sky_config.aws_role(f"yeto-000000-{'head' if is_head else 'l0'}-a0"):
+        role = HEAD if is_head else ISLAND
+        yield "GetInstanceProfile", f"instance-profile/{role}"
+        yield "PassRole", f"role/{role}"
+        if not _profile(iam, role):
+            yield "CreateRole", f"role/{role}"
+            yield "PutRolePolicy", f"role/{role}"
+            yield "CreateInstanceProfile", f"instance-profile/{role}"
+            yield "AddRoleToInstanceProfile", f"instance-profile/{role}"
+    if spot:
+        try:
+            iam.get_role(RoleName=SPOT_ROLE)
+        except iam.exceptions.NoSuchEntityException:
+            yield "CreateServiceLinkedRole", f"role/aws-service-role/spot.amazonaws.com/{SPOT_ROLE}"
+
+
+def check_rights(is_head: bool, spot: bool) -> None:
+    """Raises YetoError if IAM's policy simulator is sure that the login lacks a right. It is not
+    where a policy has conditions, and many logins may not use it."""
+    iam, denied = market.aws("iam"), []
+    with suppress(ClientError):
+        caller = market.aws("sts").get_caller_identity()["Arn"]
+        if ":assumed-role/" in caller:
+            caller = iam.get_role(RoleName=caller.split("/")[1])["Role"]["Arn"]
+        for action, resource in _needed_rights(iam, is_head, spot):
+            (result,) = iam.simulate_principal_policy(
+                PolicySourceArn=caller,
+                ActionNames=[f"iam:{action}"],
+                ResourceArns=[f"{caller.rpartition(':')[0]}:{resource}"],
+            )["EvaluationResults"]
+            # It denies falsely under an organization's policies that have conditions.
+            by_organization = False in result.get("OrganizationsDecisionDetail", {}).values()
+            is_sure = not (by_organization or result.get("MissingContextValues"))
+            if is_sure and result["EvalDecision"] != "allowed":
+                denied.append(f"iam:{action}")
+    if denied:
+        what = f"your AWS login lacks {', '.join(denied)}"
+        raise YetoError("E_CLOUD_RULE", what, "aws", _RIGHTS_HINT)
 
 
 @contextmanager

@@ -56,6 +56,7 @@ SETUP_FAILED = "Failed to (run setup commands|start (ray|skylet))"
 # Launches that start together race to create what they share, such as a security group or a role.
 LOST_RACE = r"(?i)\.Duplicate\b|already ?exists|InstanceSessionsPerInstanceProfile"
 RACE_RETRIES = 3
+_ROLE_PAUSE_S = 5
 _NO_SPOT_PODS = r"(?i)(cannot query|unknown) (field|type) \W*PodRentInterruptable"
 _RUN_TIMER = "flock -n lock python3 timer.py settings.json >>log 2>&1 </dev/null"
 # After a reboot no job runs, and the number in its pid file may be another process's.
@@ -86,6 +87,10 @@ def _refused(cloud: str, where: str, text: str, otherwise: str) -> YetoError:
     if cloud == "runpod" and re.search(_NO_SPOT_PODS, text):
         what = "runpod no longer takes orders for spot pods"
         return YetoError("E_CLOUD_RULE", what, where, "remove --spot, or the option spot in --gpu")
+    if "ServiceLinkedRoleCreationNotPermitted" in text:
+        what = f"spot machines need the role {_aws_roles.SPOT_ROLE}, which your login cannot create"
+        hint = "allow iam:CreateServiceLinkedRole, or add --on-demand"
+        return YetoError("E_CLOUD_RULE", what, where, hint)
     code, line = provider.refusal(text, otherwise)
     hints = {
         "E_CREDENTIALS": keys.LOGIN[cloud],
@@ -201,18 +206,26 @@ def _launched(cloud: str, name: str, request: str) -> Any:
 
 
 def _launch(cloud: str, name: str, task: Any) -> Any:
-    """Retries after a lost race, which says nothing about the zone's capacity."""
-    retries = RACE_RETRIES
+    """Retries after a lost race, and while EC2 does not know a new role. Neither says anything
+    about the zone's capacity."""
+    retries, role_end = RACE_RETRIES, None
     while True:
         try:
             with _aws_roles.with_role(cloud, name, create=True):
                 request = sdk.launch(task, name, retry_until_up=False)
             return _launched(cloud, name, request)
         except YetoError as error:
-            cleaned_up = isinstance(error.__cause__, exceptions.ResourcesUnavailableError)
-            if not (retries and cleaned_up and re.search(LOST_RACE, error.what)):
+            if not isinstance(error.__cause__, exceptions.ResourcesUnavailableError):
+                raise  # SkyPilot has not cleaned up.
+            if re.search(_aws_roles.UNKNOWN_PROFILE, error.what):
+                role_end = role_end or time.monotonic() + _aws_roles.WAIT_S
+                if time.monotonic() > role_end:
+                    raise
+                time.sleep(_ROLE_PAUSE_S)
+            elif retries and re.search(LOST_RACE, error.what):
+                retries -= 1
+            else:
                 raise
-            retries -= 1
 
 
 def _planned(cloud: str, task: Any) -> Any:
@@ -319,6 +332,8 @@ def check_offer(offer: dict[str, Any], ports: list[int]) -> dict[str, Any]:
     wanted = provider.Offer(**offer)
     with _guarded(wanted.cloud):
         doctor.check_task(wanted, tasks.rent("check", wanted, {}, ports))
+        if wanted.cloud == "aws":
+            _aws_roles.check_rights(is_head=bool(ports), spot=wanted.spot)
     return {}
 
 
