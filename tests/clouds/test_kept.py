@@ -37,6 +37,21 @@ def costs(lab: Lab, name: str) -> list[dict]:
 
 
 @slow
+@pytest.mark.parametrize(
+    ("flags", "head"),
+    [([], ("m6i.large", 8, 0.096)), (["--syncer-memory=32"], (None, 32, 0.4))],
+    ids=["small", "usual"],
+)
+def test_a_later_run_on_a_cheap_gpu_plans_with_the_kept_head(lab, cloud, flags, head):
+    launch_and_keep(lab, "first", "aws:1xl4@eu-north-1", "--syncer-region=aws/us-west-2", *flags)
+    done = lab(*LAUNCH, "--gpu=kept:first", "--dry-run")
+    assert done.returncode == 0, done.stderr
+    plan = json.loads(done.stdout)
+    memory_gb = plan["flags"]["syncer-memory"]["value"]
+    assert (plan["cost"]["head_instance_type"], memory_gb, plan["cost"]["head_usd_h"]) == head
+
+
+@slow
 def test_later_runs_take_the_kept_machines_with_their_files(lab: Lab, cloud: Path) -> None:
     (lab.model / "large.txt").write_bytes(b"x" * 2**21)
     first = launch_and_keep(lab, "first", "aws:1xl4@us-west-2")

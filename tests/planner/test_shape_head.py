@@ -6,9 +6,9 @@ import json
 import pytest
 from shared.clouds.rented_fleet import LAUNCH, cloud, machines
 from shared.runs.lab import lab
-from shared.runs.shape_fixtures import answer, model, printed_launch, shape
+from shared.runs.shape_fixtures import answer, dry_run, model, printed_launch, shape
 
-__all__ = ["cloud", "lab", "model"]  # fixtures
+__all__ = ["cloud", "dry_run", "lab", "model"]  # fixtures
 
 EIGHT = ("--gpu=8*aws:8xh100@us-east-2", "--global-batch-size=128")
 ONE = "--gpu=aws:8xb200@us-east-2"
@@ -35,6 +35,31 @@ def test_eight_large_islands_get_a_head_that_keeps_up(model):
 def test_small_islands_keep_the_usual_head(model):
     cost = answer(f"--model={model}", "--gpu=2*aws:1xl40s", "--global-batch-size=128")["cost"]
     assert (cost["exchange"], cost["head_usd_h"]) == ("gradients", 0.4)
+
+
+@pytest.mark.parametrize(
+    ("flags", "memory_gb"),
+    [
+        (["--gpu=aws:1xl4@us-east-2", "--lora-r=4"], 8),
+        (["--gpu=aws:1xl4@us-east-2"], 16),
+        (["--gpu=aws:1xl4@us-east-2", "--syncer-region=aws/eu-west-1"], 16),  # No type is listed.
+    ],
+)
+def test_the_head_of_a_small_job_costs_less_than_its_gpu(dry_run, model, flags, memory_gb):
+    job = (f"--model={model}", "--seq-len=512", *flags)
+    cost = json.loads(dry_run("shape", *job).stdout)["cost"]
+    assert cost["head_usd_h"] < cost["islands_usd_h"] < 0.4
+    launched = json.loads(dry_run("launch", *job).stdout)["flags"]
+    assert launched["syncer-memory"]["value"] == memory_gb
+    assert launched["head-cost"]["value"] == cost["head_usd_h"]
+    printed = answer(*printed_launch(shape(*job).stdout)[:-2])
+    assert printed["cost"]["head_usd_h"] == cost["head_usd_h"]
+
+
+@pytest.mark.parametrize("flag", ["--syncer-memory=32", "--lora-r=160"])
+def test_a_cheap_gpu_keeps_the_usual_head_if_that_is_asked_for_or_needed(model, flag):
+    job = (f"--model={model}", "--gpu=aws:1xl4@us-east-2", "--seq-len=512", flag)
+    assert json.loads(shape(*job, "--json").stdout)["cost"]["head_usd_h"] == 0.4
 
 
 @pytest.mark.parametrize(

@@ -258,3 +258,21 @@ def test_the_total_counts_evaluations_and_the_versions_that_are_uploaded(tmp_pat
     assert saving["usd"] > plain["usd"] + saving["versions"]["usd"] > plain["usd"]
     scored = total("--val-rows=100", "--eval-steps=200", "--save-steps=500")["versions"]
     assert scored["evaluations"] == 7 and scored["evaluation_hours"] > 0
+
+
+def test_the_total_includes_the_time_for_which_unused_machines_are_kept():
+    job = ("--model=llama31-8b", "--gpu=aws:1xl40s", "--tokens=3M")
+    plain = answer(*job)["cost"]
+    usd, hours = plain["job"]["usd"], plain["job"]["hours"]
+    idle_usd_h = sum(plain[f"{part}_usd_h"] for part in ("islands", "head", "storage"))
+    for flags, added in (
+        ([], idle_usd_h),
+        (["--orphan-timeout=7200"], 2 * idle_usd_h),
+        (["--max-hours=1"], (1 - hours) * idle_usd_h),
+        ([f"--max-cost={usd + 0.9}"], 0.9),
+    ):
+        kept = answer(*job, "--keep", *flags)["cost"]["job"]
+        assert kept["usd"] == pytest.approx(usd + added) and kept["hours"] == hours
+        assert kept["usd_parts"]["kept"] == pytest.approx(added)
+    assert f"--keep costs {idle_usd_h:.2f} $ of that" in shape(*job, "--keep").stdout
+    assert "--keep" not in shape(*job).stdout

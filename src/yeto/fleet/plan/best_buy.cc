@@ -337,6 +337,21 @@ void correct_ways_out(const Shortlist& empty, std::vector<std::string>& ways) {
 }
 
 // `out` has its hours.
+// Unused machines are terminated after --orphan-timeout, or earlier at a limit of the run.
+void add_cost_of_keeping(const PlanRequest& request, const Figures& figures, JobTotal& out) {
+  const FlagValues& flags = request.job.rules.flags();
+  if (!flags.on("keep")) {
+    return;
+  }
+  const double hours = std::min(flags.number("orphan-timeout") / kHour,
+                                request.hours_max.value_or(HUGE_VAL) - out.hours);
+  const double usd_h = figures.usd_h.value_or(0) + request.head_usd_h + figures.storage.usd_h();
+  const double run_usd = out.usd.value_or(0);
+  out.usd =
+      std::max(run_usd, std::min(run_usd + hours * usd_h, request.usd_max.value_or(HUGE_VAL)));
+  out.parts.kept = *out.usd - run_usd;
+}
+
 void add_costs(const PlanRequest& request, const Plan& plan, JobTotal& out) {
   const Figures& figures = plan.figures;
   double traffic_h = out.training_hours;
@@ -359,6 +374,7 @@ void add_costs(const PlanRequest& request, const Plan& plan, JobTotal& out) {
   parts.delivery = delivery_usd(request, figures, run_usd);
   out.training_usd = parts.islands + parts.head + traffic_usd;
   out.usd = run_usd + parts.storage + parts.delivery;
+  add_cost_of_keeping(request, figures, out);
 }
 
 }  // namespace

@@ -24,6 +24,7 @@ struct CostParts {
   double storage = 0;
   double traffic = 0;   // During the training, and a lone island's first and last upload.
   double delivery = 0;  // See delivery_usd().
+  double kept = 0;      // With --keep, the machines after the run, if nobody uses them.
 };
 
 // The whole job at today's prices, up to the first of its limits.

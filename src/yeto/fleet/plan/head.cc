@@ -37,7 +37,26 @@ sync::BufferSizes buffer_sizes_of(const Workload& job) {
           static_cast<std::uint32_t>(std::min(exchange.pipeline, exchange.fragments))};
 }
 
-// A head that holds no tensors need not be fast.
+// Gives a lone island that costs less than the usual head the smallest one that holds its state.
+// Returns false, and changes nothing, if no such head is cheaper.
+bool shrink_head(PlanRequest& request, const Plan& fleet) {
+  if (!trains_alone(request.job.exchange.mode) || request.job.small_head_gb == 0 ||
+      request.head_usd_h <= fleet.figures.usd_h.value_or(HUGE_VAL)) {
+    return false;
+  }
+  for (const double gb : {request.job.small_head_gb, kCompilingHeadGb}) {
+    PlanRequest trial = request;
+    trial.job.exchange.head.memory_gib = gb;
+    size_head(trial, fleet);
+    if (trial.head_usd_h < request.head_usd_h) {
+      request = std::move(trial);
+      return true;
+    }
+  }
+  return false;
+}
+
+// A head that holds few tensors or none need not be fast.
 Purchase with_cheapest_head(PlanRequest request, const TrafficFreedom& freedom, const Plan& fleet) {
   Job& job = request.job;
   std::vector<HeadType> types = head_types(job);
@@ -74,10 +93,13 @@ double Workload::syncer_buffer_bytes() const {
 }
 
 double Workload::syncer_bytes() const {
-  return has_small_head()
-             ? small_head_gb * kGb
-             : std::max(kUsualHeadGb * kGb,
-                        syncer_state_bytes() + syncer_buffer_bytes() + sync::kReservedBytes);
+  if (has_small_head()) {
+    return small_head_gb * kGb;
+  }
+  const double needed = syncer_state_bytes() + syncer_buffer_bytes() + sync::kReservedBytes;
+  const double gib = exchange.head.memory_gib;  // 0 unless a size has been chosen.
+  const bool fits_smaller_head = gib < kUsualHeadGb && needed <= std::ldexp(gib, 30);
+  return fits_smaller_head ? gib * kGb : std::max(kUsualHeadGb * kGb, needed);
 }
 
 double shared_bytes_s(double link_bit_s, double islands, const Exchange& exchange,
@@ -149,7 +171,7 @@ double head_usd_h(const config::FlagValues& flags, const Workload& job, const st
   const bool sells_small = std::ranges::any_of(catalogue().heads, [&](const HeadType& type) {
     return type.cloud == cloud && type.usd_h > 0 && type.memory_gib < kUsualHeadGb;
   });
-  const double units = job.has_small_head() && sells_small ? times : std::ceil(times);
+  const double units = times < 1 && sells_small ? times : std::ceil(times);
   return is_rented(cloud) ? units * PlanRequest{}.head_usd_h : 0;
 }
 
@@ -168,7 +190,7 @@ Purchase with_best_head(PlanRequest request, const TrafficFreedom& freedom, cons
       job.exchange.head.bit_s = type.bit_s;
     }
   }
-  if (job.has_small_head()) {
+  if (job.has_small_head() || (freedom.head && shrink_head(request, fleet))) {
     return with_cheapest_head(std::move(request), freedom, fleet);
   }
   Purchase best{request, replanned(request, fleet)};

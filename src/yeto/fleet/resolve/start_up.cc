@@ -58,6 +58,10 @@ Result<FlagValues> with_kept_machines(FlagValues flags, const KeptRun& kept) {
       flags.set(flag, *before.find(flag));
     }
   }
+  // With a given price, the planner does not look for a smaller head.
+  if (before.number("syncer-memory", 0) >= kUsualHeadGb && !flags.given("head-cost")) {
+    flags.set("head-cost", {before.text("head-cost"), "", "argv"});
+  }
   // A lost machine is replaced as in the earlier run, with a disk that fits this one.
   FleetSpec fleet;
   for (const Rental& island : kept.islands) {

@@ -291,11 +291,9 @@ Json job_json(const ShapeAnswer& answer, const PlanRequest& request, const Plan&
   }
   const auto& [low, high] = *range;
   const CostParts& parts = total->parts;
-  const Json parts_json = {{"islands", parts.islands},
-                           {"head", parts.head},
-                           {"traffic", parts.traffic},
-                           {"storage", parts.storage},
-                           {"last_download", parts.delivery}};
+  const Json parts_json = {{"islands", parts.islands},        {"head", parts.head},
+                           {"traffic", parts.traffic},        {"storage", parts.storage},
+                           {"last_download", parts.delivery}, {"kept", parts.kept}};
   const WeightTransfers& transfers = plan.figures.transfers;
   const double newcomers_h =
       total->training_hours * transfers.newcomers_share / (1 + transfers.newcomers_share);

@@ -177,6 +177,11 @@ std::string total_line(const ShapeAnswer& answer, bool is_brief = false) {
            total->usd ? strf("{:.2f} $ and ", *total->usd) : "", duration_text(total->hours),
            work_text(answer.model, *total), duration_text(total->start_hours)) +
       (is_brief ? "" : parts_line(*total, answer.plan.figures) + versions_line(total->versions));
+  if (total->parts.kept > 0) {
+    out +=
+        strf("           --keep costs {:.2f} $ of that, until the unused machines are terminated\n",
+             total->parts.kept);
+  }
   const auto [low, high] =
       job_range(request, answer.plan, job_size(answer)).value_or(std::array{*total, *total});
   for (const auto& [flag, value, most, limit] :

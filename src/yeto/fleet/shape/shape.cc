@@ -155,6 +155,10 @@ FlagTexts picks_of(const FlagValues& flags, const Job& asked, const Job& planned
   if (planned.exchange.head.instance_type != asked.exchange.head.instance_type) {
     out.push_back({"syncer-instance-type", planned.exchange.head.instance_type});
   }
+  if (!planned.has_small_head() && planned.syncer_bytes() < kUsualHeadGb * kGb &&
+      flags.text("syncer-memory") == "auto") {
+    out.push_back({"syncer-memory", strf("{:.0f}", planned.syncer_bytes() / kGb)});
+  }
   const double bytes = planned.exchange.bytes_up;
   if (bytes < asked.exchange.bytes_up ||
       (bytes > asked.exchange.bytes_up && exchanges_gradients(planned.exchange.mode) &&
