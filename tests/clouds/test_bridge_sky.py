@@ -8,6 +8,7 @@ are found and ended from anywhere. No node ever answers ssh here, so no launch c
 from __future__ import annotations
 
 import csv
+import hashlib
 import json
 import os
 import re
@@ -171,12 +172,12 @@ def test_dry_run_has_a_price_and_no_foreign_key(
 ROLES_AND_TIMER = """
 import pathlib, re
 from unittest.mock import MagicMock
-from sky.provision import azure, gcp
-from yeto.bridge.sky import _aws_roles, methods
+from sky.provision import azure
+from yeto.bridge.sky import _aws_roles, _gcp_roles, methods
 template = pathlib.Path(azure.__file__).with_name("azure-config-template.json").read_text()
 result = {
     "aws": [_aws_roles.ISLAND, _aws_roles.HEAD],
-    "gcp": gcp.constants.DEFAULT_SERVICE_ACCOUNT_ROLES,
+    "gcp": [_gcp_roles.ISLAND, _gcp_roles.HEAD],
     "azure": re.findall(r'roleDefinitionId": ".variables..(\\w+)', template),
 }
 def rsync(folder, to, **_):
@@ -219,6 +220,56 @@ def test_a_node_gets_the_secrets_that_security_md_lists(
     found = copied_files(environment, name) | set(sdk(ROLES_AND_TIMER).get(cloud, []))
     (row,) = re.findall(rf"(?m)^\| {cloud} \|.*", (ROOT / "SECURITY.md").read_text())
     assert found == set(re.findall("`(.*?)`", row))
+
+
+@slow
+def test_an_azure_island_signs_in_with_its_managed_identity_and_only_a_head_as_the_user(
+    bridge, environment, all_logins
+):
+    island, head = "id-abc123-l0-a0", "id-abc123-head-a0"
+    for name in (island, head):
+        bridge.call("create", **request("azure", name))
+    assert copied_files(environment, island) == {"~/.azure/azureProfile.json"}
+    assert "~/.azure/msal_token_cache.json" in copied_files(environment, head)
+    (path,) = Path(environment["HOME"]).rglob(f"{island}.yml*")
+    cluster = yaml.safe_load(path.read_text())
+    profile = Path(cluster["file_mounts"]["~/.azure/azureProfile.json"]).read_text()
+    (account,) = json.loads(profile)["subscriptions"]
+    group = cluster["provider"]["resource_group"]
+    suffix = hashlib.md5(group.encode()).hexdigest()[:4]
+    assert account["user"]["assignedIdentityInfo"] == (
+        f"MSIResource-/subscriptions/{cluster['provider']['subscription_id']}/resourceGroups/{group}"
+        "/providers/Microsoft.ManagedIdentity/userAssignedIdentities"
+        f"/sky-{cluster['cluster_name']}-{suffix}-msi"
+    )
+
+
+@pytest.fixture(scope="module")
+def google(sdk, tmp_path_factory):
+    key = tmp_path_factory.mktemp("google") / "key.json"
+    key.write_text('{"type": "service_account"}')
+    return sdk((SHARED / "clouds/google_double.py").read_text(), KEY=str(key))
+
+
+@pytest.mark.parametrize("kind", ["island", "head"])
+def test_a_gcp_machine_may_do_only_what_its_timer_needs(google, kind):
+    machine = google[kind]
+    assert machine["account"] == f"yeto-{kind}-v1@project.iam.gserviceaccount.com"
+    assert machine["granted"] == machine["used"] and "compute.instances.delete" in machine["used"]
+
+
+def test_gcp_accounts_are_set_up_once_and_keep_the_projects_other_bindings(google):
+    assert google["calls of a later launch"] == ["getIamPolicy"]
+    assert google["conditional bindings"] == 1
+
+
+def test_skypilots_gcp_account_stays_without_a_key_or_on_request(google):
+    assert google["without a key"] == google["on request"] == "SkyPilot's"
+
+
+def test_a_login_that_cannot_create_the_gcp_role_is_refused_and_leaves_nothing(google):
+    text, created = google["denied"]
+    assert "E_CREDENTIALS" in text and "iam.roles.create" in text and created == 0
 
 
 @slow

@@ -17,5 +17,5 @@ LOGINS: dict[str, Callable[[], Login | None]] = {
     "verda": vendors.verda,
 }
 # Here SkyPilot needs the key on a machine to end it. On aws and gcp the machine has a role, and on
-# verda the key comes with Yeto's own timer.
+# verda the key comes with Yeto's own timer. On azure only a head node gets it (see sky/keys.py).
 NODE_NEEDS_KEY = ("azure", "lambda", "nebius", "runpod")

@@ -10,7 +10,7 @@ from yeto.bridge.sky import STATE
 from yeto.errors import YetoError
 
 # Raise the number when servers with the earlier plugins must not launch any more.
-PLUGIN_NAME = f"yeto-4-skypilot-{sky.__version__}"
+PLUGIN_NAME = f"yeto-5-skypilot-{sky.__version__}"
 
 
 def replace_if_outdated() -> None:

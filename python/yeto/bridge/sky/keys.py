@@ -16,7 +16,7 @@ from sky.utils import common_utils
 
 from yeto.bridge import provider
 from yeto.bridge.credentials import azure, gcp, machines, vendors
-from yeto.bridge.sky import STATE
+from yeto.bridge.sky import STATE, _azure_identity
 from yeto.bridge.sky._server import PLUGIN_NAME
 
 LOGIN = provider.LOGIN
@@ -91,9 +91,19 @@ def _node_files(excluded_clouds: Any) -> dict[str, str]:
     return {to: path for to, path in _places().get(cloud, {}).items() if os.path.exists(path)}
 
 
+def _without_azure_login(variables: dict[str, Any]) -> dict[str, Any]:
+    """Only for islands: on a head node that wakes, this profile would replace the run's login."""
+    files = {to: path for to, path in variables["credentials"].items() if "/.azure/" not in to}
+    files["~/.azure/azureProfile.json"] = _as_file(_azure_identity.az_profile(variables))
+    return variables | {"credentials": files}
+
+
 def _fill_without_ssh_key(template: str, variables: dict[str, Any], output_path: str) -> None:
     """SkyPilot copies the user's private key so that a cluster's nodes can log in to each other.
     It opens all other clusters too, and neither torchrun nor Ray uses SSH."""
+    name = variables.get("labels", {}).get(provider.NAME_TAG)
+    if "azure_subscription_id" in variables and name and not provider.is_head(name):
+        variables = _without_azure_login(variables)
     _FILL_TEMPLATE(template, variables, output_path)
     if key := variables.get("ssh_private_key"):
         file = Path(output_path).expanduser()

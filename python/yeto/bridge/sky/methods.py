@@ -31,6 +31,7 @@ from yeto.bridge.credentials import aws
 from yeto.bridge.sky import (
     STATE,
     _aws_roles,
+    _gcp_roles,
     _head,
     _run_key,
     _server,
@@ -209,6 +210,8 @@ def _launch(cloud: str, name: str, task: Any) -> Any:
     """Retries after a lost race, and while EC2 does not know a new role. Neither says anything
     about the zone's capacity."""
     retries, role_end = RACE_RETRIES, None
+    if cloud == "gcp":
+        _gcp_roles.choose_account(name, create=True)
     while True:
         try:
             with _aws_roles.with_role(cloud, name, create=True):
@@ -462,6 +465,8 @@ def _wake(
     with _guarded(cloud, name):
         _server.replace_if_outdated()
         began, rented_s = time.monotonic(), None
+        if cloud == "gcp":
+            _gcp_roles.choose_account(name)
         if not _leaves_disk(cloud, name):
             with _aws_roles.with_role(cloud, name):  # Or SkyPilot would create its own.
                 handle = _head.power_on(cloud, name, IDLE_MINUTES)

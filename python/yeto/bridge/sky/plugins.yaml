@@ -5,3 +5,4 @@ plugins:
   - class: yeto.bridge.sky._runpod_disks.VolumeForHead
   - class: yeto.bridge.sky._runpod_cuda.MinimumCuda
   - class: yeto.bridge.sky.verda_disks.KeepHeadDisk
+  - class: yeto.bridge.sky._gcp_roles.NarrowAccount
