@@ -121,7 +121,9 @@ CASES = {
     "dense": case("qwen3-8b", 2, _MIXED, {}),
     "windowed": case("gemma3-4b", 2, _MIXED, SMALL | {"sliding_window_pattern": 2}),
     "convolution": case("lfm2-1.2b", 4, _SHORT, _LFM2, kernels=["convolution of"]),
-    "convolution_unpacked": case("lfm2-1.2b", 4, _SHORT, _LFM2, packing="off", kernels=["convolution of"]),
+    "convolution_unpacked": case(
+        "lfm2-1.2b", 4, _SHORT, _LFM2, packing="off", kernels=["convolution of"]
+    ),
     "nf4": case("qwen3-8b", 2, _MIXED, base_quantization="nf4"),
     "full": case("qwen3-1.7b", 2, _MIXED, _FLOAT32, tuning="full"),
     "dpo": dpo,
