@@ -384,30 +384,10 @@ def test_what_cannot_work_is_refused_by_the_check(pipelines, tmp_path, model, fl
 
 
 @pytest.mark.parametrize("flag", ["--early-stop=patience=2", "--load-best-model-at-end"])
-def test_stored_losses_of_other_noise_levels_decide_nothing(pipelines, tmp_path, flag):
-    def checked(model, *flags):
-        line = "--resolution=64", "--val-rows=1", *flags
-        return check(diffusion_options(pipelines(model), write_pictures(tmp_path), *line))
-
-    stored = "--accept-inputs"
-    with pytest.raises(YetoError, match="measured at other noise levels"):
-        checked("flux2", flag, stored)
-    assert checked("flux2", flag)["samples"] == 3
-    assert checked("flux2", stored, "--early-stop=off")["samples"] == 3
-    assert checked("flux2", flag, stored, "--flow-shift=3")["samples"] == 3
-    assert checked("flux", flag, stored)["samples"] == 3
-
-
-@pytest.mark.slow(reason="a quick test covers Flux.2")
-@pytest.mark.parametrize("name", ["flux", "flux2-klein", "qwen-image", "z-image", "wan21", "ltx"])
-def test_each_family_with_other_noise_levels_is_refused(pipelines, tmp_path, name):
-    model = shutil.copytree(pipelines(name), tmp_path / "model")
-    if name == "flux":  # Without guidance it is schnell.
-        path = model / "transformer/config.json"
-        path.write_text(json.dumps(json.loads(path.read_text()) | {"guidance_embeds": False}))
-    flags = "--resolution=64", "--val-rows=1", "--early-stop=patience=2", "--accept-inputs"
-    with pytest.raises(YetoError, match="measured at other noise levels"):
-        check(diffusion_options(model, write_pictures(tmp_path / "data"), *flags))
+def test_a_stored_run_with_other_noise_levels_may_still_select(pipelines, tmp_path, flag):
+    flags = "--resolution=64", "--val-rows=1", flag, "--accept-inputs"
+    options = diffusion_options(pipelines("flux2"), write_pictures(tmp_path), *flags)
+    assert check(options)["samples"] == 3
 
 
 def test_control_pictures_are_not_passed_over(read, tmp_path):

@@ -141,7 +141,7 @@ def test_a_ruin_is_noticed_without_validation_rows(islands):
     flags = "--gpu=local:1xcpu --name=job --model=model --data=rows.jsonl --seq-len=128"
     flags += " --val-rows=0 --local-steps=100 --lr=8"
     with waiting(islands, *flags.split(), *islands.backend) as (process, run):
-        assert process.wait(LIMIT_S) == 0
+        assert process.wait(LIMIT_S) == 12
     (problem,) = run.status()["problems"]
     assert problem["code"] == "worse_than_base" and "training loss" in problem["message"]
 

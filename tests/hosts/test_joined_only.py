@@ -5,6 +5,7 @@ import json
 import time
 
 import pytest
+from shared.runs.faults import codes
 from shared.runs.islands import RunOf
 from shared.runs.lab import ENDLESS, Lab, lab
 
@@ -47,6 +48,24 @@ def test_a_run_of_joined_machines_waits_for_them_and_delivers(lab: Lab) -> None:
     run.expect_end("SUCCEEDED")
     assert guest.wait(60) == 0
     assert (run.output / "adapter_model.safetensors").exists()
+
+
+@pytest.mark.parametrize(
+    ("flags", "code", "is_best"),
+    [
+        ("--lr=0.01", 0, False),
+        ("--lr=0.01 --load-best-model-at-end", 0, True),
+        ("--lr=8 --no-load-best-model-at-end", 12, False),
+    ],
+)
+def test_joined_machines_alone_get_the_same_verdict(lab: Lab, flags, code, is_best) -> None:
+    run = start(lab, "--external-learners=1", ADDRESS, "--val-rows=8", "--epochs=2", *flags.split())
+    run.until(lambda: run.json("status.json"), "the syncer")
+    join(lab)
+    status = run.wait_for_end()
+    assert (status["exit"], codes(status)) == (code, ["worse_than_base"] * bool(code))
+    assert status["delivered_best"] == is_best and status["verdict"] != "unknown"
+    assert (run.folder / "islands/0/best/adapter/yeto_manifest.json").exists()
 
 
 @pytest.mark.slow(reason="outwaits --stall-timeout")

@@ -68,7 +68,7 @@ def judge_of(adapted: Any, options: Any, losses: list[float]) -> tuple[Evaluator
     left = iter(losses)
     options = choose_training(options, Epoch(100, 1000)).options
     return Evaluator(
-        options, adapted, lambda: Score(next(left), 9), lambda best: kept.append(best.loss)
+        options, adapted, lambda: Score(next(left), 9), lambda best: not kept.append(best.loss)
     ), kept
 
 

@@ -88,6 +88,39 @@ def test_other_rows_and_other_losses_make_no_winner(runs):
     assert "no winner" in str(table := yeto.compare("easy", "a")) and table.best is None
 
 
+def test_losses_under_other_references_are_ranked_only_by_a_shared_metric(runs):
+    def dpo(name, loss, scale, right=None, **flags):
+        scores = {"loss": row_scores(loss) | ({"scale": scale} if scale else {})}
+        if right is not None:
+            totals = [1] * right + [0] * (40 - right)
+            scores["exact_match"] = {"rows": "x", "totals": totals, "weights": [1] * 40}
+        finished_run(runs, name, scores, training_mode="dpo", **flags)
+
+    dpo("useless", 0.36, "base", 0)
+    dpo("useful", 0.45, "tuned", 34)
+    dpo("twin", 0.6, "base")
+    dpo("old-base", 0.36, None)
+    dpo("old-branch", 0.45, None, branch_from="sft")
+    assert verdicts("useless", "useful") == {"useful": "best", "useless": "worse"}
+    assert verdicts("useless", "twin") == {"useless": "best", "twin": "worse"}
+    for pair in ("twin", "useful"), ("old-base", "old-branch"):
+        assert set(verdicts(*pair).values()) == {"other metric"}
+        assert "yeto eval" in str(yeto.compare(*pair))
+
+
+@pytest.mark.slow(reason="trains three times")
+def test_real_dpo_runs_are_ranked_only_under_one_reference(islands):
+    islands.use_torch()
+    pairs = [{"prompt": f"Question {i}?", "chosen": "red", "rejected": "dog"} for i in range(12)]
+    for path, some in (islands.rows, pairs[:8]), (islands.heldout, pairs[8:]):
+        path.write_text("".join(json.dumps(pair) + "\n" for pair in some))
+    for name, flags in ("first", ""), ("slow", "--lr=1e-6"), ("branch", "--branch-from=first"):
+        flags += " --training-mode=dpo --max-steps=2"
+        launch(islands, name, "local:1xcpu", flags).expect_end("SUCCEEDED")
+    table = json.loads(succeed(islands, "compare", "first", "slow", "branch", "-o", "json"))
+    assert [run["name"] for run in table["runs"] if run["verdict"] == "other metric"] == ["branch"]
+
+
 def test_the_selecting_metric_ranks_if_all_runs_have_it(runs):
     for name, loss, right in ("fluent", 2, 10), ("exact", 2.5, 35):
         matches = {"rows": "x", "totals": [1] * right + [0] * (40 - right), "weights": [1] * 40}

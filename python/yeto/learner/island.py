@@ -8,6 +8,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+
 from yeto._reports import FinalReport, ReadyReport
 from yeto.errors import YetoError
 from yeto.learner.automatic import with_chosen_values, with_saved_values
@@ -17,6 +19,7 @@ from yeto.learner.evaluation.evaluator import Evaluator
 from yeto.learner.evaluation.joint_evaluation import JointEvaluation
 from yeto.learner.evaluation.row_scores import HeldoutScores, RowScores, scores_to_json
 from yeto.learner.evaluation.samples import SampleGrids
+from yeto.learner.evaluation.scale import loss_scale
 from yeto.learner.evaluation.selection import open_metric
 from yeto.learner.exchange.base import IslandExchange
 from yeto.learner.exchange.boundary import SavedSession
@@ -103,7 +106,9 @@ class Island:
         self._parameters = trainer.parameters()
         self._ranks, self._stop, self._metrics = process.ranks, process.stop, process.metrics
         metric = open_metric(options, trainer, self._ranks)
-        self._evaluation = JointEvaluation(trainer, self._ranks, self._stop, metric)
+        self._evaluation = JointEvaluation(
+            trainer, self._ranks, self._stop, metric, lambda: self._scale
+        )
         self._log_plan()
         trainer.prepare(self._metrics.emit)
         self._digests = {
@@ -125,6 +130,7 @@ class Island:
         self._loop = TrainingLoop(shared, self._exchange, duties, self._grids)
         self._saved_session = SavedSession()
         self._reference_terms: dict[str, str] = {}
+        self._scale = ""
         self._load_snapshot()
 
     def _load_snapshot(self) -> None:
@@ -132,8 +138,8 @@ class Island:
         if self._ranks.rank == 0:
             self._state.files |= parent_files(options, trainer.base, self._parameters.inherited)
         snapshot = self._checkpointer.find()
-        if trainer.has_reference:
-            self._set_reference(snapshot)
+        reference = self._set_reference(snapshot) if trainer.has_reference else None
+        self._scale = loss_scale(options, trainer, reference)
         if snapshot is None:
             return
         _check_exchange(options, snapshot)
@@ -142,7 +148,7 @@ class Island:
             self._state.restore(facts)
             self._saved_session = exchange_in(snapshot)
 
-    def _set_reference(self, snapshot: State | None) -> None:
+    def _set_reference(self, snapshot: State | None) -> list[np.ndarray] | None:
         adapter = starting_adapter(self._options, self._parameters, snapshot)
         log.info(f"the reference is the base model{' with the parent adapter' if adapter else ''}")
         self._trainer.set_reference(adapter)
@@ -151,6 +157,7 @@ class Island:
             self._state.files[REFERENCE_FILE] = reference_file(self._parameters, adapter)
             if self._evaluator is not None:
                 self._evaluator.set_reference(adapter)
+        return adapter
 
     def _log_plan(self) -> None:
         options, data = self._options, self._trainer.data
@@ -172,8 +179,11 @@ class Island:
 
     def score_before(self) -> None:
         """Before it joins, each island scores the first values, which the seed makes the run's own.
-        So whichever island publishes has the start's scores. Only seat 0 reports them."""
-        if self._state.counts.steps > 0 or self._state.start_scores or is_guest():
+        So whichever island publishes has the start's scores. Only seat 0 reports them, and a
+        machine of `yeto join` skips them on any other seat."""
+        if self._state.counts.steps > 0 or self._state.start_scores:
+            return
+        if is_guest() and self._options.seat:
             return
         earlier = read_metrics(Path(self._options.out_dir) / NAME)
         done = self._ranks.share({e.get("event") for e in earlier if e.get("when") == "before"})
@@ -298,10 +308,11 @@ class Island:
         return self._evaluator is not None and self._evaluator.has_enough
 
     def _make_evaluator(self) -> Evaluator:
-        def keep_best(best: Score) -> None:
-            if self._options.keep_best:
-                provenance = self._provenance(best.step, best.run_tokens, best)
-                self._publish_version(Path(self._options.out_dir) / "best", provenance)
+        def keep_best(best: Score) -> bool:
+            if not self._options.keep_best:
+                return True
+            provenance = self._provenance(best.step, best.run_tokens, best)
+            return self._publish_version(Path(self._options.out_dir) / "best", provenance)
 
         score = self._evaluation.score
         return Evaluator(self._options, self._parameters, score, keep_best, self._ranks)
@@ -324,15 +335,18 @@ class Island:
             return None
         return SavedVersions(self._options, self._ranks, self._metrics, publish)
 
-    def _publish_version(self, folder: Path, provenance: Provenance) -> None:
+    def _publish_version(self, folder: Path, provenance: Provenance) -> bool:
+        """Returns whether it is saved."""
         try:
             # The run's values may still be its first ones.
             self._publish(folder, replace(provenance, trained=False))
         except YetoError as error:
             name = "best version" if folder.name == "best" else "version"
             log.warning(f"the {name} was not saved\n{error.text()}")
+            return False
         except Preempted:
-            pass  # on another rank: the first has just said why
+            return False  # on another rank: the first has just said why
+        return True
 
     def _await_snapshot(self) -> None:
         kept = self._checkpointer.finish()

@@ -107,9 +107,10 @@ class Score:
         named = sorted(self.sources.items(), key=lambda item: -item[1][1])[:SOURCES_NAMED]
         told = {name: {"loss": loss, "targets": targets} for name, (loss, targets) in named}
         selects = {} if self.metric == LOSS else {"best_metric": self.metric}
+        basis = {"basis": vars(self.rows[LOSS].basis)} if LOSS in self.rows else {}
         return {
             "loss": self.loss, "targets": self.targets, "sources": told if len(told) > 1 else None
-        } | ({"metrics": self.metrics} if self.metrics else {}) | selects  # fmt: skip
+        } | ({"metrics": self.metrics} if self.metrics else {}) | selects | basis  # fmt: skip
 
 
 class Data(Protocol):

@@ -42,14 +42,6 @@ def extra_tokens(upgraded: Sequence[str] | None) -> int:
     return next((int(number) for key, _, number in values if key == "tokens"), 0)
 
 
-def had_other_noise_levels(recipe: Mapping[str, Any], pipeline: str, is_distilled: bool) -> bool:
-    """Whether a diffusion run began with its sampler's shift, which is no longer the default.
-    `recipe` is that of its `Options`."""
-    is_schnell = pipeline == "FluxPipeline" and is_distilled
-    has_changed = is_schnell or pipeline.startswith(("Flux2", "LTX", "QwenImage", "Wan", "ZImage"))
-    return has_changed and "accept_inputs" in recipe
-
-
 def comparable_recipe(
     saved: Mapping[str, Any], now: Mapping[str, Any], upgraded: Sequence[str] | None
 ) -> dict[str, Any]:

@@ -457,7 +457,7 @@ BestVersion version_of(double loss, std::optional<double> exact_match) {
   manifest.score.eval_loss = loss;
   HeldoutScores heldout{.metric = "exact_match"};
   if (exact_match) {
-    heldout.scores["exact_match"] = {"rows", {{*exact_match, 1}}};
+    heldout.scores["exact_match"] = {{"rows"}, {{*exact_match, 1}}};
   }
   set_heldout_scores(manifest, heldout);
   return parse_scored(manifest_to_json(manifest)).value_or(BestVersion{});

@@ -8,6 +8,8 @@
 #include <optional>
 #include <string>
 
+#include "yeto/artifact/scores.h"
+
 namespace yeto::artifact {
 
 // The part of an RL score that came from the automatic limit reward, which changes during a run.
@@ -29,9 +31,10 @@ struct BestVersion {
   std::optional<std::int64_t> step = {};  // As step_of(), if it is recorded.
   std::string metric = {};  // With kHeldoutMetric, that of --best-metric, whose mean `score` is.
   std::optional<double> loss = {};  // The held-out loss, whichever score selects.
+  ScoreBasis basis = {};            // Of a supervised `score`.
 
   // Two RL scores are compared with the limit rewards of the later one. If two values of a metric
-  // are equal, the lower loss wins, and of two different metrics the later version.
+  // are equal, the lower loss wins, and of two scores that cannot be compared the later version.
   bool beats(const BestVersion& other) const;
 };
 

@@ -4,7 +4,6 @@
 #include <algorithm>
 
 #include "yeto/artifact/manifest.h"
-#include "yeto/artifact/scores.h"
 #include "yeto/artifact/versions.h"
 #include "yeto/base/json_impl.h"
 
@@ -46,7 +45,11 @@ double rescaled_score(const BestVersion& version, const LimitScale& now) {
 // Weights for which the metric could not be computed have only their loss.
 BestVersion supervised_score(double loss, const HeldoutScores& heldout) {
   BestVersion out{.folder = {}, .score = loss, .loss = loss};
+  if (const RowScores* losses = find_metric(heldout.scores, kLossMetric)) {
+    out.basis = losses->basis;
+  }
   if (const RowScores* scores = heldout.selected(); scores && heldout.metric != kLossMetric) {
+    out.basis = scores->basis;
     out.measure = BestVersion::Measure::kHeldoutMetric;
     out.metric = heldout.metric;
     out.score = scores->mean();
@@ -60,13 +63,13 @@ bool BestVersion::beats(const BestVersion& other) const {
   if (measure != other.measure) {
     return measure > other.measure;
   }
+  if (metric != other.metric || !basis.agrees_with(other.basis)) {
+    return step > other.step;
+  }
   if (measure == Measure::kHeldoutLoss) {
     return score < other.score;
   }
   if (measure == Measure::kHeldoutMetric) {
-    if (metric != other.metric) {
-      return step > other.step;
-    }
     return score == other.score ? loss < other.loss : score > other.score;
   }
   const BestVersion& later = round < other.round ? other : *this;

@@ -14,14 +14,26 @@ namespace yeto::artifact {
 
 inline constexpr const char* kLossMetric = "loss";
 
+// What a score was measured on, as `Basis` in row_scores.py.
+struct ScoreBasis {
+  std::string rows;        // A digest of the rows. Empty if only a mean is stored.
+  std::string scale = {};  // A digest of what else a loss depends on, such as DPO's reference.
+
+  // Whether two values of one metric may be compared. If a stored score lacks its scale, the
+  // rows decide; a mean without rows agrees only with scores that need no scale.
+  bool agrees_with(const ScoreBasis& other) const;
+};
+
 // One metric on the held-out rows.
 struct RowScores {
-  std::string rows;  // A digest of the rows.
+  ScoreBasis basis;
   RowTotals totals;  // Not empty. A loss that was not finite is infinite.
 
   double mean() const { return ratio_estimate(totals).value; }
 };
 using MetricScores = std::map<std::string, RowScores>;
+// Null if there is none.
+const RowScores* find_metric(const MetricScores& scores, const std::string& metric);
 
 // Both mappings are empty for weights that were not evaluated row by row.
 struct HeldoutScores {
@@ -42,7 +54,7 @@ void set_heldout_scores(Manifest& manifest, const HeldoutScores& scores);
 
 inline bool is_lower_better(std::string_view metric) { return metric == kLossMetric; }
 
-// `scores` minus `reference`, paired by row. Empty if they are of different rows.
+// `scores` minus `reference`, paired by row. Empty unless their bases agree.
 std::optional<Estimate> paired_difference(const RowScores& scores, const RowScores& reference);
 
 // Whether the paired interval lies on the worse side of zero, and the means differ by more than
@@ -50,14 +62,5 @@ std::optional<Estimate> paired_difference(const RowScores& scores, const RowScor
 // differ by 10 %. A loss that is not finite is always worse.
 bool is_worse_beyond_noise(std::string_view metric, const RowScores& scores,
                            const RowScores& reference);
-
-// Such as "the held-out loss went from 4.5 to 4.75". Empty unless `scores` are worse beyond
-// noise. If the metric is equal in both, the loss decides.
-std::string decline_text(const std::string& metric, const MetricScores& scores,
-                         const MetricScores& reference);
-// Against the start.
-std::string decline_text(const HeldoutScores& scores);
-// Whether the manifest in this folder has such a decline.
-bool is_worse_than_start(const std::filesystem::path& folder);
 
 }  // namespace yeto::artifact

@@ -5,7 +5,6 @@
 #include <cctype>
 #include <cmath>
 
-#include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 
 namespace yeto::artifact {
@@ -29,7 +28,7 @@ std::optional<RowScores> row_scores_of(const Json& json) {
       totals.size() != weights.size()) {
     return std::nullopt;
   }
-  RowScores out{rows.get<std::string>(), {}};
+  RowScores out{{rows.get<std::string>(), text_in(json, "scale")}, {}};
   for (std::size_t row = 0; row < totals.size(); ++row) {
     if (!weights[row].is_number() || weights[row].get<double>() <= 0) {
       return std::nullopt;
@@ -55,18 +54,16 @@ MetricScores metric_scores_of(const Json& json) {
 Json metric_scores_json(const MetricScores& all) {
   Json out = Json::object();
   for (const auto& [metric, scores] : all) {
-    Json& part = out[metric] = {{"rows", scores.rows}};
+    Json& part = out[metric] = {{"rows", scores.basis.rows}};
+    if (!scores.basis.scale.empty()) {
+      part["scale"] = scores.basis.scale;
+    }
     for (const auto& [total, weight] : scores.totals) {
       part["totals"].push_back(std::isfinite(total) ? Json(total) : Json());
       part["weights"].push_back(weight);
     }
   }
   return out;
-}
-
-const RowScores* find_metric(const MetricScores& scores, const std::string& metric) {
-  const auto found = scores.find(metric);
-  return found == scores.end() ? nullptr : &found->second;
 }
 
 bool is_share(const RowScores& scores) {
@@ -76,6 +73,18 @@ bool is_share(const RowScores& scores) {
 }
 
 }  // namespace
+
+bool ScoreBasis::agrees_with(const ScoreBasis& other) const {
+  if (rows.empty() || other.rows.empty()) {
+    return scale == other.scale;
+  }
+  return rows == other.rows && (scale == other.scale || scale.empty() || other.scale.empty());
+}
+
+const RowScores* find_metric(const MetricScores& scores, const std::string& metric) {
+  const auto found = scores.find(metric);
+  return found == scores.end() ? nullptr : &found->second;
+}
 
 const RowScores* HeldoutScores::selected() const { return find_metric(scores, metric); }
 
@@ -105,7 +114,8 @@ void set_heldout_scores(Manifest& manifest, const HeldoutScores& scores) {
 }
 
 std::optional<Estimate> paired_difference(const RowScores& scores, const RowScores& reference) {
-  if (scores.rows != reference.rows || scores.totals.size() != reference.totals.size()) {
+  if (!scores.basis.agrees_with(reference.basis) ||
+      scores.totals.size() != reference.totals.size()) {
     return std::nullopt;
   }
   // A row's weight may differ, if more answers were sampled for it.
@@ -132,30 +142,6 @@ bool is_worse_beyond_noise(std::string_view metric, const RowScores& scores,
   const double best_case = (sign > 0 ? change->low : change->high).value_or(change->value);
   const double least = change->low ? kSmallestRealChange : kSmallestChangeWithoutInterval;
   return sign * best_case > 0 && sign * change->value > least * std::abs(reference.mean());
-}
-
-std::string decline_text(const std::string& metric, const MetricScores& scores,
-                         const MetricScores& reference) {
-  const RowScores *now = find_metric(scores, metric), *before = find_metric(reference, metric);
-  if (now == nullptr || before == nullptr) {
-    return "";
-  }
-  if (metric != kLossMetric && now->mean() == before->mean()) {
-    return decline_text(kLossMetric, scores, reference);
-  }
-  return is_worse_beyond_noise(metric, *now, *before)
-             ? strf("the held-out {} went from {:.4g} to {:.4g}", metric, before->mean(),
-                    now->mean())
-             : "";
-}
-
-std::string decline_text(const HeldoutScores& scores) {
-  return decline_text(scores.metric, scores.scores, scores.start);
-}
-
-bool is_worse_than_start(const std::filesystem::path& folder) {
-  const Result<Manifest> manifest = read_manifest(folder);
-  return manifest && !decline_text(heldout_scores_of(*manifest)).empty();
 }
 
 }  // namespace yeto::artifact

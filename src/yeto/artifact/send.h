@@ -16,9 +16,9 @@ namespace yeto::artifact {
 
 // These concern only the Hub.
 struct SendOptions {
-  bool is_public = false;          // The repository may be public, and a new one is.
-  bool may_replace = false;        // It may hold another run's result.
-  bool may_publish_worse = false;  // Than the start of its run.
+  bool is_public = false;        // The repository may be public, and a new one is.
+  bool may_replace = false;      // It may hold another run's result.
+  bool ignores_verdict = false;  // The user asks for these very weights to be public.
 };
 
 // Refuses a place that cannot take an artifact: one that is none (kConfig), one that these
@@ -33,6 +33,11 @@ Status check_remote(const std::string& place, const SendOptions& options = {},
 Status reserve_repository(const std::string& place, const SendOptions& options,
                           std::uint64_t bytes);
 
+// Before an upload that must not be public, for this `reason`: makes an empty public repository
+// private. Does nothing for other places. kWorse if the repository is public and has files.
+Status withhold(const std::string& place, const std::string& reason);
+
+// It is withheld if the artifact's verdict does not allow publication.
 // Gives the address under which it can be read again: "hub:org/name@<commit>" or the URL. May be
 // repeated after an error. kConflict if the URL has objects of something else; kDamaged if what
 // arrived is not what was sent; errors of check_remote. Weights that the folder lacks must be

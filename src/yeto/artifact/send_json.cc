@@ -6,8 +6,8 @@
 
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/manifest.h"
-#include "yeto/artifact/scores.h"
 #include "yeto/artifact/send.h"
+#include "yeto/artifact/verdict.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
@@ -87,14 +87,11 @@ Result<std::string> send_to_hub(const fs::path& folder, const Repository& reposi
                                 const SendOptions& options) {
   YETO_ASSIGN(const Sizes sent, sizes_of(folder));
   bridge::Bridge hub({"hub", {}});
-  const bool is_withheld =
-      options.is_public && !options.may_publish_worse && is_worse_than_start(folder);
-  YETO_TRY(is_withheld ? ask(hub, "withhold", {{"id", repository.id}}) : Json());
   YETO_ASSIGN(const Json made, ask(hub, "upload",
                                    {{"id", repository.id},
                                     {"branch", repository.branch},
                                     {"folder", fs::absolute(folder).string()},
-                                    {"public", options.is_public && !is_withheld},
+                                    {"public", options.is_public},
                                     {"replace", options.may_replace}}));
   const Json commit = made.value("commit", Json());
   if (!commit.is_string()) {
@@ -340,10 +337,33 @@ Status reserve_repository(const std::string& place, const SendOptions& options,
   return Unit{};
 }
 
+Status withhold(const std::string& place, const std::string& reason) {
+  const std::optional<Repository> repository = repository_of(place);
+  if (!repository) {
+    return Unit{};
+  }
+  bridge::Bridge hub({"hub", {}});
+  Result<Json> answer = ask(hub, "withhold", {{"id", repository->id}});
+  if (!answer && answer.error().code == ErrorCode::kWorse) {
+    answer.error().what = strf("{}, so it is not published", reason);
+  }
+  YETO_TRY(std::move(answer));
+  return Unit{};
+}
+
 Result<std::string> send(const fs::path& artifact, const std::string& place,
                          const SendOptions& options) {
   const std::optional<Repository> repository = repository_of(place);
-  return repository ? send_to_hub(artifact, *repository, options) : send_to_store(artifact, place);
+  if (!repository) {
+    return send_to_store(artifact, place);
+  }
+  SendOptions allowed = options;
+  if (const Verdict verdict = verdict_in(artifact);
+      options.is_public && !options.ignores_verdict && !verdict.may_publish()) {
+    YETO_TRY(withhold(place, verdict.reason));
+    allowed.is_public = false;
+  }
+  return send_to_hub(artifact, *repository, allowed);
 }
 
 Status claim_prefix(const std::string& place, const std::string& run_id,

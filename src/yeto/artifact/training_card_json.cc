@@ -6,7 +6,7 @@
 #include <set>
 
 #include "yeto/artifact/gap.h"
-#include "yeto/artifact/scores.h"
+#include "yeto/artifact/verdict.h"
 #include "yeto/artifact/versions.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
@@ -136,9 +136,14 @@ std::string card_title(const Manifest& manifest, const std::string& library_keys
 }
 
 std::string training_notes(const Manifest& manifest) {
+  const Verdict verdict = verdict_of(manifest);
+  // Only the run can tell that a score is missing; a merged model, for example, never has one.
+  const bool warns =
+      verdict.is_worse() || (!verdict.may_publish() && manifest.score.others.contains("verdict"));
   std::string out;
   for (const auto& [title, text] :
-       {std::pair("Worse than before training", decline_text(heldout_scores_of(manifest))),
+       {std::pair(verdict.is_worse() ? "Worse than before training" : "Not validated",
+                  warns ? verdict.reason : ""),
         {"Incomplete", gap_text(manifest)},
         {"Version", best_result_text(manifest)}}) {
     out += text.empty() ? "" : strf("**{}:** {}.\n\n", title, text);

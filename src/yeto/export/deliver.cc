@@ -7,6 +7,7 @@
 #include "yeto/artifact/gap.h"
 #include "yeto/artifact/private_text.h"
 #include "yeto/artifact/send.h"
+#include "yeto/artifact/verdict.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/export/mlx_adapter.h"
@@ -82,7 +83,11 @@ Result<Delivery> deliver(const DeliveryRequest& request) {
   if (!request.remote.empty()) {
     YETO_ASSIGN(delivery.manifest, artifact::remove_base_path(out, request.options.key));
     artifact::SendOptions hub = request.hub;
-    hub.may_publish_worse = true;  // The run has said so, and the user still asks for it.
+    hub.ignores_verdict = true;
+    if (const artifact::Verdict verdict = artifact::verdict_of(delivery.manifest);
+        hub.is_public && verdict.is_worse()) {
+      delivery.notes.push_back("uploaded with --hf-public although " + verdict.reason);
+    }
     YETO_ASSIGN(delivery.sent, artifact::send(out, request.remote, hub));
   }
   if (const auto rl = delivery.manifest.others.find("rl");

@@ -65,9 +65,10 @@ def terminate_all(tool):
 
 
 def expect_clean_stop(process, run):
-    assert process.wait(LIMIT_S) == 0
+    code = process.wait(LIMIT_S)
     status = run.status()
-    assert (status["state"], status["exit"], status["error"]) == ("STOPPED", 0, None)
+    assert code == (12 if "worse_than_base" in codes(status) else 0)
+    assert (status["state"], status["exit"], status["error"]) == ("STOPPED", code, None)
     # A tiny model may overfit, and its responses are cut off. A signal leaves no time to evaluate.
     assert set(codes(status)) <= {"worse_than_base", "rl_responses", "no_final_evaluation"}
     assert run.islands("verify", str(run.output)).returncode == 0

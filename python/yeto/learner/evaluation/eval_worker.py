@@ -18,6 +18,7 @@ import numpy as np
 
 from yeto.bridge.rpc import take_stdout
 from yeto.learner.checks.backend import find_backend
+from yeto.learner.evaluation.scale import loss_scale, with_scale
 from yeto.learner.evaluation.selection import open_metric
 from yeto.learner.log import log
 from yeto.learner.options import Options
@@ -92,10 +93,12 @@ def _serve() -> None:
         metric = open_metric(options, trainer, Ranks())
     if trainer.has_reference:
         trainer.set_reference(reference)
+    scale = loss_scale(options, trainer, reference)
     while True:
         trainer.parameters().assign(pickle.load(requests))
         score = trainer.score()
-        pickle.dump(metric.add_to(score, lambda: False) if metric else score, replies)
+        score = metric.add_to(score, lambda: False) if metric else score
+        pickle.dump(with_scale(score, scale), replies)
         replies.flush()
 
 

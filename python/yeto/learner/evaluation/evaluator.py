@@ -9,7 +9,7 @@ will be exported; one island does it, the lowest that lives.
 import json
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -47,7 +47,7 @@ class _History:
     last: float | None = None
     last_training: float | None = None
     merges: int | None = None  # With weight exchange, at the last scheduled evaluation.
-    best_by_metric: tuple[str, float | None, str] | None = None  # The rest of its `Standing`.
+    best_by_metric: Sequence[Any] | None = None  # The rest of its `Standing`.
 
     @property
     def standing(self) -> Standing | None:
@@ -56,7 +56,7 @@ class _History:
     def add(self, standing: Standing, min_delta: float) -> None:
         if standing.beats(self.standing, min_delta):
             self.best, self.worse_in_a_row = standing.loss, 0
-            self.best_by_metric = standing.metric, standing.value, standing.rows
+            self.best_by_metric = standing.metric, standing.value, standing.rows, standing.scale
         else:
             self.worse_in_a_row += 1
 
@@ -76,14 +76,14 @@ class _Moment:
 
 class Evaluator:
     """For rank 0. `score` computes the held-out loss of the values in the tensors, `keep_best`
-    saves them."""
+    saves them and returns whether that has worked."""
 
     def __init__(
         self,
         options: Options,
         adapted: Parameters,
         score: Callable[[], Score],
-        keep_best: Callable[[Score], None],
+        keep_best: Callable[[Score], bool],
         ranks: Ranks | None = None,
     ) -> None:
         self._options = options
@@ -208,11 +208,11 @@ class Evaluator:
         return event
 
     def consider(self, score: Score) -> None:
-        """Keeps the values in the tensors, which have this score, if none had a better one."""
+        """Keeps the values in the tensors, which have this score, if no stored ones are better."""
         self.has_passed_best = not _standing(score).beats(self._best)
-        if (self._options.eval_steps or self._options.eval_every) and not self.has_passed_best:
+        evaluates = self._options.eval_steps or self._options.eval_every
+        if evaluates and not self.has_passed_best and self._keep_best(score):
             self._best = _standing(score)
-            self._keep_best(score)
 
     @property
     def _min_delta(self) -> float:
@@ -220,7 +220,7 @@ class Evaluator:
 
 
 def _standing(score: Score) -> Standing:
-    return Standing.of(score.loss, score.metric, score.rows.get(score.metric))
+    return Standing.of(score.loss, score.metric, score.rows)
 
 
 def ask_to_finish(run_dir: Path, reason: str) -> None:

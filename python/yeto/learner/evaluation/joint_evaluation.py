@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from yeto.learner.batches import Step
+from yeto.learner.evaluation.scale import with_scale
 from yeto.learner.evaluation.selection import Metric
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.process.hang_watch import collective_work
@@ -32,8 +33,15 @@ class JointEvaluation:
     it also samples and saves, and the others wait for it to ask for their help."""
 
     def __init__(
-        self, trainer: Trainer, ranks: Ranks, stop: StopRequest, metric: Metric | None = None
+        self,
+        trainer: Trainer,
+        ranks: Ranks,
+        stop: StopRequest,
+        metric: Metric | None = None,
+        scale: Callable[[], str] = str,
     ) -> None:
+        """`scale` gives the `loss_scale`, which is known only once the reference is loaded."""
+        self._scale = scale
         self._metric = metric
         self._trainer, self._ranks, self._stop = trainer, ranks, stop
         self._parameters = trainer.parameters()
@@ -68,7 +76,9 @@ class JointEvaluation:
         return self._with_metric(self._score_together())
 
     def _with_metric(self, score: Score) -> Score:
-        return self._metric.add_to(score, lambda: self._stop.requested) if self._metric else score
+        if self._metric:
+            score = self._metric.add_to(score, lambda: self._stop.requested)
+        return with_scale(score, self._scale())
 
     def check_stop(self) -> None:
         """Between passes. Ranks that share a model end together."""

@@ -23,6 +23,21 @@ class RowPart:
 
 
 @dataclass(frozen=True)
+class Basis:
+    """What a score was measured on, as `ScoreBasis` in scores.h."""
+
+    rows: str = ""  # A digest of the rows. Empty if only a mean is stored.
+    scale: str = ""  # See `loss_scale`.
+
+    def agrees_with(self, other: "Basis") -> bool:
+        """Whether two values of one metric may be compared. If a stored score lacks its scale, the
+        rows decide; a mean without rows agrees only with scores that need no scale."""
+        if not (self.rows and other.rows):
+            return self.scale == other.scale
+        return self.rows == other.rows and len({self.scale, other.scale} - {""}) < 2
+
+
+@dataclass(frozen=True)
 class RowScores:
     """One metric on the held-out rows. Rows that are not independent, such as the parts of one
     conversation, count as one."""
@@ -30,6 +45,11 @@ class RowScores:
     rows: str  # A digest. Two scores with the same one pair up entry by entry.
     totals: list[float]  # Of the losses of a row's tokens, or the scores of its answers.
     weights: list[float]  # The number, or summed weight, of those. All are above zero.
+    scale: str = ""
+
+    @property
+    def basis(self) -> Basis:
+        return Basis(self.rows, self.scale)
 
     @property
     def mean(self) -> float:
@@ -65,7 +85,8 @@ def _rounded(value: float) -> float:
 def scores_to_json(scores: Mapping[str, RowScores]) -> dict[str, Any]:
     """By metric. A total that is not finite becomes null."""
     return {
-        metric: vars(one) | {"totals": [x if math.isfinite(x) else None for x in one.totals]}
+        metric: {key: value for key, value in vars(one).items() if key != "scale" or value}
+        | {"totals": [x if math.isfinite(x) else None for x in one.totals]}
         for metric, one in scores.items()
     }
 

@@ -4,14 +4,14 @@ src/yeto/artifact/best.h ranks stored versions in the same way."""
 
 import json
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from importlib import import_module
 from pathlib import Path
 from typing import Protocol, cast
 
-from yeto.learner.evaluation.row_scores import LOSS, RowScores, scores_from_json
+from yeto.learner.evaluation.row_scores import LOSS, Basis, RowScores, scores_from_json
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import Score, Trainer
@@ -31,7 +31,7 @@ class NegativeLoss:
         pairs = list(zip(rows.totals, rows.weights, strict=True))
         known = [-total / weight for total, weight in pairs if math.isfinite(total)]
         if not known:
-            return replace(score, metric="reward", rows={})
+            return replace(score, metric="reward")
         lowest = min(0.0, *known)
         totals = [-total if math.isfinite(total) else lowest * weight for total, weight in pairs]
         rewards = replace(rows, totals=totals)
@@ -56,13 +56,15 @@ class Standing:
     loss: float
     metric: str = LOSS
     value: float | None = None  # None for the loss, and if the metric could not be computed.
-    rows: str = ""  # The digest of its rows and reward functions.
+    rows: str = ""  # With `scale`, the `Basis` of the value, or else of the loss.
+    scale: str = ""
 
     @staticmethod
-    def of(loss: float, metric: str, scores: RowScores | None) -> "Standing":
-        if metric == LOSS or scores is None:
-            return Standing(loss, metric)
-        return Standing(loss, metric, scores.mean, scores.rows)
+    def of(loss: float, metric: str, scores: Mapping[str, RowScores]) -> "Standing":
+        value = scores[metric].mean if metric != LOSS and metric in scores else None
+        measured = scores.get(metric) or scores.get(LOSS)
+        basis = measured.basis if measured else Basis()
+        return Standing(loss, metric, value, basis.rows, basis.scale)
 
     def beats(self, other: "Standing | None", min_delta: float = 0.0) -> bool:
         """`other` is the earlier one. It does not count if it has been measured in another way."""
@@ -70,11 +72,13 @@ class Standing:
             return False
         if other is None or other.metric != self.metric:
             return True
-        if (self.value, self.rows) == (other.value, other.rows):
-            return self.loss < other.loss - min_delta
-        if self.value is None or other.value is None:
+        if (self.value is None) != (other.value is None):
             return other.value is None
-        return self.rows != other.rows or self.value > other.value + min_delta
+        if not Basis(self.rows, self.scale).agrees_with(Basis(other.rows, other.scale)):
+            return True
+        if self.value is None or other.value is None or self.value == other.value:
+            return self.loss < other.loss - min_delta
+        return self.value > other.value + min_delta
 
 
 def stored_best(options: Options) -> Standing | None:
@@ -85,5 +89,5 @@ def stored_best(options: Options) -> Standing | None:
                 score = json.loads(path.read_text(encoding="utf-8"))["score"]
                 heldout = score.get("heldout") or {"metric": LOSS, "scores": {}}
                 metric, scores = heldout["metric"], scores_from_json(heldout["scores"])
-                return Standing.of(float(score["eval_loss"]), metric, scores.get(metric))
+                return Standing.of(float(score["eval_loss"]), metric, scores)
     return None

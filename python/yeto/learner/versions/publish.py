@@ -7,6 +7,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -16,10 +17,12 @@ from yeto.json_text import parse_json
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents, Provenance, seal
 from yeto.learner.options import Options
-from yeto.learner.process.full_disk import is_disk_full
+from yeto.learner.process.full_disk import is_disk_full, waiting_for_space
 from yeto.learner.ranks import Ranks
 from yeto.learner.snapshots.snapshot import sync_folder
 from yeto.learner.trainer import TrainerBase
+
+_failed_folders: set[Path] = set()  # The last write to them has failed.
 
 
 def publish_artifact(
@@ -81,18 +84,27 @@ def _holds_only_an_artifact(folder: Path) -> bool:
 def publish_trained(
     out_dir: Path, options: Options, provenance: Provenance, trainer: TrainerBase, ranks: Ranks
 ) -> Path:
-    """Publishes a trainer's weights. Rank 0 writes; all ranks call this if the model is sharded."""
+    """Publishes a trainer's weights. Rank 0 writes; all ranks call this if the model is sharded.
+    It waits for space on a full disk, unless the last wait for this folder was in vain."""
 
     def save(folder: Path, trained: bool) -> None:
         trainer.save(folder, trained)
         if inherited := trainer.parameters().inherited:
             inherited.complete(folder)
 
-    arguments = out_dir, options, provenance, trainer.contents(), save
+    write = partial(publish_artifact, out_dir, options, provenance, trainer.contents(), save)
+
+    def write_patiently() -> Path:
+        is_patient = out_dir not in _failed_folders
+        _failed_folders.add(out_dir)
+        folder = waiting_for_space(write) if is_patient else write()
+        _failed_folders.discard(out_dir)
+        return folder
+
     if not trainer.parameters().sharded:
-        return publish_artifact(*arguments)
+        return write_patiently()
     with trainer.gathered(out_dir):
-        folder: Path = ranks.first(lambda: publish_artifact(*arguments))
+        folder: Path = ranks.first(write_patiently)
     return folder
 
 

@@ -77,6 +77,7 @@ class IslandHistory:
         """With `sampled`, most lines are left out on purpose, so a distance is not a gap."""
         self.series = Series(points_max)
         self.evaluations: list[Evaluation] = []
+        self._basis: object = None  # Of the loss of `best`.
         self.best: Evaluation | None = None
         self.samples: list[Sample] = []
         self.releases: deque[Release] = deque(maxlen=_RELEASES_MAX)
@@ -221,6 +222,9 @@ class IslandHistory:
         passes = number(line.get("pass_at_k")), number(line.get("k"))
         found = Evaluation(ts, step, when, value, *passes, self._named("", line.get("metrics")))
         _append_thinning(self.evaluations, found, self._points_max)
+        basis = line.get("basis")
+        if isinstance(basis, dict) and basis.get("scale") and basis != self._basis:
+            self._basis, self.best = basis, None  # Earlier losses were measured in another way.
         sign = -1 if is_rl else 1
         if when != "before" and (not self.best or sign * value < sign * self.best.value):
             self.best = found

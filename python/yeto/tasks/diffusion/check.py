@@ -11,12 +11,10 @@ from yeto.learner.base import weight_shapes
 from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
 from yeto.learner.trainer import Data
-from yeto.migrate.kept import had_other_noise_levels
 from yeto.tasks.diffusion import model_check
 from yeto.tasks.diffusion.captions import report_long_captions
 from yeto.tasks.diffusion.data import MediaData
 from yeto.tasks.diffusion.examples import LISTED, Examples
-from yeto.tasks.diffusion.family import Family
 from yeto.tasks.diffusion.findings import Findings
 from yeto.tasks.diffusion.listing import hub_facts
 from yeto.tasks.diffusion.noise_range import trained_denoisers, trained_range
@@ -30,19 +28,6 @@ def check_objective(options: Options, base: PipelineFolder) -> None:
         what = f"--flow-shift needs a flow-matching model, and {base.family.pipeline} is none"
         raise YetoError("E_CONFLICT", what, hint="remove --flow-shift")
     trained_range(options, base.family)
-    _check_losses_are_comparable(options, base.family)
-
-
-def _check_losses_are_comparable(options: Options, family: Family) -> None:
-    compares = options.early_stop or options.load_best_model_at_end
-    has_changed = had_other_noise_levels(options.recipe, family.pipeline, family.is_step_distilled)
-    if compares and has_changed and options.flow_shift is None:
-        what = (
-            "the run's held-out losses so far were measured at other noise levels than today's, "
-            "so they can neither stop it early nor select its result"
-        )
-        hint = "resume with --early-stop off --no-load-best-model-at-end"
-        raise YetoError("E_CONFLICT", what, hint=hint)
 
 
 def _check_parent(options: Options, base: PipelineFolder) -> None:

@@ -11,6 +11,7 @@
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/relay/version_store.h"
 #include "yeto/fleet/run/delivery.h"
+#include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/run/verdict.h"
 
@@ -77,6 +78,22 @@ Result<fs::path> find_delivered(const VersionStore& store, config::DeliveryRule 
   return best.folder.path(0);
 }
 
+// The controller comes to the same verdict only after this upload. `first_losses` are those of an
+// earlier machine, if the run had one.
+artifact::Verdict verdict_on_node(const RunPaths& paths, const fs::path& result,
+                                  const std::string& first_losses) {
+  RunFacts facts;
+  for (const std::string& text : split(first_losses, ',')) {
+    if (const std::optional<double> loss = number_of(text)) {
+      facts.first_losses.push_back(*loss);
+    }
+  }
+  read_training_losses(paths.metrics(0), facts);
+  const Result<artifact::Manifest> manifest = artifact::read_manifest(result);
+  return manifest ? verdict_of_result(*manifest, facts, result != paths.result(0))
+                  : artifact::Verdict{};
+}
+
 Status through_outages(const std::function<Status()>& attempt) {
   const Nanos patience = from_seconds(number_of(variable("YETO_BUCKET_PATIENCE")).value_or(0));
   for (const Nanos end = monotonic_now() + patience;;
@@ -107,7 +124,8 @@ void BucketUploader::start(const char* task) {
       strf("upload-{}", task),
       {own_program(), "_upload", task, bucket.versions, std::to_string(bucket.versions_kept),
        bucket.result, std::to_string(static_cast<int>(bucket.delivery)),
-       bucket.is_public ? "public" : "private", bucket.may_replace ? "replace" : "keep"},
+       bucket.is_public ? "public" : "private", bucket.may_replace ? "replace" : "keep",
+       "losses=" + bucket.first_losses},
       spec_.env,
       log_};
   intent.env.insert(intent.env.end(), spec_.secrets.begin(), spec_.secrets.end());
@@ -153,7 +171,7 @@ BucketUploader::Arrived BucketUploader::finish(bool has_result, const std::funct
 }
 
 Status upload_to_bucket(const std::vector<std::string>& arguments) {
-  if (arguments.size() != 7) {
+  if (arguments.size() != 8) {
     return fail(ErrorCode::kUsage, "yeto _upload is started by a node daemon");
   }
   const VersionStore store{{"."}, arguments[1], std::strtoull(arguments[2].c_str(), nullptr, 10)};
@@ -168,9 +186,15 @@ Status upload_to_bucket(const std::vector<std::string>& arguments) {
     const auto rule = static_cast<config::DeliveryRule>(number_of(arguments[4]).value_or(0));
     YETO_ASSIGN(const fs::path result, find_delivered(store, rule));
     YETO_TRY(verify_artifact(result));
+    bool is_public = arguments[5] == "public";
+    const artifact::Verdict verdict =
+        verdict_on_node(store.paths, result, arguments[7].substr(arguments[7].find('=') + 1));
+    if (is_public && !verdict.may_publish()) {
+      YETO_TRY(artifact::withhold(arguments[3], verdict.reason));
+      is_public = false;
+    }
     YETO_ASSIGN(const std::string place,
-                artifact::send(result, arguments[3],
-                               {arguments[5] == "public", arguments[6] == "replace"}));
+                artifact::send(result, arguments[3], {is_public, arguments[6] == "replace"}));
     log(LogLevel::kInfo, "node", "the result was uploaded to {}", place);
     return Unit{};
   });

@@ -792,7 +792,8 @@ class Node {
     return sender.step(relay_, VersionSender::Pace::kUrgent);
   }
   Result<bool> send_versions(bool is_last) {
-    if (beat_.keeps_state && !versions_ && (!uses_bucket() || bucket_fails_)) {
+    if ((beat_.keeps_state || spec_.uploads_versions) && !versions_ &&
+        (!uses_bucket() || bucket_fails_)) {
       versions_.emplace(paths_, spec_.seat);
     }
     return versions_ ? versions_->step(relay_, is_last) : true;

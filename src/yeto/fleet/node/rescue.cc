@@ -5,6 +5,8 @@
 
 #include "yeto/artifact/description.h"
 #include "yeto/artifact/manifest.h"
+#include "yeto/artifact/send.h"
+#include "yeto/artifact/verdict.h"
 #include "yeto/artifact/versions.h"
 #include "yeto/base/child_process.h"
 #include "yeto/base/process.h"
@@ -145,9 +147,15 @@ Status Rescuer::save(const fs::path& rescue) {
   }
   const std::string& output = spec_.rescue.output;
   if (!output.empty()) {
+    // The weights of a run with validation data have not been evaluated yet.
+    const artifact::Verdict verdict = artifact::verdict_in(rescue / "result");
+    const bool is_public = spec_.rescue.is_public && !verdict.has_validation;
+    if (spec_.rescue.is_public && !is_public) {
+      YETO_TRY(artifact::withhold(output, "the rescued state was not evaluated"));
+    }
     YETO_ASSIGN(const std::string python, find_python());
     YETO_TRY(run_step({python, "-m", "yeto.bridge._rescued", "upload", output, run_id_,
-                       rescue.string(), spec_.rescue.is_public ? "public" : "private"}));
+                       rescue.string(), is_public ? "public" : "private"}));
   }
   remove_others(rescue);
   say_(strf("the controller cannot be reached; saved {} in {}", rescue.filename().string(),

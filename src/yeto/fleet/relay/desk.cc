@@ -13,6 +13,7 @@
 #include "yeto/fleet/relay/kernel_transfer.h"
 #include "yeto/fleet/relay/renewed_login.h"
 #include "yeto/fleet/run/bucket_places.h"
+#include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/spec/preemption.h"
 #include "yeto/wire/identity.h"
@@ -50,6 +51,11 @@ bool is_input(const std::string& name) {
   return is_plain_name(name) &&
          (name.starts_with("inputs/") || name.starts_with("parent/") || name.starts_with("code/") ||
           name == "run.json" || name == "lineage.json");
+}
+
+bool is_version(SavedFolder::Kind kind) {
+  return kind == SavedFolder::Kind::kVersion ||
+         std::ranges::count(SavedFolder::kBestKinds, kind) > 0;
 }
 
 // Every cloud's tools keep their credentials in a hidden file or folder.
@@ -205,7 +211,8 @@ Result<Reply> Desk::answer_node(NodePlace node, const Request& request) {
     return put(node, request);
   }
   if (const auto method = FolderMethod::parse(request.method);
-      method && node.seat < slots_ && node.rank == 0) {
+      method && node.rank == 0 &&
+      (node.seat < slots_ || (slots_ == 0 && is_version(method->kind)))) {
     if (request.method == "cut-find" && board_.seats.at(node.seat).awaits_cut) {
       return fail(ErrorCode::kIo, "the newest snapshot is still coming from the control store");
     }
@@ -332,6 +339,7 @@ Result<Reply> Desk::spec(NodePlace node, const Request& request) const {
   } else if (const FleetParse own = parse_fleet(request.name); own.errors.empty()) {
     out.spec = spec_of_(node.seat, own.fleet.slots.front());
     out.spec.secrets.clear();  // who joins has his own
+    out.spec.uploads_versions = slots_ == 0;
   } else {
     return fail(ErrorCode::kRefused, own.errors.front().what);
   }
@@ -341,6 +349,13 @@ Result<Reply> Desk::spec(NodePlace node, const Request& request) const {
   inputs.erase(inputs.begin(), inputs.begin() + known);
   inputs.resize(std::min(inputs.size(), kInputsPerMessage));
   out.spec.rank = node.rank;
+  if (out.spec.bucket.is_public) {
+    RunFacts facts;
+    read_training_losses(paths_.metrics(node.seat), facts);
+    for (const double loss : facts.first_losses) {
+      out.spec.bucket.first_losses += strf("{},", loss);
+    }
+  }
   if (node.rank > 0) {
     out.spec.rescue.secrets.clear();
   }

@@ -82,8 +82,9 @@ struct BucketSpec {
   std::string result = {};
   std::uint64_t versions_kept = 0;
   config::DeliveryRule delivery = config::DeliveryRule::kLast;
-  bool is_public = false;    // --hf-public
-  bool may_replace = false;  // --hf-replace
+  bool is_public = false;         // --hf-public
+  bool may_replace = false;       // --hf-replace
+  std::string first_losses = {};  // The run's first training losses, with commas between them.
 };
 
 struct NodeSpec {
@@ -108,6 +109,7 @@ struct NodeSpec {
   double recover_s = 1200;  // How long it waits for the relay.
   int max_restarts = 0;     // Of its learner, per hour.
   bool has_fast_paths = false;
+  bool uploads_versions = false;  // The run has no islands of its own.
 };
 
 struct Request {

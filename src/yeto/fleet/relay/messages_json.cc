@@ -16,10 +16,10 @@ YETO_OPTIONAL_JSON_FIELDS(Beat, exit, unfit, master, finish, link, noticed, hear
 YETO_OPTIONAL_JSON_FIELDS(Orders, drain, epoch, time, syncer_port, master, signpost, controller,
                           collects_state, backup_every_s, limit_s, syncer_host, secrets_id, learner)
 YETO_OPTIONAL_JSON_FIELDS(BucketSpec, versions, result, versions_kept, delivery, is_public,
-                          may_replace)
+                          may_replace, first_losses)
 YETO_OPTIONAL_JSON_FIELDS(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env, secrets,
                           inputs, orphan_s, stays, island, cuts, rescue, bucket, recover_s,
-                          max_restarts, adjustments, has_fast_paths)
+                          max_restarts, adjustments, has_fast_paths, uploads_versions)
 YETO_JSON_FIELDS(Request, method, name, offset, last, beat)
 YETO_JSON_FIELDS(Reply, spec, orders, files, size)
 YETO_JSON_FIELDS(Ticket, relay, run_id, ca, certificate, private_key)

@@ -48,31 +48,40 @@ std::string ruin_text(std::vector<double> first, const std::vector<double>& last
              : "";
 }
 
-std::string decline_text(const RunFacts& facts) {
-  if (!facts.first_losses.empty() && !(facts.heldout_loss.before && facts.heldout_loss.latest)) {
-    return ruin_text(facts.first_losses, facts.last_losses);
-  }
-  const std::string heldout = decline_text("held-out loss", facts.heldout_loss, -1) +
-                              decline_text("held-out reward", facts.heldout_reward, 1);
-  const bool decided = facts.heldout_reward.before && facts.heldout_reward.is_final;
-  return decided || !heldout.empty() ? heldout
-                                     : decline_text("training reward", facts.training_reward, 1);
+bool is_complete(const ScoreChange& score) {
+  return score.before && score.latest && score.is_final;
 }
 
-// A delivered best version is judged by its own score.
-std::string result_decline_text(const StoredState& state, RunFacts facts) {
+std::string decline_text(const RunFacts& facts) {
+  const std::string heldout = decline_text("held-out loss", facts.heldout_loss, -1) +
+                              decline_text("held-out reward", facts.heldout_reward, 1);
+  const bool is_decided = is_complete(facts.heldout_loss) || is_complete(facts.heldout_reward);
+  return is_decided || !heldout.empty()
+             ? heldout
+             : ruin_text(facts.first_losses, facts.last_losses) +
+                   decline_text("training reward", facts.training_reward, 1);
+}
+
+std::string result_decline_text(const StoredState& state, const RunFacts& facts) {
   if (facts.has_paired_verdict || !facts.decline.empty()) {
     return facts.decline;
   }
-  if (state.steps.is_best) {
-    facts.training_reward = {};
-    facts.first_losses.clear();
-    for (ScoreChange* score : {&facts.heldout_loss, &facts.heldout_reward}) {
-      score->latest = facts.best_heldout;
-      score->is_final = true;
-    }
+  const artifact::Verdict verdict = verdict_of_means(facts, state.steps.is_best);
+  return verdict.is_worse() ? verdict.reason : "";
+}
+
+std::vector<std::string> version_advice(const std::string& code, const std::string& run) {
+  if (code == kVersionLost) {
+    return {strf("to list the saved versions: yeto status {} --versions", run)};
   }
-  return decline_text(facts);
+  if (code == kMetricFailed) {
+    return {strf("to see the error: yeto logs {} --tail 50", run)};
+  }
+  if (code == kNotPublished) {
+    return {strf("to evaluate it: yeto eval {} --data FILE", run),
+            strf("to publish it: yeto export {} --to hf://ORG/NEW_NAME --hf-public", run)};
+  }
+  return {strf("to evaluate them: yeto eval {}@last --data FILE", run)};
 }
 
 // The error of a failed run is left out: it may name hosts, and summary.json may be published.
@@ -84,7 +93,9 @@ std::string early_end_text(const StoredState& state, const RunFacts& facts) {
     const bool trainers_say_why = facts.stepped == false || !facts.early_end.empty();
     return trainers_say_why ? facts.early_end : state.error;  // A limit may have stopped it.
   }
-  if (state.state == RunState::kFailed && !state.has_finished() &&
+  const bool lacks_metric =
+      state.exit == error_exit_code(ErrorCode::kConfig) && state.error.empty();
+  if (state.state == RunState::kFailed && !state.has_finished() && !lacks_metric &&
       state.exit != error_exit_code(ErrorCode::kDelivery)) {
     return strf("it failed with exit code {}", state.exit.value_or(1));
   }
@@ -233,9 +244,7 @@ void assess_training(const StoredState& state, const RunFacts& facts,
     assess_adjustments(name, island, adjustments, out);
   }
   for (const auto& [message, code] : facts.version_problems) {
-    note(code.c_str(), message,
-         {code == kVersionLost ? strf("to list the saved versions: yeto status {} --versions", name)
-                               : strf("to evaluate them: yeto eval {}@last --data FILE", name)});
+    note(code.c_str(), message, version_advice(code, name));
   }
   for (const std::string& warning : facts.response_warnings) {
     note("rl_responses", warning, {"to read the responses: yeto rl samples " + name});
@@ -251,7 +260,7 @@ const char* RunProblem::level() const {
        "island_restarting", "island_silent",   "island_slow",         "island_stalled",
        "logprob_mismatch",  "lost_targets",    "no_final_evaluation", "non_finite",
        "non_finite_rows",   "optimizer_reset", "result_on_head",      "rl_responses",
-       "syncer_restarts",   "version_lost"});
+       "syncer_restarts",   "version_lost",    kMetricFailed});
   return std::ranges::count(kWarnings, code) > 0 ? "warning" : "error";
 }
 
@@ -267,6 +276,41 @@ const char* nothing_saved_text(bool is_rl, ExchangeMode exchange) {
 
 bool is_stale(double age_s, double interval_s) {
   return age_s > std::max(kStaleAfterSMin, kStaleAfterIntervals * interval_s);
+}
+
+artifact::Verdict verdict_of_means(RunFacts facts, bool is_best) {
+  using enum artifact::Verdict::Outcome;
+  if (is_best) {
+    facts.training_reward = {};
+    facts.first_losses.clear();
+    for (ScoreChange* score : {&facts.heldout_loss, &facts.heldout_reward}) {
+      score->latest = facts.best_heldout;
+      score->is_final = true;
+    }
+  }
+  if (!facts.best_metric.empty()) {  // The loss may rise while the answers improve.
+    facts.heldout_loss = {};
+  }
+  if (const std::string decline = decline_text(facts); !decline.empty()) {
+    return {kWorse, decline};
+  }
+  if (!is_complete(facts.heldout_loss) && !is_complete(facts.heldout_reward)) {
+    return {};
+  }
+  const std::string gain = decline_text("held-out loss", facts.heldout_loss, 1) +
+                           decline_text("held-out reward", facts.heldout_reward, -1);
+  return {gain.empty() ? kNoDifferent : kBetter, gain};
+}
+
+bool has_passed_best(const RunFacts& facts, const artifact::BestVersion& best) {
+  using enum artifact::BestVersion::Measure;
+  const bool is_loss = best.measure == kHeldoutLoss;
+  std::optional<Measurement> latest = (is_loss ? facts.heldout_loss : facts.heldout_reward).latest;
+  if (best.measure == kHeldoutMetric && facts.heldout_loss.latest) {
+    const auto found = facts.heldout_latest.find(best.metric);
+    latest = Measurement{found == facts.heldout_latest.end() ? -HUGE_VAL : found->second};
+  }
+  return !decline_text("score", {Measurement{best.score}, latest, true}, is_loss ? -1 : 1).empty();
 }
 
 std::vector<RunProblem> assess_run(const StoredState& state, const RunFacts& facts) {

@@ -9,6 +9,8 @@
 #include <string>
 #include <vector>
 
+#include "yeto/artifact/best.h"
+#include "yeto/artifact/verdict.h"
 #include "yeto/base/exchange_mode.h"
 #include "yeto/fleet/run/recovery.h"
 
@@ -66,7 +68,9 @@ struct RunFacts {
   std::optional<bool> stepped = {};  // Whether any optimizer step was taken.
   ScoreChange heldout_loss = {}, heldout_reward = {}, training_reward = {};
   std::optional<Measurement> best_heldout = {};  // The loss or reward of the best version.
-  std::string decline = {};  // How the delivered weights are worse than the start, row by row.
+  std::string best_metric = {};     // That of the newest evaluation, unless it is the loss.
+  std::string verdict = {};         // Its name, once the weights to deliver are chosen.
+  std::string decline = {};         // The reason, if they are worse than the start.
   bool has_paired_verdict = false;  // Only `decline` counts, and not the means above.
   bool stopped_early = false;       // By --early-stop.
   bool has_cut = false;             // A result can be made from an RL trainer's snapshot.
@@ -103,6 +107,13 @@ const char* nothing_saved_text(bool is_rl, ExchangeMode exchange);
 bool is_stale(double age_s, double interval_s);
 
 std::string resume_advice(const std::string& run_name);
+
+// What the means say about the newest weights, or about the best version. A decline may show at any
+// time, but every other outcome needs the final evaluation.
+artifact::Verdict verdict_of_means(RunFacts facts, bool is_best);
+
+// Whether the newest evaluation was worse than the best version.
+bool has_passed_best(const RunFacts& facts, const artifact::BestVersion& best);
 
 // The most important problem comes first. A stop that the user asked for is none.
 std::vector<RunProblem> assess_run(const StoredState& state, const RunFacts& facts);

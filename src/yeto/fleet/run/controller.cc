@@ -228,6 +228,9 @@ void Controller::step() {
   watch_stop();  // First, because the signal behind a stop may have ended processes too.
   watch_processes();
   watch_helpers();
+  if (awaited_) {
+    apply_deliver({});
+  }
   watch_status();
   watch_disk();
   if (hooks_.down_requested()) {
@@ -496,7 +499,8 @@ void Controller::watch_helpers() {
   } else if (report && report->exit == 0) {
     end_delivery(record_.output);
   } else if (report && report->exit == error_exit_code(ErrorCode::kWorse)) {
-    feed(event::Delivered{false, "the model got worse, so it is not published"});
+    feed(event::Delivered{
+        false, artifact::verdict_in(paths_.artifacts()).reason + ", so it is not published"});
   } else if (report) {
     report_failure(
         is_fetching_weights_ ? "the download of the weights" : "the upload to " + record_.output,

@@ -76,6 +76,7 @@ class Controller {
   void apply_terminate(const action::Terminate& order);
   void apply_finish(StopMode mode);
   void apply_deliver(const std::vector<int>& seats);
+  bool awaits_joined_islands();
   bool start_export();
   Status prepare_from_bucket();
   Status check_room_for_export() const;
@@ -91,7 +92,8 @@ class Controller {
   void watch_status();
   void watch_links();
   void watch_skipped_rows();
-  Result<StepCheck> stage_best(const StepCheck& last);
+  Result<StepCheck> stage_best(const StepCheck& last, const RunFacts& facts);
+  Result<int> judge_staged(const RunFacts& facts, bool is_best);
   void watch_cuts();
   std::int64_t newest_cut() const;
   bool has_cut() const { return newest_cut() > 0; }
@@ -127,8 +129,9 @@ class Controller {
   Nanos plot_deadline_ = 0;
   std::optional<Handle> export_;
   std::optional<Handle> send_;
-  bool is_fetching_weights_ = false;  // Then `send_` does that instead.
-  Nanos delivery_deadline_ = 0;       // of either
+  bool is_fetching_weights_ = false;           // Then `send_` does that instead.
+  Nanos delivery_deadline_ = 0;                // of either
+  std::optional<std::map<int, int>> awaited_;  // The restarts of those islands, by seat.
   std::map<int, SavedCut> cuts_;
   bool replaces_head_ = false;    // Its journal may be older than its checkpoint.
   bool closed_ = false;           // nothing of the run is left

@@ -53,6 +53,9 @@ artifact::HeldoutScores scores_in(const RunPaths& paths, const std::filesystem::
 }  // namespace
 
 void Controller::apply_deliver(const std::vector<int>& seats) {
+  if (seats.empty() && awaits_joined_islands()) {
+    return;
+  }
   watch_skipped_rows();
   if (const Status read = bucket_places_of(record_) ? prepare_from_bucket() : Unit{}; !read) {
     const bool is_transient = read.error().code == ErrorCode::kUnreachable;
@@ -73,6 +76,34 @@ void Controller::apply_deliver(const std::vector<int>& seats) {
   }
 }
 
+// If no island of the run's own has finished, one of `yeto join` evaluates the last weights after
+// the syncer's end. Its scores and versions have arrived once it has left.
+bool Controller::awaits_joined_islands() {
+  StoredState state;
+  machines_.describe(state);
+  const SyncerStatus syncer = syncer_status();
+  std::map<int, int> working;
+  for (const StoredIsland& island : state.joined) {
+    const auto seat = std::ranges::find(syncer.seats, island.id, &SeatStatus::seat);
+    if ((island.state == "SETUP" || island.state == "RECOVERING") && seat != syncer.seats.end() &&
+        (seat->state == "done" || seat->state == "live")) {
+      working[island.id] = island.restarts;
+    }
+  }
+  if (!awaited_) {
+    awaited_ = working;
+    delivery_deadline_ = delivery_deadline();
+  }
+  // A learner that was restarted has lost those weights.
+  std::erase_if(*awaited_, [&](const auto& one) { return std::ranges::count(working, one) == 0; });
+  const Result<StopRequest> stop = read_stop(paths_);
+  if (awaited_->empty() || monotonic_now() >= delivery_deadline_ || hooks_.down_requested() ||
+      (stop && stop->mode == StopMode::kNow) || syncer.phase != "ended") {
+    awaited_.reset();
+  }
+  return awaited_.has_value();
+}
+
 // An island whose bucket has failed has sent its weights here, and then the bucket is not needed.
 Status Controller::prepare_from_bucket() {
   std::error_code problem;
@@ -82,11 +113,11 @@ Status Controller::prepare_from_bucket() {
       exports ? has_cut() && newest_cut() >= hooks_.checkpoint_step()
               : has_artifact(0) && artifact::missing_weights(paths_.result(0)).empty();
   const config::DeliveryRule rule = record_.run_spec().saving.delivery;
-  // Weights that were never evaluated cannot be found to be worse than the best.
+  // Without an evaluation, the last weights cannot be found to be worse than the best.
   const bool may_deliver_best =
       rule == config::DeliveryRule::kBest ||
       (rule != config::DeliveryRule::kLast &&
-       read_facts(paths_, record_.seats(), syncer_status()).heldout_loss.is_final);
+       read_facts(paths_, record_.seats(), syncer_status()).heldout_loss.latest);
   const Status read = machines_.read_bucket((exports || has_weights) && may_deliver_best);
   if (read || has_weights) {
     return Unit{};
@@ -166,24 +197,19 @@ Status Controller::stage(const std::vector<std::filesystem::path>& results) {
   if (!missing.behind.empty()) {
     apply(action::Decide{kWholeRun, kRoundsMissing, missing.text()});
   }
+  const RunFacts facts = read_facts(paths_, record_.seats(), syncer_status());
   if (!is_published) {
     for (const action::Decide& finding : check_versions(paths_, record_, step, resumed_at_)) {
       apply(finding);
     }
-    YETO_ASSIGN(found.steps, stage_best(found.steps));
+    YETO_ASSIGN(found.steps, stage_best(found.steps, facts));
     if (record_.uploads_result()) {  // It may be from before --output was changed.
       YETO_TRY(artifact::remove_base_path(staged_, nullptr));
     }
   }
   found.is_untrained = std::ranges::any_of(missing.behind, &MissingRounds::Trainer::is_required) ||
-                       (record_.run_spec().is_rl() &&
-                        read_facts(paths_, record_.seats(), syncer_status()).stepped == false);
-  const std::string decline =
-      artifact::decline_text(scores_in(paths_, staged_, found.steps.delivered));
-  found.is_worse = !decline.empty();
-  if (found.is_worse) {
-    apply(action::Decide{kWholeRun, kWorseThanBase, decline});
-  }
+                       (record_.run_spec().is_rl() && facts.stepped == false);
+  YETO_ASSIGN(found.verdict_exit, judge_staged(facts, found.steps.is_best));
   const CoreView ended = view_after(core_, found, staged_);
   staged_steps_ = ended.steps;
   feed(found);
@@ -204,13 +230,35 @@ Status Controller::stage(const std::vector<std::filesystem::path>& results) {
   return Unit{};
 }
 
+// Returns the exit code that follows from the verdict.
+Result<int> Controller::judge_staged(const RunFacts& facts, bool is_best) {
+  YETO_ASSIGN(const artifact::Verdict verdict, record_verdict(paths_, staged_, facts, is_best));
+  apply(action::Decide{kWholeRun, kVerdict, verdict.name()});
+  if (verdict.is_worse()) {
+    apply(action::Decide{kWholeRun, kWorseThanBase, verdict.reason});
+  } else if (!verdict.may_publish() && record_.run_spec().places.hub_public) {
+    apply(action::Decide{kWholeRun, kNotPublished,
+                         "the result is not made public, because " + verdict.reason});
+  }
+  return verdict.exit_code();
+}
+
 // Puts the best version in the place of the staged last weights, if the run's rule prefers it. A
 // gap stays a gap, since the lost steps may have had a better version.
-Result<StepCheck> Controller::stage_best(const StepCheck& last) {
+Result<StepCheck> Controller::stage_best(const StepCheck& last, const RunFacts& facts) {
   const std::optional<artifact::BestVersion> best = best_of_run(paths_);
-  if (!best ||
-      !prefers_best(record_.run_spec().saving.delivery, scores_in(paths_, staged_, last.delivered),
-                    scores_in(paths_, best->folder, std::nullopt))) {
+  if (!best) {
+    return last;
+  }
+  const config::DeliveryRule rule = record_.run_spec().saving.delivery;
+  const artifact::HeldoutScores of_last = scores_in(paths_, staged_, last.delivered);
+  const artifact::HeldoutScores of_best = scores_in(paths_, best->folder, std::nullopt);
+  // Weights without a score stand only if nothing that came before speaks against them.
+  const bool is_last_in_doubt =
+      rule == config::DeliveryRule::kBestIfLastIsWorse && of_last.scores.empty() &&
+      !of_best.scores.empty() &&
+      (has_passed_best(facts, *best) || verdict_of_means(facts, false).is_worse());
+  if (!is_last_in_doubt && !prefers_best(rule, of_last, of_best)) {
     return last;
   }
   if (!verify_artifact(best->folder, weights_of(record_))) {

@@ -154,7 +154,7 @@ class FleetCore {
   std::optional<Nanos> beyond_known_since_;
   bool lost_unmerged_steps_ = false;
   bool has_retrained_ = false;
-  bool is_result_worse_ = false;
+  int verdict_exit_ = 0;
   Nanos save_deadline_ = 0;
   std::optional<Nanos> settled_since_;
   std::optional<int> failure_;  // The exit code of a failure found on the way.

@@ -307,7 +307,7 @@ void FleetCore::handle(const event::ResultStaged& e, Nanos) {
   }
   steps_.delivered = e.steps.delivered;
   steps_.is_best = e.steps.is_best;
-  is_result_worse_ = e.is_worse;
+  verdict_exit_ = e.verdict_exit;
   if (e.steps.is_best && e.steps.trained) {
     steps_.trained = e.steps.trained;  // In the steps that versions count.
   }
@@ -370,8 +370,8 @@ void FleetCore::end_run() {
 
 // A run that has failed keeps the exit code that names the cause.
 void FleetCore::report_result_in_exit() {
-  if ((steps_.has_gap() || is_result_worse_) && (final_exit_ == 0 || final_exit_ == kExitLimit)) {
-    final_exit_ = error_exit_code(steps_.has_gap() ? ErrorCode::kIncomplete : ErrorCode::kWorse);
+  if ((steps_.has_gap() || verdict_exit_ != 0) && (final_exit_ == 0 || final_exit_ == kExitLimit)) {
+    final_exit_ = steps_.has_gap() ? error_exit_code(ErrorCode::kIncomplete) : verdict_exit_;
     final_state_ = stop_.has_begun() ? RunState::kStopped : RunState::kFailed;
   }
 }

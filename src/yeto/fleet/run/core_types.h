@@ -156,7 +156,7 @@ struct StepTrained {
 struct ResultStaged {
   StepCheck steps = {};
   bool is_untrained = false;  // An RL run has taken no optimizer step, or has missed rounds.
-  bool is_worse = false;      // Than the start of the run, beyond noise.
+  int verdict_exit = 0;       // Not 0 if the verdict on them fails the run.
 };
 // Takes the place of Delivered if FleetCore::should_retrain() says so.
 struct Retrain {

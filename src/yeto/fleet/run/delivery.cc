@@ -66,7 +66,7 @@ void add_rl_result(const RunPaths& paths, artifact::Manifest& manifest) {
 
 void add_scores(const RunPaths& paths, artifact::Manifest& manifest) {
   if (const auto scores = scores_of_result(paths, manifest, artifact::step_of(manifest));
-      scores.selected() != nullptr) {
+      !scores.scores.empty()) {
     artifact::set_heldout_scores(manifest, scores);
   }
 }
@@ -243,6 +243,22 @@ Result<fs::path> stage_artifact(const RunPaths& paths, const fs::path& result, W
   add_sample_grids(paths, draft.folder());
   draft.keep();
   return draft.folder();
+}
+
+Result<artifact::Verdict> record_verdict(const RunPaths& paths, const fs::path& staged,
+                                         const RunFacts& facts, bool is_best) {
+  YETO_ASSIGN(artifact::Manifest manifest, artifact::read_manifest(staged));
+  if (staged == paths.artifacts()) {
+    return artifact::verdict_of(manifest);
+  }
+  manifest.score.others.erase(kVerdict);  // An export has had less to go by.
+  add_rl_result(paths, manifest);
+  add_scores(paths, manifest);
+  const artifact::Verdict verdict = verdict_of_result(manifest, facts, is_best);
+  artifact::set_verdict(manifest, verdict);
+  YETO_TRY(
+      write_file_atomic(staged / artifact::kManifestName, artifact::manifest_to_json(manifest)));
+  return verdict;
 }
 
 Result<fs::path> publish_artifact(const RunPaths& paths, const fs::path& staged,

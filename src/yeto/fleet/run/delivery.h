@@ -12,6 +12,7 @@
 #include "yeto/artifact/send.h"
 #include "yeto/artifact/signature.h"
 #include "yeto/base/result.h"
+#include "yeto/fleet/run/assessment.h"
 #include "yeto/fleet/run/run_record.h"
 #include "yeto/fleet/spec/run_spec.h"
 
@@ -32,6 +33,11 @@ std::optional<artifact::BestVersion> best_of_run(const RunPaths& paths);
 Result<std::filesystem::path> stage_artifact(const RunPaths& paths,
                                              const std::filesystem::path& result,
                                              Weights weights = Weights::kHere);
+
+// Records the verdict on the weights in a working folder in its manifest, and returns it. Those of
+// artifacts/ keep theirs.
+Result<artifact::Verdict> record_verdict(const RunPaths& paths, const std::filesystem::path& staged,
+                                         const RunFacts& facts, bool is_best);
 
 // Makes the working folder artifacts/, its manifest with what has come to it since, signed if there
 // is a key, and copies that to `output` (if not empty), in the place of an earlier delivery of this

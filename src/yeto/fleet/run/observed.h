@@ -89,6 +89,9 @@ inline constexpr const char* kSkippedRow = "non_finite_row";
 std::vector<std::string> read_skipped_rows(const std::filesystem::path& metrics,
                                            std::int64_t& offset);
 
+// Sets `last_losses`, and `first_losses` unless `out` has all of them from an earlier machine.
+void read_training_losses(const std::filesystem::path& metrics, RunFacts& out);
+
 // Reads the journal, and both ends of the metrics of the first `islands` islands.
 RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& syncer);
 

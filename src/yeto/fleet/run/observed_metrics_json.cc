@@ -73,7 +73,8 @@ NamedMetrics metrics_in(const Json& line) {
 }
 
 // Takes the scores before training, and returns the time of the first step line.
-std::optional<double> read_metrics_start(const std::filesystem::path& path, RunFacts& out) {
+std::optional<double> read_metrics_start(const std::filesystem::path& path, RunFacts& out,
+                                         artifact::ScoreBasis& basis) {
   std::ifstream in(path);
   std::int64_t bytes = 0;
   for (std::string line; bytes < kMetricsFarBytes && std::getline(in, line);) {
@@ -83,6 +84,7 @@ std::optional<double> read_metrics_start(const std::filesystem::path& path, RunF
     if (event == "eval") {
       out.heldout_loss.before = loss_in(json);
       out.heldout_before = metrics_in(json);
+      basis = loss_basis_in(line);
     } else if (event == "rl_eval") {
       out.heldout_reward.before = reward_in(json);
     } else if (is_step_line(json)) {
@@ -90,28 +92,6 @@ std::optional<double> read_metrics_start(const std::filesystem::path& path, RunF
     }
   }
   return std::nullopt;
-}
-
-void read_training_losses(const std::filesystem::path& path, RunFacts& out) {
-  const auto take = [](std::string_view line, std::vector<double>& losses) {
-    const Json json = try_parse_json(line);
-    if (const std::optional<double> loss = number_in(json, "loss"); loss && is_step_line(json)) {
-      losses.push_back(*loss);
-    }
-    return losses.size();
-  };
-  std::ifstream in(path);
-  std::string head_end;
-  for (std::int64_t bytes = 0; bytes < kMetricsNearBytes && std::getline(in, head_end) &&
-                               take(head_end, out.first_losses) < kFirstLosses;) {
-    bytes += std::ssize(head_end) + 1;
-  }
-  each_line_from_end(path, kMetricsNearBytes, [&](std::string_view line) {
-    // One loss that is not above the first shows that the run is not ruined.
-    return line != head_end && take(line, out.last_losses) < kLastLosses &&
-           (out.last_losses.empty() || out.first_losses.empty() ||
-            out.last_losses.back() > out.first_losses.front());
-  });
 }
 
 // A single line may be about one example.
@@ -177,7 +157,9 @@ double read_decisions(const std::filesystem::path& journal, RunFacts& out) {
                         mentions(line, kSkippedRow) || mentions(line, kVersionLost) ||
                         mentions(line, kNoFinalEvaluation) || mentions(line, "\"exchange_") ||
                         is_adjustment(line) || mentions(line, kHeadLifetimeStop) ||
-                        mentions(line, kRoundsMissing) || mentions(line, kWorseThanBase);
+                        mentions(line, kRoundsMissing) || mentions(line, kWorseThanBase) ||
+                        mentions(line, kVerdict) || mentions(line, kNotPublished) ||
+                        mentions(line, kMetricFailed);
     const std::optional<JournalEntry> entry = wanted ? parse_journal_line(line) : std::nullopt;
     if (entry && entry->kind == "resumed") {
       resumed_at = entry->ts;
@@ -188,6 +170,10 @@ double read_decisions(const std::filesystem::path& journal, RunFacts& out) {
       out.link_exchange.reset();  // It may have other machines now.
       out.adjustments.clear();
       out.early_end.clear();
+      out.decline.clear();
+      out.verdict.clear();
+    } else if (entry && entry->what == kVerdict) {
+      out.verdict = entry->reason;
       out.decline.clear();
     } else if (entry && entry->what == kWorseThanBase) {
       out.decline = entry->reason;
@@ -205,7 +191,8 @@ double read_decisions(const std::filesystem::path& journal, RunFacts& out) {
       out.link_reason = entry->reason;
     } else if (entry && entry->what == "no_final_sync") {
       out.no_final_sync = entry->reason;
-    } else if (entry && (entry->what == kVersionLost || entry->what == kNoFinalEvaluation)) {
+    } else if (entry && (entry->what == kVersionLost || entry->what == kNoFinalEvaluation ||
+                         entry->what == kNotPublished || entry->what == kMetricFailed)) {
       out.version_problems[entry->reason] = entry->what;
     } else if (entry && entry->what == "cut_saved") {
       out.has_cut = true;
@@ -246,6 +233,25 @@ std::optional<Measurement> read_best_heldout(const RunPaths& paths) {
   const std::optional<artifact::BestVersion> best = best_of_run(paths);
   const bool is_heldout = best && best->measure != artifact::BestVersion::Measure::kTrainingReward;
   return is_heldout ? std::optional(Measurement{best->score}) : std::nullopt;
+}
+
+void take_latest_score(const Json& evaluation, bool is_final,
+                       const artifact::ScoreBasis& start_basis, RunFacts& out) {
+  if (const std::string when = text_in(evaluation, "when"); when.empty() || when == "before") {
+    return;
+  }
+  const bool is_rl = text_in(evaluation, "event") == "rl_eval";
+  ScoreChange& score = is_rl ? out.heldout_reward : out.heldout_loss;
+  score.latest = is_rl ? reward_in(evaluation) : loss_in(evaluation);
+  if (const auto before = number_in(member(evaluation, "rescaled"), "before");
+      before && score.before) {
+    score.before->value = *before;
+  }
+  if (!is_rl && !loss_basis_in(compact_json(evaluation)).agrees_with(start_basis)) {
+    score.before.reset();
+  }
+  out.heldout_latest = metrics_in(evaluation);
+  score.is_final = score.latest && is_final;
 }
 
 // A syncer whose checkpoint has failed keeps an error in its status. Only then is more than the
@@ -320,6 +326,32 @@ std::vector<std::string> read_skipped_rows(const std::filesystem::path& metrics,
   return out;
 }
 
+void read_training_losses(const std::filesystem::path& metrics, RunFacts& out) {
+  const auto take = [](std::string_view line, std::vector<double>& losses) {
+    const Json json = try_parse_json(line);
+    if (const std::optional<double> loss = number_in(json, "loss"); loss && is_step_line(json)) {
+      losses.push_back(*loss);
+    }
+    return losses.size();
+  };
+  std::ifstream in(metrics);
+  std::string head_end;
+  std::vector<double> first;
+  for (std::int64_t bytes = 0; bytes < kMetricsNearBytes && std::getline(in, head_end) &&
+                               take(head_end, first) < kFirstLosses;) {
+    bytes += std::ssize(head_end) + 1;
+  }
+  if (out.first_losses.size() < kFirstLosses) {
+    out.first_losses = std::move(first);
+  }
+  each_line_from_end(metrics, kMetricsNearBytes, [&](std::string_view line) {
+    // One loss that is not above the first shows that the run is not ruined.
+    return line != head_end && take(line, out.last_losses) < kLastLosses &&
+           (out.last_losses.empty() || out.first_losses.empty() ||
+            out.last_losses.back() > out.first_losses.front());
+  });
+}
+
 RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& syncer) {
   RunFacts out;
   read_trained_share(paths, out);
@@ -336,8 +368,10 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
   };
   MetricsEnd newest;
   int newest_seat = 0;
+  artifact::ScoreBasis start_basis;
   for (int seat = 0; seat < islands; ++seat) {
-    const std::optional<double> first_step = read_metrics_start(paths.metrics(seat), out);
+    const std::optional<double> first_step =
+        read_metrics_start(paths.metrics(seat), out, start_basis);
     const bool evaluates = seat == 0 && (out.heldout_loss.before || out.heldout_reward.before);
     const MetricsEnd end =
         read_metrics_end(paths.metrics(seat), evaluates ? kMetricsFarBytes : kMetricsNearBytes);
@@ -361,9 +395,9 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
   }
   out.stopped_early =
       is_final(newest.evaluation) && member(newest.evaluation, "stopped_early") == true;
-  out.has_paired_verdict =
-      newest.evaluation.contains("best_metric") ||
-      (is_final(newest.evaluation) && newest.evaluation.contains("row_scores"));
+  out.best_metric = text_in(newest.evaluation, "best_metric");
+  out.has_paired_verdict = !out.verdict.empty() || (is_final(newest.evaluation) &&
+                                                    newest.evaluation.contains("row_scores"));
   out.best_heldout = read_best_heldout(paths);
   out.checkpoint_error = read_checkpoint_error(paths, syncer);
   take_response_warnings("last round", member(newest.step, "rl"), out);
@@ -375,18 +409,7 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
   out.stepped = rl_steps ? *rl_steps > 0 : stepped;
   out.training_reward = {reward_in(member(newest.state, "first_rounds")),
                          reward_in(member(newest.state, "last_rounds"))};
-  if (const std::string when = text_in(newest.evaluation, "when");
-      !when.empty() && when != "before") {
-    const bool is_rl = text_in(newest.evaluation, "event") == "rl_eval";
-    ScoreChange& score = is_rl ? out.heldout_reward : out.heldout_loss;
-    score.latest = is_rl ? reward_in(newest.evaluation) : loss_in(newest.evaluation);
-    if (const auto before = number_in(member(newest.evaluation, "rescaled"), "before");
-        before && score.before) {
-      score.before->value = *before;
-    }
-    out.heldout_latest = metrics_in(newest.evaluation);
-    score.is_final = score.latest && is_final(newest.evaluation);
-  }
+  take_latest_score(newest.evaluation, is_final(newest.evaluation), start_basis, out);
   return out;
 }
 

@@ -232,6 +232,7 @@ std::string summary_json(const RunPaths& paths, const RunRecord& record, const C
   out["delivered_best"] = view.steps.is_best;
   out["best_step"] = figures.best_step;
   const RunFacts facts = read_facts(paths, record.seats(), status);
+  out["verdict"] = or_null(facts.verdict);
   out["trained_target_share"] = or_null(facts.trained_share);
   out["problems"] = problems_json<Json>(assess_run(final_state_of(record, view), facts));
   return json_document(out);

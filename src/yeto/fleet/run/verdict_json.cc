@@ -35,17 +35,13 @@ bool prefers_best(config::DeliveryRule rule, const artifact::HeldoutScores& last
   if (rule != config::DeliveryRule::kBestIfLastIsWorse) {
     return rule == config::DeliveryRule::kBest;
   }
-  const auto is_worse = [&](const artifact::MetricScores& one,
-                            const artifact::MetricScores& other) {
-    return !artifact::decline_text(last.metric, one, other).empty();
+  const auto compare = [&](const artifact::MetricScores& one, const artifact::MetricScores& other) {
+    return artifact::compare_scores(last.metric, one, other);
   };
-  const artifact::RowScores *of_last = last.selected(), *of_best = best.selected();
-  if (of_last == nullptr || of_best == nullptr || of_best->rows != of_last->rows) {
-    return false;
-  }
   // Two steps that are each within noise may add up to one that is not.
-  return is_worse(last.scores, best.scores) ||
-         (is_worse(last.scores, last.start) && !is_worse(best.scores, last.start));
+  return compare(last.scores, best.scores).is_worse() ||
+         (compare(last.scores, last.start).is_worse() &&
+          compare(best.scores, last.start).may_publish());
 }
 
 artifact::HeldoutScores scores_of_result(const RunPaths& paths, const artifact::Manifest& manifest,
@@ -58,7 +54,7 @@ artifact::HeldoutScores scores_of_result(const RunPaths& paths, const artifact::
              member(event, is_rl ? "version" : "at_step") == *step;
     });
     out.scores = row_scores_in(after);
-    if (const std::string named = text_in(after, "best_metric"); out.scores.contains(named)) {
+    if (const std::string named = text_in(after, "best_metric"); !named.empty()) {
       out.metric = named;
     } else if (out.scores.size() == 1) {
       out.metric = out.scores.begin()->first;
@@ -67,6 +63,23 @@ artifact::HeldoutScores scores_of_result(const RunPaths& paths, const artifact::
   if (out.start.empty()) {
     out.start = row_scores_in(newest_evaluation(
         paths, [](const Json& event) { return text_in(event, "when") == "before"; }));
+  }
+  return out;
+}
+
+artifact::Verdict verdict_of_result(const artifact::Manifest& manifest, const RunFacts& facts,
+                                    bool is_best) {
+  artifact::Verdict out = artifact::verdict_of(manifest);
+  if (out.is_known() || out.lacks_metric) {
+    return out;
+  }
+  out.has_validation |= facts.heldout_loss.before || facts.heldout_reward.before;
+  const bool is_scored =
+      manifest.score.eval_loss || !artifact::heldout_scores_of(manifest).scores.empty();
+  if (const artifact::Verdict of_means = verdict_of_means(facts, is_best);
+      of_means.is_worse() || (of_means.is_known() && is_scored)) {
+    out.outcome = of_means.outcome;
+    out.reason = of_means.reason;
   }
   return out;
 }

@@ -5,6 +5,7 @@
 #include <cmath>
 #include <fstream>
 #include <map>
+#include <set>
 
 #include "yeto/artifact/best.h"
 #include "yeto/artifact/versions.h"
@@ -12,6 +13,7 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
 #include "yeto/fleet/run/delivery.h"
+#include "yeto/fleet/spec/run_settings.h"
 
 namespace yeto::fleet {
 namespace {
@@ -28,6 +30,8 @@ struct ReportedVersions {
   std::map<std::int64_t, double, std::greater<>> saved_at;
   std::optional<artifact::BestVersion> best_policy;
   StepScores scores;
+  artifact::ScoreBasis basis;             // Of `losses`.
+  std::set<std::int64_t> without_metric;  // The steps at which --best-metric has failed.
 };
 
 void add_score(const Json& event, bool is_rl, StepScores& out) {
@@ -62,6 +66,12 @@ void add_reported(const std::filesystem::path& file, std::optional<std::int64_t>
       if (const auto value = number_in(member(json, "metrics"), metric.c_str()); value && step) {
         double& kept = out.metric_values.try_emplace(*step, *value).first->second;
         kept = std::min(kept, *value);
+      } else if (step && !metric.empty()) {
+        out.without_metric.insert(*step);
+      }
+      if (const auto basis = loss_basis_in(line);
+          !basis.agrees_with(std::exchange(out.basis, basis))) {
+        out.losses.clear();
       }
       out.has_final_evaluation |= text_in(json, "when") == "after" && (!step || step >= last_step);
       if (const auto loss = number_in(json, "loss"); loss && step) {
@@ -128,7 +138,26 @@ std::string lost_saved_text(const ReportedVersions& reported, const RunPaths& pa
   return steps.empty() ? "" : "the versions of these steps are not saved:" + steps;
 }
 
+std::string failed_metric_text(const ReportedVersions& reported, const RunRecord& record) {
+  if (reported.without_metric.empty()) {
+    return "";
+  }
+  const std::vector<RunSetting> settings = settings_of(record);
+  const auto function = std::ranges::find(settings, "reward-function", &RunSetting::name);
+  const std::size_t count = reported.without_metric.size();
+  return strf("--best-metric {} has failed in {} evaluation{}, last at step {}",
+              function == settings.end() ? reported.scores.metric : function->value, count,
+              count == 1 ? "" : "s", *reported.without_metric.rbegin());
+}
+
 }  // namespace
+
+artifact::ScoreBasis loss_basis_in(std::string_view line) {
+  const Json event = try_parse_json(line);
+  const Json& basis = event.contains("basis") ? member(event, "basis")
+                                              : member(member(event, "row_scores"), "loss");
+  return {text_in(basis, "rows"), text_in(basis, "scale")};
+}
 
 StepScores heldout_scores(const RunPaths& paths, const RunRecord& record) {
   return read_reported(paths, record, std::nullopt).scores;
@@ -143,6 +172,9 @@ std::vector<action::Decide> check_versions(const RunPaths& paths, const RunRecor
     if (!text.empty()) {
       out.push_back({kWholeRun, kVersionLost, text});
     }
+  }
+  if (const std::string text = failed_metric_text(reported, record); !text.empty()) {
+    out.push_back({kWholeRun, kMetricFailed, text});
   }
   if (reported.evaluates && !reported.has_final_evaluation) {
     out.push_back(

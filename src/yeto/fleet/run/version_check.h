@@ -2,13 +2,18 @@
 // The check of a run's versions at delivery: does it have what its islands have reported?
 #pragma once
 
+#include "yeto/artifact/scores.h"
 #include "yeto/fleet/run/run_record.h"
 
 namespace yeto::fleet {
 
-// Both are decisions in the journal, and the codes of their problems.
+// These are decisions in the journal, and the codes of their problems.
 inline constexpr const char* kVersionLost = "version_lost";
 inline constexpr const char* kNoFinalEvaluation = "no_final_evaluation";
+inline constexpr const char* kMetricFailed = "metric_failed";
+
+// That of the loss in an evaluation's line of metrics.jsonl.
+artifact::ScoreBasis loss_basis_in(std::string_view line);
 
 // The metric that selects the best version, and its mean at each step that was evaluated.
 struct StepScores {

@@ -16,6 +16,8 @@ namespace {
 // Two runs that differ in one of these measure different things under the same name.
 constexpr const char* kLossFlags =
     "training-mode beta loss-type loss-weights simpo-gamma desirable-weight undesirable-weight";
+// They set the reference of DPO and KTO, in results that do not record the scale of their loss.
+constexpr const char* kReferenceFlags = "model model-revision branch-from";
 constexpr const char* kDiffusionLossFlags =
     "model model-file training-adapter prediction-type zero-terminal-snr diffusion-loss-weighting "
     "diffusion-min-snr-gamma alpha-mask";
@@ -50,12 +52,8 @@ ComparedRun read_compared_run(const RunPaths& paths) {
   return out;
 }
 
-const artifact::RowScores* rows_of(const artifact::MetricScores& scores, const std::string& name) {
-  return scores.contains(name) ? &scores.at(name) : nullptr;
-}
-
 const artifact::RowScores* result_rows(const ComparedRun& run) {
-  return rows_of(run.status.heldout.rows.scores, run.metric);
+  return artifact::find_metric(run.status.heldout.rows.scores, run.metric);
 }
 
 // Equal for two runs if the metric means the same in both.
@@ -64,35 +62,50 @@ std::string definition_of(const ComparedRun& run, const std::string& metric) {
   const char* const flags = metric == artifact::kLossMetric ? of_loss
                             : metric == "reward"            ? kRewardFlags
                                                             : "";
-  std::string out = metric;
+  const artifact::RowScores* const scores =
+      artifact::find_metric(run.status.heldout.rows.scores, metric);
+  const std::string scale = scores != nullptr ? scores->basis.scale : "";
+  const RunSetting* const mode = run.setting("training-mode");
+  const bool lacks_scale = metric == artifact::kLossMetric && scale.empty() && mode != nullptr &&
+                           is_among("dpo kto", mode->value);
+  std::string out = strf("{} {}", metric, scale);
   for (const RunSetting& setting : run.settings) {
-    if (!setting.value.empty() && is_among(flags, setting.name)) {
+    if (!setting.value.empty() && (is_among(flags, setting.name) ||
+                                   (lacks_scale && is_among(kReferenceFlags, setting.name)))) {
       out += strf("\n{} {}", setting.name, setting.value);
     }
   }
   return out;
 }
 
-// The metric that selects the best version of all results, or else one that they all have. Empty if
-// there is none.
+// A metric that all results have, if possible with one meaning: the one that selects their best
+// versions, or else the loss or any other. Empty if there is none.
 std::string shared_metric(const std::vector<ComparedRun>& runs) {
-  std::vector<const Heldout*> results;
-  std::vector<std::string> names;
+  std::vector<const ComparedRun*> results;
   std::set<std::string> definitions;
   for (const ComparedRun& run : runs) {
     if (const Heldout& heldout = run.status.heldout; !heldout.rows.scores.empty()) {
-      results.push_back(&heldout);
-      names.push_back(heldout.metric);
+      results.push_back(&run);
       definitions.insert(definition_of(run, heldout.metric));
     }
   }
-  if (definitions.size() > 1) {
-    names.insert(names.begin(), artifact::kLossMetric);
+  if (results.empty()) {
+    return "";
   }
-  for (const std::string& name : names) {
-    if (std::ranges::all_of(results,
-                            [&](const Heldout* one) { return one->means.contains(name); })) {
-      return name;
+  const Heldout& first = results.front()->status.heldout;
+  std::vector<std::string> names = {definitions.size() > 1 ? artifact::kLossMetric : first.metric};
+  for (const auto& [name, mean] : first.means) {
+    names.push_back(name);
+  }
+  for (const bool must_agree : {true, false}) {
+    for (const std::string& name : names) {
+      const auto shares = [&](const ComparedRun* run) {
+        return run->status.heldout.means.contains(name) &&
+               (!must_agree || definition_of(*run, name) == definition_of(*results.front(), name));
+      };
+      if (std::ranges::all_of(results, shares)) {
+        return name;
+      }
     }
   }
   return "";
@@ -122,13 +135,11 @@ void take_score(ComparedRun& run, const std::string& shared) {
   run.score = mean_of(heldout.means, run.metric);
   run.start = mean_of(heldout.start_means, run.metric);
   run.verdict = unranked_verdict(run);
-  const artifact::RowScores* const now = result_rows(run);
-  const artifact::RowScores* const start = rows_of(heldout.rows.start, run.metric);
+  const artifact::Verdict verdict = artifact::verdict_of(heldout.rows);
   run.is_worse_than_start =
-      now != nullptr && start != nullptr
-          ? run.status.exit == error_exit_code(ErrorCode::kWorse) ||
-                artifact::is_worse_beyond_noise(run.metric, *now, *start)
-          : heldout.is_of_result &&
+      verdict.is_known()
+          ? verdict.is_worse()
+          : (heldout.is_of_result || !run.status.facts.verdict.empty()) &&
                 std::ranges::count(run.status.problems, "worse_than_base", &RunProblem::code) > 0;
 }
 

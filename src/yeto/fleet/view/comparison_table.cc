@@ -32,7 +32,10 @@ VerdictWords words_of(RunVerdict verdict) {
     case RunVerdict::kOtherRows:
       return {"other rows", "the runs held out different rows, or tokenized them differently"};
     case RunVerdict::kOtherMetric:
-      return {"other metric", "the runs have different metrics, losses or reward functions"};
+      return {"other metric",
+              "the runs have different metrics, losses, reference models or reward functions; to "
+              "score two "
+              "results in one way, run yeto eval NAME --against OTHER --data FILE"};
     case RunVerdict::kNoRowScores:
       return {"no row scores", "the result has only a mean score, and none by row"};
     case RunVerdict::kDiverged:
@@ -206,7 +209,7 @@ std::vector<std::string> notes_of(const Comparison& comparison) {
   }
   for (const std::string& metric : replaced) {
     out.push_back(
-        strf("The runs select their best version by different metrics, so they are "
+        strf("The runs select their best version by different metrics or scales, so they are "
              "compared by {}.",
              metric));
   }

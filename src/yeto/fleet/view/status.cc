@@ -463,6 +463,7 @@ Json run_json(const RunStatus& run) {
   out["heldout_loss_latest"] = value_json(run.facts.heldout_loss.latest);
   out["heldout_metric"] = or_null(run.heldout.metric);
   out["heldout_score"] = or_null(run.heldout.score());
+  out["verdict"] = or_null(run.facts.verdict);
   out["finished_early"] = run.finished_early;
   if (const RunFacts& facts = run.facts; !facts.metrics.empty() || !facts.heldout_before.empty()) {
     out["metrics"] = facts.metrics;

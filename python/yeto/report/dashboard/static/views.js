@@ -82,7 +82,9 @@ function learningTile(run) {
   const isRl = run.kind === "rl";
   const [first, last] = [run.evaluations[0], run.evaluations.at(-1)];
   const lines = [];
-  if (last && last !== first) {
+  // The status leaves out a start that was measured in another way.
+  const isOtherScale = !isRl && first?.when === "before" && run.status?.heldout_loss_before === null;
+  if (last && last !== first && !isOtherScale) {
     const improved = isRl ? last.value > first.value : last.value < first.value;
     const change = isRl || !first.value
       ? fixed(Math.abs(last.value - first.value), 3)

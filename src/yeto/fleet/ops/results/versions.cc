@@ -22,6 +22,8 @@
 #include "yeto/fleet/run/bucket_places.h"
 #include "yeto/fleet/run/delivered_step.h"
 #include "yeto/fleet/run/delivery.h"
+#include "yeto/fleet/run/observed.h"
+#include "yeto/fleet/run/verdict.h"
 #include "yeto/fleet/run/version_check.h"
 
 namespace yeto::fleet::ops {
@@ -56,7 +58,8 @@ ListedVersion describe_version(const std::string& manifest, const RunRecord& rec
   const artifact::HeldoutScores heldout = artifact::heldout_scores_of(parsed);
   if (const artifact::RowScores* const selected = heldout.selected()) {
     out.score = selected->mean();
-  } else if (const auto scored = artifact::parse_scored(manifest)) {
+  } else if (const auto scored = artifact::parse_scored(manifest);
+             scored && heldout.metric == artifact::kLossMetric) {
     out.score = scored->score;
   }
   return out;
@@ -150,6 +153,8 @@ Status locate_version(exporting::ExportOptions& options) {
     add_origin(paths, manifest);
     if (is_last) {
       mark_if_behind(paths, record, manifest);
+      artifact::set_verdict(
+          manifest, verdict_of_result(manifest, read_facts(paths, record.seats(), {}), false));
     }
   };
   if (options.version != "last") {

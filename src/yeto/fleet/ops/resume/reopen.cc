@@ -2,8 +2,8 @@
 // Writes what has been resolved: the folder of a run that has ended, wherever it is now,
 // becomes that of a run that starts.
 #include "yeto/artifact/private_text.h"
-#include "yeto/artifact/scores.h"
 #include "yeto/artifact/send.h"
+#include "yeto/artifact/verdict.h"
 #include "yeto/fleet/control/boot.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/inputs.h"
@@ -159,9 +159,7 @@ Status deliver_again(Launch& launch) {
   state.artifact = output;
   if (state.exit == error_exit_code(ErrorCode::kDelivery)) {
     state.exit = state.steps.has_gap() ? error_exit_code(ErrorCode::kIncomplete)
-                 : artifact::is_worse_than_start(paths.artifacts())
-                     ? error_exit_code(ErrorCode::kWorse)
-                     : 0;
+                                       : artifact::verdict_in(paths.artifacts()).exit_code();
     if (state.state == RunState::kFailed && state.exit == 0) {
       state.state = RunState::kSucceeded;
     }
