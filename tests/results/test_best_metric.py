@@ -21,6 +21,7 @@ from shared.runs.resuming import succeed
 from shared.training.scripted_island import handlers, metrics_of
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
+from yeto.inference.trained_model import TrainedModel
 from yeto.learner.cli import main
 from yeto.learner.evaluation.evaluator import Evaluator
 from yeto.learner.evaluation.row_scores import RowScores, scores_to_json
@@ -128,7 +129,7 @@ def test_after_a_restart_only_a_better_metric_replaces_the_stored_best(tmp_path)
     flags = "--val-rows=2 --eval-every=10 --early-stop=patience=2 --best-metric=exact-match"
     options = parse(["--model=m", "--data=d", f"--out-dir={tmp_path}", *flags.split()])
     kept = []
-    evaluator = Evaluator(options, None, None, lambda one: kept.append(one.loss))
+    evaluator = Evaluator(options, None, None, lambda one: not kept.append(one.loss))
     evaluator.restore({"best": 1.0, "worse_in_a_row": 2})  # By the loss, so it does not count.
     assert not evaluator.has_enough
     for loss, value in (1.0, 0.25), (2.5, 0.5), (3.0, 0.75):
@@ -140,6 +141,45 @@ def test_unlike_scores_are_not_compared():
     best = Standing(1.0, "reward", 0.9, "one function")
     for other in Standing(2.0), Standing(2.0, "margin", 0.1), Standing(2.0, "reward", 0.1, "other"):
         assert other.beats(best)
+
+
+def test_a_loss_counts_only_against_one_of_the_same_rows_and_scale():
+    now = Standing(2.0, rows="rows", scale="noise")
+    assert not now.beats(Standing(1.0, rows="rows", scale="noise"))
+    assert not now.beats(Standing(1.0, rows="rows"))  # An earlier release recorded no scale.
+    for unlike in {"rows": "other"}, {"rows": "rows", "scale": "other"}, {}:
+        assert now.beats(Standing(1.0, **unlike))
+    assert not Standing(2.0, rows="rows").beats(Standing(1.0))
+
+
+def test_a_version_that_was_not_saved_is_not_the_one_to_beat(tmp_path):
+    flags = "--model=m", "--data=d", f"--out-dir={tmp_path}", "--val-rows=2", "--eval-every=10"
+    offered = []
+    evaluator = Evaluator(parse(flags), None, None, lambda one: bool(offered.append(one.loss)))
+    for loss in 1.0, 2.0:
+        evaluator.consider(Score(loss, 9))
+    assert offered == [1.0, 2.0]
+
+
+@pytest.mark.parametrize(
+    ("flags", "limit"),
+    [("exact_match", 12), ("rewards.py:length --rollout-max-response-len=3", 3)],
+)
+def test_answers_end_at_their_limit_and_progress_is_logged(
+    learner, monkeypatch, capsys, flags, limit
+):
+    decode, lengths = TrainedModel._decode, []
+
+    def measured(*arguments):
+        found = decode(*arguments)
+        lengths.extend(map(len, found))
+        return found
+
+    monkeypatch.setattr(TrainedModel, "_decode", measured)
+    monkeypatch.setattr("yeto.inference.trained_model._PROGRESS_SECONDS", 0, raising=False)
+    learner(f"--val-rows=4 --max-steps=1 --best-metric={flags}")
+    assert 0 < max(lengths) <= limit
+    assert "of 4 answers are finished" in "".join(capsys.readouterr())
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from typing import Any
 from yeto.backends.serving import ServingFiles, apply_text_flags
 from yeto.errors import YetoError
 from yeto.inference.calls import Outcome
-from yeto.inference.models import ModelText, Side
+from yeto.inference.models import SHORT_ANSWER_TOKENS, ModelText, Side
 from yeto.inference.questions import Question, digest
 from yeto.inference.report import Answer
 from yeto.inference.request import Request
@@ -46,6 +46,7 @@ from yeto.tasks.causal_lm.check import check_model
 # The defaults of `yeto eval`, so that it asks the same questions.
 _REQUEST = Request("eval", [], "", "table", "auto", "hf", seq_len=32768, turns=200)
 _POLL_SECONDS = 0.2
+_MATCH_SLACK_TOKENS = 8  # For white space, a final period and the end of the turn.
 
 
 class HeldoutRows:
@@ -78,6 +79,7 @@ class HeldoutRows:
         self.questions: list[tuple[Question, Sampling]] = []
         for question, limit in zip(rows.questions, answer_limits(text, rows), strict=True):
             if _counts_for(self.name, question):
+                limit = _answer_limit(options, text, question, limit)
                 limit = min(limit, text.length_max + 1 - len(question.prompt.ids))
                 greedy = Sampling(limit, text.chat.stop_ids, top_k=1, trains=False)
                 self.questions.append((question, with_images(greedy, question.prompt)))
@@ -116,6 +118,20 @@ def _result_text(
         serving.write(Path(folder))
         result = Result(Path(folder))
         return ModelText(request, options, result, Side("result", base, result))
+
+
+def _answer_limit(options: Options, text: ModelText, question: Question, usual: int) -> int:
+    """`usual` is the limit of `yeto eval`. Without reasoning, an answer cannot match once it has
+    more tokens than its reference has bytes."""
+    given = options.rollout_max_response_len
+    limit = usual if given == SHORT_ANSWER_TOKENS else given  # That is the flag's default.
+    is_plain = question.due_calls is None and not text.chat.reasons_after(question.prompt.ids)
+    if options.best_metric != "exact_match" or not is_plain:
+        return limit
+    longest = max(
+        len((one or "").encode()) for one in (question.reference, question.query.reference)
+    )
+    return min(limit, longest + _MATCH_SLACK_TOKENS)
 
 
 def _is_pair(row: Sequence[Example]) -> bool:

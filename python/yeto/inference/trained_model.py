@@ -2,6 +2,7 @@
 """Answers and log-probs of the model that an island is training, by the decoder of the hf engine.
 It uses the trainer's own weights, draws no random numbers, and leaves the model as it was."""
 
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -27,6 +28,7 @@ from yeto.text.images import ImageReader, RowImage
 from yeto.text.processor import ImageInput
 
 _PREFILL_TOKENS = 4096
+_PROGRESS_SECONDS = 20.0
 _HOST_SHARE = 0.1  # Of the memory, for the KV cache of a CPU island.
 
 
@@ -129,7 +131,15 @@ class TrainedModel(CachedModel):
         ]
         decoder = Decoder(self, size, _PREFILL_TOKENS)
         tokens = decoder.step(requests)
+        logged_at = time.monotonic()
         while tokens:
+            if time.monotonic() - logged_at >= _PROGRESS_SECONDS:
+                logged_at, done = time.monotonic(), sum(one.done for one in requests)
+                log.info(
+                    f"evaluating: {done:,} of {len(requests):,} answers are finished, after "
+                    f"{sum(one.generated for one in requests):,} tokens; "
+                    "--rollout-max-response-len limits their length"
+                )
             tokens = decoder.step()
         return [one.ids[-one.generated :] for one in requests]
 

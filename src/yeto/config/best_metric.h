@@ -36,8 +36,12 @@ inline bool packs_code(const FlagValues& flags) {
   return is_rl(flags) || flags.text("best-metric") == "reward";
 }
 
-// Whether this flag of RL applies to a run of another kind, because a reward is its metric.
+// Whether this flag of RL applies to a run of another kind, because it generates answers.
 inline bool serves_best_metric(const FlagSpec& spec, const FlagValues& flags) {
+  if (spec.name == std::string_view("rollout-max-response-len")) {
+    return !is_diffusion(flags) &&
+           !is_among("loss chosen_wins margin", flags.text("best-metric", "loss"));
+  }
   return flags.text("best-metric") == "reward" && !is_diffusion(flags) &&
          is_among(
              "reward-function reward-weights reward-workers reward-timeout reward-memory-limit "
