@@ -10,7 +10,7 @@ help:
 	@echo "make test-gpu   set up, then real launches on this machine's GPU (ARGS=names for some of them)"
 	@echo "make gpu-archive  those tests and the GPU benchmark for a machine without a network, in dist/"
 	@echo "make bench      the short benchmarks (BENCH=name for one of them)"
-	@echo "make soak       what CI has no time for: more seeds (SEEDS=A..B), a longer run beside TRL"
+	@echo "make soak       what CI has no time for: more seeds (SEEDS=A..B), 200 disturbed runs, a longer run beside TRL"
 	@echo "make fuzz       every fuzzer, at least ten million inputs together"
 	@echo "make format     format the C++ and Python sources"
 	@echo "make lint       formatters, linters and the rules of STYLE.md"
@@ -43,6 +43,7 @@ bench:
 
 soak:
 	@scripts/setup run --quiet && .venv/bin/yeto sim --seeds $(or $(SEEDS),10001..210000)
+	@scripts/setup test --quiet && YETO_VERDICT_SEEDS=1..200 .venv/bin/pytest tests/results/test_publication.py -k random
 	@scripts/bench sft -- --only parity
 
 fuzz:
