@@ -115,6 +115,10 @@ void bind_transfer(nb::module_& module) {
     transferred(store::download_snapshot(objects, snapshot, root));
   });
   module.def("receive_files", &receive_files);
+  module.def("replace_folder", [](const std::string& from, const std::string& to) {
+    const nb::gil_scoped_release unlocked;
+    transferred(store::replace_folder(from, to));
+  });
 }
 
 }  // namespace yeto::python

@@ -6,6 +6,8 @@ import math
 import os
 import random
 import signal
+import subprocess
+import sys
 from pathlib import Path
 from statistics import fmean
 
@@ -29,6 +31,7 @@ from yeto.learner.evaluation.selection import Standing
 from yeto.learner.options import parse
 from yeto.learner.process.signals import PREEMPTED
 from yeto.learner.trainer import Score
+from yeto.learner.versions.publish import replace_folder
 
 assert cloud and handlers and islands and lab  # fixtures
 
@@ -348,3 +351,18 @@ def test_a_preemption_ends_the_generation(learner, monkeypatch):
     monkeypatch.setattr("yeto.inference.trained_model.report_progress", preempt)
     learner("--val-rows=4 --max-steps=1 --best-metric=exact_match", code=PREEMPTED)
     assert len(passes) == 1
+
+
+def test_a_version_is_never_absent_while_it_is_replaced(tmp_path):
+    """Whatever a reader can see is also what a kill can leave."""
+    final, draft = tmp_path / "adapter", tmp_path / "draft"
+    final.mkdir()
+    code = f"import os\nprint(flush=True)\nwhile os.path.isdir({str(final)!r}): pass"
+    with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE) as reader:
+        reader.stdout.readline()
+        for _ in range(300):
+            draft.mkdir()
+            replace_folder(draft, final)
+        has_missed_it = reader.poll() is not None
+        reader.kill()
+    assert not has_missed_it and list(tmp_path.iterdir()) == [final]

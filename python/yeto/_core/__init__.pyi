@@ -423,6 +423,9 @@ def download_snapshot(
     """Calls `download(key, path, max_bytes)` for each missing file, verifies it, and publishes the
     snapshot in `root`. Raises YetoError."""
 
+def replace_folder(folder: str, final: str, /) -> None:
+    """Atomic where the file system can exchange two folders. Raises YetoError."""
+
 def receive_files(
     files: list[tuple[str, int, str]], folder: str, next_piece: Callable[[], bytes], /
 ) -> None:

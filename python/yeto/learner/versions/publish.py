@@ -12,6 +12,7 @@ from pathlib import Path
 
 import numpy as np
 
+from yeto import _core
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
 from yeto.learner.log import log
@@ -19,7 +20,6 @@ from yeto.learner.manifest import Contents, Provenance, seal
 from yeto.learner.options import Options
 from yeto.learner.process.full_disk import is_disk_full, waiting_for_space
 from yeto.learner.ranks import Ranks
-from yeto.learner.snapshots.snapshot import sync_folder
 from yeto.learner.trainer import TrainerBase
 
 _failed_folders: set[Path] = set()  # The last write to them has failed.
@@ -63,13 +63,12 @@ def publish_artifact(
 
 
 def replace_folder(folder: Path, final: Path) -> None:
-    """Renames `folder` to `final`, which may exist. Raises OSError."""
-    old = final.with_name(f"{final.name}.tmp-{os.getpid()}-old")
-    if final.exists():
-        final.rename(old)
-    folder.rename(final)
-    shutil.rmtree(old, ignore_errors=True)
-    sync_folder(final.parent)
+    """Renames `folder` to `final`, which may exist. A kill leaves one of the two there. Raises
+    OSError."""
+    try:
+        _core.replace_folder(str(folder), str(final))
+    except YetoError as error:
+        raise OSError(error.what) from error
 
 
 def _holds_only_an_artifact(folder: Path) -> bool:
