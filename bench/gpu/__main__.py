@@ -6,7 +6,6 @@ from __future__ import annotations
 import argparse
 import math
 import os
-import re
 import shutil
 import signal
 import subprocess
@@ -18,6 +17,7 @@ from pathlib import Path
 
 from bench.gpu import environments
 from bench.gpu.arm import Arm
+from bench.gpu.inputs import real_device
 from bench.gpu.jobs import ARMS, JOBS, ROUNDS, Job, sized
 from bench.gpu.packages import ROOT
 from bench.gpu.schedule import Schedule, Settings
@@ -35,12 +35,6 @@ class Gpu:
     name: str
     memory_mib: int
     driver: str
-
-    @property
-    def island(self) -> str:
-        """As for --gpu, whose catalogue knows nvidia-smi's names in this form."""
-        model = re.sub(r"^(nvidia )?(geforce )?", "", self.name.lower())
-        return f"local:1x{model.replace(' ', '-')}"
 
 
 def find_gpu() -> Gpu:
@@ -98,7 +92,7 @@ def run(arguments: argparse.Namespace, gpu: Gpu | None, work: Path) -> list[str]
     deadline, out = time.monotonic() + arguments.seconds, arguments.out.resolve()
     names = set(arguments.only) & set(ARMS) or set(ARMS)
     names -= set() if gpu else {"unsloth"}
-    island = arguments.gpu or (gpu.island if gpu else "local:1xcpu")
+    island = arguments.gpu or real_device.gpu_flag(gpu.name if gpu else "cpu")
 
     def arm(name: str, job: Job) -> Arm:
         model, rows, own = job.model, f"{job.name}.jsonl", f"{job.name}-{name}"

@@ -18,6 +18,7 @@ from bench.gpu.jobs import JOBS, Job, Mode, sized
 from bench.gpu.packages import ROOT
 
 sys.path.insert(0, str(ROOT / "tests"))
+real_device = import_module("shared.real_device")
 real_sizes = import_module("shared.real_sizes")
 
 _SMOKE_VOCABULARY = 32_768  # With the published one, the arms would not fit side by side.
