@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 cmake_minimum_required(VERSION 3.24)
 include(cmake/Packages.cmake)
-project(yeto VERSION 0.7.0 LANGUAGES C CXX
+project(yeto VERSION 0.8.0 LANGUAGES C CXX
   DESCRIPTION "Post-training on islands of accelerators that exchange weights asynchronously")
 
 set(CMAKE_CXX_STANDARD 20)

@@ -336,7 +336,6 @@ void correct_ways_out(const Shortlist& empty, std::vector<std::string>& ways) {
   }
 }
 
-// `out` has its hours.
 // Unused machines are terminated after --orphan-timeout, or earlier at a limit of the run.
 void add_cost_of_keeping(const PlanRequest& request, const Figures& figures, JobTotal& out) {
   const FlagValues& flags = request.job.rules.flags();
@@ -352,6 +351,7 @@ void add_cost_of_keeping(const PlanRequest& request, const Figures& figures, Job
   out.parts.kept = *out.usd - run_usd;
 }
 
+// `out` has its hours.
 void add_costs(const PlanRequest& request, const Plan& plan, JobTotal& out) {
   const Figures& figures = plan.figures;
   double traffic_h = out.training_hours;

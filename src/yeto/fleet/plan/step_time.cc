@@ -20,7 +20,7 @@ constexpr double kUnpackedBytes = 2.5;
 constexpr double kUnpackedMxfp4Bytes = 10.5;
 // About half of the kernels are so small that they take the minimum of 2 µs.
 constexpr double kSmallKernelS = 1e-6;
-// cuDNN gets rows from this length on, and takes heads up to this width. See _cudnn_attention.py.
+// cuDNN gets rows from this length on, and takes heads up to this width. See cudnn_attention.py.
 constexpr double kLongAttentionTokens = 4096;
 constexpr double kLongAttentionWidth = 128;
 
