@@ -29,7 +29,7 @@ STATUS_KEYS = [
     "tokens_per_s", "usd_per_h", "spent_usd", "checked_at", "age_s", "islands", "warnings",
     "progress", "eta_s", "error", "artifact", "trained_step", "delivered_step", "delivered_best",
     "problems", "last_step_age_s", "heldout_loss_before", "heldout_loss_latest",
-    "heldout_metric", "heldout_score", "finished_early",
+    "heldout_metric", "heldout_score", "verdict", "finished_early",
 ]  # fmt: skip
 ISLAND_KEYS = [
     "id", "state", "name", "attempt", "offer",
