@@ -9,7 +9,6 @@ from typing import Any
 
 from yeto._model_config import describe
 from yeto.errors import install_hint
-from yeto.learner.base import open_model
 from yeto.learner.options import Options
 from yeto.node_install import first_gpu, newer_triton_command
 
@@ -56,6 +55,8 @@ def _missing_recommended(options: Options) -> str:
 
 def report(options: Options) -> dict[str, str]:
     """The `cuda_packages` object of yeto.check/1, which launch applies to local GPU islands."""
+    from yeto.learner.base import open_model  # It needs NumPy, which --help must not.
+
     required, install = missing_required(options), install_hint(EXTRA)
     if options.kind.extra == "diffusion" or options.fast_paths == "off":
         return {"required": required, "recommended": "", "install": install}
