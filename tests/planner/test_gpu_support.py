@@ -176,7 +176,7 @@ def test_the_plan_for_a_local_hopper_gpu_says_what_to_install(
     pretend_gpu(monkeypatch, 9, triton)
     base = SimpleNamespace(config=config)
     monkeypatch.setattr(cuda_packages, "first_gpu", lambda: Gpu("NVIDIA H200", driver))
-    monkeypatch.setattr(cuda_packages, "open_model", lambda *_, **__: base)
+    monkeypatch.setattr("yeto.learner.base.open_model", lambda *_, **__: base)
     report = cuda_packages.report(parse(["--check", "--model=m", "--data=d"]))
     assert ("needs Triton 3.7.1" in report["recommended"]) == bool(install)
     assert install in report["install"] if install else "torch==" not in report["install"]
