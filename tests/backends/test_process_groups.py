@@ -44,7 +44,7 @@ def short_limit(monkeypatch):
 @pytest.mark.parametrize("hanging", ["init_process_group", "new_group", "new_subgroups"])
 def test_a_hang_while_a_group_connects_ends_the_ranks(short_limit, tmp_path, capfd, hanging):
     def main(rank):
-        setattr(torch.distributed, hanging, lambda *_, **__: time.sleep(60))
+        setattr(torch.distributed, hanging, lambda *_, **__: time.sleep(60))  # This is the hang.
         ranks = distributed.start(2, [], device="cpu", on_hang=(tmp_path / str(rank)).touch)
         ranks.apart()
         RowGroup(2)
@@ -58,7 +58,7 @@ def test_a_hang_while_a_group_connects_ends_the_ranks(short_limit, tmp_path, cap
 @pytest.mark.parametrize("late", [0, 1])
 def test_a_rank_that_starts_late_is_no_hang(short_limit, late):
     def main(rank):
-        time.sleep(4 * (rank == late))
+        time.sleep(4 * (rank == late))  # Longer than the limit for a hang.
         hang_watch.FIRST_LIMIT_S = 2.0  # Leaves time to connect on a busy machine.
         distributed.start(2, [], device="cpu", on_hang=lambda: None).gather(None)
         return 0

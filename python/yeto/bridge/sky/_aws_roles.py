@@ -97,7 +97,7 @@ def _create(role: str) -> None:
             if error.response["Error"].get("Code") != "NoSuchEntity" or time.monotonic() > end:
                 _delete_parts(iam, role)
                 raise
-            time.sleep(1)
+            time.sleep(1)  # IAM cannot signal that it knows the new role.
     age_s = time.time() - profile["CreateDate"].timestamp() if profile else 0
     time.sleep(max(0, _PROPAGATION_S - max(0, age_s)))
 

@@ -77,7 +77,7 @@ def choose_account(name: str, create: bool = False) -> None:
                 what = f"cannot set up the service account {account}: {error.reason}"
                 hint = 'see "Google Cloud and Azure identities" in docs/guide/clouds.md'
                 raise YetoError(code, what, name, hint) from error
-            time.sleep(2)
+            time.sleep(2)  # Neither has a signal to wait for.
 
 
 def _configure_account(config: Any, crm: Any, iam: Any) -> Any:

@@ -85,7 +85,7 @@ def hung_links(when="first", cure="NCCL_P2P_DISABLE"):
     if when != "connecting":
         hang() if when == "first" else at_step(3, hang)
     elif os.environ.get(cure) != "1":
-        torch.distributed.init_process_group = lambda *_, **__: time.sleep(3600)
+        torch.distributed.init_process_group = lambda *_, **__: time.sleep(3600)  # It hangs.
 
 
 def watchdog(cure="AGX_RELAX_CDM_CTXSTORE_TIMEOUT"):
