@@ -52,7 +52,11 @@ DERIVED = {
     "rl_max_policy_age": "int",
     "train_modules": "tuple[str, ...]",
 }
-POSITIONAL = {"merge": ("adapter", "out"), "export": ("out", "checkpoint")}
+POSITIONAL = {
+    "merge": ("adapter", "out"),
+    "export": ("out", "checkpoint"),
+    "generate": ("data", "out"),
+}
 
 
 def annotation(flag: Mapping[str, Any]) -> str:
@@ -80,7 +84,7 @@ def fields(command: str) -> list[str]:
 
 def stubs() -> str:
     text = HEAD
-    for command in ("launch", "shape", "merge", "export", "eval", "logs"):
+    for command in ("launch", "shape", "merge", "export", "eval", "generate", "logs"):
         base, known = ("LaunchFlags", fields("launch")) if command == "shape" else ("TypedDict", [])
         text += f"\nclass {command.title()}Flags({base}, total=False):\n"
         text += "".join(line for line in fields(command) if line not in known)

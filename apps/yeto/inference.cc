@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// `yeto chat`, `eval` and `serve`. Python does their work; see python/yeto/inference/request.py.
+// `yeto chat`, `eval`, `generate` and `serve`. Python does their work; see
+// python/yeto/inference/request.py.
 #include "verbs.h"
 #include "yeto/base/format.h"
 #include "yeto/fleet/ops/results/find_result.h"
@@ -7,22 +8,34 @@
 namespace yeto::apps {
 namespace {
 
-// The folder of a result, or an empty path if none was given.
-Result<std::filesystem::path> optional_result(const std::string& source,
-                                              const std::string& version = "") {
-  return source.empty() && version.empty() ? std::filesystem::path()
-                                           : ops::find_result(source, terminal(), version);
+// For each result, the folder that was found and the name that was typed.
+Result<std::vector<std::string>> result_words(const VerbLine& line) {
+  const std::string version = line.values.text("version");
+  std::vector<std::string> words;
+  if (line.name.empty() && line.words.size() <= 1) {  // Only a server is evaluated.
+    if (!version.empty()) {
+      return fail(ErrorCode::kConflict, "--version needs a run", "", "remove it");
+    }
+    return words;
+  }
+  for (const std::string& name : line.words) {
+    YETO_ASSIGN(const std::filesystem::path folder, ops::find_result(name, terminal(), version));
+    words.push_back("result=" + folder.string());
+    words.push_back("name=" + (version.empty() ? name : strf("{}@{}", name, version)));
+  }
+  return words;
 }
 
 // The command's own flags are passed as NAME=VALUE. Those that it shares with a learner keep their
 // dashes, and are passed only if given, because the result's recipe has their defaults.
 ops::Outcome<int> run_inference(config::Verb verb, const VerbLine& line) {
-  YETO_ASSIGN(const std::filesystem::path result,
-              optional_result(line.name, line.values.text("version")));
-  YETO_ASSIGN(const std::filesystem::path against, optional_result(line.values.text("against")));
-  std::vector<std::string> words = {"-P", "-m", "yeto.inference",
-                                    std::string(config::verb_name(verb)),
-                                    "result=" + result.string()};
+  YETO_ASSIGN(std::vector<std::string> words, result_words(line));
+  words.insert(words.begin(), {"-P", "-m", "yeto.inference", std::string(config::verb_name(verb))});
+  std::filesystem::path against;
+  if (const std::string name = line.values.text("against"); !name.empty()) {
+    YETO_ASSIGN(against, ops::find_result(name, terminal()));
+    words.push_back("against-name=" + name);
+  }
   config::FlagValues shared;
   std::string given;
   for (const auto& [name, setting] : line.values.all()) {
@@ -49,6 +62,10 @@ ops::Outcome<int> run_inference(config::Verb verb, const VerbLine& line) {
 ops::Outcome<int> run_chat(const VerbLine& line) { return run_inference(config::kChat, line); }
 
 ops::Outcome<int> run_eval(const VerbLine& line) { return run_inference(config::kEval, line); }
+
+ops::Outcome<int> run_generate(const VerbLine& line) {
+  return run_inference(config::kGenerate, line);
+}
 
 ops::Outcome<int> run_serve(const VerbLine& line) { return run_inference(config::kServe, line); }
 

@@ -87,6 +87,7 @@ constexpr VerbRow kVerbs[] = {
     {"sample-diffusion", parsed<config::kSampleRemote, run_sample_remote>},
     {"chat", parsed<config::kChat, run_chat>},
     {"eval", parsed<config::kEval, run_eval>},
+    {"generate", parsed<config::kGenerate, run_generate>},
     {"serve", parsed<config::kServe, run_serve>},
     {"merge", parsed<config::kMerge, run_merge>},
     {"sign", parsed<config::kSign, run_sign>},

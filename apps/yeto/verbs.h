@@ -23,6 +23,7 @@ ops::Outcome<int> run_export(const VerbLine& line);
 ops::Outcome<int> run_merge(const VerbLine& line);
 ops::Outcome<int> run_chat(const VerbLine& line);
 ops::Outcome<int> run_eval(const VerbLine& line);
+ops::Outcome<int> run_generate(const VerbLine& line);
 ops::Outcome<int> run_serve(const VerbLine& line);
 ops::Outcome<int> run_shape(const VerbLine& line);
 ops::Outcome<int> run_codex_traces(const VerbLine& line);

@@ -26,6 +26,7 @@
 #include "yeto/data/rows/json_tree.h"
 #include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/prompt_format.h"
+#include "yeto/data/rows/questions.h"
 #include "yeto/data/rows/raw_rows.h"
 #include "yeto/data/rows/row_stream.h"
 #include "yeto/data/rows/sources.h"
@@ -186,20 +187,35 @@ nb::object decoded_text(const std::string& text) {
   return nb::steal(PyUnicode_DecodeUTF8(text.data(), std::ssize(text), "replace"));
 }
 
+// Completes the recipe with what Python knows of the model.
+Result<std::vector<data::Source>> sources_for_model(data::RowsRecipe& recipe, bool images,
+                                                    nb::handle model) {
+  recipe.model = chat_model_of(model);
+  if (!images) {
+    recipe.images = {};
+  }
+  const nb::gil_scoped_release free;
+  const bridge::CancelScope scope(signalled);
+  return data::find_sources(recipe);
+}
+
+Result<std::vector<std::string>> visit_questions(const data::FlagTexts& flags, bool images,
+                                                 nb::handle model, const nb::callable& visit) {
+  YETO_ASSIGN(data::BuildRecipe recipe, data::recipe_of(flags));
+  YETO_ASSIGN(const data::BuildSettings settings, data::settings_of(flags));
+  YETO_ASSIGN(const auto sources, sources_for_model(recipe.rows, images, model));
+  YETO_TRY(data::check_left_out(sources, settings.tolerance));
+  YETO_TRY(data::visit_questions(recipe.rows, sources, [&](const data::AskedRow& row) {
+    visit(decoded_text(row.place), row.columns, row.json, decoded_text(row.problem), row.used);
+  }));
+  return data::file_notes(sources);
+}
+
 Result<std::string> visit_rows(const data::FlagTexts& flags, bool images, nb::handle model,
                                const nb::callable& visit) {
   YETO_ASSIGN(data::BuildRecipe recipe, data::recipe_of(flags));
   YETO_ASSIGN(const data::BuildSettings settings, data::settings_of(flags));
-  recipe.rows.model = chat_model_of(model);
-  if (!images) {
-    recipe.rows.images = {};
-  }
-  const auto find = [&] {
-    const nb::gil_scoped_release free;
-    const bridge::CancelScope scope(signalled);
-    return data::find_sources(recipe.rows);
-  };
-  YETO_ASSIGN(const std::vector<data::Source> sources, find());
+  YETO_ASSIGN(const auto sources, sources_for_model(recipe.rows, images, model));
   YETO_ASSIGN(const auto rows, data::RowStream::open(recipe.rows, sources));
   for (;;) {
     YETO_ASSIGN(const std::optional<data::NormalRow> row, rows->next());
@@ -278,6 +294,15 @@ void bind_prompts(nb::module_& module) {
   module.def("visit_rows", [module](const nb::dict& recipe, bool images, nb::handle model,
                                     const nb::callable& visit) {
     return decoded_text(or_build_error(visit_rows(flags_of(recipe), images, model, visit), module));
+  });
+  module.def("visit_questions", [module](const nb::dict& recipe, bool images, nb::handle model,
+                                         const nb::callable& visit) {
+    nb::list notes;
+    for (const std::string& note :
+         or_build_error(visit_questions(flags_of(recipe), images, model, visit), module)) {
+      notes.append(decoded_text(note));
+    }
+    return notes;
   });
   module.attr("PROMPTS_SAMPLED") = data::kPromptsSampled;
   module.def("prompt_formats",

@@ -241,6 +241,16 @@ def visit_rows(
     `images` is set. Returns the report of the data check. Raises `DataError`.
     """
 
+def visit_questions(
+    recipe: dict[str, Any],
+    images: bool,
+    model: ChatModel,
+    visit: Callable[[str, str, str, str, list[str]], None],
+    /,
+) -> list[str]:
+    """Calls `visit` with the members of each `AskedRow` of data/rows/questions.h. Returns notes
+    about the files. Otherwise as `visit_rows`."""
+
 def find_media(text: bytes) -> dict[str, Any]:
     """A --data value of a diffusion run: {"place", "names": its files, which are none for the Hub,
     "weight", "repeat", "rows", "split", "config"}. Raises `DataError`."""

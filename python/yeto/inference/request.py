@@ -19,14 +19,17 @@ class Request:
 
     command: str
     learner_flags: list[str]  # The given flags that training has too.
-    result: str  # The folder that the executable has found; empty with only --url.
+    result: str  # The first of `results`; empty with only --url.
     o: str
     device: str
     engine: str
     seq_len: int
+    results: tuple[str, ...] = ()  # The folders that the executable has found.
+    names: tuple[str, ...] = ()  # What the user typed for each, with the @VERSION of --version.
     base: str = ""
     compare: bool = False
-    against: str = ""
+    against: str = ""  # A folder too.
+    against_name: str = ""
     nf4_base: bool = False
     system: str | None = None
     max_new_tokens: int | None = None
@@ -41,9 +44,12 @@ class Request:
     turns: int = 0
     examples: int = 0
     out: str = ""
+    column: str = ""
+    schema: str = ""  # A file.
     tasks: str = ""
     num_fewshot: int | None = None
     apply_chat_template: bool = False
+    host: str = "127.0.0.1"
     port: int = 0
     url: str = ""
     api_key_env: str = ""
@@ -60,10 +66,15 @@ def read_request(words: Sequence[str]) -> Request:
     command, *rest = words
     types = {name: flag["type"] for name, flag in flags_of(command).items()}
     types["request-timeout"] = "float"  # The executable has turned a duration into seconds.
-    own = (word.split("=", 1) for word in rest if not word.startswith("--"))
+    own = [word.split("=", 1) for word in rest if not word.startswith("--")]
     values: dict[str, Any] = {
-        name.replace("-", "_"): _READERS.get(types.get(name, ""), str)(text) for name, text in own
+        name.replace("-", "_"): _READERS.get(types.get(name, ""), str)(text)
+        for name, text in own
+        if name != "name"
     }
+    values["results"] = tuple(text for name, text in own if name == "result")
+    values["names"] = tuple(text for name, text in own if name == "name")
+    values["result"] = next(iter(values["results"]), "")
     return Request(command, [word for word in rest if word.startswith("--")], **values)
 
 

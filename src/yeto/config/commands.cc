@@ -297,15 +297,17 @@ safe to repeat, and exits with 1 if a host cannot be confirmed as clean.
 )",
 "  yeto rl-ssh stop rl\n"},
 
-{kEval, "eval", "compare a result with its base model, on your data or on lm-eval tasks",
-"yeto eval RESULT --data SRC|--tasks TASK,... [flags] | yeto eval --url URL --data SRC [flags]",
+{kEval, "eval", "compare results with their base model, on your data or on lm-eval tasks",
+"yeto eval RESULT... --data SRC|--tasks TASK,... [flags] | yeto eval --url URL --data SRC [flags]",
 R"(RESULT is a run, or an adapter or model in a directory or on the Hub (org/name[@revision]). Runs on
 this machine, and reports loss, exact match, preference accuracy or reward, with 95 % confidence
 intervals. With --val-rows or --val-fraction it uses only the rows that a run with that flag holds
 out. Flags for templates and masks default to those that the result was trained with. --url asks a
-server, alone or side by side with RESULT.
+server, alone or side by side with RESULT. Several results, each of which may be NAME@VERSION, are
+ranked on the same rows.
 )",
 R"(  yeto eval ./adapter --data heldout.jsonl
+  yeto eval sft dpo rl@best --data heldout.jsonl
   yeto eval my-run --data problems.jsonl --reward-function math --engine vllm
   yeto eval ./merged --tasks hellaswag,arc_easy
   yeto eval my-run --data heldout.jsonl --url http://localhost:8000/v1
@@ -323,17 +325,31 @@ R"(  yeto chat ./adapter
 )",
 "system compare max-new-tokens temperature template-arg base engine"},
 
-{kServe, "serve", "serve a result to Codex, Claude Code and other API clients",
-"yeto serve RESULT [flags]",
+{kGenerate, "generate", "answer every row of a file, such as to label it",
+"yeto generate RESULT --data SRC --out FILE [flags]",
+R"(RESULT is a run, or an adapter or model in a directory or on the Hub (org/name[@revision]). Runs on
+this machine, and asks each row in the form that was trained. The output has the same rows and
+columns in the same order, and the answers. After an interruption, the same command continues.
+)",
+R"(  yeto generate my-run --data tickets.csv --out labelled.csv
+  yeto generate ./adapter --data mails.jsonl --schema order.json --out orders.jsonl
+  yeto generate my-run --data prompts.jsonl -n 4 --temperature 1 --engine vllm --out samples.parquet
+)",
+"data out column schema samples max-new-tokens temperature system-prompt data-columns max-rows base engine"},
+
+{kServe, "serve", "serve results to applications, Codex, Claude Code and other API clients",
+"yeto serve RESULT... [flags]",
 R"(RESULT is a run, or an adapter or model in a directory or on the Hub (org/name[@revision]). Serves
-the Chat Completions, Responses and Messages APIs on loopback until Ctrl-C, with the prompts and
-tool calls that training used. Prints the commands that connect Codex and Claude Code.
+the Chat Completions, Responses and Messages APIs until Ctrl-C, with the prompts and tool calls that
+training used. Prints the commands that connect Codex and Claude Code. Several adapters of one base
+are served under their names, beside the base.
 )",
 R"(  yeto serve ./adapter
   yeto serve my-run@best --engine vllm
+  yeto serve sft dpo --host 0.0.0.0 --api-key-env MY_KEY
   yeto serve ./merged --url http://localhost:8080/v1
 )",
-"port engine url seq-len max-new-tokens temperature base"},
+"host port api-key-env engine url seq-len max-new-tokens temperature base"},
 
 {kExport, "export", "export an adapter or model from a run's checkpoint, during or after the run",
 "yeto export NAME --out DIR [flags] | yeto export --checkpoint DIR|URL --out DIR [flags]",

@@ -450,6 +450,10 @@ class LineReader {
       refuse(ErrorCode::kUsage, "",
              strf("yeto {} needs a run, a directory or a Hub ID", verb_name(verb_)))
           .hints = {strf("yeto {} ./adapter", verb_name(verb_))};
+    } else if ((verb_ & (kEval | kServe)) != 0 && out_.positionals.size() > 1 &&
+               out_.values.has("version")) {
+      refuse(ErrorCode::kConflict, "--version", "--version does not apply to several results")
+          .hints = {"write NAME@VERSION for each run"};
     }
   }
 
@@ -478,8 +482,8 @@ class LineReader {
                 (verb_ & (kStatus | kExport | kRlExport | kDashboardServe)) != 0
             ? 1
             : 0;
-    for (std::size_t i = most; (verb_ & (kShell | kCompare)) == 0 && i < out_.positionals.size();
-         ++i) {
+    const bool takes_many = (verb_ & (kShell | kCompare | kEval | kServe)) != 0;
+    for (std::size_t i = most; !takes_many && i < out_.positionals.size(); ++i) {
       const std::string& word = out_.positionals[i];
       FlagError& error = refuse(ErrorCode::kUsage, "", strf("unexpected argument \"{}\"", word));
       error.why = strf("yeto {} takes {}", verb_name(verb_),

@@ -111,6 +111,7 @@ enum Verb : Verbs {
   kShell = Verbs{1} << 42,
   kServe = Verbs{1} << 43,
   kCompare = Verbs{1} << 44,
+  kGenerate = Verbs{1} << 45,
   kDashboardServe = Verbs{1} << 48,
   kDashboardExport = Verbs{1} << 49,
   kDashboardMirror = Verbs{1} << 50,
@@ -118,7 +119,7 @@ enum Verb : Verbs {
   kDiffusionExport = Verbs{1} << 57,
   kSampleRemote = Verbs{1} << 58,
 };
-inline constexpr Verbs kInference = kChat | kEval | kServe;
+inline constexpr Verbs kInference = kChat | kEval | kGenerate | kServe;
 inline constexpr Verbs kDashboard = kDashboardServe | kDashboardExport | kDashboardMirror;
 // The commands of `yeto rl` that only show something, and all of them.
 inline constexpr Verbs kRlInspect = kRlLedger | kRlSamples | kRlReleases;

@@ -25,6 +25,7 @@ constexpr std::string_view kGguf =
 // The first row counts whose flag the command has. Without a text, the hint is "use --FLAG".
 // clang-format off
 constexpr Hint kFlagHints[] = {
+    {"n|num-return-sequences", "samples", "use --samples"},
     {"params|learners|mtbf|link|timeline", "seeds", "to predict a fleet's speed and cost, use yeto shape"},
     // Model and output.
     {"model-name-or-path|model-name|model-id|base-model", "model"},
@@ -258,7 +259,7 @@ constexpr Hint kCommandHints[] = {
     {"check", "", "use yeto doctor for the setup, or yeto data check for a dataset"},
     {"show-gpus|gpus|plan", "", "use yeto shape"},
     {"preprocess", "", "use yeto data build"},
-    {"generate|infer|inference", "", "use yeto chat"},
+    {"infer|inference|predict", "", "use yeto chat for a conversation, or yeto generate for a file"},
     {"evaluate|lm-eval", "", "use yeto eval"},
     {"merge-lora", "", "use yeto merge"},
     {"help", "", "use yeto COMMAND --help"},

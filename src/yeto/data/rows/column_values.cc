@@ -202,7 +202,10 @@ Error ColumnValues::refusal(const Column* text, const Chosen& classes, const Cho
 
 std::vector<ColumnMapping> ColumnValues::mappings(const Column* text, const Column* answer,
                                                   const Chosen& others) {
-  std::vector<ColumnMapping> out{{"instruction", text->name}, {"output", answer->name}};
+  std::vector<ColumnMapping> out{{"instruction", text->name}};
+  if (answer != nullptr) {
+    out.push_back({"output", answer->name});
+  }
   const bool has_input = std::ranges::any_of(others, [&](const Column* one) {
     return one != text && has_name(field::kInput, one->field);
   });
@@ -216,6 +219,29 @@ std::vector<ColumnMapping> ColumnValues::mappings(const Column* text, const Colu
     }
   }
   return out;
+}
+
+std::vector<ColumnMapping> ColumnValues::find_question() const {
+  const Chosen all = common();
+  const auto has = [&](Names names) {
+    return std::ranges::any_of(all, [&](const Column* one) { return has_name(names, one->field); });
+  };
+  const bool is_named = has(field::kInstruction) || has(field::kInput);
+  if (has(field::kMessages) || has(field::kConversations) || has("instruction prompt") ||
+      (is_named && (has(field::kOutput) || has("chosen")))) {
+    return {};
+  }
+  const Column* text = find_text();
+  if (text == nullptr && all.size() == 1 && !all[0]->is_mapped && all[0]->nested == 0 &&
+      !is_read_by_a_format(all[0]->field) && all[0]->field != "filename") {
+    text = all[0];
+  }
+  const bool fits =
+      text != nullptr && !has_name(field::kOutput, text->field) &&
+      !has_name("chosen rejected", text->field) &&
+      !has_name("system systemprompt systemmessage tools", text->field) &&
+      (!is_named || text->field == "text" || has_name(field::kInstruction, text->field));
+  return fits ? mappings(text, nullptr, all) : std::vector<ColumnMapping>{};
 }
 
 std::vector<std::string> ColumnValues::find_content() const {

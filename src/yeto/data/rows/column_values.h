@@ -22,6 +22,9 @@ class ColumnValues {
   // For rows of plain text, or of no format: the mappings that train a class as the answer to a
   // text, or none. kData if a column may be a class as well as a remark.
   Result<std::vector<ColumnMapping>> find_classes(const RefusedRows& source) const;
+  // For rows that need no class: the mappings that ask their text as training would. None if the
+  // names of their columns say what is asked.
+  std::vector<ColumnMapping> find_question() const;
   // The columns that no format reads, and whose values look like a part of the example.
   std::vector<std::string> find_content() const;
 

@@ -83,7 +83,8 @@ bool Normaliser::system(Fields& row, bool always) {
   return true;
 }
 
-bool Normaliser::alpaca(Fields& row) {
+// The instruction and the input.
+std::array<Field, 2> Normaliser::question_fields(Fields& row) {
   // `input` and `output` are a whole example, so a `prompt` or `user` beside them may be anything.
   const bool whole = row.find(field::kInput).match == NameMatch::kExact &&
                      row.find(field::kOutput).match == NameMatch::kExact;
@@ -91,7 +92,11 @@ bool Normaliser::alpaca(Fields& row) {
   // A `context` that is not text stays unused.
   const Field context = row.find(field::kInput);
   const bool usable = context.match != NameMatch::kAlias || scalar_text(context.value);
-  const Field input = usable ? row.take(field::kInput) : Field{context.name, {}};
+  return {instruction, usable ? row.take(field::kInput) : Field{context.name, {}}};
+}
+
+bool Normaliser::alpaca(Fields& row) {
+  const auto [instruction, input] = question_fields(row);
   const Field output = row.take(field::kOutput);
   if (const Field& asked = instruction.value.absent() ? input : instruction;
       (instruction.value.absent() || is_empty_value(input.value)) && is_message_list(asked.value)) {

@@ -82,6 +82,9 @@ class Normaliser {
   Normalised run(JsonValue row, RowFormat format);
   // For RL: the messages of a prompt with the row's images in them. No JSON if it has none.
   Normalised prompt_images(JsonValue row, const Field& prompt);
+  // For `yeto generate`: the row up to its last answer, which is empty and need not be there. The
+  // recipe must have `keep_empty`. Adds the columns that it reads to `used`.
+  Normalised ask(JsonValue row, RowFormat format, std::vector<std::string>& used);
   // Says where the following rows come from, because they name images relative to their file.
   void read_from(const Source& source, std::uint32_t file) {
     source_ = &source;
@@ -113,6 +116,7 @@ class Normaliser {
   bool conversation(Fields& row, RowFormat format);
   bool system(Fields& row, bool always);
   bool alpaca(Fields& row);
+  static std::array<Field, 2> question_fields(Fields& row);
   bool question(Fields& row, const std::array<Field, 2>& parts);
   bool history(const Field& found);
   bool prompt_completion(Fields& row);
@@ -121,6 +125,9 @@ class Normaliser {
   bool finish_completion(const NamedText& prompt, const NamedText& answer);
   bool continued_chat(Fields& row, const Field& prompt, const Field& completion);
   bool text(Fields& row);
+  bool open_row(Fields& row, RowFormat format);
+  bool open_conversation(Fields& row, const Field& found, RowFormat format);
+  bool open_question(Fields& row, const std::array<Field, 2>& parts);
   bool chat_options(Fields& row);
   bool template_args(Fields& row);
 
