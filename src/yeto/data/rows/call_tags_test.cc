@@ -114,5 +114,21 @@ TEST(Xlam, AnswersAreCallsAndParametersBecomeASchema) {
   EXPECT_EQ(read.rows.size(), 1U);
 }
 
+TEST(CallsInColumns, AnswerTheQuestionBesideThem) {
+  const ReadRows wanted =
+      read_lines(R"({"messages":[{"role":"user","content":"Go."},{"role":"assistant",)"
+                 R"("tool_calls":[{"name":"f","arguments":{"a":1}}]}]})");
+  ASSERT_EQ(wanted.rows.size(), 1U);
+  for (const char* const row : {
+           R"({"user_prompt":"Go.","tool_calls":[{"tool_name":"f","tool_args":{"a":1}}]})",
+           R"({"question":"Go.","answer":"","tool_calls":[{"tool":"f","params":{"a":1}}]})",
+           R"({"input":"Go.","function_call":"{\"name\":\"f\",\"arguments\":{\"a\":1}}"})",
+           R"({"prompt":"Go.","tool":"f","args":{"a":1}})",
+           R"({"query":"Go.","function_name":"f","arguments":"{\"a\": 1}"})",
+       }) {
+    EXPECT_EQ(read_lines(row).texts(), wanted.texts()) << row;
+  }
+}
+
 }  // namespace
 }  // namespace yeto::data

@@ -49,7 +49,7 @@ NameMatch format_match(RowFormat format, const Fields& row) {
       }
       return match_of_both(
           std::max(match_of(row, field::kOutput),
-                   has_xlam_calls(row) ? NameMatch::kAlias : NameMatch::kNone),
+                   calls_column(row).empty() ? NameMatch::kNone : NameMatch::kAlias),
           std::max(match_of(row, field::kInstruction), match_of(row, field::kInput)));
     case RowFormat::kPromptCompletion:
       return match_of_both(match_of(row, field::kPrompt), match_of(row, field::kCompletion));
@@ -315,8 +315,20 @@ std::string preference_reason(const Fields& row) {
   return {};
 }
 
-bool has_xlam_calls(const Fields& row) {
-  return !row.find("answers").value.absent() && !row.find("tools").value.absent();
+Names calls_column(const Fields& row) {
+  const auto has = [&](Names names) { return !row.find(names).value.absent(); };
+  const auto has_json = [&](Names names) {
+    const JsonValue value = row.find(names).value;
+    return value.kind() > JsonKind::kString || value.text().starts_with('[') ||
+           value.text().starts_with('{');
+  };
+  if (has("answers") && has("tools")) {  // As in xLAM.
+    return "answers";
+  }
+  if (has_json(field::kCalls) && !is_empty_value(row.find(field::kCalls).value)) {
+    return field::kCalls;
+  }
+  return has(field::kCalledTool) && has_json(field::kArguments) ? field::kCalledTool : "";
 }
 
 std::optional<RowFormat> pair_format(const Fields& row) {

@@ -26,7 +26,8 @@ std::optional<RowFormat> pair_format(const Fields& row);
 // Whether the text ends with the answer, apart from an end marker such as </s>.
 bool ends_with_answer(std::string_view text, std::string_view answer);
 
-// Whether the row has tools, and their calls in `answers`, as the datasets of xLAM do.
-bool has_xlam_calls(const Fields& row);
+// The names of the column whose calls answer the row's question, or none. If those are
+// `field::kCalledTool`, the row itself is the one call.
+Names calls_column(const Fields& row);
 
 }  // namespace yeto::data

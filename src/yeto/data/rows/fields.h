@@ -24,13 +24,18 @@ namespace field {
 inline constexpr Names kMessages = "messages conversation contents";
 inline constexpr Names kConversations = "conversations";
 inline constexpr Names kSystem = "system system_prompt system_message system_instruction";
-inline constexpr Names kInstruction = "instruction question query prompt problem user human";
+inline constexpr Names kInstruction =
+    "instruction question query prompt problem user human user_prompt user_input user_query "
+    "user_message";
 inline constexpr Names kInput = "input inputs context";
 inline constexpr Names kOutput =
     "output response completion solution generated_solution answer target targets outputs "
     "assistant reply";
 inline constexpr Names kReasoning =
     "reasoning_content reasoning thinking thought chain_of_thought cot complex_cot";
+inline constexpr Names kCalls = "tool_calls tool_call function_calls function_call";
+inline constexpr Names kCalledTool = "tool_name function_name tool function";
+inline constexpr Names kArguments = "arguments parameters args params tool_args tool_input";
 inline constexpr Names kHistory = "history";
 inline constexpr Names kPrompt = "prompt";
 inline constexpr Names kCompletion = "completion";

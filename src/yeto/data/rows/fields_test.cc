@@ -259,6 +259,9 @@ TEST(RowFields, AColumnBesideAQuestionIsRefusedIfItMayHoldTheTask) {
             "choices");
   EXPECT_EQ(unused_of(R"({"text":"t","summary":"The tide is high at noon.","url":"u"})"),
             "summary! url");
+  EXPECT_EQ(unused_of(question_with(R"("source_context":"direct_user")")), "source_context");
+  EXPECT_EQ(unused_of(question_with(R"("source_context":"High tide")")), "source_context!");
+  EXPECT_EQ(unused_of(question_with(R"("first_choice":"red")")), "first_choice!");
 }
 
 TEST(RowFields, AColumnOfReasoningIsReadUnlessTheFieldsAreSettled) {

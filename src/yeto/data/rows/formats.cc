@@ -102,8 +102,9 @@ bool Normaliser::alpaca(Fields& row) {
       (instruction.value.absent() || is_empty_value(input.value)) && is_message_list(asked.value)) {
     return continued_chat(row, asked, output);
   }
-  const bool is_xlam = !output.value && has_xlam_calls(row);
-  const std::optional<std::string_view> answer = is_xlam ? "" : answer_text(output);
+  // Beside an answer, calls may come before it or with it, so they stay unused.
+  const Names calls = is_empty_value(output.value) ? calls_column(row) : "";
+  const std::optional<std::string_view> answer = calls.empty() ? answer_text(output) : "";
   if (!answer) {
     return refuse_type(output, "a string");
   }
@@ -112,7 +113,7 @@ bool Normaliser::alpaca(Fields& row) {
   }
   const bool is_class = source_ != nullptr && !source_->classes.empty();
   add(Role::kAssistant, is_class ? trimmed_spaces(*answer) : *answer);
-  if (is_xlam && !called_function(row.take("answers").value, chat_.messages.back())) {
+  if (!calls.empty() && !column_calls(row, calls, chat_.messages.back())) {
     return false;
   }
   // In some datasets, `reasoning` only says whether the answer has any.

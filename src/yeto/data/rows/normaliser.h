@@ -179,6 +179,7 @@ class Normaliser {
   bool calls(JsonValue list, Message& message);
   bool call(JsonValue value, Message& message);
   bool called_function(JsonValue value, Message& message);
+  bool column_calls(Fields& row, Names column, Message& message);
   bool arguments(JsonValue value, TwoOrders& out);
   bool tools(const Field& found);
   bool tool(JsonValue entry, std::string& out);

@@ -72,13 +72,16 @@ bool Normaliser::call(JsonValue value, Message& message) {
   const bool wrapped = outer.find("function").value.is(JsonKind::kObject);
   Fields inner = open(wrapped ? outer.take("function").value : JsonValue(), Level::kNested);
   Fields& function = wrapped ? inner : outer;
-  const JsonValue name = function.take("name").value;
+  const JsonValue name =
+      function.take(function.find("name").value ? "name" : field::kCalledTool).value;
   if (!name.is(JsonKind::kString) || name.text().empty()) {
     return refuse(Rule::kToolShape, strf("{} has a tool call without a name", here()));
   }
   ToolCall call;
   call.name = name.text();
-  if (!arguments(function.take("arguments parameters input args").value, call.arguments) ||
+  const Field passed = function.take("arguments parameters input");
+  if (!arguments(passed.value ? passed.value : function.take(field::kArguments).value,
+                 call.arguments) ||
       !optional_text(outer.take("id call_id tool_call_id"), call.id)) {
     return false;
   }
@@ -93,6 +96,19 @@ bool Normaliser::call(JsonValue value, Message& message) {
 bool Normaliser::called_function(JsonValue value, Message& message) {
   const JsonValue made = parsed(value);
   return made.is(JsonKind::kArray) ? calls(made, message) : call(made, message);
+}
+
+bool Normaliser::column_calls(Fields& row, Names column, Message& message) {
+  const Field found = row.take(column);
+  if (column != field::kCalledTool) {
+    return called_function(found.value, message);
+  }
+  if (!found.value.is(JsonKind::kString) || is_blank(found.value.text())) {
+    return refuse_type(found, "a tool's name");
+  }
+  ToolCall& call = message.calls.emplace_back();
+  call.name = found.value.text();
+  return arguments(row.take(field::kArguments).value, call.arguments);
 }
 
 // Some writers encode the arguments into a string, some twice; templates get one object.

@@ -133,6 +133,13 @@ void collect_texts(JsonValue value, std::vector<JsonValue>& out) {
 // A choice (`A`).
 bool is_choice(const Words& words) { return words.size() == 1 && has_name("a b c d e", words[0]); }
 
+// `"source_context": "direct_user"` names a kind of context, and is none.
+bool is_kind_of_task(const Words& words, JsonValue value) {
+  const auto is_in_word = [](char c) { return c == '_' || (c >= 'a' && c <= 'z'); };
+  return words.size() > 1 && !has_word(words, "choice option") && value.is(JsonKind::kString) &&
+         std::ranges::all_of(value.text(), is_in_word);
+}
+
 // Text under an empty heading (`column 3`), or a sentence named like metadata.
 bool is_disguised_content(const Words& words, JsonValue value) {
   const std::string_view text = value.text();
@@ -228,7 +235,8 @@ bool could_affect_training(std::string_view name, JsonValue value, Level level, 
   const Words words = words_of_name(name);
   const bool is_column = level == Level::kRow;
   const bool is_built = is_column && (shape == RowShape::kColumns || shape == RowShape::kText);
-  const bool is_task = has_word(words, kTaskWords) || (is_column && is_choice(words));
+  const bool is_task = (has_word(words, kTaskWords) && !is_kind_of_task(words, value)) ||
+                       (is_column && is_choice(words));
   const bool describes = !is_choice(words) && is_metadata(folded_name(name), words, value);
   if (shape == RowShape::kPrompt) {
     return !describes && (is_task || (name == "input" && value.is(JsonKind::kString)));
