@@ -185,6 +185,25 @@ def test_hf_computes_only_the_new_tokens_of_a_turn_if_the_model_allows(
     check_conversations(folder, fixtures.load_reference(folder), monkeypatch)
 
 
+def test_hf_keeps_the_batches_and_prefixes_of_adapters_apart(base, tmp_path, monkeypatch):
+    monkeypatch.setattr("yeto.rl.engines.hf_cache._PREFIX_TOKENS_MIN", 4)
+    model, versions = Model(base, "cpu", "float32"), {None: fixtures.version_of(base, 0)}
+    for number, name in enumerate("ab", 1):
+        reference = fixtures.make_adapter(base, tmp_path / name, number, r=4 * number).reference
+        versions[name] = Version(Policy(base, 0, False), reference)
+        model.add_adapter(name, tmp_path / name)
+    # Equal prompts arrive together, and then each after another adapter has finished with it.
+    names = {0: ["a", None, "b", "a"], 20: ["b"], 30: ["a"], 40: [None]}
+    arrivals = {
+        step: [Request(PROMPT[: 9 + step // 10], Sampling(6, (), adapter=one)) for one in some]
+        for step, some in names.items()
+    }
+    steps = decode(model, arrivals)
+    for request in sum(arrivals.values(), []):
+        found, version = generation_of(request, steps), versions[request.sampling.adapter]
+        assert_matches(found, request.ids[:-6], request.sampling, version)
+
+
 def test_hf_refuses_a_model_with_a_cache_of_its_own(tmp_path):
     from transformers import RwkvConfig, RwkvForCausalLM
 

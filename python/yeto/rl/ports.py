@@ -32,6 +32,7 @@ class Sampling:
     stream_interval: int = 64
     # Penalties, `min_p` and `logit_bias`, as in a request to vLLM or SGLang. Training has none.
     adjustments: Mapping[str, Any] = field(default_factory=dict)
+    adapter: str | None = None  # A key of the engine's `Settings.adapters`.
 
 
 @dataclass(frozen=True)

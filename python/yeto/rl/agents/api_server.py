@@ -5,7 +5,7 @@ import asyncio
 import json
 import socket
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Any, Protocol
@@ -52,6 +52,8 @@ class ApiServer(ABC):
     """A subclass decides who may ask, and who responds."""
 
     prefix = ""  # Of all routes.
+    model_names: Sequence[str] = (MODEL_NAME,)
+    routes: Sequence[web.RouteDef] = ()  # Of a subclass. They do not call `admit`.
 
     def __init__(self, generate: Api | None = None) -> None:
         """`generate` serves the route of that name, which is not below /v1."""
@@ -73,6 +75,7 @@ class ApiServer(ABC):
     @asynccontextmanager
     async def serving(self, listener: socket.socket, body_bytes_max: int) -> AsyncIterator[None]:
         app = web.Application(client_max_size=body_bytes_max, middlewares=[_api_errors])
+        app.add_routes(self.routes)
         # Anthropic's client and agents for Miles add /v1 themselves.
         for base in (f"{self.prefix}/v1", f"{self.prefix}/v1/v1"):
             for route, api in _APIS.items():
@@ -91,8 +94,9 @@ class ApiServer(ABC):
 
     async def _models(self, http: web.Request) -> web.Response:
         self.admit(http)
-        model = {"id": MODEL_NAME, "object": "model", "created": 0, "owned_by": "yeto"}
-        return web.json_response({"object": "list", "data": [model]})
+        about = {"object": "model", "created": 0, "owned_by": "yeto"}
+        models = [{"id": name, **about} for name in self.model_names]
+        return web.json_response({"object": "list", "data": models})
 
     async def _read(self, api: Api, http: web.Request) -> Exchange:
         self.admit(http)

@@ -42,6 +42,7 @@ class Hf(Server):
 
     async def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:
         settings = {name: getattr(sampling, name) for name in _SAMPLING}
+        settings["adapter"] = sampling.adapter
         body = {"ids": ids, **settings, "images": _files(sampling.images)}
         async for event in self._events("/generate", body):
             yield event["tokens"]
@@ -56,6 +57,9 @@ class Hf(Server):
     async def load(self, model: Path | None, adapter: Path | None) -> None:
         body = {"model": model and str(model), "adapter": adapter and str(adapter)}
         await self._post("/load", body)
+
+    async def add_adapter(self, name: str, folder: Path) -> None:
+        await self._post("/add", {"name": name, "adapter": str(folder)})
 
     async def sleep(self) -> None:
         await self._post("/sleep", {"keep": self.keeps_weights(self.settings)})

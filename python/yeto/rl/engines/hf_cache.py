@@ -14,6 +14,7 @@ from yeto.tasks.causal_lm.prefixes import common_length
 _SPARE_POSITIONS = 64
 # A prompt with a cached prefix is computed alone. For a short prefix, a batch is faster.
 _PREFIX_TOKENS_MIN = 64
+_Prefix = tuple[np.ndarray, Any, str | None]  # Token ids, their cache, and the adapter.
 
 
 class _Appender:
@@ -66,6 +67,10 @@ def in_place_cache() -> Any:
     return cache
 
 
+def _shared(kept: _Prefix, ids: np.ndarray, adapter: str | None) -> int:
+    return common_length(kept[0], ids) if kept[2] == adapter else 0
+
+
 def _copy_row(cache: Any, row: int, positions: slice) -> Any:
     copy = in_place_cache()
     for index, layer in enumerate(cache.layers):
@@ -79,20 +84,20 @@ class PrefixCache:
     tokens. They are valid for one version of the weights."""
 
     def __init__(self) -> None:
-        self._kept: list[tuple[np.ndarray, Any]] = []  # Token ids and their cache.
+        self._kept: list[_Prefix] = []
 
-    def add(self, ids: list[int], cache: Any, row: int) -> None:
+    def add(self, ids: list[int], cache: Any, row: int, adapter: str | None) -> None:
         """`ids` are the last positions in this row of an `in_place_cache`."""
         if len(ids) < _PREFIX_TOKENS_MIN:
             return
         new = np.array(ids)
-        self._kept = [one for one in self._kept if common_length(one[0], new) < len(one[0])]
-        self._kept.append((new, _copy_row(cache, row, slice(-len(ids), None))))
+        self._kept = [one for one in self._kept if _shared(one, new, adapter) < len(one[0])]
+        self._kept.append((new, _copy_row(cache, row, slice(-len(ids), None)), adapter))
 
-    def find(self, ids: list[int]) -> Any | None:
+    def find(self, ids: list[int], adapter: str | None) -> Any | None:
         """A new cache with the longest known prefix, which leaves out at least the last token."""
         wanted = np.array(ids[:-1])
-        lengths = [common_length(known, wanted) for known, _ in self._kept]
+        lengths = [_shared(one, wanted, adapter) for one in self._kept]
         if (length := max(lengths, default=0)) < max(_PREFIX_TOKENS_MIN, len(ids) // 4):
             return None
         # Its conversation is running again, so it is the first to be dropped.

@@ -4,7 +4,7 @@
 A row of a batch is a distinct token sequence, so the samples of a prompt share one row until they
 draw different tokens. Rows are padded on the left, and those of very different lengths are kept
 apart. A model that allows no padding gets one batch per prompt length, and no prefix cache. A
-prompt with images is prefilled alone.
+prompt with images is prefilled alone. Each adapter has its own batches.
 """
 
 import random
@@ -57,6 +57,7 @@ class _Batch:
     rows: list[list[Request]]
     cache: Any
     mask: torch.Tensor  # [rows, cached positions]
+    adapter: str | None
 
     def branch(self) -> bool:
         """Drops finished requests, and gives each newest token a row. False if none is left."""
@@ -119,7 +120,7 @@ class Decoder:
         for batch in self._batches if self._model.allows_padding else ():
             for index, row in enumerate(batch.rows):
                 if all(request.done for request in row) and not row[0].images:
-                    self._prefixes.add(row[0].ids[:-1], batch.cache, index)
+                    self._prefixes.add(row[0].ids[:-1], batch.cache, index, batch.adapter)
         self._batches = [batch for batch in self._batches if batch.branch()]
         tokens: list[Token] = []
         for batch in self._batches:
@@ -128,12 +129,14 @@ class Decoder:
             tokens += self._advance(batch, newest)
         uncached = []
         for row in self._admit(self._batch_size - sum(not token.is_last for token in tokens)):
+            adapter = row[0].sampling.adapter
             if row[0].images:
+                self._model.choose_adapter(adapter)
                 with self._model.seeing(row[0].ids, row[0].images) as shift:
                     tokens += self._prefill([row], self._model.new_cache(), 0)
                 for request in row:
                     request.shift = shift
-            elif (cache := self._prefixes.find(row[0].ids)) is None:
+            elif (cache := self._prefixes.find(row[0].ids, adapter)) is None:
                 uncached.append(row)
             else:
                 tokens += self._prefill([row], cache, cache.get_seq_length())
@@ -148,9 +151,11 @@ class Decoder:
         length = max(len(row[0].ids) for row in rows)
         prompts = [[0] * (length - len(row[0].ids)) + row[0].ids[cached:] for row in rows]
         mask = [[0] * (length - len(row[0].ids)) + [1] * len(row[0].ids) for row in rows]
-        batch = _Batch(rows, cache, torch.tensor(mask, device=self._model.device))
+        adapter = rows[0][0].sampling.adapter
+        batch = _Batch(rows, cache, torch.tensor(mask, device=self._model.device), adapter)
         tokens = self._advance(batch, prompts)
-        nearest = min(self._batches, key=batch.padding_with, default=None)
+        alike = (one for one in self._batches if one.adapter == adapter)
+        nearest = min(alike, key=batch.padding_with, default=None)
         if nearest and self._can_join(nearest, batch):
             nearest.join(batch)
         else:
@@ -171,6 +176,7 @@ class Decoder:
         rows: dict[object, list[Request]] = {}
         left: list[Request] = []
         longest = tokens = 0
+        adapter = next((one.sampling.adapter for one in self._waiting if not one.done), None)
         for request in self._waiting:
             if request.done:
                 continue
@@ -180,7 +186,8 @@ class Decoder:
             limit = min(self._prefill_tokens, real + max(_PREFILL_PADDING, real // 4))
             fits = (len(rows) + 1) * length <= limit
             fits &= self._model.allows_padding or len(prompt) == longest
-            if free > 0 and (not rows or (prompt, request.images) in rows or fits):
+            fits |= not rows or (prompt, request.images) in rows
+            if free > 0 and fits and request.sampling.adapter == adapter:
                 tokens = tokens if (prompt, request.images) in rows else real
                 rows.setdefault((prompt, request.images), []).append(request)
                 free, longest = free - 1, length
@@ -192,6 +199,7 @@ class Decoder:
     def _advance(self, batch: _Batch, ids: list[list[int]]) -> list[Token]:
         inputs = torch.tensor(ids, device=self._model.device)
         shifts = [row[0].shift for row in batch.rows]
+        self._model.choose_adapter(batch.adapter)
         logits = self._model.next_logits(inputs, batch.mask, batch.cache, shifts)
         alike: dict[tuple[float, int, float], list[tuple[int, Request]]] = defaultdict(list)
         tokens = []

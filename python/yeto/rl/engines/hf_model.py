@@ -26,6 +26,7 @@ _SCORE_POSITIONS = 256  # Their log-probs are computed together, in float32.
 # A small model spends a fifth of its time calling the adapter's layers. In float32 a merge loses
 # nothing, but it takes a second copy of the weights.
 _MERGED_PARAMETERS_MAX = 250_000_000
+_Lora = dict[str, tuple[torch.Tensor, torch.Tensor]]  # The arguments of `_add_lora`, by layer.
 
 
 def _add_lora(a: torch.Tensor, b: torch.Tensor, _layer: Any, inputs: Any, out: Any) -> torch.Tensor:
@@ -62,6 +63,9 @@ class CachedModel:
     def _forward(self, **inputs: Any) -> torch.Tensor:
         """The logits [rows, positions, vocabulary]."""
         return self._module(**inputs).logits
+
+    def choose_adapter(self, name: str | None) -> None:
+        """For the next passes. Only a `Model` has adapters by name."""
 
     def new_cache(self) -> Any:
         """With padding, sliding windows keep all their keys too, and the model's mask applies the
@@ -134,6 +138,8 @@ class Model(CachedModel):
         self._dtype = getattr(torch, dtype)
         self._trust_code = trust_code
         self._adapter = ExitStack()  # Closing it removes the adapter.
+        self._named: dict[str | None, _Lora] = {None: {}}
+        self._chosen: str | None = None
         self.load(folder)
 
     def load(self, folder: Path) -> None:
@@ -169,20 +175,42 @@ class Model(CachedModel):
     def set_adapter(self, folder: Path | None) -> None:
         """Replaces the adapter, which is plain LoRA in PEFT's files. The base stays as it is."""
         self._adapter.close()
-        if folder is None:
-            return
+        self._chosen = None
+        if folder is not None:
+            is_small = self.parameters <= _MERGED_PARAMETERS_MAX
+            self._apply(self._read_adapter(folder), is_small and self._dtype == torch.float32)
+
+    def add_adapter(self, name: str, folder: Path) -> None:
+        """Keeps it for `choose_adapter`."""
+        self._named[name] = self._read_adapter(folder)
+
+    def choose_adapter(self, name: str | None) -> None:
+        if name != self._chosen:
+            self._adapter.close()
+            self._chosen = name
+            self._apply(self._named[name], merges=False)
+
+    def _read_adapter(self, folder: Path) -> _Lora:
         config = read_json(folder / "adapter_config.json")
         tensors = load_file(folder / "adapter_model.safetensors")
         layers = [name.removesuffix(".lora_A.weight") for name in tensors if ".lora_A." in name]
         if len(tensors) != 2 * len(layers) or config.get("alpha_pattern"):
             raise YetoError("E_MODEL", "the adapter is not plain LoRA", str(folder))
-        is_small = self.parameters <= _MERGED_PARAMETERS_MAX
+        lora: _Lora = {}
         for name in layers:
             a, b = tensors[f"{name}.lora_A.weight"], tensors[f"{name}.lora_B.weight"]
             scale = config["lora_alpha"] / len(a) ** (0.5 if config.get("use_rslora") else 1)
             a, b = (one.to(self.device, self._dtype, copy=True).t() for one in (a, b * scale))
-            layer = self._module.get_submodule(name.removeprefix("base_model.model."))
-            if is_small and self._dtype == torch.float32 and type(layer) is torch.nn.Linear:
+            lora[name.removeprefix("base_model.model.")] = a, b
+        return lora
+
+    def _apply(self, lora: _Lora, merges: bool) -> None:
+        if lora and not all(map(in_text_model(self._module), lora)):  # Image features are cached.
+            self._vision = None
+            self._adapter.callback(setattr, self, "_vision", None)
+        for name, (a, b) in lora.items():
+            layer = self._module.get_submodule(name)
+            if merges and type(layer) is torch.nn.Linear:
                 self._adapter.callback(setattr, layer, "weight", layer.weight)
                 layer.weight = torch.nn.Parameter(torch.addmm(layer.weight.t(), a, b).t(), False)
             else:

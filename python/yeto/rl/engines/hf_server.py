@@ -56,7 +56,8 @@ class Service:
     async def serve(self, host: str, port: int) -> None:
         app = web.Application(middlewares=[self._authorize], client_max_size=1 << 30)
         app.router.add_get("/health", self._health)
-        for handler in (self._generate, self._score, self._load, self._sleep, self._wake):
+        controls = self._load, self._add, self._sleep, self._wake
+        for handler in (self._generate, self._score, *controls):
             app.router.add_post(handler.__name__.replace("_", "/"), handler)
         runner = web.AppRunner(app, handler_cancellation=True, access_log=None)
         await runner.setup()
@@ -184,6 +185,11 @@ class Service:
         if body["model"]:
             await self._compute(self._model.load, Path(body["model"]))
         await self._compute(self._model.set_adapter, body["adapter"] and Path(body["adapter"]))
+        return web.Response()
+
+    async def _add(self, http: web.Request) -> web.Response:
+        body = await http.json()
+        await self._compute(self._model.add_adapter, body["name"], Path(body["adapter"]))
         return web.Response()
 
     async def _sleep(self, http: web.Request) -> web.Response:

@@ -577,6 +577,8 @@ class Pool:
         """Brings the server to the state that the pool wants, whenever that changes."""
         seconds, has_base = self._limits.load_seconds, True
         check = WeightCheck(server, bool(address.child) and model == self._settings.base)
+        for name, folder in self._settings.adapters.items():
+            await _within(seconds, "load", server.add_adapter(name, folder))
         while True:
             weights = self._weights
             if slot.failure:

@@ -122,6 +122,10 @@ class Server(ABC):
         """Drops all requests, cached prefixes and the old adapter, and loads what is given."""
 
     @abstractmethod
+    async def add_adapter(self, name: str, folder: Path) -> None:
+        """Loads it beside the others, for the requests that have this name."""
+
+    @abstractmethod
     async def sleep(self) -> None:
         """Frees the GPUs. Unless it `keeps_weights`, it loads a whole model after `wake`."""
 

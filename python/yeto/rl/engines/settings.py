@@ -2,7 +2,8 @@
 """What an island's servers are started with, derived from the flags without importing PyTorch."""
 
 import subprocess
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 
@@ -113,6 +114,8 @@ class Settings:
     is_teacher: bool = False  # It only scores, and its weights never change.
     teacher: "Settings | None" = None  # Of a teacher on the same devices.
     processor: ImageProcessor | None = None  # If prompts have images.
+    # Plain LoRA by name, among which each request chooses. The policy must then be the base model.
+    adapters: Mapping[str, Path] = field(default_factory=dict)
 
     @property
     def on_cpu(self) -> bool:

@@ -105,7 +105,10 @@ class Sglang(Server):
             words += ["--enable-weights-cpu-backup"] if cls.keeps_weights(settings) else []
         if cls.serves_adapters(settings):
             words += ["--enable-lora", f"--max-lora-rank={options.lora_r}", "--lora-strict-loading"]
-            words += ["--max-loras-per-batch=2", "--lora-target-modules", "qkv_proj", "o_proj"]
+            words += [
+                f"--max-loras-per-batch={1 + max(1, len(settings.adapters))}"
+            ]  # With the base.
+            words += ["--lora-target-modules", "qkv_proj", "o_proj"]
             words += ["gate_up_proj", "down_proj"] if options.lora_targets != "attention" else []
         return words
 
@@ -149,7 +152,7 @@ class Sglang(Server):
             **sampling.adjustments,
         }
         body = await _prompt(ids, sampling.images)
-        body |= {"sampling_params": parameters, "lora_path": self.adapter}
+        body |= {"sampling_params": parameters, "lora_path": sampling.adapter or self.adapter}
         flags = {"stream": True, "return_logprob": True, "return_sampling_mask": truncated}
         seen = 0
         async for event in self._events("/generate", body | flags):
@@ -194,10 +197,12 @@ class Sglang(Server):
         if model:
             await self._post("/update_weights_from_disk", {"model_path": str(model)})
         if adapter:
-            with _as_plain_lora(adapter) as folder:
-                body = {"lora_name": self._name_adapter(), "lora_path": str(folder)}
-                await self._post("/load_lora_adapter", body)
+            await self.add_adapter(self._name_adapter(), adapter)
         await self._post("/continue_generation")
+
+    async def add_adapter(self, name: str, folder: Path) -> None:
+        with _as_plain_lora(folder) as plain:
+            await self._post("/load_lora_adapter", {"lora_name": name, "lora_path": str(plain)})
 
     async def sleep(self) -> None:
         await self._post("/pause_generation", {"mode": "abort"})

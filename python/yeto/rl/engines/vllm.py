@@ -92,6 +92,7 @@ class Vllm(Server):
         if cls.serves_adapters(settings):
             rank = next(rank for rank in _LORA_RANKS if rank >= options.lora_r)
             words += ["--enable-lora", f"--max-lora-rank={rank}"]
+            words += [f"--max-loras={len(settings.adapters)}"] if settings.adapters else []
             if settings.model.has_experts:  # Experts have no adapter, and keep their usual kernels.
                 words += ["--lora-target-modules", "qkv_proj", "o_proj"]
                 words += ["gate_up_proj", "down_proj"]  # Of dense layers and shared experts.
@@ -138,7 +139,8 @@ class Vllm(Server):
             **sampling.adjustments,
         }
         body = await _prompt(ids, sampling.images)
-        body |= {"sampling_params": parameters, "model": self.adapter, "stream": True}
+        adapter = sampling.adapter or self.adapter
+        body |= {"sampling_params": parameters, "model": adapter, "stream": True}
         async for event in self._events(_GENERATE, body, _TOP_LOGPROBS):
             if expanded := event.get("prompt_token_ids"):
                 check_expansion(len(expanded), ids)
@@ -170,9 +172,11 @@ class Vllm(Server):
         if model:
             await self._post("/collective_rpc", {"method": "yeto_load", "args": [str(model)]})
         if adapter:
-            body = {"lora_name": self._name_adapter(), "lora_path": str(adapter)}
-            await self._post("/v1/load_lora_adapter", body)
+            await self.add_adapter(self._name_adapter(), adapter)
         await self._post("/resume")
+
+    async def add_adapter(self, name: str, folder: Path) -> None:
+        await self._post("/v1/load_lora_adapter", {"lora_name": name, "lora_path": str(folder)})
 
     async def sleep(self) -> None:
         level = 1 if self.keeps_weights(self.settings) else 2

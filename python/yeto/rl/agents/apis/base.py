@@ -24,6 +24,7 @@ class Exchange(ABC):
 
     fields: Fields
     end_of_stream = ""
+    model = MODEL_NAME  # As the response names it.
 
     def __init__(self, body: Json, stored: Json) -> None:
         """`stored` holds what later requests of the episode may refer to."""

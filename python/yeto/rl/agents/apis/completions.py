@@ -3,7 +3,7 @@
 
 from collections.abc import Iterator
 
-from yeto.rl.agents.apis.base import MODEL_NAME, Exchange, Json, check, member, objects, role_of
+from yeto.rl.agents.apis.base import Exchange, Json, check, member, objects, role_of
 from yeto.rl.agents.apis.fields import CHAT, COMPLETIONS
 from yeto.rl.agents.recorder import Request, Turn
 
@@ -26,7 +26,7 @@ class _WithChoices(Exchange):
             "id": f"{self.id_prefix}-{self.id}",
             "object": self.kinds[self.streams],
             "created": self.created,
-            "model": MODEL_NAME,
+            "model": self.model,
             "choices": [{"index": 0, **choice, "logprobs": None, "finish_reason": finish}],
         }
 

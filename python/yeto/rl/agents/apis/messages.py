@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from yeto._core.data import RequestApi
-from yeto.rl.agents.apis.base import MODEL_NAME, Exchange, Json, check, member, objects
+from yeto.rl.agents.apis.base import Exchange, Json, check, member, objects
 from yeto.rl.agents.apis.fields import MESSAGES
 from yeto.rl.agents.recorder import Request, Turn
 
@@ -50,7 +50,7 @@ class Messages(Exchange):
             "id": f"msg_{self.id}",
             "type": "message",
             "role": "assistant",
-            "model": MODEL_NAME,
+            "model": self.model,
             "content": blocks,
             "stop_reason": reason if turn.stopped else "max_tokens",
             "stop_sequence": turn.stop_string or None,

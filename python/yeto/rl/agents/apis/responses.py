@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from yeto._core.data import RequestApi
-from yeto.rl.agents.apis.base import MODEL_NAME, Exchange, Json, check, member, objects
+from yeto.rl.agents.apis.base import Exchange, Json, check, member, objects
 from yeto.rl.agents.apis.fields import RESPONSES
 from yeto.rl.agents.recorder import Request, Turn
 
@@ -80,7 +80,7 @@ class Responses(Exchange):
             "id": f"resp_{self.id}",
             "object": "response",
             "created_at": self.created,
-            "model": MODEL_NAME,
+            "model": self.model,
             "status": "in_progress",
             "error": None,
             "output": [],
