@@ -8,6 +8,9 @@ import pytest
 import torch
 from transformers import AutoConfig, AutoModelForCausalLM
 
+from yeto.rl.engines import hf_model
+from yeto.rl.engines.hf_decoder import Decoder, Request
+from yeto.rl.ports import Sampling
 from yeto.tasks.causal_lm.batch import pack, pad
 from yeto.tasks.causal_lm.loss import TargetLoss
 
@@ -44,3 +47,32 @@ def test_a_long_row_does_not_change_the_positions_of_others(family, collate):
     loss = TargetLoss(model)
     for loss.selective in (True, False):
         assert loss(collate(bins)).item() == pytest.approx(expected, rel=1e-5)
+
+
+@torch.no_grad()
+def test_the_engine_generates_and_scores_each_row_as_it_is_alone(tmp_path, monkeypatch):
+    torch.manual_seed(0)
+    config = AutoConfig.for_model("phi3", **SIZES | {"num_hidden_layers": 2}, **FAMILIES["phi3"])
+    judge = AutoModelForCausalLM.from_config(config).eval()
+    judge.save_pretrained(tmp_path)
+    model = hf_model.Model(tmp_path, "cpu", "float32")
+    decoder = Decoder(model, batch_size=8, prefill_tokens=1000)
+    text = np.random.default_rng(0).integers(2, 50, 45).tolist()
+
+    def logprobs(ids):
+        return judge(torch.tensor([ids])).logits[0].log_softmax(-1)
+
+    for lengths in ((9, 17, 17, 20, 21, 45), (30, 5, 19)):  # The second finds keys of the first.
+        sampling = [Sampling(6, stop_ids=(), seed=seed) for seed in range(len(lengths))]
+        new = [Request(text[:length], own) for length, own in zip(lengths, sampling, strict=True)]
+        tokens = decoder.step(new)
+        while tokens:
+            for token in tokens:
+                alone = logprobs(token.request.ids[:-1])[-1, token.id].item()
+                assert token.logprob == pytest.approx(alone, abs=1e-4)
+            tokens = decoder.step()
+        assert [request.generated for request in new] == [6] * len(new)
+
+    monkeypatch.setattr(hf_model, "_SCORE_POSITIONS", 8)
+    whole = logprobs(text[:-1])[range(44), text[1:]].tolist()
+    assert model.score(text) == pytest.approx(whole, abs=1e-4)

@@ -4,7 +4,8 @@
 A row of a batch is a distinct token sequence, so the samples of a prompt share one row until they
 draw different tokens. Rows are padded on the left, and those of very different lengths are kept
 apart. A model that allows no padding gets one batch per prompt length, and no prefix cache. A
-prompt with images is prefilled alone. Each adapter has its own batches.
+prompt with images is prefilled alone. Each adapter has its own batches. Rows beyond the model's
+`short_length` share no pass and no keys with shorter ones.
 """
 
 import random
@@ -119,8 +120,13 @@ class Decoder:
         self._waiting += new
         for batch in self._batches if self._model.allows_padding else ():
             for index, row in enumerate(batch.rows):
-                if all(request.done for request in row) and not row[0].images:
+                is_reusable = not (row[0].images or self._is_long(row[0]))
+                if is_reusable and all(request.done for request in row):
                     self._prefixes.add(row[0].ids[:-1], batch.cache, index, batch.adapter)
+        for row in (row for batch in self._batches for row in batch.rows):
+            if len(row[0].ids) == self._model.short_length + 1:  # Its keys must be computed again.
+                self._waiting[:0] = row
+                row.clear()
         self._batches = [batch for batch in self._batches if batch.branch()]
         tokens: list[Token] = []
         for batch in self._batches:
@@ -136,7 +142,9 @@ class Decoder:
                     tokens += self._prefill([row], self._model.new_cache(), 0)
                 for request in row:
                     request.shift = shift
-            elif (cache := self._prefixes.find(row[0].ids, adapter)) is None:
+            elif (
+                self._is_long(row[0]) or (cache := self._prefixes.find(row[0].ids, adapter)) is None
+            ):
                 uncached.append(row)
             else:
                 tokens += self._prefill([row], cache, cache.get_seq_length())
@@ -145,6 +153,9 @@ class Decoder:
         # Finished requests stay only in the memory that running ones leave free.
         self._prefixes.shrink(self._batch_size - sum(len(one.rows) for one in self._batches))
         return tokens
+
+    def _is_long(self, request: Request) -> bool:
+        return len(request.ids) > self._model.short_length
 
     def _prefill(self, rows: list[list[Request]], cache: Any, cached: int) -> list[Token]:
         """Computes the prompts from position `cached` on, and adds them to the running ones."""
@@ -155,6 +166,8 @@ class Decoder:
         batch = _Batch(rows, cache, torch.tensor(mask, device=self._model.device), adapter)
         tokens = self._advance(batch, prompts)
         alike = (one for one in self._batches if one.adapter == adapter)
+        short = self._model.short_length
+        alike = (one for one in alike if (one.mask.shape[1] > short) == (length > short))
         nearest = min(alike, key=batch.padding_with, default=None)
         if nearest and self._can_join(nearest, batch):
             nearest.join(batch)
@@ -186,6 +199,7 @@ class Decoder:
             limit = min(self._prefill_tokens, real + max(_PREFILL_PADDING, real // 4))
             fits = (len(rows) + 1) * length <= limit
             fits &= self._model.allows_padding or len(prompt) == longest
+            fits &= self._is_long(request) == (longest > self._model.short_length)
             fits |= not rows or (prompt, request.images) in rows
             if free > 0 and fits and request.sampling.adapter == adapter:
                 tokens = tokens if (prompt, request.images) in rows else real

@@ -19,6 +19,7 @@ from yeto.errors import YetoError
 from yeto.learner.base import open_base, read_json
 from yeto.rl.engines.hf_cache import in_place_cache
 from yeto.tasks.causal_lm.layers import in_text_model
+from yeto.tasks.causal_lm.rotary import fixed_length
 from yeto.tasks.vision.inputs import VisionInputs
 from yeto.text.processor import ImageInput
 
@@ -59,6 +60,8 @@ class CachedModel:
         # Only attention can mask padding. It would change a recurrent state.
         attends = layers <= {DynamicLayer, DynamicSlidingWindowLayer}
         self.allows_padding = attends and "position_ids" in self._inputs
+        # A pass with a longer sequence takes other rotary frequencies for all its rows (LongRoPE).
+        self.short_length = fixed_length(module.get_decoder())
 
     def _forward(self, **inputs: Any) -> torch.Tensor:
         """The logits [rows, positions, vocabulary]."""
@@ -125,8 +128,11 @@ class CachedModel:
             yield from logits.split(_SCORE_POSITIONS)
             return
         cache = {self._cache_name: self.new_cache(), "use_cache": True}
-        for part in ids.split(_SCORE_POSITIONS):
-            yield self._forward(input_ids=part[None], **cache)[0]
+        first = _SCORE_POSITIONS
+        if len(ids) > self.short_length:  # Each pass must reach beyond that.
+            first *= int(self.short_length) // _SCORE_POSITIONS + 1
+        for part in ids.tensor_split(list(range(first, len(ids), _SCORE_POSITIONS))):
+            yield from self._forward(input_ids=part[None], **cache)[0].split(_SCORE_POSITIONS)
 
 
 class Model(CachedModel):

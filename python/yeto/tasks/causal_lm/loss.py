@@ -23,7 +23,7 @@ from yeto.kernels.check import Tolerance, as_rows, worst
 from yeto.kernels.cross_entropy import CrossEntropy, cross_entropy_
 from yeto.kernels.plan import PLAIN, KernelPlan, choose, plan_of
 from yeto.learner.log import log
-from yeto.tasks.causal_lm import _rotary, _split_rows, attention, prefixes
+from yeto.tasks.causal_lm import _split_rows, attention, prefixes, rotary
 from yeto.tasks.causal_lm._neftune import embedding_noise
 from yeto.tasks.causal_lm._passed_checks import PassedChecks
 from yeto.tasks.causal_lm._split_rows import OwnPart
@@ -180,7 +180,7 @@ class TargetLoss:
         self.selective = self._decoder is not base and hasattr(self._head, "weight")
         self._shares_prefixes = False
         # A longer row has other states than a shorter one with the same first tokens.
-        self.fixed_length = _rotary.fixed_length(self._decoder)
+        self.fixed_length = rotary.fixed_length(self._decoder)
         self.noise_alpha = 0.0  # Of NEFTune. Set it after the checks that compare two passes.
         self.vision = VisionInputs(base)
 
@@ -221,12 +221,12 @@ class TargetLoss:
             self._images(batch, shared),
             prefixes.computed_once(batch, shared) as computed,
             _split_rows.own_part(computed) as part,
-            _rotary.by_row(self._decoder, batch, part.tokens),
+            rotary.by_row(self._decoder, batch, part.tokens),
         ):
             return self._forward(self._decoder, part.batch).last_hidden_state, part
 
     def _logits(self, batch: Batch) -> torch.Tensor:
-        with self._images(batch, None), _rotary.by_row(self._decoder, batch):
+        with self._images(batch, None), rotary.by_row(self._decoder, batch):
             return self._forward(self._model, batch).logits
 
     def _images(
