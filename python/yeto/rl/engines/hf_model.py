@@ -18,6 +18,7 @@ from yeto.backends.pretrained import auto_class, load_config
 from yeto.errors import YetoError
 from yeto.learner.base import open_base, read_json
 from yeto.rl.engines.hf_cache import in_place_cache
+from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.layers import in_text_model
 from yeto.tasks.causal_lm.rotary import fixed_length
 from yeto.tasks.vision.inputs import VisionInputs
@@ -61,7 +62,7 @@ class CachedModel:
         attends = layers <= {DynamicLayer, DynamicSlidingWindowLayer}
         self.allows_padding = attends and "position_ids" in self._inputs
         # A pass with a longer sequence takes other rotary frequencies for all its rows (LongRoPE).
-        self.short_length = fixed_length(module.get_decoder())
+        self.short_length = fixed_length(decoder_of(module))
 
     def _forward(self, **inputs: Any) -> torch.Tensor:
         """The logits [rows, positions, vocabulary]."""
