@@ -98,7 +98,7 @@ async def test_an_event_has_several_tokens_unless_a_person_reads_along(fake):
         new = await engine.generate(PROMPT, FORTY)
         assert (new.ids, new.finish, server.events) == (list(range(3, 43)), "length", 4)
         await engine.generate(PROMPT, FORTY, (shown := []).append)
-        assert (shown, server.events) == (new.ids, 44)
+        assert ([token.id for token in shown], server.events) == (new.ids, 44)
 
 
 @in_event_loop

@@ -11,6 +11,7 @@ from tokenizers.decoders import DecodeStream
 from yeto.errors import YetoError
 from yeto.inference.models import Models, Serving, Side
 from yeto.inference.request import Request, say
+from yeto.rl.ports import NewToken
 from yeto.rl.prompts.chat import normalised
 from yeto.rl.samples import Message
 from yeto.terminal import show_controls
@@ -76,9 +77,9 @@ class Conversation:
         await self.serving.activate(side)
         chat, stream = self._chat, DecodeStream(skip_special_tokens=False)
 
-        def show(token: int) -> None:
-            if token not in chat.stop_ids:
-                self._write(stream.step(chat.tokenizer.backend, token) or "")
+        def show(token: NewToken) -> None:
+            if token.id not in chat.stop_ids:
+                self._write(stream.step(chat.tokenizer.backend, token.id) or "")
 
         self._write(f"── {side.name}\n" * (len(self.serving.sides) > 1))
         self._write(chat.decode_response(prompt, []))  # The template may have opened the reasoning.

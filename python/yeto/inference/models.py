@@ -130,7 +130,8 @@ class Models(ModelText):
     def settings(self, side: Side, options: Options | None = None) -> Settings:
         folder = side.model.path.absolute()
         lora = _plain_lora(side) or {"tuning": "full"}
-        return Settings(replace(options or self.options, **lora), folder, ModelFacts.read(folder))
+        options = replace(options or self.options, **lora)
+        return Settings(options, folder, ModelFacts.read(folder), serves_results=True)
 
     def servable(self, side: Side) -> Side:
         """An adapter that the engine cannot apply is merged on disk. Any other gets the same

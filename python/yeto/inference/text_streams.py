@@ -17,7 +17,7 @@ from yeto.errors import YetoError
 from yeto.inference.request import Request
 from yeto.inference.server import Server
 from yeto.rl.engines import Pool
-from yeto.rl.ports import Sampling
+from yeto.rl.ports import NewToken, Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
 
 _ERROR_CHARACTERS_MAX = 500
@@ -38,13 +38,13 @@ class EngineStream:
     async def __call__(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Piece, None]:
         # SentencePiece drops the space at the start of a text, so the decoder begins in the prompt.
         decoder = DecodeStream(list(ids[-1:]), skip_special_tokens=False)
-        tokens: asyncio.Queue[int | None] = asyncio.Queue()  # At most `sampling.max_tokens`.
+        tokens: asyncio.Queue[NewToken | None] = asyncio.Queue()  # At most `sampling.max_tokens`.
         call = asyncio.create_task(self._pool.generate(ids, sampling, tokens.put_nowait))
         call.add_done_callback(lambda _: tokens.put_nowait(None))
         try:
             while (token := await tokens.get()) is not None:
-                if token not in sampling.stop_ids:
-                    yield Piece(decoder.step(self._backend, token) or "")
+                if token.id not in sampling.stop_ids:
+                    yield Piece(decoder.step(self._backend, token.id) or "")
             yield Piece("", call.result().finish == "stop")
         finally:
             call.cancel()

@@ -5,7 +5,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from yeto.rl.prompts.images import PromptImages
 from yeto.rl.rollouts.journal import Journal
@@ -33,6 +33,18 @@ class Sampling:
     # Penalties, `min_p` and `logit_bias`, as in a request to vLLM or SGLang. Training has none.
     adjustments: Mapping[str, Any] = field(default_factory=dict)
     adapter: str | None = None  # A key of the engine's `Settings.adapters`.
+    # The rest is for a result's answers, and needs engines with `Settings.serves_results`.
+    schema: str | None = None  # The text of a JSON schema that has passed `check_schema`.
+    grammar: str | None = None  # In its place; see engines/grammars.py.
+    # How many of the likeliest tokens come with each token. Unless it is None, log-probs are those
+    # before penalties, temperature and truncation, among the tokens that the grammar allows.
+    top_logprobs: int | None = None
+
+
+class NewToken(NamedTuple):
+    id: int
+    logprob: float
+    top: Sequence[tuple[int, float]] = ()  # Ids and log-probs, for `Sampling.top_logprobs`.
 
 
 @dataclass(frozen=True)

@@ -5,6 +5,7 @@ import base64
 from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 
+from yeto.rl.engines.grammars import grammar_of
 from yeto.rl.engines.server import Server, Tokens
 from yeto.rl.engines.settings import Settings, device_of
 from yeto.rl.ports import Sampling
@@ -27,6 +28,7 @@ class Hf(Server):
         words = ["-m", "yeto.rl.engines.hf_server", f"--model={model}"]
         words += [f"--device={device_of(settings.options)}", f"--dtype={settings.dtype}"]
         words += [f"--batch-size={settings.batch_size}"]
+        words += [f"--tokenizer={settings.base}"] if settings.serves_results else []
         if settings.processor:
             words += [f"--processor={settings.base}"]
             for name, value in ImageLimits.of(settings.options.recipe)._asdict().items():
@@ -44,6 +46,7 @@ class Hf(Server):
         settings = {name: getattr(sampling, name) for name in _SAMPLING}
         settings["adapter"] = sampling.adapter
         body = {"ids": ids, **settings, "images": _files(sampling.images)}
+        body |= {"grammar": grammar_of(sampling), "top_logprobs": sampling.top_logprobs}
         async for event in self._events("/generate", body):
             yield event["tokens"]
 

@@ -11,9 +11,10 @@ prompt with images is prefilled alone. Each adapter has its own batches. Rows be
 import random
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
+import numpy as np
 import torch
 from torch.nn.functional import pad
 from transformers.generation.logits_process import TopKLogitsWarper, TopPLogitsWarper
@@ -35,6 +36,7 @@ class Request:
     done: bool = False  # Any thread may set it to cancel the request.
     images: tuple[ImageInput, ...] = ()
     shift: int = 0  # Of the positions after the images.
+    matcher: Any = None  # llguidance's, for `sampling.grammar`.
 
     def draw(self) -> float:
         """A number in [0, 1) that depends only on the seed and the position, so that neither the
@@ -49,6 +51,8 @@ class Token:
     id: int
     logprob: float
     is_last: bool
+    top: Sequence[tuple[int, float]] = ()
+    error: str = ""  # Why the grammar has failed. The token is then the last, and is not valid.
 
 
 @dataclass
@@ -216,15 +220,37 @@ class Decoder:
         self._model.choose_adapter(batch.adapter)
         logits = self._model.next_logits(inputs, batch.mask, batch.cache, shifts)
         alike: dict[tuple[float, int, float], list[tuple[int, Request]]] = defaultdict(list)
-        tokens = []
-        for index, row in enumerate(batch.rows):
-            for request in row:
-                own = request.sampling
-                if own.adjustments:
-                    tokens += _sample(_adjusted(logits[index], request)[None], [(0, request)])
-                else:
-                    alike[own.temperature, own.top_k, own.top_p].append((index, request))
-        return tokens + [token for members in alike.values() for token in _sample(logits, members)]
+        requests = [(index, request) for index, row in enumerate(batch.rows) for request in row]
+        if any(one.matcher or one.sampling.adjustments for _, one in requests):
+            logits = logits[[index for index, _ in requests]]  # Each changes a row of its own.
+            requests = list(enumerate(request for _, request in requests))
+            _forbid(logits, [(index, one.matcher) for index, one in requests if one.matcher])
+        raw = {}
+        for index, request in requests:
+            own = request.sampling
+            if own.top_logprobs is not None:
+                raw[request] = logits[index].log_softmax(-1)
+            if own.adjustments:
+                logits[index] = _adjusted(logits[index], request)
+            alike[own.temperature, own.top_k, own.top_p].append((index, request))
+        tokens = [token for members in alike.values() for token in _sample(logits, members)]
+        return [_with_top(one, raw[one.request]) if one.request in raw else one for one in tokens]
+
+
+def _forbid(logits: torch.Tensor, matchers: list[tuple[int, Any]]) -> None:
+    """Leaves each of these rows only the tokens that its matcher allows."""
+    if matchers:
+        bits = np.stack([np.frombuffer(one.compute_bitmask(), np.uint8) for _, one in matchers])
+        forbidden = np.zeros(logits.shape, np.bool_)
+        rows = [row for row, _ in matchers]
+        forbidden[rows] = np.unpackbits(~bits, 1, logits.shape[1], "little").view(np.bool_)
+        logits.masked_fill_(torch.from_numpy(forbidden).to(logits.device), -torch.inf)
+
+
+def _with_top(token: Token, logprobs: torch.Tensor) -> Token:
+    values, ids = logprobs.topk(min(token.request.sampling.top_logprobs or 0, len(logprobs)))
+    top = [one for one in zip(ids.tolist(), values.tolist(), strict=True) if one[1] > -torch.inf]
+    return replace(token, logprob=float(logprobs[token.id]), top=top)
 
 
 def _adjusted(logits: torch.Tensor, request: Request) -> torch.Tensor:
@@ -280,5 +306,11 @@ def _sample(logits: torch.Tensor, members: list[tuple[int, Request]]) -> list[To
         limits = request.sampling
         if is_last := token in limits.stop_ids or request.generated >= limits.max_tokens:
             request.done = True
-        tokens.append(Token(request, token, logprob, is_last))
+        error = ""
+        if matcher := request.matcher:
+            if is_last:
+                error = matcher.get_error()
+            else:
+                matcher.consume_token(token)
+        tokens.append(Token(request, token, logprob, is_last, error=error))
     return tokens

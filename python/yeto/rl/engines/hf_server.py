@@ -14,7 +14,7 @@ import os
 import secrets
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import takewhile
@@ -25,6 +25,7 @@ from aiohttp import web
 
 from yeto.errors import YetoError
 from yeto.learner.process.full_disk import protect_log
+from yeto.rl.engines.grammars import Matchers
 from yeto.rl.engines.hf_decoder import Decoder, Request, Token
 from yeto.rl.engines.hf_model import Model, without_gradients
 from yeto.rl.engines.server import KEY_VARIABLE
@@ -42,8 +43,14 @@ _EVENT_SECONDS = 0.05  # With a fast model, an event for each token costs more t
 
 class Service:
     def __init__(
-        self, model: Model, decoder: Decoder, key: str, reader: ImageReader | None = None
+        self,
+        model: Model,
+        decoder: Decoder,
+        key: str,
+        matchers: Matchers,
+        reader: ImageReader | None = None,
     ) -> None:
+        self._matchers = matchers
         self._reader = reader
         self._model = model
         self._decoder = decoder
@@ -121,6 +128,12 @@ class Service:
             for key, (width, height), data in files
         )
 
+    async def _matcher(self, grammar: str, stop_ids: Sequence[int]) -> Any:
+        try:
+            return await asyncio.to_thread(self._matchers.new, grammar, self._checked(stop_ids))
+        except (ImportError, ValueError) as error:
+            raise web.HTTPBadRequest(text=f"a schema cannot be enforced: {error}") from None
+
     async def _health(self, _: web.Request) -> web.Response:
         return web.Response()
 
@@ -132,6 +145,8 @@ class Service:
         if biases := sampling.adjustments.get("logit_bias"):
             self._checked(list(map(int, biases)))
         request = Request(ids, sampling, images=images)
+        if sampling.grammar:
+            request.matcher = await self._matcher(sampling.grammar, sampling.stop_ids)
         output = self._outputs[request] = asyncio.Queue()
         self._arrived.append(request)
         self._has_arrivals.set()
@@ -160,8 +175,11 @@ class Service:
                 continue
             queued += [output.get_nowait() for _ in range(output.qsize())]
             tokens = list(filter(None, takewhile(bool, queued)))  # None ends the stream.
-            event = json.dumps({"tokens": [[token.id, token.logprob] for token in tokens]})
-            await response.write(f"data: {event}\n\n".encode())
+            event: dict[str, Any] = {"tokens": [[one.id, one.logprob, one.top] for one in tokens]}
+            if tokens and tokens[-1].error:
+                why = f"the schema cannot be enforced: {tokens[-1].error}"
+                event = {"error": {"code": 400, "message": why}}
+            await response.write(f"data: {json.dumps(event)}\n\n".encode())
             if len(tokens) < len(queued) or tokens[-1].is_last:
                 return
 
@@ -213,6 +231,7 @@ def main() -> int:
     parser.add_argument("--batch-size", type=int, default=64, help="responses at once")
     parser.add_argument("--prefill-tokens", type=int, default=4096, help="prompt tokens per step")
     parser.add_argument("--memory-fraction", type=float, help="share of the GPU's memory")
+    parser.add_argument("--tokenizer", type=Path, help="its folder, if not that of the model")
     parser.add_argument("--processor", type=Path, help="the folder of the image processor")
     parser.add_argument("--image-max-tokens", type=int)
     parser.add_argument("--image-max-pixels", type=int)
@@ -237,7 +256,8 @@ def main() -> int:
     limits = ImageLimits.of(vars(arguments))
     reader = arguments.processor and ImageReader(arguments.processor, *limits)
     decoder = Decoder(model, arguments.batch_size, arguments.prefill_tokens)
-    service = Service(model, decoder, key, reader)
+    matchers = Matchers(arguments.tokenizer or arguments.model, model.vocabulary)
+    service = Service(model, decoder, key, matchers, reader)
     asyncio.run(service.serve(arguments.host, arguments.port))
     return 0
 

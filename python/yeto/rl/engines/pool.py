@@ -27,7 +27,7 @@ from yeto.rl.engines.server import Refusal, Server, ServerError, Tokens
 from yeto.rl.engines.settings import ModelFacts, Settings, engine_environment, engine_name
 from yeto.rl.engines.weight_check import WeightCheck, WrongWeights
 from yeto.rl.engines.weights import Weights, merge_adapter
-from yeto.rl.ports import Generation, Policy, Sampling
+from yeto.rl.ports import Generation, NewToken, Policy, Sampling
 from yeto.rl.prompts.images import PromptImages
 from yeto.rl.rollouts.journal import Journal
 from yeto.rl.rollouts.serving_clock import ServingClock
@@ -119,7 +119,7 @@ class _Response:
 
     prompt: list[int]
     sampling: Sampling
-    on_token: Callable[[int], None] | None = None
+    on_token: Callable[[NewToken], None] | None = None
     ids: list[int] = field(default_factory=list)
     logprobs: list[float] = field(default_factory=list)
     versions: list[VersionSpan] = field(default_factory=list)
@@ -135,7 +135,7 @@ class _Response:
         if self.finish or not tokens:
             return
         count = self.sampling.max_tokens - len(self.ids)
-        ids, logprobs = zip(*tokens[:count], strict=True)
+        ids, logprobs, *_ = zip(*tokens[:count], strict=True)
         for stop in self.sampling.stop_ids:
             if stop in ids:
                 ids = ids[: ids.index(stop) + 1]
@@ -149,8 +149,8 @@ class _Response:
         self.logprobs += logprobs
         self.versions.append(VersionSpan(begin, len(self.ids), version))
         if self.on_token:
-            for token in ids:
-                self.on_token(token)
+            for token in tokens[: len(ids)]:
+                self.on_token(NewToken(*token))
 
 
 async def first_of(*jobs: Coroutine[Any, Any, object]) -> None:
@@ -227,7 +227,10 @@ class Pool:
         return self._settings.context
 
     async def generate(
-        self, ids: Sequence[int], sampling: Sampling, on_token: Callable[[int], None] | None = None
+        self,
+        ids: Sequence[int],
+        sampling: Sampling,
+        on_token: Callable[[NewToken], None] | None = None,
     ) -> Generation:
         context = self._settings.context
         if not 0 < len(ids) < context:
@@ -246,21 +249,28 @@ class Pool:
         call = (sampling.journal or Journal()).begin_call(prompt, most)
         response = _Response(prompt, sampling, on_token, call.ids, call.logprobs, call.versions)
         failed: list[Server | None] = []  # The servers of the failed attempts since the last token.
+        is_constrained = bool(sampling.schema or sampling.grammar)
         group = sampling.group or hash(tuple(prompt))
         while not (finish := response.finish):
             await self._until(self._usable)
+            if response.ids and is_constrained:
+                # A server would begin the grammar anew after the tokens so far.
+                if on_token:
+                    raise YetoError("E_UNREACHABLE", "the engine stopped in the middle of a reply")
+                call.clear()
             before = len(response.ids)
             try:
                 with self._router.route(group, self._usable()) as slot:
                     server = slot.server
                     await self._attempt(slot, response)
             except Refusal as error:
-                if not (sampling.images and before):
+                if not (sampling.images and before) or on_token:
                     raise YetoError("E_PROTOCOL", f"{slot.name} {error}") from None
                 # The engine looked for images in the response so far, so that begins again.
                 call.clear()
             except ServerError as error:
-                failed = [*failed, server] if len(response.ids) == before else []
+                keeps_tokens = len(response.ids) > before and not is_constrained
+                failed = [] if keeps_tokens else [*failed, server]
                 await self._after_failure(slot, failed, error)
         return Generation(response.ids, response.logprobs, response.versions, finish)
 

@@ -24,7 +24,7 @@ from yeto.rl.prompts.images import PromptImages
 KEY_VARIABLE = "YETO_ENGINE_KEY"
 # For the engines' own time-outs, which a large model exceeds. The pool watches the servers.
 NO_TIMEOUT_SECONDS = 86400
-Tokens = list[tuple[int, float]]  # Ids with their log-probs.
+Tokens = list[tuple[Any, ...]]  # The fields of NewToken, of which the last may be missing.
 
 
 class ServerError(Exception):

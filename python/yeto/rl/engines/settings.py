@@ -116,6 +116,7 @@ class Settings:
     processor: ImageProcessor | None = None  # If prompts have images.
     # Plain LoRA by name, among which each request chooses. The policy must then be the base model.
     adapters: Mapping[str, Path] = field(default_factory=dict)
+    serves_results: bool = False  # Outside training. It takes grammars, and gives raw log-probs.
 
     @property
     def on_cpu(self) -> bool:

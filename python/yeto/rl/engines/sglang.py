@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from yeto._core._model import Trait, families_with
+from yeto.rl.engines.grammars import grammar_of
 from yeto.rl.engines.memory import CONTEXT_BYTES
 from yeto.rl.engines.server import (
     NO_TIMEOUT_SECONDS,
@@ -71,9 +72,13 @@ class Sglang(Server):
     def arguments(cls, settings: Settings, model: Path) -> list[str]:
         options, context = settings.options, settings.context + _CONTEXT_MARGIN
         words = ["-m", "yeto_sglang", f"--model-path={model}", f"--dtype={settings.dtype}"]
-        words += [f"--tokenizer-path={settings.base}", "--skip-tokenizer-init"]
+        words += [f"--tokenizer-path={settings.base}"]
+        if settings.serves_results:
+            words += ["--grammar-backend=llguidance"]
+        else:
+            words += ["--grammar-backend=none", "--skip-tokenizer-init"]
         words += [f"--context-length={context}", f"--max-running-requests={settings.batch_size}"]
-        words += ["--sampling-defaults=openai", "--grammar-backend=none", "--sleep-on-idle"]
+        words += ["--sampling-defaults=openai", "--sleep-on-idle"]
         words += ["--incremental-streaming-output", "--skip-server-warmup", "--log-level=warning"]
         words += [f"--watchdog-timeout={NO_TIMEOUT_SECONDS}"]
         if options.rollout_top_p < 1 or options.rollout_top_k:
@@ -116,7 +121,7 @@ class Sglang(Server):
     def variables(cls, settings: Settings, key: str) -> dict[str, str]:
         variables = {
             "SGLANG_ALLOW_OVERWRITE_LONGER_CONTEXT_LEN": "1",  # For the margin, which stays unused.
-            "SGLANG_RETURN_ORIGINAL_LOGPROB": "0",
+            "SGLANG_RETURN_ORIGINAL_LOGPROB": str(int(settings.serves_results)),
         }
         if settings.sleeps:
             variables["SGLANG_MEMORY_SAVER_CUDA_GRAPH"] = "1"
@@ -149,10 +154,12 @@ class Sglang(Server):
             "top_k": sampling.top_k or (settings.model.vocabulary if truncated else -1),
             "sampling_seed": None if seed is None else seed % 2**63,
             "stream_interval": sampling.stream_interval,
+            "ebnf": grammar_of(sampling),
             **sampling.adjustments,
         }
         body = await _prompt(ids, sampling.images)
         body |= {"sampling_params": parameters, "lora_path": sampling.adapter or self.adapter}
+        body["top_logprobs_num"] = sampling.top_logprobs or 0
         flags = {"stream": True, "return_logprob": True, "return_sampling_mask": truncated}
         seen = 0
         async for event in self._events("/generate", body | flags):
@@ -170,7 +177,11 @@ class Sglang(Server):
                 logprobs, tokens, _ = zip(*meta["output_token_logprobs"][-new:], strict=True)
                 if truncated:
                     logprobs = meta["output_token_sampling_logprobs"][-new:]
-                yield list(zip(tokens, logprobs, strict=True))
+                columns: list[Sequence[object]] = [tokens, logprobs]
+                if sampling.top_logprobs:
+                    tops = meta["output_top_logprobs"][-new:]
+                    columns.append([[(one[1], one[0]) for one in top] for top in tops])
+                yield list(zip(*columns, strict=True))
 
     async def flush_streams(self) -> bool:
         await self._post("/abort_request", {"abort_all": True})

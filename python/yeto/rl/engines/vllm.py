@@ -8,12 +8,14 @@ import re
 from collections.abc import AsyncGenerator, Sequence
 from operator import itemgetter
 from pathlib import Path
+from typing import Any
 
 from yeto._core._model import Trait, families_with
+from yeto.rl.engines.grammars import grammar_of
 from yeto.rl.engines.memory import SCORED_TOKENS
 from yeto.rl.engines.server import NO_TIMEOUT_SECONDS, Server, Tokens, check_expansion
 from yeto.rl.engines.settings import Settings
-from yeto.rl.ports import Sampling
+from yeto.rl.ports import NewToken, Sampling
 from yeto.rl.prompts.images import PromptImages
 
 _GENERATE = "/inference/v1/generate"
@@ -32,6 +34,11 @@ def _sequences(settings: Settings) -> int:
     gpus = settings.options.rollout_num_gpus_per_engine
     cache = gpus * settings.static_bytes - settings.weights_bytes
     return max(1, min(settings.batch_size, int(cache / settings.model.state_bytes)))
+
+
+def _with_top(token: dict[str, Any]) -> NewToken:
+    top = [_ID_AND_LOGPROB(one) for one in token["top_logprobs"]]
+    return NewToken(token["token_id"], token["logprob"], top)
 
 
 async def _prompt(ids: Sequence[int], images: PromptImages | None) -> dict[str, object]:
@@ -63,7 +70,10 @@ class Vllm(Server):
         words += [f"--max-model-len={settings.context}", f"--max-num-seqs={_sequences(settings)}"]
         words += ["--enable-scale-out", "--worker-extension-cls=yeto_vllm.WeightLoader"]
         words += ["--middleware=yeto_vllm_key.RequireKey"]
-        words += ["--logprobs-mode=processed_logprobs", "--generation-config=vllm"]
+        mode = "raw_logprobs" if settings.serves_results else "processed_logprobs"
+        words += [f"--logprobs-mode={mode}", "--generation-config=vllm"]
+        if settings.serves_results:
+            words += ["--structured-outputs-config.backend=guidance"]
         words += ["--disable-uvicorn-access-log", "--disable-log-stats"]
         if settings.on_cpu:
             longest = settings.context * settings.model.kv_values * settings.value_bytes
@@ -133,20 +143,25 @@ class Vllm(Server):
             "top_p": sampling.top_p,
             "top_k": sampling.top_k,
             "seed": seed,
-            "logprobs": 0,
+            "logprobs": sampling.top_logprobs or 0,
             "detokenize": False,
             "stream_interval": sampling.stream_interval,
             **sampling.adjustments,
         }
+        if grammar := grammar_of(sampling):
+            parameters["structured_outputs"] = {"grammar": grammar}
+        unused, read = (
+            (None, _with_top) if sampling.top_logprobs else (_TOP_LOGPROBS, _ID_AND_LOGPROB)
+        )
         body = await _prompt(ids, sampling.images)
         adapter = sampling.adapter or self.adapter
         body |= {"sampling_params": parameters, "model": adapter, "stream": True}
-        async for event in self._events(_GENERATE, body, _TOP_LOGPROBS):
+        async for event in self._events(_GENERATE, body, unused):
             if expanded := event.get("prompt_token_ids"):
                 check_expansion(len(expanded), ids)
             for choice in event["choices"]:
                 tokens = choice["logprobs"]["content"] if choice["token_ids"] else []
-                yield list(map(_ID_AND_LOGPROB, tokens))
+                yield list(map(read, tokens))
 
     async def flush_streams(self) -> bool:
         await self._post("/abort_requests")
