@@ -223,8 +223,15 @@ std::vector<ColumnMapping> ColumnValues::mappings(const Column* text, const Colu
 
 std::vector<ColumnMapping> ColumnValues::find_question() const {
   const Chosen all = common();
+  const auto is = [](const Column* one, Names names) {
+    bool found = false;
+    while (!found && !names.empty()) {
+      found = folded_name(next_name(names)) == one->field;
+    }
+    return found;
+  };
   const auto has = [&](Names names) {
-    return std::ranges::any_of(all, [&](const Column* one) { return has_name(names, one->field); });
+    return std::ranges::any_of(all, [&](const Column* one) { return is(one, names); });
   };
   const bool is_named = has(field::kInstruction) || has(field::kInput);
   if (has(field::kMessages) || has(field::kConversations) || has("instruction prompt") ||
@@ -236,11 +243,9 @@ std::vector<ColumnMapping> ColumnValues::find_question() const {
       !is_read_by_a_format(all[0]->field) && all[0]->field != "filename") {
     text = all[0];
   }
-  const bool fits =
-      text != nullptr && !has_name(field::kOutput, text->field) &&
-      !has_name("chosen rejected", text->field) &&
-      !has_name("system systemprompt systemmessage tools", text->field) &&
-      (!is_named || text->field == "text" || has_name(field::kInstruction, text->field));
+  const bool fits = text != nullptr && !is(text, field::kOutput) && !is(text, field::kSystem) &&
+                    !is(text, "chosen rejected tools") &&
+                    (!is_named || is(text, field::kText) || is(text, field::kInstruction));
   return fits ? mappings(text, nullptr, all) : std::vector<ColumnMapping>{};
 }
 
