@@ -542,6 +542,56 @@ class EvalFlags(TypedDict, total=False):
     served_model: Text | None
     request_timeout: float | str | None
 
+class GenerateFlags(TypedDict, total=False):
+    data_format: (
+        Literal["auto", "openai", "sharegpt", "alpaca", "prompt-completion", "text", "tokens"]
+        | None
+    )
+    data_columns: Text | Sequence[Text] | Mapping[str, Any] | None
+    data_revision: Text | None
+    max_rows: int | None
+    max_row_bytes: float | str | None
+    lossy: bool | None
+    max_dropped: float | str | None
+    reasoning: Literal["template", "strip", "keep", "expand"] | None
+    chat_template: Text | None
+    prompt_format: Literal["auto", "chat", "text"] | None
+    system_prompt: Text | None
+    special_token: Text | Sequence[Text] | Mapping[str, Any] | None
+    template_arg: Text | Sequence[Text] | Mapping[str, Any] | None
+    allow_special_tokens: bool | None
+    image_max_tokens: int | None
+    image_max_pixels: int | None
+    image_folder: Text | Sequence[Text] | None
+    media_dir: Text | Sequence[Text] | None
+    image_root: Text | Sequence[Text] | None
+    allow_image_urls: bool | None
+    dtype: Literal["auto", "fp32", "bf16", "fp16"] | None
+    trust_remote_code: bool | None
+    rollout_python: Text | None
+    rollout_engine_arg: Text | Sequence[Text] | None
+    rollout_num_gpus_per_engine: int | None
+    rollout_memory_fraction: float | Literal["auto"] | None
+    sglang_mem_fraction_static: float | Literal["auto"] | None
+    rollout_concurrency: int | Literal["auto"] | None
+    rollout_stop: Text | Sequence[Text] | None
+    version: int | Literal["last", "best"] | None
+    base: Text | None
+    nf4_base: bool | None
+    device: Literal["auto", "cpu", "cuda"] | None
+    engine: Literal["hf", "vllm", "sglang"] | None
+    rollout_engine: Literal["hf", "vllm", "sglang"] | None
+    max_new_tokens: int | None
+    rollout_max_response_len: int | None
+    seq_len: int | None
+    rollout_max_prompt_len: int | None
+    temperature: float | None
+    top_p: float | None
+    top_k: int | None
+    seed: int | None
+    column: Text | None
+    samples: int | None
+
 class LogsFlags(TypedDict, total=False):
     island: int | None
     stream: (
