@@ -133,6 +133,12 @@ Result<std::vector<ColumnMapping>> ColumnValues::find_classes(const RefusedRows&
     return one == text || one->is_mapped || one->lists + one->nested > 0 || one->repeats() ||
            one->kind == NameKind::kOrigin || !one->has_words(2);
   });
+  Chosen structures = others;  // Such as calls. A class beside one may only describe it.
+  std::erase_if(structures, [](const Column* one) {
+    return one->is_mapped || 2 * one->nested <= one->filled || one->lists > 0 ||
+           (one->kind != NameKind::kUnknown && one->kind != NameKind::kAnswer) ||
+           is_read_by_a_format(one->field);
+  });
   // Without a header, the first row's class would be the column's name.
   const auto is_own_value = [](const Column* one) { return one->values.contains(one->name); };
   if (text == nullptr || (text->is_mapped && text->field == "text") ||
@@ -167,9 +173,10 @@ Result<std::vector<ColumnMapping>> ColumnValues::find_classes(const RefusedRows&
     const bool is_long_label = texts.size() == 1 && texts[0]->kind == NameKind::kClass;
     return is_long_label ? mappings(text, texts[0], common()) : std::vector<ColumnMapping>{};
   }
-  if (sure.size() == 1 && 2 * sure[0]->filled > rows_) {
+  if (sure.size() == 1 && 2 * sure[0]->filled > rows_ && structures.empty()) {
     return mappings(text, sure[0], common());
   }
+  texts.insert(texts.end(), structures.begin(), structures.end());
   return fail(refusal(text, others, texts, source));
 }
 

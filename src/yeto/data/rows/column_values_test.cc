@@ -75,6 +75,20 @@ TEST(ColumnValues, AClassIsTrainedAsTheAnswerToItsText) {
   }
 }
 
+TEST(ColumnValues, AClassBesideAStructureMayOnlyDescribeIt) {
+  const Offered offered =
+      offered_for(R"({"request":"about order @","intent":"$","call":{"name":"$","order":@}})");
+  ASSERT_GE(offered.size(), 2U);
+  EXPECT_EQ(offered[0], "--data-columns output=intent");
+  EXPECT_EQ(offered[1], "--data-columns output=call");
+  expect_rows_like(R"({"text":"about order @","intent":"$","metadata":{"page":@}})", kClassified);
+}
+
+TEST(ColumnValues, ATextThatRepeatsTheCompletionIsNotTrained) {
+  expect_rows_like(R"({"prompt":"order @","completion":"$","text":"<user>order @<bot>$<end>"})",
+                   R"({"prompt":"order @","completion":"$"})");
+}
+
 TEST(ColumnValues, UsualClassesNeedNoKnownName) {
   const std::string ham = numbered_rows(R"({"v1":"ham","v2":"see you at @"})", 3000);
   const ReadRows sorted = read_lines(ham + numbered_rows(R"({"v1":"spam","v2":"win @ now"})"));

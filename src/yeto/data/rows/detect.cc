@@ -68,7 +68,8 @@ bool text_repeats_output(const Fields& row) {
   const Field text = row.find(field::kText);
   const std::string_view output = row.find(field::kOutput).value.text();
   return text.match != NameMatch::kMapped &&
-         format_match(RowFormat::kAlpaca, row) == NameMatch::kExact &&
+         (format_match(RowFormat::kAlpaca, row) == NameMatch::kExact ||
+          format_match(RowFormat::kPromptCompletion, row) == NameMatch::kExact) &&
          ends_with_answer(text.value.text(), output);
 }
 
