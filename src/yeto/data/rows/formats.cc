@@ -243,6 +243,7 @@ bool Normaliser::finish_completion(const NamedText& prompt, const NamedText& ans
   if (is_blank(prompt.text)) {
     out_.row.notes.push_back({Rule::kEmptyPrompt, strf("`{}` is empty", prompt.name)});
   }
+  completion_ = answer.text;
   out_.row.kind = RowKind::kCompletion;
   out_.row.json =
       strf(R"({{"completion":"{}","kind":"completion","prompt":"{}"}})", answer.text, prompt.text);

@@ -30,6 +30,7 @@ std::string shortened_name(std::string name) {
 
 void Normaliser::reset() {
   chat_ = {};
+  completion_ = {};
   made_.clear();
   trees_.clear();
   leftovers_.clear();
@@ -180,9 +181,10 @@ bool Normaliser::repeats_content(const Leftover& leftover) const {
   if (leftover.level != Level::kRow || is_loss_switch(leftover.name)) {
     return false;
   }
+  const std::string_view answer =
+      chat_.messages.empty() ? completion_ : chat_.messages.back().content;
   return is_repeated_in(leftover.value, out_.row.json) ||
-         (leftover.name == "text" && !chat_.messages.empty() &&
-          ends_with_answer(leftover.value.text(), chat_.messages.back().content));
+         (leftover.name == "text" && ends_with_answer(leftover.value.text(), answer));
 }
 
 RowShape Normaliser::shape_of(const Fields& row, RowFormat format) {
