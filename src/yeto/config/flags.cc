@@ -180,7 +180,8 @@ class LineReader {
     }
     const bool negated = name.starts_with("no-");
     flag.name = name == "confirm" ? "yes" : name.substr(negated ? 3 : 0);
-    flag.spec = name.size() == 1 && is_long ? nullptr : find_flag(verb_, flag.name);
+    const bool is_letter = name.size() == 1 && name != "n";  // The APIs call --samples so.
+    flag.spec = is_letter && is_long ? nullptr : find_flag(verb_, flag.name);
     const bool is_switch =
         flag.spec != nullptr && syntax_of(*flag.spec, flag.name).type == FlagType::kBool;
     if (flag.spec == nullptr || (negated && !is_switch)) {

@@ -91,6 +91,23 @@ TEST(Flags, AFlagThatRepeatsKeepsItsValuesInOrder) {
   EXPECT_EQ(codes(parse_line(kDataCheck, Args{"--model", "m", "--data", "a\nb"})), "E_TYPE--data");
 }
 
+TEST(Flags, OnlyEvalAndServeTakeSeveralResults) {
+  for (const Verb verb : {kEval, kServe}) {
+    EXPECT_EQ(codes(parse_line(verb, Args{"a", "b@best", "org/c"})), "");
+    EXPECT_EQ(codes(parse_line(verb, Args{"a", "--version=2"})), "");
+    EXPECT_EQ(codes(parse_line(verb, Args{"a", "b", "--version=2"})), "E_CONFLICT--version");
+  }
+  EXPECT_EQ(codes(parse_line(kGenerate, Args{"a", "b", "--data=d", "--out=o"})), "E_USAGE");
+}
+
+TEST(Flags, GenerateTakesNWithOneDashOrTwo) {
+  for (const char* flag : {"-n", "--n"}) {
+    const ParsedLine line = parse_line(kGenerate, Args{"a", "--data=d", "--out=o", flag, "3"});
+    EXPECT_EQ(codes(line), "");
+    EXPECT_EQ(line.values.integer("samples"), 3);
+  }
+}
+
 TEST(Flags, LaunchTakesWhatDecidesATokenCache) {
   const std::set<std::string_view> of_preview = {"rows", "row", "rule", "html", "out"};
   for (const FlagSpec& spec : flag_table()) {
