@@ -68,10 +68,15 @@ def merge(
 
 
 def eval(
-    result: Run | str | PathLike[str] | None = None, **flags: Unpack[EvalFlags]
+    result: Run | str | PathLike[str] | None = None,
+    *others: Run | str | PathLike[str],
+    **flags: Unpack[EvalFlags],
 ) -> dict[str, Any]:
-    """Compares a result with its base model, and returns the report of `yeto eval -o json`.
-    `result` and `against` are as `adapter` in `merge`. `data` and `reward_function` take what they
-    take in `launch`. A server at `url` needs no `result`."""
-    names = [] if result is None else [os.fspath(result)]
-    return call("eval", flags, *names)
+    """Compares results with each other and with the first one's base model, and returns the report
+    of `yeto eval -o json`. Each result and `against` are as `adapter` in `merge`. `data` and
+    `reward_function` take what they take in `launch`. A server at `url` needs no `result`."""
+    results = [one for one in (result, *others) if one is not None]
+    if not all(isinstance(one, str | PathLike) for one in results):
+        what = "eval takes each result as an argument of its own"
+        raise YetoError("E_TYPE", what, hint="for a list, write yeto.eval(*results)")
+    return call("eval", flags, *(os.fspath(one) for one in results))

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
+from yeto.inference.ranking import Pairing
 from yeto.inference.report import Answer, Confusion, Record
 from yeto.inference.scoring import plain_answer
 from yeto.rl.rewards.reasoning import final_answer
@@ -18,7 +19,7 @@ _RESAMPLES = 1000
 
 
 class Classes:
-    """Of records that have a reference and answers of both sides. A row's first answer counts."""
+    """Of records that have a reference and answers of all sides. A row's first answer counts."""
 
     def __init__(self, records: Sequence[Record]) -> None:
         self._records = records
@@ -34,8 +35,8 @@ class Classes:
         is_short = all(len(name.split()) <= _CLASS_WORDS_MAX for name in counts)
         return is_short and len(counts) > 1 and 2 * repeated >= len(self._references)
 
-    def macro_f1(self) -> Metric:
-        """The intervals are from a bootstrap, which draws the same rows for both sides."""
+    def macro_f1(self) -> Pairing:
+        """The intervals are from a bootstrap, which draws the same rows for all sides."""
         numbers: dict[str | None, int] = {name: at for at, name in enumerate(self._names)}
         wanted = np.array([numbers[name] for name in self._references])
         given = {
@@ -48,15 +49,19 @@ class Classes:
             rows = random.integers(count, size=count) if draw else np.arange(count)
             for side, answers in given.items():
                 scores[side].append(_macro_f1(wanted[rows], answers[rows], len(numbers)))
-        result = np.array(scores["result"])
-        if "base" not in scores:
-            return Metric(count, None, _estimate(result), None)
-        base = np.array(scores["base"])
-        return Metric(count, _estimate(base), _estimate(result), _estimate(result - base))
 
-    def confusions(self) -> list[Confusion]:
-        """The most frequent ones of the result."""
-        pairs = Counter(zip(self._references, self._answers("result"), strict=True))
+        def pair(side: str, other: str | None) -> Metric:
+            result = np.array(scores[side])
+            if other is None:
+                return Metric(count, None, _estimate(result), None)
+            base = np.array(scores[other])
+            return Metric(count, _estimate(base), _estimate(result), _estimate(result - base))
+
+        return pair
+
+    def confusions(self, side: str) -> list[Confusion]:
+        """The most frequent ones."""
+        pairs = Counter(zip(self._references, self._answers(side), strict=True))
         return [
             Confusion(self._names[wanted], self._names.get(given or ""), rows)
             for (wanted, given), rows in pairs.most_common()

@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The result and what it is compared with, and the one engine that serves them in turn."""
+"""Results and what they are compared with, and the one engine that serves them in turn."""
 
 import os
 import sys
+import tempfile
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -41,15 +43,20 @@ _TARGETS = {
 
 @dataclass(frozen=True)
 class Side:
-    """One of the two models: `model`, with `adapter` on top if there is one."""
+    """A model that is asked: `model`, with `adapter` on top if there is one."""
 
-    name: str  # "base" or "result".
+    name: str  # "base", "result", or what the user typed for one of several results.
     model: BaseFolder
     adapter: Result | None = None
 
     @property
     def source(self) -> str:
         return str(self.adapter.folder) if self.adapter else self.model.place
+
+    @property
+    def weights(self) -> Path:
+        """Equal for sides that can share a loaded model."""
+        return self.model.path.resolve()
 
 
 class ModelText:
@@ -78,13 +85,16 @@ def _positions(side: Side) -> int:
 class Models(ModelText):
     """Loads no weights. Both sides get the tokens of the result's tokenizer and template."""
 
-    def __init__(self, request: Request, scratch: Path, fetch_weights: bool = True) -> None:
+    def __init__(
+        self, request: Request, scratch: Path, fetch_weights: bool = True, name: str = "result"
+    ) -> None:
+        self.name = name
         self.request, self.scratch, self._fetch_weights = request, scratch, fetch_weights
         self.notes: list[str] = []
         self._plain_copies: dict[Path, BaseFolder] = {}
         self.result = open_result(request.result)
         self.options = learner_options(request, self.result.inherited)
-        own = self._side("result", self.result)
+        own = self._side(name, self.result)
         super().__init__(request, self.options, self.result, own)
         self.sides = [*filter(None, [self._baseline(own)]), own]
         self.length_max = min(self.length_max, _positions(self.sides[0]) - 1)
@@ -133,13 +143,17 @@ class Models(ModelText):
         options = replace(options or self.options, **lora)
         return Settings(options, folder, ModelFacts.read(folder), serves_results=True)
 
+    def engine_applies(self, side: Side) -> bool:
+        """Whether the engine can apply this side's adapter to the loaded base."""
+        return ENGINES[self.request.engine].serves_adapters(self.settings(side))
+
     def servable(self, side: Side) -> Side:
         """An adapter that the engine cannot apply is merged on disk. Any other gets the same
         checks, such as that it belongs to this base."""
         if side.adapter is None:
             return self._dequantized(side)
-        settings, out, nf4 = self.settings(side), self.scratch / side.name, self.request.nf4_base
-        merges = nf4 or not ENGINES[self.request.engine].serves_adapters(settings)
+        settings, out, nf4 = self.settings(side), self._new_folder(), self.request.nf4_base
+        merges = nf4 or not self.engine_applies(side)
         if merges:
             say(f"merging the adapter into a temporary model in {out}")
         flags = dict(adapter=side.adapter.folder, base=settings.base, out=out, nf4_base=nf4)
@@ -156,16 +170,20 @@ class Models(ModelText):
         return self._side(side.name, Result(out)) if merges else self._dequantized(side)
 
     def _dequantized(self, side: Side) -> Side:
-        """Every engine then has the weights that training saw. Both sides may share one copy."""
-        source = side.model.path
+        """Every engine then has the weights that training saw. Sides may share one copy."""
+        source = side.weights
         if not stored_format(side.model):
             return side
         if source not in self._plain_copies:
-            out = self.scratch / f"{side.name}-dequantized"
+            out = self._new_folder()
             say(f"dequantizing {side.model.place} into a temporary model in {out}")
             call("merge", dict(adapter=source, out=out, dtype=DTYPES[self.settings(side).dtype]))
             self._plain_copies[source] = self._side(side.name, Result(out)).model
         return replace(side, model=self._plain_copies[source])
+
+    def _new_folder(self) -> Path:
+        """It does not exist yet."""
+        return Path(tempfile.mkdtemp(dir=self.scratch)) / "model"
 
     def _side(self, name: str, result: Result) -> Side:
         code = self.options.trust_remote_code
@@ -190,12 +208,36 @@ class Models(ModelText):
         added = theirs.get_added_tokens_decoder()
         if any(ours.token_to_id(k) != i for k, i in theirs.get_vocab().items() if i not in added):
             what = "the two models have different tokenizers"
-            raise YetoError("E_MODEL", what, side.source, "try each of them alone")
+            hint = "yeto eval FIRST SECOND asks each with its own"
+            raise YetoError("E_MODEL", what, side.source, hint)
         known = max(side.model.vocabulary or 0, theirs.get_vocab_size())
         if not side.adapter and ours.get_vocab_size() > known:
             self.notes.append("the result has new tokens, so the base model cannot be compared")
             return None
         return side
+
+
+def open_results(request: Request, scratch: Path, fetch_weights: bool = True) -> list[Models]:
+    """One for each result, of which only the first has a side to compare with."""
+    names = request.names
+    if len(names) < 2:
+        return [Models(request, scratch, fetch_weights)] if request.result else []
+    if "base" in names:
+        hint = "write ./base for a folder, or base@last for a run"
+        raise YetoError("E_USAGE", "among several results, base names the base model", hint=hint)
+    if repeated := [name for name in names if names.count(name) > 1]:
+        raise YetoError("E_USAGE", f"{repeated[0]} is named twice", hint="name each result once")
+    found = []
+    for name, folder in zip(names, request.results, strict=True):
+        found.append(Models(replace(request, result=folder), scratch, fetch_weights, name))
+        request = replace(request, compare=False, against="")
+    return found
+
+
+def in_loading_order(sides: Sequence[Side]) -> list[Side]:
+    """Those that share their weights follow each other."""
+    weights = [side.weights for side in sides]
+    return sorted(sides, key=lambda side: weights.index(side.weights))
 
 
 def _plain_lora(side: Side) -> dict[str, Any] | None:
@@ -219,7 +261,7 @@ def _plain_lora(side: Side) -> dict[str, Any] | None:
 
 
 class Serving:
-    """Only one model is in memory at a time, and an adapter shares it with its base."""
+    """Only one model is in memory at a time, and adapters share it with their base."""
 
     def __init__(
         self,
@@ -227,8 +269,10 @@ class Serving:
         sampling: Sampling,
         longest: int,
         processor: ImageProcessor | None = None,
+        sides: Sequence[Side] = (),
     ) -> None:
-        """`longest` is the most tokens of a prompt, or of a row that is scored."""
+        """`longest` is the most tokens of a prompt, or of a row that is scored. `sides` replace
+        those of `models`."""
         self._models, self._processor = models, processor
         check_engine(models.options, models.text, processor)
         engine_environment(models.options).prepare()
@@ -237,37 +281,45 @@ class Serving:
             rollout_max_prompt_len=longest,
             rollout_max_response_len=sampling.max_tokens,
         )
-        self.sides = [models.servable(side) for side in models.sides]
+        self.sides = [models.servable(side) for side in sides or models.sides]
         self._stack = AsyncExitStack()
-        self._started: Side | None = None
+        self._started: Path | None = None
         self._active: Side | None = None
         self.pool: Pool
 
     async def activate(self, side: Side) -> None:
         if side is self._active:
             return
-        self._active, result = None, self.sides[-1]
-        is_hf = self._options.rollout_engine == "hf"
-        # vLLM and SGLang are started for one shape of adapter.
-        shares = side.model.path == result.model.path and (is_hf or not side.adapter)
-        if (wanted := result if shares else side) is not self._started:
-            await self.close()
-            say(f"loading {side.model.place}")
-            settings = self._settings(wanted)
-            count = _threads() if settings.on_cpu else self._options.rollout_num_gpus_per_engine
-            opening = open_pool(settings, self._models.scratch, range(count))
-            self.pool = await self._stack.enter_async_context(opening)
-            self._started = wanted
+        self._active = None
+        if side.weights != self._started:
+            await self._start(side, self._settings(side))
         await self.pool.activate(Policy(side.adapter.folder, 0, True) if side.adapter else None)
         self._active = side
+
+    async def activate_all(self) -> None:
+        """For sides with one base. A request then names its side in `Sampling.adapter`."""
+        adapters = {side.name: side.adapter.folder for side in self.sides if side.adapter}
+        await self._start(self.sides[0], replace(self._settings(self.sides[0]), adapters=adapters))
+        await self.pool.activate(None)
 
     async def close(self) -> None:
         self._started = self._active = None
         await self._stack.aclose()
 
+    async def _start(self, side: Side, settings: Settings) -> None:
+        await self.close()
+        say(f"loading {side.model.place}")
+        count = _threads() if settings.on_cpu else self._options.rollout_num_gpus_per_engine
+        opening = open_pool(settings, self._models.scratch, range(count))
+        self.pool = await self._stack.enter_async_context(opening)
+        self._started = side.weights
+
     def _settings(self, side: Side) -> Settings:
-        settings = self._models.settings(side, self._options)
-        options = settings.options
+        """vLLM and SGLang are started for the most layers and the highest rank that they get."""
+        adapted = [one for one in self.sides if one.adapter and one.weights == side.weights]
+        shapes = [self._models.settings(one, self._options) for one in adapted or [side]]
+        settings = max(shapes, key=lambda one: one.options.lora_targets != "attention")
+        options = replace(settings.options, lora_r=max(one.options.lora_r for one in shapes))
         if options.rollout_engine == "hf":
             count = options.rollout_concurrency or fitting_answers(settings, _budget(settings))
             options = replace(options, tuning="lora", rollout_concurrency=count)

@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """The answer of `yeto eval`. Its fields are the keys of `-o json`."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, zip_longest
 from typing import Any
 
-from yeto.inference.calls import Outcome
+from yeto.inference.calls import CHECKS, Outcome
 from yeto.inference.questions import turn_name
+from yeto.inference.ranking import Better, Pairing, Ranking, excludes_zero, rank
 from yeto.rl.scoring.intervals import Estimate, Metric
 
 _SHOWN_CHARACTERS = 200
@@ -49,6 +50,7 @@ class Record:
     turn: int | None = None  # In a conversation with tools, the reference's message number, from 1.
     reference_calls: list[dict[str, Any]] | None = None
     shortened: bool = False  # The prompt lacks some of the history.
+    other_prompts: dict[str, str] = field(default_factory=dict)  # By side, if it is not `prompt`.
 
     @property
     def name(self) -> str:
@@ -84,6 +86,8 @@ class ServerReport:
 
 @dataclass
 class Report:
+    """`metrics`, `confusions` and `tool_calls.checks` are of the first result."""
+
     models: dict[str, str]  # By side.
     notes: list[str]
     data_kind: str | None = None
@@ -94,29 +98,42 @@ class Report:
     server: ServerReport | None = None
     tool_calls: CallReport | None = None
     shortened_prompts: int = 0
-    confusions: list[Confusion] | None = None  # Of the result, if the references are classes.
+    confusions: list[Confusion] | None = None  # If the references are classes.
+    rankings: list[Ranking] = field(default_factory=list)
+
+    @property
+    def results(self) -> list[str]:
+        return [name for name in self.models if name != "base"]
+
+    def add(self, name: str, better: Better, models: Sequence[str], pair: Pairing) -> None:
+        """A metric of models whose scores have one scale."""
+        self.rankings.append(rank(name, better, models, pair))
+        if (first := self.results[0]) in models:
+            self.metrics[name] = pair(first, "base" if "base" in models else None)
+
+    def whose(self, side: str) -> str:
+        return f"the {self.label(side)}'s" if side in ("base", "result") else f"{side}'s"
 
     def label(self, side: str) -> str:
         """What the text calls a side."""
         return "server" if self.server and self.server.side == side else side
 
     def text(self) -> str:
-        head = [f"{self.label(name):<8}{source}" for name, source in self.models.items()]
-        head += [f"data    read as {self.data_kind}"] * bool(self.data_kind)
+        head = [[self.label(name), source] for name, source in self.models.items()]
+        head += [["data", f"read as {self.data_kind}"]] * bool(self.data_kind)
         if calls := self.tool_calls:
             more = "; --turns 0 asks all" * (calls.asked_turns < calls.turns)
-            head.append(f"turns   asked {calls.asked_turns:,} of {calls.turns:,}{more}")
+            head.append(["turns", f"asked {calls.asked_turns:,} of {calls.turns:,}{more}"])
         notes = [note if note.startswith(" ") else f"note: {note}" for note in self.notes]
         examples = [_example_lines(one, self.label) for one in self.examples]
-        parts = [head, *examples, self._outcome_table(), self._confusions(), self._table(), notes]
+        table = self._ranking_table() if len(self.results) > 1 else self._table()
+        parts = [_aligned(head), *examples, self._outcome_table(), self._confusions(), table, notes]
         return "\n\n".join("\n".join(lines) for lines in parts if lines)
 
     def _table(self) -> list[str]:
         compares = "base" in self.models
         columns = [*self.models, *["difference"] * compares]
-        metrics = self.metrics.values()
-        counts = [name for name in ("sessions", "turns") if any(getattr(m, name) for m in metrics)]
-        counts = counts or ["rows"]
+        counts = self._counts()
         table = [["", *counts, *map(self.label, columns)]]
         unknown = self.server.unknown if self.server else []
         if not compares:
@@ -127,16 +144,42 @@ class Report:
             if name in unknown:
                 cells[0] = "unknown"
             table.append([name, *(str(getattr(metric, one) or "") for one in counts), *cells])
-        over = " over sessions" * ("sessions" in counts)
-        star = "; * marks a difference whose interval excludes 0" * compares
-        return [*_aligned(table), f"Brackets are 95 % confidence intervals{over}{star}."]
+        return [*_aligned(table), self._legend()]
+
+    def _ranking_table(self) -> list[str]:
+        counts, has_base = self._counts(), "base" in self.models
+        table = [["", *counts, "model", "score", "minus the best"]]
+        table[0] += [f"minus {self.label('base')}"] * has_base
+        for ranking in (one for one in self.rankings if one.metric not in CHECKS):
+            digits, best = 1 if ranking.metric == "answer_tokens" else 3, ranking.models[0]
+            start = [ranking.metric, *(str(getattr(ranking, one) or "") for one in counts)]
+            for one in ranking.models:
+                gaps = [one.differences.get(best.model) if ranking.better else None]
+                gaps += [one.differences.get("base")] * has_base
+                cells = [_cell(gap, digits, True) for gap in gaps]
+                if one is best and ranking.better and one.differences:
+                    cells[0] = "winner" if ranking.winner else "no clear winner"
+                score = _cell(one.score, digits, False)
+                table.append([*start, self.label(one.model), score, *cells])
+                start = [""] * len(start)
+        return [*_aligned(table), self._legend()]
+
+    def _counts(self) -> list[str]:
+        """What the intervals are over."""
+        names = "sessions", "turns"
+        return [n for n in names if any(getattr(one, n) for one in self.rankings)] or ["rows"]
+
+    def _legend(self) -> str:
+        over = " over sessions" * ("sessions" in self._counts())
+        star = "; * marks a difference whose interval excludes 0" * (len(self.models) > 1)
+        return f"Brackets are 95 % confidence intervals{over}{star}."
 
     def _confusions(self) -> list[str]:
         rows = [
             [one.reference, one.answer or "(no class)", str(one.rows)]
             for one in self.confusions or ()
         ]
-        head = ["reference", f"the {self.label('result')}'s answer", "rows"]
+        head = ["reference", f"{self.whose(self.results[0])} answer", "rows"]
         return _aligned([head, *rows]) if rows else []
 
     def _outcome_table(self) -> list[str]:
@@ -150,20 +193,42 @@ class Report:
         return _aligned(table)
 
 
+def joined_notes(notes: Mapping[str, Sequence[str]]) -> list[str]:
+    """From the notes of each result. One that is not true of all begins with the result's name. A
+    line that begins with a space continues a note."""
+    blocks: dict[str, list[tuple[str, ...]]] = {name: [] for name in notes}
+    for name, lines in notes.items():
+        for line in lines:
+            before = blocks[name].pop() if line.startswith(" ") and blocks[name] else ()
+            blocks[name].append((*before, line))
+    joined: list[str] = []
+    for index, (name, own) in enumerate(blocks.items()):
+        for block in own:
+            if not all(block in others for others in blocks.values()):
+                joined += [f"{name}: {block[0]}", *block[1:]]
+            elif index == 0:
+                joined += block
+    return joined
+
+
 def _aligned(table: list[list[str]]) -> list[str]:
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in table]
 
 
 def choose_examples(records: list[Record], count: int) -> list[Record]:
-    """Rows that got better, rows that got worse, and the worst of the others, in turn."""
+    """Rows in which the last model is better than the first, rows in which it is worse, and the
+    worst of the others, in turn."""
+
+    def scores(record: Record) -> list[float]:
+        return [answers[0].score for answers in record.answers.values()]
 
     def change(record: Record) -> int:
-        scores = [answers[0].score for answers in record.answers.values()]
-        return (scores[-1] > scores[0]) - (scores[-1] < scores[0])
+        first, last = scores(record)[0], scores(record)[-1]
+        return (last > first) - (last < first)
 
     records = [one for one in records if all(one.answers.values())]
-    records.sort(key=lambda one: (one.answers["result"][0].score, not one.reference_calls))
+    records.sort(key=lambda one: (scores(one)[-1], not one.reference_calls))
     groups = ([one for one in records if change(one) == sign] for sign in (1, -1, 0))
     return list(filter(None, chain(*zip_longest(*groups))))[:count]
 
@@ -174,22 +239,23 @@ def _cell(estimate: Estimate | None, digits: int, is_difference: bool) -> str:
     form = f"{'+' * is_difference}.{digits}f"
     if estimate.low is None or estimate.high is None:
         return format(estimate.value, form)
-    star = " *" * (is_difference and not estimate.low <= 0 <= estimate.high)
+    star = " *" * (is_difference and excludes_zero(estimate))
     return f"{estimate.value:{form}} [{estimate.low:{form}}, {estimate.high:{form}}]{star}"
 
 
 def _example_lines(record: Record, label: Callable[[str], str]) -> list[str]:
-    texts = {"prompt": _shortened(record.prompt)}
+    texts = [("prompt", _shortened(record.prompt))]
     if record.reference is not None:
-        texts["reference"] = _shortened(record.reference)
+        texts.append(("reference", _shortened(record.reference)))
     for side, (answer, *_) in record.answers.items():
         reward = "" if answer.reward is None else f"  [reward {answer.reward:g}]"
         reward += "  [no reward]" * bool(answer.error)
         marks = "  [cut]" * bool(answer.cut) + reward
         if answer.call_outcome:
             marks += f"  [{(_WHEN_DUE | _WHEN_NOT_DUE)[answer.call_outcome]}]"
-        texts[label(side)] = _shortened(answer.text) + marks
-    return [f"── {record.name}", *(f"{name:<11}{text}" for name, text in texts.items())]
+        texts.append((label(side), _shortened(answer.text) + marks))
+    width = max(len("reference"), *(len(name) for name, _ in texts))
+    return [f"── {record.name}", *(f"{name:<{width}}  {text}" for name, text in texts)]
 
 
 def _shortened(text: str) -> str:

@@ -15,7 +15,9 @@ from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
-from yeto.bridge.chat import ask
+import aiohttp
+
+from yeto.bridge.chat import api_key, ask
 from yeto.errors import YetoError
 from yeto.inference.calls import Action, action_of_message
 from yeto.inference.questions import Query, Question, SplitRow, answer_text
@@ -28,6 +30,7 @@ from yeto.text.images import RowImage
 _DEFAULT_CONCURRENCY = 8
 _MODELS_LISTED = 20
 _LISTING_TIMEOUT_S = 10  # A wrong URL should not take as long as an answer may.
+_HEALTH_TIMEOUT_S = 5
 _IMAGE_TYPES = {b"\x89PNG": "png", b"\xff\xd8\xff": "jpeg"}  # Those that all servers read.
 # How llama.cpp, vLLM, SGLang and hosted APIs refuse a long prompt.
 _TOO_LONG = re.compile(
@@ -69,8 +72,15 @@ def base_url(given: str) -> str:
     return f"{parts.scheme}://{parts.netloc}{path}"
 
 
+def require_url(request: Request, *more_flags: str) -> None:
+    """Refuses the flags that describe a server if there is none."""
+    for name in (*more_flags, "served-model", "request-timeout"):
+        if name in request.given.split() and not request.url:
+            raise YetoError("E_CONFLICT", f"--{name} needs --url", hint="add --url, or remove it")
+
+
 class Server:
-    """The constructor and all methods raise YetoError."""
+    """The constructor and the methods raise YetoError."""
 
     def __init__(self, request: Request, options: Options) -> None:
         self._request = request
@@ -125,6 +135,17 @@ class Server:
             model = next(one for one in listed if one["id"] == self.model)
             return int(model.get("max_model_len") or model["meta"]["n_ctx"])
         return None
+
+    async def is_up(self, http: aiohttp.ClientSession) -> bool:
+        """Whether it lists its models now. It tries once, and does not raise."""
+        key, timeout = api_key(self._request.api_key_env), aiohttp.ClientTimeout(_HEALTH_TIMEOUT_S)
+        headers = {"Authorization": f"Bearer {key}"} if key else {}
+        with suppress(aiohttp.ClientError, TimeoutError):
+            async with http.get(
+                f"{self.url}/models", headers=headers, timeout=timeout, allow_redirects=False
+            ) as response:
+                return response.status == 200
+        return False
 
     def _only_model(self) -> str:
         hint = "check the URL, which usually ends in /v1, or name the model with --served-model"

@@ -110,9 +110,8 @@ class Sglang(Server):
             words += ["--enable-weights-cpu-backup"] if cls.keeps_weights(settings) else []
         if cls.serves_adapters(settings):
             words += ["--enable-lora", f"--max-lora-rank={options.lora_r}", "--lora-strict-loading"]
-            words += [
-                f"--max-loras-per-batch={1 + max(1, len(settings.adapters))}"
-            ]  # With the base.
+            in_batch = 1 + max(1, len(settings.adapters))  # The base counts as one.
+            words += [f"--max-loras-per-batch={in_batch}"]
             words += ["--lora-target-modules", "qkv_proj", "o_proj"]
             words += ["gate_up_proj", "down_proj"] if options.lora_targets != "attention" else []
         return words
