@@ -3,11 +3,12 @@
 
 import asyncio
 import json
-import re
 import secrets
-import socket
 import sys
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import aiohttp
@@ -15,31 +16,38 @@ from aiohttp import web
 
 from yeto.bridge.chat import api_key
 from yeto.errors import YetoError
+from yeto.inference.address import Address, listen
 from yeto.inference.clients import claude_command, codex_command
-from yeto.inference.models import Models, Serving
+from yeto.inference.models import Models, Serving, open_results
+from yeto.inference.report import joined_notes
 from yeto.inference.request import Request, say
 from yeto.inference.responder import Responder, ServedModel
 from yeto.inference.sampling import requested_sampling
-from yeto.inference.server import Server
+from yeto.inference.server import Server, require_url
 from yeto.inference.text_streams import EngineStream, TextStream, UrlStream
-from yeto.rl.agents.api_server import ApiServer
-from yeto.rl.agents.apis.base import Exchange, Json
+from yeto.rl.agents.api_server import ApiServer, UnknownModel
+from yeto.rl.agents.apis.base import MODEL_NAME, Exchange, Json
 from yeto.rl.agents.replies import ReplyParser
+from yeto.terminal import show_controls
 
-_HOST = "127.0.0.1"
 _BODY_BYTES_MAX = 64 << 20  # Clients send images along, which are left out of the prompt.
 # Of the responses and their items that later requests can name. The oldest go first.
 _STORED_MAX, _STORED_BYTES_MAX = 1000, 64 << 20
-_LOCAL_ORIGIN = re.compile(r"https?://(127\.0\.0\.1|localhost|\[::1\])(:\d+)?")
 _SAMPLING_FLAGS = "temperature", "top_p", "top_k", "seed"
-_ONLY_WITH_URL = "served-model", "request-timeout"
+
+_IsUp = Callable[[], Awaitable[bool]]  # Whether the engine can generate now.
+_Opened = tuple[dict[str, ServedModel], _IsUp]
 
 
 class _ResultServer(ApiServer):
-    def __init__(self, model: ServedModel, request: Request) -> None:
+    def __init__(
+        self, served: dict[str, ServedModel], is_up: _IsUp, request: Request, address: Address
+    ) -> None:
         super().__init__()
-        self._model, self._key = model, api_key(request.api_key_env).encode()
-        self._vocabulary = model.chat.tokenizer.backend.get_vocab_size()
+        self._served, self._is_up, self._address = served, is_up, address
+        self._key = api_key(request.api_key_env).encode()
+        self.model_names = list(served)
+        self.routes = [web.get("/health", self._health)]
         # Agents send fixed sampling settings, which the user can change only with our flags.
         flags = {name: getattr(request, name) for name in _SAMPLING_FLAGS}
         self._overridden = {name: value for name, value in flags.items() if value is not None}
@@ -47,15 +55,17 @@ class _ResultServer(ApiServer):
         self._sizes: dict[str, int] = {}
 
     def admit(self, http: web.Request) -> Json:
-        """A web page must not get in, not even by pointing its own name at loopback."""
-        if http.url.host not in (_HOST, "localhost"):
-            raise web.HTTPForbidden(text=f"use the host name {_HOST} or localhost")
-        if not all(map(_LOCAL_ORIGIN.fullmatch, http.headers.getall("Origin", ()))):
-            raise web.HTTPForbidden(text="requests of web pages from other machines are refused")
+        self._address.check_sender(http)
         if self._key and not self._has_key(http):
             raise web.HTTPUnauthorized(text="the API key is not that of --api-key-env")
         self._forget_oldest()
         return self._stored
+
+    async def _health(self, _: web.Request) -> web.Response:
+        """Anyone may ask, so it gives no cause."""
+        if await self._is_up():
+            return web.json_response({"status": "ok"})
+        return web.json_response({"status": "unavailable"}, status=503)
 
     def _has_key(self, http: web.Request) -> bool:
         bearer = http.headers.get("Authorization", "").partition(" ")[2]
@@ -73,77 +83,125 @@ class _ResultServer(ApiServer):
 
     async def responder(self, http: web.Request, exchange: Exchange) -> Responder:
         exchange.fields.refuse_unknown(exchange.body)
-        settings = exchange.body | self._overridden
-        sampling = requested_sampling(settings, self._model.sampling, self._vocabulary)
+        if len(self._served) > 1:  # A single result answers to any name.
+            if (name := exchange.body.get("model", "")) not in self.model_names:
+                raise UnknownModel(f"model must be one of: {', '.join(self.model_names)}")
+            exchange.model = name
+        model, settings = self._served[exchange.model], exchange.body | self._overridden
+        vocabulary = model.chat.tokenizer.backend.get_vocab_size()
+        sampling = requested_sampling(settings, model.sampling, vocabulary)
         # A huge prompt takes seconds to tokenize.
-        return await asyncio.to_thread(Responder, self._model, sampling, exchange)
+        return await asyncio.to_thread(Responder, model, sampling, exchange)
 
 
-def _listen(port: int) -> socket.socket:
-    try:
-        return socket.create_server((_HOST, port))
-    except OSError as error:
-        what = f"cannot listen on port {port}: {error.strerror}"
-        hint = "choose another with --port, or pass --port 0 for any free one"
-        raise YetoError("E_CONFIG", what, hint=hint) from None
+def _check_several(results: list[Models]) -> None:
+    first = results[0]
+    request, base = first.request, first.sides[-1]
+    for flag, is_given in ("--url", request.url), ("--nf4-base", request.nf4_base):
+        if is_given:
+            raise YetoError("E_CONFLICT", f"{flag} takes one result", hint="serve each one alone")
+    for models in results:
+        side, hint = models.sides[-1], "serve it alone, on another --port"
+        if not side.adapter:
+            what = f"{side.name} is a whole model, and only adapters can be served together"
+        elif side.weights != base.weights:
+            what = f"{side.name} has the base {side.model.place}, not {base.model.place}"
+            hint += "; if these are copies of one model, name it with --base"
+        elif not first.engine_applies(side):
+            what = f"{request.engine} cannot apply {side.name} without merging it into the base"
+            hint += "; hf applies plain LoRA, and SGLang needs a GPU for any adapter"
+        else:
+            continue
+        raise YetoError("E_CONFLICT", what, hint=hint)
 
 
-async def _open_model(models: Models, stack: AsyncExitStack) -> ServedModel:
-    request, chat, sampling = models.request, models.chat, models.interactive_sampling()
-    context = models.length_max
-    stream: TextStream
-    if request.url:
-        server = Server(request, models.options)
-        context = min(context, server.context() or context)
-        http = await stack.enter_async_context(aiohttp.ClientSession(trust_env=True))
-        stream = UrlStream(http, server, request, chat)
-    else:
-        serving = Serving(models, sampling, context)
-        stack.push_async_callback(serving.close)
-        await serving.activate(serving.sides[-1])
-        stream = EngineStream(serving.pool, chat)
+def _base_of(models: Models) -> Models:
+    """With its own tokenizer and template."""
+    request = replace(models.request, result=str(models.sides[-1].model.path))
+    return Models(request, models.scratch, name="base")
+
+
+def _served(models: Models, stream: TextStream, context: int) -> ServedModel:
+    chat, sampling = models.chat, models.interactive_sampling()
     form = bool(models.why_plain), models.result.has_templated_strings
     system = models.options.system_prompt
     return ServedModel(stream, chat, ReplyParser(chat), sampling, context, *form, system)
 
 
-def _announce(models: Models, model: ServedModel, port: int) -> None:
-    root = f"http://{_HOST}:{port}"
+async def _open_url(models: Models, stack: AsyncExitStack) -> _Opened:
+    request = models.request
+    server = Server(request, models.options)
+    context = min(models.length_max, server.context() or models.length_max)
+    http = await stack.enter_async_context(aiohttp.ClientSession(trust_env=True))
+    model = _served(models, UrlStream(http, server, request, models.chat), context)
+    return {MODEL_NAME: model}, partial(server.is_up, http)
+
+
+async def _open_engine(results: list[Models], stack: AsyncExitStack) -> _Opened:
+    first = results[0]
+    sides = [models.sides[-1] for models in results]
+    serving = Serving(first, first.interactive_sampling(), first.length_max, sides=sides)
+    stack.push_async_callback(serving.close)
+    is_alone = len(results) == 1
+    await (serving.activate(serving.sides[0]) if is_alone else serving.activate_all())
+    served = {}
+    for models in results:
+        model = _served(models, EngineStream(serving.pool, models.chat), first.length_max)
+        if models.result.adapter and not is_alone:
+            model = replace(model, sampling=replace(model.sampling, adapter=models.name))
+        served[MODEL_NAME if is_alone else models.name] = model
+
+    async def is_up() -> bool:
+        return not serving.pool.note
+
+    return served, is_up
+
+
+def _announce(first: Models, served: dict[str, ServedModel], root: str) -> None:
+    request, model = first.request, next(iter(served.values()))
     commands = {}
-    if model.parser.reads_calls:
-        key_variable = models.request.api_key_env
-        commands["codex"] = codex_command(models.result, root, model.context, key_variable)
-        commands["claude"] = claude_command(models.result, root, key_variable)
+    if len(served) > 1:
+        say("note: for the commands that connect Codex and Claude Code, serve one result alone")
+    elif model.parser.reads_calls:
+        commands["codex"] = codex_command(first.result, root, model.context, request.api_key_env)
+        commands["claude"] = claude_command(first.result, root, request.api_key_env)
     else:
         say("note: Codex and Claude Code cannot use this model, whose template has no tool calls")
-    if models.request.o != "table":
+    if request.o != "table":
         about = {"schema": "yeto.serve/1", "url": f"{root}/v1", "context": model.context}
-        models.request.print_json(about | {"commands": commands})
+        request.print_json(about | {"commands": commands, "models": list(served)})
         return
     print(f"serving at {root}/v1 with a context of {model.context:,} tokens; Ctrl-C stops")
+    if len(served) > 1:
+        print(show_controls(f"models: {', '.join(served)}"))
     for name, command in zip(("Codex", "Claude Code"), commands.values(), strict=False):
         print(f"connect {name} with:\n  {command}")
     sys.stdout.flush()
 
 
-async def _serve(models: Models, listener: socket.socket) -> None:
+async def _serve(results: list[Models], address: Address) -> None:
+    first = results[0]
     async with AsyncExitStack() as stack:
-        model = await _open_model(models, stack)
-        server = _ResultServer(model, models.request)
-        await stack.enter_async_context(server.serving(listener, _BODY_BYTES_MAX))
-        _announce(models, model, listener.getsockname()[1])
+        opening = _open_url(first, stack) if first.request.url else _open_engine(results, stack)
+        served, is_up = await opening
+        server = _ResultServer(served, is_up, first.request, address)
+        await stack.enter_async_context(server.serving(address.listener, _BODY_BYTES_MAX))
+        _announce(first, served, address.root)
         await asyncio.Event().wait()
 
 
 def run(request: Request, scratch: Path) -> None:
     api_key(request.api_key_env)  # A missing key is reported before the model loads.
-    for name in _ONLY_WITH_URL:
-        if name in request.given.split() and not request.url:
-            raise YetoError("E_CONFLICT", f"--{name} needs --url", hint="add --url, or remove it")
-    with _listen(request.port) as listener:
-        models = Models(request, scratch, fetch_weights=not request.url)
-        if why := models.why_plain:
-            models.notes.append(f"{why}, so it continues a request's last message as text")
-        for note in models.notes:
+    require_url(request)
+    address = listen(request)
+    with address.listener:
+        results = open_results(request, scratch, fetch_weights=not request.url)
+        if len(results) > 1:
+            _check_several(results)
+            results.append(_base_of(results[0]))
+        for models in results:
+            if why := models.why_plain:
+                models.notes.append(f"{why}, so it continues a request's last message as text")
+        for note in joined_notes({models.name: models.notes for models in results}):
             say(f"note: {note}")
-        asyncio.run(_serve(models, listener))
+        asyncio.run(_serve(results, address))

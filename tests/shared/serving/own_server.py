@@ -11,10 +11,11 @@ from yeto.api.command import program
 
 @contextmanager
 def serving(*words):
+    """Yields what it has printed, with its `pid`."""
     command = [program(), "serve", *map(str, words), "--port=0", "-o", "jsonl"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
-            yield json.loads(process.stdout.readline())
+            yield json.loads(process.stdout.readline()) | {"pid": process.pid}
         finally:
             process.terminate()
     assert process.returncode == 128 + signal.SIGTERM

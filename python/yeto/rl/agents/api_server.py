@@ -34,6 +34,10 @@ _KEEP_ALIVE_SECONDS = 1.0
 _INVALID_REQUEST = "E_DATA", "E_MODEL", "E_RANGE"
 
 
+class UnknownModel(Exception):
+    """A request names none of the `model_names`."""
+
+
 class Responder(Protocol):
     """What generates the replies. `Recorder` describes the members."""
 
@@ -227,6 +231,8 @@ async def _api_errors(request: web.Request, handler: Any) -> web.StreamResponse:
         status, message = 404, f"there is no such route; use /{', /'.join(_APIS)} or /models"
     except web.HTTPException as error:
         status, message = error.status, error.text or error.reason
+    except UnknownModel as error:
+        status, message, code = 404, str(error), "model_not_found"
     except LimitReached as error:
         # Agents recognise a full context by the code, or by one of the vendors' two phrases.
         status, code = 400, "context_length_exceeded"
