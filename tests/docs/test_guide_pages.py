@@ -14,6 +14,7 @@ from shared.paths import ROOT
 from shared.runs.backend import NUMPY, NUMPY_ONLY
 from shared.runs.doc_page import DocPage
 from shared.runs.lab import kill_all
+from shared.serving.own_server import serving
 
 
 @pytest.fixture
@@ -45,8 +46,8 @@ def test_running_a_job(open_page, tmp_path):
     assert (page.folder / "loss.html").exists()
 
 
-@pytest.mark.slow(reason="trains twice with PyTorch, and starts four engines")
-def test_the_tutorial(open_page, tmp_path):
+@pytest.mark.slow(reason="trains twice with PyTorch, and starts five engines")
+def test_the_tutorial(open_page, tmp_path, capsys):
     model = str(make_model(tmp_path / "model", "smollm2", initializer_range=0.2))
     page = open_page("guide/tutorial.md", MODEL=model)
     assert len(page.commands()) == 18
@@ -55,6 +56,11 @@ def test_the_tutorial(open_page, tmp_path):
     # The merged model finds its local base through the run.
     command = "yeto eval router --data examples/data/routing.jsonl --max-rows 2 --loss-only --json"
     assert json.loads(page.run(command))["models"]["base"] == model
+
+    (program,) = re.findall(r"```python\n(.*?)```", page.text, re.DOTALL)
+    with serving(page.folder / "sft-adapter") as about:
+        exec(program.replace("http://127.0.0.1:8000/v1", about["url"]), {})
+    assert re.search("team='(billing|delivery|account|technical)'", capsys.readouterr().out)
 
 
 @pytest.mark.slow(reason="trains with PyTorch; test_running_a_job is the quick first run")

@@ -19,7 +19,7 @@ from anthropic.types.beta import message_create_params as beta_messages
 from openai.types.responses import response_create_params
 from peft import LoraConfig, get_peft_model
 from shared.models.chat_fixtures import make_model
-from shared.openai_server import Server
+from shared.openai_server import Server, events
 from shared.serving.own_server import serving
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
@@ -51,13 +51,6 @@ def refusal(*words):
 def base(tmp_path_factory):
     sizes = dict(hidden_size=64, head_dim=32, max_position_embeddings=9000, initializer_range=0.2)
     return make_model(tmp_path_factory.mktemp("base"), "qwen", **sizes)
-
-
-def events(*texts, finish="stop"):
-    """A streamed response of the Completions API."""
-    choices = [{"text": text, "finish_reason": None} for text in texts]
-    choices += [{"text": "", "finish_reason": finish}] * bool(finish)
-    return 200, "".join(f"data: {json.dumps({'choices': [one]})}\n\n" for one in choices), {}
 
 
 @pytest.fixture(scope="module")
@@ -243,7 +236,7 @@ def test_the_table_has_every_field_of_the_clients(table, request_type):
     "extra, said",
     [
         ({"structured_outputs": {"choice": ["a"]}}, "structured_outputs.* is not supported"),
-        ({"top_logprobs": 2}, "top_logprobs must be 0"),
+        ({"top_logprobs": 2}, "logprobs must be true"),
         ({"presence_penalty": "1"}, "from -2 to 2"),
         ({"logit_bias": {"999999": 1}}, "a token id below"),
         ({"logit_bias": {"-1": 1}}, "a token id below"),
@@ -284,8 +277,7 @@ def test_stored_responses_are_limited(scripted):
     engine, about = scripted
     engine.respond = lambda _: events("yes")
     create = partial(clients(about)[0].responses.create, model="any")
-    image = {"type": "input_image", "image_url": "data:image/png;base64," + "A" * (40 << 20)}
-    large = [{"role": "user", "content": [image]}]
+    large = [{"role": "user", "content": "a", "id": "A" * (40 << 20)}]
     unstored, first = create(input="a", store=False), create(input=large)
     assert create(input="a", previous_response_id=first.id).output_text == "yes"
     for gone in unstored, first:

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """`yeto serve --url` in front of the real servers."""
 
+import json
 import os
-from functools import partial
 
+import jsonschema
 import pytest
 from shared.serving import ask_server, programs, tiny
 from shared.serving.calls import UNTIDY_TOOLS
@@ -11,6 +12,13 @@ from shared.serving.programs import Reply, Served, llama_cpp, merge, sglang, tra
 from tokenizers import Tokenizer
 
 pytestmark = pytest.mark.slow(reason="one more model, and servers that take a minute to start")
+SCHEMA = {"type": "object", "properties": {"team": {"enum": ["a", "b"]}}, "required": ["team"]}
+SCHEMA["additionalProperties"] = False
+ROUTE = {"type": "function", "function": {"name": "route", "parameters": SCHEMA}}
+FORCED = {"tools": [ROUTE], "tool_choice": "required", "max_tokens": 200}
+FORMAT = {"type": "json_schema", "json_schema": {"schema": SCHEMA}}
+STRUCTURED = {"response_format": FORMAT, "tool_choice": "none", "max_tokens": 200}
+SCORED = {"logprobs": True, "top_logprobs": 2, "n": 2}
 
 
 @pytest.fixture(scope="module")
@@ -33,5 +41,24 @@ def test_the_trained_tool_round_is_served(merged, program, monkeypatch):
     expected = [Reply("", first, True, [("find", {"word": "my"})]), Reply("billing", second, True)]
     url = f"http://127.0.0.1:{ask_server.PORT}/v1"
     front = [os.environ["YETO_BIN"], "serve", merged.model, f"--url={url}"]
-    monkeypatch.setattr(programs, "_serve", partial(programs._serve, front=front))
+    serve, more = programs._serve, []
+
+    def serve_more(command, requests, **variables):
+        command = [word for word in command if word != "--grammar-backend=none"]
+        extra = [requests[0] | FORCED, *(requests[1] | one for one in (STRUCTURED, SCORED))]
+        replies = serve(command, requests + extra, front=front, **variables)
+        more.extend(replies[2:])
+        return replies[:2]
+
+    monkeypatch.setattr(programs, "_serve", serve_more)
     assert program(merged, questions, UNTIDY_TOOLS) == expected
+    forced, structured, scored = more
+    (call,) = forced["choices"][0]["message"]["tool_calls"]
+    assert call["function"]["name"] == "route"
+    for text in call["function"]["arguments"], structured["choices"][0]["message"]["content"]:
+        jsonschema.validate(json.loads(text), SCHEMA)
+    assert len(scored["choices"]) == 2
+    tokens = scored["choices"][1]["logprobs"]["content"]
+    assert "".join(token["token"] for token in tokens) == "billing"
+    assert all(len(token["top_logprobs"]) == 2 and -1 < token["logprob"] <= 0 for token in tokens)
+    assert scored["usage"]["completion_tokens"] == 2 * (len(tokens) + 1)  # With the stop token.

@@ -15,6 +15,13 @@ def completion(text, finish="stop", usage=None, **message):
     return 200, {"choices": [choice], "usage": usage}, {}
 
 
+def events(*texts, finish="stop"):
+    """A streamed response of the Completions API."""
+    choices = [{"text": text, "finish_reason": None} for text in texts]
+    choices += [{"text": "", "finish_reason": finish}] * bool(finish)
+    return 200, "".join(f"data: {json.dumps({'choices': [one]})}\n\n" for one in choices), {}
+
+
 class Handler(BaseHTTPRequestHandler):
     def log_message(self, *arguments):
         pass

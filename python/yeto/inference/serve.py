@@ -21,16 +21,18 @@ from yeto.inference.clients import claude_command, codex_command
 from yeto.inference.models import Models, Serving, open_results
 from yeto.inference.report import joined_notes
 from yeto.inference.request import Request, say
+from yeto.inference.request_images import RequestImages, with_marked_images
+from yeto.inference.request_prompts import PromptForm
 from yeto.inference.responder import Responder, ServedModel
 from yeto.inference.sampling import requested_sampling
 from yeto.inference.server import Server, require_url
 from yeto.inference.text_streams import EngineStream, TextStream, UrlStream
-from yeto.rl.agents.api_server import ApiServer, UnknownModel
+from yeto.rl.agents.api_server import Api, ApiServer, UnknownModel
 from yeto.rl.agents.apis.base import MODEL_NAME, Exchange, Json
 from yeto.rl.agents.replies import ReplyParser
 from yeto.terminal import show_controls
 
-_BODY_BYTES_MAX = 64 << 20  # Clients send images along, which are left out of the prompt.
+_BODY_BYTES_MAX = 64 << 20  # Clients send images in base64.
 # Of the responses and their items that later requests can name. The oldest go first.
 _STORED_MAX, _STORED_BYTES_MAX = 1000, 64 << 20
 _SAMPLING_FLAGS = "temperature", "top_p", "top_k", "seed"
@@ -81,6 +83,9 @@ class _ResultServer(ApiServer):
             oldest = next(iter(stored))
             del stored[oldest], sizes[oldest]
 
+    def exchange(self, api: Api, body: Json, stored: Json) -> Exchange:
+        return api(with_marked_images(body), stored, is_recorded=False)
+
     async def responder(self, http: web.Request, exchange: Exchange) -> Responder:
         exchange.fields.refuse_unknown(exchange.body)
         if len(self._served) > 1:  # A single result answers to any name.
@@ -121,11 +126,11 @@ def _base_of(models: Models) -> Models:
     return Models(request, models.scratch, name="base")
 
 
-def _served(models: Models, stream: TextStream, context: int) -> ServedModel:
+def _served(models: Models, stream: TextStream, context: int, images: RequestImages) -> ServedModel:
     chat, sampling = models.chat, models.interactive_sampling()
-    form = bool(models.why_plain), models.result.has_templated_strings
-    system = models.options.system_prompt
-    return ServedModel(stream, chat, ReplyParser(chat), sampling, context, *form, system)
+    return ServedModel(
+        stream, chat, ReplyParser(chat), sampling, context, PromptForm(models, images)
+    )
 
 
 async def _open_url(models: Models, stack: AsyncExitStack) -> _Opened:
@@ -133,20 +138,22 @@ async def _open_url(models: Models, stack: AsyncExitStack) -> _Opened:
     server = Server(request, models.options)
     context = min(models.length_max, server.context() or models.length_max)
     http = await stack.enter_async_context(aiohttp.ClientSession(trust_env=True))
-    model = _served(models, UrlStream(http, server, request, models.chat), context)
+    stream = UrlStream(http, server, request, models.chat)
+    model = _served(models, stream, context, RequestImages(models))
     return {MODEL_NAME: model}, partial(server.is_up, http)
 
 
 async def _open_engine(results: list[Models], stack: AsyncExitStack) -> _Opened:
     first = results[0]
     sides = [models.sides[-1] for models in results]
-    serving = Serving(first, first.interactive_sampling(), first.length_max, sides=sides)
+    images, context = RequestImages(first), first.length_max
+    serving = Serving(first, first.interactive_sampling(), context, images.processor, sides)
     stack.push_async_callback(serving.close)
     is_alone = len(results) == 1
     await (serving.activate(serving.sides[0]) if is_alone else serving.activate_all())
     served = {}
     for models in results:
-        model = _served(models, EngineStream(serving.pool, models.chat), first.length_max)
+        model = _served(models, EngineStream(serving.pool, models.chat), context, images)
         if models.result.adapter and not is_alone:
             model = replace(model, sampling=replace(model.sampling, adapter=models.name))
         served[MODEL_NAME if is_alone else models.name] = model

@@ -147,6 +147,11 @@ class Server:
                 return response.status == 200
         return False
 
+    def is_llama_cpp(self) -> bool:
+        with suppress(LookupError, TypeError):
+            return any(one["owned_by"] == "llamacpp" for one in self._send("models", None)["data"])
+        return False
+
     def _only_model(self) -> str:
         hint = "check the URL, which usually ends in /v1, or name the model with --served-model"
         try:

@@ -5,6 +5,7 @@ import asyncio
 import json
 import socket
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
@@ -22,7 +23,7 @@ from yeto.rl.agents.apis.responses import Responses
 from yeto.rl.agents.recorder import LimitReached, Request, Turn, error_text
 from yeto.rl.agents.replies import Reply
 
-Api = Callable[[Json, Json], Exchange]
+Api = Callable[..., Exchange]  # With the arguments of `Exchange`.
 Watcher = Callable[[Reply], Awaitable[None]]
 _APIS: dict[str, Api] = {
     "chat/completions": ChatCompletion,
@@ -70,6 +71,9 @@ class ApiServer(ABC):
     @abstractmethod
     async def responder(self, http: web.Request, exchange: Exchange) -> Responder: ...
 
+    def exchange(self, api: Api, body: Json, stored: Json) -> Exchange:
+        return api(body, stored)
+
     async def respond(self, http: web.Request, exchange: Exchange) -> web.StreamResponse:
         return await answer(http, exchange, await self.responder(http, exchange), False)
 
@@ -105,7 +109,7 @@ class ApiServer(ABC):
     async def _read(self, api: Api, http: web.Request) -> Exchange:
         self.admit(http)
         body = _read_body(await http.read())
-        return api(body, self.admit(http))  # An episode may have ended meanwhile.
+        return self.exchange(api, body, self.admit(http))  # An episode may have ended meanwhile.
 
     async def _count_tokens(self, http: web.Request) -> web.Response:
         exchange = await self._read(Messages, http)
@@ -140,7 +144,7 @@ async def answer(
 ) -> web.StreamResponse:
     was_refused = responder.refused
     try:
-        turn = responder.begin(exchange.request, is_retry)
+        turns = [responder.begin(request, is_retry) for request in exchange.requests]
     except LimitReached:
         if was_refused or (empty := exchange.response_at_limit()) is None:
             raise
@@ -150,18 +154,20 @@ async def answer(
     try:
         if exchange.streams:
             await response.prepare(http)
-            await _stream(http, response, exchange, responder, turn)
+            await _stream(http, response, exchange, responder, turns)
         else:
             with _kept_alive(http, response, lambda: " "):  # Clients skip white space before JSON.
-                await responder.generate(turn)
+                await _all_of([responder.generate(turn) for turn in turns])
             if not response.prepared:
-                return web.json_response(exchange.response(turn))
-            await response.write(json.dumps(exchange.response(turn)).encode())
+                return web.json_response(exchange.whole_response(turns))
+            await response.write(json.dumps(exchange.whole_response(turns)).encode())
     except asyncio.CancelledError:
-        responder.abandon(turn, exchange.streams)
+        for turn in turns:
+            responder.abandon(turn, exchange.streams)
         raise
     except ConnectionError:
-        responder.abandon(turn, exchange.streams)
+        for turn in turns:
+            responder.abandon(turn, exchange.streams)
     except YetoError as error:
         log.warning(f"a reply has failed: {error_text(error)}")
         if not response.prepared:
@@ -172,6 +178,18 @@ async def answer(
         elif http.transport:  # Status 200 is sent, so clients would take any body for a reply.
             http.transport.abort()
     return response
+
+
+async def _all_of(jobs: Sequence[Awaitable[None]]) -> None:
+    """The first failure cancels the others."""
+    if len(jobs) == 1:  # Without a task, an episode's tokens are recorded before a cancel returns.
+        return await jobs[0]
+    tasks = list(map(asyncio.ensure_future, jobs))
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
 
 
 @contextmanager
@@ -199,27 +217,29 @@ async def _stream(
     stream: web.StreamResponse,
     exchange: Exchange,
     responder: Responder,
-    turn: Turn,
+    turns: Sequence[Turn],
 ) -> None:
-    sent = {True: 0, False: 0}
+    sent: Counter[tuple[Turn, bool]] = Counter()  # Characters of the reasoning and of the content.
 
     async def send(events: Iterable[Json], end: str = "") -> None:
         await stream.write(("".join(map(exchange.frame, events)) + end).encode())
 
-    async def send_text(reply: Reply) -> None:
+    async def send_text(turn: Turn, reply: Reply) -> None:
         for is_reasoning, text in ((True, reply.reasoning), (False, reply.content)):
-            if len(text) > sent[is_reasoning]:
-                await send(exchange.text_events(text[sent[is_reasoning] :], is_reasoning))
-                sent[is_reasoning] = len(text)
+            if new := text[sent[turn, is_reasoning] :]:
+                await send(exchange.text_events(turn, new, is_reasoning))
+                sent[turn, is_reasoning] = len(text)
 
     def filler() -> str:
         return "".join(map(exchange.frame, exchange.waiting_events())) or ": keep-alive\n\n"
 
-    await send(exchange.first_events(turn))
+    await send(event for turn in turns for event in exchange.first_events(turn))
     with _kept_alive(http, stream, filler):
-        await responder.generate(turn, send_text)
-    await send_text(turn.reply)
-    await send(exchange.last_events(turn), exchange.end_of_stream)
+        await _all_of([responder.generate(turn, partial(send_text, turn)) for turn in turns])
+    for turn in turns:
+        await send_text(turn, turn.reply)
+    last = [event for turn in turns for event in exchange.last_events(turn)]
+    await send([*last, *exchange.closing_events(turns)], exchange.end_of_stream)
 
 
 @web.middleware

@@ -67,6 +67,7 @@ class Request:
     hides_reasoning: bool = False  # The client is not given the reasoning, so cannot send it back.
     ids: Sequence[int] | None = None  # Those of `text`, if the client has tokenized it.
     has_media: bool = False  # `messages` have a placeholder for each image, recording or file.
+    choice: int = 0  # Its index among the replies that one request to `yeto serve` asks for.
 
     @property
     def callable_tools(self) -> Tools | None:
@@ -140,7 +141,13 @@ class Turn:
     streamed: bool = False  # The client that left had been sent the beginning.
     left_in_pause: bool = False  # It left while the engines were paused.
     action: str = ""  # What an environment's `step` gets of `text`.
+    counted: int = 0  # Generated tokens that `new` lacks: `yeto serve` keeps none.
+    logprobs: list[dict[str, Any]] | None = None  # For the client, as in Chat Completions.
     _piece: _Piece | None = None  # The engine call that has not returned.
+
+    @property
+    def new_tokens(self) -> int:
+        return len(self.new.ids) + self.counted
 
     @cached_property
     def _untagged_prompt(self) -> str:

@@ -63,6 +63,9 @@ class ReplyParser:
         self.stop_pattern = re.compile("|".join(map(re.escape, filter(None, stops))) or "(?!)")
         self._reasoning = chat.reasoning
         self._reasons = "Zjx7" in self._render(chat, Reply("Zjx7", "Wk"))
+        self._closing = self._reasoning.closing if self._reasoning else THINK_CLOSE
+        answered = self._render(chat, Reply("Zjx7", "Wk")).partition(self._closing)[2]
+        self._gap = answered[: len(answered) - len(answered.lstrip())]  # After the reasoning.
         call = Call("find", {"word": "Zjx7"})
         text = self._render(chat, Reply("", "", (call,)))
         self._format = next((one for one in FORMATS if one.split(text, ())[1] == (call,)), None)
@@ -90,6 +93,29 @@ class ReplyParser:
         is `answer`, under a name that no tool has."""
         call = Reply("", "", (Call(tool, {"yeto_trial": "Zjx7"}),)) if tool else None
         return self._render(chat, call or Reply("", "Zjx7")).replace("Zjx7", answer) or answer
+
+    def write_call(self, chat: ChatTokenizer, name: str, arguments: dict[str, Any]) -> str:
+        """The call alone, as a model generates it."""
+        text = self._render(chat, Reply("", "", (Call("Zjx7", arguments),)))
+        if not (found := self._format and re.search(self._format.pattern, text, re.DOTALL)):
+            raise YetoError("E_MODEL", f"the chat template cannot write a call of {name}")
+        return found[0].replace("Zjx7", name, 1)
+
+    def before_calls(self, text: str) -> str:
+        return _before(text, self._format.starts if self._format else ())
+
+    def reasoning_part(self, prompt: str, text: str, before_call: bool) -> str:
+        """The reasoning that `text` begins with, closed so that an answer or a call can follow."""
+        head = text.partition(self._closing)[0]
+        if self._format and self._format.is_channel:
+            return self.before_calls(head) + self._closing * (not before_call)
+        is_open = self._split_reasoning(prompt, head + "Wk")[0].endswith("Wk")
+        return head + self._closing + self._gap if is_open else ""
+
+    def answer_begin(self, prompt: str, text: str) -> int:
+        """The place in `text` after its reasoning, which may be beyond the end."""
+        begin = len(self.reasoning_part(prompt, text, False).rstrip())
+        return begin and begin + len(text[begin:]) - len(text[begin:].lstrip())
 
     def parse(self, prompt: str, text: str, tools: Tools | None) -> Reply:
         """`text` follows the rendered `prompt`. Without `tools` it holds no calls."""

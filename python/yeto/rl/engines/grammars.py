@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 # With unlimited white space, a small model can write nothing else until its tokens run out.
 _JSON_OPTIONS = {"whitespace_pattern": r"[ \n\t]{1,40}"}
+_ONE_LINE = {"whitespace_flexible": False, "item_separator": ", ?", "key_separator": ": ?"}
 _ERROR_CHARACTERS_MAX = 300
 
 
@@ -62,6 +63,11 @@ def lark(rules: Sequence[str]) -> str:
 
 def grammar_of(sampling: Sampling) -> str | None:
     return _schema_grammar(json.loads(sampling.schema)) if sampling.schema else sampling.grammar
+
+
+def on_one_line(grammar: str) -> str:
+    """For vLLM, whose llguidance 1.7 repeats a pattern for white space without limit."""
+    return grammar.replace(json.dumps(_JSON_OPTIONS), json.dumps(_ONE_LINE))
 
 
 def _schema_grammar(schema: Mapping[str, Any]) -> str:

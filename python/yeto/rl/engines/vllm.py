@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto._core._model import Trait, families_with
-from yeto.rl.engines.grammars import grammar_of
+from yeto.rl.engines.grammars import grammar_of, on_one_line
 from yeto.rl.engines.memory import SCORED_TOKENS
 from yeto.rl.engines.server import NO_TIMEOUT_SECONDS, Server, Tokens, check_expansion
 from yeto.rl.engines.settings import Settings
@@ -149,7 +149,7 @@ class Vllm(Server):
             **sampling.adjustments,
         }
         if grammar := grammar_of(sampling):
-            parameters["structured_outputs"] = {"grammar": grammar}
+            parameters["structured_outputs"] = {"grammar": on_one_line(grammar)}
         unused, read = (
             (None, _with_top) if sampling.top_logprobs else (_TOP_LOGPROBS, _ID_AND_LOGPROB)
         )

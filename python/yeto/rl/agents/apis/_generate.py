@@ -64,7 +64,7 @@ class Generate(Exchange):
         """Generate functions end at the reason `length`, and Miles would repeat a refusal."""
         return self.response(Turn(self.request, "", list(self.request.ids or ()), None))
 
-    def text_events(self, text: str, is_reasoning: bool) -> Iterator[Json]:
+    def text_events(self, turn: Turn, text: str, is_reasoning: bool) -> Iterator[Json]:
         yield from ()  # `stream` is refused.
 
     def last_events(self, turn: Turn) -> Iterator[Json]:

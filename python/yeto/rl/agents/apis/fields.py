@@ -4,7 +4,7 @@
 import json
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from yeto.errors import YetoError
@@ -28,12 +28,14 @@ class Fields:
     # These concern a vendor's billing, storage or own tools, or ask for more or less reasoning,
     # which a result does as it was trained.
     inert: str
-    fixed: Mapping[
-        str, tuple[Any, ...]
-    ]  # Supported only with these values. A dot enters an object.
+    # Supported only with these values. A dot enters an object.
+    fixed: Mapping[str, tuple[Any, ...]]
+    # `yeto serve` obeys these. RL cannot record their effect, so it takes only these values.
+    served: Mapping[str, tuple[Any, ...]] = field(default_factory=dict)
 
     def knows(self, name: str) -> bool:
-        listed = *_OBEYED, *_INERT, *self.obeyed.split(), *self.inert.split(), *self.fixed
+        listed = [*_OBEYED, *_INERT, *self.obeyed.split(), *self.inert.split()]
+        listed += [*self.fixed, *self.served]
         return name in {one.partition(".")[0] for one in listed} or bool(_BOOKKEEPING.search(name))
 
     def refuse_unknown(self, body: Mapping[str, Any]) -> None:
@@ -48,44 +50,38 @@ def _left_out(names: str) -> dict[str, tuple[()]]:
 
 
 COMPLETIONS = Fields(
-    "prompt max_tokens stop stream_options",
+    "prompt max_tokens stop stream_options response_format",
     "",
-    {"n": (1,), "best_of": (1,), "echo": (False,), "suffix": ("",), "logprobs": ()},
+    {"best_of": (1,), "echo": (False,), "suffix": ("",)},
+    {"n": (1,), "logprobs": ()},
 )
 CHAT = Fields(
-    "messages tools parallel_tool_calls max_tokens max_completion_tokens stop stream_options",
+    "messages tools parallel_tool_calls max_tokens max_completion_tokens stop stream_options "
+    "continue_final_message add_generation_prompt",
     "store prediction reasoning_effort verbosity web_search_options",
+    {"modalities": (["text"],), **_left_out("functions function_call audio moderation")},
     {
         "n": (1,),
         "tool_choice": ("auto", "none"),
         "response_format": ({"type": "text"},),
         "logprobs": (False,),
         "top_logprobs": (0,),
-        "modalities": (["text"],),
-        **_left_out("functions function_call audio moderation"),
     },
 )
 RESPONSES = Fields(
-    "input instructions tools parallel_tool_calls max_output_tokens previous_response_id store",
-    "access_programs background_options context_management include max_tool_calls reasoning "
+    "input instructions tools parallel_tool_calls max_output_tokens previous_response_id store "
+    "include",
+    "access_programs background_options context_management max_tool_calls reasoning "
     "storage_routing stream_options truncation",
-    {
-        "tool_choice": ("auto", "none"),
-        "text.format": ({"type": "text"},),
-        "background": (False,),
-        "top_logprobs": (0,),
-        **_left_out("conversation prompt image moderation"),
-    },
+    {"background": (False,), **_left_out("conversation prompt image moderation")},
+    {"tool_choice": ("auto", "none"), "text.format": ({"type": "text"},), "top_logprobs": (0,)},
 )
 MESSAGES = Fields(
     "messages system tools max_tokens stop_sequences thinking",
     "betas billing_policy container context_management fallback_credit_token fallbacks "
     "inference_geo resumption server_timeout_minutes speed",
-    {
-        "tool_choice.type": ("auto", "none"),
-        "mcp_servers": ([],),
-        **_left_out("output_config.format output_format compaction thread"),
-    },
+    {"mcp_servers": ([],), **_left_out("compaction thread")},
+    {"tool_choice.type": ("auto", "none"), **_left_out("output_config.format output_format")},
 )
 GENERATE = Fields(
     "text input_ids",

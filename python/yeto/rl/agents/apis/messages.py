@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from yeto._core.data import RequestApi
-from yeto.rl.agents.apis.base import Exchange, Json, check, member, objects
+from yeto.rl.agents.apis.base import Exchange, Json, check, member, objects, schema_in
+from yeto.rl.agents.apis.demands import Demands
 from yeto.rl.agents.apis.fields import MESSAGES
 from yeto.rl.agents.recorder import Request, Turn
 
@@ -21,7 +22,7 @@ class Messages(Exchange):
         roles = [one.get("role") for one in objects(self.body, "messages")]
         roles = [role for role in roles if role != "system"]
         expected = "a list that ends with the user's message; a reply cannot be prefilled"
-        check("messages", roles and roles[-1] != "assistant", expected)
+        check("messages", roles and not (self.is_recorded and roles[-1] == "assistant"), expected)
         thinking = member(self.body, "thinking", dict, {}).get("type", "disabled")
         return replace(
             self.read_conversation(RequestApi.MESSAGES, self.body),
@@ -29,6 +30,19 @@ class Messages(Exchange):
             max_tokens=self.max_tokens("max_tokens"),
             stop=self.stop_strings("stop_sequences"),
             hides_reasoning=thinking == "disabled",  # Such agents read `content[0].text`.
+        )
+
+    def demands(self) -> Demands:
+        body, choice = self.body, member(self.body, "tool_choice", dict, {"type": "auto"})
+        kind = choice.get("type")
+        check(
+            "tool_choice.type", kind in ("auto", "none", "any", "tool"), "auto, none, any or tool"
+        )
+        schema = schema_in(member(body, "output_config", dict, {}), "format")
+        return replace(
+            self.tool_demands(kind == "any", choice if kind == "tool" else None),
+            schema=schema_in(body, "output_format") if schema is None else schema,
+            is_prefilled=any(one["role"] == "assistant" for one in self.request.messages[-1:]),
         )
 
     @property
@@ -54,14 +68,14 @@ class Messages(Exchange):
             "content": blocks,
             "stop_reason": reason if turn.stopped else "max_tokens",
             "stop_sequence": turn.stop_string or None,
-            "usage": {"input_tokens": len(turn.context), "output_tokens": len(turn.new.ids)},
+            "usage": {"input_tokens": len(turn.context), "output_tokens": turn.new_tokens},
         }
 
     def first_events(self, turn: Turn) -> Iterator[Json]:
         message: Json = self.response(turn) | {"content": [], "stop_reason": None}
         yield {"type": "message_start", "message": message}
 
-    def text_events(self, text: str, is_reasoning: bool) -> Iterator[Json]:
+    def text_events(self, turn: Turn, text: str, is_reasoning: bool) -> Iterator[Json]:
         if is_reasoning and self.request.hides_reasoning:
             yield {"type": "ping"}
             return

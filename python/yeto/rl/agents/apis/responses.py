@@ -6,7 +6,8 @@ from dataclasses import replace
 from typing import Any
 
 from yeto._core.data import RequestApi
-from yeto.rl.agents.apis.base import Exchange, Json, check, member, objects
+from yeto.rl.agents.apis.base import Exchange, Json, check, member, objects, schema_in
+from yeto.rl.agents.apis.demands import Demands
 from yeto.rl.agents.apis.fields import RESPONSES
 from yeto.rl.agents.recorder import Request, Turn
 
@@ -32,6 +33,15 @@ class Responses(Exchange):
             max_tokens=self.max_tokens("max_output_tokens"),
         )
 
+    def demands(self) -> Demands:
+        top = self.top_logprobs("top_logprobs")
+        is_scored = top or "message.output_text.logprobs" in member(self.body, "include", list, [])
+        return replace(
+            self.openai_tool_demands(),
+            schema=schema_in(member(self.body, "text", dict, {}), "format"),
+            top_logprobs=top if is_scored else None,
+        )
+
     @property
     def allows_parallel_calls(self) -> bool:
         """Codex always sends false if its tools are items of the input, and runs all calls."""
@@ -53,10 +63,10 @@ class Responses(Exchange):
         return item
 
     def response(self, turn: Turn) -> Json:
-        reply, prompt, new = turn.reply, len(turn.context), len(turn.new.ids)
+        reply, prompt, new = turn.reply, len(turn.context), turn.new_tokens
         output = [self._text_item(reply.reasoning, True)] if reply.reasoning else []
         if reply.content or not reply.calls:
-            output.append(self._text_item(reply.content, False))
+            output.append(self._text_item(reply.content, False, turn.logprobs))
         output += self._call_items(turn)
         self.stored.update({item["id"]: item for item in output})
         if self.body.get("store") is not False:
@@ -89,9 +99,10 @@ class Responses(Exchange):
             "tools": objects(self.body, "tools"),
         }
 
-    def _text_item(self, text: str, is_reasoning: bool) -> Json:
+    def _text_item(self, text: str, is_reasoning: bool, logprobs: list[Json] | None = None) -> Json:
         item: Json = {"id": f"msg_{self.id}", "type": "message", "role": "assistant"}
         part: Json = {"type": "output_text", "text": text, "annotations": []}
+        part |= {} if logprobs is None else {"logprobs": logprobs}
         if is_reasoning:
             item = {"id": f"rs_{self.id}", "type": "reasoning", "summary": []}
             part = {"type": "reasoning_text", "text": text}
@@ -128,21 +139,23 @@ class Responses(Exchange):
         yield {"type": "response.failed", "response": self._empty_response() | failed}
         yield from super().failure_events(message)
 
-    def text_events(self, text: str, is_reasoning: bool) -> Iterator[Json]:
+    def text_events(self, turn: Turn, text: str, is_reasoning: bool) -> Iterator[Json]:
         item = self._text_item("", is_reasoning)
         (part,), place = item["content"], {"item_id": item["id"], "content_index": 0}
         if self._open is None or self._open[1] != is_reasoning:
-            yield from self._close_text()
+            yield from self._close_text(turn)
             self._open = "", is_reasoning
             yield self._added(item | {"content": []})
             yield self._event("content_part.added", **place, part=part)
         self._open = self._open[0] + text, is_reasoning
-        yield self._event(f"{part['type']}.delta", **place, delta=text, logprobs=[])
+        logprobs = [] if is_reasoning else self.unsent_logprobs(turn)
+        yield self._event(f"{part['type']}.delta", **place, delta=text, logprobs=logprobs)
 
     def last_events(self, turn: Turn) -> Iterator[Json]:
-        if not (turn.reply.content or turn.reply.calls):
-            yield from self.text_events("", False)
-        yield from self._close_text()
+        has_unsent = len(turn.logprobs or ()) > self.logprobs_sent.get(0, 0)
+        if not turn.reply.calls and (has_unsent or not turn.reply.content):
+            yield from self.text_events(turn, "", False)
+        yield from self._close_text(turn)
         for item in self._call_items(turn):
             key = "arguments" if "arguments" in item else "input"
             kind, place = f"{item['type']}_{key}", {"item_id": item["id"]}
@@ -155,11 +168,12 @@ class Responses(Exchange):
         response = self.response(turn)
         yield {"type": f"response.{response['status']}", "response": response}
 
-    def _close_text(self) -> Iterator[Json]:
+    def _close_text(self, turn: Turn) -> Iterator[Json]:
         if self._open:
-            item = self._text_item(*self._open)
+            item = self._text_item(*self._open, turn.logprobs)
             (part,), place = item["content"], {"item_id": item["id"], "content_index": 0}
-            yield self._event(f"{part['type']}.done", **place, text=part["text"], logprobs=[])
+            whole = {"text": part["text"], "logprobs": part.get("logprobs", [])}
+            yield self._event(f"{part['type']}.done", **place, **whole)
             yield self._event("content_part.done", **place, part=part)
             yield from self._done(item)
 
