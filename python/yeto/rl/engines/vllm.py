@@ -102,7 +102,8 @@ class Vllm(Server):
         if cls.serves_adapters(settings):
             rank = next(rank for rank in _LORA_RANKS if rank >= options.lora_r)
             words += ["--enable-lora", f"--max-lora-rank={rank}"]
-            words += [f"--max-loras={len(settings.adapters)}"] if settings.adapters else []
+            if settings.adapters:  # On CPU, the base gets the last slot, so that must stay empty.
+                words += [f"--max-loras={len(settings.adapters) + settings.on_cpu}"]
             if settings.model.has_experts:  # Experts have no adapter, and keep their usual kernels.
                 words += ["--lora-target-modules", "qkv_proj", "o_proj"]
                 words += ["gate_up_proj", "down_proj"]  # Of dense layers and shared experts.
