@@ -97,7 +97,8 @@ SUBJECTS = {
     ),
     "preference": paths("data/rows/preferences", "tasks/preference"),
     "results": paths(
-        "adapter artifact export lineage model/tensor_names weights", "inference backends/serving"
+        "adapter artifact export lineage model/tensor_names weights data/rows/questions",
+        "inference backends/serving api/answers",
     ),
     "rl_engines": paths(python="rl/engines rl/environments", other="docker tests/engines"),
     "rl_fleet": paths(

@@ -16,6 +16,7 @@ __all__ = [
     "Run",
     "YetoError",
     "compare",
+    "generate",
     "home",
     "launch",
     "merge",

@@ -1,5 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-from yeto.api import ComparedRun, Comparison, Run, YetoError, compare, launch, merge, shape
+from yeto.api import (
+    ComparedRun,
+    Comparison,
+    Run,
+    YetoError,
+    compare,
+    generate,
+    launch,
+    merge,
+    shape,
+)
 from yeto.api import eval as eval
 
 __all__ = [
@@ -8,6 +18,7 @@ __all__ = [
     "Run",
     "YetoError",
     "compare",
+    "generate",
     "home",
     "launch",
     "merge",

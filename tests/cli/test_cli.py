@@ -54,7 +54,7 @@ def test_bare_yeto_is_help(yeto: Yeto) -> None:
     # C-2
     assert yeto().stdout == yeto("--help").stdout
     first = yeto().stdout.split("\n\n")[2].splitlines()
-    everyday = "everyday launch status compare logs stop-run down eval chat serve merge"
+    everyday = "everyday launch status compare logs stop-run down eval chat generate serve merge"
     assert [line.split()[0] for line in first] == everyday.split()
     assert yeto("--version").stdout.startswith("yeto ")
 

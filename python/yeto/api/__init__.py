@@ -7,6 +7,7 @@ import os
 from os import PathLike
 from typing import TYPE_CHECKING, Any, Unpack
 
+from yeto.api.answers import generate
 from yeto.api.command import call
 from yeto.api.comparison import ComparedRun, Comparison
 from yeto.api.run import Run
@@ -22,6 +23,7 @@ __all__ = [
     "YetoError",
     "compare",
     "eval",
+    "generate",
     "launch",
     "merge",
     "shape",

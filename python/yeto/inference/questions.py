@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `yeto eval` asks: a row up to one of its answers, as a client would send it."""
+"""What `yeto eval` and `generate` ask: a row up to an answer, as a client would send it."""
 
 import hashlib
 import json
@@ -29,6 +29,7 @@ from yeto.text.conversation import (
 from yeto.text.dialect import Dialect
 from yeto.text.images import ImageReader, RowImage
 
+_CHARACTERS_PER_TOKEN_MAX = 16
 _JSON_TYPES = {
     str: "string",
     int: "number",
@@ -126,6 +127,10 @@ class SplitRow:
         """A measure of the prompt's length that needs no tokenizer."""
         return sum(map(len, strings_in(self.prompt)))
 
+    def may_fit(self, tokens: int) -> bool:
+        """False for a prompt that is so long that it need not be tokenized."""
+        return self.characters <= _CHARACTERS_PER_TOKEN_MAX * tokens
+
 
 def split_row(row_json: str, images: ImageReader, strip_reasoning: bool) -> SplitRow | None:
     """Before the last answer. None for a row without a prompt. Raises RowRefused for an image that
@@ -137,6 +142,14 @@ def split_row(row_json: str, images: ImageReader, strip_reasoning: bool) -> Spli
         return None
     last = max(trained_turns(row["messages"], "last"), default=0)
     return _split_chat(row, last, images, strip_reasoning) if last else None
+
+
+def split_open_row(row_json: str, images: ImageReader, strip_reasoning: bool) -> SplitRow:
+    """A row of `visit_questions`. Raises as `split_row` does."""
+    row = parse_json(row_json)
+    if row["kind"] == "completion":
+        return SplitRow(row["prompt"], {"content": ""})
+    return _split_chat(row, len(row["messages"]) - 1, images, strip_reasoning)
 
 
 def split_turn(
@@ -184,6 +197,17 @@ def visit_rows(
     """See `visit_rows` in _core/data.pyi. Returns the lines of the data check."""
     os.environ.setdefault("YETO_PYTHON", sys.executable)  # It reads Parquet and CSV files.
     return data.visit_rows(recipe, not images.refusal, model, visit).splitlines()
+
+
+def visit_questions(
+    recipe: dict[str, Any],
+    images: ImageReader,
+    model: ChatModel,
+    visit: Callable[[str, str, str, str, list[str]], None],
+) -> list[str]:
+    """See `visit_questions` in _core/data.pyi."""
+    os.environ.setdefault("YETO_PYTHON", sys.executable)
+    return data.visit_questions(recipe, not images.refusal, model, visit)
 
 
 def file_and_line(place: str) -> str:

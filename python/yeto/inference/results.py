@@ -132,7 +132,7 @@ def learner_options(request: Request, recipe: dict[str, Any]) -> Options:
         words += [flag if one is True else f"{flag}={one}" for one in values]
     words = [word for word in words if key(word) not in map(key, request.learner_flags)]
     if ["--system-prompt"] not in map(key, request.learner_flags) and request.system is None:
-        words += _system_prompt_flag(recipe, is_needed=request.command == "eval")
+        words += _system_prompt_flag(recipe, is_needed=bool(request.data))
     words += [f"--data={source}" for source in (request.data or "unused").split("\n")]
     words += [
         f"--model={request.result or 'unused'}",

@@ -56,7 +56,6 @@ from yeto.text.processor import ImageProcessor
 _MODES = {"sft": ["sft"], "preference": list(PREFERENCE_MODES)}
 _SPLIT = ("val_rows", "val_fraction", "val_seed", "max_rows")
 _LAST_ANSWER = {"train_on": "last", "train_reasoning": "yes", "train_tool_calls": "yes"}
-_CHARACTERS_PER_TOKEN_MAX = 16  # A longer prompt is shortened without being tokenized first.
 
 
 @dataclass(frozen=True)
@@ -542,11 +541,7 @@ class ModelReader(Reader):
         usual = min(max(SHORT_ANSWER_TOKENS, 2 * tokens), length // 4)
         for space in sorted({max(usual, tokens), tokens}, reverse=True):
             if fitted := row.fitted(partial(self._has_at_most, length - space)):
-                ids = self._encode_alone(fitted)
-                images = (
-                    PromptImages(self._images, row.images, len(ids), ()) if row.images else None
-                )
-                prompt = Prompt(ids, self._chat.decode(ids, special=True), {}, place, images=images)
+                prompt = self._prompt_of(place, fitted)
                 return Question(prompt, fitted.query(), reference, tokens, fitted)
         what = f"its shortest prompt and its answer do not fit into {length:,} tokens"
         raise RowRefused("too-long", what)
@@ -560,9 +555,15 @@ class ModelReader(Reader):
         return replace(row, prompt=prompt, answer=answer)
 
     def _has_at_most(self, tokens: int, row: SplitRow) -> bool:
-        if row.characters > _CHARACTERS_PER_TOKEN_MAX * tokens:
-            return False
-        return len(self._encode_alone(row)) <= tokens
+        return row.may_fit(tokens) and len(self._encode_alone(row)) <= tokens
+
+    def _prompt_of(self, place: str, row: SplitRow) -> Prompt:
+        ids, images = self._encode_alone(row), None
+        if row.images:
+            self._images.check_tokens(ids, row.images)
+            short = self._encode_alone(replace(row, images=[]))
+            images = PromptImages(self._images, row.images, len(ids), short)
+        return Prompt(ids, self._chat.decode(ids, special=True), {}, place, images=images)
 
     def _encode_alone(self, row: SplitRow) -> list[int]:
         def expand(text: str) -> str:
