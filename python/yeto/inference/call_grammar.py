@@ -40,19 +40,22 @@ class _Tool:
         self, write: Writer, vocabulary: Vocabulary, rules: list[str], name: str, schema: Schema
     ) -> None:
         self._write, self._vocabulary, self._rules = write, vocabulary, rules
-        self._name, self._schema, self._literal = name, schema, vocabulary.literal
+        self._name, self._tool_schema, self._literal = name, schema, vocabulary.literal
 
     def call(self) -> str:
         if frame := json_frame(self._write, self._name):
-            arguments = self._rule(json_rule(self._schema))
+            arguments = self._rule(json_rule(self._tool_schema))
             return f"{self._literal(frame[0])} {arguments} {self._literal(frame[1])}"
         return self._call_by_parameter()
 
     def _call_by_parameter(self) -> str:
         """For formats that write each parameter in tags, and strings without quotes."""
-        if keywords := {"$ref", "allOf", "anyOf", "oneOf"} & self._schema.keys():
+        if keywords := {"$ref", "allOf", "anyOf", "oneOf"} & self._tool_schema.keys():
             raise self._refusal(f"{keywords.pop()} around all parameters")
-        required, declared = self._schema.get("required", ()), self._schema.get("properties", {})
+        required, declared = (
+            self._tool_schema.get("required", ()),
+            self._tool_schema.get("properties", {}),
+        )
         keys = list(dict.fromkeys([*declared, *required]))
         probe = self._write(self._name, {_SECOND: 1, _FIRST: 1})
         keys = sorted(keys) if probe.index(_FIRST) < probe.index(_SECOND) else keys
@@ -89,7 +92,7 @@ class _Tool:
             if kind not in ("integer", "number") and '["a"]' not in self._pieces(["a"])[2]:
                 raise self._refusal("lists and objects as parameters")
             before, between, end = self._around(_NUMBER)
-            shared = {key: self._schema.get(key, {}) for key in ("$defs", "definitions")}
+            shared = {key: self._tool_schema.get(key, {}) for key in ("$defs", "definitions")}
             yield f"{self._literal(before)} {self._rule(json_rule(shared | schema))}", between, end
 
     def _branches(self, schema: dict[str, Any]) -> list[Any]:
@@ -100,9 +103,11 @@ class _Tool:
             return [others | {"type": one} for one in value] if isinstance(value, list) else []
         if keyword == "$ref":
             section, _, name = str(value).removeprefix("#/").partition("/")
-            if section not in ("$defs", "definitions") or name not in self._schema.get(section, {}):
+            if section not in ("$defs", "definitions") or name not in self._tool_schema.get(
+                section, {}
+            ):
                 raise self._refusal(f"the reference {value}")
-            value = [self._schema[section][name]]
+            value = [self._tool_schema[section][name]]
         allowed = (one for one in value or () if one is not False)
         return [others if one is True else others | one for one in allowed]
 

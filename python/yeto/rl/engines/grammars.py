@@ -47,7 +47,7 @@ def check_grammar(grammar: str, name: str) -> None:
     is_error, messages = LLMatcher.validate_grammar_with_warnings(grammar)
     if is_error:
         why = messages[0].partition("failed to compile JSON schema: ")[2] or messages[0]
-        why = why.partition("\n")[0].partition(" Enable '")[0][:_ERROR_CHARACTERS_MAX]
+        why = why.partition("\n")[0].partition(". Enable '")[0][:_ERROR_CHARACTERS_MAX]
         hint = "remove or simplify that part of the schema"
         raise YetoError("E_DATA", f"{name} cannot be enforced: {why}", hint=hint)
 
