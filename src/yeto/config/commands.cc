@@ -298,7 +298,8 @@ safe to repeat, and exits with 1 if a host cannot be confirmed as clean.
 "  yeto rl-ssh stop rl\n"},
 
 {kEval, "eval", "compare results with their base model, on your data or on lm-eval tasks",
-"yeto eval RESULT... --data SRC|--tasks TASK,... [flags] | yeto eval --url URL --data SRC [flags]",
+"yeto eval RESULT... --data SRC|--tasks TASK,... [flags]\n"
+"       yeto eval --url URL --data SRC [flags]",
 R"(RESULT is a run, or an adapter or model in a directory or on the Hub (org/name[@revision]). Runs on
 this machine, and reports loss, exact match, preference accuracy or reward, with 95 % confidence
 intervals. With --val-rows or --val-fraction it uses only the rows that a run with that flag holds
