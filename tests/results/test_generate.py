@@ -356,6 +356,14 @@ def test_a_mistake_is_refused_before_the_model_loads(base, tmp_path, script, fla
     assert not script.calls
 
 
+def test_the_first_row_of_a_table_is_not_taken_for_its_header(base, tmp_path):
+    data = write_csv(tmp_path / "rows.csv", ["What did you buy?"], ["a hat and a coat"])
+    with pytest.raises(YetoError, match="looks like a row"):
+        prompts_of(request_of(base, data), tmp_path)
+    named = request_of(base, data, "--data-columns=prompt=What did you buy?")
+    assert len(prompts_of(named, tmp_path)) == 1
+
+
 def test_each_format_keeps_the_cells(tmp_path):
     own = [{"a": 1, "b": 'x,"y"\n\té'}, {"b": 2, "c": {}, "d": [{"e": 1}]}, {}] * 300 + [{"a": 0.5}]
     new = {"new": ["u", "v"]}

@@ -16,6 +16,7 @@ from yeto.inference.rows import ModelReader, Rows
 from yeto.text.conversation import RowRefused
 
 _LISTED = 5
+_HEADER_WORDS_MAX = 3
 _COLUMNS_HINT = "fix these rows, or name the prompt's column with --data-columns prompt=COLUMN"
 
 
@@ -55,6 +56,7 @@ class AskedRows(ModelReader):
         if not self.count:
             raise YetoError("E_DATA", "the data has no rows", hint="check --data")
         self._check_mappings(given or ())
+        self._check_header(_folded("".join(recipe["data_columns"] or ())))
         self._check_failures(float(recipe.get("max_dropped", 5)))
         processor = self._images.processor if self._has_images else None
         return Rows("prompts", notes, processor, questions=list(self.samples.values()))
@@ -133,6 +135,14 @@ class AskedRows(ModelReader):
             if is_asked and _folded(column) not in map(_folded, self.columns):
                 what, where = f"no row has the column `{column}`", f"--data-columns {mapping}"
                 raise YetoError("E_DATA", what, where, self._known_columns())
+
+    def _check_header(self, mappings: str) -> None:
+        """A table without a header would lose its first row."""
+        for name in self.used:
+            if len(name.split()) > _HEADER_WORDS_MAX and _folded(name) not in mappings:
+                what = f"the header `{name[:100]}` looks like a row"
+                hint = "add a line with the columns' names, or pass --data-columns prompt=COLUMN"
+                raise YetoError("E_DATA", what, hint=hint)
 
     def _check_failures(self, percent_max: float) -> None:
         if self.failed == self.count or self.failed > max(1, self.count * percent_max / 100):
