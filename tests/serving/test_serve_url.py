@@ -60,5 +60,7 @@ def test_the_trained_tool_round_is_served(merged, program, monkeypatch):
     assert len(scored["choices"]) == 2
     tokens = scored["choices"][1]["logprobs"]["content"]
     assert "".join(token["token"] for token in tokens) == "billing"
-    assert all(len(token["top_logprobs"]) == 2 and -1 < token["logprob"] <= 0 for token in tokens)
+    for token in tokens:
+        best, next_best = token["top_logprobs"]
+        assert 0 >= token["logprob"] == best["logprob"] > next_best["logprob"]
     assert scored["usage"]["completion_tokens"] == 2 * (len(tokens) + 1)  # With the stop token.
