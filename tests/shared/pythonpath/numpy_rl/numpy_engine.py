@@ -55,6 +55,8 @@ class Token(NamedTuple):
     id: int
     logprob: float
     is_last: bool
+    top: tuple = ()
+    error: str = ""
 
 
 class Decoder:
