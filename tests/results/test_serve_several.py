@@ -24,7 +24,7 @@ from shared.models.chat_fixtures import talk
 from shared.openai_server import Server
 from shared.rl.isolation import run_isolated
 from shared.serving.own_server import serving
-from shared.serving.stages import TOKENS, make_adapter, make_base, make_stages
+from shared.serving.stages import TOKENS, make_adapter, make_base, make_stages, write_manifest
 
 from yeto.api.command import program
 
@@ -166,6 +166,21 @@ def test_what_cannot_share_an_engine_is_refused(stages, tmp_path):
     kind = stages["kind"].folder
     assert "SGLang needs a GPU" in refusal(own, kind, "--engine=sglang", "--device=cpu")
     assert "--url takes one result" in refusal(own, kind, "--url=http://127.0.0.1:1/v1")
+
+
+@slow
+def test_adapters_with_other_image_sizes_are_refused(tmp_path):
+    from peft import LoraConfig, get_peft_model
+    from shared.models.vision_fixtures import make_vision_model
+    from transformers import AutoModelForImageTextToText
+
+    base = make_vision_model(tmp_path / "base", "idefics3")
+    lora = LoraConfig(r=4, target_modules=r".*text_model.*q_proj")
+    model = get_peft_model(AutoModelForImageTextToText.from_pretrained(base), lora)
+    for name in "usual", "small":
+        model.save_pretrained(tmp_path / name)
+    write_manifest(tmp_path / "small", recipe={"image_max_pixels": "1024"})
+    assert "another image size" in refusal(tmp_path / "usual", tmp_path / "small")
 
 
 @slow

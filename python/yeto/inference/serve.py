@@ -31,6 +31,7 @@ from yeto.rl.agents.api_server import Api, ApiServer, UnknownModel
 from yeto.rl.agents.apis.base import MODEL_NAME, Exchange, Json
 from yeto.rl.agents.replies import ReplyParser
 from yeto.terminal import show_controls
+from yeto.text._image_limits import ImageLimits
 
 _BODY_BYTES_MAX = 64 << 20  # Clients send images in base64.
 # Of the responses and their items that later requests can name. The oldest go first.
@@ -105,6 +106,7 @@ def _check_several(results: list[Models]) -> None:
     for flag, is_given in ("--url", request.url), ("--nf4-base", request.nf4_base):
         if is_given:
             raise YetoError("E_CONFLICT", f"{flag} takes one result", hint="serve each one alone")
+    has_images, limits = RequestImages(first).processor, ImageLimits.of(first.options.recipe)
     for models in results:
         side, hint = models.sides[-1], "serve it alone, on another --port"
         if not side.adapter:
@@ -112,6 +114,8 @@ def _check_several(results: list[Models]) -> None:
         elif side.weights != base.weights:
             what = f"{side.name} has the base {side.model.place}, not {base.model.place}"
             hint += "; if these are copies of one model, name it with --base"
+        elif has_images and ImageLimits.of(models.options.recipe) != limits:
+            what = f"{side.name} was trained with another image size than {base.name}"
         elif not first.engine_applies(side):
             what = f"{request.engine} cannot apply {side.name} without merging it into the base"
             hint += "; hf applies plain LoRA, and SGLang needs a GPU for any adapter"
