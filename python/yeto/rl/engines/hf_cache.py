@@ -41,6 +41,13 @@ class _Appender:
         self._last = weakref.ref(joined)
         return joined
 
+    def shrunk(self, old: torch.Tensor, moves: torch.Tensor, rows: int, cut: int) -> torch.Tensor:
+        old[moves[0]] = old[moves[1]]
+        kept = old[:rows, :, cut:]
+        if self._last is not None and self._last() is old:
+            self._last, self._capacity = weakref.ref(kept), self._capacity - cut
+        return kept
+
 
 class _InPlaceLayer(DynamicLayer):
     keys: torch.Tensor
@@ -58,6 +65,12 @@ class _InPlaceLayer(DynamicLayer):
         self.keys = self._append_keys(self.keys, keys)
         self.values = self._append_values(self.values, values)
         return self.keys, self.values
+
+    def shrink(self, moves: torch.Tensor, rows: int, cut: int) -> None:
+        """Copies the rows moves[1] to moves[0], and no others. Then it keeps the first `rows`,
+        without their first `cut` positions."""
+        self.keys = self._append_keys.shrunk(self.keys, moves, rows, cut)
+        self.values = self._append_values.shrunk(self.values, moves, rows, cut)
 
 
 def in_place_cache() -> Any:

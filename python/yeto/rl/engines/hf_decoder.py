@@ -26,6 +26,8 @@ from yeto.text.processor import ImageInput
 
 # So much padding costs less than another pass of the model, in a prefill and in a decoding step.
 _PREFILL_PADDING, _DECODING_PADDING = 256, 4096
+# Joining costs a pass and a copy of the cache, so a few requests wait for more beside many others.
+_JOINING_SHARE, _DELAY_STEPS_MAX = 1 / 8, 8
 
 
 @dataclass(eq=False)
@@ -64,7 +66,7 @@ class _Batch:
     mask: torch.Tensor  # [rows, cached positions]
     adapter: str | None
 
-    def branch(self) -> bool:
+    def branch(self, in_place: bool) -> bool:
         """Drops finished requests, and gives each newest token a row. False if none is left."""
         rows: dict[tuple[int, int], list[Request]] = defaultdict(list)
         for index, row in enumerate(self.rows):
@@ -72,6 +74,9 @@ class _Batch:
                 if not request.done:
                     rows[index, request.ids[-1]].append(request)
         parents = [index for index, _ in rows]
+        if in_place and 0 < len(parents) == len(set(parents)) < len(self.rows):
+            self._keep({index: row for (index, _), row in rows.items()})
+            return True
         if parents and parents != list(range(len(self.rows))):
             kept = torch.tensor(parents, device=self.mask.device)
             self.cache.reorder_cache(kept)
@@ -79,6 +84,19 @@ class _Batch:
             self.set_length(max(len(row[0].ids) for row in rows.values()) - 1)
         self.rows = list(rows.values())
         return bool(rows)
+
+    def _keep(self, rows: dict[int, list[Request]]) -> None:
+        """The last rows fill the gaps, since copying the whole cache takes as long as a step."""
+        count = len(rows)
+        gaps = [index for index in range(count) if index not in rows]
+        sources = dict(zip(gaps, (index for index in rows if index >= count), strict=True))
+        order = [sources.get(index, index) for index in range(count)]
+        self.rows = [rows[index] for index in order]
+        cut = self.mask.shape[1] + 1 - max(len(row[0].ids) for row in self.rows)
+        self.mask = self.mask[order, cut:]
+        moves = self.mask.new_tensor([list(sources), list(sources.values())])
+        for layer in self.cache.layers:
+            layer.shrink(moves, count, cut)
 
     def set_length(self, length: int) -> None:
         """Adds or removes padding."""
@@ -114,6 +132,7 @@ class Decoder:
         self._waiting: list[Request] = []
         self._batches: list[_Batch] = []
         self._prefixes = PrefixCache()
+        self._delay = 0  # The steps for which the waiting requests have been held back.
 
     def clear(self) -> None:
         """Must be called when the weights change."""
@@ -131,14 +150,19 @@ class Decoder:
             if len(row[0].ids) == self._model.short_length + 1:  # Its keys must be computed again.
                 self._waiting[:0] = row
                 row.clear()
-        self._batches = [batch for batch in self._batches if batch.branch()]
+        self._batches = [
+            batch for batch in self._batches if batch.branch(self._model.allows_padding)
+        ]
         tokens: list[Token] = []
         for batch in self._batches:
             newest = [row[0].ids[-1:] for row in batch.rows]
             batch.mask = pad(batch.mask, (0, 1), value=1)
             tokens += self._advance(batch, newest)
         uncached = []
-        for row in self._admit(self._batch_size - sum(not token.is_last for token in tokens)):
+        running = sum(not token.is_last for token in tokens)
+        are_few = 0 < len(self._waiting) < running * _JOINING_SHARE
+        self._delay = (self._delay + 1) % (_DELAY_STEPS_MAX + 1) if are_few else 0
+        for row in () if self._delay else self._admit(self._batch_size - running):
             adapter = row[0].sampling.adapter
             if row[0].images:
                 self._model.choose_adapter(adapter)

@@ -149,7 +149,9 @@ class Settings:
     def concurrency_of(self, servers: int) -> int:
         if self.is_teacher:
             return _TEACHER_CONCURRENCY * servers
-        each = 64 if self.on_cpu or engine_name(self.options) == "hf" else USUAL_BATCH
+        is_hf = engine_name(self.options) == "hf"  # For results, it takes only as many as fit.
+        is_small = not self.serves_results if is_hf else self.on_cpu
+        each = 64 if is_small else USUAL_BATCH
         automatic = max(each * servers, self.options.n_samples_per_prompt)
         return int(self.options.rollout_concurrency or automatic)
 
