@@ -25,11 +25,11 @@ SMALL = {
 }
 
 
-def train(folder, model, talks, spell):
+def train(folder, model, talks, spell, **flags):
     """The run, and the examples of each row: their ids, and the ranges that are trained."""
     rows = folder / f"{spell.__name__}.jsonl"
     rows.write_text("".join(json.dumps(spell(talk)) + "\n" for talk in talks))
-    training = Training(rows, model, folder, strict=True)
+    training = Training(rows, model, folder, **flags)
     examples = defaultdict(list)
     for index in range(training.cache.rows):
         ids, spans = training.cache.row(index)
@@ -45,7 +45,7 @@ def shown(training, examples):
     return [marked(*example) for row in examples for example in row]
 
 
-def check_meaning(result, talk, examples):
+def check_meaning(result, talk, examples, lists_tools):
     chat = ChatTokenizer(result)
     parser = ReplyParser(chat)
     turns = [(ids[:begin], ids[begin:end]) for ids, spans in examples for begin, end in spans]
@@ -62,7 +62,7 @@ def check_meaning(result, talk, examples):
         assert parsed == [call.json for call in drawn[: 1 if is_cut else None]], targets
     if not talk.answers[-1].calls:
         assert re.findall(r"found\d+", prompts[-1]) == [call.result for call in drawn]
-    assert prompts[-1].count("Looks it up.") == len(spellings.TOOLS)
+    assert prompts[-1].count("Looks it up.") == len(spellings.TOOLS) * lists_tools
     assert "access to any functions" not in prompts[-1]  # As OLMo's template says by default.
     for answer in talk.answers:
         assert answer.calls or any(one.rstrip().endswith(answer.text) for one in targets), targets
@@ -76,17 +76,18 @@ def check_meaning(result, talk, examples):
         assert asked in [prompt for prompt, _ in turns]
 
 
-def check_spellings(folder, model, seed, thinks, rows):
+def check_spellings(folder, model, seed, thinks, rows, lists_tools=True):
+    flags = {"strict": True} if lists_tools else {"max_dropped": 100}  # Else they are refused.
     rng = random.Random(seed)
     for rounds, more in [(3, []), (0, [spellings.xlam])]:
         talks = [spellings.draw(rng, thinks, rounds) for _ in range(rows if rounds else 3)]
-        first, expected = train(folder, model, talks, SPELLINGS[0])
+        first, expected = train(folder, model, talks, SPELLINGS[0], **flags)
         for spell in more or SPELLINGS[1:]:
-            training, examples = train(folder, model, talks, spell)
+            training, examples = train(folder, model, talks, spell, **flags)
             assert shown(training, examples) == shown(first, expected), spell.__name__
             assert examples == expected, spell.__name__
         for talk, examples in zip(talks, expected, strict=True):
-            check_meaning(first.result, talk, examples)
+            check_meaning(first.result, talk, examples, lists_tools)
 
 
 @pytest.mark.parametrize(("name", "thinks"), [("qwen", 0.5), ("closing", 0), ("inline", 0.5)])
@@ -110,4 +111,4 @@ WITHOUT_REASONING = (
 def test_every_family_trains_all_spellings_alike(name, tmp_path):
     is_plain = name.startswith(WITHOUT_REASONING) or name in ("gemma4", "lfm2", "phi4", "phi4_mini")
     model = published_model(tmp_path, name)
-    check_spellings(tmp_path, model, name, 0 if is_plain else 0.5, rows=12)
+    check_spellings(tmp_path, model, name, 0 if is_plain else 0.5, 12, name != "deepseekv3_v6")
