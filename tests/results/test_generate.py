@@ -356,6 +356,24 @@ def test_a_mistake_is_refused_before_the_model_loads(base, tmp_path, script, fla
     assert not script.calls
 
 
+def test_no_other_column_is_asked_in_place_of_the_text(base, tmp_path):
+    def asked(rows, *flags):
+        data = write_csv(tmp_path / "rows.csv", *rows)
+        return "".join(prompts_of(request_of(base, data, *flags), tmp_path))
+
+    gaps = [("id", "message"), (71, "my box"), (72, ""), (73, ""), (74, "it crashes")]
+    for flags in [], ["--data-columns=prompt=message"]:
+        with pytest.raises(YetoError, match="2 of 4 rows cannot be asked"):
+            asked(gaps, *flags)
+    with pytest.raises(YetoError, match="2 of 2 rows cannot be asked"):
+        asked([("note", "message"), ("a b", ""), ("c d", "")], "--data-columns=prompt=message")
+    assert "Refund" in asked([("id", "message"), (71, "Refund"), (72, "Password")])
+    two = [("id", "message", "agent_note"), (71, "my box", "has asked about it before")]
+    with pytest.raises(YetoError, match="may be the prompt"):
+        asked(two)
+    assert "my box" in asked(two, "--data-columns=prompt=message")
+
+
 def test_the_first_row_of_a_table_is_not_taken_for_its_header(base, tmp_path):
     data = write_csv(tmp_path / "rows.csv", ["What did you buy?"], ["a hat and a coat"])
     with pytest.raises(YetoError, match="looks like a row"):

@@ -54,6 +54,11 @@ def report_of(done: Evaluation) -> Report:
             f"prompts whose history was shortened to fit: {len(shortened):,} of "
             f"{len(records):,}, such as {shortened[0]}"
         )
+    if others := dict.fromkeys(name for one in records for name in one.other_prompts):
+        report.notes.append(
+            f"{', '.join(others)}: asked as trained, with other prompts than {done.forms[0].name}; "
+            "the examples show the latter's, and --out has all"
+        )
     if rows.turns:
         report.tool_calls = _call_report(done, report)
     elif (match := report.metrics.get("exact_match")) and not match.result.value:

@@ -84,8 +84,9 @@ class ReplyParser:
             raise YetoError(
                 "E_MODEL",
                 "tools cannot be used, because the chat template writes no calls in a known format",
-                hint="use a model or --chat-template of Hermes, Qwen, GLM, Llama 3, Mistral, "
-                "Gemma 4, gpt-oss, DeepSeek, Kimi K2 or MiniMax M2",
+                hint="train on rows with calls first, or pass --chat-template qwen, or use a model "
+                "of Hermes, Qwen, GLM, Llama 3, Mistral, Gemma 4, gpt-oss, DeepSeek, Kimi K2 or "
+                "MiniMax M2",
             )
 
     def write(self, chat: ChatTokenizer, answer: str, tool: str | None) -> str:

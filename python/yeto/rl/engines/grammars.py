@@ -16,8 +16,8 @@ from yeto.text.tokenizer import open_tokenizer
 if TYPE_CHECKING:
     from llguidance import LLMatcher, LLTokenizer
 
-# With unlimited white space, a small model can write nothing else until its tokens run out.
-_JSON_OPTIONS = {"whitespace_pattern": r"[ \n\t]{1,40}"}
+# A space, or one indented line break. With more, a small model spends its tokens on white space.
+_JSON_OPTIONS = {"whitespace_pattern": r" |\n[ \t]{0,32}"}
 _ONE_LINE = {"whitespace_flexible": False, "item_separator": ", ?", "key_separator": ": ?"}
 _ERROR_CHARACTERS_MAX = 300
 

@@ -103,25 +103,28 @@ ColumnValues::Chosen ColumnValues::common() const {
   return out;
 }
 
-// The column that is named as the text, or else the one with the most words. Of two texts that
-// belong together, it is the second.
-const ColumnValues::Column* ColumnValues::find_text() const {
+// The best is last: the column that is named as the text, or else the one with the most words. Of
+// two texts that belong together, it is the second.
+ColumnValues::Chosen ColumnValues::find_texts(Chosen texts) {
   const auto rank = [](const Column* one) {
     const bool is_named =
         one->field == "text" || (one->is_mapped && has_name("instruction prompt", one->field));
     return std::tuple(is_named, one->is_mapped, has_name(field::kInstruction, one->field),
                       !has_name(kFirstTexts, one->field), one->words);
   };
-  Chosen texts = common();
   std::erase_if(texts, [&](const Column* one) {
     const bool may_be_text = one->kind == NameKind::kUnknown || one->kind == NameKind::kNote;
     return !std::get<0>(rank(one)) && (one->is_mapped || !may_be_text || !one->has_words(2));
   });
-  return texts.empty() ? nullptr : std::ranges::max(texts, {}, rank);
+  if (!texts.empty()) {
+    std::iter_swap(std::ranges::max_element(texts, {}, rank), texts.end() - 1);
+  }
+  return texts;
 }
 
 Result<std::vector<ColumnMapping>> ColumnValues::find_classes(const RefusedRows& source) const {
-  const Column* const text = find_text();
+  const Chosen candidates = find_texts(common());
+  const Column* const text = candidates.empty() ? nullptr : candidates.back();
   Chosen others = common();
   const auto mapped = std::ranges::find_if(
       others, [](const Column* one) { return one->is_mapped && one->field == "output"; });
@@ -185,7 +188,8 @@ Error ColumnValues::refusal(const Column* text, const Chosen& classes, const Cho
   std::vector<std::string> names, spare;
   std::ranges::transform(classes, std::back_inserter(names), &Column::name);
   std::ranges::transform(texts, std::back_inserter(spare), &Column::name);
-  std::vector<Remedy> remedies;
+  std::vector<Remedy> remedies{{strf("to train the answer or the calls beside `{}`", text->name),
+                                mapped_columns("instruction", {text->name})}};
   const auto offer = [&](const std::string& purpose, const std::string& columns) {
     remedies.push_back({purpose, columns});
     if (!spare.empty()) {
@@ -228,32 +232,45 @@ std::vector<ColumnMapping> ColumnValues::mappings(const Column* text, const Colu
   return out;
 }
 
-std::vector<ColumnMapping> ColumnValues::find_question() const {
-  const Chosen all = common();
-  const auto is = [](const Column* one, Names names) {
-    bool found = false;
-    while (!found && !names.empty()) {
-      found = folded_name(next_name(names)) == one->field;
-    }
-    return found;
-  };
+Result<std::vector<ColumnMapping>> ColumnValues::find_question() const {
+  Chosen all;  // However few rows fill them, since the others must be reported as empty.
+  std::ranges::transform(columns_, std::back_inserter(all), [](const Column& one) { return &one; });
   const auto has = [&](Names names) {
-    return std::ranges::any_of(all, [&](const Column* one) { return is(one, names); });
+    return std::ranges::any_of(all, [&](const Column* one) { return has_name(names, one->field); });
   };
   const bool is_named = has(field::kInstruction) || has(field::kInput);
   if (has(field::kMessages) || has(field::kConversations) || has("instruction prompt") ||
       (is_named && (has(field::kOutput) || has("chosen")))) {
-    return {};
+    return std::vector<ColumnMapping>{};
   }
-  const Column* text = find_text();
-  if (text == nullptr && all.size() == 1 && !all[0]->is_mapped && all[0]->nested == 0 &&
-      !is_read_by_a_format(all[0]->field) && all[0]->field != "filename") {
-    text = all[0];
+  Chosen texts = find_texts(all);
+  if (texts.empty()) {  // They may be single words.
+    std::ranges::copy_if(all, std::back_inserter(texts), [](const Column* one) {
+      return !one->is_mapped && one->nested == 0 && one->kind != NameKind::kOrigin &&
+             !one->is_named_class() && !is_read_by_a_format(one->field);
+    });
   }
-  const bool fits = text != nullptr && !is(text, field::kOutput) && !is(text, field::kSystem) &&
-                    !is(text, "chosen rejected tools") &&
-                    (!is_named || is(text, field::kText) || is(text, field::kInstruction));
-  return fits ? mappings(text, nullptr, all) : std::vector<ColumnMapping>{};
+  const Column* const text = texts.empty() ? nullptr : texts.back();
+  const bool has_its_name =
+      text != nullptr && (text->field == "text" || has_name(field::kInstruction, text->field));
+  if (text == nullptr || has_name(field::kOutput, text->field) ||
+      has_name("chosen rejected system systemprompt systemmessage tools", text->field) ||
+      (is_named && !has_its_name)) {
+    return std::vector<ColumnMapping>{};
+  }
+  std::vector<std::string> rivals;
+  for (const Column* one : texts) {
+    const bool is_class = one->has_few_values() && one->is_short();
+    if (one == text ||
+        !(is_class || has_name(kFirstTexts, one->field) || is_read_by_a_format(one->field))) {
+      rivals.push_back(one->name);
+    }
+  }
+  if (rivals.size() > 1 && !has_its_name) {
+    return fail(ErrorCode::kData, strf("each of {} may be the prompt", quoted_names(rivals)), "",
+                "name its column with --data-columns prompt=COLUMN");
+  }
+  return mappings(text, nullptr, all);
 }
 
 std::vector<std::string> ColumnValues::find_content() const {

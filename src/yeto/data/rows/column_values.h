@@ -23,8 +23,8 @@ class ColumnValues {
   // text, or none. kData if a column may be a class as well as a remark.
   Result<std::vector<ColumnMapping>> find_classes(const RefusedRows& source) const;
   // For rows that need no class: the mappings that ask their text as training would. None if the
-  // names of their columns say what is asked.
-  std::vector<ColumnMapping> find_question() const;
+  // names of their columns say what is asked. kData if several may be the text.
+  Result<std::vector<ColumnMapping>> find_question() const;
   // The columns that no format reads, and whose values look like a part of the example.
   std::vector<std::string> find_content() const;
 
@@ -52,7 +52,7 @@ class ColumnValues {
 
   // Those that most rows have, and classes however few rows have them.
   Chosen common() const;
-  const Column* find_text() const;
+  static Chosen find_texts(Chosen texts);
   // Offers each reading of `classes` and of the other `texts`.
   static Error refusal(const Column* text, const Chosen& classes, const Chosen& texts,
                        const RefusedRows& source);

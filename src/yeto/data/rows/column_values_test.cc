@@ -84,6 +84,13 @@ TEST(ColumnValues, AClassBesideAStructureMayOnlyDescribeIt) {
   expect_rows_like(R"({"text":"about order @","intent":"$","metadata":{"page":@}})", kClassified);
 }
 
+TEST(ColumnValues, CallsBesideATextOfAnyNameAreOfferedFirst) {
+  EXPECT_EQ(offered_for(R"({"message":"about order @","tool":"$","args":{"order":@}})").at(0),
+            "--data-columns instruction=message");
+  expect_rows_like(R"({"question":"order @","tool":"$","args":""})",
+                   R"({"question":"order @","tool_calls":[{"name":"$"}]})");
+}
+
 TEST(ColumnValues, ATextThatRepeatsTheCompletionIsNotTrained) {
   expect_rows_like(R"({"prompt":"order @","completion":"$","text":"<user>order @<bot>$<end>"})",
                    R"({"prompt":"order @","completion":"$"})");

@@ -329,7 +329,9 @@ Names calls_column(const Fields& row) {
   if (has_json(field::kCalls) && !is_empty_value(row.find(field::kCalls).value)) {
     return field::kCalls;
   }
-  return has(field::kCalledTool) && has_json(field::kArguments) ? field::kCalledTool : "";
+  const JsonValue arguments = row.find(field::kArguments).value;
+  const bool fits = has_json(field::kArguments) || (arguments && is_empty_value(arguments));
+  return has(field::kCalledTool) && fits ? field::kCalledTool : "";
 }
 
 std::optional<RowFormat> pair_format(const Fields& row) {

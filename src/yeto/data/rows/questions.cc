@@ -49,16 +49,18 @@ Status settle_question(Source& source, RowFormat format, RowsRecipe recipe) {
   RuleReport unreadable;
   ColumnValues values;
   std::vector<StringPrompt> prompts;
+  bool is_mapped = false;  // Even if all its cells are empty.
   for (std::size_t i = 0; i < kQuestionsSampled && rows.next(unreadable).value_or(false); ++i) {
     const Fields row(rows.row(), Level::kRow, recipe);
     values.add(row);
+    is_mapped = is_mapped || row.find("instruction prompt").match == NameMatch::kMapped;
     const JsonValue prompt = row.find(field::kPrompt).value;
     if (prompts.size() < kPromptsSampled && prompt.is(JsonKind::kString)) {
       prompts.push_back({plain_text(prompt.text()), ""});
     }
   }
-  if (format == RowFormat::kAuto) {
-    source.classes = values.find_question();
+  if (format == RowFormat::kAuto && !is_mapped) {
+    YETO_ASSIGN(source.classes, values.find_question());
   }
   if (format == RowFormat::kAlpaca || (!recipe.prompt_format && !recipe.system_prompt.empty())) {
     recipe.prompt_format = {true, ""};
