@@ -121,9 +121,9 @@ class Server(ABC):
     async def load(self, model: Path | None, adapter: Path | None) -> None:
         """Drops all requests, cached prefixes and the old adapter, and loads what is given."""
 
-    @abstractmethod
     async def add_adapter(self, name: str, folder: Path) -> None:
-        """Loads it beside the others, for the requests that have this name."""
+        """Loads it beside the others, for the requests that have this name. RL never calls it."""
+        raise NotImplementedError
 
     @abstractmethod
     async def sleep(self) -> None:
