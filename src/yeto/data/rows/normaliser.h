@@ -227,7 +227,7 @@ class Normaliser {
 
   const RowsRecipe& recipe_;
   Conversation chat_;
-  std::string_view completion_;  // Of a row that stays plain text.
+  std::string_view completion_;   // Of a row that stays plain text.
   std::deque<std::string> made_;  // texts that stand nowhere in the row
   std::deque<JsonTree> trees_;    // JSON that was inside strings.
   std::string path_;              // Of the messages being read, such as "messages[].".
