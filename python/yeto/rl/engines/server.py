@@ -123,7 +123,7 @@ class Server(ABC):
 
     async def add_adapter(self, name: str, folder: Path) -> None:
         """Loads it beside the others, for the requests that have this name. RL never calls it."""
-        raise NotImplementedError
+        raise Refusal("cannot serve several adapters")
 
     @abstractmethod
     async def sleep(self) -> None:
