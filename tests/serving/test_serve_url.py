@@ -19,6 +19,11 @@ FORCED = {"tools": [ROUTE], "tool_choice": "required", "max_tokens": 200}
 FORMAT = {"type": "json_schema", "json_schema": {"schema": SCHEMA}}
 STRUCTURED = {"response_format": FORMAT, "tool_choice": "none", "max_tokens": 200}
 SCORED = {"logprobs": True, "top_logprobs": 2, "n": 2}
+# By default these servers allow any white space, with which the tiny model uses up its tokens.
+COMPACT = {
+    vllm: ['--structured-outputs-config={"backend": "xgrammar", "disable_any_whitespace": true}'],
+    sglang: ["--constrained-json-disable-any-whitespace"],
+}
 
 
 @pytest.fixture(scope="module")
@@ -45,6 +50,7 @@ def test_the_trained_tool_round_is_served(merged, program, monkeypatch):
 
     def serve_more(command, requests, **variables):
         command = [word for word in command if word != "--grammar-backend=none"]
+        command += COMPACT.get(program, [])
         extra = [requests[0] | FORCED, *(requests[1] | one for one in (STRUCTURED, SCORED))]
         replies = serve(command, requests + extra, front=front, **variables)
         more.extend(replies[2:])
