@@ -441,7 +441,7 @@ def test_signals_and_a_full_disk_change_no_sample(adapter, tmp_path):
         size = partial.stat().st_size
         with subprocess.Popen(command(adapter, data, out, *flags)) as process:
             while partial.stat().st_size < size + 2000 and process.poll() is None:
-                time.sleep(0.01)
+                time.sleep(0.01)  # Polls, since only the file shows that more rows are saved.
             process.send_signal(number)
         assert process.returncode in (130, -signal.SIGKILL)
     report = json.loads(run(adapter, data, out, *flags, "--json").stdout)

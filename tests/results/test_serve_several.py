@@ -64,7 +64,7 @@ def wait_for_health(url, status):
     deadline = time.monotonic() + 300
     while (found := health(url))[0] != status:
         assert time.monotonic() < deadline
-        time.sleep(0.02)
+        time.sleep(0.02)  # Polls, since the server announces no change of its health.
     return found[1]
 
 

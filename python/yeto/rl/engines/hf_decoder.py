@@ -193,9 +193,12 @@ class Decoder:
         adapter = rows[0][0].sampling.adapter
         batch = _Batch(rows, cache, torch.tensor(mask, device=self._model.device), adapter)
         tokens = self._advance(batch, prompts)
-        alike = (one for one in self._batches if one.adapter == adapter)
         short = self._model.short_length
-        alike = (one for one in alike if (one.mask.shape[1] > short) == (length > short))
+        alike = (
+            one
+            for one in self._batches
+            if one.adapter == adapter and (one.mask.shape[1] > short) == (length > short)
+        )
         nearest = min(alike, key=batch.padding_with, default=None)
         if nearest and self._can_join(nearest, batch):
             nearest.join(batch)
