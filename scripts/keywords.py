@@ -47,6 +47,7 @@ DERIVED = {
     "fragment_pattern": "str",
     "keep_best": "bool",
     "nf4_double": "bool",
+    "pack_lookahead": "int",
     "recipe": "dict[str, Any]",
     "rl_backend": "str",
     "rl_max_policy_age": "int",

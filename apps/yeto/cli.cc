@@ -24,7 +24,6 @@
 #include "yeto/fleet/ops/follow/follow.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/merge/merge.h"
-#include "yeto/migrate/flags.h"
 #include "yeto/translate/translate.h"
 
 namespace yeto::apps {
@@ -153,7 +152,6 @@ config::ParsedLine parse_arguments(config::Verb verb, int argc, char** argv) {
   if (config::find_flag(verb, "notify") != nullptr) {
     hide_notify_target(line, {argv, static_cast<std::size_t>(argc)});
   }
-  migrate::check_pinned_rules(line);
   expand_home(verb, line.values);
   if (!line.values.on("print-config") && !line.help) {
     print_err(translate::notes_text(line));

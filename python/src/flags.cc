@@ -245,7 +245,6 @@ nb::dict parse_learner(const std::vector<nb::bytes>& words) {
     std::ranges::replace(argv.back(), '\n', '\0');
   }
   config::ParsedLine line = config::parse_line(config::kLearner, argv);
-  migrate::check_pinned_rules(line);
   nb::dict values;
   nb::list errors;
   std::vector<config::FlagError> found = line.errors;

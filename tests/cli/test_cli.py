@@ -223,12 +223,12 @@ def test_dry_run_creates_nothing_and_forwards_every_flag(yeto: Yeto) -> None:
         "eval-rows": "11", "eval-every": "50", "keep-best": "0",
         "sample-prompt": "--really?", "log-every": "2", "fragments": "4", "ranks": "3",
         "shard": "ddp",
-        "fragment-pattern": "binpack", "matrix-merge": "avg", "streams": "2", "max-alone": "60",
+        "matrix-merge": "avg", "streams": "2", "max-alone": "60",
     }  # fmt: skip
     syncer = {
         "total-steps": "12", "sync-interval-steps": "1", "pipeline": "1", "quorum": "all",
         "start-quorum": "1", "start-timeout": "5", "round-timeout": "70", "min-round-ms": "3",
-        "grace-ms": "10", "grace-gamma": "0.5", "grace-tau": "1", "lease-ms": "3000",
+        "grace-ms": "10", "lease-ms": "3000",
         "outer": "nesterov", "outer-lr": "0.6", "outer-momentum": "0.8",
         "weights": "equal",
         "wire-dtype": "bf16", "merge-alpha": "0.5", "delta-reference": "blended",
@@ -399,11 +399,9 @@ def test_every_flag_of_the_learner_stands_on_launch(yeto: Yeto) -> None:
         "--teacher-shape",
         "--code-host", "--accept-inputs", "--sample-rows", "--only-data",
     }  # fmt: skip
-    on_launch = set(
-        re.findall(r"^  (?:-\w, )?(--[\w-]+)", yeto("launch", "--help", "all").stdout, re.M)
-    )
-    hidden = {"--repaired-digest", "--pack-lookahead", "--loader-threads", "--fragment-pattern"}
-    hidden |= {"--upgraded", "--recipe-version"}
+    heads = re.findall(r"^  ((?:-[\w-]+, )*--[\w-]+)", yeto("launch", "--help", "all").stdout, re.M)
+    on_launch = {name for head in heads for name in head.split(", ")}
+    hidden = {"--repaired-digest", "--upgraded"}
     assert not hidden & on_launch
     assert known - wiring - hidden <= on_launch | {
         name.replace("--no-", "--") for name in on_launch

@@ -2,6 +2,7 @@
 """Runs that earlier releases left unfinished resume whole; see unfinished/README.md."""
 
 import json
+import re
 import shutil
 
 import numpy as np
@@ -192,9 +193,14 @@ def test_a_merge_into_the_nf4_base_leaves_experts_that_were_not_quantized(island
         np.testing.assert_allclose(new[name], old[name], atol=1e-6)
 
 
-def test_a_new_run_takes_only_the_last_recipe_version(islands):  # noqa: F811
+def test_a_removed_flag_is_refused_but_a_config_with_its_key_opens(islands):  # noqa: F811
     line = "shape", "--offline", "--gpu=aws:1xh100", "--model=llama31-8b", "--tokens=60M"
-    pinned, refused = (islands(*line, f"--recipe-version={number}") for number in (5, 4))
-    assert (pinned.returncode, pinned.stdout) == (0, islands(*line).stdout)
-    assert refused.returncode == 65
-    assert "remove the flag" in refused.stderr
+    refused = islands(*line, "--recipe-version=5")
+    assert refused.returncode == 64 and "remove it: a new run has today's rules" in refused.stderr
+
+    keys = 'recipe-version: "5"\ngrace_tau: 4\nfragment-pattern: binpack\n'
+    (islands.folder / "pinned.yaml").write_text(keys)
+    pinned, plain = islands(*line, "--config=pinned.yaml"), islands(*line).stdout
+    assert pinned.returncode == 0 and re.sub(r"note .*pinned.yaml.*\n", "", pinned.stdout) == plain
+    warned = re.findall(r"pinned.yaml: (\S+) has no effect", pinned.stdout)
+    assert warned == ["recipe-version", "grace_tau"]

@@ -151,7 +151,7 @@ def test_noise_depends_only_on_the_seed_and_the_position(options):
     alone, empty = drawn(1)
     assert len({time for time, *_ in alone}) == 8
     assert 0 < sum(text == empty for *_, text in alone) < 8
-    assert drawn(2, "--grad-accum=2", "--loader-threads=0")[0] == alone
+    assert drawn(2, "--grad-accum=2")[0] == alone
     assert not drawn(1, "--seed=1")[0] & alone
 
 

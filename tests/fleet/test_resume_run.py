@@ -5,6 +5,7 @@ Method: the real syncer and learners on a tiny model (test_islands.py). What was
 from the islands' metrics, what counted from the syncer's status and tape.
 """
 
+import json
 import re
 
 import pytest
@@ -56,6 +57,23 @@ def test_a_stopped_run_goes_on_further_than_it_was_to(islands: Islands) -> None:
     # The new result stands where the first one was; that one is kept with the run.
     assert (run.output / "adapter_model.safetensors").read_bytes() != weights
     assert (run.folder / "artifacts.1" / "adapter_model.safetensors").read_bytes() == weights
+
+
+def test_a_run_with_removed_flags_keeps_its_fragments_and_codecs(islands: Islands) -> None:
+    removed = {"fragment-pattern": "strided", "push-dtype": "q4", "bcast-dtype": "bf16"}
+    kept = [f"--upgraded={name}={text}" for name, text in removed.items()]
+    run = islands.launch("old", 2, "--local-steps=8", "--log-every=1", *kept, exchange="weights")
+    run.expect_end("SUCCEEDED")
+    record = run.json("run.json")  # It gets the form that 0.7.0 wrote.
+    del record["flags"]["upgraded"]
+    for name, text in (removed | {"grace-tau": "4"}).items():
+        record["flags"][name] = {"value": text, "text": text, "origin": "argv"}
+    (run.folder / "run.json").write_text(json.dumps(record | {"format": 4}))
+
+    succeed(islands, "launch", "--resume-run=old", "--local-steps=16")
+    run.expect_end("SUCCEEDED")
+    expect_one_history(run, 16)
+    assert run.json("syncer/MANIFEST.json")["codecs"] == {"push": "q4", "broadcast": "bf16"}
 
 
 def test_the_plan_of_a_resume_says_how_far_the_rate_rises(islands: Islands) -> None:

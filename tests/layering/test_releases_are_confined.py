@@ -15,10 +15,8 @@ KNOWS_A_RELEASE = re.compile(
     re.IGNORECASE,
 )
 ALLOWED = {
-    # The flag is still accepted, and has no other use than its row.
-    "src/yeto/config/flags/run.def": '.name = "recipe-version"',
-    "python/yeto/api/keywords.pyi": "recipe_version:",
-    "python/yeto/_core/option_values.pyi": "recipe_version:",
+    # Stored config files may have this key.
+    "src/yeto/config/hints.cc": '{"recipe-version", "",',
     # A field of the token cache's key, which stored caches are found by.
     "src/yeto/data/build/build_recipe_json.cc": 'source["recipe_version"] = 3;',
     "python/yeto/rl/trainers/miles/versions.py": "Miles",

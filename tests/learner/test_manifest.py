@@ -73,6 +73,7 @@ def test_the_manifest_says_what_the_release_wrote(tmp_path):
     for key in old.keys() - {"created_utc", "code", "files", "tree_sha256", "recipe"}:
         assert new[key] == old[key], key
     kept = {name: value for name, value in old["recipe"].items() if not name.startswith("tls_")}
+    del kept["fragment_pattern"], kept["pack_lookahead"]  # CHANGELOG.md has the upgrade step.
     assert {name: new["recipe"][name] for name in kept} == kept
     page = (ROOT / "docs/formats/manifest.md").read_text()
     for part in (new, *(new[key] for key in ("run", "base", "adapter", "score", "code"))):

@@ -216,8 +216,10 @@ def test_half_a_set_of_certificates_is_refused(flags: list[str], code: str, text
     assert caught.value.hint
 
 
-def test_layers_may_be_dealt_in_turn() -> None:
-    assert options("--fragment-pattern", "strided").fragment_pattern == "strided"
+def test_a_stored_run_keeps_the_values_of_removed_flags() -> None:
+    kept = options("--upgraded=fragment-pattern=strided", "--upgraded=pack-lookahead=8")
+    assert (kept.fragment_pattern, kept.pack_lookahead) == ("strided", 8)
+    assert (options().fragment_pattern, options().pack_lookahead) == ("binpack", 64)
 
 
 @pytest.mark.parametrize(

@@ -174,10 +174,8 @@ def test_a_full_disk_stops_no_training(
     "more",
     [
         ["--lora-dropout", "0.2"],
-        variant(
-            ["--packing", "on", "--seq-len", "96", "--loader-threads", "0", "--optimizer", "sgd"]
-        ),
-        variant(["--tuning", "full", "--inner-lr", "0.001", "--loader-threads", "4"]),
+        variant(["--packing", "on", "--seq-len", "96", "--optimizer", "sgd"]),
+        variant(["--tuning", "full", "--inner-lr", "0.001"]),
     ],
 )
 def test_a_killed_island_goes_on_bit_for_bit(

@@ -98,7 +98,7 @@ def test_the_printed_command_and_apply_carry_the_picks():
     ("given", "kept"),
     [
         ("--wire-dtype=auto", "wire-dtype"),
-        ("--bcast-dtype=bf16", "wire-dtype"),
+        ("--wire-dtype=bf16", "wire-dtype"),
         ("--sync-interval-steps=24", "sync-interval-steps"),
         ("--total-steps=800", "sync-interval-steps"),
         ("--checkpoint-every=30", "checkpoint-every"),

@@ -154,9 +154,8 @@ def train_all(feed, steps=10**6):
     return rows, told
 
 
-@pytest.mark.parametrize("threads", [0, 2])
-def test_islands_that_merge_weights_share_the_rows_and_resume(inputs, threads):
-    data, trained = data_of(inputs, f"--epochs 3 --seats 3 --loader-threads {threads}"), Counter()
+def test_islands_that_merge_weights_share_the_rows_and_resume(inputs):
+    data, trained = data_of(inputs, "--epochs 3 --seats 3"), Counter()
     for seat in range(3):
         whole, _ = train_all(data.feed((seat, 3), None))
         first, rest = (data.feed((seat, 3), None) for _ in range(2))

@@ -88,11 +88,8 @@ def syncer(tmp_path: Path) -> Iterator[Syncer]:
         ("grace-ms", "soon", 64, "--grace-ms"),
         ("quorum", "most", 64, "--quorum"),
         ("wire-dtype", "q8", 64, "--wire-dtype"),
-        ("push-dtype", "f16", 64, "--push-dtype"),
-        ("bcast-dtype", "f16", 64, "--bcast-dtype"),
         ("correction", "helico", 64, "did you mean heloco"),
         ("max-lag", "65", 64, "--max-lag"),
-        ("max-buffer", "64XB", 64, "KiB, MiB, GiB"),
         ("roster", "closed", 64, "--roster"),
         ("seats", "0,1", 64, "--seats requires --roster fixed"),
         ("recover-timeout", "5", 64, "--recover-timeout requires --roster fixed"),
@@ -228,13 +225,13 @@ def test_files_and_limits_are_told_at_start(syncer: Syncer) -> None:
 
 def test_settings_stand_on_the_tape(syncer: Syncer) -> None:
     syncer.start("--data-leases", roster="fixed", seats="3,5", recover_timeout="7",
-                 push_dtype="q4", bcast_dtype="bf16", max_lag="1", max_buffer="64MiB",
+                 wire_dtype="q4", max_lag="1",
                  correction="heloco", seed="9", data_epochs="2")  # fmt: skip
     until(lambda: syncer.tape(), "the run record")
     settings = syncer.tape()[0]["settings"]
     expected = {
         "learners": "2", "roster": "fixed", "seats": "3,5", "recover-timeout": "7",
-        "push-dtype": "q4", "bcast-dtype": "bf16", "max-lag": "1", "max-buffer": "67108864",
+        "wire-dtype": "q4", "max-lag": "1",
         "correction": "heloco", "seed": "9", "data-leases": "true", "data-epochs": "2",
     }  # fmt: skip
     assert {name: settings.get(name) for name in expected} == expected

@@ -10,6 +10,8 @@ from yeto.learner.options import EarlyStop
 class OptionValues:
     model: str
     recipe: dict[str, Any]
+    fragment_pattern: str
+    pack_lookahead: int
     model_revision: str | None
     resume_from: str | None
     base_tokenizer: bool
@@ -20,7 +22,6 @@ class OptionValues:
     seq_len: int
     overlong: Literal["drop", "parts", "left", "right", "turns", "split", "error"]
     packing: Literal["auto", "on", "off"]
-    pack_lookahead: int
     train_vision: Literal["projector", "all"] | None
     tuning: Literal["lora", "full"]
     base_quantization: Literal["none", "nf4"]
@@ -43,7 +44,6 @@ class OptionValues:
     global_batch_size: int | None
     batch_examples: int | None
     min_global_batch_size: int | None
-    loader_threads: int
     optimizer: Literal["adamw", "adamw-8bit", "sgd", "muon"]
     inner_lr: Any
     lr_scale: float | None
@@ -228,7 +228,6 @@ class OptionValues:
     sample_guidance: float | None
     exchange: str | None
     fragments: int
-    fragment_pattern: str
     matrix_merge: Literal["rda", "avg"]
     streams: int
     max_alone: float

@@ -25,7 +25,6 @@ class LaunchFlags(TypedDict, total=False):
     base_tokenizer: bool | None
     repaired_digest: Text | Sequence[Text] | Mapping[str, Any] | None
     allow_weights_only: bool | None
-    recipe_version: Literal["1", "2", "3", "4", "5"] | None
     upgraded: Text | Sequence[Text] | Mapping[str, Any] | None
     adapter_sha256: Text | None
     adapter_signer: Text | None
@@ -65,7 +64,6 @@ class LaunchFlags(TypedDict, total=False):
     max_length: int | None
     overlong: Literal["drop", "parts", "left", "right", "turns", "split", "error"] | None
     packing: Literal["auto", "on", "off"] | bool | None
-    pack_lookahead: int | None
     image_max_tokens: int | None
     image_max_pixels: int | None
     image_folder: Text | Sequence[Text] | None
@@ -106,7 +104,6 @@ class LaunchFlags(TypedDict, total=False):
     global_batch_size: int | None
     batch_examples: int | None
     min_global_batch_size: int | None
-    loader_threads: int | None
     optimizer: Literal["adamw", "adamw-8bit", "sgd", "muon"] | None
     inner_lr: float | Literal["auto"] | None
     learning_rate: float | Literal["auto"] | None
@@ -315,7 +312,6 @@ class LaunchFlags(TypedDict, total=False):
     sample_guidance: float | None
     exchange: Literal["auto", "weights", "gradients", "none"] | None
     fragments: int | None
-    fragment_pattern: Literal["binpack", "strided"] | None
     matrix_merge: Literal["rda", "avg"] | None
     streams: int | None
     wan_streams: int | None
@@ -328,8 +324,6 @@ class LaunchFlags(TypedDict, total=False):
     round_timeout: float | None
     min_round_ms: float | None
     grace_ms: float | Literal["auto"] | None
-    grace_gamma: float | None
-    grace_tau: float | None
     lease_ms: int | None
     outer: Literal["auto", "nesterov", "sgd", "direct"] | None
     outer_lr: float | None
@@ -339,9 +333,6 @@ class LaunchFlags(TypedDict, total=False):
     delta_correction: Literal["none", "heloco"] | None
     max_lag: int | None
     wire_dtype: Literal["auto", "f32", "bf16", "q4", "q2"] | None
-    push_dtype: Literal["auto", "f32", "bf16", "q4", "q2"] | None
-    bcast_dtype: Literal["auto", "f32", "bf16", "q4", "q2"] | None
-    max_buffer: float | str | Literal["auto"] | None
     merge_alpha: float | None
     delta_reference: Literal["raw", "blended"] | None
     lockstep: bool | None

@@ -24,7 +24,7 @@ from yeto._core.flags import (
 )
 from yeto.errors import YetoError
 from yeto.learner.exchange.mode import ExchangeMode
-from yeto.migrate.kept import judges_columns_by_name
+from yeto.migrate.kept import judges_columns_by_name, kept_value
 
 
 class Flag(NamedTuple):
@@ -89,11 +89,9 @@ class _AutomaticAge(int):
 if TYPE_CHECKING:
     from yeto._core.option_values import OptionValues
 else:
-    OptionValues = make_dataclass(
-        "OptionValues",
-        ["model", "recipe", *(flag.name for flag in FLAGS if not flag.builds_token_cache)],
-        frozen=True,
-    )
+    _NAMES = ["model", "recipe", "fragment_pattern", "pack_lookahead"]
+    _NAMES += [flag.name for flag in FLAGS if not flag.builds_token_cache]
+    OptionValues = make_dataclass("OptionValues", _NAMES, frozen=True)
 
 
 class Options(OptionValues):
@@ -376,6 +374,8 @@ def _derive(values: dict[str, Any]) -> None:
     values.update(
         recipe={name: value for name, value in cache.items() if value not in (None, False)},
         model=cache["model"],
+        fragment_pattern=kept_value(values["upgraded"], "fragment-pattern", "binpack"),
+        pack_lookahead=int(kept_value(values["upgraded"], "pack-lookahead", "64")),
         nf4_double=values["nf4_double"] == "on",
         keep_best=bool(values["keep_best"]),
         train_modules=tuple(sorted(set(modules.split(",")))) if modules else (),

@@ -42,10 +42,15 @@ def judges_columns_by_name(upgraded: Sequence[str] | None) -> bool:
     return "columns=names" in (upgraded or ())
 
 
+def kept_value(upgraded: Sequence[str] | None, name: str, otherwise: str) -> str:
+    """The value of NAME=VALUE in --upgraded, such as that of a removed flag."""
+    values = (value.partition("=") for value in upgraded or ())
+    return next((text for key, _, text in values if key == name), otherwise)
+
+
 def extra_tokens(upgraded: Sequence[str] | None) -> int:
     """How many more tokens the share of the data that a run had trained has under today's rules."""
-    values = (value.partition("=") for value in upgraded or ())
-    return next((int(number) for key, _, number in values if key == "tokens"), 0)
+    return int(kept_value(upgraded, "tokens", "0"))
 
 
 def comparable_recipe(

@@ -27,7 +27,7 @@ constexpr FlagSpec kAliasSyntax[] = {
      .type = FlagType::kInt,
      .range = "[-1,1000000000]",
      .value_name = "N",
-     .help = "--local-steps, but it overrides --num-train-epochs; -1 or 0: not set"},
+     .help = "stop after N optimizer steps; -1 or 0: not set"},
 };
 
 // Where a default of Yeto makes an alias behave differently from its namesake.

@@ -12,21 +12,21 @@ constexpr Command kCommands[] = {
 "yeto launch --gpu FLEET --model MODEL --data SRC [flags] | yeto launch --resume-run NAME",
 R"(An island is a group of devices that trains together; a syncer merges the islands' updates. Flags,
 model, data and output are checked before anything starts. The run then continues in the background
-until it reaches its first limit (--epochs, --tokens, --local-steps or --total-steps).
+until it reaches its first limit (--epochs, --tokens, --max-steps or --total-steps).
 )",
 R"(  # LoRA on this machine, on two islands with one CPU core each
   yeto launch --gpu local:1xcpu,local:1xcpu --model ./model --data chat.jsonl --output ./adapter
+  # Reinforcement learning (GRPO) on math problems
+  yeto launch --training-mode rl --gpu aws:8xh100 --model ./m --data q.jsonl --reward-function math
   # QLoRA for an image model, from pictures with captions, on the GPUs of your own server
   yeto launch --model-kind diffusion --gpu ssh:me@box1 --model flux --data ./images --load-in-4bit
   # Full fine-tuning on spot instances in two clouds
   yeto launch --gpu aws:8xh100,gcp:8xh100 --spot --model qwen3-8b --data chat.jsonl --tuning full
   # Continued pretraining on plain text, on the best fleet for 50 dollars per hour
   yeto launch --budget 50 --model qwen3-8b --data 'text/*.jsonl' --tuning full --tokens 1B
-  # Reinforcement learning (GRPO) on math problems
-  yeto launch --training-mode rl --gpu aws:8xh100 --model ./m --data q.jsonl --reward-function math
 )",
-"gpu model data val-rows output cluster-prefix tuning load-in-4bit lora-r inner-lr epochs "
-"local-steps seq-len batch-examples max-cost config dry-run"},
+"gpu model data data-columns val-rows val-data output name training-mode branch-from tuning "
+"load-in-4bit lora-r lr epochs max-steps seq-len batch-examples budget max-cost config wait dry-run"},
 
 {kStatus, "status", "show the status of one run, or list all runs",
 "yeto status [NAME] [flags]",
@@ -252,7 +252,7 @@ R"(  yeto stage1 --hosts me@box1,me@box2
 R"(Takes the flags of yeto launch --training-mode rl, and starts nothing. Exits with 1 if a step fails.
 )",
 "  yeto rl-ssh prepare --name rl --hosts box1,box2 --model ./m --data q.jsonl --reward-function math\n",
-"hosts rollout-hosts rl-store model data reward-function total-steps cluster-prefix output"},
+"hosts rollout-hosts rl-store model data reward-function total-steps name output"},
 
 {kSshStart, "rl-ssh start", "start a prepared run",
 "yeto rl-ssh start NAME [flags]",

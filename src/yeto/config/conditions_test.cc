@@ -28,7 +28,6 @@ struct ConditionCase {
 };
 
 constexpr const char* kNoValidation = "without --val-data, --val-rows or --val-fraction";
-constexpr const char* kGraceFlags = "--grace-ms=1 --grace-gamma=0.5 --grace-tau=1";
 constexpr ConditionCase kConditionCases[] = {
     {kLaunch,
      "--lora-r=16 --lora-rank=8 --lora-alpha=8 --lora-dropout=0.1 --lora-targets=attention "
@@ -43,7 +42,6 @@ constexpr ConditionCase kConditionCases[] = {
     {kLaunch, "--grad-accum=2", "--batch-tokens=99", "with --batch-tokens 99", ""},
     {kLaunch, "--min-global-batch-size=8", "--grad-accum=2", "with --grad-accum 2", ""},
     {kLaunch, "--nf4-experts=off", "", "with --base-quantization none", "--base-quantization=nf4"},
-    {kLaunch, "--pack-lookahead=8", "--packing=off", "with --packing off", ""},
     {kLaunch, "--keep-empty --train-reasoning=no --train-tool-calls=no", "--train-on=all",
      "with --train-on all", ""},
     {kLaunch, "--train-reasoning=no", "--reasoning=strip", "with --reasoning strip", ""},
@@ -56,16 +54,14 @@ constexpr ConditionCase kConditionCases[] = {
      "--val-data=v"},
     {kLaunch, "--save-total-limit=2", "", "without --save-steps or --save-epochs",
      "--save-steps=5"},
-    {kLaunch, kGraceFlags, "--quorum=all", "with --quorum all", ""},
-    {kLaunch, kGraceFlags, "--lockstep", "with --lockstep", "--no-lockstep"},
-    {kLaunch, kGraceFlags, "--roster=fixed", "with --roster fixed", ""},
+    {kLaunch, "--grace-ms=1", "--quorum=all", "with --quorum all", ""},
+    {kLaunch, "--grace-ms=1", "--lockstep", "with --lockstep", "--no-lockstep"},
+    {kLaunch, "--grace-ms=1", "--roster=fixed", "with --roster fixed", ""},
     {kLaunch,
      "--fragments=2 --sync-interval-steps=2 --pipeline=1 --outer=sgd --outer-lr=1 "
      "--outer-momentum=0.5 --weights=equal --merge-alpha=0.5",
      "--exchange=gradients", "with --exchange gradients", "--exchange=auto"},
     {kLaunch, "--correction=heloco", "--outer=sgd", "with --outer sgd", ""},
-    {kLaunch, "--wire-dtype=q4", "--push-dtype=q4 --bcast-dtype=q4",
-     "with --push-dtype q4 and --bcast-dtype q4", "--push-dtype=q4"},
     {kLaunch, "--delta-reference=blended", "", "with --merge-alpha 0", "--merge-alpha=0.5"},
     {kLaunch, "--checkpoint-every=5", "--durability=commit --data-sharding=static",
      "with --durability commit and --data-sharding static", "--durability=commit"},
@@ -102,7 +98,7 @@ constexpr ConditionCase kConditionCases[] = {
     {kShape, "--lora-r=8", "--tuning=full", "with --tuning full", ""},
     {kLearner, "--lora-r=8", "--tuning=full", "with --tuning full", ""},
     {kLearner,
-     "--fragments=2 --fragment-pattern=strided --matrix-merge=avg --streams=1 --max-alone=9 "
+     "--fragments=2 --matrix-merge=avg --streams=1 --max-alone=9 "
      "--run-id=r --token-file=f --tls-cert=f --tls-key=f --tls-ca=f --insecure",
      "", "without --syncer", "--syncer=a:1"},
     {kLearner, "--sample-rows --only-data", "", "without --check", "--check"},

@@ -190,7 +190,12 @@ class ConfigReader {
       }
     }
     for (const Entry& entry : entries.all()) {
-      if (const FlagSpec* spec = spec_of(entry.key)) {
+      if (const RemovedFlag* const removed = removed_flag(flag_name_of(entry.key))) {
+        if (!entry.values.empty() && entry.values.front().text != removed->preset) {
+          out_.warnings.push_back(
+              strf("{}: {} has no effect any more: {}", file_, entry.key.text, removed->instead));
+        }
+      } else if (const FlagSpec* spec = spec_of(entry.key)) {
         take(*spec, entry);
       }
     }

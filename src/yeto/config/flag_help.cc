@@ -57,12 +57,19 @@ std::string default_note(const FlagSpec& spec) {
   return spec.type == FlagType::kBool || spec.preset.empty() ? "" : strf("default {}", spec.preset);
 }
 
+// Help leads with these aliases. Records and JSON keys have the name of the row.
+bool is_usual_name(std::string_view name) {
+  return name == "name" || name == "lr" || name == "max-steps";
+}
+
 // The full entry of a flag, followed by those of its aliases whose values are written differently.
 std::string flag_entry(const FlagSpec& spec) {
   std::string names;
   std::string alias_entries;
   for (const std::string& name : names_of(spec)) {
-    if (const FlagSpec& syntax = syntax_of(spec, name); &syntax != &spec) {
+    if (is_usual_name(name) && !names.empty()) {
+      names.insert(0, dashed(name) + ", ");
+    } else if (const FlagSpec& syntax = syntax_of(spec, name); &syntax != &spec) {
       alias_entries += flag_entry(syntax);
     } else if (name.size() == 1 && !names.empty()) {
       names.insert(0, dashed(name) + ", ");
@@ -87,9 +94,17 @@ std::string brief_entry(Verb verb, const std::string& name) {
       spec.value_name.empty() ? value_word(spec) : strf(" {}", spec.value_name);
   const std::string both = strf("  --{}, --{}{}", name, split(spec.aliases, '|').front(), value);
   const std::string_view summary = spec.help.substr(0, spec.help.find("; "));
+  const bool has_alias = !spec.aliases.empty() && name == spec.name;
   return two_columns(
-      !spec.aliases.empty() && both.size() < kColumn ? both : strf("  --{}{}", name, value),
+      has_alias && both.size() < kColumn ? both : strf("  --{}{}", name, value),
       spec.preset.empty() ? std::string(summary) : strf("{} ({})", summary, default_note(spec)));
+}
+
+// The first two. Each begins with a comment.
+std::string_view first_examples(std::string_view examples) {
+  const std::size_t second = examples.find("\n  # ");
+  const std::size_t third = second == examples.npos ? second : examples.find("\n  # ", second + 1);
+  return third == examples.npos ? examples : examples.substr(0, third + 1);
 }
 
 std::string group_text(Verb verb, std::string_view group) {
@@ -218,7 +233,8 @@ std::string help_text(Verb verb, std::string_view topic) {
   const bool brief = topic.empty() && !command.main_flags.empty();
   std::string out =
       strf("yeto {}: {}\n\nusage: {}\n\n", command.name, command.purpose, command.usage);
-  out += strf("{}example:\n{}", brief ? "" : strf("{}\n", command.notes), command.example);
+  out += brief ? strf("example:\n{}", first_examples(command.example))
+               : strf("{}\nexample:\n{}", command.notes, command.example);
   std::vector<std::string> groups = help_topics(verb);
   groups.pop_back();
   if (!brief) {

@@ -225,8 +225,8 @@ TEST(Flags, NumbersAreWholeAndFinite) {
 
 TEST(Flags, BytesMayHaveAUnit) {
   const auto size = [](const char* text) {
-    const ParsedLine line = launch(plus({strf("--max-buffer={}", text)}));
-    return line.errors.empty() ? line.values.text("max-buffer") : codes(line);
+    const ParsedLine line = launch(plus({strf("--memory-limit={}", text)}));
+    return line.errors.empty() ? line.values.text("memory-limit") : codes(line);
   };
   EXPECT_EQ(size("auto"), "auto");
   EXPECT_EQ(size("1048576"), "1048576");
@@ -234,9 +234,9 @@ TEST(Flags, BytesMayHaveAUnit) {
   EXPECT_EQ(size("64MB"), "64000000");
   EXPECT_EQ(size("1.5GiB"), "1610612736");
   EXPECT_EQ(size("2TiB"), "2199023255552");
-  EXPECT_EQ(size("1023KiB"), "E_RANGE--max-buffer");
+  EXPECT_EQ(size("97KiB"), "E_RANGE--memory-limit");
   for (const char* bad : {"", "lots", "64Mb", "64 MiB", "MiB", "1.0000001KiB", "64mib", "-1"}) {
-    EXPECT_NE(size(bad).find("--max-buffer"), std::string::npos) << bad;
+    EXPECT_NE(size(bad).find("--memory-limit"), std::string::npos) << bad;
   }
 }
 
@@ -459,6 +459,18 @@ TEST(Help, EveryNameIsInTheFullHelpAndInItsGroup) {
     }
   }
   EXPECT_EQ(help_text(kLaunch, "lora").find("--quorum"), std::string::npos);
+}
+
+TEST(Help, LeadsWithTheUsualNames) {
+  const std::string all = help_text(kLaunch, "all");
+  for (const char* names : {"--name, --cluster-prefix NAME", "--lr, --inner-lr, --learning-rate",
+                            "--max-steps, --local-steps, --max-train-steps N"}) {
+    EXPECT_NE(all.find(strf("\n  {}", names)), all.npos) << names;
+  }
+  for (const std::string& name : split(
+           "name lr max-steps data-columns val-data training-mode branch-from budget wait", ' ')) {
+    EXPECT_NE(help_text(kLaunch).find(strf("\n  --{} ", name)), std::string::npos) << name;
+  }
 }
 
 TEST(Help, AnUnknownGroupIsTheOnlyError) {

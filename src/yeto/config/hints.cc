@@ -59,7 +59,8 @@ constexpr Hint kFlagHints[] = {
     {"chat-template-path|chat-template-jinja", "chat-template"},
     {"dataset-num-proc|dataset-processes|preprocessing-num-workers", "stream-workers"},
     {"dataset-prepared-path", "cache-dir"},
-    {"dataloader-num-workers", "loader-threads"},
+    {"dataloader-num-workers|max-data-loader-n-workers|persistent-data-loader-workers", "stream-workers",
+     "the next batch is always prepared in the background; remove it"},
     {"data-seed", "seed"},
     // LoRA and precision.
     {"use-peft|adapter|peft|lora|finetuning-type", "tuning",
@@ -192,7 +193,6 @@ constexpr Hint kFlagHints[] = {
      "use --sample-prompt with --sample-every PERCENT of the run; each sample grid keeps its adapter"},
     {"output-name|training-folder", "output"},
     {"save-model-as|save-precision", "training-guidance", "choose the file's form afterwards: yeto diffusion export --style STYLE --dtype TYPE"},
-    {"max-data-loader-n-workers|persistent-data-loader-workers", "loader-threads"},
     {"log-with", "wandb", "use --wandb or --tensorboard"},
     {"config-file", "config", "use --config with a YAML file of Yeto's flags"},
     {"color-aug|random-crop|flip-y|face-crop-aug-range|caption-tag-dropout-rate|token-dropout-rate|weighted-captions|multires-noise-*|"
@@ -224,6 +224,18 @@ constexpr Hint kFlagHints[] = {
     {"dryrun", "dry-run"},
     {"down|autostop|idle-minutes-to-autostop|i", "keep", "machines are terminated when the run ends, unless you add --keep"},
     {"detach-run|detach|d|async", "gpu", "a run always continues in the background; remove it"},
+};
+
+constexpr RemovedFlag kRemovedFlags[] = {
+    {"recipe-version", "", "a new run has today's rules, in which a batch counts examples and not packed sequences"},
+    {"pack-lookahead", "64", "packing keeps 64 sequences open"},
+    {"loader-threads", "2", "two threads prepare the next batch"},
+    {"fragment-pattern", "binpack", "fragments are balanced by size"},
+    {"grace-gamma", "0.8", "--grace-ms limits the grace period, and --quorum all waits for every island"},
+    {"grace-tau", "2.0", "--grace-ms limits the grace period, and --quorum all waits for every island"},
+    {"push-dtype", "", "--wire-dtype sets the precision of both directions"},
+    {"bcast-dtype", "", "--wire-dtype sets the precision of both directions"},
+    {"max-buffer", "auto", "the syncer fits its buffers to --pipeline and to its machine's memory"},
 };
 
 // FRACTION stands for any number with a decimal point.
@@ -284,7 +296,15 @@ std::vector<std::string> likely_typos(std::string_view word, std::vector<std::st
 
 }  // namespace
 
+const RemovedFlag* removed_flag(std::string_view name) {
+  const RemovedFlag* const found = std::ranges::find(kRemovedFlags, name, &RemovedFlag::name);
+  return found == std::end(kRemovedFlags) ? nullptr : found;
+}
+
 std::string hint_for_flag(Verb verb, std::string_view name) {
+  if (const RemovedFlag* const removed = removed_flag(name)) {
+    return strf("remove it: {}", removed->instead);
+  }
   for (const Hint& hint : kFlagHints) {
     if (is_about(hint, name) && find_flag(verb, hint.flag) != nullptr) {
       return hint.text.empty() ? strf("use --{}", hint.flag) : std::string(hint.text);

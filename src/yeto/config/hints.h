@@ -11,6 +11,14 @@
 
 namespace yeto::config {
 
+// A command line with such a flag is refused, but stored config files may have its key.
+struct RemovedFlag {
+  std::string_view name;
+  std::string_view preset;  // The value that changed nothing, if there was one.
+  std::string_view instead;
+};
+const RemovedFlag* removed_flag(std::string_view name);  // Null for any other name.
+
 // The equivalent of another tool's flag or config key (written with "-"), or an empty text.
 std::string hint_for_flag(Verb verb, std::string_view name);
 

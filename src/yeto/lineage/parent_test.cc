@@ -221,8 +221,7 @@ TEST(Recipe, AnotherSpellingIsNoDifference) {
       {R"({"lora_alpha": 8})", R"({"lora_alpha": 8.0})"},
       {R"({"schedule": "cosine", "decay_share": 0.2})",
        R"({"schedule": "cosine", "decay_share": 0.5})"},
-      {R"({"wire_dtype": "q4", "push_dtype": null})",
-       R"({"wire_dtype": "q4", "push_dtype": "q4"})"},
+      {R"({"wire_dtype": "q4", "push_dtype": "q4"})", R"({"wire_dtype": "q4"})"},
   };
   for (const auto& [before, now] : same) {
     EXPECT_EQ(changes(before, now, true), "") << now;

@@ -203,13 +203,8 @@ bool mean_the_same(const Rule& rule, const Recipe& before, const Recipe& now) {
     };
     return is_built_in(old) && is_built_in(fresh);
   }
-  if (rule.field.ends_with("_dtype") && rule.flag != nullptr &&
-      rule.flag->affects == Affects::kMerges && typed_field(before, "exchange") == "gradients") {
+  if (rule.field == "wire_dtype" && typed_field(before, "exchange") == "gradients") {
     return true;  // The codec of gradients follows the links, which may be others now.
-  }
-  if (rule.field == "push_dtype" || rule.field == "bcast_dtype") {
-    return (old.empty() ? typed_field(before, "wire_dtype") : old) ==
-           (fresh.empty() ? typed_field(now, "wire_dtype") : fresh);
   }
   return (rule.field == "train_modules" || rule.field == "targets") && same_modules(old, fresh);
 }

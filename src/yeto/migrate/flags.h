@@ -20,8 +20,9 @@ void take_kept_flags(std::string_view recipe_json, config::FlagValues& flags);
 // The fields of the recipe that a run with those flags cannot be compared by.
 std::vector<std::string> uncompared_fields(std::string_view recipe_json);
 
-// Refuses a --recipe-version below 5 for a new run. The flag has no other effect.
-void check_pinned_rules(config::ParsedLine& line);
+// The value of a removed flag that a stored run keeps in --upgraded, or `otherwise`.
+std::string kept_value(const config::FlagValues& flags, std::string_view name,
+                       std::string otherwise);
 
 // A checkpoint up to this term of the syncer has a contract that the islands do not repeat.
 std::uint64_t last_upgraded_term(const config::FlagValues& flags);

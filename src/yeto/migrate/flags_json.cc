@@ -15,13 +15,8 @@ using config::FlagValues;
 
 // The number of KEY=N in --upgraded, or 0.
 std::uint64_t upgraded_number(const FlagValues& flags, std::string_view key) {
-  for (const std::string& value : flags.list("upgraded")) {
-    if (value.starts_with(key)) {
-      return static_cast<std::uint64_t>(
-          std::clamp(number_of(value.substr(key.size())).value_or(0), 0.0, 9e15));
-    }
-  }
-  return 0;
+  return static_cast<std::uint64_t>(
+      std::clamp(number_of(kept_value(flags, key, "")).value_or(0), 0.0, 9e15));
 }
 
 std::string flag_text(const Json& value) {
@@ -34,11 +29,15 @@ std::string flag_text(const Json& value) {
 
 FlagValues flags_of_recipe(const Json& recipe) {
   FlagValues out;
-  for (const config::FlagSpec& flag : config::flag_table()) {
-    if (const Json& value = member(recipe, flag.field().c_str()); !value.is_null()) {
-      out.set(flag.name, {flag_text(value), "", "rule"});
+  const auto take = [&](std::string_view name) {
+    std::string field(name);
+    std::ranges::replace(field, '-', '_');
+    if (const Json& value = member(recipe, field.c_str()); !value.is_null()) {
+      out.set(FlagName::unchecked(name), {flag_text(value), "", "rule"});
     }
-  }
+  };
+  std::ranges::for_each(config::flag_table(), take, &config::FlagSpec::name);
+  std::ranges::for_each(kRemovedFlags, take);
   return out;
 }
 
@@ -54,8 +53,8 @@ bool had_no_expert_adapter(const FlagValues& stored, int version) {
 }  // namespace
 
 int recipe_version(const FlagValues& stored) {
-  const auto kept = static_cast<int>(upgraded_number(stored, "recipe="));
-  return kept > 0 ? kept : static_cast<int>(stored.integer("recipe-version", 1));
+  const auto kept = static_cast<int>(upgraded_number(stored, "recipe"));
+  return kept > 0 ? kept : static_cast<int>(stored.integer(kRecipeVersion, 1));
 }
 
 std::vector<FlagText> kept_flags(const FlagValues& stored, std::string_view model_type) {
@@ -131,8 +130,10 @@ void take_kept_flags(std::string_view recipe_json, FlagValues& flags) {
   if (member(recipe, "tuning").is_string() && member(recipe, "column_rules").is_null()) {
     set_flag(flags, "upgraded", kColumnNames);
   }
+  keep_removed_values(stored, flags);
   for (const std::string& value : stored.list("upgraded")) {
-    if (!value.starts_with("term=")) {
+    // These belong to the syncer's checkpoint, which the new run does not get.
+    if (!value.starts_with("term=") && value.find("-dtype=") == value.npos) {
       set_flag(flags, "upgraded", value);
     }
   }
@@ -161,27 +162,26 @@ std::vector<std::string> uncompared_fields(std::string_view recipe_json) {
   return out;
 }
 
-void check_pinned_rules(config::ParsedLine& line) {
-  FlagValues& flags = line.values;
-  const bool resumes =
-      flags.has("resume-run") || (flags.has("resume-from") && !flags.on("allow-weights-only"));
-  if (flags.integer("recipe-version", kLastRecipe) < kLastRecipe && !resumes) {
-    line.errors.push_back(config::flag_error_of(
-        {ErrorCode::kConfig,
-         strf("--recipe-version {}: a new run cannot have the rules of an earlier release",
-              flags.text("recipe-version")),
-         "",
-         "remove the flag; a stored run resumes without it. To keep a run's rate, batch and other "
-         "values, write them to a config: yeto launch --resume-run NAME --print-config"}));
-    line.errors.back().flag = "--recipe-version";
-  }
-  if (!flags.on("print-config")) {
-    flags.forget("recipe-version");
-  }
+void keep_removed_values(const FlagValues& stored, FlagValues& flags) {
+  const auto keep = [&](std::string_view name, std::string_view usual) {
+    if (const std::string text = stored.text(FlagName::unchecked(name), usual); text != usual) {
+      set_flag(flags, "upgraded", strf("{}={}", name, text));
+    }
+  };
+  keep("pack-lookahead", "64");
+  keep("fragment-pattern", "binpack");
 }
 
-std::uint64_t last_upgraded_term(const FlagValues& flags) {
-  return upgraded_number(flags, "term=");
+std::string kept_value(const FlagValues& flags, std::string_view name, std::string otherwise) {
+  const std::string key = strf("{}=", name);
+  for (const std::string& value : flags.list("upgraded")) {
+    if (value.starts_with(key)) {
+      return value.substr(key.size());
+    }
+  }
+  return otherwise;
 }
+
+std::uint64_t last_upgraded_term(const FlagValues& flags) { return upgraded_number(flags, "term"); }
 
 }  // namespace yeto::migrate

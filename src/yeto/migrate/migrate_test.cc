@@ -2,7 +2,7 @@
 #include <gtest/gtest.h>
 
 #include "yeto/base/format.h"
-#include "yeto/migrate/flags.h"
+#include "yeto/migrate/flags_impl.h"
 #include "yeto/migrate/record.h"
 
 namespace yeto::migrate {
@@ -47,20 +47,20 @@ TEST(UpgradeRecord, ColumnsThatWereNotUsedStaySo) {
 }
 
 TEST(UpgradeRecord, TheRateIsRecordedBeforeItsScale) {
-  const Record record({{"recipe-version", "3"}, {"lr-scale", "1.41421"}},
+  const Record record({{kRecipeVersion, "3"}, {"lr-scale", "1.41421"}},
                       R"("training": "about 1,002 examples (9 tokens) per step; )"
                       R"(peak learning rate 0.000424263, 3 % warmup")",
                       2);
   EXPECT_EQ(record.flags.text("inner-lr"), "0.0003");
   EXPECT_EQ(record.flags.text("batch-examples"), "2004");
-  EXPECT_FALSE(record.flags.has("recipe-version"));
+  EXPECT_FALSE(record.flags.has(kRecipeVersion));
 }
 
 TEST(UpgradeRecord, PackedSequencesBecomeExamples) {
   const Record first({{"grad-accum", "4"}}, R"("trainable_rows": 100, "bins": 20)", 2);
   EXPECT_EQ(first.flags.text("batch-examples"), "40");
   EXPECT_EQ(first.flags.text("inner-lr"), "0.0003");
-  const Record last({{"recipe-version", "5"}, {"global-batch-size", "2"}},
+  const Record last({{kRecipeVersion, "5"}, {"global-batch-size", "2"}},
                     R"("batch_examples": 4.6, "learning_rate": 0.002)");
   EXPECT_EQ(last.flags.text("batch-examples"), "5");
   EXPECT_FALSE(last.flags.has("global-batch-size"));
@@ -70,31 +70,48 @@ TEST(UpgradeRecord, ExpertsKeepHavingNoAdapter) {
   const auto rank = [](std::initializer_list<config::FlagText> stored) {
     return Record(stored, "").flags.text("lora-expert-r", "auto");
   };
-  EXPECT_EQ(rank({{"recipe-version", "2"}}), "0");
-  EXPECT_EQ(rank({{"recipe-version", "4"}, {"lora-dropout", "0.1"}}), "0");
-  EXPECT_EQ(rank({{"recipe-version", "4"}, {"lora-targets", "up_proj,down_proj"}}), "0");
-  EXPECT_EQ(rank({{"recipe-version", "4"}, {"lora-expert-r", "3"}}), "3");
-  EXPECT_EQ(rank({{"recipe-version", "5"}, {"lora-dropout", "0.1"}}), "auto");
+  EXPECT_EQ(rank({{kRecipeVersion, "2"}}), "0");
+  EXPECT_EQ(rank({{kRecipeVersion, "4"}, {"lora-dropout", "0.1"}}), "0");
+  EXPECT_EQ(rank({{kRecipeVersion, "4"}, {"lora-targets", "up_proj,down_proj"}}), "0");
+  EXPECT_EQ(rank({{kRecipeVersion, "4"}, {"lora-expert-r", "3"}}), "3");
+  EXPECT_EQ(rank({{kRecipeVersion, "5"}, {"lora-dropout", "0.1"}}), "auto");
 }
 
 TEST(UpgradeRecord, StringPromptsStayPlainText) {
-  EXPECT_EQ(Record({{"recipe-version", "5"}}, "").flags.text("prompt-format"), "text");
+  EXPECT_EQ(Record({{kRecipeVersion, "5"}}, "").flags.text("prompt-format"), "text");
   EXPECT_FALSE(Record({{"model-kind", "diffusion"}}, "").flags.has("prompt-format"));
   EXPECT_EQ(Record({{"prompt-format", "auto"}}, "").flags.text("prompt-format"), "auto");
 }
 
 TEST(UpgradeRecord, EarlyStoppingKeepsDeliveringTheLastWeights) {
   const auto best = [](const char* version) {
-    return Record({{"recipe-version", version}, {"early-stop", "patience=2"}}, "")
+    return Record({{kRecipeVersion, version}, {"early-stop", "patience=2"}}, "")
         .flags.text("load-best-model-at-end");
   };
   EXPECT_EQ(best("4"), "false");
   EXPECT_EQ(best("5"), "");
 }
 
+TEST(UpgradeRecord, ValuesOfRemovedFlagsAreKeptIfStoredWorkDependsOnThem) {
+  constexpr auto removed = config::FlagName::unchecked;
+  const Record record({{removed("fragment-pattern"), "strided"},
+                       {removed("pack-lookahead"), "64"},
+                       {removed("push-dtype"), "q4"},
+                       {removed("grace-tau"), "5"},
+                       {"wire-dtype", "bf16"}},
+                      "", 2, kRecordFormat);
+  EXPECT_EQ(record.flags.text("upgraded"),
+            "bcast-dtype=bf16\npush-dtype=q4\nfragment-pattern=strided");
+  EXPECT_EQ(record.flags.all().size(), 4U);
+
+  config::FlagValues flags;
+  take_kept_flags(R"({"pack_lookahead": 8, "upgraded": ["push-dtype=q4"]})", flags);
+  EXPECT_EQ(flags.text("upgraded"), "pack-lookahead=8");
+}
+
 TEST(AcceptTodaysRules, OtherTokensNeedTheSameFilesAndOptions) {
   const auto accepts = [](const char* version, const char* data, const char* digest) {
-    Record stored({{"recipe-version", version}, {"data", "/none/a.jsonl"}},
+    Record stored({{kRecipeVersion, version}, {"data", "/none/a.jsonl"}},
                   R"("sources": [{"content_sha256": "1"}])");
     config::FlagValues flags = stored.flags;
     flags.set("data", {data, data, "argv"});

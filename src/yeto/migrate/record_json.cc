@@ -143,17 +143,26 @@ bool has_same_sources(CheckedFlags stored, const Resume& now) {
   return true;
 }
 
-}  // namespace
+// Both directions are kept, so that no rule for --wire-dtype can contradict the checkpoint.
+void keep_codecs(FlagValues& flags) {
+  const auto push = config::FlagName::unchecked("push-dtype");
+  const auto broadcast = config::FlagName::unchecked("bcast-dtype");
+  if (flags.has(push) || flags.has(broadcast)) {
+    for (const config::FlagName name : {push, broadcast}) {
+      const std::string codec = flags.text(name, flags.text("wire-dtype", "auto"));
+      set_flag(flags, "upgraded", strf("{}={}", name.data(), codec));
+    }
+  }
+}
 
-void upgrade_record(int format, CheckedFlags record, const std::vector<int>& devices) {
+void upgrade_values(int format, CheckedFlags record, const std::vector<int>& devices) {
   FlagValues& flags = record.flags;
   Json check = format < kRecordFormat ? try_parse_json(record.check_json) : Json();
   if (!member(check, "cache").is_string()) {
-    flags.forget("recipe-version");
     return;
   }
   if (format >= 2) {  // It has all its automatic values, and no version.
-    set_if_automatic(flags, "recipe-version", std::to_string(kLastRecipe));
+    set_if_automatic(flags, kRecipeVersion, std::to_string(kLastRecipe));
   }
   const int version = recipe_version(flags);
   const bool is_rl = flags.text("training-mode") == "rl";
@@ -177,9 +186,19 @@ void upgrade_record(int format, CheckedFlags record, const std::vector<int>& dev
   if (format < 2 && version < kLastRecipe) {
     take_corrections(flags);
   }
-  flags.forget("recipe-version");
   check[kMark] = {{"recipe_version", version}, {"has_other_batches", has_other_batches}};
   record.check_json = compact_json(check);
+}
+
+}  // namespace
+
+void upgrade_record(int format, CheckedFlags record, const std::vector<int>& devices) {
+  upgrade_values(format, record, devices);
+  keep_removed_values(record.flags, record.flags);
+  keep_codecs(record.flags);
+  for (const std::string_view name : kRemovedFlags) {
+    record.flags.forget(config::FlagName::unchecked(name));
+  }
 }
 
 std::optional<std::string> accept_todays_rules(CheckedFlags stored, const Resume& now) {

@@ -61,7 +61,7 @@ class Ranges:
 class Feed:
     """Without `leases`, island i of the `share` (i, n) takes every n-th position.
 
-    With --loader-threads, `prepare` makes the arrays of the next step while this one is trained.
+    `prepare` makes the arrays of the next step while this one is trained.
     The cursor moves only when a step is done, so reading ahead changes nothing.
     """
 
@@ -79,8 +79,7 @@ class Feed:
         self._seat, self._seats = share
         self._leases = leases
         self._prepare = prepare
-        threads = training.options.loader_threads
-        self._pool = ThreadPoolExecutor(threads, "loader") if threads and prepare else None
+        self._pool = ThreadPoolExecutor(2, "loader") if prepare else None
         self._read_ahead: Step | None = None
         self._untold: list[tuple[int, int, int, int]] = []
         self.epoch = 0

@@ -184,7 +184,7 @@ void set_rl_sync(Draft& run) {
   set("weights", "tokens");
   set("start-quorum", "1");
   // An island that misses a merge loses its round, and waiting for it stops nobody.
-  if (!any_given({"grace-ms", "grace-gamma", "grace-tau"})) {
+  if (!values.given("grace-ms")) {
     set("quorum", "all");
   }
 }

@@ -33,7 +33,7 @@ void tune_optimizer(Draft& run) {
 
 bool may_merge_often(const FlagValues& flags) {
   return !flags.given("sync-interval-steps") && !flags.given("wire-dtype") &&
-         !flags.has("push-dtype") && !flags.has("bcast-dtype") && !flags.has("total-steps");
+         !flags.has("total-steps");
 }
 
 // About as many bytes as bf16 takes at the default interval, so the links need not be known.

@@ -66,8 +66,7 @@ std::string worth_and_price(const SizedModel& model, const PlanRequest& request,
 }  // namespace
 
 bool chooses_gradient_codec(const FlagValues& flags) {
-  return !flags.given("wire-dtype") && !flags.has("push-dtype") && !flags.has("bcast-dtype") &&
-         flags.integer("external-learners") == 0;
+  return !flags.given("wire-dtype") && flags.integer("external-learners") == 0;
 }
 
 bool sends_float_gradients_here(const FlagValues& flags) {
@@ -75,8 +74,7 @@ bool sends_float_gradients_here(const FlagValues& flags) {
 }
 
 bool compresses_weights(const FlagValues& flags) {
-  const bool is_automatic = flags.text("wire-dtype") == "auto" && !flags.has("push-dtype") &&
-                            !flags.has("bcast-dtype") && !flags.on("lockstep");
+  const bool is_automatic = flags.text("wire-dtype") == "auto" && !flags.on("lockstep");
   const bool has_unknown_links = flags.integer("external-learners") > 0 ||
                                  (!has_known_links(flags) && has_other_machines(flags) &&
                                   parse_fleet(flags.text("gpu")).fleet.slots.size() > 1);

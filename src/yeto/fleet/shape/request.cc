@@ -36,9 +36,9 @@ std::optional<double> number(const FlagValues& flags, FlagName name, double unit
   return flags.has(name) ? std::optional(flags.number(name) * unit) : std::nullopt;
 }
 
-double bytes_on_wire(const FlagValues& flags, FlagName flag, double values) {
+double bytes_on_wire(const FlagValues& flags, double values) {
   const bool exact = config::is_rl(flags) && !flags.given("wire-dtype");
-  std::string name = flags.text(flag, exact ? "f32" : flags.text("wire-dtype"));
+  std::string name = exact ? "f32" : flags.text("wire-dtype");
   if (name == "auto" && config::exchanges_gradients(flags)) {
     name = sends_float_gradients_here(flags) ? "f32" : "q4";
   } else if (compresses_weights(flags)) {
@@ -436,8 +436,7 @@ void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job) 
     job.exchange.fragments = merges ? flags.number("fragments") : 1;
     job.exchange.interval_steps = merges ? flags.number("sync-interval-steps") : 1;
   }
-  job.exchange.bytes_up = bytes_on_wire(flags, "push-dtype", values);
-  job.exchange.bytes_down = bytes_on_wire(flags, "bcast-dtype", values);
+  job.exchange.bytes_up = job.exchange.bytes_down = bytes_on_wire(flags, values);
   if (trains_alone(job.exchange.mode)) {  // The weights, and the two moments of optimizers that can
                                           // move them.
     const std::string optimizer = flags.text("optimizer");

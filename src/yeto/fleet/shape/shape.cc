@@ -131,8 +131,7 @@ TrafficFreedom traffic_freedom(const FlagValues& flags, bool rents, Names syncer
   const bool tunes = !config::is_rl(flags) && (rents || describes_links(flags));
   // A run keeps its merge settings.
   const bool merges = tunes && !flags.has("resume-from") && !flags.has("resume-run");
-  const bool any_codec =
-      !flags.given("wire-dtype") && !flags.given("push-dtype") && !flags.given("bcast-dtype");
+  const bool any_codec = !flags.given("wire-dtype");
   const bool any_checkpoints =
       !flags.given("checkpoint-every") && flags.text("durability") != "commit";
   return {.codec = merges && any_codec,

@@ -15,9 +15,8 @@ namespace yeto::fleet {
 namespace {
 
 // The flags of the group "sync" that change no result.
-constexpr std::string_view kSyncFlagsOfRl[] = {"fragments", "streams",       "max-alone",
-                                               "lease-ms",  "round-timeout", "max-buffer",
-                                               "http",      "final-timeout"};
+constexpr std::string_view kSyncFlagsOfRl[] = {
+    "fragments", "streams", "max-alone", "lease-ms", "round-timeout", "http", "final-timeout"};
 
 // The parser of a fleet names --gpu in its errors.
 void add_fleet_errors(std::vector<FlagError> errors, FlagName flag, std::vector<FlagError>& out) {

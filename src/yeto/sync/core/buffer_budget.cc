@@ -3,7 +3,6 @@
 
 #include <algorithm>
 
-#include "yeto/base/format.h"
 #include "yeto/sync/broadcast/broadcast.h"
 
 namespace yeto::sync {
@@ -26,27 +25,14 @@ std::uint64_t automatic_buffer(const BufferSizes& sizes, std::uint32_t learners)
          Broadcasts::kImagesOfSlowReaders * sizes.largest_image;
 }
 
-std::string buffer_objection(std::uint64_t max_buffer, const BufferSizes& sizes,
-                             std::uint32_t learners) {
-  const std::uint64_t needed = learners * sizes.largest_push;
-  if (max_buffer == 0 || max_buffer >= needed) {
-    return {};
-  }
-  return strf(
-      "--max-buffer {} is too small: one round of {} learners needs {} bytes for its pushes ({} "
-      "each); give at least that, or auto ({} bytes)",
-      max_buffer, learners, needed, sizes.largest_push, automatic_buffer(sizes, learners));
-}
-
 std::uint64_t BufferBudget::cap() const {
-  const std::uint64_t wanted = max_buffer_ != 0 ? max_buffer_ : automatic_buffer(sizes_, members_);
-  if (max_buffer_ != 0 || memory_ == 0) {
-    return wanted;
+  std::uint64_t room = max_buffer_ != 0 ? max_buffer_ : automatic_buffer(sizes_, members_);
+  if (memory_ != 0) {
+    const std::uint64_t used =
+        std::min(kReservedBytes, memory_ / 4) + kStateBytesPerValue * sizes_.values;
+    room = std::min(room, memory_ - std::min(memory_, used));
   }
-  const std::uint64_t used =
-      std::min(kReservedBytes, memory_ / 4) + kStateBytesPerValue * sizes_.values;
-  const std::uint64_t left = memory_ - std::min(memory_, used);
-  return std::min(wanted, std::max(left, members_ * sizes_.largest_push));
+  return std::max(room, members_ * sizes_.largest_push);
 }
 
 }  // namespace yeto::sync

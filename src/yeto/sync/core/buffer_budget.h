@@ -10,7 +10,6 @@
 
 #include <algorithm>
 #include <cstdint>
-#include <string>
 
 #include "yeto/sync/core/events.h"
 
@@ -34,11 +33,6 @@ BufferSizes buffer_sizes(const Layout& layout, CodecId push_codec, CodecId broad
 // D·N·largest push + 4 images.
 std::uint64_t automatic_buffer(const BufferSizes& sizes, std::uint32_t learners);
 
-// Why `max_buffer` bytes are too few for one round of this many learners, with the bytes needed;
-// empty if they are enough. 0 (auto) always is.
-std::string buffer_objection(std::uint64_t max_buffer, const BufferSizes& sizes,
-                             std::uint32_t learners);
-
 // The budget of one run. The automatic one grows with the most members that were present at once.
 // It stays within the machine's memory, but always holds one round.
 class BufferBudget {
@@ -50,9 +44,6 @@ class BufferBudget {
 
   const BufferSizes& sizes() const { return sizes_; }
   std::uint64_t cap() const;
-  std::string objection(std::uint32_t members) const {
-    return buffer_objection(max_buffer_, sizes_, members);
-  }
 
  private:
   const std::uint64_t max_buffer_;

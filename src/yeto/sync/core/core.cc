@@ -60,11 +60,6 @@ void Core::adopt_layout() {
   roster_.set_steps_to_capture(steps_to_capture(rules_.rounds, model_.fragments()));
   budget_.set_sizes(
       buffer_sizes(*model_.layout, model_.push_codec, model_.broadcast_codec, options_.pipeline));
-  if (std::string objection =
-          budget_.objection(std::max(options_.learners, roster_.present_count()));
-      !objection.empty()) {
-    ending_.reject(std::move(objection));
-  }
   exchange_->on_layout();
 }
 

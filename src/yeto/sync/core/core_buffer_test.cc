@@ -168,19 +168,11 @@ TEST(BufferBudgetTest, AutomaticBudgetIsRoundsTimesLearnersTimesPushPlusFourImag
       << "never more rounds than fragments";
 }
 
-TEST(BufferBudgetTest, ObjectionNamesTheBytesThatAreNeeded) {
-  const BufferSizes sizes{.largest_push = 100, .largest_image = 50, .rounds = 2};
-  EXPECT_EQ(buffer_objection(0, sizes, 1000), "");
-  EXPECT_EQ(buffer_objection(300, sizes, 3), "");
-  EXPECT_NE(buffer_objection(299, sizes, 3).find("3 learners needs 300 bytes"), std::string::npos);
-}
-
 TEST(BufferBudgetTest, AutoFitsTheMachineButHoldsOneRound) {
   constexpr std::uint64_t kGb = 1'000'000'000;
-  const auto cap_gb = [](std::uint64_t memory_gb, std::uint64_t given_gb = 0) {
+  const auto cap_gb = [](std::uint64_t memory_gb) {
     CoreOptions options = options_for(8);
     options.memory = memory_gb * kGb;
-    options.max_buffer = given_gb * kGb;
     BufferBudget budget(options);
     budget.set_sizes(
         {.largest_push = 2 * kGb, .largest_image = 2 * kGb, .rounds = 2, .values = 8 * kGb});
@@ -189,39 +181,6 @@ TEST(BufferBudgetTest, AutoFitsTheMachineButHoldsOneRound) {
   EXPECT_EQ(cap_gb(256), 40u);
   EXPECT_EQ(cap_gb(128), 24u);
   EXPECT_EQ(cap_gb(64), 16u);
-  EXPECT_EQ(cap_gb(128, 50), 50u);
-}
-
-TEST(BufferBudgetTest, BudgetTooSmallForOneRoundEndsTheRunAtStart) {
-  CoreOptions options = options_for(3);
-  options.max_buffer = 3 * kPush - 1;
-  World world(options);
-  world.connect(0, 1);
-  ASSERT_TRUE(world.ended);
-  EXPECT_EQ(world.ended->exit_code, 2);
-  EXPECT_NE(world.ended->reason.find("needs 48 bytes"), std::string::npos);
-
-  World good(options_for(3));
-  auto learners = good.start(3);
-  run_rounds(good, learners, 1);
-  options.term = 2;
-  World restored(options, Restored{good.layout, good.checkpoints.back()});
-  ASSERT_TRUE(restored.ended) << "at once, the layout is known";
-  EXPECT_EQ(restored.ended->exit_code, 2);
-}
-
-TEST(BufferBudgetTest, OneMoreMemberThanFitsIsRefusedUntilOneLeaves) {
-  CoreOptions options = options_for(2);
-  options.max_buffer = 2 * kPush;
-  World world(options);
-  auto learners = world.start(2);
-  auto& third = world.connect(2, 3);
-  ASSERT_TRUE(third.refused);
-  EXPECT_EQ(third.refused->code, wire::RefuseCode::kFull);
-  EXPECT_EQ(third.refused->retryable, 1);
-  EXPECT_NE(third.refused->text.find("48 bytes"), std::string::npos);
-  world.give(MessageArrived{learners[1]->conn, wire::Leave{}});
-  EXPECT_FALSE(world.connect(2, 4).refused);
 }
 
 TEST(BufferBudgetTest, SecondRoundWaitsForRoomAndSaysSo) {

@@ -22,14 +22,6 @@ std::optional<wire::Refused> Core::refusal(const wire::Hello& hello) const {
         "the run has ended, and this island already acknowledged the final weights",
         {}};
   }
-  if (model_.layout) {  // Otherwise the budget is checked once the sizes are known.
-    const Member* member = hello.seat == wire::kNoSeat ? nullptr : roster_.find(hello.seat);
-    const bool is_counted = member != nullptr && member->present();
-    if (std::string full = budget_.objection(roster_.present_count() + (is_counted ? 0 : 1));
-        !full.empty()) {
-      return wire::Refused{wire::RefuseCode::kFull, 1, std::move(full), {}};
-    }
-  }
   return exchange_->refusal(hello);
 }
 

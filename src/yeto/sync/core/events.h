@@ -465,8 +465,6 @@ struct CoreOptions {
   Nanos min_round = 0;
   Nanos round_timeout = 900 * kSecond;
   std::optional<Nanos> grace_cap;  // none: auto
-  double grace_gamma = 0.8;
-  double grace_tau = 2.0;
   Nanos lease = 5 * kSecond;
   Nanos heartbeat = 1 * kSecond;
   std::uint64_t total_steps = 0;  // 0: no such limit
@@ -479,7 +477,7 @@ struct CoreOptions {
   std::uint32_t max_lag = 2;       // late pushes of at most this lag are carried
   std::vector<Seat> fixed_roster;  // not empty: exactly these seats, each answers every round
   Nanos recover_timeout = 600 * kSecond;  // of the fixed roster: how long a lost seat is awaited
-  std::uint64_t max_buffer = 0;           // bytes, see buffer_budget.h; 0: auto
+  std::uint64_t max_buffer = 0;           // Bytes; only tests set it. 0: auto.
   std::uint64_t memory = 0;               // Bytes of the machine, which limit auto; 0: no limit.
   bool data_leases = false;
   double epochs = 0;  // of the data leases; 0: without end

@@ -18,8 +18,6 @@ ExchangeRules exchange_rules(const CoreOptions& options) {
   rounds.min_round = options.min_round;
   rounds.round_timeout = options.round_timeout;
   rounds.grace_cap = options.grace_cap;
-  rounds.grace_gamma = options.grace_gamma;
-  rounds.grace_tau = options.grace_tau;
   return {options.merges_in_lockstep(), !trains_alone(options.exchange), rounds};
 }
 

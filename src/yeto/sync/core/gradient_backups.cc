@@ -21,10 +21,7 @@ using enum Share::State;
 }  // namespace
 
 bool GradientRounds::needs_whole_batches() const {
-  const RoundOptions usual;
-  const bool has_own_grace = options_.grace_cap || options_.grace_gamma != usual.grace_gamma ||
-                             options_.grace_tau != usual.grace_tau;
-  return has_fixed_batches() && options_.quorum == 0 && !has_own_grace;
+  return has_fixed_batches() && options_.quorum == 0 && !options_.grace_cap;
 }
 
 // A restarted syncer waits for missing islands only as long as they would shorten its first step.

@@ -145,14 +145,14 @@ Status Jobs::check_restored(const checkpoint::Manifest& manifest) const {
     return refuse(strf("the checkpoint was made with the broadcast codec {}, not {}",
                        codec::codec_name(manifest.broadcast_codec),
                        codec::codec_name(*options_.broadcast_codec)),
-                  "use the original --wire-dtype and --bcast-dtype");
+                  "use the original --wire-dtype, or auto");
   }
   if (merges_weights(options_.exchange) && options_.push_codec &&
       *options_.push_codec != manifest.push_codec) {
     return refuse(
         strf("the checkpoint was made with the push codec {}, not {}",
              codec::codec_name(manifest.push_codec), codec::codec_name(*options_.push_codec)),
-        "use the original --wire-dtype and --push-dtype");
+        "use the original --wire-dtype, or auto");
   }
   if (merges_weights(options_.exchange) && manifest.outer.kind != options_.outer.kind) {
     return refuse(strf("the checkpoint was made with the outer optimizer {}, not {}",

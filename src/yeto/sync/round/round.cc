@@ -49,8 +49,8 @@ std::optional<Nanos> grace_of(const RoundOptions& options, std::optional<Nanos> 
   if (!pace) {
     return std::nullopt;
   }
-  const double room = options.grace_tau * seconds(*pace) - seconds(to_quorum) - seconds(sync);
-  const Nanos grace = from_seconds(std::max(0.0, options.grace_gamma * room));
+  const double room = kGraceTau * seconds(*pace) - seconds(to_quorum) - seconds(sync);
+  const Nanos grace = from_seconds(std::max(0.0, kGraceGamma * room));
   return options.grace_cap ? std::min(grace, *options.grace_cap) : grace;
 }
 
@@ -106,7 +106,7 @@ Decision in_grace(const RoundOptions& options, const Attempt& attempt, Windows& 
       return {Decision::Kind::kWait, attempt.asked + options.round_timeout,
               "step times unknown: waiting for all live members"};
     }
-    YETO_CHECK(*grace <= from_seconds(options.grace_gamma * options.grace_tau * seconds(*pace)),
+    YETO_CHECK(*grace <= from_seconds(kGraceGamma * kGraceTau * seconds(*pace)),
                "grace is never longer than γ·τ·ξ");
     windows.grace_end = windows.quorum_at + *grace;
   }

@@ -16,6 +16,9 @@
 
 namespace yeto::sync {
 
+inline constexpr double kGraceGamma = 0.8;  // γ: the share of a round's slack that grace may use
+inline constexpr double kGraceTau = 2.0;    // τ: the time budget of a round, in steps
+
 struct RoundOptions {
   std::uint32_t learners = 1;  // expected at start
   std::uint32_t quorum = 0;    // 0: auto (all up to two learners, else three quarters, rounded up)
@@ -25,8 +28,6 @@ struct RoundOptions {
   Nanos min_round = 0;
   Nanos round_timeout = 900 * kSecond;
   std::optional<Nanos> grace_cap;  // nothing: the formula alone decides
-  double grace_gamma = 0.8;        // γ
-  double grace_tau = 2.0;          // τ
 };
 
 // Where one captured member stands in an attempt.

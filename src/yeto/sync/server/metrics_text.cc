@@ -165,10 +165,10 @@ void write_process(Page& page, const MetricsRecord& record) {
              static_cast<std::uint64_t>(record.door.unadmitted));
   page.gauge("yeto_syncer_buffer_bytes", "Memory used by push and broadcast buffers.",
              record.memory_bytes);
-  page.gauge("yeto_syncer_budget_used_bytes", "Part of --max-buffer that is in use.",
+  page.gauge("yeto_syncer_budget_used_bytes", "Part of the buffer budget that is in use.",
              record.status.core.buffer_bytes);
   if (record.status.core.effective) {
-    page.gauge("yeto_syncer_budget_bytes", "Effective value of --max-buffer.",
+    page.gauge("yeto_syncer_budget_bytes", "Budget for pushes and broadcasts.",
                record.status.core.effective->max_buffer);
   }
   page.gauge("yeto_syncer_loop_silence_seconds", "Time since the syncer's event loop last ran.",

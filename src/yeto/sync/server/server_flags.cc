@@ -57,16 +57,11 @@ void read_rounds(const FlagValues& flags, CoreOptions& core) {
   if (flags.text("grace-ms") != "auto") {
     core.grace_cap = from_millis(flags.number("grace-ms"));
   }
-  core.grace_gamma = flags.number("grace-gamma");
-  core.grace_tau = flags.number("grace-tau");
   core.merge_alpha = flags.number("merge-alpha");
   core.delta_blended = flags.text("delta-reference") == "blended";
   core.exchange = config::exchange_of(flags);
   core.lockstep = flags.on("lockstep");
   core.max_lag = static_cast<std::uint32_t>(flags.integer("max-lag"));
-  if (flags.text("max-buffer") != "auto") {
-    core.max_buffer = static_cast<std::uint64_t>(flags.integer("max-buffer"));
-  }
   core.memory = merges_weights(core.exchange) ? memory_bytes() : 0;
   const std::string quorum = flags.text("quorum");
   core.quorum_all = quorum == "all";
@@ -160,14 +155,15 @@ void read_roster(const FlagValues& flags, CoreOptions& core) {
 
 // Nothing for "auto".
 std::optional<CodecId> chosen_codec(const std::string& name) {
-  return name == "auto" ? std::nullopt : std::optional(codec::codec_from_name(name).value());
+  const Result<CodecId> found = codec::codec_from_name(name);
+  return found ? std::optional(*found) : std::nullopt;
 }
 
 void read_values(const FlagValues& flags, ServerOptions& options) {
   CoreOptions& core = options.core;
   const std::string wire_dtype = flags.text("wire-dtype");
-  core.push_codec = chosen_codec(flags.text("push-dtype", wire_dtype));
-  core.broadcast_codec = chosen_codec(flags.text("bcast-dtype", wire_dtype));
+  core.push_codec = chosen_codec(migrate::kept_value(flags, "push-dtype", wire_dtype));
+  core.broadcast_codec = chosen_codec(migrate::kept_value(flags, "bcast-dtype", wire_dtype));
   if (trains_alone(core.exchange)) {
     core.push_codec = core.broadcast_codec = CodecId::kF32;
     core.state_in_bucket =
@@ -342,8 +338,7 @@ std::vector<std::string> limit_lines(const ServerOptions& options) {
            options.max_unadmitted, wire::kMaxUnadmittedBytes, of(options.first_frame_timeout)),
       strf("checkpoint every {}, status every {}, watchdog {}", of(core.checkpoint_every),
            of(options.status_interval), of(options.watchdog_limit)),
-      strf("late pushes up to {} merges, buffers {}", core.max_lag,
-           core.max_buffer == 0 ? "auto" : strf("{} bytes", core.max_buffer))};
+      strf("late pushes up to {} merges", core.max_lag)};
   if (!core.fixed_roster.empty()) {
     lines.push_back(strf("fixed roster of {} seats, a lost one is awaited for {}",
                          core.fixed_roster.size(), of(core.recover_timeout)));

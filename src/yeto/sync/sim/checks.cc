@@ -366,9 +366,8 @@ void Checks::check_grace(const TapeRound& round) {
   }
   const Nanos sync = least_sync(life_began_ + round.quorum, life_began_ + round.committed_at);
   const double grace = seconds(round.grace_end - round.quorum);
-  const double room =
-      plan_.core.grace_tau * slowest_step_s_ - seconds(round.quorum - round.launched + sync);
-  const double most = std::max(0.0, plan_.core.grace_gamma * room) + 1e-6;
+  const double room = kGraceTau * slowest_step_s_ - seconds(round.quorum - round.launched + sync);
+  const double most = std::max(0.0, kGraceGamma * room) + 1e-6;
   const bool over_cap = plan_.core.grace_cap && grace > seconds(*plan_.core.grace_cap) + 1e-6;
   if ((grace > most && merges_weights(plan_.core.exchange)) || over_cap) {
     violate(strf("round {} had {:.3f} s of grace; the formula gives at most {:.3f} s", round.round,
