@@ -34,8 +34,7 @@ from shared.paths import ROOT, SHARED
 from werkzeug.serving import make_server
 
 from yeto.bridge.credentials import azure
-from yeto.bridge.credentials.login import RENEWED_FILE
-from yeto.bridge.provider import LOGIN
+from yeto.bridge.credentials.login import LOGIN, RENEWED_FILE
 from yeto.errors import YetoError
 
 TAGS = {"yeto-run": "abc123", "yeto-owner": "Some.One@host", "yeto-expires": "1800000000"}

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The layers of the Python package. Every import statement counts, also inside a function."""
+"""The layers of the Python package. Every import statement counts, also inside a function.
+In `bridge`, so does `import_module` with a module's name."""
 
 import ast
 from graphlib import CycleError, TopologicalSorter
@@ -72,6 +73,9 @@ def imports_of(package: Path):
                 base = ".".join(filter(None, [*above, node.module]))
                 names = [f"{base}.{alias.name}" for alias in node.names]
                 found |= {name if name in paths else base for name in names}
+            elif part_of(module) == "bridge" and isinstance(node, ast.Call):
+                if ast.unparse(node.func).endswith("import_module"):
+                    found |= {ast.unparse(node.args[0]).strip("'")} & paths.keys()
     return imports
 
 

@@ -170,13 +170,13 @@ def test_traffic_with_a_bucket_is_free_only_in_its_region(sky: Sky) -> None:
 
 
 def test_the_store_bridge_tells_the_region_of_a_bucket_only_on_aws(monkeypatch: Any) -> None:
-    from yeto.bridge import store
+    from yeto.bridge import store, stores
 
     monkeypatch.setenv("YETO_S3_REGIONS", "bucket=eu-north-1")
     monkeypatch.setattr(store.aws, "endpoint", lambda: "")
-    assert store.METHODS["region"](url="s3://bucket") == {"region": "eu-north-1"}
+    assert stores.METHODS["region"](url="s3://bucket") == {"region": "eu-north-1"}
     monkeypatch.setattr(store.aws, "endpoint", lambda: "http://127.0.0.1:1")
-    assert store.METHODS["region"](url="s3://bucket") == {"region": None}
+    assert stores.METHODS["region"](url="s3://bucket") == {"region": None}
 
 
 def test_g5_a_card_is_never_guessed(sky: Sky) -> None:

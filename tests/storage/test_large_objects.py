@@ -104,10 +104,10 @@ def test_a_failed_part_leaves_no_object(server, bridges, tmp_path, monkeypatch, 
 DOWNLOAD = """
 import sys
 from datetime import timedelta
-from yeto.bridge import rpc, store
+from yeto.bridge import rpc, store, stores
 store.CLIENT["timeout"], store.RETRY["max_retries"] = timedelta(seconds=0.1), 0
 store.SILENCE = timedelta(seconds=float(sys.argv[1]))
-rpc.serve(lambda: store.METHODS)
+rpc.serve(lambda: stores.METHODS)
 """
 
 

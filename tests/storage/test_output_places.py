@@ -14,7 +14,7 @@ from shared.runs.lab import lab, processes_with  # noqa: F401
 from shared.runs.resuming import succeed, use_home
 from shared.strict_s3 import StrictS3
 
-from yeto.bridge.stores import CLOUD_OF_SCHEME
+from yeto.bridge.credentials.login import CLOUD_OF_SCHEME
 
 JOB = ("--model=./model", "--data=rows.jsonl")
 SHAPE = ("shape", "--gpu=aws:1xh100", "--model=llama31-8b", "--tokens=60M", "--offline")

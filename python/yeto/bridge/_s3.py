@@ -3,8 +3,9 @@
 
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -14,28 +15,35 @@ from boto3.s3.transfer import TransferConfig, create_transfer_manager
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from yeto.bridge import store
 from yeto.bridge.credentials import aws, login
 from yeto.bridge.rpc import progress
 
-_PART_ATTEMPTS = 12  # The random pauses between them add up to about a minute.
 _DELETES_AT_ONCE = 1000
 
 
 class Prefix:
     """The objects below a URL. Methods raise YetoError. `names` is a regular expression."""
 
-    def __init__(self, url: str, attempts: int = 3) -> None:
+    def __init__(
+        self,
+        url: str,
+        region: str | None,
+        timeouts: tuple[timedelta, timedelta],
+        attempts: int,
+        translated: Callable[[Exception, str], Exception],
+    ) -> None:
+        silence, answer = (one.total_seconds() for one in timeouts)
+        self._translated = translated
         _, self._bucket, path, *_ = urlsplit(url)
         self._url, self._prefix = url, f"{unquote(path).strip('/')}/".lstrip("/")
         self._payer = {"RequestPayer": "requester"} if login.is_on("AWS_REQUEST_PAYER") else {}
         config = Config(
-            connect_timeout=store.SILENCE.total_seconds(),  # It also limits silence while sending.
-            read_timeout=store.CLIENT["timeout"].total_seconds(),
+            connect_timeout=silence,  # It also limits silence while sending.
+            read_timeout=answer,
             retries={"total_max_attempts": attempts, "mode": "standard"},
             request_checksum_calculation="when_required",  # Other S3 servers lack the newer ones.
         )
-        region = store.s3_region(url) or aws.default_region()
+        region = region or aws.default_region()
         self._client = boto3.Session(botocore_session=aws.renewing_session()).client(
             "s3", region_name=region, endpoint_url=aws.endpoint() or None, config=config
         )
@@ -45,7 +53,7 @@ class Prefix:
         try:
             yield
         except (BotoCoreError, ClientError) as error:
-            raise store.translated(error, self._url) from error
+            raise self._translated(error, self._url) from error
 
     def _call(self, action: str, **options: Any) -> Any:
         with self._guarded():
@@ -118,11 +126,7 @@ class Prefix:
             for at in range(0, len(doomed), _DELETES_AT_ONCE):
                 batch = {"Objects": doomed[at : at + _DELETES_AT_ONCE], "Quiet": True}
                 if refused := self._call("delete_objects", Delete=batch).get("Errors"):
-                    raise store.translated(OSError(refused[0].get("Code")), self._url)
-
-
-def create_in_parts(url: str, key: str, path: Path, part_bytes: int) -> bool | None:
-    return Prefix(url, _PART_ATTEMPTS).upload_if_absent(key, path, part_bytes)
+                    raise self._translated(OSError(refused[0].get("Code")), self._url)
 
 
 def _code_of(error: ClientError) -> str:

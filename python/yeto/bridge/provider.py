@@ -17,18 +17,6 @@ LOG_LINES = 100
 WOKEN_HEAD_GB = 8  # A new machine for the files that a head has left only serves them.
 PAUSE = r"(retry.after|retry in|try again in)\W*\d[\d.]* ?[a-z]*"  # the controller keeps it
 
-# How to log in to each cloud of SkyPilot.
-LOGIN = {
-    "aws": "aws configure (or: aws sso login)",
-    "gcp": "gcloud init && gcloud auth application-default login",
-    "azure": "az login",
-    "lambda": "write the line 'api_key = KEY' to ~/.lambda_cloud/lambda_keys",
-    "nebius": "nebius iam auth-public-key generate --service-account-id ID --output "
-    "~/.nebius/credentials.json, and write the tenant's id to ~/.nebius/NEBIUS_TENANT_ID.txt",
-    "runpod": "runpodctl config --apiKey KEY (or: export RUNPOD_API_KEY=KEY)",
-    "verda": "verda auth login (or: export VERDA_CLIENT_ID=ID VERDA_CLIENT_SECRET=SECRET)",
-}
-
 # The SDKs pass most refusals on as text only. The first row that fits counts.
 WORDS = {
     "E_SETUP": r"No module named|dependencies are not installed|pip install|tools are not install",

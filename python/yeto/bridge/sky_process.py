@@ -14,8 +14,7 @@ from typing import BinaryIO, NoReturn
 
 from yeto import version
 from yeto.bridge import sky_environment as environment
-from yeto.bridge.credentials.login import apply_renewed
-from yeto.bridge.provider import LOGIN
+from yeto.bridge.credentials.login import LOGIN, apply_renewed
 from yeto.bridge.rpc import Method, answer, take_stdout
 from yeto.errors import YetoError
 

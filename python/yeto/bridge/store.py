@@ -14,12 +14,10 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import timedelta
-from importlib import import_module
 from pathlib import Path
 from typing import Any, BinaryIO, Literal
 from urllib.parse import urlsplit
 
-from yeto.bridge import stores
 from yeto.bridge.credentials import aws, azure, gcp, login
 from yeto.bridge.rpc import progress
 from yeto.errors import YetoError, install_hint
@@ -36,7 +34,7 @@ except ImportError as error:
         install_hint("object-store"),
     ) from error
 
-SCHEMES = (*(name for name in stores.CLOUD_OF_SCHEME if name != "modal"), "https", "file", "memory")
+SCHEMES = (*(name for name in login.CLOUD_OF_SCHEME if name != "modal"), "https", "file", "memory")
 # Stores that speak S3 at an address of their own, which somebody must name.
 S3_ELSEWHERE = ("r2", "oss")
 # Short enough that a caller hears of a dead network soon; it tries again by itself.
@@ -50,6 +48,7 @@ SILENCE = timedelta(seconds=30)
 QUICK_BYTES = 1 << 20
 PART_BYTES = 32 << 20  # Of a download, so that a broken connection loses little.
 SINGLE_BYTES = 32 << 20  # `create` sends more than this in parts.
+_PART_ATTEMPTS = 12  # The random pauses between them add up to about a minute.
 _DELETES_AT_ONCE = 250  # Azure takes 256 in one request, and S3 1,000.
 STREAMS = 16  # The parts under way when an object is written from memory, or read into it.
 _SAMPLES = 16  # Of QUICK_BYTES each, by which `matches` compares a large object.
@@ -135,8 +134,10 @@ def _is_plain_s3(url: str) -> bool:
     return _is_s3(url) and not _oss_endpoint(url)
 
 
-def _s3() -> Any:
-    return import_module("yeto.bridge._s3")
+def _s3(url: str, attempts: int = 3) -> Any:
+    from yeto.bridge._s3 import Prefix
+
+    return Prefix(url, s3_region(url), (SILENCE, CLIENT["timeout"]), attempts, translated)
 
 
 def s3_region(url: str) -> str | None:
@@ -165,7 +166,7 @@ def _access(url: str) -> dict[str, Any]:
     """The options that may need credentials and the network. A region of None is not known yet."""
     if urlsplit(url).scheme == "gs":
         return gcp.store_options()
-    if stores.cloud_of(url) == "azure":
+    if login.cloud_of(url) == "azure":
         return azure.store_options(url)
     if not _is_plain_s3(url):
         return {}
@@ -278,7 +279,7 @@ def _guarded(where: str) -> Iterator[None]:
 
 def check(url: str) -> dict[str, Any]:
     """The URL can be understood. Nothing is asked over the network."""
-    _open(url, "usual", azure.store_options(url) if stores.cloud_of(url) == "azure" else {})
+    _open(url, "usual", azure.store_options(url) if login.cloud_of(url) == "azure" else {})
     return {}
 
 
@@ -307,7 +308,7 @@ def probe(url: str, writes: bool) -> dict[str, Any]:
 def is_public(url: str) -> dict[str, Any]:
     """Whether anybody can read what is written at this URL. Trying that with a small object covers
     every policy and ACL, and needs no right to read them."""
-    unsigned = _UNSIGNED.get(stores.cloud_of(url) or "")
+    unsigned = _UNSIGNED.get(login.cloud_of(url) or "")
     if not unsigned or login.is_on(unsigned):  # The user has chosen a store without logins.
         return {"public": False}
     key, content = f"yeto-probe-{secrets.token_hex(8)}", secrets.token_bytes(8)
@@ -345,7 +346,7 @@ def _create_at_once(url: str, key: str, path: Path) -> bool:
 
 
 def _create_on_s3(url: str, key: str, path: Path) -> bool:
-    created = _s3().create_in_parts(url, key, path, _part_bytes(_size(path)))
+    created = _s3(url, _PART_ATTEMPTS).upload_if_absent(key, path, _part_bytes(_size(path)))
     return _create_at_once(url, key, path) if created is None else bool(created)
 
 
@@ -380,7 +381,7 @@ def _create(url: str, key: str, path: Path) -> bool:
         return _create_at_once(url, key, path)
     if _exists(url, key):
         return False
-    if stores.cloud_of(url) == "azure":  # Its copies may end long after their request.
+    if login.cloud_of(url) == "azure":  # Its copies may end long after their request.
         write(url, key, path)
         return True
     return (_create_on_s3 if _is_s3(url) else _create_by_copy)(url, key, path)
@@ -584,7 +585,7 @@ def delete(url: str, key: str) -> dict[str, Any]:
 
 def _delete_version(url: str, key: str, version: str) -> None:
     try:
-        _s3().Prefix(url).delete_version(key, version)
+        _s3(url).delete_version(key, version)
     except YetoError as error:
         _deletes_versions[urlsplit(url).netloc] = error.code != "E_CREDENTIALS"
         text = "warning: deleted files stay in %s as old versions, which are billed: %s"
@@ -604,15 +605,12 @@ def delete_below(url: str, names: str = ".*") -> dict[str, Any]:
 def delete_old_versions(url: str, names: str) -> dict[str, Any]:
     """Deletes what an S3 bucket with versioning keeps of such objects, except the current ones."""
     if _is_plain_s3(url):
-        _s3().Prefix(url).delete_old_versions(names)
+        _s3(url).delete_old_versions(names)
     return {}
 
 
 def abort_uploads(url: str, names: str) -> dict[str, Any]:
     """Deletes the parts that unfinished uploads of such objects have left on S3."""
     if _is_plain_s3(url):
-        _s3().Prefix(url).abort_uploads(names)
+        _s3(url).abort_uploads(names)
     return {}
-
-
-METHODS = stores.METHODS

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Opens what a store flag names: a folder, a bucket or a Modal Volume. The native program comes
-here too for every URL, so this file has the only list of schemes."""
+here too for every URL."""
 
 import inspect
 import re
@@ -10,16 +10,10 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from yeto._shared_answers import answered_by_login
+from yeto.bridge.credentials.login import CLOUD_OF_SCHEME
 from yeto.bridge.rpc import Method
 from yeto.errors import YetoError
 
-# With the cloud whose credentials open it.
-CLOUD_OF_SCHEME = {
-    **dict.fromkeys(("s3", "s3a", "r2", "oss"), "aws"),
-    **dict.fromkeys(("az", "abfs", "abfss"), "azure"),
-    "gs": "gcp",
-    "modal": "modal",
-}
 _NO_STORES = ("https://", "memory://")  # Only read, or gone with the process.
 _URL = re.compile(r"[^/:]+://")
 _KEY = re.compile(r"\w[\w.=+-]{0,199}", re.ASCII)
@@ -35,11 +29,6 @@ def checked(key: str) -> str:
 def is_url(place: str | Path) -> bool:
     """As `Place::is_url` in base/place.h. A file:// URL is one."""
     return _URL.match(str(place)) is not None
-
-
-def cloud_of(url: str) -> str | None:
-    """The cloud whose credentials open it."""
-    return CLOUD_OF_SCHEME.get(urlsplit(url).scheme)
 
 
 def parse_store(place: str | Path) -> Path | None:

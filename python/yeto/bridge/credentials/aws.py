@@ -22,8 +22,7 @@ from typing import Any
 from urllib.parse import quote
 
 from yeto.bridge.credentials import login, sky_config
-from yeto.bridge.credentials.login import NEVER, Login
-from yeto.bridge.provider import LOGIN
+from yeto.bridge.credentials.login import LOGIN, NEVER, Login
 from yeto.errors import YetoError, first_line, install_hint
 
 REGIONS = "YETO_S3_REGIONS"  # BUCKET=REGION,...: what the launch has found out.

@@ -12,8 +12,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from yeto.bridge.credentials import login, sky_config
-from yeto.bridge.credentials.login import NEVER, Login
-from yeto.bridge.provider import LOGIN
+from yeto.bridge.credentials.login import LOGIN, NEVER, Login
 from yeto.errors import YetoError
 
 FILES = "*credentials.* access_tokens.db active_config configurations/* legacy_credentials/*/*"

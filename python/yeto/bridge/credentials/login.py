@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from yeto.errors import YetoError, install_hint
 
@@ -19,6 +20,26 @@ RENEWED_FILE = "YETO_CREDENTIALS_FILE"
 # obstore asks again five minutes before the time that it was given, so after one minute.
 _ASK_AGAIN = timedelta(minutes=6)
 _FIRMWARE = Path("/sys/class/dmi/id")
+
+# How to log in to each cloud of SkyPilot.
+LOGIN = {
+    "aws": "aws configure (or: aws sso login)",
+    "gcp": "gcloud init && gcloud auth application-default login",
+    "azure": "az login",
+    "lambda": "write the line 'api_key = KEY' to ~/.lambda_cloud/lambda_keys",
+    "nebius": "nebius iam auth-public-key generate --service-account-id ID --output "
+    "~/.nebius/credentials.json, and write the tenant's id to ~/.nebius/NEBIUS_TENANT_ID.txt",
+    "runpod": "runpodctl config --apiKey KEY (or: export RUNPOD_API_KEY=KEY)",
+    "verda": "verda auth login (or: export VERDA_CLIENT_ID=ID VERDA_CLIENT_SECRET=SECRET)",
+}
+
+# The schemes of stores, with the cloud whose credentials open them.
+CLOUD_OF_SCHEME = {
+    **dict.fromkeys(("s3", "s3a", "r2", "oss"), "aws"),
+    **dict.fromkeys(("az", "abfs", "abfss"), "azure"),
+    "gs": "gcp",
+    "modal": "modal",
+}
 
 
 @dataclass(frozen=True)
@@ -41,6 +62,11 @@ class Store:
     writes: bool = False
     on_nodes: bool = False
     for_rescue: bool = False  # Nodes use it only when they are orphaned, and can train without it.
+
+
+def cloud_of(url: str) -> str | None:
+    """The cloud whose credentials open it."""
+    return CLOUD_OF_SCHEME.get(urlsplit(url).scheme)
 
 
 def variables(names: str) -> dict[str, str]:

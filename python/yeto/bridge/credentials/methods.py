@@ -20,8 +20,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from yeto.bridge.credentials import _renewal, aws, azure, gcp, login, machines, sky_config, vendors
-from yeto.bridge.credentials.login import NEVER, Login, Store
-from yeto.bridge.stores import cloud_of
+from yeto.bridge.credentials.login import NEVER, Login, Store, cloud_of
 from yeto.errors import YetoError
 
 _MARGIN_S = 1800  # For the question, the teardown, and a machine's own timer.

@@ -10,8 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto.bridge.credentials import login, sky_config
-from yeto.bridge.credentials.login import Login
-from yeto.bridge.provider import LOGIN
+from yeto.bridge.credentials.login import LOGIN, Login
 from yeto.errors import YetoError, install_hint
 
 NEBIUS_TOKEN = ".nebius/NEBIUS_IAM_TOKEN.txt"

@@ -19,7 +19,6 @@ from yeto.bridge.credentials import azure, gcp, machines, vendors
 from yeto.bridge.sky import STATE, _azure_identity
 from yeto.bridge.sky._server import PLUGIN_NAME
 
-LOGIN = provider.LOGIN
 # The usual places, for the call `credentials`.
 FILES = {
     "aws": [".aws/credentials", ".aws/config", ".aws/sso/cache/*.json"],

@@ -28,6 +28,7 @@ from sky.utils.registry import CLOUD_REGISTRY
 
 from yeto.bridge import provider
 from yeto.bridge.credentials import aws
+from yeto.bridge.credentials.login import LOGIN
 from yeto.bridge.sky import (
     STATE,
     _aws_roles,
@@ -94,7 +95,7 @@ def _refused(cloud: str, where: str, text: str, otherwise: str) -> YetoError:
         return YetoError("E_CLOUD_RULE", what, where, hint)
     code, line = provider.refusal(text, otherwise)
     hints = {
-        "E_CREDENTIALS": keys.LOGIN[cloud],
+        "E_CREDENTIALS": LOGIN[cloud],
         "E_SETUP": f"yeto-sky check {cloud}",
         "E_QUOTA": "ask the cloud for a higher quota, or choose another region",
     }
@@ -103,8 +104,8 @@ def _refused(cloud: str, where: str, text: str, otherwise: str) -> YetoError:
 
 @contextmanager
 def _guarded(cloud: str, name: str | None = None) -> Iterator[None]:
-    if cloud not in keys.LOGIN:
-        raise YetoError("E_CLOUD_RULE", "this cloud is not supported", cloud, ", ".join(keys.LOGIN))
+    if cloud not in LOGIN:
+        raise YetoError("E_CLOUD_RULE", "this cloud is not supported", cloud, ", ".join(LOGIN))
     if name is not None:
         provider.check_name(name)
     try:
