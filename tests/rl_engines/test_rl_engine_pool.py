@@ -18,7 +18,9 @@ from shared.rl.rl_engine_fixtures import engine_options
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.rl import engines
-from yeto.rl.engines import check_engine, engine_name, open_engines
+from yeto.rl.engines import check_engine, engine_name, open_engines, open_pool
+from yeto.rl.engines.hf import Hf
+from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.ports import Sampling
 from yeto.rl.rollouts import process
 from yeto.rl.rollouts.process import start_child
@@ -48,6 +50,18 @@ async def test_a_request_survives_an_activation_and_names_both_versions(fake):
     assert generation.ids == list(range(3, 13)) and generation.finish == "length"
     assert generation.logprobs == [-5] * 4 + [-3] * 6
     assert generation.versions == [(0, 4, 5), (4, 10, 3)]
+
+
+@in_event_loop
+async def test_an_engine_without_add_adapter_refuses_several_adapters(fake, monkeypatch):
+    monkeypatch.delattr(Hf, "add_adapter")
+    options = engine_options(fake.base, "--rollout-engine=hf", f"--rollout-python={fake.python}")
+    adapters = {"a": fake.policy(1).folder}
+    settings = Settings(options, fake.base, ModelFacts.read(fake.base), adapters=adapters)
+    async with open_pool(settings, fake.folder / "scratch", [0]) as engine:
+        with pytest.raises(YetoError, match="cannot serve several adapters"):
+            await engine.activate(None)
+    assert len(fake.calls("start")) == 1 and not fake.calls("load")
 
 
 @in_event_loop

@@ -130,6 +130,43 @@ def test_hf_batches_the_published_families(family, tmp_path, monkeypatch):
     folder = make_published(tmp_path, family)
     check_ragged_batches(folder, reference := open_published(folder))
     check_conversations(folder, reference, monkeypatch)
+    check_common_prefixes(folder, reference, monkeypatch)
+
+
+def check_common_prefixes(folder, reference, monkeypatch):
+    """Three waves of prompts begin with 12 equal tokens, which outgrow a sliding window of 7. The
+    second wave takes the places of rows that have left, and finds their keys."""
+    monkeypatch.setattr("yeto.rl.engines.hf_decoder._PREFILL_PADDING", 20)
+    monkeypatch.setattr("yeto.rl.engines.hf_cache._PREFIX_TOKENS_MIN", 8)
+    model, shapes = Model(folder, "cpu", "float32"), []
+    compute = model.next_logits
+    model.next_logits = lambda ids, *rest: shapes.append(tuple(ids.shape)) or compute(ids, *rest)
+    waves = {0: [(8, 9), (1, 2), (3, 2), (5, 2)], 3: [(2, 4), (6, 3)], 5: [(15, 3), (1, 3)]}
+    prompts, arrivals = {}, {}
+    for step, wave in waves.items():
+        for own, new in wave:
+            prompt = PROMPT[:12] + [20 + len(prompts)] + PROMPT[: own - 1]
+            request = Request(list(prompt), Sampling(new, (), seed=len(prompts)))
+            prompts[request] = prompt
+            arrivals.setdefault(step, []).append(request)
+    steps = decode(model, arrivals, prefill_tokens=32)
+    version = Version(Policy(folder, 0, False), reference)
+    for request, prompt in prompts.items():
+        assert request.generated == request.sampling.max_tokens
+        assert_matches(generation_of(request, steps), prompt, request.sampling, version)
+    prefills = [shape for shape in shapes if shape[1] > 1]
+    if model.allows_padding:
+        assert prefills == [(1, 12), (4, 8), (2, 6), (2, 15)]
+    else:
+        assert sum(map(math.prod, prefills)) == sum(map(len, prompts.values()))
+
+
+@pytest.mark.parametrize("family", slow_except(["gemma2", "mamba", "gpt2"], "gemma2", "mamba"))
+def test_hf_computes_the_common_prefix_of_prompts_once_if_the_model_allows(
+    family, tmp_path, monkeypatch
+):
+    folder = make_family(tmp_path, family)
+    check_common_prefixes(folder, fixtures.load_reference(folder), monkeypatch)
 
 
 @slow
@@ -145,8 +182,7 @@ def test_hf_appends_to_its_cache_without_copying_it_for_each_token(base, monkeyp
     monkeypatch.setattr(model, "next_logits", record)
     requests = {n: Request(PROMPT[:n], Sampling(95 - n, (), seed=n)) for n in (3, 20)}
     steps = decode(model, {0: list(requests.values())})
-    # The first one, a larger one, and one without the row that has ended.
-    assert len({one.data_ptr() for one in keys}) == 3
+    assert len({one.untyped_storage().data_ptr() for one in keys}) == 5  # For 92 steps.
     version = Version(Policy(base, 0, False), fixtures.load_reference(base))
     for length, request in requests.items():
         assert_matches(generation_of(request, steps), PROMPT[:length], request.sampling, version)
@@ -186,6 +222,7 @@ def test_hf_computes_only_the_new_tokens_of_a_turn_if_the_model_allows(
 
 
 def test_hf_keeps_the_batches_and_prefixes_of_adapters_apart(base, tmp_path, monkeypatch):
+    monkeypatch.setattr("yeto.rl.engines.hf_decoder._PREFILL_PADDING", 4)
     monkeypatch.setattr("yeto.rl.engines.hf_cache._PREFIX_TOKENS_MIN", 4)
     model, versions = Model(base, "cpu", "float32"), {None: fixtures.version_of(base, 0)}
     for number, name in enumerate("ab", 1):
@@ -198,6 +235,9 @@ def test_hf_keeps_the_batches_and_prefixes_of_adapters_apart(base, tmp_path, mon
         step: [Request(PROMPT[: 9 + step // 10], Sampling(6, (), adapter=one)) for one in some]
         for step, some in names.items()
     }
+    arrivals[50] = [
+        Request([*PROMPT[5:15], n], Sampling(6, (), adapter=one)) for n, one in enumerate("abab")
+    ]
     steps = decode(model, arrivals)
     for request in sum(arrivals.values(), []):
         found, version = generation_of(request, steps), versions[request.sampling.adapter]

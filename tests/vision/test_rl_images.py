@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 import torch
+from peft import LoraConfig, get_peft_model
 from shared import engine_envs
 from shared.combinations import slow_except
 from shared.models.vision_fixtures import VISION_FAMILIES, make_vision_model, picture
@@ -14,6 +15,7 @@ from shared.rl import rl_image_checks
 from shared.rl.isolation import run_isolated
 from shared.rl.rl_image_checks import Job, check_engine, image_options, write_prompts
 from shared.rl.rl_trainer_fixtures import make_sample
+from transformers import AutoModelForImageTextToText
 
 from yeto.errors import YetoError
 from yeto.learner.base import open_base
@@ -72,6 +74,24 @@ def test_an_engine_takes_images(name, family, tmp_path, monkeypatch):
     monkeypatch.setenv("YETO_TEST_VLLM_PATH", vision)
     flags = f"--rollout-engine={name}", f"--rollout-python={engine_envs.engine_python(name)}"
     run_isolated(rl_image_checks.__file__, tmp_path, family, *flags)
+
+
+def test_image_features_follow_an_adapter_that_trains_the_tower(tmp_path):
+    job = Job(tmp_path, "qwen3_vl")
+    prompt = next(one for one in map(job.prompts.at, range(4)) if one.images)
+    asked = [*prompt.ids, 5, 6, 7], prompt.images.inputs, len(prompt.ids)
+    tower = LoraConfig(target_modules=["qkv"], init_lora_weights=False, lora_alpha=64)
+    whole = AutoModelForImageTextToText.from_pretrained(job.base)
+    get_peft_model(whole, tower).save_pretrained(tmp_path / "tower")
+    model, fresh = (Model(job.base, "cpu", "float32") for _ in range(2))
+    plain = model.score_response(*asked)
+    fresh.set_adapter(tmp_path / "tower")
+    adapted = fresh.score_response(*asked)
+    assert adapted != pytest.approx(plain, abs=1e-4)
+    model.add_adapter("tower", tmp_path / "tower")
+    for name, expected in (("tower", adapted), (None, plain)):
+        model.choose_adapter(name)
+        assert model.score_response(*asked) == pytest.approx(expected, abs=1e-5)
 
 
 @pytest.fixture(scope="module")

@@ -11,30 +11,28 @@ from transformers.cache_utils import DynamicCache, DynamicLayer
 
 from yeto.tasks.causal_lm.prefixes import common_length
 
-_SPARE_POSITIONS = 64
+_SPARE_POSITIONS_MIN, _SPARE_POSITIONS_MAX = 16, 64  # Between them, a quarter of the length.
 # A prompt with a cached prefix is computed alone. For a short prefix, a batch is faster.
 _PREFIX_TOKENS_MIN = 64
 _Prefix = tuple[np.ndarray, Any, str | None]  # Token ids, their cache, and the adapter.
 
 
 class _Appender:
-    """Concatenates along the positions, and keeps spare memory behind its last result."""
+    """Concatenates, and keeps spare memory behind its last result: for some more positions, and
+    for the rows that have left."""
 
     def __init__(self) -> None:
         self._last: weakref.ref[torch.Tensor] | None = None
-        self._capacity = 0
+        self._rows = self._capacity = 0
 
     def __call__(self, old: torch.Tensor, new: torch.Tensor) -> torch.Tensor:
         """Both are [rows, heads, positions, width], but `old` may be empty."""
         *outer, added, width = new.shape
         used = old.shape[-2] if old.dim() > 1 else 0
-        # The decoder replaces the tensors when rows join or leave.
-        is_own = self._last is not None and self._last() is old
-        if is_own and used + added <= self._capacity:
+        if self._owns(old) and used + added <= self._capacity:
             joined = old.as_strided((*outer, used + added, width), old.stride())
         else:
-            self._capacity = used + added + _SPARE_POSITIONS
-            joined = new.new_empty(*outer, self._capacity, width)[..., : used + added, :]
+            joined = self._allocate(new, len(new), used + added)
             if used:
                 joined[..., :used, :] = old
         joined[..., used:, :] = new
@@ -44,9 +42,36 @@ class _Appender:
     def shrunk(self, old: torch.Tensor, moves: torch.Tensor, rows: int, cut: int) -> torch.Tensor:
         old[moves[0]] = old[moves[1]]
         kept = old[:rows, :, cut:]
-        if self._last is not None and self._last() is old:
+        if self._owns(old):
             self._last, self._capacity = weakref.ref(kept), self._capacity - cut
         return kept
+
+    def joined(self, old: torch.Tensor, new: torch.Tensor) -> torch.Tensor:
+        """The rows of both, of which the shorter are padded on the left."""
+        rows, length = len(old) + len(new), max(old.shape[2], new.shape[2])
+        if self._owns(old) and rows <= self._rows and length == old.shape[2]:
+            joined = old.as_strided((rows, *old.shape[1:]), old.stride())
+        else:
+            joined = self._allocate(old, rows, length)
+            _copy_padded(joined[: len(old)], old)
+        _copy_padded(joined[len(old) :], new)
+        self._last = weakref.ref(joined)
+        return joined
+
+    def _owns(self, tensor: torch.Tensor) -> bool:
+        """The decoder replaces the tensors when rows branch."""
+        return self._last is not None and self._last() is tensor
+
+    def _allocate(self, like: torch.Tensor, rows: int, length: int) -> torch.Tensor:
+        spare = min(max(_SPARE_POSITIONS_MIN, length // 4), _SPARE_POSITIONS_MAX)
+        self._rows, self._capacity = rows, length + spare
+        return like.new_empty(rows, like.shape[1], self._capacity, like.shape[3])[:, :, :length]
+
+
+def _copy_padded(target: torch.Tensor, source: torch.Tensor) -> None:
+    padding = target.shape[2] - source.shape[2]
+    target[:, :, :padding] = 0  # A mask does not hide NaN.
+    target[:, :, padding:] = source
 
 
 class _InPlaceLayer(DynamicLayer):
@@ -72,12 +97,26 @@ class _InPlaceLayer(DynamicLayer):
         self.keys = self._append_keys.shrunk(self.keys, moves, rows, cut)
         self.values = self._append_values.shrunk(self.values, moves, rows, cut)
 
+    def join(self, other: "_InPlaceLayer") -> None:
+        self.keys = self._append_keys.joined(self.keys, other.keys)
+        self.values = self._append_values.joined(self.values, other.values)
+
 
 def in_place_cache() -> Any:
     """For inference only. Every layer keeps all positions."""
     cache = DynamicCache()
     cache.layer_class_to_replicate = _InPlaceLayer
     return cache
+
+
+def spread(cache: Any, paddings: torch.Tensor) -> None:
+    """Turns the one row into a row for each of `paddings`, moved to the right by so many positions.
+    The length stays, so a padded row loses its last keys."""
+    places = torch.arange(cache.get_seq_length(), device=paddings.device) - paddings[:, None]
+    places.clamp_(min=0)
+    for layer in cache.layers:
+        layer.keys = layer.keys[0][:, places].transpose(0, 1)
+        layer.values = layer.values[0][:, places].transpose(0, 1)
 
 
 def _shared(kept: _Prefix, ids: np.ndarray, adapter: str | None) -> int:
@@ -107,11 +146,13 @@ class PrefixCache:
         self._kept = [one for one in self._kept if _shared(one, new, adapter) < len(one[0])]
         self._kept.append((new, _copy_row(cache, row, slice(-len(ids), None)), adapter))
 
-    def find(self, ids: list[int], adapter: str | None) -> Any | None:
-        """A new cache with the longest known prefix, which leaves out at least the last token."""
+    def find(self, ids: list[int], adapter: str | None, common: int = 0) -> Any | None:
+        """A new cache with the longest known prefix, which leaves out at least the last token.
+        None if that saves little beyond the first `common` tokens."""
         wanted = np.array(ids[:-1])
         lengths = [_shared(one, wanted, adapter) for one in self._kept]
-        if (length := max(lengths, default=0)) < max(_PREFIX_TOKENS_MIN, len(ids) // 4):
+        length = max(lengths, default=0)
+        if length - common < max(_PREFIX_TOKENS_MIN, (len(ids) - common) // 4):
             return None
         # Its conversation is running again, so it is the first to be dropped.
         self._kept.insert(0, self._kept.pop(lengths.index(length)))

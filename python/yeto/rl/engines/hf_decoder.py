@@ -3,12 +3,14 @@
 
 A row of a batch is a distinct token sequence, so the samples of a prompt share one row until they
 draw different tokens. Rows are padded on the left, and those of very different lengths are kept
-apart. A model that allows no padding gets one batch per prompt length, and no prefix cache. A
-prompt with images is prefilled alone. Each adapter has its own batches. Rows beyond the model's
-`short_length` share no pass and no keys with shorter ones.
+apart. Prompts that start together compute their common prefix once. A model that allows no padding
+gets one batch per prompt length, and shares no prefixes. A prompt with images is prefilled alone.
+Each adapter has its own batches. Rows beyond the model's `short_length` share no keys, and no pass
+with shorter ones.
 """
 
 import random
+import sys
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -19,14 +21,15 @@ import torch
 from torch.nn.functional import pad
 from transformers.generation.logits_process import TopKLogitsWarper, TopPLogitsWarper
 
-from yeto.rl.engines.hf_cache import PrefixCache
+from yeto.rl.engines.hf_cache import PrefixCache, spread
 from yeto.rl.engines.hf_model import CachedModel
 from yeto.rl.ports import Sampling
+from yeto.tasks.causal_lm.prefixes import common_length
 from yeto.text.processor import ImageInput
 
 # So much padding costs less than another pass of the model, in a prefill and in a decoding step.
 _PREFILL_PADDING, _DECODING_PADDING = 256, 4096
-# Joining costs a pass and a copy of the cache, so a few requests wait for more beside many others.
+# Joining costs a pass, and may copy the cache, so a few requests wait for more beside many others.
 _JOINING_SHARE, _DELAY_STEPS_MAX = 1 / 8, 8
 
 
@@ -113,13 +116,11 @@ class _Batch:
 
     def join(self, other: "_Batch") -> None:
         length = max(self.mask.shape[1], other.mask.shape[1])
-        self.set_length(length)
-        other.set_length(length)
         self.rows += other.rows
-        self.mask = torch.cat([self.mask, other.mask])
+        masks = self.mask, other.mask
+        self.mask = torch.cat([pad(mask, (length - mask.shape[1], 0)) for mask in masks])
         for ours, theirs in zip(self.cache.layers, other.cache.layers, strict=True):
-            ours.keys = torch.cat([ours.keys, theirs.keys])
-            ours.values = torch.cat([ours.values, theirs.values])
+            ours.join(theirs)
 
 
 class Decoder:
@@ -141,10 +142,9 @@ class Decoder:
     def step(self, new: Sequence[Request] = ()) -> list[Token]:
         """One token for each running request, and for those that can start. Empty if idle."""
         self._waiting += new
-        for batch in self._batches if self._model.allows_padding else ():
+        for batch in self._batches:
             for index, row in enumerate(batch.rows):
-                is_reusable = not (row[0].images or self._is_long(row[0]))
-                if is_reusable and all(request.done for request in row):
+                if self._shares_keys(row[0]) and all(request.done for request in row):
                     self._prefixes.add(row[0].ids[:-1], batch.cache, index, batch.adapter)
         for row in (row for batch in self._batches for row in batch.rows):
             if len(row[0].ids) == self._model.short_length + 1:  # Its keys must be computed again.
@@ -158,26 +158,11 @@ class Decoder:
             newest = [row[0].ids[-1:] for row in batch.rows]
             batch.mask = pad(batch.mask, (0, 1), value=1)
             tokens += self._advance(batch, newest)
-        uncached = []
         running = sum(not token.is_last for token in tokens)
         are_few = 0 < len(self._waiting) < running * _JOINING_SHARE
         self._delay = (self._delay + 1) % (_DELAY_STEPS_MAX + 1) if are_few else 0
-        for row in () if self._delay else self._admit(self._batch_size - running):
-            adapter = row[0].sampling.adapter
-            if row[0].images:
-                self._model.choose_adapter(adapter)
-                with self._model.seeing(row[0].ids, row[0].images) as shift:
-                    tokens += self._prefill([row], self._model.new_cache(), 0)
-                for request in row:
-                    request.shift = shift
-            elif (
-                self._is_long(row[0]) or (cache := self._prefixes.find(row[0].ids, adapter)) is None
-            ):
-                uncached.append(row)
-            else:
-                tokens += self._prefill([row], cache, cache.get_seq_length())
-        if uncached:
-            tokens += self._prefill(uncached, self._model.new_cache(), 0)
+        if not self._delay and (rows := self._admit(self._batch_size - running)):
+            tokens += self._start(rows)
         # Finished requests stay only in the memory that running ones leave free.
         self._prefixes.shrink(self._batch_size - sum(len(one.rows) for one in self._batches))
         return tokens
@@ -185,13 +170,65 @@ class Decoder:
     def _is_long(self, request: Request) -> bool:
         return len(request.ids) > self._model.short_length
 
-    def _prefill(self, rows: list[list[Request]], cache: Any, cached: int) -> list[Token]:
-        """Computes the prompts from position `cached` on, and adds them to the running ones."""
+    def _shares_keys(self, request: Request) -> bool:
+        """Whether the keys of its tokens are those that they have in other sequences."""
+        return self._model.allows_padding and not (request.images or self._is_long(request))
+
+    def _common(self, first: Request, *others: Request) -> int:
+        """The length of the prefix whose keys serve all. It leaves each its last token."""
+        if not all(map(self._shares_keys, (first, *others))):
+            return 0
+        ids = np.array(first.ids[:-1])
+        return min((common_length(ids, np.array(one.ids[:-1])) for one in others), default=len(ids))
+
+    def _start(self, rows: list[list[Request]]) -> list[Token]:
+        """The first tokens of rows with one adapter."""
+        adapter, tokens, together = rows[0][0].sampling.adapter, list[Token](), []
+        self._model.choose_adapter(adapter)
+        common = self._common(*(row[0] for row in rows))
+        for row in rows:
+            ids, shares = row[0].ids, self._shares_keys(row[0])
+            if row[0].images:
+                with self._model.seeing(ids, row[0].images) as shift:
+                    tokens += self._prefill([row], None)
+                for request in row:
+                    request.shift = shift
+            elif shares and (cache := self._prefixes.find(ids, adapter, common)) is not None:
+                tokens += self._prefill([row], cache)
+            else:
+                together.append(row)
+        if together:
+            tokens += self._prefill(together, self._common_keys([row[0] for row in together]))
+        return tokens
+
+    def _common_keys(self, requests: list[Request]) -> Any | None:
+        """A cache of one row, with as much of their common prefix as is known or worth a pass."""
+        common, ids = self._common(*requests), requests[0].ids
+        cache = self._prefixes.find(ids[: common + 1], requests[0].sampling.adapter)
+        known = 0 if cache is None else cache.get_seq_length()
+        if (len(requests) - 1) * (common - known) > _PREFILL_PADDING:
+            cache = self._model.new_cache() if cache is None else cache
+            prefix = torch.tensor([ids[:common]], device=self._model.device)
+            self._model.next_logits(prefix[:, known:], torch.ones_like(prefix), cache, ())
+        return cache
+
+    def _prefill(self, rows: list[list[Request]], cache: Any | None) -> list[Token]:
+        """Computes the prompts, and adds them to the running ones. `cache` has one row, with which
+        they all begin. A shorter prompt computes some of that again where it would have padding,
+        since a gap after the prefix would narrow a sliding window."""
         length = max(len(row[0].ids) for row in rows)
-        prompts = [[0] * (length - len(row[0].ids)) + row[0].ids[cached:] for row in rows]
-        mask = [[0] * (length - len(row[0].ids)) + [1] * len(row[0].ids) for row in rows]
+        paddings = torch.tensor(
+            [length - len(row[0].ids) for row in rows], device=self._model.device
+        )
+        cached = 0 if cache is None else cache.get_seq_length()
+        if cache is None:
+            cache = self._model.new_cache()
+        elif len(rows) > 1:
+            spread(cache, paddings)
+        prompts = [([0] * (length - len(row[0].ids)) + row[0].ids)[cached:] for row in rows]
+        mask = (torch.arange(length, device=paddings.device) >= paddings[:, None]).long()
         adapter = rows[0][0].sampling.adapter
-        batch = _Batch(rows, cache, torch.tensor(mask, device=self._model.device), adapter)
+        batch = _Batch(rows, cache, mask, adapter)
         tokens = self._advance(batch, prompts)
         short = self._model.short_length
         alike = (
@@ -219,23 +256,27 @@ class Decoder:
         """Takes the oldest waiting requests that fit into one prefill, grouped by prompt."""
         rows: dict[object, list[Request]] = {}
         left: list[Request] = []
-        longest = tokens = 0
-        adapter = next((one.sampling.adapter for one in self._waiting if not one.done), None)
-        for request in self._waiting:
-            if request.done:
+        waiting = [request for request in self._waiting if not request.done]
+        longest, tokens, common = 0, 0, sys.maxsize
+        for request in waiting:
+            if free <= 0 or request.sampling.adapter != waiting[0].sampling.adapter:
+                left.append(request)
                 continue
-            prompt = tuple(request.ids) if free > 0 else ()
-            length = max(longest, len(prompt))
-            real = tokens + len(prompt)
+            prompt, count = tuple(request.ids), len(rows) + 1
+            length, shared = (
+                max(longest, len(prompt)),
+                min(common, self._common(waiting[0], request)),
+            )
+            real = tokens + len(prompt) - count * shared
             limit = min(self._prefill_tokens, real + max(_PREFILL_PADDING, real // 4))
-            fits = (len(rows) + 1) * length <= limit
+            fits = count * (length - shared) <= limit
             fits &= self._model.allows_padding or len(prompt) == longest
             fits &= self._is_long(request) == (longest > self._model.short_length)
             fits |= not rows or (prompt, request.images) in rows
-            if free > 0 and fits and request.sampling.adapter == adapter:
-                tokens = tokens if (prompt, request.images) in rows else real
+            if fits:
+                tokens += 0 if (prompt, request.images) in rows else len(prompt)
                 rows.setdefault((prompt, request.images), []).append(request)
-                free, longest = free - 1, length
+                free, longest, common = free - 1, length, shared
             else:
                 left.append(request)
         self._waiting = left

@@ -4,14 +4,14 @@
 import gc
 import inspect
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import torch
 from safetensors.torch import load_file
-from torch.nn.functional import cross_entropy
+from torch.nn.functional import cross_entropy, linear
 from transformers.cache_utils import DynamicCache, DynamicLayer, DynamicSlidingWindowLayer
 
 from yeto.backends.pretrained import auto_class, load_config
@@ -34,6 +34,29 @@ _Lora = dict[str, tuple[torch.Tensor, torch.Tensor]]  # The arguments of `_add_l
 def _add_lora(a: torch.Tensor, b: torch.Tensor, _layer: Any, inputs: Any, out: Any) -> torch.Tensor:
     """A forward hook. `a` is [in, rank], and `b` is [rank, out] with the adapter's scale."""
     return torch.addmm(out.flatten(0, -2), inputs[0].flatten(0, -2) @ a, b).view(out.shape)
+
+
+def _is_amd() -> bool:
+    with suppress(OSError), open("/proc/cpuinfo", encoding="utf-8") as lines:
+        return any("AuthenticAMD" in line for line in lines)
+    return False
+
+
+def _onednn_linear(layer: torch.nn.Linear, inputs: torch.Tensor) -> torch.Tensor:
+    if inputs.numel() == layer.in_features:  # MKL is faster for a single row.
+        return linear(inputs, layer.weight, layer.bias)
+    return torch.ops.mkldnn._linear_pointwise(inputs, layer.weight, layer.bias, "none", [], "")
+
+
+def _prepare_for_cpu(module: torch.nn.Module) -> None:
+    """For float32. A few rows are multiplied by a column-major matrix a third faster. PyTorch calls
+    MKL, which on AMD's processors with AVX-512 takes twice as long as oneDNN."""
+    takes_onednn = torch.backends.mkldnn.is_available() and _is_amd()
+    for layer in module.modules():
+        if type(layer) is torch.nn.Linear:
+            layer.weight.data = layer.weight.t().contiguous().t()
+            if takes_onednn:
+                vars(layer)["forward"] = partial(_onednn_linear, layer)
 
 
 without_gradients = torch.no_grad()  # A decorator.
@@ -171,10 +194,7 @@ class Model(CachedModel):
         self._use(module, str(folder))
         self._module = module.to(self.device).eval().requires_grad_(False)
         if (self.device.type, self._dtype) == ("cpu", torch.float32):
-            # BLAS multiplies a few rows by a column-major matrix a third faster.
-            for layer in module.modules():
-                if type(layer) is torch.nn.Linear:
-                    layer.weight.data = layer.weight.t().contiguous().t()
+            _prepare_for_cpu(module)
         for blocks in module.modules():
             for block in blocks if isinstance(blocks, torch.nn.ModuleList) else ():
                 block.register_forward_hook(self._count_progress)

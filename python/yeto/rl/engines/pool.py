@@ -521,6 +521,7 @@ class Pool:
                     # Another start does not help a server that has never worked.
                     hopeless = slot.state == "starting" and not was_bad_luck(failure.what)
                     hopeless |= isinstance(error, WrongWeights) and not slot.activations
+                    hopeless |= isinstance(error, Refusal) and not (slot.activations or failures)
                 finally:
                     slot.close_streams()
                     slot.server, slot.failure, slot.asleep = None, None, False
