@@ -67,13 +67,19 @@ def test_the_hf_server_takes_images_and_the_probe_has_one(flags, tmp_path):
 
 @slow
 @pytest.mark.parametrize(
-    ("name", "family"), [("vllm", "qwen3_vl"), ("vllm", "qwen2_5_vl"), ("sglang", "qwen3_vl")]
+    ("name", "family", "use"),
+    [
+        ("vllm", "qwen3_vl", "results"),
+        ("vllm", "qwen2_5_vl", "training"),
+        ("sglang", "qwen3_vl", "training"),
+        ("sglang", "qwen3_vl", "results"),  # It then has its tokenizer, and another code path.
+    ],
 )
-def test_an_engine_takes_images(name, family, tmp_path, monkeypatch):
+def test_an_engine_takes_images(name, family, use, tmp_path, monkeypatch):
     vision = f"{engine_envs.LISTS / 'vision_shims'}:{engine_envs.install('vision')}"
     monkeypatch.setenv("YETO_TEST_VLLM_PATH", vision)
     flags = f"--rollout-engine={name}", f"--rollout-python={engine_envs.engine_python(name)}"
-    run_isolated(rl_image_checks.__file__, tmp_path, family, *flags)
+    run_isolated(rl_image_checks.__file__, tmp_path, family, use, *flags)
 
 
 def test_image_features_follow_an_adapter_that_trains_the_tower(tmp_path):

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """RL on prompts with images, beside the whole model of Transformers.
 
-`python rl_image_checks.py FOLDER FAMILY FLAGS...` runs the check with another engine.
+`python rl_image_checks.py FOLDER FAMILY USE FLAGS...` runs the check with another engine, which is
+started for `training` or for `results`.
 """
 
 import asyncio
@@ -22,7 +23,8 @@ from yeto.errors import YetoError
 from yeto.learner.ranks import Ranks
 from yeto.rl.agents.single_turn import SingleTurn
 from yeto.rl.algorithms import load_spec
-from yeto.rl.engines import open_engines
+from yeto.rl.engines import open_pool
+from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.ports import Policy, Sampling
 from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.rounds.probe import Prober
@@ -109,10 +111,11 @@ class Job:
         return groups
 
 
-async def check_engine(job, tolerance=1e-4):
+async def check_engine(job, tolerance=1e-4, serves_results=False):
     prompts, scratch = job.prompts, job.folder / "scratch"
-    pool = open_engines(job.options, job.base, scratch, [0], True, processor=prompts.processor)
-    async with pool as engine:
+    settings = Settings(job.options, job.base, ModelFacts.read(job.base), 1, True)
+    settings = replace(settings, processor=prompts.processor, serves_results=serves_results)
+    async with open_pool(settings, scratch, [0]) as engine:
         await engine.activate(policy := job.release(0))
         agent = SingleTurn(engine, prompts.chat)
 
@@ -132,7 +135,7 @@ async def check_engine(job, tolerance=1e-4):
 
 
 if __name__ == "__main__":
-    folder, family, *flags = sys.argv[1:]
+    folder, family, use, *flags = sys.argv[1:]
     shape = dict(head_dim=64, intermediate_size=64)  # The engines have no smaller kernels.
     if family.startswith("qwen2"):  # Its heads divide the hidden size.
         rope = dict(rope_type="default", rope_theta=100.0, mrope_section=[4, 6, 6])
@@ -142,4 +145,4 @@ if __name__ == "__main__":
             rope_type="default", rope_theta=100.0, mrope_section=[12, 10, 10],
             mrope_interleaved=True,
         )  # fmt: skip
-    asyncio.run(check_engine(Job(Path(folder), family, *flags, **shape), 0.005))
+    asyncio.run(check_engine(Job(Path(folder), family, *flags, **shape), 0.005, use == "results"))

@@ -183,8 +183,7 @@ def vllm(served: Served, questions: Questions, tools: Tools = None) -> list[Repl
 
 def ask_vllm(command: list, name: str, questions: Questions, tools: Tools = None) -> list[Reply]:
     """Runs a `vllm serve` command with the flags for a small machine without a GPU."""
-    module = "vllm.entrypoints.openai.api_server"  # `vllm` itself does not start in this build.
-    command = [engine_python("vllm"), "-m", module, "--model", *command[2:]]
+    command = [engine_python("vllm"), "-m", "vllm.entrypoints.cli.main", *command[1:]]
     command += ["--enforce-eager", "--max-model-len=1024", "--max-num-seqs=1"]
     command += [f"--kv-cache-memory-bytes={1 << 28}", "--gpu-memory-utilization=0.1"]
     command += ["--max-num-batched-tokens=1024", f"--port={ask_server.PORT}"]

@@ -26,7 +26,7 @@ if "YETO_TEST_WARM_TEXT_WORKERS" in os.environ:  # Without images, a smaller ser
 TEXT = "tokenizers", "yeto.text.worker", "yeto.text.sample"
 # The programs of other environments, by a part of the name of the environment's folder.
 OTHERS = {
-    "/vllm-": ("vllm.entrypoints.openai.api_server", "vllm.v1.worker.cpu_worker"),
+    "/vllm-": ("vllm.entrypoints.cli.serve", "vllm.v1.worker.cpu_worker"),
     "/sglang-": ("sglang.srt.entrypoints.http_server",),
     "/transformers4-": ("peft",),
     **dict.fromkeys(["/axolotl-", "/llamafactory-", "/trl-"], ("transformers.trainer",)),

@@ -65,7 +65,7 @@ class Vllm(Server):
     @classmethod
     def arguments(cls, settings: Settings, model: Path) -> list[str]:
         options = settings.options
-        words = ["-m", "vllm.entrypoints.openai.api_server", f"--model={model}"]
+        words = ["-m", "vllm.entrypoints.cli.main", "serve", str(model)]  # That is `vllm serve`.
         words += [f"--tokenizer={settings.base}", f"--dtype={settings.dtype}"]
         words += [f"--max-model-len={settings.context}", f"--max-num-seqs={_sequences(settings)}"]
         words += ["--enable-scale-out", "--worker-extension-cls=yeto_vllm.WeightLoader"]
