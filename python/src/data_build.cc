@@ -23,6 +23,7 @@
 #include "yeto/data/build/report.h"
 #include "yeto/data/plan/mixing.h"
 #include "yeto/data/plan/order.h"
+#include "yeto/data/rows/fields.h"
 #include "yeto/data/rows/json_tree.h"
 #include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/prompt_format.h"
@@ -304,6 +305,7 @@ void bind_prompts(nb::module_& module) {
     }
     return notes;
   });
+  module.def("folded_name", [](const std::string& name) { return data::folded_name(name); });
   module.attr("PROMPTS_SAMPLED") = data::kPromptsSampled;
   module.def("prompt_formats",
              [module](const nb::dict& recipe, nb::handle model, const nb::callable& sample) {

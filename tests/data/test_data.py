@@ -71,6 +71,11 @@ def test_a_page_and_one_row_and_a_rule(data: Data) -> None:
     assert '<mark class="answer">2 &lt; 3' in page.read_text()
     one = data.json("preview", *common, "--row", "3")["rows"]
     assert [row["row"].rsplit(":")[-1] for row in one] == ["3"]
+    table = data.folder / "table.csv"
+    table.write_text("question,answer\nWhy?,Because.\n")
+    header = data("preview", *common[:3], table, "--row", "1")
+    assert header.returncode == 66 and "the first row is 2" in header.stderr
+    assert "Because." in data("preview", *common[:3], table, "--row", "2").stdout
     by_rule = data("preview", *common, "--rule", "role")
     assert "rows.jsonl:2" in by_rule.stdout and "critic" in by_rule.stdout
     (dropped,) = data.json("preview", *common, "--rule", "role")["rows"]

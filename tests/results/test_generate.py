@@ -348,6 +348,7 @@ def test_no_file_or_column_of_the_user_is_overwritten(base, tmp_path, script):
         ([], {"out": "missing/answers.csv"}, "directory does not exist"),
         ([], {"schema": "missing.json", "given": "schema"}, "--schema: No such file"),
         (["--data-columns=input=contxt"], {}, "no row has the column `contxt`"),
+        (["--data-columns=input=prompt."], {}, "no row has the column `prompt.`"),
     ],
 )
 def test_a_mistake_is_refused_before_the_model_loads(base, tmp_path, script, flags, own, why):

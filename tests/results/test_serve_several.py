@@ -105,6 +105,9 @@ def test_an_unknown_name_is_answered_with_the_names(served):
     with pytest.raises(anthropic.NotFoundError, match="own, plain, kind, base"):
         claude.messages.create(model="Own", **asked)
     assert claude.messages.create(model="kind", **asked).model == "kind"
+    assert client(served["url"]).models.retrieve("kind").id == "kind"
+    with pytest.raises(openai.NotFoundError, match="own, plain, kind, base"):
+        client(served["url"]).models.retrieve("gpt")
 
 
 def test_only_health_needs_no_key(served):
@@ -129,7 +132,9 @@ def test_ipv6_and_the_health_of_a_server_at_a_url(stages):
         Thread(target=engine.serve_forever, args=[0.01], daemon=True).start()
         with serving(stages["base"].folder, "--url", engine.url, "--host=::1") as about:
             assert about["url"].startswith("http://[::1]:") and health(about["url"])[0] == 200
-            assert [one.id for one in client(about["url"]).models.list()] == ["policy"]
+            models, name = client(about["url"]).models, str(stages["base"].folder)
+            assert [one.id for one in models.list()] == [name] == about["models"]
+            assert models.retrieve(name).id == models.retrieve("any").id == name
             engine.shutdown()
             engine.server_close()
             assert health(about["url"])[0] == 503

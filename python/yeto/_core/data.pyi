@@ -251,6 +251,9 @@ def visit_questions(
     """Calls `visit` with the members of each `AskedRow` of data/rows/questions.h. Returns notes
     about the files. Otherwise as `visit_rows`."""
 
+def folded_name(name: str, /) -> str:
+    """As columns are compared: in lower case, without white space, underscores and hyphens."""
+
 def find_media(text: bytes) -> dict[str, Any]:
     """A --data value of a diffusion run: {"place", "names": its files, which are none for the Hub,
     "weight", "repeat", "rows", "split", "config"}. Raises `DataError`."""

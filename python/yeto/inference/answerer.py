@@ -13,7 +13,6 @@ from yeto.rl.engines import Pool
 from yeto.rl.ports import Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.samples import Prompt
-from yeto.text.conversation import THINK_CLOSE
 
 
 class Answerer:
@@ -42,8 +41,7 @@ class Answerer:
     ) -> tuple[Reply, bool]:
         """The reasoning counts towards the limit of tokens."""
         chat, asked = self._chat, str(prompt.content)
-        closing = chat.reasoning.closing if chat.reasoning else THINK_CLOSE
-        text, cut = await self._text(prompt, replace(sampling, schema=None), [closing])
+        text, cut = await self._text(prompt, replace(sampling, schema=None), [self._parser.closing])
         kept = self._parser.reasoning_part(asked, text, before_call=False)
         reasoning = self._parser.parse(asked, kept, None).reasoning
         ids = [*prompt.ids, *chat.encode(kept)]

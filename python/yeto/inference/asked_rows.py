@@ -8,6 +8,7 @@ import sqlite3
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
+from yeto._core.data import folded_name
 from yeto.errors import YetoError
 from yeto.inference.models import ModelText
 from yeto.inference.progress import Progress
@@ -56,7 +57,7 @@ class AskedRows(ModelReader):
         if not self.count:
             raise YetoError("E_DATA", "the data has no rows", hint="check --data")
         self._check_mappings(given or ())
-        self._check_header(_folded("".join(recipe["data_columns"] or ())))
+        self._check_header(folded_name("".join(recipe["data_columns"] or ())))
         self._check_failures(float(recipe.get("max_dropped", 5)))
         processor = self._images.processor if self._has_images else None
         return Rows("prompts", notes, processor, questions=list(self.samples.values()))
@@ -132,14 +133,14 @@ class AskedRows(ModelReader):
         for mapping in (one for word in words for one in word.split(",")):
             field, _, column = mapping.partition("=")
             is_asked = field in ("prompt", "instruction", "input", "text", "messages", "system")
-            if is_asked and _folded(column) not in map(_folded, self.columns):
+            if is_asked and folded_name(column) not in map(folded_name, self.columns):
                 what, where = f"no row has the column `{column}`", f"--data-columns {mapping}"
                 raise YetoError("E_DATA", what, where, self._known_columns())
 
     def _check_header(self, mappings: str) -> None:
         """A table without a header would lose its first row."""
         for name in self.used:
-            if len(name.split()) > _HEADER_WORDS_MAX and _folded(name) not in mappings:
+            if len(name.split()) > _HEADER_WORDS_MAX and folded_name(name) not in mappings:
                 what = f"the header `{name[:100]}` looks like a row"
                 hint = "add a line with the columns' names, or pass --data-columns prompt=COLUMN"
                 raise YetoError("E_DATA", what, hint=hint)
@@ -154,7 +155,3 @@ class AskedRows(ModelReader):
 
     def _known_columns(self) -> str:
         return f"the columns are: {', '.join([*self.columns][:30]) or 'none'}"
-
-
-def _folded(name: str) -> str:
-    return "".join(filter(str.isalnum, name.lower()))

@@ -20,6 +20,7 @@ from yeto.inference.models import Models, Serving
 from yeto.inference.partial_file import PartialFile, open_partial
 from yeto.inference.progress import Progress, for_each
 from yeto.inference.questions import Question, digest
+from yeto.inference.report import shortened
 from yeto.inference.request import Request, say
 from yeto.inference.scoring import answer_limits
 from yeto.rl.agents.single_turn import stop_strings
@@ -29,7 +30,7 @@ from yeto.text.tokenizer import file_digests
 # The members of an answer, and what the names of their columns have after --column.
 _SUFFIXES = {"text": "", "cut": "_cut", "reasoning": "_reasoning", "tool_calls": "_tool_calls"}
 _ERROR_SUFFIX = "_error"
-_SHOWN_CHARACTERS = 200
+_SHOWN_CHARACTERS = 400
 
 
 class Generation:
@@ -93,10 +94,8 @@ class Generation:
         for note in (*self._models.notes, *self._summary.notes):
             say(f"note: {note}")
         text = self._chat.decode(self._summary.questions[0].prompt.ids, special=True)
-        if len(text) > 2 * _SHOWN_CHARACTERS:
-            text = f"{text[:_SHOWN_CHARACTERS]}…{text[-_SHOWN_CHARACTERS:]}"
         say(f"columns in the prompts: {', '.join(self._rows.used)}")
-        say(f"first prompt: {json.dumps(text, ensure_ascii=False)}")
+        say(f"first prompt: {json.dumps(shortened(text, _SHOWN_CHARACTERS), ensure_ascii=False)}")
 
     async def _answer_all(self, partial: PartialFile, progress: Progress) -> None:
         request = self._request

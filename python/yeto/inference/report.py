@@ -244,21 +244,25 @@ def _cell(estimate: Estimate | None, digits: int, is_difference: bool) -> str:
 
 
 def _example_lines(record: Record, label: Callable[[str], str]) -> list[str]:
-    texts = [("prompt", _shortened(record.prompt))]
+    texts = [("prompt", _one_line(record.prompt))]
     if record.reference is not None:
-        texts.append(("reference", _shortened(record.reference)))
+        texts.append(("reference", _one_line(record.reference)))
     for side, (answer, *_) in record.answers.items():
         reward = "" if answer.reward is None else f"  [reward {answer.reward:g}]"
         reward += "  [no reward]" * bool(answer.error)
         marks = "  [cut]" * bool(answer.cut) + reward
         if answer.call_outcome:
             marks += f"  [{(_WHEN_DUE | _WHEN_NOT_DUE)[answer.call_outcome]}]"
-        texts.append((label(side), _shortened(answer.text) + marks))
+        texts.append((label(side), _one_line(answer.text) + marks))
     width = max(len("reference"), *(len(name) for name, _ in texts))
     return [f"── {record.name}", *(f"{name:<{width}}  {text}" for name, text in texts)]
 
 
-def _shortened(text: str) -> str:
-    """One line that keeps the end, where the question or the final answer is."""
-    text, quarter = text.strip().replace("\n", " ↵ "), _SHOWN_CHARACTERS // 4
-    return text if len(text) <= _SHOWN_CHARACTERS else f"{text[:quarter]} … {text[-3 * quarter :]}"
+def _one_line(text: str) -> str:
+    return shortened(text.strip().replace("\n", " ↵ "), _SHOWN_CHARACTERS)
+
+
+def shortened(text: str, characters: int) -> str:
+    """Keeps more of the end, where the question or the final answer is."""
+    quarter = characters // 4
+    return text if len(text) <= characters else f"{text[:quarter]} … {text[-3 * quarter :]}"

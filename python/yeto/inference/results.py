@@ -4,7 +4,7 @@
 import io
 import shlex
 from collections import Counter
-from contextlib import redirect_stderr
+from contextlib import AbstractContextManager, nullcontext, redirect_stderr
 from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
@@ -83,7 +83,10 @@ class Result:
             if not name:
                 raise YetoError("E_MODEL", "the adapter does not name one")
             revision = None if Path(name).is_dir() else revision
-            base = open_base(name, fetch_weights=fetch_weights, code=code, revision=revision)
+            with nullcontext() if Path(name).is_dir() else _without_progress_bars():
+                base = open_base(name, fetch_weights=False, code=code, revision=revision)
+            if fetch_weights and not base.weight_files:
+                base = open_base(name, fetch_weights=True, code=code, revision=base.revision)
             # The base of an adapter is checked when the adapter is applied.
             if not (given or self.adapter) and base.source == "local":
                 digests = (replace(base, code=one).digest() for one in (code, not code))
@@ -105,6 +108,13 @@ class Result:
         if self.adapter:
             return self.adapter.get("base_model_name_or_path") or "", self.adapter.get("revision")
         return base_in_record(run), None
+
+
+def _without_progress_bars() -> AbstractContextManager[object]:
+    """The Hub's client shows them also for files that it has already."""
+    from huggingface_hub.utils.tqdm import disable_progress_bars
+
+    return disable_progress_bars()
 
 
 def _is_repaired_copy(base: BaseFolder, digest: str) -> bool:

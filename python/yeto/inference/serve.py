@@ -27,8 +27,8 @@ from yeto.inference.responder import Responder, ServedModel
 from yeto.inference.sampling import requested_sampling
 from yeto.inference.server import Server, require_url
 from yeto.inference.text_streams import EngineStream, TextStream, UrlStream
-from yeto.rl.agents.api_server import Api, ApiServer, UnknownModel
-from yeto.rl.agents.apis.base import MODEL_NAME, Exchange, Json
+from yeto.rl.agents.api_server import Api, ApiServer
+from yeto.rl.agents.apis.base import Exchange, Json
 from yeto.rl.agents.replies import ReplyParser
 from yeto.terminal import show_controls
 from yeto.text._image_limits import ImageLimits
@@ -89,10 +89,7 @@ class _ResultServer(ApiServer):
 
     async def responder(self, http: web.Request, exchange: Exchange) -> Responder:
         exchange.fields.refuse_unknown(exchange.body)
-        if len(self._served) > 1:  # A single result answers to any name.
-            if (name := exchange.body.get("model", "")) not in self.model_names:
-                raise UnknownModel(f"model must be one of: {', '.join(self.model_names)}")
-            exchange.model = name
+        exchange.model = self.find_model(exchange.body.get("model"))
         model, settings = self._served[exchange.model], exchange.body | self._overridden
         vocabulary = model.chat.tokenizer.backend.get_vocab_size()
         sampling = requested_sampling(settings, model.sampling, vocabulary)
@@ -144,7 +141,7 @@ async def _open_url(models: Models, stack: AsyncExitStack) -> _Opened:
     http = await stack.enter_async_context(aiohttp.ClientSession(trust_env=True))
     stream = UrlStream(http, server, request, models.chat)
     model = _served(models, stream, context, RequestImages(models))
-    return {MODEL_NAME: model}, partial(server.is_up, http)
+    return {request.names[0]: model}, partial(server.is_up, http)
 
 
 async def _open_engine(results: list[Models], stack: AsyncExitStack) -> _Opened:
@@ -160,7 +157,7 @@ async def _open_engine(results: list[Models], stack: AsyncExitStack) -> _Opened:
         model = _served(models, EngineStream(serving.pool, models.chat), context, images)
         if models.result.adapter and not is_alone:
             model = replace(model, sampling=replace(model.sampling, adapter=models.name))
-        served[MODEL_NAME if is_alone else models.name] = model
+        served[first.request.names[0] if is_alone else models.name] = model
 
     async def is_up() -> bool:
         return not serving.pool.note

@@ -71,6 +71,14 @@ class ApiServer(ABC):
     @abstractmethod
     async def responder(self, http: web.Request, exchange: Exchange) -> Responder: ...
 
+    def find_model(self, name: object) -> str:
+        """Raises UnknownModel. A single model answers to any name."""
+        if len(self.model_names) == 1:
+            return self.model_names[0]
+        if name not in self.model_names:
+            raise UnknownModel(f"model must be one of: {', '.join(self.model_names)}")
+        return str(name)
+
     def exchange(self, api: Api, body: Json, stored: Json) -> Exchange:
         return api(body, stored)
 
@@ -90,6 +98,7 @@ class ApiServer(ABC):
                 app.router.add_post(f"{base}/{route}", partial(self._complete, api))
             app.router.add_post(f"{base}/messages/count_tokens", self._count_tokens)
             app.router.add_get(f"{base}/models", self._models)
+            app.router.add_get(f"{base}/models/{{name:.+}}", self._model)
         if self._generate:
             app.router.add_post(f"{self.prefix}/generate", partial(self._complete, self._generate))
         runner = web.AppRunner(app, access_log=None, handler_cancellation=True, shutdown_timeout=1)
@@ -102,9 +111,11 @@ class ApiServer(ABC):
 
     async def _models(self, http: web.Request) -> web.Response:
         self.admit(http)
-        about = {"object": "model", "created": 0, "owned_by": "yeto"}
-        models = [{"id": name, **about} for name in self.model_names]
-        return web.json_response({"object": "list", "data": models})
+        return web.json_response({"object": "list", "data": list(map(_about, self.model_names))})
+
+    async def _model(self, http: web.Request) -> web.Response:
+        self.admit(http)
+        return web.json_response(_about(self.find_model(http.match_info["name"])))
 
     async def _read(self, api: Api, http: web.Request) -> Exchange:
         self.admit(http)
@@ -126,6 +137,10 @@ class ApiServer(ABC):
             self.note_rejection(http, error_text(error))
             raise
         return await self.respond(http, exchange)
+
+
+def _about(model: str) -> Json:
+    return {"id": model, "object": "model", "created": 0, "owned_by": "yeto"}
 
 
 def _read_body(content: bytes) -> dict[str, Any]:

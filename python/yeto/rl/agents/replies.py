@@ -63,8 +63,8 @@ class ReplyParser:
         self.stop_pattern = re.compile("|".join(map(re.escape, filter(None, stops))) or "(?!)")
         self._reasoning = chat.reasoning
         self._reasons = "Zjx7" in self._render(chat, Reply("Zjx7", "Wk"))
-        self._closing = self._reasoning.closing if self._reasoning else THINK_CLOSE
-        answered = self._render(chat, Reply("Zjx7", "Wk")).partition(self._closing)[2]
+        self.closing = self._reasoning.closing if self._reasoning else THINK_CLOSE
+        answered = self._render(chat, Reply("Zjx7", "Wk")).partition(self.closing)[2]
         self._gap = answered[: len(answered) - len(answered.lstrip())]  # After the reasoning.
         call = Call("find", {"word": "Zjx7"})
         text = self._render(chat, Reply("", "", (call,)))
@@ -107,11 +107,11 @@ class ReplyParser:
 
     def reasoning_part(self, prompt: str, text: str, before_call: bool) -> str:
         """The reasoning that `text` begins with, closed so that an answer or a call can follow."""
-        head = text.partition(self._closing)[0]
+        head = text.partition(self.closing)[0]
         if self._format and self._format.is_channel:
-            return self.before_calls(head) + self._closing * (not before_call)
+            return self.before_calls(head) + self.closing * (not before_call)
         is_open = self._split_reasoning(prompt, head + "Wk")[0].endswith("Wk")
-        return head + self._closing + self._gap if is_open else ""
+        return head + self.closing + self._gap if is_open else ""
 
     def answer_begin(self, prompt: str, text: str) -> int:
         """The place in `text` after its reasoning, which may be beyond the end."""

@@ -30,6 +30,12 @@ class PreviewReader {
     }
     std::vector<PreviewRow> unseen = verdicts();
     if (found_ == 0 && unseen.empty()) {
+      if (selection_.row && rule_.empty()) {
+        return fail(ErrorCode::kNotFound, strf("no row has the number {}", *selection_.row),
+                    "--row",
+                    "rows are numbered as in error messages; in a table, the header is line 1 and "
+                    "the first row is 2; --rows 1 shows the first row of any file");
+      }
       return fail(ErrorCode::kNotFound, "no row to show",
                   selection_.row  ? strf("--row {}", *selection_.row)
                   : rule_.empty() ? "--data"

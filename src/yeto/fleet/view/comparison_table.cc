@@ -34,8 +34,7 @@ VerdictWords words_of(RunVerdict verdict) {
     case RunVerdict::kOtherMetric:
       return {"other metric",
               "the runs have different metrics, losses, reference models or reward functions; to "
-              "score two "
-              "results in one way, run yeto eval NAME --against OTHER --data FILE"};
+              "score their results in one way, run yeto eval NAME OTHER --data FILE"};
     case RunVerdict::kNoRowScores:
       return {"no row scores", "the result has only a mean score, and none by row"};
     case RunVerdict::kDiverged:
