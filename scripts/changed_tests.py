@@ -71,7 +71,7 @@ SUBJECTS = {
     "fleet": paths("fleet/run fleet/control fleet/ops fleet/resolve fleet/sim", "bridge/notify"),
     "gpu": paths(
         "fleet/plan/memory fleet/plan/rl_speed fleet/relay/kernel_transfer",
-        "backends/torch kernels tasks/causal_lm rl/trainers rl/engines */kernel_cache self_test",
+        "backends/torch kernels tasks/causal_lm rl/trainers engines */kernel_cache self_test",
     ),
     "hosts": paths(
         "fleet/node fleet/providers fleet/relay fleet/ops/controller fleet/control/job_files",
@@ -100,7 +100,10 @@ SUBJECTS = {
         "adapter artifact export lineage model/tensor_names weights data/rows/questions",
         "inference backends/serving api/answers",
     ),
-    "rl_engines": paths(python="rl/engines rl/environments", other="docker tests/engines"),
+    "rl_engines": paths(
+        python="engines environments generation child_process rl/environments",
+        other="docker tests/engines",
+    ),
     "rl_fleet": paths(
         "rl fleet/ops/rl_",
         "rl/rollouts rl/rounds rl/transport rl/elastic rl/releases",
@@ -108,9 +111,9 @@ SUBJECTS = {
     "rl_frameworks": paths(python="rl/trainers", other="tests/engines"),
     "rl_rollouts": paths(
         python="rl/prompts rl/rollouts rl/scoring rl/user rl/agents rl/cybergym rl/rewards "
-        "rl/rollout rl/user_files rl/environments"
+        "rl/rollout rl/user_files environments generation"
     ),
-    "rl_runs": paths("*/rl_", "rl", "examples/rl"),
+    "rl_runs": paths("*/rl_", "rl engines", "examples/rl"),
     "rl_training": paths(python="rl/rounds rl/teacher rl/algorithms rl/export rl/trainers"),
     "serving": paths("adapter", "gguf backends/serving", "bench/serving"),
     "sft": paths(python="backends/__ backends/torch kernels tasks/__ tasks/causal_lm learner"),

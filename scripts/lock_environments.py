@@ -14,7 +14,7 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
-LOCKS = Path(__file__).resolve().parent.parent / "python/yeto/rl/environments/locks"
+LOCKS = Path(__file__).resolve().parent.parent / "python/yeto/environments/locks"
 PLATFORM = "x86_64-manylinux_2_35"  # Ubuntu 22.04 and newer.
 # verl, and the Outlines that SGLang pins, have no build for a later Python. The argument parser of
 # Miles' Megatron fails on 3.14.

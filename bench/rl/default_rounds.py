@@ -17,8 +17,8 @@ import numpy as np
 from bench.figures import Figure
 from bench.rl import decoupled as model
 from bench.rl.decoupled import Workload, simulate
+from yeto.engines.memory import RUNTIME_BYTES, SHARED_FRACTION
 from yeto.learner.options import parse
-from yeto.rl.engines.memory import RUNTIME_BYTES, SHARED_FRACTION
 
 GPU_BYTES = 80e9
 WEIGHT_BYTES = 15.2e9

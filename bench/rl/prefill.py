@@ -18,9 +18,9 @@ from aiohttp import web
 
 from bench.figures import Figure
 from scripts import demo_model
+from yeto.engines import open_engines
 from yeto.learner.options import parse
 from yeto.rl.agents import open_agent
-from yeto.rl.engines import open_engines
 from yeto.rl.ports import Agent, Policy, Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.samples import Prompt

@@ -17,8 +17,8 @@ from bench.figures import Figure
 from bench.rl.adamw_steps import write_versions
 from scripts import demo_model
 from yeto import _core
+from yeto.engines import open_engines
 from yeto.learner.options import parse
-from yeto.rl.engines import open_engines
 from yeto.rl.ports import Engine
 from yeto.rl.releases import Fetcher, Publisher
 from yeto.rl.releases.delta import BLOCK_VALUES, write_delta

@@ -23,10 +23,10 @@ import aiohttp
 from bench.figures import Figure
 from bench.rl.preemption import NOTICE_TOKENS
 from bench.rl.stream_server import TOKENS
+from yeto.engines import Pool, open_engines
+from yeto.generation.journal import Journal
 from yeto.learner.options import parse
-from yeto.rl.engines import Pool, open_engines
 from yeto.rl.ports import Generation, Sampling
-from yeto.rl.rollouts.journal import Journal
 
 ENGINES, REPEATS = ("sglang", "vllm"), 3
 AT_ONCE, RESPONSES = 256, 384

@@ -24,10 +24,10 @@ from yeto import preflight
 from yeto.backends.torch import cpu_comparison
 from yeto.backends.torch.devices import device_kind
 from yeto.backends.torch.trainer import TorchTrainer
+from yeto.engines import settings
 from yeto.learner.cli import main
 from yeto.learner.options import parse
 from yeto.learner.ranks import Ranks
-from yeto.rl.engines import settings
 from yeto.self_test.cases import CASES, skipped
 from yeto.self_test.compare import run_case
 

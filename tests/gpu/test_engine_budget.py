@@ -10,18 +10,18 @@ from gpu_models import model_folder
 from shared import engine_envs
 from shared.engine_sizing import GIB, Case, size_engines
 
-from yeto.learner.options import parse
-from yeto.rl.engines.memory import (
+from yeto.engines.memory import (
     CONTEXT_BYTES,
     OWN_FRACTION,
     RUNTIME_BYTES,
     SHARED_FRACTION,
     GpuMemory,
 )
-from yeto.rl.engines.pool import Limits
-from yeto.rl.engines.settings import ModelFacts, Settings
-from yeto.rl.engines.sglang import Sglang
-from yeto.rl.engines.vllm import Vllm
+from yeto.engines.pool import Limits
+from yeto.engines.settings import ModelFacts, Settings
+from yeto.engines.sglang import Sglang
+from yeto.engines.vllm import Vllm
+from yeto.learner.options import parse
 
 slow = pytest.mark.slow(reason="imports an engine")
 WORKSPACE_BYTES = 512 << 20  # SGLang gives it to FlashInfer for Qwen's models.

@@ -11,8 +11,8 @@ from shared.rl.rl_runs import RlRun, rl  # noqa: F401
 from shared.runs.lab import lab  # noqa: F401
 from uv import find_uv_bin
 
+from yeto.environments import _baseline
 from yeto.node_install import CPU
-from yeto.rl.environments import _baseline
 
 REQUIREMENTS = ["verifiers==0.5.2", "openai"]
 TASK = """

@@ -16,16 +16,16 @@ from pathlib import Path
 import pytest
 from shared.engine_envs import LOOPBACK_ONLY, other_python
 
-from yeto.rl.environments import _baseline, _overlay, _requirements_file, toolkit
-from yeto.rl.environments._search_path import with_overlay
+from yeto.environments import _baseline, _overlay, _requirements_file, toolkit
+from yeto.environments._search_path import with_overlay
 
 pytestmark = [pytest.mark.release(reason="downloads 7 GB"), pytest.mark.timeout(7200)]
 
 # How an island enters the trainer's interpreter.
 MOVE = """
 import sys
-from yeto.rl.environments import Environment, interpreter
-from yeto.rl.environments._search_path import active_overlay
+from yeto.environments import Environment, interpreter
+from yeto.environments._search_path import active_overlay
 trainer = Environment("miles", None, on_cpu=False).prepare()
 interpreter.move_to(trainer, sys.argv[1:], active_overlay())
 """

@@ -281,8 +281,8 @@ def test_a_rank_that_cannot_be_trained_is_refused(base):
 
 
 def test_no_engine_is_given_the_adapter_of_experts(base):
-    from yeto.rl.engines import ENGINES
-    from yeto.rl.engines.settings import ModelFacts, Settings
+    from yeto.engines import ENGINES
+    from yeto.engines.settings import ModelFacts, Settings
 
     def serving(*flags):
         folder = base("qwen3_moe")

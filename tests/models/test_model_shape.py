@@ -15,8 +15,8 @@ from transformers import AutoConfig
 
 from yeto._core import mem
 from yeto._model_config import describe
+from yeto.engines.settings import ModelFacts
 from yeto.learner.base import open_base
-from yeto.rl.engines.settings import ModelFacts
 
 TABLE = ROOT / "src/yeto/model/transformers.def"
 REGENERATE = "run scripts/model_table.py"
@@ -103,7 +103,7 @@ def test_only_the_model_module_reads_sizes():
         "src/yeto/model/", "python/src/model.cc", "python/yeto/_model_config.py",
         # These write configs, or unwrap settings other than sizes.
         "python/yeto/self_test/", "src/yeto/adapter/", "src/yeto/base/quantization",
-        "python/yeto/tasks/causal_lm/whole_model.py", "python/yeto/rl/engines/sglang.py",
+        "python/yeto/tasks/causal_lm/whole_model.py", "python/yeto/engines/sglang.py",
         "python/yeto/tasks/diffusion/",  # Those are the configs of Diffusers.
     )  # fmt: skip
     readers = []

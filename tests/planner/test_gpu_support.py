@@ -13,15 +13,14 @@ from shared.models.chat_fixtures import make_model
 from shared.runs.lab import lab  # noqa: F401
 from shared.runs.shape_fixtures import CONFIG, answer, model, shape
 
-from yeto import preflight
+from yeto import engines, preflight
 from yeto.backends.torch import cuda
 from yeto.backends.torch.devices import choose_device
+from yeto.engines.settings import ModelFacts, Settings
 from yeto.errors import YetoError
 from yeto.learner.checks import cuda_packages
 from yeto.learner.options import parse
 from yeto.node_install import Gpu
-from yeto.rl import engines
-from yeto.rl.engines.settings import ModelFacts, Settings
 
 __all__ = ["model"]  # a fixture
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from shared.runs.shape_fixtures import CONFIG, answer, model, shape
 
+from yeto.engines import ENGINES, engine_name
+from yeto.engines.settings import ModelFacts, Settings
 from yeto.learner.options import parse
-from yeto.rl.engines import ENGINES, engine_name
-from yeto.rl.engines.settings import ModelFacts, Settings
 
 __all__ = ["model"]  # a fixture
 

@@ -14,8 +14,8 @@ from shared.rl.rl_trainer_fixtures import native, rl_options
 from transformers import AutoConfig, AutoModelForCausalLM
 
 from yeto._core.rl_buffer import encode_group
-from yeto.rl.engines.memory import RUNTIME_BYTES, GpuMemory
-from yeto.rl.engines.settings import ModelFacts, Settings
+from yeto.engines.memory import RUNTIME_BYTES, GpuMemory
+from yeto.engines.settings import ModelFacts, Settings
 from yeto.rl.releases import Publisher
 from yeto.rl.samples import Episode, Group, Sample, VersionSpan
 from yeto.rl.stores.folder import FolderStore

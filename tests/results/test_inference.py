@@ -24,6 +24,8 @@ from shared.openai_server import completion, server
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
 from yeto.api.command import program
+from yeto.engines import hf_decoder
+from yeto.engines.settings import ModelFacts, Settings
 from yeto.errors import YetoError
 from yeto.inference.chat import Conversation, reply_of
 from yeto.inference.models import Models, fitting_answers
@@ -33,8 +35,6 @@ from yeto.inference.scoring import answer_limits, is_match
 from yeto.inference.server_rows import ServerReader
 from yeto.learner.dataset import open_dataset, plan
 from yeto.learner.options import parse
-from yeto.rl.engines import hf_decoder
-from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.ports import Sampling
 from yeto.rl.rewards.conventions import answer_of
 from yeto.rl.scoring.intervals import compare

@@ -24,8 +24,8 @@ from transformers import AutoTokenizer
 from yeto import _core
 from yeto.backends.pretrained import load_tokenizer
 from yeto.backends.serving import ServingFiles
+from yeto.engines.sglang import _as_plain_lora
 from yeto.learner.base import open_base
-from yeto.rl.engines.sglang import _as_plain_lora
 from yeto.tasks.causal_lm.artifact import Saver
 from yeto.tasks.causal_lm.check import check_model
 

@@ -9,9 +9,9 @@ import pytest
 from shared.models.chat_fixtures import make_model
 from shared.rl.rl_engine_fixtures import PROMPT, engine_options, servers
 
+from yeto.engines import open_engines
+from yeto.engines.grammars import check_schema
 from yeto.errors import YetoError
-from yeto.rl.engines import open_engines
-from yeto.rl.engines.grammars import check_schema
 from yeto.rl.ports import Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
 

@@ -15,15 +15,14 @@ import pytest
 from shared.rl.fake_pool import CONFIG, PROMPT, TEN, fake, in_event_loop, until
 from shared.rl.rl_engine_fixtures import engine_options
 
+from yeto import child_process, engines
+from yeto.child_process import start_child
+from yeto.engines import check_engine, engine_name, open_engines, open_pool
+from yeto.engines.hf import Hf
+from yeto.engines.settings import ModelFacts, Settings
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
-from yeto.rl import engines
-from yeto.rl.engines import check_engine, engine_name, open_engines, open_pool
-from yeto.rl.engines.hf import Hf
-from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.ports import Sampling
-from yeto.rl.rollouts import process
-from yeto.rl.rollouts.process import start_child
 
 assert fake  # fixtures
 
@@ -242,7 +241,7 @@ async def test_servers_and_their_children_die_with_a_killed_parent(fake):
     program = f"""
 import asyncio, os, runpy, pathlib
 async def main():
-    start_child = runpy.run_path({process.__file__!r})["start_child"]
+    start_child = runpy.run_path({child_process.__file__!r})["start_child"]
     log = pathlib.Path({str(fake.folder / "log")!r})
     async with start_child([{str(fake.python)!r}, "--port=0"], os.environ, log) as child:
         await child.ended()
@@ -393,7 +392,7 @@ def test_flags_that_cannot_work_are_refused_before_launch(fake, flags, message):
 
 def test_the_plan_names_engine_environment_and_command(fake):
     assert engine_name(engine_options(fake.base)) == "hf"
-    assert "-m yeto.rl.engines.hf_server" in plan(fake)
+    assert "-m yeto.engines.hf_server" in plan(fake)
     on_gpu = plan(fake, *GPU)
     assert "engine: sglang, in an environment that Yeto installs" in on_gpu
     assert "--enable-lora" in on_gpu and "--enable-memory-saver" in on_gpu

@@ -17,10 +17,10 @@ from shared.rl import rl_engine_fixtures as fixtures
 from shared.rl.isolation import run_isolated
 from shared.rl.rl_engine_fixtures import PROMPT, TOLERANCE, Version, assert_matches, engine_options
 
+from yeto.engines import open_engines
+from yeto.engines.hf_decoder import Decoder, Request
+from yeto.engines.hf_model import Model
 from yeto.errors import YetoError
-from yeto.rl.engines import open_engines
-from yeto.rl.engines.hf_decoder import Decoder, Request
-from yeto.rl.engines.hf_model import Model
 from yeto.rl.ports import Generation, Policy, Probe, Sampling
 from yeto.rl.samples import VersionSpan
 
@@ -136,8 +136,8 @@ def test_hf_batches_the_published_families(family, tmp_path, monkeypatch):
 def check_common_prefixes(folder, reference, monkeypatch):
     """Three waves of prompts begin with 12 equal tokens, which outgrow a sliding window of 7. The
     second wave takes the places of rows that have left, and finds their keys."""
-    monkeypatch.setattr("yeto.rl.engines.hf_decoder._PREFILL_PADDING", 20)
-    monkeypatch.setattr("yeto.rl.engines.hf_cache._PREFIX_TOKENS_MIN", 8)
+    monkeypatch.setattr("yeto.engines.hf_decoder._PREFILL_PADDING", 20)
+    monkeypatch.setattr("yeto.engines.hf_cache._PREFIX_TOKENS_MIN", 8)
     model, shapes = Model(folder, "cpu", "float32"), []
     compute = model.next_logits
     model.next_logits = lambda ids, *rest: shapes.append(tuple(ids.shape)) or compute(ids, *rest)
@@ -190,7 +190,7 @@ def test_hf_appends_to_its_cache_without_copying_it_for_each_token(base, monkeyp
 
 def check_conversations(folder, reference, monkeypatch):
     """Two agents fill the batch. Each turn drops its last two tokens, as after a stop string."""
-    monkeypatch.setattr("yeto.rl.engines.hf_cache._PREFIX_TOKENS_MIN", 4)
+    monkeypatch.setattr("yeto.engines.hf_cache._PREFIX_TOKENS_MIN", 4)
     model, computed = Model(folder, "cpu", "float32"), []
     compute = model.next_logits
     model.next_logits = lambda ids, *rest: computed.append(ids.numel()) or compute(ids, *rest)
@@ -222,8 +222,8 @@ def test_hf_computes_only_the_new_tokens_of_a_turn_if_the_model_allows(
 
 
 def test_hf_keeps_the_batches_and_prefixes_of_adapters_apart(base, tmp_path, monkeypatch):
-    monkeypatch.setattr("yeto.rl.engines.hf_decoder._PREFILL_PADDING", 4)
-    monkeypatch.setattr("yeto.rl.engines.hf_cache._PREFIX_TOKENS_MIN", 4)
+    monkeypatch.setattr("yeto.engines.hf_decoder._PREFILL_PADDING", 4)
+    monkeypatch.setattr("yeto.engines.hf_cache._PREFIX_TOKENS_MIN", 4)
     model, versions = Model(base, "cpu", "float32"), {None: fixtures.version_of(base, 0)}
     for number, name in enumerate("ab", 1):
         reference = fixtures.make_adapter(base, tmp_path / name, number, r=4 * number).reference
@@ -298,7 +298,7 @@ def test_hf_applies_adapters_as_peft_does(family, lora, tmp_path, monkeypatch):
     model = Model(folder, "cpu", "float32")
     before = model.score(PROMPT)
     for merged_up_to in (10**9, 0):
-        monkeypatch.setattr("yeto.rl.engines.hf_model._MERGED_PARAMETERS_MAX", merged_up_to)
+        monkeypatch.setattr("yeto.engines.hf_model._MERGED_PARAMETERS_MAX", merged_up_to)
         model.set_adapter(policy.folder)
         assert model.score(PROMPT) == pytest.approx(policy.probe.logprobs, abs=TOLERANCE)
     model.set_adapter(None)

@@ -25,11 +25,11 @@ from shared.paths import ROOT
 
 import yeto
 from yeto import preflight
+from yeto.environments import PACKAGES, Environment, build
 from yeto.errors import YetoError
 from yeto.learner.options import parse
 from yeto.node_install import Gpu
 from yeto.rl import startup
-from yeto.rl.environments import PACKAGES, Environment, build
 
 FLAGS = ["--training-mode=rl", "--model=m", "--data=d", "--out-dir=o", "--reward-function=math"]
 MILES = files_of("miles-rl", "0.0.2", "miles")
@@ -167,7 +167,7 @@ def test_a_node_needs_disk_for_the_environments_of_its_role(trains, flags, names
     ],
 )
 def test_a_lock_is_not_installed_where_it_cannot_run(gpu, why, home, monkeypatch, capsys):
-    monkeypatch.setattr("yeto.rl.environments.first_gpu", lambda: gpu)
+    monkeypatch.setattr("yeto.environments.first_gpu", lambda: gpu)
     with pytest.raises(YetoError, match=why):
         Environment("vllm", None, on_cpu=False).prepare()
     assert why in refusal(Environment("miles", None, on_cpu=False)).what and not home.exists()
@@ -180,7 +180,7 @@ def test_a_trainer_moves_once_and_its_engine_does_not_follow(tmp_path):
     """PyTorch is replaced, so that the learner reports and ends when it imports that."""
     report = """
 import importlib.util, json, os, subprocess, sys
-from yeto.rl.environments.interpreter import base_variables, inspect
+from yeto.environments.interpreter import base_variables, inspect
 rank = os.environ.get("RANK")
 if not rank:
     other = [sys.executable, "-m", "yeto.learner", *sys.argv[1:]]
@@ -220,7 +220,7 @@ def small_lock(folder):
 
 def copy_of_yeto(folder):
     shutil.copytree(ROOT / "python/yeto", folder / "yeto", ignore=shutil.ignore_patterns("*.pyc"))
-    return folder / "yeto/rl/environments/locks"
+    return folder / "yeto/environments/locks"
 
 
 @slow
@@ -237,7 +237,7 @@ print(sysconfig.get_python_version(), parse({FLAGS!r}).model)
 """
     node = f"""
 from pathlib import Path
-from yeto.rl.environments import Environment, build, interpreter
+from yeto.environments import Environment, build, interpreter
 build.LOCKS = Path({str(tmp_path)!r})
 interpreter.move_to(Environment("verl", None, False).prepare(), ["-c", {inside!r}])
 """
@@ -274,9 +274,9 @@ def test_a_trainer_finds_the_environment_of_an_image_and_sees_only_yeto_there(tm
     )
     node = f"""
 from pathlib import Path
-from yeto.rl.environments import Environment, build, interpreter
+from yeto.environments import Environment, build, interpreter
 build.IN_IMAGES = Path({str(image)!r})
-build.LOCKS = Path({str(source)!r}, "yeto/rl/environments/locks")
+build.LOCKS = Path({str(source)!r}, "yeto/environments/locks")
 interpreter.move_to(Environment("verl", None, False).prepare(), ["-c", {inside!r}])
 """
     done = run(sys.executable, "-c", node, PYTHONPATH="")

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 from shared.rl.fake_pool import TEN, fake, in_event_loop, until
 
-from yeto.rl.engines._routing import Router
+from yeto.engines._routing import Router
 
 assert fake  # A fixture.
 

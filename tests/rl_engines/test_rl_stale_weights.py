@@ -8,11 +8,11 @@ import pytest
 from shared.rl.rl_engine_fixtures import engine_options
 from shared.rl.rl_trainer_fixtures import make_round, make_sample, native, open_plain
 
+from yeto.engines import open_engines
+from yeto.engines.hf import Hf
+from yeto.engines.weight_check import WeightCheck, WrongWeights
 from yeto.errors import YetoError
-from yeto.rl.engines import open_engines
-from yeto.rl.engines.hf import Hf
-from yeto.rl.engines.weight_check import WeightCheck, WrongWeights
-from yeto.rl.ports import PROBE_CHANGE, Policy, Probe
+from yeto.generation import PROBE_CHANGE, Policy, Probe
 from yeto.rl.releases import Fetcher, Publisher
 from yeto.rl.rounds.probe import Prober
 from yeto.rl.samples import Episode, Group
@@ -51,7 +51,7 @@ def test_a_load_without_effect_is_caught_in_bf16_and_after_the_restart(
         policies.append(Policy(folder, version, True, prober.export(folder, [5, 6, 7])))
         prober.before_update(make_round())
         ours.updater.run(make_round(), version, 1e-3)
-    monkeypatch.setattr("yeto.rl.engines.pool.log.warning", warnings.append)
+    monkeypatch.setattr("yeto.engines.pool.log.warning", warnings.append)
 
     async def check():
         options = engine_options(llama_folder, "--dtype", "bf16")

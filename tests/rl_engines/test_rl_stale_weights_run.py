@@ -8,7 +8,7 @@ PLANT = """
 import os, sys
 
 if "yeto.rl.rollout" in sys.orig_argv:
-    from yeto.rl.engines.hf import Hf
+    from yeto.engines.hf import Hf
 
     async def load(*arguments, real=Hf.load):
         if not os.path.exists(os.path.dirname(__file__) + "/stale"):

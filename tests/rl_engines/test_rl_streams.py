@@ -14,12 +14,12 @@ from aiohttp.test_utils import TestServer
 from shared.rl.fake_pool import PROMPT, fake, in_event_loop, until  # noqa: F401
 from shared.rl.rl_prompt_fixtures import write_jsonl
 
+from yeto.engines import pool
+from yeto.generation.journal import Journal
 from yeto.learner.base import open_model
 from yeto.learner.options import parse
-from yeto.rl.engines import pool
 from yeto.rl.ports import Sampling
 from yeto.rl.prompts.prompts import Prompts
-from yeto.rl.rollouts.journal import Journal
 from yeto.rl.rollouts.progress import GroupProgress
 from yeto.rl.rollouts.worker import RolloutWorker
 from yeto.rl.samples import VersionSpan

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from yeto import environments
+from yeto.environments import Environment, build, toolkit
 from yeto.errors import YetoError
 from yeto.node_install import Gpu
-from yeto.rl import environments
-from yeto.rl.environments import Environment, build, toolkit
 
 PARTS = [
     f"nvidia-{name}" for name in ("cuda-runtime", "cuda-nvcc", "cuda-crt", "cuda-cccl", "nvvm")

@@ -11,13 +11,13 @@ import numpy as np
 import pytest
 from safetensors.numpy import load_file, save_file
 
+from yeto.engines import shared_memory
 from yeto.errors import YetoError
 from yeto.rl.ports import Probe
 from yeto.rl.releases import Fetcher, Publisher, list_releases
 from yeto.rl.releases.handover import Handover
 from yeto.rl.rounds.supply import Supply
 from yeto.rl.stores.folder import FolderStore
-from yeto.rl.transport import shared_memory
 
 
 class Island(FolderStore):
@@ -97,7 +97,7 @@ def test_an_error_in_the_background_reaches_the_trainer(tmp_path):
 def test_shared_memory_is_freed_after_a_kill(tmp_path):
     program = f"""
 import os, pathlib
-from yeto.rl.transport.shared_memory import memory_folder
+from yeto.engines.shared_memory import memory_folder
 with memory_folder(pathlib.Path({str(tmp_path)!r}), 1) as folder:
     (folder / "weights").write_text("1")
     print(folder, end="", flush=True)

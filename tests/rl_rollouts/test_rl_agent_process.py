@@ -9,11 +9,11 @@ from shared.models.chat_fixtures import make_tokenizer
 from shared.rl.rl_agent_fixtures import QUESTION, ScriptedEngine, agent_options, assert_exact
 
 from yeto.errors import YetoError
+from yeto.generation.journal import Journal
+from yeto.generation.serving_clock import ServingClock
 from yeto.rl.agents._agent_process import open_agent_process
 from yeto.rl.ports import Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
-from yeto.rl.rollouts.journal import Journal
-from yeto.rl.rollouts.serving_clock import ServingClock
 from yeto.rl.samples import Prompt, VersionSpan
 
 CODE = """

@@ -627,8 +627,8 @@ def test_turns_on_the_real_engine_have_the_log_probs_of_transformers(tmp_path, m
         reference_logprobs,
     )
 
+    from yeto.engines import open_engines
     from yeto.rl.agents import open_agent
-    from yeto.rl.engines import open_engines
     from yeto.rl.ports import Sampling
     from yeto.rl.prompts.chat import ChatTokenizer
     from yeto.rl.samples import Prompt

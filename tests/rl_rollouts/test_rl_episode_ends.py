@@ -15,14 +15,14 @@ import pytest
 from shared.combinations import slow_except
 from shared.rl.rl_agent_fixtures import QUESTION, ScriptedEngine, agent_options, make_chat
 
+from yeto.generation import serving_clock
+from yeto.generation.journal import Journal
+from yeto.generation.serving_clock import ServingClock
 from yeto.learner.process import outage
 from yeto.rl.agents import api_server, open_agent
 from yeto.rl.ports import Generation, Sampling
-from yeto.rl.rollouts import serving_clock
 from yeto.rl.rollouts.activity import Activity
 from yeto.rl.rollouts.episode_guard import GAVE_UP_IN_PAUSE, EpisodeGuard
-from yeto.rl.rollouts.journal import Journal
-from yeto.rl.rollouts.serving_clock import ServingClock
 from yeto.rl.samples import Episode, Prompt, VersionSpan
 from yeto.rl.user import user_code
 

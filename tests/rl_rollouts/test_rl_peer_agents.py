@@ -17,12 +17,12 @@ from shared.rl.episodes import END, call
 from shared.rl.rl_agent_fixtures import QUESTION, ScriptedEngine, assert_exact
 from shared.rl.rl_runs import lab, rl  # noqa: F401
 
+from yeto.environments import Environment
 from yeto.errors import YetoError
 from yeto.learner.options import parse
 from yeto.rl.agents import check_agent, open_agent
 from yeto.rl.agents.apis._generate import Generate
 from yeto.rl.agents.recorder import Turn
-from yeto.rl.environments import Environment
 from yeto.rl.ports import Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.rewards import conventions
@@ -469,7 +469,7 @@ class CallsFirst:
 def test_both_have_the_log_probs_of_transformers(tmp_path):
     from shared.rl import rl_engine_fixtures as real
 
-    from yeto.rl.engines import open_engines
+    from yeto.engines import open_engines
 
     base = make_model(tmp_path / "base", "qwen", max_position_embeddings=2048)
     version, chat = real.make_adapter(base, tmp_path / "adapter", 3), ChatTokenizer(base)

@@ -19,10 +19,10 @@ from shared.rl.rl_prompt_fixtures import write_jsonl
 from shared.rl.rl_runs import DECOUPLED, backend_flags, numpy_rl, rl  # noqa: F401
 from shared.runs.lab import lab  # noqa: F401
 
+from yeto.environments import Environment, _baseline, _overlay, _requirements_file, _uv
 from yeto.errors import YetoError
 from yeto.learner.options import parse
 from yeto.rl.check import check
-from yeto.rl.environments import Environment, _baseline, _overlay, _requirements_file, _uv
 from yeto.rl.user import user_packages
 from yeto.rl.user.user_imports import imports_of
 

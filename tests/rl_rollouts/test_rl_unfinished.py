@@ -12,11 +12,11 @@ import pytest
 from shared.rl.fake_pool import TEN, fake, in_event_loop, until  # noqa: F401
 from shared.rl.rl_prompt_fixtures import write_jsonl
 
+from yeto.generation.journal import Call, Journal
 from yeto.learner.base import open_model
 from yeto.learner.options import parse
 from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.rollouts import worker as worker_module
-from yeto.rl.rollouts.journal import Call, Journal
 from yeto.rl.rollouts.progress import EpisodeProgress, GroupProgress
 from yeto.rl.rollouts.unfinished import UnfinishedGroups
 from yeto.rl.samples import Episode, VersionSpan

@@ -10,10 +10,10 @@ import pytest
 from shared.rl.fake_pool import fake, in_event_loop  # noqa: F401
 from shared.rl.rl_prompt_fixtures import write_jsonl
 
+from yeto.engines import Pool
 from yeto.learner.base import open_model
 from yeto.learner.options import parse
 from yeto.rl import rollout
-from yeto.rl.engines import Pool
 from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.rollouts.worker import RolloutWorker
 from yeto.rl.stores import open_store

@@ -20,11 +20,11 @@ from shared.rl.rl_engine_fixtures import (
 )
 from shared.rl.rl_trainer_fixtures import make_round, make_sample, native, open_plain, plain_pass
 
+from yeto.engines import open_pool
+from yeto.engines.hf_model import Model
 from yeto.errors import YetoError
 from yeto.learner.options import parse
 from yeto.rl.check import check
-from yeto.rl.engines import open_pool
-from yeto.rl.engines.hf_model import Model
 from yeto.rl.samples import Episode, Group
 from yeto.rl.teacher.teacher import TEACHER_KL, Teacher, open_teacher, teacher_settings
 
@@ -107,7 +107,7 @@ def test_the_expected_gradient_is_that_of_the_exact_kl(llama_folder, tmp_path):
 
 @pytest.mark.parametrize("family", ["llama", variant("gemma2"), variant("mamba")])
 def test_hf_scores_a_long_sequence_in_parts(family, tmp_path, monkeypatch):
-    monkeypatch.setattr("yeto.rl.engines.hf_model._SCORE_POSITIONS", 8)
+    monkeypatch.setattr("yeto.engines.hf_model._SCORE_POSITIONS", 8)
     folder, ids = make_family(tmp_path, family), list(range(5, 35))
     expected = reference_logprobs(load_reference(folder), ids).tolist()
     assert Model(folder, "cpu", "float32").score(ids) == pytest.approx(expected, abs=1e-4)

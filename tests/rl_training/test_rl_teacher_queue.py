@@ -7,8 +7,8 @@ import random
 import pytest
 from shared.rl.fake_pool import in_event_loop, until
 
+from yeto.engines.server import Refusal
 from yeto.errors import YetoError
-from yeto.rl.engines.server import Refusal
 from yeto.rl.stores import open_store
 from yeto.rl.teacher.teacher_queue import QueueClient, serve_queue
 

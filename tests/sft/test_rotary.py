@@ -8,8 +8,8 @@ import pytest
 import torch
 from transformers import AutoConfig, AutoModelForCausalLM
 
-from yeto.rl.engines import hf_model
-from yeto.rl.engines.hf_decoder import Decoder, Request
+from yeto.engines import hf_model
+from yeto.engines.hf_decoder import Decoder, Request
 from yeto.rl.ports import Sampling
 from yeto.tasks.causal_lm.batch import pack, pad
 from yeto.tasks.causal_lm.loss import TargetLoss
@@ -56,7 +56,7 @@ def test_the_engine_generates_and_scores_each_row_as_it_is_alone(tmp_path, monke
     judge = AutoModelForCausalLM.from_config(config).eval()
     judge.save_pretrained(tmp_path)
     model = hf_model.Model(tmp_path, "cpu", "float32")
-    monkeypatch.setattr("yeto.rl.engines.hf_decoder._PREFILL_PADDING", 8)  # Prefixes are shared.
+    monkeypatch.setattr("yeto.engines.hf_decoder._PREFILL_PADDING", 8)  # Prefixes are shared.
     decoder = Decoder(model, batch_size=8, prefill_tokens=1000)
     text = np.random.default_rng(0).integers(2, 50, 45).tolist()
 

@@ -27,10 +27,10 @@ def size_engines(engine, *cases):
     """For each colocated case: `error` if the engine refuses it, else None. SGLang also gives its
     `kv_bytes` and `state_bytes` per GPU, `tokens` and `responses`, and vLLM its `budget_bytes`."""
     from shared import engine_envs
+    from yeto.engines import ENGINES
+    from yeto.engines.memory import GpuMemory
+    from yeto.engines.settings import ModelFacts, Settings
     from yeto.learner.options import parse
-    from yeto.rl.engines import ENGINES
-    from yeto.rl.engines.memory import GpuMemory
-    from yeto.rl.engines.settings import ModelFacts, Settings
 
     jobs = []
     for model, total, free, flags in cases:

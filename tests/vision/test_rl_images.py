@@ -17,11 +17,11 @@ from shared.rl.rl_image_checks import Job, check_engine, image_options, write_pr
 from shared.rl.rl_trainer_fixtures import make_sample
 from transformers import AutoModelForImageTextToText
 
+from yeto.engines.hf_decoder import Decoder, Request
+from yeto.engines.hf_model import Model
 from yeto.errors import YetoError
 from yeto.learner.base import open_base
 from yeto.rl.check import check
-from yeto.rl.engines.hf_decoder import Decoder, Request
-from yeto.rl.engines.hf_model import Model
 from yeto.rl.ports import Sampling
 from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.samples import Episode, Group

@@ -5,12 +5,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
+from yeto.engines import Pool
+from yeto.generation import Sampling
 from yeto.inference.questions import Question
 from yeto.inference.scoring import plain_calls
 from yeto.rl.agents.replies import Reply, ReplyParser
 from yeto.rl.agents.single_turn import SingleTurn, with_images
-from yeto.rl.engines import Pool
-from yeto.rl.ports import Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.samples import Prompt
 

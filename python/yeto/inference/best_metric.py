@@ -14,7 +14,9 @@ from statistics import fmean
 from typing import Any
 
 from yeto.backends.serving import ServingFiles, apply_text_flags
+from yeto.engines.settings import ModelFacts
 from yeto.errors import YetoError
+from yeto.generation import Generation, Sampling
 from yeto.inference.calls import Outcome
 from yeto.inference.models import ModelText, Side
 from yeto.inference.questions import Question, digest
@@ -36,8 +38,6 @@ from yeto.learner.token_data import PAIR_METRICS, TokenData
 from yeto.learner.trainer import Score
 from yeto.rl.agents.replies import ReplyParser
 from yeto.rl.agents.single_turn import episode_of, with_images
-from yeto.rl.engines.settings import ModelFacts
-from yeto.rl.ports import Generation, Sampling
 from yeto.rl.rewards import check_functions, check_reward_flags, open_rewards
 from yeto.rl.samples import VersionSpan
 from yeto.rl.user import user_packages

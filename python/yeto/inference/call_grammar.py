@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator, Mapping
 from os.path import commonprefix
 from typing import Any
 
+from yeto.engines.grammars import json_rule, lark
 from yeto.errors import YetoError
 from yeto.inference.vocabulary import Vocabulary
-from yeto.rl.engines.grammars import json_rule, lark
 
 Schema = Mapping[str, Any]
 Writer = Callable[[str, dict[str, Any]], str]  # A call's text for a name and arguments.

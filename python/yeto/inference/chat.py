@@ -9,9 +9,9 @@ from pathlib import Path
 from tokenizers.decoders import DecodeStream
 
 from yeto.errors import YetoError
+from yeto.generation import NewToken
 from yeto.inference.models import Models, Serving, Side
 from yeto.inference.request import Request, say
-from yeto.rl.ports import NewToken
 from yeto.rl.prompts.chat import normalised
 from yeto.rl.samples import Message
 from yeto.terminal import show_controls

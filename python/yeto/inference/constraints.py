@@ -10,14 +10,14 @@ from jsonschema import Draft202012Validator
 from jsonschema.validators import validator_for
 from referencing import Registry
 
+from yeto.engines.grammars import check_grammar, check_schema
+from yeto.generation import Sampling
 from yeto.inference.call_grammar import Schema, Writer, call_grammar, json_frame
 from yeto.inference.vocabulary import Vocabulary
 from yeto.json_text import parse_json
 from yeto.rl.agents.apis.base import member
 from yeto.rl.agents.apis.demands import Demands
 from yeto.rl.agents.call_formats import Call, Tools
-from yeto.rl.engines.grammars import check_grammar, check_schema
-from yeto.rl.ports import Sampling
 
 _NO_PARAMETERS = {"properties": {}, "additionalProperties": False}
 

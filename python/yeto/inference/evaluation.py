@@ -11,7 +11,10 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from statistics import fmean
 
+from yeto.engines import Pool
+from yeto.engines.server import Refusal
 from yeto.errors import YetoError
+from yeto.generation import Generation
 from yeto.inference.forms import Form
 from yeto.inference.models import Models, Serving, Side, in_loading_order
 from yeto.inference.progress import Progress, for_each
@@ -29,9 +32,6 @@ from yeto.inference.scoring import (
 from yeto.inference.server import PromptTooLong, Server
 from yeto.rl.agents.replies import ReplyParser
 from yeto.rl.agents.single_turn import SingleTurn, episode_of, stop_strings
-from yeto.rl.engines import Pool
-from yeto.rl.engines.server import Refusal
-from yeto.rl.ports import Generation
 from yeto.rl.rewards import Rewards, open_rewards
 from yeto.rl.samples import Episode, VersionSpan
 from yeto.text._image_limits import ImageLimits

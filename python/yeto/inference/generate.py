@@ -12,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from yeto.engines.grammars import check_schema
 from yeto.errors import YetoError
 from yeto.inference.answer_files import Table, check_name, existing_file, write_table
 from yeto.inference.answerer import Answerer
@@ -24,7 +25,6 @@ from yeto.inference.report import shortened
 from yeto.inference.request import Request, say
 from yeto.inference.scoring import answer_limits
 from yeto.rl.agents.single_turn import stop_strings
-from yeto.rl.engines.grammars import check_schema
 from yeto.text.tokenizer import file_digests
 
 # The members of an answer, and what the names of their columns have after --column.

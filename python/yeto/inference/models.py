@@ -11,7 +11,11 @@ from pathlib import Path
 from typing import Any
 
 from yeto.api.command import call
+from yeto.engines import ENGINES, Pool, check_engine, memory, open_pool
+from yeto.engines.settings import ModelFacts, Settings, engine_environment
+from yeto.engines.weights import DTYPES
 from yeto.errors import YetoError
+from yeto.generation import Policy, Sampling
 from yeto.host import host_bytes
 from yeto.inference.request import Request, say
 from yeto.inference.results import Result, learner_options, open_result
@@ -23,10 +27,6 @@ from yeto.learner.base import (
     weight_shapes,
 )
 from yeto.learner.options import Options
-from yeto.rl.engines import ENGINES, Pool, check_engine, memory, open_pool
-from yeto.rl.engines.settings import ModelFacts, Settings, engine_environment
-from yeto.rl.engines.weights import DTYPES
-from yeto.rl.ports import Policy, Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.text._parent_files import with_parent_files
 from yeto.text._template_flags import read_overrides, template_arg

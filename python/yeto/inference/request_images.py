@@ -5,10 +5,10 @@ conversation, so that it keeps its place there, and in stored responses."""
 import re
 from typing import Any
 
+from yeto.engines import ENGINES
 from yeto.errors import YetoError
 from yeto.inference.models import Models
 from yeto.rl.agents.apis.base import Json, check, member
-from yeto.rl.engines import ENGINES
 from yeto.text._image_limits import ImageLimits
 from yeto.text.images import IMAGE_MARK, ImageReader, RowImage, checked_image
 from yeto.text.tokenizer import optional_json

@@ -5,12 +5,12 @@ whatever earlier requests there were."""
 from typing import NamedTuple
 
 from yeto.errors import YetoError
+from yeto.generation.images import PromptImages
 from yeto.inference.models import Models
 from yeto.inference.request_images import RequestImages
 from yeto.rl.agents.apis.base import Json, check
 from yeto.rl.agents.recorder import Request
 from yeto.rl.prompts.chat import normalised
-from yeto.rl.prompts.images import PromptImages
 from yeto.text.conversation import RowRefused
 from yeto.text.images import RowImage
 

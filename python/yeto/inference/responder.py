@@ -15,6 +15,7 @@ from functools import partial
 from random import Random
 
 from yeto.errors import YetoError
+from yeto.generation import Sampling
 from yeto.inference.constraints import Constraint, Constraints
 from yeto.inference.request_prompts import PromptForm
 from yeto.inference.text_streams import TextStream
@@ -24,7 +25,6 @@ from yeto.rl.agents.apis.base import Exchange, Json
 from yeto.rl.agents.call_formats import Tools
 from yeto.rl.agents.recorder import LimitReached, Request, Turn, reply_reserve
 from yeto.rl.agents.replies import Reply, ReplyParser, without_beginning
-from yeto.rl.ports import Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
 
 

@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 
 from yeto._core.data import DataError
 from yeto.errors import YetoError
+from yeto.generation.images import PromptImages
 from yeto.inference.models import SHORT_ANSWER_TOKENS, ModelText
 from yeto.inference.questions import (
     Query,
@@ -37,7 +38,6 @@ from yeto.inference.turns import TurnSample, VisitedRow, sample_turns
 from yeto.learner.dataset import Dataset, open_dataset, plan
 from yeto.learner.options import Options
 from yeto.rl.agents.replies import ReplyParser
-from yeto.rl.prompts.images import PromptImages
 from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.prompts.rows import PromptRows
 from yeto.rl.rewards import check_reasoning, check_rewards

@@ -4,8 +4,8 @@
 from dataclasses import replace
 from typing import Any
 
+from yeto.generation import Sampling
 from yeto.rl.agents.apis.base import Json, check, member
-from yeto.rl.ports import Sampling
 
 # The value without an effect, and the range that vLLM and SGLang both take.
 _ADJUSTMENTS = {

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.generation.images import PromptImages
 from yeto.inference.questions import (
     Question,
     SplitRow,
@@ -20,7 +21,6 @@ from yeto.inference.rows import Reader, Rows
 from yeto.inference.turns import VisitedRow
 from yeto.learner.options import Options
 from yeto.rl.prompts.chat import message_text
-from yeto.rl.prompts.images import PromptImages
 from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.samples import Prompt
 from yeto.text.chat_model import ChatModel

@@ -13,14 +13,14 @@ import aiohttp
 from tokenizers.decoders import DecodeStream
 
 from yeto.bridge.chat import api_key, without_key
+from yeto.engines import Pool
+from yeto.engines.grammars import on_one_line
 from yeto.errors import YetoError
+from yeto.generation import NewToken, Sampling
 from yeto.inference.request import Request
 from yeto.inference.server import Server
 from yeto.inference.vocabulary import vocabulary_of
 from yeto.rl.agents.apis.base import Json
-from yeto.rl.engines import Pool
-from yeto.rl.engines.grammars import on_one_line
-from yeto.rl.ports import NewToken, Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
 
 _ERROR_CHARACTERS_MAX = 500

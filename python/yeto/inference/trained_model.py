@@ -13,6 +13,10 @@ import torch
 
 from yeto.backends.torch.devices import device_kind
 from yeto.backends.torch.model import TrainableModel
+from yeto.engines.hf_decoder import Decoder, Request
+from yeto.engines.hf_model import CachedModel
+from yeto.engines.settings import ModelFacts
+from yeto.generation import Sampling
 from yeto.host import host_bytes
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
@@ -20,10 +24,6 @@ from yeto.learner.process.hang_watch import collective_work
 from yeto.learner.process.signals import Preempted
 from yeto.learner.ranks import Ranks
 from yeto.learner.token_data import ANSWERS_AT_ONCE
-from yeto.rl.engines.hf_decoder import Decoder, Request
-from yeto.rl.engines.hf_model import CachedModel
-from yeto.rl.engines.settings import ModelFacts
-from yeto.rl.ports import Sampling
 from yeto.text.images import ImageReader, RowImage
 from yeto.text.processor import ImageInput
 

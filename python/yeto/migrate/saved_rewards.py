@@ -28,10 +28,28 @@ _PACKAGES = {
     "yeto.rl.transport": "attachment buffer evaluation shared_memory",
     "yeto.rl.user": "user_code",
 }
+# Modules and packages that release 0.8.0 moved out of yeto.rl.
+_MOVED = {
+    "yeto.rl.engines": "yeto.engines",
+    "yeto.rl.environments": "yeto.environments",
+    "yeto.rl.prompts.images": "yeto.generation.images",
+    "yeto.rl.rollouts.journal": "yeto.generation.journal",
+    "yeto.rl.rollouts.process": "yeto.child_process",
+    "yeto.rl.rollouts.serving_clock": "yeto.generation.serving_clock",
+    "yeto.rl.transport.shared_memory": "yeto.engines.shared_memory",
+}
 
 
 def current_module(stored: str) -> str:
     """Today's name of the module that a pickle names."""
+    name = _in_package(stored)
+    for old, new in _MOVED.items():
+        if f"{name}.".startswith(f"{old}."):
+            return new + name.removeprefix(old)
+    return name
+
+
+def _in_package(stored: str) -> str:
     for package, modules in _PACKAGES.items():
         parent, _, name = package.rpartition(".")
         private = f"{parent}._{name}"

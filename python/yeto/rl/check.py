@@ -11,6 +11,7 @@ from importlib.util import find_spec
 from logging.handlers import BufferingHandler
 from typing import Any
 
+from yeto.engines import check_engine, check_engine_flags, engine_name
 from yeto.errors import YetoError
 from yeto.learner.automatic import resolved_flags
 from yeto.learner.base import BaseFolder, open_model
@@ -22,7 +23,6 @@ from yeto.learner.options import Options
 from yeto.rl.agents import check_agent
 from yeto.rl.algorithms import AlgorithmSpec, check_loss_function, load_spec
 from yeto.rl.elastic.splits import check_elastic
-from yeto.rl.engines import check_engine, check_engine_flags, engine_name
 from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.rewards import check_reward_flags, check_rewards
 from yeto.rl.rewards._code_tests import imported_modules

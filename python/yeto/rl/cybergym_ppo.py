@@ -116,7 +116,7 @@ class _Training:
         self._options, self._prompts, self._server, self._calls = options, prompts, server, calls
         self._out, self._spec = Path(options.out_dir), load_spec(options)
         # These import PyTorch, which is slow, so they come after all checks.
-        from yeto.rl.engines.hf_model import Model
+        from yeto.engines.hf_model import Model
         from yeto.rl.trainers.native import NativeTrainer
 
         NativeTrainer.import_libraries(options)
@@ -192,7 +192,7 @@ class _Training:
     def _generate(self, prompts: Sequence[Prompt]) -> list[list[Episode]]:
         import torch
 
-        from yeto.rl.engines.hf_decoder import Decoder, Request
+        from yeto.engines.hf_decoder import Decoder, Request
 
         options, chat, version = self._options, self._prompts.chat, self._rounds
         truncation = options.rollout_temperature, options.rollout_top_p, options.rollout_top_k

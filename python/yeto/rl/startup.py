@@ -8,14 +8,14 @@ run, so that the time of an installation counts as set-up and not as a stall.
 import sys
 from collections.abc import Sequence
 
+from yeto.engines.settings import engine_environment
+from yeto.environments import Environment
+from yeto.environments.interpreter import base_python, has_moved, move_to
 from yeto.errors import YetoError
 from yeto.learner.cli import exit_code_of
 from yeto.learner.log import log
 from yeto.learner.options import Options, parse
 from yeto.learner.ranks import follows
-from yeto.rl.engines.settings import engine_environment
-from yeto.rl.environments import Environment
-from yeto.rl.environments.interpreter import base_python, has_moved, move_to
 from yeto.rl.rewards import prepare_sandbox
 from yeto.rl.trainers import choose_backend
 from yeto.rl.user import user_packages

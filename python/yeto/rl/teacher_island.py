@@ -7,13 +7,13 @@ import os
 import sys
 from pathlib import Path
 
+from yeto.engines import open_pool
+from yeto.engines.settings import Settings
 from yeto.learner.cli import exit_code_of
 from yeto.learner.log import log
 from yeto.learner.options import parse
 from yeto.learner.process.full_disk import protect_log
 from yeto.learner.reporting.log_times import add_times
-from yeto.rl.engines import open_pool
-from yeto.rl.engines.settings import Settings
 from yeto.rl.rollout import heartbeat, until_signal
 from yeto.rl.rollouts.worker import engine_devices, first_error
 from yeto.rl.startup import prepare_rollout

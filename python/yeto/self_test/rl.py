@@ -19,13 +19,13 @@ from pathlib import Path
 from subprocess import CalledProcessError, check_output
 from typing import Any
 
+from yeto.child_process import start_child
+from yeto.engines import device_of, engine_name, memory
+from yeto.environments import Environment
 from yeto.errors import YetoError
 from yeto.learner.cli import exit_code_of
 from yeto.learner.options import parse
 from yeto.report.records import read_metrics
-from yeto.rl.engines import device_of, engine_name, memory
-from yeto.rl.environments import Environment
-from yeto.rl.rollouts.process import start_child
 from yeto.self_test.cases import Finding
 from yeto.self_test.inputs import write_inputs
 

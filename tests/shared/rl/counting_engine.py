@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Stands in for `python -m yeto.rl.engines.hf_server`, which it runs. For every sampled token it
+"""Stands in for `python -m yeto.engines.hf_server`, which it runs. For every sampled token it
 appends a byte to a file in the folder of its first argument, named after its process id."""
 
 import os
@@ -7,7 +7,7 @@ import runpy
 import sys
 from pathlib import Path
 
-from yeto.rl.engines.hf_decoder import Request
+from yeto.engines.hf_decoder import Request
 
 
 def main():

@@ -11,8 +11,8 @@ import pytest
 
 from shared.paths import SHARED
 from shared.rl.rl_engine_fixtures import engine_options
-from yeto.rl import engines
-from yeto.rl.engines import open_engines
+from yeto import engines
+from yeto.engines import open_engines
 from yeto.rl.ports import Policy, Probe, Sampling
 
 PROMPT = [0, 1, 2]

@@ -19,11 +19,11 @@ import pytest
 import torch
 
 from shared.models.model_fixtures import make_family
+from yeto import engines
+from yeto.engines import open_engines
+from yeto.engines.sglang import Sglang
+from yeto.environments.interpreter import inspect
 from yeto.learner.options import parse
-from yeto.rl import engines
-from yeto.rl.engines import open_engines
-from yeto.rl.engines.sglang import Sglang
-from yeto.rl.environments.interpreter import inspect
 from yeto.rl.ports import Policy, Probe, Sampling
 from yeto.rl.releases import Fetcher, Publisher
 from yeto.rl.stores import open_store

@@ -16,7 +16,7 @@ from shared.rl.rl_engine_fixtures import (
     make_full,
     version_of,
 )
-from yeto.rl.engines import open_engines
+from yeto.engines import open_engines
 
 SHAPE = dict(
     hidden_size=128, intermediate_size=64, moe_intermediate_size=64, num_attention_heads=2,

@@ -44,7 +44,7 @@ _FORKS.set_forkserver_preload(
     [
         "yeto.rl.rounds.island",
         "yeto.rl.trainers.native",
-        "yeto.rl.engines.hf_server",
+        "yeto.engines.hf_server",
         "peft",
         "transformers.models.llama.modeling_llama",
     ]
@@ -108,7 +108,7 @@ class Fleet:
             with socket.create_server(("127.0.0.1", 0)) as free:
                 port = free.getsockname()[1]
             words = [f"--model={self.model}", f"--port={port}"]
-            self.engines[seat] = self._fork("yeto.rl.engines.hf_server", words, "engines"), port
+            self.engines[seat] = self._fork("yeto.engines.hf_server", words, "engines"), port
         words = [
             "--training-mode=rl", f"--model={self.model}", "--data=prompts.jsonl", "--device=cpu",
             f"--rollout-url=http://127.0.0.1:{self.engines[seat][1]}", "--rollout-engine=hf",

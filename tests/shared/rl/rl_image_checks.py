@@ -19,12 +19,12 @@ from transformers import AutoModelForImageTextToText
 from shared.models.model_fixtures import stir
 from shared.models.vision_fixtures import as_generated, make_vision_model, picture, whole_processor
 from shared.rl.rl_prompt_fixtures import rl_options, write_jsonl
+from yeto.engines import open_pool
+from yeto.engines.settings import ModelFacts, Settings
 from yeto.errors import YetoError
 from yeto.learner.ranks import Ranks
 from yeto.rl.agents.single_turn import SingleTurn
 from yeto.rl.algorithms import load_spec
-from yeto.rl.engines import open_pool
-from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.ports import Policy, Sampling
 from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.rounds.probe import Prober

@@ -16,8 +16,8 @@ from peft import PeftModel
 from shared.models.family_fixtures import make_published, open_published
 from shared.models.model_fixtures import load
 from shared.rl.rl_engine_fixtures import PROMPT, engine_options, reference_logprobs
+from yeto.engines import open_engines
 from yeto.learner.base import open_base
-from yeto.rl.engines import open_engines
 from yeto.rl.ports import Policy, Sampling
 from yeto.rl.trainers.servable import ServableWeights
 

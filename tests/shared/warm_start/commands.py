@@ -8,12 +8,12 @@ TRAINING = (
     "diffusers.pipelines.pipeline_utils", "numpy.ma", "aiohttp.web", "yeto.learner.cli",
     "yeto.learner.island", "yeto.backends.torch.trainer", "yeto.tasks.causal_lm.task",
     "yeto.tasks.diffusion.task", "yeto.rl.check", "yeto.rl.startup", "yeto.rl.rounds.island",
-    "yeto.rl.trainers.native", "yeto.rl.engines.hf_decoder",
+    "yeto.rl.trainers.native", "yeto.engines.hf_decoder",
 )  # fmt: skip
 MODULES = {
     "yeto.gguf", "yeto.learner", "yeto.tasks.causal_lm.compare",
     "yeto.learner.evaluation.eval_worker",
-    "yeto.preflight", "yeto.rl.commands", "yeto.rl.engines.hf_server", "yeto.rl.export",
+    "yeto.preflight", "yeto.rl.commands", "yeto.engines.hf_server", "yeto.rl.export",
     "yeto.rl.rollout", "yeto.rl.teacher_island", "yeto.self_test", "yeto.self_test.megatron",
     "yeto.self_test.rl", "yeto.tasks.diffusion",
 }  # fmt: skip

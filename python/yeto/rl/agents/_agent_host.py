@@ -15,13 +15,13 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 
 from yeto.errors import YetoError
+from yeto.generation.journal import Call, Journal
+from yeto.generation.serving_clock import ServingClock
 from yeto.learner.process.signals import claim_stop_signals
 from yeto.learner.reporting.log_times import add_times
 from yeto.rl.agents import _messages as messages
 from yeto.rl.agents.players import open_multi_turn
 from yeto.rl.ports import Agent, Generation, Sampling
-from yeto.rl.rollouts.journal import Call, Journal
-from yeto.rl.rollouts.serving_clock import ServingClock
 from yeto.rl.samples import Episode, plain_value
 
 _CALL_NUMBERS = itertools.count()

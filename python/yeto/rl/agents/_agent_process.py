@@ -12,15 +12,15 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
 
+from yeto.child_process import Child, start_child
 from yeto.errors import YetoError
+from yeto.generation.journal import Call, Journal
+from yeto.generation.serving_clock import ServingClock
 from yeto.learner.options import Options
 from yeto.rl.agents import _messages as messages
 from yeto.rl.agents.recorder import UNKNOWN_CONTEXT, Recorder
 from yeto.rl.ports import Agent, Generator, Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
-from yeto.rl.rollouts.journal import Call, Journal
-from yeto.rl.rollouts.process import Child, start_child
-from yeto.rl.rollouts.serving_clock import ServingClock
 from yeto.rl.samples import Episode, Prompt
 from yeto.rl.user.variables import agent_variables
 

@@ -6,11 +6,11 @@ import pickle
 from dataclasses import dataclass
 
 from yeto.errors import YetoError
+from yeto.generation.journal import Call
 from yeto.learner.options import Options
 from yeto.rl.agents.recorder import Recorder
 from yeto.rl.ports import Generation, Sampling
 from yeto.rl.prompts.chat import ChatTokenizer
-from yeto.rl.rollouts.journal import Call
 from yeto.rl.samples import Episode, Prompt
 
 _SIZE_BYTES = 8

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from yeto.errors import YetoError
+from yeto.generation.serving_clock import ServingClock
 from yeto.learner.checks.capabilities import require
 from yeto.learner.log import log
 from yeto.learner.options import Options
@@ -30,7 +31,6 @@ from yeto.rl.agents.tool_schema import tool_schema
 from yeto.rl.agents.user_threads import UserLoop
 from yeto.rl.ports import Agent, Generator
 from yeto.rl.prompts.chat import ChatTokenizer
-from yeto.rl.rollouts.serving_clock import ServingClock
 from yeto.rl.user import stand_ins, user_code
 from yeto.rl.user.verifiers_name import is_verifiers
 

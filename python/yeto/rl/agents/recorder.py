@@ -19,13 +19,13 @@ from typing import Any
 import numpy as np
 
 from yeto.errors import YetoError
+from yeto.generation.journal import Call, Journal
+from yeto.generation.serving_clock import ServingClock
 from yeto.learner.log import log
 from yeto.rl.agents.call_formats import Tools
 from yeto.rl.agents.replies import Reply, ReplyParser, reply_in, without_beginning
 from yeto.rl.ports import Generation, Generator, Sampling
 from yeto.rl.prompts.chat import ChatTokenizer, message_text
-from yeto.rl.rollouts.journal import Call, Journal
-from yeto.rl.rollouts.serving_clock import ServingClock
 from yeto.rl.samples import Episode, Message, Prompt, Sample, VersionSpan
 from yeto.text.conversation import THINK_CLOSE, THINK_OPEN
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from yeto.errors import YetoError
+from yeto.generation.serving_clock import ServingClock
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.process.outage import is_network_error
@@ -18,7 +19,6 @@ from yeto.rl.agents.multi_turn import REFUSED
 from yeto.rl.agents.scripted import ScriptedRecorder
 from yeto.rl.ports import Generation, Sampling
 from yeto.rl.prompts.prompts import Prompts
-from yeto.rl.rollouts.serving_clock import ServingClock
 from yeto.rl.samples import Episode
 
 _TURNS_MAX = 6

@@ -13,6 +13,8 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from typing import Any
 
+from yeto.child_process import start_child
+from yeto.environments.interpreter import base_python, base_variables
 from yeto.errors import YetoError
 from yeto.learner.options import Options
 from yeto.rl.agents.multi_turn import Outcome, Player, checked_reward
@@ -20,8 +22,6 @@ from yeto.rl.agents.recorder import Recorder
 from yeto.rl.agents.server import ChatServer
 from yeto.rl.agents.user_threads import UserError, UserThread
 from yeto.rl.agents.verifiers_env import LINE_BYTES_MAX, send
-from yeto.rl.environments.interpreter import base_python, base_variables
-from yeto.rl.rollouts.process import start_child
 from yeto.rl.samples import Prompt
 
 _LOAD_SECONDS = 1800  # An environment may download its data set.

@@ -7,11 +7,11 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from yeto.engines.settings import device_of
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
 from yeto.learner.checks.capabilities import require
 from yeto.learner.options import Options
-from yeto.rl.engines.settings import device_of
 from yeto.rl.stores.folder import FolderStore
 
 _FILE = "split.json"

@@ -19,6 +19,8 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from yeto.child_process import Child, start_child
+from yeto.engines.settings import engine_environment
 from yeto.errors import EXIT_CODES, YetoError
 from yeto.learner.base import open_model
 from yeto.learner.log import log
@@ -34,9 +36,7 @@ from yeto.rl.elastic.splits import (
     load_split,
     split_flags,
 )
-from yeto.rl.engines.settings import engine_environment
 from yeto.rl.prompts.prompts import Prompts
-from yeto.rl.rollouts.process import Child, start_child
 from yeto.rl.rollouts.worker import RolloutWorker, engine_devices
 from yeto.rl.stores import trainer_store
 from yeto.rl.trainers import choose_backend

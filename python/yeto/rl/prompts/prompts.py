@@ -18,12 +18,12 @@ import numpy as np
 from yeto._core import data
 from yeto._model_config import describe
 from yeto.errors import YetoError
+from yeto.generation.images import PromptImages
 from yeto.json_text import parse_json
 from yeto.learner.base import BaseFolder
 from yeto.learner.checks.capabilities import require
 from yeto.learner.options import Options
 from yeto.rl.prompts.chat import ChatTokenizer, message_text, refuse_media
-from yeto.rl.prompts.images import PromptImages
 from yeto.rl.prompts.rows import PromptOrder, PromptRows
 from yeto.rl.prompts.starter_code import with_starter_code, with_tested_function
 from yeto.rl.rewards.built_in import is_code

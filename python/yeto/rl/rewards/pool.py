@@ -14,10 +14,10 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from yeto.environments.interpreter import base_python, base_variables
 from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.learner.process.outage import Backoff, is_network_error
-from yeto.rl.environments.interpreter import base_python, base_variables
 from yeto.rl.rewards.conventions import Function, Sample, Score
 from yeto.rl.samples import plain_value
 from yeto.rl.user import user_code, variables

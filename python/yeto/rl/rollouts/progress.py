@@ -13,9 +13,9 @@ from typing import Any
 
 import numpy as np
 
+from yeto.generation.journal import Call, Journal
 from yeto.json_text import parse_json
 from yeto.rl.ports import Agent, Sampling
-from yeto.rl.rollouts.journal import Call, Journal
 from yeto.rl.samples import Episode, Prompt, Sample, VersionSpan, plain_value
 
 _SCHEMA = "yeto.rl.unfinished/1"

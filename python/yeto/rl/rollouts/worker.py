@@ -14,15 +14,16 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from yeto import engines
+from yeto.engines.pool import first_of
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
 from yeto.learner.options import Options
-from yeto.rl import agents, engines, rewards
+from yeto.rl import agents, rewards
 from yeto.rl.agents._agent_process import open_agent_process
 from yeto.rl.elastic.planner import engine_load
-from yeto.rl.engines.pool import first_of
 from yeto.rl.ports import Agent, Policy, Sampling, Store
 from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.releases import Fetcher

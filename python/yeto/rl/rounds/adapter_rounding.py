@@ -3,11 +3,11 @@
 
 from dataclasses import replace
 
+from yeto.engines import ENGINES, engine_name
+from yeto.engines.settings import ModelFacts, Settings
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.log import log
 from yeto.learner.options import Options
-from yeto.rl.engines import ENGINES, engine_name
-from yeto.rl.engines.settings import ModelFacts, Settings
 
 
 def warn_of_rounding(options: Options, base: BaseFolder | None = None) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from pathlib import Path
 
+from yeto.engines.shared_memory import memory_folder
 from yeto.errors import YetoError
 from yeto.learner.exchange.boundary import SavedSession
 from yeto.learner.heartbeat import end_loading
@@ -57,7 +58,6 @@ from yeto.rl.trainers import find_trainer
 from yeto.rl.trainers.choice import check_images
 from yeto.rl.transport.attachment import demanding_samples
 from yeto.rl.transport.buffer import BufferReader
-from yeto.rl.transport.shared_memory import memory_folder
 from yeto.rl.user import user_code
 
 

@@ -8,8 +8,9 @@ from typing import Any
 
 import numpy as np
 
+from yeto.generation import PROBE_CHANGE
 from yeto.rl.algorithms.advantages import Floats
-from yeto.rl.ports import PROBE_CHANGE, PROBE_TOKENS, Probe
+from yeto.rl.ports import PROBE_TOKENS, Probe
 from yeto.rl.samples import Group, Prompt, Sample
 from yeto.rl.trainers.port import PolicyTrainer
 

@@ -12,13 +12,13 @@ from pathlib import Path
 
 import numpy as np
 
+from yeto.engines import Pool, open_pool
+from yeto.engines.server import Refusal
+from yeto.engines.settings import ModelFacts, Settings
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder, open_base, stored_format
 from yeto.learner.checks.capabilities import require
 from yeto.learner.options import Options
-from yeto.rl.engines import Pool, open_pool
-from yeto.rl.engines.server import Refusal
-from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.ports import Policy, Store
 from yeto.rl.samples import Episode, Sample
 from yeto.rl.stores import run_store

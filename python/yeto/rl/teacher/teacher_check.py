@@ -4,13 +4,13 @@
 import re
 import shlex
 
+from yeto.engines import ENGINES, check_engine_flags, engine_name
+from yeto.engines.launcher import arguments_of
+from yeto.engines.settings import ModelFacts, Settings
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.log import log
 from yeto.learner.options import Options
-from yeto.rl.engines import ENGINES, check_engine_flags, engine_name
-from yeto.rl.engines.launcher import arguments_of
-from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.prompts.chat import ChatTokenizer
 from yeto.rl.prompts.prompts import Prompts
 from yeto.rl.teacher.teacher import evaluates_kl, island_options, teacher_settings

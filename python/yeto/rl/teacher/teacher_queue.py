@@ -12,9 +12,9 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from yeto.engines.server import Refusal
 from yeto.errors import YetoError
 from yeto.learner.log import log
-from yeto.rl.engines.server import Refusal
 from yeto.rl.ports import Store
 from yeto.rl.transport.buffer import timeout_seconds
 

@@ -9,14 +9,14 @@ from dataclasses import dataclass, replace
 from importlib import import_module
 
 from yeto.backends.megatron import layout
+from yeto.engines.settings import device_of
+from yeto.environments import Environment
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.checks.capabilities import facts_of, trainer_of
 from yeto.learner.model.stop_rows import inherited_rows
 from yeto.learner.options import Options
 from yeto.rl.algorithms import load_spec
-from yeto.rl.engines.settings import device_of
-from yeto.rl.environments import Environment
 from yeto.text.tokenizer import optional_json
 
 

@@ -12,14 +12,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from yeto.engines.settings import device_of, engine_name
+from yeto.environments import PACKAGES, Environment, _baseline, _overlay, _requirements_file
+from yeto.environments._search_path import active_overlay, with_overlay
+from yeto.environments.build import Lock
+from yeto.environments.interpreter import base_python, base_variables
 from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.learner.options import Options
-from yeto.rl.engines.settings import device_of, engine_name
-from yeto.rl.environments import PACKAGES, Environment, _baseline, _overlay, _requirements_file
-from yeto.rl.environments._search_path import active_overlay, with_overlay
-from yeto.rl.environments.build import Lock
-from yeto.rl.environments.interpreter import base_python, base_variables
 from yeto.rl.user import user_code, verifiers_name
 from yeto.rl.user.user_imports import Import, imports_of
 

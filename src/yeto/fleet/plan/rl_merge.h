@@ -10,7 +10,7 @@
 namespace yeto::fleet {
 
 // Whether this engine on GPUs applies the run's adapter itself, as `Server.serves_adapters` in
-// python/yeto/rl/engines decides. Only the island knows whether a parent adapter prevents that.
+// python/yeto/engines decides. Only the island knows whether a parent adapter prevents that.
 bool serves_adapter(std::string_view engine, const FlagValues& flags, const config::Facts& model);
 
 // The seconds that `yeto merge` computes on this island's first machine, without reading and

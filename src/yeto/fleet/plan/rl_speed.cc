@@ -14,7 +14,7 @@
 namespace yeto::fleet {
 namespace {
 
-// Tests compare the budget with python/yeto/rl/engines.
+// Tests compare the budget with python/yeto/engines.
 constexpr double kSharedFraction = 0.8;
 constexpr double kOwnFraction = 0.85;
 constexpr double kGpuConcurrency = 256;
@@ -226,7 +226,7 @@ double servers_asleep_bytes(const Job& job, const Island& island, const Engines&
          (job.rl->teacher ? asleep_bytes(job, kTeacherSequences, 0) : 0);
 }
 
-// Per device, as in python/yeto/rl/engines/settings.py.
+// Per device, as in python/yeto/engines/settings.py.
 double teacher_bytes(const RlWork& rl, const ModelShape& m, const Island& island, double gpus) {
   constexpr double kScoredLogitBytes = 10;
   const bool cpu = island.slot.gpu == "cpu";

@@ -8,8 +8,8 @@ from importlib.machinery import ModuleSpec
 
 REPLACED = {
     "yeto.rl.trainers.native": "numpy_trainer",
-    "yeto.rl.engines.hf_model": "numpy_engine",
-    "yeto.rl.engines.hf_decoder": "numpy_engine",
+    "yeto.engines.hf_model": "numpy_engine",
+    "yeto.engines.hf_decoder": "numpy_engine",
     "yeto.tasks.causal_lm.check": "numpy_check",
 }
 FORBIDDEN = ("torch", "transformers", "peft")  # Launch finds them, but nobody can import them.

@@ -26,9 +26,9 @@ def watch_trainer(kind, name, verb):
 
 
 def install():
-    from yeto.rl.engines.hf import Hf
-    from yeto.rl.engines.launcher import Launcher
-    from yeto.rl.engines.settings import Settings
+    from yeto.engines.hf import Hf
+    from yeto.engines.launcher import Launcher
+    from yeto.engines.settings import Settings
     from yeto.rl.rounds.sync import Sync
     from yeto.rl.trainers.native import NativeTrainer
 

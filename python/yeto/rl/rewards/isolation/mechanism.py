@@ -10,7 +10,7 @@ from pathlib import Path
 from select import POLLIN, poll
 from typing import IO, NamedTuple
 
-from yeto.rl.environments._search_path import active_overlay
+from yeto.environments._search_path import active_overlay
 
 _START_SECONDS = 120
 _VARIABLES = {

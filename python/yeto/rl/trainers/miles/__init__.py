@@ -3,10 +3,10 @@
 
 from dataclasses import replace
 
+from yeto.engines.settings import device_of
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
 from yeto.rl.algorithms import load_spec
-from yeto.rl.engines.settings import device_of
 from yeto.rl.trainers.choice import choose_backend
 from yeto.rl.trainers.miles.megatron_options import megatron_options
 from yeto.rl.trainers.miles.passthrough import Values, words_with_extras

@@ -20,12 +20,12 @@ import torch.distributed as dist
 
 from yeto.backends.torch._rendezvous import LOOPBACK, keep_collectives_on_loopback, serve_store
 from yeto.backends.torch.devices import choose_device
+from yeto.engines.settings import device_of
 from yeto.errors import YetoError
 from yeto.learner.base import open_model
 from yeto.learner.model.start_model import start_model
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
-from yeto.rl.engines.settings import device_of
 from yeto.rl.trainers.miles.job import Arrays, Job, Rank
 from yeto.rl.trainers.miles.versions import miles_module
 from yeto.tasks.causal_lm.model import inherit_from_parent

@@ -6,10 +6,10 @@ import re
 from dataclasses import replace
 from typing import Any
 
+from yeto.engines.settings import device_of
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
-from yeto.rl.engines.settings import device_of
 from yeto.rl.trainers.choice import choose_backend
 
 _TOKEN_BUDGET = "data.max_token_len_per_gpu"

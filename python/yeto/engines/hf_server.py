@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`python -m yeto.rl.engines.hf_server`: the HTTP server of the `hf` engine. hf.py is its client.
+"""`python -m yeto.engines.hf_server`: the HTTP server of the `hf` engine. hf.py is its client.
 
 The model runs in one worker thread, so the server answers while it computes. If the model raises
 during generation, the process exits, and the pool restarts it.
@@ -23,13 +23,13 @@ from typing import Any, TypeVar
 
 from aiohttp import web
 
+from yeto.engines.grammars import Matchers
+from yeto.engines.hf_decoder import Decoder, Request, Token
+from yeto.engines.hf_model import Model, without_gradients
+from yeto.engines.server import KEY_VARIABLE
 from yeto.errors import YetoError
+from yeto.generation import Sampling
 from yeto.learner.process.full_disk import protect_log
-from yeto.rl.engines.grammars import Matchers
-from yeto.rl.engines.hf_decoder import Decoder, Request, Token
-from yeto.rl.engines.hf_model import Model, without_gradients
-from yeto.rl.engines.server import KEY_VARIABLE
-from yeto.rl.ports import Sampling
 from yeto.text._image_limits import ImageLimits
 from yeto.text.images import ImageReader
 from yeto.text.processor import ImageInput

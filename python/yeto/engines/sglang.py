@@ -10,9 +10,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from yeto._core._model import Trait, families_with
-from yeto.rl.engines.grammars import grammar_of
-from yeto.rl.engines.memory import CONTEXT_BYTES
-from yeto.rl.engines.server import (
+from yeto.engines.grammars import grammar_of
+from yeto.engines.memory import CONTEXT_BYTES
+from yeto.engines.server import (
     NO_TIMEOUT_SECONDS,
     Refusal,
     Server,
@@ -20,9 +20,9 @@ from yeto.rl.engines.server import (
     Tokens,
     check_expansion,
 )
-from yeto.rl.engines.settings import Settings
-from yeto.rl.ports import Sampling
-from yeto.rl.prompts.images import PromptImages
+from yeto.engines.settings import Settings
+from yeto.generation import Sampling
+from yeto.generation.images import PromptImages
 from yeto.text.tokenizer import optional_json
 
 _CONTEXT_MARGIN = 8  # SGLang keeps the last few positions of its context for itself.

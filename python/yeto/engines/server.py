@@ -13,13 +13,13 @@ from typing import Any, ClassVar
 import aiohttp
 
 from yeto._core._model import Trait, families_with
+from yeto.engines.settings import Settings
 from yeto.errors import first_line
+from yeto.generation import Sampling
+from yeto.generation.images import PromptImages
 from yeto.learner.checks.capabilities import holds
 from yeto.learner.model.parent import find_parent
 from yeto.learner.model.stop_rows import parent_rows
-from yeto.rl.engines.settings import Settings
-from yeto.rl.ports import Sampling
-from yeto.rl.prompts.images import PromptImages
 
 KEY_VARIABLE = "YETO_ENGINE_KEY"
 # For the engines' own time-outs, which a large model exceeds. The pool watches the servers.

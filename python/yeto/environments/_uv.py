@@ -14,10 +14,10 @@ from pathlib import Path
 from urllib.parse import quote
 
 from yeto._file_lock import has_flock
+from yeto.environments._requirements_file import CONSTRAINTS, REQUIREMENTS, VARIABLE
+from yeto.environments._search_path import with_overlay
 from yeto.errors import YetoError, install_hint
 from yeto.learner.process.outage import is_network_error
-from yeto.rl.environments._requirements_file import CONSTRAINTS, REQUIREMENTS, VARIABLE
-from yeto.rl.environments._search_path import with_overlay
 
 _SECONDS = 5400  # The controller allows two hours for an island's whole set-up.
 _VARIABLES = {

@@ -16,9 +16,9 @@ from typing import NoReturn
 from packaging.utils import canonicalize_name
 
 import yeto
+from yeto.environments._search_path import active_overlay, with_overlay
+from yeto.environments.build import own_root
 from yeto.errors import YetoError
-from yeto.rl.environments._search_path import active_overlay, with_overlay
-from yeto.rl.environments.build import own_root
 
 # A learner that has moved keeps its first interpreter and search path here, also for its children.
 _BASE_PYTHON, _BASE_PATH = "YETO_BASE_PYTHON", "YETO_BASE_PYTHONPATH"

@@ -13,11 +13,11 @@ from pathlib import Path
 
 import yeto
 from yeto._file_lock import locked
+from yeto.child_process import start_child
+from yeto.environments import _uv
 from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.learner.process.outage import is_network_error, retrying
-from yeto.rl.environments import _uv
-from yeto.rl.rollouts.process import start_child
 
 LOCKS = Path(__file__).parent / "locks"
 IN_IMAGES = Path("/opt/yeto/environments")  # Where the images of docker/ have theirs.

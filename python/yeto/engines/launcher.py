@@ -11,14 +11,14 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from yeto.child_process import Child, start_child
+from yeto.engines import memory
+from yeto.engines.server import KEY_VARIABLE, Server
+from yeto.engines.settings import Settings, engine_environment, engine_name
+from yeto.environments import PACKAGES, toolkit
+from yeto.environments._search_path import with_overlay
+from yeto.environments.interpreter import base_variables
 from yeto.learner.log import log
-from yeto.rl.engines import memory
-from yeto.rl.engines.server import KEY_VARIABLE, Server
-from yeto.rl.engines.settings import Settings, engine_environment, engine_name
-from yeto.rl.environments import PACKAGES, toolkit
-from yeto.rl.environments._search_path import with_overlay
-from yeto.rl.environments.interpreter import base_variables
-from yeto.rl.rollouts.process import Child, start_child
 
 # With the trainer's variables, a server would join its process group or could not sleep.
 _TRAINER_VARIABLES = re.compile(

@@ -10,10 +10,10 @@ from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import InvalidVersion, Version
 
+from yeto.environments import PACKAGES
+from yeto.environments.build import Lock
+from yeto.environments.interpreter import base_python, inspect
 from yeto.node_install import CUDA_13
-from yeto.rl.environments import PACKAGES
-from yeto.rl.environments.build import Lock
-from yeto.rl.environments.interpreter import base_python, inspect
 
 ALL_EXTRAS = ("rl", "object-store", "cuda", "megatron", "ascend")  # Of any RL island.
 _FRAMEWORKS = [

@@ -15,9 +15,9 @@ from torch.nn.functional import cross_entropy, linear
 from transformers.cache_utils import DynamicCache, DynamicLayer, DynamicSlidingWindowLayer
 
 from yeto.backends.pretrained import auto_class, load_config
+from yeto.engines.hf_cache import in_place_cache
 from yeto.errors import YetoError
 from yeto.learner.base import open_base, read_json
-from yeto.rl.engines.hf_cache import in_place_cache
 from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.layers import in_text_model
 from yeto.tasks.causal_lm.rotary import fixed_length

@@ -5,11 +5,11 @@ import base64
 from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 
-from yeto.rl.engines.grammars import grammar_of
-from yeto.rl.engines.server import Server, Tokens
-from yeto.rl.engines.settings import Settings, device_of
-from yeto.rl.ports import Sampling
-from yeto.rl.prompts.images import PromptImages
+from yeto.engines.grammars import grammar_of
+from yeto.engines.server import Server, Tokens
+from yeto.engines.settings import Settings, device_of
+from yeto.generation import Sampling
+from yeto.generation.images import PromptImages
 from yeto.text._image_limits import ImageLimits
 
 _SAMPLING = ("max_tokens", "stop_ids", "temperature", "top_p", "top_k", "seed", "adjustments")
@@ -25,7 +25,7 @@ class Hf(Server):
 
     @classmethod
     def arguments(cls, settings: Settings, model: Path) -> list[str]:
-        words = ["-m", "yeto.rl.engines.hf_server", f"--model={model}"]
+        words = ["-m", "yeto.engines.hf_server", f"--model={model}"]
         words += [f"--device={device_of(settings.options)}", f"--dtype={settings.dtype}"]
         words += [f"--batch-size={settings.batch_size}"]
         words += [f"--tokenizer={settings.base}"] if settings.serves_results else []

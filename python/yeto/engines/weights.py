@@ -6,10 +6,10 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+from yeto.child_process import start_child
+from yeto.engines.settings import Settings
 from yeto.errors import YetoError
-from yeto.rl.engines.settings import Settings
-from yeto.rl.ports import Policy
-from yeto.rl.rollouts.process import start_child
+from yeto.generation import Policy
 
 DTYPES = {"float32": "fp32", "bfloat16": "bf16", "float16": "fp16"}
 _MERGE_SECONDS = 3600

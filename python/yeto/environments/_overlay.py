@@ -19,13 +19,13 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from yeto._file_lock import locked
+from yeto.environments import _uv
+from yeto.environments._baseline import Baseline
+from yeto.environments._search_path import OVERLAYS
+from yeto.environments.build import own_root
 from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.learner.process.outage import retrying
-from yeto.rl.environments import _uv
-from yeto.rl.environments._baseline import Baseline
-from yeto.rl.environments._search_path import OVERLAYS
-from yeto.rl.environments.build import own_root
 from yeto.text.tokenizer import tree_digest
 
 _PINS = ".pins"  # The suffix of the files with the versions that launch chose.

@@ -6,8 +6,8 @@ import argparse
 import sys
 from pathlib import Path
 
+from yeto.environments import PACKAGES, build
 from yeto.errors import YetoError
-from yeto.rl.environments import PACKAGES, build
 from yeto.terminal import show_controls
 
 

@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any
 
 from yeto._core._model import Trait, families_with
-from yeto.rl.engines.grammars import grammar_of, on_one_line
-from yeto.rl.engines.memory import SCORED_TOKENS
-from yeto.rl.engines.server import NO_TIMEOUT_SECONDS, Server, Tokens, check_expansion
-from yeto.rl.engines.settings import Settings
-from yeto.rl.ports import NewToken, Sampling
-from yeto.rl.prompts.images import PromptImages
+from yeto.engines.grammars import grammar_of, on_one_line
+from yeto.engines.memory import SCORED_TOKENS
+from yeto.engines.server import NO_TIMEOUT_SECONDS, Server, Tokens, check_expansion
+from yeto.engines.settings import Settings
+from yeto.generation import NewToken, Sampling
+from yeto.generation.images import PromptImages
 
 _GENERATE = "/inference/v1/generate"
 _ID_AND_LOGPROB = itemgetter("token_id", "logprob")

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from yeto.errors import YetoError
+from yeto.generation import Sampling
 from yeto.json_text import parse_json
-from yeto.rl.ports import Sampling
 from yeto.text.tokenizer import open_tokenizer
 
 if TYPE_CHECKING:

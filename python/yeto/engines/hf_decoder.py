@@ -21,9 +21,9 @@ import torch
 from torch.nn.functional import pad
 from transformers.generation.logits_process import TopKLogitsWarper, TopPLogitsWarper
 
-from yeto.rl.engines.hf_cache import PrefixCache, spread
-from yeto.rl.engines.hf_model import CachedModel
-from yeto.rl.ports import Sampling
+from yeto.engines.hf_cache import PrefixCache, spread
+from yeto.engines.hf_model import CachedModel
+from yeto.generation import Sampling
 from yeto.tasks.causal_lm.prefixes import common_length
 from yeto.text.processor import ImageInput
 

@@ -10,11 +10,7 @@ from pathlib import Path
 from yeto import ascend
 from yeto._core.flags import rollout_engine
 from yeto._model_config import describe, text_part
-from yeto.errors import YetoError
-from yeto.learner.base import read_json
-from yeto.learner.checks.capabilities import overflows_fp16
-from yeto.learner.options import Options
-from yeto.rl.engines.memory import (
+from yeto.engines.memory import (
     DETERMINISTIC_BYTES,
     GRAPH_BYTES,
     LOGIT_BYTES,
@@ -27,7 +23,11 @@ from yeto.rl.engines.memory import (
     USUAL_BATCH,
     GpuMemory,
 )
-from yeto.rl.environments import Environment
+from yeto.environments import Environment
+from yeto.errors import YetoError
+from yeto.learner.base import read_json
+from yeto.learner.checks.capabilities import overflows_fp16
+from yeto.learner.options import Options
 from yeto.text.processor import ImageProcessor
 
 _DTYPES = {"fp32": "float32", "bf16": "bfloat16", "fp16": "float16"}

@@ -7,8 +7,8 @@ it. But a server whose weights have not changed repeats its own log-probs bit fo
 
 from collections.abc import Sequence
 
-from yeto.rl.engines.server import Server, ServerError
-from yeto.rl.ports import PROBE_CHANGE, Policy
+from yeto.engines.server import Server, ServerError
+from yeto.generation import PROBE_CHANGE, Policy
 
 
 class WrongWeights(ServerError):

@@ -19,19 +19,18 @@ from typing import Any, NoReturn
 
 import aiohttp
 
+from yeto.engines._routing import Router
+from yeto.engines.launcher import Address, Launcher, hint_for, was_bad_luck
+from yeto.engines.server import Refusal, Server, ServerError, Tokens
+from yeto.engines.settings import ModelFacts, Settings, engine_environment, engine_name
+from yeto.engines.weight_check import WeightCheck, WrongWeights
+from yeto.engines.weights import Weights, merge_adapter
 from yeto.errors import YetoError
+from yeto.generation import Generation, NewToken, Policy, Sampling
+from yeto.generation.images import PromptImages
+from yeto.generation.journal import Journal, VersionSpan
+from yeto.generation.serving_clock import ServingClock
 from yeto.learner.log import log
-from yeto.rl.engines._routing import Router
-from yeto.rl.engines.launcher import Address, Launcher, hint_for, was_bad_luck
-from yeto.rl.engines.server import Refusal, Server, ServerError, Tokens
-from yeto.rl.engines.settings import ModelFacts, Settings, engine_environment, engine_name
-from yeto.rl.engines.weight_check import WeightCheck, WrongWeights
-from yeto.rl.engines.weights import Weights, merge_adapter
-from yeto.rl.ports import Generation, NewToken, Policy, Sampling
-from yeto.rl.prompts.images import PromptImages
-from yeto.rl.rollouts.journal import Journal
-from yeto.rl.rollouts.serving_clock import ServingClock
-from yeto.rl.samples import VersionSpan
 
 _SLOW_CPU_FLOPS, _SLOW_GPU_FLOPS = 5e9, 1e13
 _COMPILE_SECONDS = 300  # Engines compile a kernel whenever a batch first needs it.

@@ -17,9 +17,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from yeto.rl.environments._search_path import with_overlay
-from yeto.rl.environments.build import own_root
-from yeto.rl.environments.interpreter import base_variables
+from yeto.environments._search_path import with_overlay
+from yeto.environments.build import own_root
+from yeto.environments.interpreter import base_variables
 
 _SECONDS = 600
 _FIND = """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Rollout engines: servers that generate tokens, behind one `Engine`. See docs/rl/engines.md."""
+"""Engines: servers that generate tokens, behind one `Pool`. See docs/rl/engines.md."""
 
 import asyncio
 import contextlib
@@ -10,15 +10,11 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from yeto.errors import YetoError
-from yeto.learner.base import BaseFolder, read_json
-from yeto.learner.checks.capabilities import facts_of, require
-from yeto.learner.options import Options
-from yeto.rl.engines.hf import Hf
-from yeto.rl.engines.launcher import Launcher, arguments_of
-from yeto.rl.engines.pool import Limits, Pool
-from yeto.rl.engines.server import KEY_VARIABLE, Server
-from yeto.rl.engines.settings import (
+from yeto.engines.hf import Hf
+from yeto.engines.launcher import Launcher, arguments_of
+from yeto.engines.pool import Limits, Pool
+from yeto.engines.server import KEY_VARIABLE, Server
+from yeto.engines.settings import (
     ModelFacts,
     Settings,
     device_of,
@@ -26,9 +22,13 @@ from yeto.rl.engines.settings import (
     engine_name,
     gpu_capabilities,
 )
-from yeto.rl.engines.sglang import Sglang
-from yeto.rl.engines.vllm import Vllm
-from yeto.rl.transport.shared_memory import memory_folder
+from yeto.engines.sglang import Sglang
+from yeto.engines.shared_memory import memory_folder
+from yeto.engines.vllm import Vllm
+from yeto.errors import YetoError
+from yeto.learner.base import BaseFolder, read_json
+from yeto.learner.checks.capabilities import facts_of, require
+from yeto.learner.options import Options
 from yeto.text.processor import ImageProcessor
 
 __all__ = ["Pool", "check_engine", "check_engine_flags", "device_of", "engine_name", "open_engines"]

@@ -10,11 +10,11 @@ from pathlib import Path
 
 from packaging.requirements import Requirement
 
+from yeto.environments import build, toolkit
+from yeto.environments.interpreter import Installation, base_python, inspect
 from yeto.errors import YetoError, install_hint
 from yeto.learner.log import log
 from yeto.node_install import first_gpu
-from yeto.rl.environments import build, toolkit
-from yeto.rl.environments.interpreter import Installation, base_python, inspect
 
 
 @dataclass(frozen=True)
