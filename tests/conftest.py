@@ -24,6 +24,7 @@ pytest.register_assert_rewrite("shared")
 from hypothesis import settings  # noqa: E402
 from shared import warm_start  # noqa: E402
 from shared.models.chat_fixtures import make_model, talk, write_rows  # noqa: E402
+from shared.runs import backend  # noqa: E402
 
 settings.register_profile("yeto", max_examples=60, deadline=None, print_blob=True)
 settings.load_profile("yeto")
@@ -34,6 +35,14 @@ os.register_at_fork(after_in_child=lambda: sys.modules.update({"yeto.bridge.stor
 COLD_STARTS = {
     "offline", "rl_quick_start", "two_ranks_train_and_resume_after_a_kill",
 }  # fmt: skip
+# Here the quick tests fork their NumPy runs too. The others inspect or signal a run's processes.
+FORKED_NUMPY_RUNS = "tests/clouds/", "tests/results/", "tests/storage/", "tests/fleet/test_resume_"
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    is_slow = any(map(item.get_closest_marker, ("slow", "release")))
+    backend.is_forked = item.nodeid.startswith(FORKED_NUMPY_RUNS) and not is_slow
 
 
 @pytest.fixture(autouse=True)

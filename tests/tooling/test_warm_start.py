@@ -11,6 +11,7 @@ import psutil
 import pytest
 from shared.engine_envs import LOOPBACK_ONLY
 from shared.runs.cli_fakes import is_alive, until
+from shared.warm_start.commands import LIGHT
 
 # It runs before the command, in the process that would run that.
 REPORT = """
@@ -64,3 +65,9 @@ def test_a_command_with_its_own_version_of_a_library_starts_by_itself(start, tmp
     process, facts = start()
     process.communicate("\n")
     assert (facts["is_warm"], facts["pid"]) == (False, process.pid)
+
+
+def test_the_server_of_numpy_runs_imports_nothing_that_they_must_do_without():
+    code = f"import sys, {', '.join(LIGHT)}\n"
+    code += "print(*sys.modules.keys() & {'torch', 'transformers', 'peft', 'matplotlib'})"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "\n"

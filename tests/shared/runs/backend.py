@@ -3,6 +3,7 @@
 
 import os
 
+from shared import warm_start
 from shared.paths import ROOT, SHARED
 
 FOLDERS = SHARED / "pythonpath"
@@ -12,3 +13,9 @@ WITH_NUMPY = f"{FOLDERS / 'backends'}{os.pathsep}{ROOT / 'examples' / 'numpy_bac
 NUMPY_ONLY = f"{WITH_NUMPY}{os.pathsep}{FOLDERS / 'without_torch'}"
 # RL then trains and samples the NumPy policy, without any flag.
 NUMPY_RL = f"{FOLDERS / 'numpy_rl'}{os.pathsep}{WITH_NUMPY}"
+is_forked = False  # tests/conftest.py sets it for each test.
+
+
+def numpy_only_path():
+    """NUMPY_ONLY, with the fork server if this test uses it."""
+    return f"{warm_start.python_path()}{os.pathsep}{NUMPY_ONLY}" if is_forked else NUMPY_ONLY

@@ -15,7 +15,7 @@ import pytest
 
 from shared import warm_start
 from shared.models.chat_fixtures import make_model, talk, write_rows
-from shared.runs.backend import NUMPY, NUMPY_ONLY
+from shared.runs.backend import NUMPY, numpy_only_path
 from shared.runs.cli_fakes import LIMIT_S, until
 
 EXCHANGES = {
@@ -37,7 +37,7 @@ class Islands:
         self.home = folder / "home"
         self.env = dict(os.environ, YETO_HOME=str(self.home), TOKENIZERS_PARALLELISM="false")
         self.env.pop("YETO_RUNS_DIR", None)
-        self.env["PYTHONPATH"] = NUMPY_ONLY
+        self.env["PYTHONPATH"] = numpy_only_path()
         self.backend: tuple[str, ...] = NUMPY
         self.program = os.environ["YETO_BIN"]
         self.launched = 0

@@ -17,13 +17,19 @@ MODULES = {
     "yeto.rl.rollout", "yeto.rl.teacher_island", "yeto.self_test", "yeto.self_test.megatron",
     "yeto.self_test.rl", "yeto.tasks.diffusion",
 }  # fmt: skip
+FLAG_CHECK = "yeto.learner.flag_check"
 SCRIPTS = (
     "_to_gguf.py", "rl_engine_fixtures.py", "rl_expert_engine.py", "rl_image_checks.py",
     "rl_qwen_adapters.py",
 )  # fmt: skip
 if "YETO_TEST_WARM_TEXT_WORKERS" in os.environ:  # Without images, a smaller server is quicker.
     MODULES.add("yeto.text")
-TEXT = "tokenizers", "yeto.text.worker", "yeto.text.sample"
+# One small server has all that needs no PyTorch: tokenizers, checks of flags, and NumPy runs.
+LIGHT = (
+    "numpy.random", "safetensors.numpy", "tokenizers", "boto3", "yeto.text.worker",
+    "yeto.text.sample", "yeto.learner.cli", "yeto.learner.island", "yeto.rl.check",
+    "yeto.bridge.credentials.methods",
+)  # fmt: skip
 # The programs of other environments, by a part of the name of the environment's folder.
 OTHERS = {
     "/vllm-": ("vllm.entrypoints.cli.serve", "vllm.v1.worker.cpu_worker"),
@@ -42,8 +48,12 @@ def libraries_of(target, arguments, path):
     for folder, libraries in OTHERS.items():
         if folder in path and any(part in target for part in OTHER_COMMANDS):
             return libraries
-    if target == "yeto.text" and arguments == "worker" and target not in MODULES:
-        return TEXT
+    is_text = (target, arguments) == ("yeto.text", "worker")
+    if "/without_torch" in path:
+        is_bridge = target == "yeto.bridge" and arguments in ("store", "credentials")
+        return LIGHT if is_text or is_bridge or target in (*MODULES, FLAG_CHECK) else ()
+    if (is_text and target not in MODULES) or target == FLAG_CHECK:
+        return LIGHT
     if target == "yeto.learner.plot":
         return "matplotlib.figure", "matplotlib.backends.backend_agg", "yeto.report.loss"
     if target not in MODULES and not target.endswith(SCRIPTS):

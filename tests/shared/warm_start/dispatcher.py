@@ -18,7 +18,7 @@ from select import select
 SERVERS_MAX = 7  # Most have about 0.5 GB. The one that was used longest ago ends.
 READ_AT_IMPORT = (
     "HF_", "TORCH_", "ATEN_", "LD_", "MALLOC_", "XDG_CACHE", "SGLANG_", "PYTHONHASHSEED",
-    "PYTHONWARNINGS", "PYTHONHOME",
+    "PYTHONWARNINGS", "PYTHONHOME", "OPENBLAS_CORETYPE",
 )  # fmt: skip
 EXCEPTIONS = (
     "HF_HUB_OFFLINE", "HF_HUB_DISABLE_PROGRESS_BARS", "SGLANG_RUN_ID",
