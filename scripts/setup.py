@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Everything a fresh clone needs before it can run, build or test; safe to repeat.
 
-    scripts/setup [PROFILE] [--quiet] [--no-build]
+    scripts/setup [PROFILE] [--quiet] [--no-build] [--no-wait]
 
 build      system packages, and .venv with `yeto` built and installed into it
 run        build, and the packages for training and evaluating language models (the default)
@@ -33,11 +33,13 @@ from pathlib import Path
 from setup_python import (
     PIP,
     TORCH,
+    UV,
     build_packages,
     drop_unused_triton,
     extras,
     launcher_packages,
     make_venv,
+    may_use_uv,
     python_packages,
     torch_package,
 )
@@ -158,7 +160,18 @@ def precompile_imports() -> None:
     atexit.register(process.terminate)
 
 
-def runtime_packages(profile: str, say: Reporter) -> None:
+def engines_of_tests(waits: bool) -> None:
+    """vLLM, Miles, verl and others are kept in the user's cache, for all clones. A test that needs
+    one waits for its installation, and repeats it if it has failed."""
+    command = [str(PYTHON), "tests/shared/engine_envs.py", *[str(UV)] * may_use_uv()]
+    if waits:
+        run(command, "installing the RL engines and frameworks")
+    else:
+        nothing = subprocess.DEVNULL
+        subprocess.Popen(command, cwd=ROOT, stdin=nothing, stdout=nothing, stderr=nothing)
+
+
+def runtime_packages(profile: str, say: Reporter, waits: bool) -> None:
     if profile == "build":
         return
     torch_package(say)
@@ -175,10 +188,7 @@ def runtime_packages(profile: str, say: Reporter) -> None:
         python_packages("test", extras(names), say)
         drop_unused_triton()
         launcher_packages(say)
-        # vLLM, SGLang, Miles and verl are kept in the user's cache, for all clones.
-        run(
-            [str(PYTHON), "tests/shared/engine_envs.py"], "installing the RL engines and frameworks"
-        )
+        engines_of_tests(waits)
 
 
 def compiler_and_libraries(profile: str, say: Reporter) -> None:
@@ -194,7 +204,7 @@ def programs_of_tests(profile: str, say: Reporter) -> None:
         system_packages(APT_TEST + (APT_CHECK if profile == "check" else []), say)
 
 
-def set_up(profile: str, build_yeto: bool, say: Reporter) -> None:
+def set_up(profile: str, build_yeto: bool, say: Reporter, waits: bool = True) -> None:
     if profile == "lint":
         make_venv(say)
         python_packages("lint", extras(["dev"]), say)
@@ -206,7 +216,7 @@ def set_up(profile: str, build_yeto: bool, say: Reporter) -> None:
             programs.result()
         make_venv(say)
         build_packages(say)
-        packages = pip.submit(runtime_packages, profile, say)
+        packages = pip.submit(runtime_packages, profile, say, waits)
         compiler.result()
         if build_yeto:
             install_yeto(profile in TEST_PROFILES, say, packages)
@@ -219,13 +229,16 @@ def main() -> int:
     parser.add_argument("profile", nargs="?", default="run", choices=PROFILES)
     parser.add_argument("--quiet", action="store_true", help="print only what is being done")
     parser.add_argument("--no-build", action="store_true", help="do not build yeto itself")
+    parser.add_argument(
+        "--no-wait", dest="wait", action="store_false", help="install the engines in the background"
+    )
     arguments = parser.parse_args()
     os.chdir(ROOT)
     lock = os.open(ROOT, os.O_RDONLY)
     try:
         # Two set-ups at once (two terminals) would write into one .venv.
         fcntl.flock(lock, fcntl.LOCK_EX)
-        set_up(arguments.profile, not arguments.no_build, Reporter(arguments.quiet))
+        set_up(arguments.profile, not arguments.no_build, Reporter(arguments.quiet), arguments.wait)
     except SetupError as error:
         print(f"setup: {error}", file=sys.stderr)
         return 1

@@ -86,10 +86,14 @@ def pip_install(arguments: list[str], what: str, python: Path = PYTHON) -> None:
     run([str(python), *PIP[1:], "install", "--no-compile", *arguments], what)
 
 
+def may_use_uv() -> bool:
+    """It does not read pip's settings, which may restrict where packages come from."""
+    return UV.exists() and not pip_settings() & {"index-url", "no-index", "proxy", "constraint"}
+
+
 def install(requirements: list[str], what: str, python: Path = PYTHON) -> None:
-    """Prefers uv, which leaves more processor time to the compiler. It does not read pip's
-    settings, so it is not used if those restrict where packages come from."""
-    if UV.exists() and not pip_settings() & {"index-url", "no-index", "proxy", "constraint"}:
+    """Prefers uv, which leaves more processor time to the compiler."""
+    if may_use_uv():
         try:
             run([str(UV), "pip", "install", "--python", str(python), *requirements], what)
             return

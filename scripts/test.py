@@ -27,7 +27,7 @@ import threading
 import time
 import xml.etree.ElementTree as ElementTree
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from itertools import chain
@@ -76,6 +76,7 @@ class Stage:
     background: bool = False  # runs beside the stage before it, at a lower priority
     count: Count = field(default_factory=Count)
     seconds: float = 0.0
+    cpu_seconds: float = 0.0
     note: str = ""
     record: Path | None = None  # It is written when the stage passes, which then is not run again.
 
@@ -89,9 +90,10 @@ class StageError(Exception):
 
 
 class Lane(threading.local):
-    """What the commands of this thread's stages are started with."""
+    """What the commands of this thread's stages are started with, and what they have used."""
 
     prefix: tuple[str, ...] = ()
+    cpu_seconds = 0.0
 
 
 LANE = Lane()
@@ -117,13 +119,14 @@ def logged(log: str, command: list[str], must: bool = True) -> int:
             [*LANE.prefix, *command], cwd=ROOT, env=environment(), stdin=subprocess.DEVNULL,
             stdout=file, stderr=subprocess.STDOUT,
         ) as process:  # fmt: skip
-            while process.poll() is None:
-                try:
-                    process.wait(PROGRESS_SECONDS)
-                except subprocess.TimeoutExpired:
+            with ThreadPoolExecutor(max_workers=1) as waiter:
+                ended = waiter.submit(os.wait4, process.pid, 0)
+                while not wait([ended], PROGRESS_SECONDS).done:
                     output = path.read_text(errors="replace").rpartition("\n$ ")[2]
                     print(f"   {log}: {setup.progress_of(output)}", flush=True)
-    code = process.returncode
+            _, status, usage = ended.result()
+            code = process.returncode = os.waitstatus_to_exitcode(status)
+    LANE.cpu_seconds += usage.ru_utime + usage.ru_stime
     if code != 0:
         lines = path.read_text(errors="replace").splitlines()[-TAIL_LINES:]
         print("\n".join(f"  | {line}" for line in lines), flush=True)
@@ -183,7 +186,9 @@ def pytest(name: str, markers: str, *arguments: str, record: Path | None = None)
     """Runs the Python tests with these markers. `record` is as for `ctest`."""
     report = LOGS / f"{name}.xml"
     report.unlink(missing_ok=True)
-    command = [str(setup.PYTHON), "-m", "pytest", "-q", "--durations=25", "-m", markers]
+    # That script adopts detached processes, such as controllers, so that their CPU time counts.
+    command = [str(setup.PYTHON), "-P", "scripts/test_times.py"]
+    command += [str(setup.PYTHON), "-m", "pytest", "-q", "--durations=25", "-m", markers]
     command += ["--disable-warnings"]  # Their summary would push failures out of the log's end.
     # A test that hangs fails with its stack, and the others still run.
     command += ["--timeout", "900" if markers == QUICK else "3600"]
@@ -211,7 +216,7 @@ def linter(name: str, script: str, *arguments: str) -> Count:
 
 def stage_wheel() -> Count:
     """Installs the wheel, and adds the tests to its build folder, so that they link its objects."""
-    logged("wheel", [sys.executable, "scripts/setup.py", "test", "--quiet"])
+    logged("wheel", [sys.executable, "scripts/setup.py", "test", "--quiet", "--no-wait"])
     logged("wheel", ["cmake", "-DYETO_TESTS=ON", "-DYETO_BENCH=ON", "build/wheel"])
     return build("wheel", ["timer_learner"])
 
@@ -308,7 +313,10 @@ def stage_fuzz(preset: str, least: int = 1) -> Count:
     names = fuzz_targets(folder)
     build(preset, names)
     programs = {name: next(p for p in folder.rglob(name) if p.is_file()) for name in names}
-    return fuzz_until(least, names, lambda name: run_fuzz(name, programs[name]))
+    before = sum(os.times()[2:4])  # The turns run on other threads, and beside no other stage.
+    count = fuzz_until(least, names, lambda name: run_fuzz(name, programs[name]))
+    LANE.cpu_seconds += sum(os.times()[2:4]) - before
+    return count
 
 
 def record_folder(suite: str, keep: bool, continues: bool) -> Path:
@@ -431,11 +439,11 @@ def stages_of(arguments: argparse.Namespace) -> list[Stage]:
 
 def run_stage(stage: Stage, unbuilt: set[str]) -> None:
     if stage.record and stage.record.exists():
-        count, stage.seconds = json.loads(stage.record.read_text())
+        count, stage.seconds, stage.cpu_seconds = json.loads(stage.record.read_text())
         stage.count = Count(**count)
         print(f"== {stage.name}: ok earlier; to repeat it, remove {stage.record.parent}")
         return
-    begin = time.monotonic()
+    begin, LANE.cpu_seconds = time.monotonic(), 0.0
     print(f"== {stage.name}", flush=True)
     blocked = [name for name in stage.needs if name in unbuilt]
     try:
@@ -448,9 +456,9 @@ def run_stage(stage: Stage, unbuilt: set[str]) -> None:
         stage.count.failed += 1
         stage.note = str(error)
         unbuilt.add(stage.name)
-    stage.seconds = time.monotonic() - begin
+    stage.seconds, stage.cpu_seconds = time.monotonic() - begin, LANE.cpu_seconds
     if stage.record and stage.good:
-        stage.record.write_text(json.dumps([asdict(stage.count), stage.seconds]))
+        stage.record.write_text(json.dumps([asdict(stage.count), stage.seconds, stage.cpu_seconds]))
     verdict = "ok" if stage.good else "FAILED"
     note = f" ({stage.note})" if stage.note else ""
     print(f"== {stage.name}: {verdict}: {stage.count} in {stage.seconds:.0f} s{note}", flush=True)
@@ -505,6 +513,7 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
 
 def main() -> int:
     arguments = parse_arguments(sys.argv[1:])
+    setup_cpu = sum(os.times()[2:4])  # scripts/test has waited for the set-up in this process.
     stages = stages_of(arguments)
     shutil.rmtree(LOGS, ignore_errors=True)
     LOGS.mkdir(parents=True)
@@ -513,13 +522,15 @@ def main() -> int:
     total = Count()
     for stage in stages:
         total.add(stage.count)
-    print(f"\n{'stage':<12} {'seconds':>8}  result")
-    print(f"{'setup':<12} {arguments.setup_seconds:>8.0f}  ok")
+    row = "{:<12} {:>8.0f} {:>8.0f}  {}".format
+    print(f"\n{'stage':<12} {'seconds':>8} {'CPU':>8}  result")
+    print(row("setup", arguments.setup_seconds, setup_cpu, "ok"))
     for stage in stages:
-        mark = "ok" if stage.good else "FAILED"
+        result = f"{'ok' if stage.good else 'FAILED'}: {stage.count}"
         beside = " (in the background)" if stage.background else ""
-        print(f"{stage.name:<12} {stage.seconds:>8.0f}  {mark}: {stage.count}{beside}")
-    print(f"{'total':<12} {time.monotonic() - begin:>8.0f}")
+        print(row(stage.name, stage.seconds, stage.cpu_seconds, result + beside))
+    all_cpu = setup_cpu + sum(stage.cpu_seconds for stage in stages)
+    print(row("total", time.monotonic() - begin, all_cpu, "").rstrip())
     for stage in stages:
         for name in stage.count.skips:
             print(f"skipped: {stage.name}: {name}")

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """vLLM, SGLang, Miles, verl, Megatron-Core, Transformers 4, llama.cpp and Ollama for tests on CPU.
 
-As a script, this installs those of the quick suite. The others are installed at their first use.
+As a script, this installs those of the quick suite. Its argument may be the path of uv, which takes
+less CPU time than pip. The others are installed at their first use.
 
 llama.cpp and Ollama come from conda-forge.
 Each other is a folder of the packages in tests/engines/NAME*.txt, placed before the packages of the
@@ -20,6 +21,7 @@ import subprocess
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 ENGINES = ("vllm", "sglang")
@@ -53,16 +55,23 @@ def _cached(name, pins, fill):
     return folder
 
 
-def install(name):
+def install(name, uv=None):
     """The folder of an engine's packages."""
     lists = sorted(LISTS.glob(f"{name}*.txt"))
 
-    def fill(folder):
-        pip = [sys.executable, "-m", "pip", "install", "-q", "--no-deps", "--no-compile"]
-        pip += ["--only-binary=:all:", "--ignore-requires-python", f"--target={folder}"]
+    def fill_with(installer, folder):
+        options = ["-q", "--no-deps", "--only-binary=:all:", f"--target={folder}"]
         for path in lists:  # One at a time, since a hash would demand hashes of all.
             older = ["--python-version=3.12"] * path.stem.endswith("-py312")
-            subprocess.run([*pip, *older, "-r", path], check=True)
+            subprocess.run([*installer, *options, *older, "-r", path], check=True)
+
+    def fill(folder):
+        if uv:
+            with suppress(subprocess.CalledProcessError):
+                return fill_with([uv, "pip", "install", f"--python={sys.executable}"], folder)
+            shutil.rmtree(folder, ignore_errors=True)
+        pip = [sys.executable, "-m", "pip", "install", "--no-compile", "--ignore-requires-python"]
+        fill_with(pip, folder)
 
     pins = sys.implementation.cache_tag + "".join(path.read_text() for path in lists)
     return _cached(name, pins, fill)
@@ -141,4 +150,4 @@ def engine_python(name):
 
 if __name__ == "__main__":
     with ThreadPoolExecutor(4) as pool:  # One downloads while another unpacks.
-        print(*pool.map(engine_python, QUICK_SUITE), sep="\n")
+        print(*pool.map(lambda name: install(name, *sys.argv[1:]), QUICK_SUITE), sep="\n")

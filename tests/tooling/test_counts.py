@@ -59,6 +59,20 @@ def test_the_assertion_of_a_failed_test_is_at_the_end_of_the_output(tmp_path, mo
     assert "assert 199 == 7" in "".join(capsys.readouterr().out.splitlines()[-5:])
 
 
+def test_the_cpu_time_of_a_stage_includes_the_processes_that_its_tests_detach(
+    tmp_path, monkeypatch
+):
+    source = "import os, subprocess, sys\ndef test_a():\n"
+    source += "    code = 'import os, time\\nos.fork() and os._exit(0)\\n'\n"
+    source += "    code += 'while time.process_time() < 2: pass'\n"
+    source += "    subprocess.run([sys.executable, '-c', code], stdout=subprocess.PIPE)\n"
+    (tmp_path / "test_a.py").write_text(source)
+    monkeypatch.setattr(stages, "LOGS", tmp_path)
+    stage = stages.Stage("python", lambda: stages.pytest("python", "", "-n0", str(tmp_path)))
+    stages.run_stage(stage, set())
+    assert stage.good and stage.cpu_seconds >= 2  # That is the work done, however long it takes.
+
+
 def test_check_all_repeats_only_what_has_not_passed(tmp_path, monkeypatch):
     source = f"import pathlib, pytest\nLOG = pathlib.Path({str(tmp_path / 'ran')!r})\n"
     source += "@pytest.mark.parametrize('name', 'ab')\ndef test_it(name):\n"
