@@ -82,6 +82,12 @@ def test_an_engine_takes_images(name, family, use, tmp_path, monkeypatch):
     run_isolated(rl_image_checks.__file__, tmp_path, family, use, *flags)
 
 
+def test_an_engine_on_the_trainers_weights_takes_images(tmp_path):
+    job = Job(tmp_path, "qwen3_vl")
+    assert (model := job.trainer.share_base())
+    asyncio.run(check_engine(job, shared_model=model))
+
+
 def test_image_features_follow_an_adapter_that_trains_the_tower(tmp_path):
     job = Job(tmp_path, "qwen3_vl")
     prompt = next(one for one in map(job.prompts.at, range(4)) if one.images)

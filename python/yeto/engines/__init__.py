@@ -31,7 +31,15 @@ from yeto.learner.checks.capabilities import facts_of, require
 from yeto.learner.options import Options
 from yeto.text.processor import ImageProcessor
 
-__all__ = ["Pool", "check_engine", "check_engine_flags", "device_of", "engine_name", "open_engines"]
+__all__ = [
+    "Pool",
+    "can_share_base",
+    "check_engine",
+    "check_engine_flags",
+    "device_of",
+    "engine_name",
+    "open_engines",
+]
 
 ENGINES: dict[str, type[Server]] = {"hf": Hf, "sglang": Sglang, "vllm": Vllm}
 LIMITS = Limits()
@@ -46,11 +54,12 @@ async def open_engines(
     shares_devices: bool,
     teacher: Settings | None = None,
     processor: ImageProcessor | None = None,
+    shared_model: object = None,
 ) -> AsyncIterator[Pool]:
     """Starts the servers in the background; the first `activate` waits for them. `devices` are GPU
     indices, or on CPU one entry per core. The servers' logs go to `scratch`. With --rl-elastic
     `devices` are all of the island's, and servers start on the last --rl-rollout-gpus of them.
-    They leave GPU memory for a `teacher`."""
+    They leave GPU memory for a `teacher`. A `shared_model` is served in this process."""
     check_engine_flags(options)
     base = base_folder.absolute()
     settings = Settings(
@@ -61,6 +70,7 @@ async def open_engines(
         shares_devices,
         teacher=teacher,
         processor=processor,
+        shared_model=shared_model,
     )
     async with open_pool(settings, scratch, devices) as pool:
         yield pool
@@ -96,6 +106,16 @@ async def open_pool(
         finally:
             running.cancel()
             await asyncio.wait([running])
+
+
+def can_share_base(options: Options, base: Path) -> bool:
+    """Whether the engine can run in the trainer's process, on its frozen weights."""
+    of_process = options.rollout_python, options.rollout_engine_arg, options.rollout_memory_fraction
+    is_here = options.rl_placement == "colocated" and not (options.rollout_url or any(of_process))
+    if not (is_here and engine_name(options) == "hf"):
+        return False
+    settings = Settings(options, base, ModelFacts.read(base))
+    return settings.gets_adapters and Hf.serves_adapters(settings)
 
 
 def check_engine(

@@ -3,7 +3,8 @@
 
 import gc
 import inspect
-from collections.abc import Iterator, Sequence
+import sys
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from functools import partial
 from pathlib import Path
@@ -48,15 +49,32 @@ def _onednn_linear(layer: torch.nn.Linear, inputs: torch.Tensor) -> torch.Tensor
     return torch.ops.mkldnn._linear_pointwise(inputs, layer.weight, layer.bias, "none", [], "")
 
 
-def _prepare_for_cpu(module: torch.nn.Module) -> None:
+def _prepare_for_cpu(module: torch.nn.Module, owns_weights: bool) -> None:
     """For float32. A few rows are multiplied by a column-major matrix a third faster. PyTorch calls
     MKL, which on AMD's processors with AVX-512 takes twice as long as oneDNN."""
     takes_onednn = torch.backends.mkldnn.is_available() and _is_amd()
     for layer in module.modules():
         if type(layer) is torch.nn.Linear:
-            layer.weight.data = layer.weight.t().contiguous().t()
+            if owns_weights:
+                layer.weight.data = layer.weight.t().contiguous().t()
             if takes_onednn:
                 vars(layer)["forward"] = partial(_onednn_linear, layer)
+
+
+class NotShared(Exception):
+    """Why a `Model` cannot use a trainer's weights."""
+
+
+def _take_weights(module: torch.nn.Module, shared: Mapping[str, torch.Tensor]) -> None:
+    for home in {type(layer).__module__ for layer in module.modules()}:
+        for value in vars(sys.modules[home]).values():
+            if str(getattr(value, "__module__", "")).startswith(("liger_kernel.", "yeto.")):
+                raise NotShared("training has replaced functions of this model in Transformers")
+    for name, own in module.named_parameters():
+        theirs = shared.get(name)
+        if theirs is None or (theirs.shape, theirs.dtype) != (own.shape, own.dtype):
+            raise NotShared(f"the trainer has {name} in another form")
+        own.data = theirs.detach()
 
 
 without_gradients = torch.no_grad()  # A decorator.
@@ -162,8 +180,18 @@ class CachedModel:
 class Model(CachedModel):
     """One thread makes all calls. Any thread may read `progress`."""
 
-    def __init__(self, folder: Path, device: str, dtype: str, trust_code: bool = False) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        device: str,
+        dtype: str,
+        trust_code: bool = False,
+        shared: Mapping[str, torch.Tensor] | None = None,
+    ) -> None:
+        """`shared` are the folder's weights by name, which a trainer has on the device and never
+        changes. The model then uses their memory, and never moves them. Raises NotShared."""
         self.device = torch.device(device)
+        self._shared = shared
         self.progress = 0  # Counts computed layers, so that a long prefill is not taken for a hang.
         self._dtype = getattr(torch, dtype)
         self._trust_code = trust_code
@@ -191,10 +219,12 @@ class Model(CachedModel):
         )
         if missing := sorted(filter(in_text_model(module), found["missing_keys"])):
             raise YetoError("E_MODEL", f"the weight {missing[0]} is missing", str(folder))
+        if self._shared:
+            _take_weights(module, self._shared)
         self._use(module, str(folder))
         self._module = module.to(self.device).eval().requires_grad_(False)
         if (self.device.type, self._dtype) == ("cpu", torch.float32):
-            _prepare_for_cpu(module)
+            _prepare_for_cpu(module, not self._shared)
         for blocks in module.modules():
             for block in blocks if isinstance(blocks, torch.nn.ModuleList) else ():
                 block.register_forward_hook(self._count_progress)
@@ -246,8 +276,10 @@ class Model(CachedModel):
     def sleep(self, keep: bool = True) -> None:
         """Without `keep` the weights are dropped, and `load` must follow."""
         self.set_adapter(None)
-        self._module = self._module.to("cpu") if keep else None
-        self._vision = self._vision if keep else None
+        if not keep:
+            self._module = self._vision = None
+        elif not self._shared:
+            self._module.to("cpu")
         gc.collect()
         torch.cuda.empty_cache()
 

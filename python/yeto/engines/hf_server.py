@@ -2,7 +2,8 @@
 """`python -m yeto.engines.hf_server`: the HTTP server of the `hf` engine. hf.py is its client.
 
 The model runs in one worker thread, so the server answers while it computes. If the model raises
-during generation, the process exits, and the pool restarts it.
+during generation, the server ends, and the pool restarts it. A server that shares its weights with
+a trainer runs in the trainer's process.
 """
 
 import argparse
@@ -27,6 +28,7 @@ from yeto.engines.grammars import Matchers
 from yeto.engines.hf_decoder import Decoder, Request, Token
 from yeto.engines.hf_model import Model, without_gradients
 from yeto.engines.server import KEY_VARIABLE
+from yeto.engines.settings import Settings
 from yeto.errors import YetoError
 from yeto.generation import Sampling
 from yeto.learner.process.full_disk import protect_log
@@ -37,6 +39,7 @@ from yeto.text.processor import ImageInput
 _T = TypeVar("_T")
 _GATHER_SECONDS = 0.01  # An idle server waits until no request has arrived for this long.
 _GATHER_ROUNDS = 10
+_PREFILL_TOKENS = 4096
 _PROGRESS_SECONDS = 3
 _EVENT_SECONDS = 0.05  # With a fast model, an event for each token costs more than the token.
 
@@ -66,10 +69,14 @@ class Service:
         controls = self._load, self._add, self._sleep, self._wake
         for handler in (self._generate, self._score, *controls):
             app.router.add_post(handler.__name__.replace("_", "/"), handler)
-        runner = web.AppRunner(app, handler_cancellation=True, access_log=None)
+        runner = web.AppRunner(app, handler_cancellation=True, access_log=None, shutdown_timeout=1)
         await runner.setup()
-        await web.TCPSite(runner, host, port, backlog=4096).start()
-        await self._decode()
+        try:
+            await web.TCPSite(runner, host, port, backlog=4096).start()
+            await self._decode()
+        finally:
+            await self._drop_requests()
+            await runner.cleanup()
 
     async def _decode(self) -> None:
         while await self._has_arrivals.wait():
@@ -221,6 +228,18 @@ class Service:
         return web.Response()
 
 
+async def serve_shared(settings: Settings, key: str, port: int) -> None:
+    """Serves `settings.shared_model` until it is cancelled, and leaves it without an adapter."""
+    model, limits = settings.shared_model, ImageLimits.of(settings.options.recipe)
+    reader = ImageReader(settings.base, *limits) if settings.processor else None
+    decoder = Decoder(model, settings.batch_size, _PREFILL_TOKENS)
+    matchers = Matchers(settings.base, model.vocabulary)
+    try:
+        await Service(model, decoder, key, matchers, reader).serve("127.0.0.1", port)
+    finally:
+        model.sleep()
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description="Yeto's rollout engine on Transformers.")
     parser.add_argument("--model", type=Path, required=True)
@@ -229,7 +248,9 @@ def main() -> int:
     parser.add_argument("--device", choices=["cpu", "cuda"], default="cpu")
     parser.add_argument("--dtype", choices=["float32", "bfloat16", "float16"], default="float32")
     parser.add_argument("--batch-size", type=int, default=64, help="responses at once")
-    parser.add_argument("--prefill-tokens", type=int, default=4096, help="prompt tokens per step")
+    parser.add_argument(
+        "--prefill-tokens", type=int, default=_PREFILL_TOKENS, help="prompt tokens per step"
+    )
     parser.add_argument("--memory-fraction", type=float, help="share of the GPU's memory")
     parser.add_argument("--tokenizer", type=Path, help="its folder, if not that of the model")
     parser.add_argument("--processor", type=Path, help="the folder of the image processor")

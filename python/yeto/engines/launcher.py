@@ -67,11 +67,17 @@ def arguments_of(kind: type[Server], settings: Settings, model: Path, port: str)
     return [*words, *(options.rollout_engine_arg or ())]
 
 
+def _free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return int(free.getsockname()[1])
+
+
 @dataclass(frozen=True)
 class Address:
     url: str
     key: str
-    child: Child | None = None  # None for a server that the user runs.
+    child: Child | None = None  # None for a server that the user runs, or for a `task`.
+    task: asyncio.Task[None] | None = None  # A server in this process.
 
 
 @dataclass(frozen=True)
@@ -90,12 +96,20 @@ class Launcher:
             yield Address(self.url, os.environ.get(KEY_VARIABLE, ""))
             return
         key = secrets.token_hex(24)
+        if self.settings.shared_model:
+            from yeto.engines.hf_server import serve_shared  # It imports PyTorch.
+
+            task = asyncio.create_task(serve_shared(self.settings, key, port := _free_port()))
+            try:
+                yield Address(f"http://127.0.0.1:{port}", key, task=task)
+            finally:
+                task.cancel()
+                await asyncio.wait([task])
+            return
         settings, variables = self.settings, await asyncio.to_thread(self._variables, python, key)
         if not settings.on_cpu:
             settings = await asyncio.to_thread(self._measured, variables["CUDA_VISIBLE_DEVICES"])
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = str(free.getsockname()[1])
-        command = [python, *arguments_of(self.kind, settings, model, port)]
+        command = [python, *arguments_of(self.kind, settings, model, str(port := _free_port()))]
         async with start_child(command, variables, self.log) as child:
             yield Address(f"http://127.0.0.1:{port}", key, child)
 

@@ -558,9 +558,17 @@ class Pool:
                 what = f"{slot.name} {ended}"
             what += f"; its log ends with:\n{tail}" if (tail := child.tail()) else ""
             where, hint = str(child.log), hint_for(what, self._settings)
+        elif address.task:
+            hint = (
+                "if memory ran out, lower --rollout-concurrency or --rollout-max-response-len; "
+                "on a GPU, --rollout-memory-fraction gives the engine a process of its own"
+            )
         return YetoError("E_SETUP", what.replace(address.key or "\0", "***"), where, hint)
 
     async def _exit_of(self, address: Address) -> None:
+        if task := address.task:
+            await asyncio.wait([task])
+            raise ServerError(f"has failed: {task.exception()!r}")
         raise ServerError(await (address.child.ended() if address.child else asyncio.Future()))
 
     async def _serve(self, slot: _Slot, address: Address, model: Path) -> None:
@@ -586,7 +594,7 @@ class Pool:
     async def _follow(self, slot: _Slot, server: Server, address: Address, model: Path) -> None:
         """Brings the server to the state that the pool wants, whenever that changes."""
         seconds, has_base = self._limits.load_seconds, True
-        check = WeightCheck(server, bool(address.child) and model == self._settings.base)
+        check = WeightCheck(server, not slot.launcher.url and model == self._settings.base)
         for name, folder in self._settings.adapters.items():
             await _within(seconds, "load", server.add_adapter(name, folder))
         while True:

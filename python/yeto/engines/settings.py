@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 from yeto import ascend
 from yeto._core.flags import rollout_engine
@@ -117,6 +118,7 @@ class Settings:
     # Plain LoRA by name, among which each request chooses. The policy must then be the base model.
     adapters: Mapping[str, Path] = field(default_factory=dict)
     serves_results: bool = False  # Outside training. It takes grammars, and gives raw log-probs.
+    shared_model: Any = None  # An `hf_model.Model` on the weights of a trainer in this process.
 
     @property
     def on_cpu(self) -> bool:

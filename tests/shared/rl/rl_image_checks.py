@@ -111,10 +111,10 @@ class Job:
         return groups
 
 
-async def check_engine(job, tolerance=1e-4, serves_results=False):
+async def check_engine(job, tolerance=1e-4, **more):
     prompts, scratch = job.prompts, job.folder / "scratch"
     settings = Settings(job.options, job.base, ModelFacts.read(job.base), 1, True)
-    settings = replace(settings, processor=prompts.processor, serves_results=serves_results)
+    settings = replace(settings, processor=prompts.processor, **more)
     async with open_pool(settings, scratch, [0]) as engine:
         await engine.activate(policy := job.release(0))
         agent = SingleTurn(engine, prompts.chat)
@@ -145,4 +145,8 @@ if __name__ == "__main__":
             rope_type="default", rope_theta=100.0, mrope_section=[12, 10, 10],
             mrope_interleaved=True,
         )  # fmt: skip
-    asyncio.run(check_engine(Job(Path(folder), family, *flags, **shape), 0.005, use == "results"))
+    asyncio.run(
+        check_engine(
+            Job(Path(folder), family, *flags, **shape), 0.005, serves_results=use == "results"
+        )
+    )

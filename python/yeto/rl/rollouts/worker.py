@@ -68,6 +68,7 @@ class RolloutWorker:
         # A colocated trainer sets this. The engine then never loads a stored release, such as that
         # of an earlier process, so it starts only after the trainer has left the devices.
         self.handover: Handover | None = None
+        self.shared_model: object = None  # From such a trainer's `share_base`.
         self._options = options
         self._base = base
         self._prompts = prompts
@@ -189,6 +190,7 @@ class RolloutWorker:
                 shared,
                 teacher.neighbor if teacher else None,
                 self._prompts.processor,
+                self.shared_model,
             ) as engine,
             open_agent_process(options, engine, engine.clock, chat)
             if options.is_multi_turn

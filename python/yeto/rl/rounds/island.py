@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from pathlib import Path
 
+from yeto.engines import can_share_base
 from yeto.engines.shared_memory import memory_folder
 from yeto.errors import YetoError
 from yeto.learner.exchange.boundary import SavedSession
@@ -318,6 +319,8 @@ class TrainerIsland:
         elif options.rl_placement != "decoupled":
             worker = RolloutWorker(options, self._trainer.base, self._prompts, store)
             worker.handover = handover
+            if can_share_base(options, self._trainer.base.path):
+                worker.shared_model = self._trainer.share_base()
             self._loop.worker = WorkerThread(worker, self._colocated)
 
     def _open_export_root(self) -> Path:

@@ -16,7 +16,9 @@ from yeto.backends.torch._sizing import RankStep
 from yeto.backends.torch.offload import offload, restore
 from yeto.backends.torch.shard import gather_rows
 from yeto.backends.torch.trainer import TorchTrainerBase
+from yeto.learner.base import stored_format
 from yeto.learner.batches import Work
+from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import StepResult, TrainerState
@@ -44,6 +46,7 @@ _SLEEPING_SERVER_BYTES = 1.5e9  # A little above `asleep_bytes` in fleet/plan/rl
 
 class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
     _task_class = PolicyTask
+    _shares_base = False
 
     @classmethod
     def import_libraries(cls, options: Options) -> None:
@@ -108,8 +111,30 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
     def set_chat(self, stop_ids: Sequence[int], uses_template: bool) -> None:
         self._task.set_chat(stop_ids, uses_template)
 
+    def share_base(self) -> object:
+        from yeto.engines.hf_model import Model, NotShared  # It imports Transformers.
+
+        model, options, base = self._model, self._options, self.base
+        if self._ranks.size > 1 or options.base_quantization == "nf4" or stored_format(base):
+            return None
+        named = model.base.named_parameters(remove_duplicate=False)
+        frozen = {k.replace(".base_layer", ""): one for k, one in named if not one.requires_grad}
+        # Unlike `model.device`, a tensor's has an index, which the engine's thread needs.
+        device, dtype = str(model.tensors[0].device), str(model.dtype).removeprefix("torch.")
+        try:
+            shared = Model(base.path, device, dtype, options.trust_remote_code, frozen)
+        except NotShared as why:
+            log.info(f"the engine gets its own copy of the base model, because {why}")
+            return None
+        log.info("the engine shares the base model with the trainer")
+        self._shares_base = True
+        return shared
+
     def free_memory(self) -> None:
-        offload(self._model.device, self)
+        if self._shares_base:  # The adapter and its optimizer state are small enough to stay too.
+            self._kind.empty_cache()
+        else:
+            offload(self._model.device, self)
 
     def export(self, folder: Path, ids: Sequence[int]) -> Probe:
         return self.export_with_images(folder, probe_sample(ids))

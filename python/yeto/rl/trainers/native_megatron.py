@@ -96,6 +96,9 @@ class NativeMegatronTrainer(MegatronTrainerBase, NativeTrainer):
         super().import_libraries(options)
         configure_megatron(options)
 
+    def share_base(self) -> object:
+        return None
+
     def free_memory(self) -> None:
         if (masters := self._task.stage.masters) is not None:
             masters.drop_gradients()

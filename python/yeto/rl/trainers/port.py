@@ -143,6 +143,11 @@ class PolicyTrainer(TrainerBase):
     def set_chat(self, stop_ids: Sequence[int], uses_template: bool) -> None:
         """Says how responses were generated, for the tokenizer files that `save` writes."""
 
+    def share_base(self) -> object:
+        """A model for the `hf` engine that uses this trainer's frozen weights, or None. With one,
+        `free_memory` must leave them on the device."""
+        return None
+
     @abstractmethod
     def free_memory(self) -> None:
         """Moves everything off the devices, for an engine that shares them. Any later use of the
