@@ -71,7 +71,8 @@ SUBJECTS = {
     "fleet": paths("fleet/run fleet/control fleet/ops fleet/resolve fleet/sim", "bridge/notify"),
     "gpu": paths(
         "fleet/plan/memory fleet/plan/rl_speed fleet/relay/kernel_transfer",
-        "backends/torch kernels tasks/causal_lm rl/trainers engines */kernel_cache self_test",
+        "backends/torch decoder kernels tasks/causal_lm rl/trainers engines "
+        "*/kernel_cache self_test",
     ),
     "hosts": paths(
         "fleet/node fleet/providers fleet/relay fleet/ops/controller fleet/control/job_files",
@@ -87,7 +88,7 @@ SUBJECTS = {
     "learner": paths("sync/boundary", "learner _reports preflight backends/torch"),
     "models": paths(
         "model fleet/catalogue/models",
-        "_model_config backends/pretrained kernels tasks/causal_lm",
+        "_model_config backends/pretrained decoder kernels tasks/causal_lm",
         "scripts/model_table",
     ),
     "notebook": paths("fleet/ops/follow/wait", "api _captured _secrets rl/user", "examples/python"),
@@ -116,7 +117,9 @@ SUBJECTS = {
     "rl_runs": paths("*/rl_", "rl engines", "examples/rl"),
     "rl_training": paths(python="rl/rounds rl/teacher rl/algorithms rl/export rl/trainers"),
     "serving": paths("adapter", "gguf backends/serving", "bench/serving"),
-    "sft": paths(python="backends/__ backends/torch kernels tasks/__ tasks/causal_lm learner"),
+    "sft": paths(
+        python="backends/__ backends/torch decoder kernels tasks/__ tasks/causal_lm learner"
+    ),
     "storage": paths("store bridge", "bridge rl/stores"),
     "sync": paths("sync wire net codec merge tensor", other="python/src tests/golden"),
     "text": paths("data/build", "text backends/chat"),

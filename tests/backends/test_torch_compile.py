@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """--torch-compile has no graph break, makes few graphs, and gives the values of eager mode."""
 
+from types import SimpleNamespace
+
 import pytest
 import torch
 from shared.diffusion.diffusion_fixtures import (
@@ -14,6 +16,7 @@ from shared.models.model_fixtures import load, make_bin, make_family, make_optio
 
 from yeto.backends.torch import _compile
 from yeto.backends.torch.optimizer import Optimizer
+from yeto.decoder.layout import Layout
 from yeto.tasks.causal_lm._compiled_layers import compile_layers
 from yeto.tasks.causal_lm.batch import pack
 from yeto.tasks.causal_lm.loss import TargetLoss
@@ -117,15 +120,34 @@ def test_decoders(family, flag, compiler, tmp_path, backend, graphs, capfd):
 
 
 def test_all_packings_share_one_graph_of_the_gpus_attention(graphs):
-    from yeto.tasks.causal_lm._compiled_layers import _with_tensor_rows
     from yeto.tasks.causal_lm.attention import RowMask, attend
 
     compiled = torch.compile(attend, backend="aot_eager", fullgraph=True, dynamic=True)
+    layer = SimpleNamespace(compiles_flash_attention=True)
     for ends in [(0, 9, 20), (0, 31), (0, 5, 6, 50, 77)]:
         x = torch.empty(1, 4, ends[-1], 8, dtype=torch.bfloat16, device="meta", requires_grad=True)
-        (_, rows), _ = _with_tensor_rows(True, ((x, RowMask(ends, None)), {}))
-        assert compiled(None, x, x + 1, x + 2, rows)[0].shape == (1, ends[-1], 4, 8)
+        rows = RowMask(Layout.of(ends, x.device), None)
+        assert compiled(layer, x, x + 1, x + 2, rows)[0].shape == (1, ends[-1], 4, 8)
     assert graphs() == 1
+
+
+def test_the_block_is_one_graph_also_with_shared_prefixes(tmp_path, backend, graphs, capfd):
+    backend("eager")
+    folder = make_family(tmp_path / "m", "qwen3")
+    models, optimizers, batches = [load(folder) for _ in range(2)], [], []
+    assert compile_layers(models[0], has_images=False)
+    for model in models:
+        stir(model)
+        assert (loss := TargetLoss(model.model)).share_prefixes()
+        optimizers.append(Optimizer(model, loss, make_options(folder)))
+    for length in (20, 31):
+        rows = make_bin((length, 15, 9))
+        rows.ids[length : length + 7] = rows.ids[:7]
+        batches.append(pack([rows]))
+    graphs_before = graphs()
+    expect_equal_gradients(*optimizers, batches)
+    expect_no_fallback(capfd)
+    assert 0 < graphs() - graphs_before <= 2  # The first layer's input has no gradient.
 
 
 def test_attention_with_a_dense_mask_has_no_graph_break():

@@ -64,10 +64,11 @@ for family in sys.argv[1:]:
     expected = gradients(adapted, loss, batch)
     with available(FastPath.LIGER, FastPath.LINEAR_ATTENTION):
         kernels = liger.switch(adapted, loss, pack([make_bin((3,))]))
-    assert "LigerRMSNorm" in repr(adapted.base) and loss.share_prefixes()
+    has_block = family in ("llama", "qwen3", "qwen3_moe", "qwen3_5")
+    assert ("LigerRMSNorm" not in repr(adapted.base)) == has_block
+    assert liger.is_used(kernels) and loss.share_prefixes()
     assert loss.form.is_fused and all(one.taken for one in kernels.choices)
-    forwards = {getattr(layer.forward, "__func__", None) for layer in adapted.base.modules()}
-    assert (norms.gated_forward in forwards) == (family == "qwen3_5")
+    assert kernels.uses(norms.GatedNorm) == (family in ("qwen3_5", "qwen3_next"))
     # Liger overwrites its inputs. Unlike the start-up check, this pass recomputes activations.
     apart = np.linalg.norm(gradients(adapted, loss, batch) - expected)
     assert apart <= 1e-4 * np.linalg.norm(expected), (family, apart)

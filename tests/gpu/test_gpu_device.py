@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow(reason="test_gpu_matrix.py has a quick test on the
 def test_tiny_models_train_right_on_the_simulated_gpu(tmp_path):
     output = run_with_gpu([HERE / "gpu_values.py"], tmp_path)
     assert output.count("passed: ") == 4
-    assert "Liger is not used" in output and "FlashAttention is not used" not in output
+    assert "Liger's norm is not used" in output and "FlashAttention is not used" not in output
 
 
 def test_nccl_gets_the_gpus_of_a_machines_second_island(tmp_path):
@@ -21,7 +21,7 @@ def test_nccl_gets_the_gpus_of_a_machines_second_island(tmp_path):
 
 
 def test_ligers_kernels_give_the_gradients_of_transformers(tmp_path):
-    families = ["qwen3", "llama", "gemma3", "qwen3_5", "qwen3_vl"]
+    families = ["qwen3", "llama", "qwen3_moe", "qwen3_5", "gemma3", "qwen3_next", "qwen3_vl"]
     output = run_with_gpu([HERE / "liger_values.py", *families], tmp_path)
     assert output.count("passed: ") == len(families)
 

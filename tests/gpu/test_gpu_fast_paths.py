@@ -13,7 +13,7 @@ from yeto.learner.fast_paths import FastPath
 pytestmark = pytest.mark.slow(reason="each starts PyTorch and Triton in another process")
 
 DENSE, EXPERTS, RECURRENT = "qwen3-2-layers", "qwen3-moe-2-layers", "qwen3.5-4-layers"
-TASK, BACKEND, KERNELS = "yeto.tasks.causal_lm", "yeto.backends.torch", "yeto.kernels"
+DECODER, BACKEND, KERNELS = "yeto.decoder", "yeto.backends.torch", "yeto.kernels"
 # A model, a function that the path calls in each pass, and flags.
 FAILURES = {
     FastPath.COMPILE: (
@@ -22,12 +22,13 @@ FAILURES = {
         "--torch-compile",
     ),
     FastPath.CUDNN_ATTENTION: (DENSE, f"{KERNELS}.cudnn_attention._padded"),
+    FastPath.DECODER_BLOCK: (DENSE, f"{DECODER}.block._mlp"),
     FastPath.EXPERTS: (EXPERTS, f"{KERNELS}.expert_kernels.matrix_gradient"),
     FastPath.FLASH_ATTENTION: (DENSE, f"{KERNELS}.flash_operator._backward"),
     FastPath.LIGER: (DENSE, "liger_kernel.ops.rms_norm.rms_norm_backward"),
     FastPath.LINEAR_ATTENTION: (RECURRENT, "fla.ops.gated_delta_rule.chunk_gated_delta_rule"),
     FastPath.LORA: (DENSE, f"{BACKEND}._lora_groups.project"),
-    FastPath.SHARED_PREFIXES: (DENSE, f"{TASK}.prefixes._Spread.apply"),
+    FastPath.SHARED_PREFIXES: (DENSE, f"{DECODER}.shared_prefixes._Spread.apply"),
 }
 VARLEN, SDPA = "_flash_attention_forward", "_scaled_dot_product_flash_attention_for_cpu"
 
@@ -63,6 +64,22 @@ def test_without_fast_paths_no_kernel_of_theirs_is_launched(tmp_path, model, fla
             place for place in phase["place_calls"] if "_lora_" in place or "prefi" in place
         ]
     assert found["phases"]["real steps"]["calls"][SDPA] > 0
+
+
+@pytest.mark.parametrize(
+    ("model", "flag"),
+    [
+        (DENSE, "--tuning=full"),
+        (DENSE, "--base-quantization=nf4"),
+        (DENSE, "--training-mode=dpo"),
+        (EXPERTS, "--tuning=lora"),
+    ],
+)
+def test_no_pass_of_the_block_waits_for_the_gpu(tmp_path, model, flag):
+    """A step waits for its loss, its metrics and the scores of DPO's reference."""
+    found = trace(model_folder(model, tmp_path), None, [flag], ranks=1, gpu="h100", rows="short")
+    files = {line.partition(":")[0] for line in found["phases"]["real steps"]["syncs"]}
+    assert files <= {"torch/optimizer.py", "learner/tally.py", "preference/task.py"}
 
 
 @pytest.mark.parametrize(("gpu", "long_rows"), [("a100-80gb", 0), ("h100", 1)])

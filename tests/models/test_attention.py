@@ -15,6 +15,7 @@ from shared.models.kernel_fixtures import available
 from shared.models.model_fixtures import load, make_family, make_options
 from shared.training.meta_counter import Counted
 
+from yeto.decoder.layout import Layout
 from yeto.errors import YetoError
 from yeto.kernels import cudnn_attention, flash_attention, plan
 from yeto.kernels.attention import Attention
@@ -25,6 +26,10 @@ from yeto.tasks.causal_lm.task import CausalLM
 
 HEADS, GROUPS, WIDTH = 4, 2, 8
 CPU, GB = torch.device("cpu"), 10**9
+
+
+def row_mask(heads, ends, window):
+    return attention.RowMask(Layout.of(ends, heads.device, len(heads)), window)
 
 
 def expected(
@@ -57,7 +62,7 @@ def test_a_token_sees_its_row_within_the_window(
     q = torch.randn(1, HEADS, ends[-1], WIDTH, generator=generator)
     k, v = torch.randn(2, 1, GROUPS, ends[-1], WIDTH, generator=generator)
     more = {"softcap": softcap, "s_aux": torch.randn(HEADS) if sinks else None}
-    found, _ = attention.attend(None, q, k, v, attention.RowMask(ends, window), **more)
+    found, _ = attention.attend(None, q, k, v, row_mask(q, ends, window), **more)
     torch.testing.assert_close(found, expected(q, k, v, ends, {"window": window, **more}))
 
 
@@ -126,7 +131,7 @@ def compare(window, softcap, sinks, dtype, tolerance, batch=1, value_width=WIDTH
     more = {"softcap": softcap, "s_aux": leaves[3] if sinks else None}
 
     def call(layer):
-        return attention.attend(layer, *leaves[:3], attention.RowMask(ends, window), **more)[0]
+        return attention.attend(layer, *leaves[:3], row_mask(leaves[0], ends, window), **more)[0]
 
     layer = planned(call, backend)
     with Counted() as compare.counted:
@@ -321,7 +326,7 @@ def count(heads, groups, width, ends, window=None, sinks=False, varlen=True, **m
             kernel=lambda one: kernel if type(one) is Attention else None
         )
     with Counted() as counted:
-        mask = attention.RowMask(tuple(ends), window)
+        mask = row_mask(inputs[0], tuple(ends), window)
         out, _ = attention.attend(layer, *(t.transpose(1, 2) for t in inputs), mask, **more)
         out.backward(torch.empty_like(out))
     return counted

@@ -10,7 +10,6 @@ from shared.combinations import slow_except
 from shared.models.family_fixtures import PUBLISHED, make_published
 from shared.models.kernel_fixtures import available
 from shared.models.model_fixtures import load, make_bin, make_family
-from transformers.models.llama.modeling_llama import LlamaRMSNorm
 
 from yeto.kernels import plan
 from yeto.kernels.check import Tolerance
@@ -72,7 +71,7 @@ def test_a_norm_that_zeroes_the_last_five_of_32773_rows_fails(zeroed):
         is_kept = torch.arange(len(x))[:, None] < len(x) - zeroed
         return torch.rms_norm(x, weight.shape, weight, 1e-6) * is_kept
 
-    found = Norm.of(LlamaRMSNorm(32), torch.bfloat16).compare(kernel, CPU)
+    found = Norm.of(32, torch.bfloat16, 1e-6).compare(kernel, CPU)
     assert found.passed == (not zeroed)
 
 

@@ -9,8 +9,13 @@ import pytest
 import torch
 from shared.models.kernel_fixtures import available
 from shared.models.model_fixtures import load, make_bin, make_family, stir
+from torch.utils._pytree import tree_map
 
 from yeto.errors import YetoError
+from yeto.kernels import plan
+from yeto.kernels.norms import Norm
+from yeto.kernels.rotary import Rotary
+from yeto.kernels.swiglu import SwiGlu
 from yeto.learner.fast_paths import FastPath
 from yeto.tasks.causal_lm import liger
 from yeto.tasks.causal_lm.batch import pack
@@ -48,7 +53,7 @@ def test_a_missing_package_is_named(tmp_path: Path, any_device: pytest.MonkeyPat
 def test_a_kernel_that_computes_something_else_is_found(
     tmp_path: Path, any_device: pytest.MonkeyPatch, wrong: Any, name: str
 ) -> None:
-    adapted = load(make_family(tmp_path, "llama"))
+    adapted = load(make_family(tmp_path, "mistral"))
     stir(adapted)
     loss, batch = TargetLoss(adapted.model), pack([make_bin((9, 7))])
     norm, before = adapted.base.model.norm, loss(batch)
@@ -62,3 +67,24 @@ def test_a_kernel_that_computes_something_else_is_found(
     with available(FastPath.LIGER), pytest.raises(YetoError, match=f"{name} differs"):
         liger.switch(adapted, loss, batch)
     assert "forward" not in vars(norm) and torch.equal(loss(batch), before)
+
+
+def test_the_block_takes_only_the_kernels_that_are_right(tmp_path, any_device, capsys):
+    def candidate(kind, factor):
+        def compute(operation, ends, *tensors):
+            calls.append(kind)
+            return tree_map(factor.__mul__, operation.reference(ends, *tensors))
+
+        any_device.setitem(plan.TABLE, kind, [plan.Candidate(kind.name, FastPath.LIGER, compute)])
+
+    adapted, calls = load(make_family(tmp_path, "qwen3")), []
+    loss, batch = TargetLoss(adapted.model), pack([make_bin((9, 7))])
+    before = loss(batch)
+    any_device.setattr(liger, "_setup_problem", lambda _: None)
+    for kind, factor in ((Norm, 1), (Rotary, 1.04), (SwiGlu, 1)):
+        candidate(kind, torch.tensor(factor))
+    with available(FastPath.LIGER), pytest.raises(YetoError, match="differs"):
+        liger.switch(adapted, loss, batch)
+    calls.clear()
+    assert torch.equal(loss(batch), before) and set(calls) == {Norm, SwiGlu}
+    assert "the rotary embedding is not used" in capsys.readouterr().err

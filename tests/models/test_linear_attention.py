@@ -16,10 +16,12 @@ from shared.training.meta_counter import Counted
 from torch.nn import functional
 
 from yeto.backends.torch import cuda
+from yeto.decoder import linear_attention
+from yeto.decoder.layout import Layout
 from yeto.kernels import plan, recurrent
 from yeto.kernels.recurrent import DeltaRule, MambaScan
 from yeto.learner.fast_paths import FastPath
-from yeto.tasks.causal_lm import attention, linear_attention
+from yeto.tasks.causal_lm import attention
 
 CPU = torch.device("cpu")
 
@@ -34,7 +36,9 @@ def count_layer(length):
         states = torch.empty(1, length, 4096, dtype=torch.bfloat16, requires_grad=True)
     assert linear_attention.install(layer)
     with Counted() as counted:
-        layer(states, **{linear_attention.ROWS: (0, length)}).sum().backward()
+        layer(
+            states, **linear_attention.keywords(layer, Layout.of((0, length), CPU))
+        ).sum().backward()
     return counted
 
 
@@ -126,7 +130,7 @@ def test_installed_kernels_get_all_rows_in_one_call(on_gpu, family, packages, ca
     said = capsys.readouterr()
     assert "of flash-linear-attention" in said.out and "slower" not in said.out + said.err
     kernels.calls.clear()
-    with attention.rows((0, 3, 10, 30), 30):
+    with Layout.of((0, 3, 10, 30), CPU).applied():
         model(input_ids=torch.arange(30)[None], use_cache=False)
     assert kernels.calls == calls
 

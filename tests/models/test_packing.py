@@ -58,7 +58,7 @@ def test_rows_have_the_loss_and_gradients_that_they_have_alone(family, tmp_path)
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
 def test_a_leak_below_the_rounding_error_is_found(dtype, tmp_path):
     model = open_published(make_published(tmp_path, "llama"), dtype)
-    model.model.layers[0].mlp.register_forward_hook(lambda _m, _in, out: out + 1e-9 * out.cumsum(1))
+    model.model.layers[0].register_forward_hook(lambda _m, _in, out: out + 1e-9 * out.cumsum(1))
     assert not attention.choose(model, "auto", CPU)
 
 
@@ -79,7 +79,7 @@ def test_the_real_smollm2_is_packed_in_bf16():
     folder = subprocess.check_output(command, env=os.environ | {"HF_HUB_OFFLINE": "0"}, text=True)
     model = open_published(Path(folder.strip()), torch.bfloat16).requires_grad_(False)
     assert attention.choose(model, "auto", CPU)
-    assert model.config._attn_implementation == attention.OWN
+    assert model.config._attn_implementation == attention.BLOCK
 
 
 @VARIANT

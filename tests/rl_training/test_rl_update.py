@@ -24,6 +24,7 @@ from shared.rl.rl_trainer_fixtures import (
 )
 from transformers import TopKLogitsWarper, TopPLogitsWarper
 
+from yeto.decoder import head
 from yeto.errors import YetoError
 from yeto.learner.exchange.boundary import SavedSession
 from yeto.learner.ranks import Ranks
@@ -32,7 +33,6 @@ from yeto.rl.samples import Episode, Group
 from yeto.rl.trainers.native_batch import distribute
 from yeto.rl.trainers.native_task import PolicyTask
 from yeto.rl.trainers.port import TrainingSample, tolerance_for
-from yeto.tasks.causal_lm import chunked_head
 from yeto.tasks.causal_lm.logprobs import TargetLogprobs
 
 ALGORITHMS = ["grpo", "dr_grpo", "dapo", "rloo", "reinforce_pp", "gspo", "cispo", "ppo"]
@@ -214,14 +214,14 @@ def test_the_tolerance_follows_the_engines_precision_too(flags, name):
 @pytest.fixture
 def logits(monkeypatch):
     """The shapes of all logits that are computed."""
-    shapes, chunks = [], chunked_head._chunks
+    shapes, chunks = [], head._chunks
 
     def noted(*arguments):
         for chunk in chunks(*arguments):
             shapes.append(chunk.logits.shape)
             yield chunk
 
-    monkeypatch.setattr(chunked_head, "_chunks", noted)
+    monkeypatch.setattr(head, "_chunks", noted)
     return shapes
 
 
@@ -229,15 +229,18 @@ def test_a_round_of_one_step_computes_each_needed_token_once(base, logits):
     ours, inputs = native(base), []
     model = ours.trainer.parameters().base
     groups = make_round()[::2]
+    logits.clear()  # Those of the check at start.
     with model.get_input_embeddings().register_forward_hook(lambda *io: inputs.append(io[2].shape)):
         report = ours.updater.run(groups, 0, 1e-3)
-    # The prompt of 4 tokens, and responses of 3 and 9 without their last one.
-    assert (inputs, logits) == ([(1, 4 + 2 + 8, 32)], [(1 + 2 + 8, VOCABULARY)])
+    # The prompt of 4 tokens, and responses of 3 and 9 without their last one. The first
+    # response is there twice, and each of its targets has logits.
+    assert (inputs, logits) == ([(1, 4 + 2 + 8, 32)], [(2 * 3 + 9, VOCABULARY)])
     assert report.steps == 1 and report.mismatch is not None
 
 
 def test_logits_exist_only_in_chunks(base, logits):
     ours, kept = native(base, "--loss-chunk", 4 * VOCABULARY * 4), []
+    logits.clear()  # Those of the check at start.
 
     def note(tensor):
         kept.append(tensor.shape)
@@ -291,7 +294,7 @@ def test_dropout_is_off_and_checkpointing_still_works(tmp_path):
     with (
         ours.trainer.parameters()
         .base.model.layers[0]
-        .self_attn.register_forward_pre_hook(lambda *_: calls.append(1))
+        .self_attn.o_proj.register_forward_pre_hook(lambda *_: calls.append(1))
     ):
         assert ours.updater.run(groups, 0, 1e-3).mismatch < 1e-5
     assert len(calls) == 2

@@ -13,12 +13,12 @@ from shared.training.loading import make_options, random_adapter
 from yeto.backends.torch import _lora_groups, lora
 from yeto.backends.torch.autoscale import MicroBatches
 from yeto.backends.torch.trainer import TorchTrainer
+from yeto.decoder import block, shared_prefixes
 from yeto.errors import YetoError
 from yeto.learner import fast_paths
 from yeto.learner.checks.backend import load_backend
 from yeto.learner.process.crash import is_out_of_memory, suspect_of
 from yeto.learner.ranks import Ranks
-from yeto.tasks.causal_lm import prefixes
 from yeto.tasks.causal_lm.loss import TargetLoss
 
 OUT_OF_MEMORY = [
@@ -75,7 +75,8 @@ def error_of(call):
     ("name", "places"),
     [
         ("lora", [(_lora_groups, "project"), (lora, "project")]),
-        ("shared-prefixes", [(prefixes._Spread, "apply")]),
+        ("shared-prefixes", [(shared_prefixes._Spread, "apply")]),
+        ("decoder-block", [(block, "_mlp")]),
     ],
 )
 def test_a_failing_path_is_named_and_the_same_is_trained_without_it(

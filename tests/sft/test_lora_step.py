@@ -27,13 +27,11 @@ def gradients(optimizer, batches=BATCHES):
 
 
 def expect_pefts_gradients(optimizer, tolerance, batches=BATCHES):
-    from peft.tuners.lora.layer import Linear
-
     from yeto.backends.torch.lora import LoraLinear
 
     found = gradients(optimizer, batches)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(LoraLinear, "forward", Linear.forward)
+        patch.setattr(LoraLinear, "is_fast", False)
         expected = gradients(optimizer, batches)
     for name, ours, theirs in zip(optimizer._adapted.names, found, expected, strict=True):
         assert (ours - theirs).norm() <= tolerance * theirs.norm(), name
@@ -84,8 +82,9 @@ def test_a_pass_may_use_the_model_twice(folder):
     expect_pefts_gradients(start(folder, loss=Twice), 1e-4)
 
 
-def test_a_pass_that_runs_out_of_memory_leaves_nothing_behind(folder):
-    optimizer = start(folder)
+def test_a_pass_that_runs_out_of_memory_leaves_nothing_behind(tmp_path):
+    """In Transformers' layers, a group keeps outputs between the calls of its layers."""
+    optimizer = start(make_family(tmp_path, "mistral"))
     expected = gradients(optimizer)
     layer = optimizer._adapted.base.model.layers[0]
 
@@ -102,8 +101,8 @@ def test_a_pass_that_runs_out_of_memory_leaves_nothing_behind(folder):
         torch.testing.assert_close(gradients(optimizer), expected, rtol=0, atol=0)
 
 
-def test_layers_whose_inputs_differ_after_all_are_computed_separately(folder):
-    optimizer = start(folder, "--gradient-checkpointing=on")
+def test_layers_whose_inputs_differ_after_all_are_computed_separately(tmp_path):
+    optimizer = start(make_family(tmp_path, "mistral"), "--gradient-checkpointing=on")
     keys = optimizer._adapted.base.model.layers[1].self_attn.k_proj
     keys.register_forward_pre_hook(lambda _, inputs: -inputs[0])
     for _ in range(2):

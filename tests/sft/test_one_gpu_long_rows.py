@@ -19,11 +19,11 @@ from yeto.backends.torch import _activation_offload, _cpu_recomputation, _sizing
 from yeto.backends.torch._activation_offload import ActivationOffload
 from yeto.backends.torch._tiled_mlp import TiledMlp
 from yeto.backends.torch.trainer import TorchTrainer
+from yeto.decoder import linear_attention
 from yeto.errors import YetoError
 from yeto.learner.options import parse
 from yeto.learner.ranks import Ranks
 from yeto.self_test.inputs import MODELS, write_models
-from yeto.tasks.causal_lm import linear_attention
 
 LAYERS, WIDTH, WORDS = 6, 64, 300
 SIZES = dict(num_hidden_layers=LAYERS, hidden_size=WIDTH, head_dim=16, intermediate_size=512)
@@ -110,7 +110,8 @@ def watch(trainer, monkeypatch):
         seen["tokens"] = max(seen["tokens"], inputs[0][..., 0].numel())
 
     monkeypatch.setattr(_activation_offload.HostMemory, "start_copy", counted)
-    next(trainer.parameters().decoder_layers[-1].mlp.children()).register_forward_pre_hook(note)
+    mlp = trainer.parameters().decoder_layers[-1].mlp
+    getattr(mlp, "down_proj", next(mlp.children())).register_forward_pre_hook(note)
     return seen
 
 

@@ -24,11 +24,12 @@ from shared.models.vision_fixtures import (
 )
 from shared.models.vision_rows import ANSWER_TOKENS, rows_of
 
+from yeto.decoder.head import Sampler
 from yeto.errors import YetoError
 from yeto.learner.base import open_base
 from yeto.tasks.causal_lm import attention, prefixes
 from yeto.tasks.causal_lm.batch import pack, pad
-from yeto.tasks.causal_lm.logprobs import Sampler, TargetLogprobs
+from yeto.tasks.causal_lm.logprobs import TargetLogprobs
 from yeto.tasks.causal_lm.model import load_adapted
 from yeto.tasks.vision import encoder, parts
 from yeto.tasks.vision.inputs import VisionInputs

@@ -13,8 +13,8 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils.checkpoint import checkpoint
 
 from yeto.kernels.check import Comparison
-from yeto.kernels.operation import ENDS, Compute, Operation, Sample
-from yeto.kernels.rows import Ends, lengths
+from yeto.kernels.operation import Compute, Operation, Sample
+from yeto.kernels.rows import Ends, attention_offsets, lengths
 
 BLOCK_SCORES = 1 << 26  # The most scores in a block of queries: 256 MiB in float32.
 _NPU_WIDTH_MAX = 512
@@ -123,8 +123,8 @@ class Kernel:
 @dataclass(frozen=True)
 class Attention(Operation):
     """Causal attention within rows, without dropout: queries, keys, values and perhaps sinks in,
-    [batch, length, heads, width] out. With `query_ends`, which only kernels take, each row has
-    queries only for its last tokens."""
+    [batch, length, heads, width] out. Kernels take the rows as `Offsets`. In a comparison with
+    `query_ends`, each row has queries only for its last tokens."""
 
     name = "attention"
     slack = 1.5  # FlashAttention's backward pass starts from its rounded output.
@@ -169,16 +169,18 @@ class Attention(Operation):
         ]
 
     def run(self, kernel: Compute, ends: Ends, *tensors: torch.Tensor) -> torch.Tensor:
-        if self.query_ends is None:
-            return kernel(self, ends, *tensors)
-        kept = list(zip(ENDS[1:], lengths(self.query_ends), strict=True))
+        queries = self.query_ends or ends
+        kept = list(zip(ends[1:], lengths(queries), strict=True))
 
         def last(tensor: torch.Tensor, dim: int) -> torch.Tensor:
+            if self.query_ends is None:
+                return tensor
             return torch.cat([tensor.narrow(dim, end - count, count) for end, count in kept], dim)
 
         if kernel is Attention.reference:
             return last(self.reference(ends, *tensors), 1)
-        return kernel(self, ends, last(tensors[0], 2), *tensors[1:])
+        offsets = attention_offsets(queries, ends, 1, tensors[0].device)
+        return kernel(self, offsets, last(tensors[0], 2), *tensors[1:])
 
 
 @dataclass(frozen=True)

@@ -14,8 +14,7 @@ from torch.nn import functional
 
 from yeto.kernels import flash_operator
 from yeto.kernels.attention import Attention
-from yeto.kernels.flash_operator import Layout
-from yeto.kernels.rows import Ends, lengths, offsets
+from yeto.kernels.rows import Offsets
 from yeto.learner.fast_paths import FastPath, claim
 
 VARLEN = "PyTorch's variable-length FlashAttention"
@@ -30,35 +29,32 @@ claim(FastPath.FLASH_ATTENTION, __name__, flash_operator.__name__)
 
 
 def with_pytorch(
-    operation: Attention, ends: Ends, *tensors: torch.Tensor, version: int
+    operation: Attention, offsets: Offsets, *tensors: torch.Tensor, version: int
 ) -> torch.Tensor:
     _activate(version)
-    layout = _layout(operation, ends, tensors[0])
-    return in_layout(tensors, layout, operation.scale, operation.window)
+    return in_offsets(tensors, offsets, operation.scale, operation.window)
 
 
-def in_layout(
-    tensors: tuple[torch.Tensor, ...], layout: Layout, scale: float, window: int | None
+def in_offsets(
+    tensors: tuple[torch.Tensor, ...], offsets: Offsets, scale: float, window: int | None
 ) -> torch.Tensor:
     """PyTorch's operator on the tensors of `Attention`. Compiled layers call this."""
     sinks = tensors[3] if tensors[3:] else None
-    reach = _reach(layout, window)
-    attend = partial(flash_operator.attend, sinks=sinks, layout=layout, scale=scale, reach=reach)
+    reach = _reach(offsets, window)
+    attend = partial(flash_operator.attend, sinks=sinks, offsets=offsets, scale=scale, reach=reach)
     return _flat(attend, *tensors[:3])
 
 
-def with_package(operation: Attention, ends: Ends, *tensors: torch.Tensor) -> torch.Tensor:
+def with_package(operation: Attention, offsets: Offsets, *tensors: torch.Tensor) -> torch.Tensor:
     from flash_attn import flash_attn_varlen_func
-
-    layout = _layout(operation, ends, tensors[0])
 
     def attend(*heads: torch.Tensor) -> torch.Tensor:
         return flash_attn_varlen_func(
             *heads,
-            *layout,
+            *offsets,
             softmax_scale=operation.scale,
             causal=True,
-            window_size=(_reach(layout, operation.window), 0),
+            window_size=(_reach(offsets, operation.window), 0),
             softcap=operation.softcap or 0.0,
             deterministic=torch.are_deterministic_algorithms_enabled(),
         )
@@ -98,14 +94,8 @@ def _shape_obstacle(operation: Attention) -> str | None:
     return None
 
 
-def _layout(operation: Attention, ends: Ends, query: torch.Tensor) -> Layout:
-    queries = operation.query_ends or ends
-    starts = [offsets(one, len(query), query.device) for one in (queries, ends)]
-    return starts[0], starts[1], max(lengths(queries)), max(lengths(ends))
-
-
-def _reach(layout: Layout, window: int | None) -> int:
-    return -1 if window is None or window >= layout[3] else window - 1
+def _reach(offsets: Offsets, window: int | None) -> int:
+    return -1 if window is None or window >= offsets.longest_keys else window - 1
 
 
 def _flat(

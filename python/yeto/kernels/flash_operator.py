@@ -14,8 +14,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-# The int32 offsets of the rows of queries and of keys, and the lengths of their longest rows.
-Layout = tuple[Tensor, Tensor, int, int]
+from yeto.kernels.rows import Offsets
 
 
 def attend(
@@ -23,13 +22,13 @@ def attend(
     key: Tensor,
     value: Tensor,
     sinks: Tensor | None,
-    layout: Layout,
+    offsets: Offsets,
     scale: float,
     reach: int,
 ) -> Tensor:
     """Causal attention of contiguous [tokens, heads, width] in half precision. `sinks` are [heads].
     A token sees `reach` tokens before itself, or all of its row if that is -1."""
-    return _Attention.apply(query, key, value, sinks, (*layout, reach < 0, scale, reach))
+    return _Attention.apply(query, key, value, sinks, (*offsets, reach < 0, scale, reach))
 
 
 class _Attention(torch.autograd.Function):

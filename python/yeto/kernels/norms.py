@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Kernels that replace the forward pass of a Transformers layer, which is their reference."""
+"""RMS norms (Zhang and Sennrich, 2019), and a whole model that Liger has changed."""
 
 from collections.abc import Callable
-from copy import copy
 from dataclasses import dataclass, field
-from typing import Any, Self
 
 import torch
+from torch.nn import functional
 
 from yeto.kernels.check import Comparison
 from yeto.kernels.operation import ENDS, Compute, Operation, Sample
@@ -40,47 +39,72 @@ class Layers(Operation):
 
 @dataclass(frozen=True)
 class Norm(Operation):
+    """The weight [width] and the input [..., width] in. `offset` is added to the weight. A norm
+    that `is_wide` multiplies by it in float32, and the others after rounding to the input's type.
+
+    A kernel without an offset may overwrite the output's gradient."""
+
     name = "the RMS norm"
     time = 0
 
-    kind: type
     width: int
-    layer: Any = field(compare=False)
+    eps: float
+    offset: float
+    is_wide: bool
 
     @classmethod
-    def of(cls, layer: Any, dtype: torch.dtype) -> Self:
-        width = len(layer.weight)
-        shape = (_MANY_ROWS if width <= _NARROW else ENDS[-1], width)
-        names = ("the input", "the gate") if cls is GatedNorm else ("the input",)
-        inputs = [Sample(name, shape, dtype, 0) for name in names]
-        samples = [Sample("the weight", (width,), dtype), *inputs]
-        return cls(dtype, samples, type(layer), width, layer)
+    def of(
+        cls, width: int, dtype: torch.dtype, eps: float, offset: float = 0, is_wide: bool = False
+    ) -> "Norm":
+        return cls(dtype, _samples(width, dtype, "the input"), width, eps, offset, is_wide)
 
     def reference(self, ends: Ends, *tensors: torch.Tensor) -> torch.Tensor:
-        return self.call(type(self.layer).forward, *tensors)
-
-    def call(self, forward: Any, weight: torch.Tensor, *inputs: torch.Tensor) -> torch.Tensor:
-        """`forward` of the layer with another weight. Its own may be sharded."""
-        other = copy(self.layer)
-        other._parameters = {"weight": weight}
-        return forward(other, *inputs)
+        weight, x = tensors
+        normed = _normalized(x, self.eps)
+        if self.is_wide:
+            return (normed * (self.offset + weight.float())).to(x.dtype)
+        return (self.offset + weight if self.offset else weight) * normed.to(x.dtype)
 
 
 @dataclass(frozen=True)
-class GatedNorm(Norm):
+class GatedNorm(Operation):
+    """As `Norm`, times the SiLU of a gate [..., width]."""
+
     name = "the gated norm"
+    time = 0
+
+    width: int
+    eps: float
+
+    @classmethod
+    def of(cls, width: int, dtype: torch.dtype, eps: float) -> "GatedNorm":
+        return cls(dtype, _samples(width, dtype, "the input", "the gate"), width, eps)
+
+    def reference(self, ends: Ends, *tensors: torch.Tensor) -> torch.Tensor:
+        weight, x, gate = tensors
+        normed = weight * _normalized(x, self.eps).to(x.dtype)
+        return (normed * functional.silu(gate.float())).to(x.dtype)
 
 
-def with_liger(operation: Norm, _ends: Ends, *tensors: torch.Tensor) -> torch.Tensor:
-    """For a layer that Liger has given its settings and its forward pass."""
-    return operation.call(operation.layer.forward.__func__, *tensors)
+def with_liger(operation: Norm, _ends: Ends, weight: torch.Tensor, x: torch.Tensor) -> torch.Tensor:
+    from liger_kernel.ops import LigerRMSNormFunction
+
+    casting, in_place = "gemma" if operation.is_wide else "llama", not operation.offset
+    return LigerRMSNormFunction.apply(x, weight, operation.eps, operation.offset, casting, in_place)
 
 
 def with_fla(operation: GatedNorm, _ends: Ends, *tensors: torch.Tensor) -> torch.Tensor:
-    return operation.call(gated_forward, *tensors)
-
-
-def gated_forward(norm: Any, states: torch.Tensor, gate: torch.Tensor) -> torch.Tensor:
     from fla.modules.norm.fused_norm_gate import rms_norm_gated
 
-    return rms_norm_gated(states, gate, norm.weight, None, eps=norm.variance_epsilon)
+    weight, x, gate = tensors
+    return rms_norm_gated(x, gate, weight, None, eps=operation.eps)
+
+
+def _samples(width: int, dtype: torch.dtype, *names: str) -> list[Sample]:
+    shape = (_MANY_ROWS if width <= _NARROW else ENDS[-1], width)
+    return [Sample("the weight", (width,), dtype), *(Sample(one, shape, dtype, 0) for one in names)]
+
+
+def _normalized(x: torch.Tensor, eps: float) -> torch.Tensor:
+    wide = x.float()
+    return wide * torch.rsqrt(wide.pow(2).mean(-1, keepdim=True) + eps)

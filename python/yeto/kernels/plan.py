@@ -22,6 +22,8 @@ from yeto.kernels import (
     flash_attention,
     norms,
     recurrent,
+    rotary,
+    swiglu,
 )
 from yeto.kernels.attention import Attention, LongAttention
 from yeto.kernels.operation import Compute, Operation
@@ -107,6 +109,8 @@ TABLE: dict[type[Operation], tuple[Candidate, ...]] = {
     ),
     norms.Layers: (_liger("Liger", norms.Layers.reference, obstacle=lambda one, _: one.obstacle),),
     norms.Norm: (_liger("Liger's norm", norms.with_liger),),
+    rotary.Rotary: (_liger("Liger's rotary embedding", rotary.with_liger),),
+    swiglu.SwiGlu: (_liger("Liger's SwiGLU", swiglu.with_liger),),
     norms.GatedNorm: (
         replace(
             _recurrent("the gated norm of flash-linear-attention", norms.with_fla, "fla"),
@@ -160,6 +164,10 @@ class KernelPlan:
     def kernel(self, operation: Operation) -> Compute | None:
         """None stands for the reference, which also computes what the plan does not have."""
         return self._kernels.get(operation)
+
+    def bound(self, operation: Operation) -> Callable[..., Any]:
+        """The kernel or the reference of an operation that knows no rows. It takes the tensors."""
+        return partial(self.kernel(operation) or type(operation).reference, operation, ())
 
     def of(self, kind: type[Operation]) -> list[Choice]:
         return [one for one in self.choices if type(one.operation) is kind]

@@ -18,6 +18,7 @@ FAILED_VARIABLE = "YETO_FAILED_FAST_PATHS"
 class FastPath(Enum):
     COMPILE = "torch-compile"
     CUDNN_ATTENTION = "cudnn-attention"
+    DECODER_BLOCK = "decoder-block"
     EXPERTS = "experts"
     FLASH_ATTENTION = "flash-attention"
     LIGER = "liger"

@@ -19,6 +19,7 @@ from torch.utils._pytree import tree_leaves, tree_map_only
 from yeto.backends.torch._pinned import pinned_like, start_copies
 from yeto.backends.torch.devices import device_kind
 from yeto.backends.torch.trainer import TorchTrainer
+from yeto.decoder import block, linear_attention
 from yeto.kernels.plan import plan_of
 from yeto.kernels.recurrent import Recurrent
 from yeto.learner.options import parse
@@ -28,7 +29,6 @@ from yeto.self_test._stopwatch import Times, time_function
 from yeto.self_test.cases import BITSANDBYTES, LONG_ROWS, NF4, Case, skipped
 from yeto.self_test.compare import captured_warnings
 from yeto.self_test.inputs import MODELS, write_models, write_rows
-from yeto.tasks.causal_lm import attention, linear_attention
 from yeto.tasks.causal_lm.decoder import decoder_of
 
 # Two layers of Qwen3-8B, Qwen3.5-9B and Qwen3-30B-A3B. To save disk space they have a smaller
@@ -81,12 +81,12 @@ class _Training:
         self.kernels = plan_of(trainer.parameters().base)
 
     def time_call(self, owner: Any, name: str = "forward") -> Times:
-        """Forward and backward of the first call of `owner.name` in a step."""
+        """Both passes of a step's first call of `owner.name` whose input has a gradient."""
         function = getattr(owner, name)
         found: list[Times] = []
 
         def timed(*args: Any, **kwargs: Any) -> Any:
-            if not found:
+            if not found and any(getattr(one, "requires_grad", 0) for one in tree_leaves(args)):
                 run = partial(_forward_backward, function, (args, kwargs), [])
                 found.append(time_function(run, self.device))
             return function(*args, **kwargs)
@@ -122,7 +122,13 @@ def _host_cost(training: _Training) -> Times:
 
 
 def _mlp(training: _Training) -> Times:
-    return training.time_call(training.layer.mlp)
+    if hasattr(training.layer.mlp, "experts"):
+        return training.time_call(training.layer.mlp)
+    return training.time_call(block, "_mlp")
+
+
+def _norm(training: _Training) -> Times:
+    return training.time_call(training.layer.block_kernels, "norm")
 
 
 def _layer(training: _Training) -> Times:
@@ -155,8 +161,8 @@ JOBS: dict[Case, Paths] = {
     Case("dense", "half", model="qwen3"): {
         "whole step": _whole_step,
         "whole layer": _layer,
-        "attention": lambda training: training.time_call(attention, "_causal"),
-        "norm": lambda training: training.time_call(training.layer.input_layernorm),
+        "attention": lambda training: training.time_call(block, "attend_rows"),
+        "norm": _norm,
         "LoRA": _mlp,
         "loss": lambda training: training.time_call(training.loss, "_selected"),
         "pinned copies": _pinned_copies,

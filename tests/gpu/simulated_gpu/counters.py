@@ -98,6 +98,11 @@ def count_call(name, cost, read=(), written=(), seconds=None):
     counts.place_seconds[place] += seconds
 
 
+def _is_layer(frame):
+    name = f"{frame.f_globals['__name__']}.{frame.f_code.co_qualname}"
+    return name.endswith(("DecoderLayer.forward", "decoder.block.forward"))
+
+
 def count_sync(whole_device=False):
     if whole_device:
         timeline.synchronize_device()
@@ -108,7 +113,9 @@ def count_sync(whole_device=False):
         frame = frame.f_back
     line = f"{Path(*Path(frame.f_code.co_filename).parts[-2:])}:{frame.f_lineno}"
     counts.syncs[line] += 1
-    while frame and not frame.f_code.co_qualname.endswith("DecoderLayer.forward"):
+    while frame and not _is_layer(frame):
         frame = frame.f_back
     if frame:
-        counts.sync_layers.setdefault(line, []).append(id(frame.f_locals["self"]))
+        counts.sync_layers.setdefault(line, []).append(
+            id(frame.f_locals[frame.f_code.co_varnames[0]])
+        )

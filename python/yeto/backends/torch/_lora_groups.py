@@ -49,9 +49,13 @@ class LoraGroup:
         for layer in self.layers:
             layer.input_group = None
 
+    def outputs(self, x: torch.Tensor, source: Recomputed | None = None) -> Sequence[torch.Tensor]:
+        """Of all layers."""
+        return project(x, self.projections(), source, self.prepared)
+
     def output(self, layer: Any, x: torch.Tensor, source: Recomputed | None) -> torch.Tensor:
         if layer is self.layers[0]:
-            out, *others = project(x, self.projections(), source, self.prepared)
+            out, *others = self.outputs(x, source)
             self._outputs = dict(zip(self.layers[1:], others, strict=True))
             self._input = x
             self._input_version = x._version

@@ -52,13 +52,18 @@ def _is_mlp(module: torch.nn.Module) -> bool:
 
 def _forward(mlp: Any, *args: Any, **kwargs: Any) -> Any:
     """An MLP with more inputs than the hidden states, such as token ids, is computed whole."""
-    has_one_input = len(args) == 1 and not kwargs
-    if torch.compiler.is_compiling() or not (has_one_input and mlp.tiling.applies_to(args[0])):
+    if len(args) != 1 or kwargs:
         return mlp.whole_forward(*args, **kwargs)
-    (x,) = args
+    return in_tiles(mlp, mlp.whole_forward, args[0])
+
+
+def in_tiles(mlp: Any, forward: Callable[[torch.Tensor], Any], x: torch.Tensor) -> Any:
+    """What `forward`, which computes `mlp`, gives for `x`. It is tiled if a `TiledMlp` says so."""
+    if torch.compiler.is_compiling() or not (hasattr(mlp, "tiling") and mlp.tiling.applies_to(x)):
+        return forward(x)
     device = x.device.type
     tiles = _Tiles(
-        mlp.whole_forward,
+        forward,
         mlp.tiling.tile_tokens,
         (device, torch.get_autocast_dtype(device), torch.is_autocast_enabled(device)),
         kind_of(x.device).rng_state(),

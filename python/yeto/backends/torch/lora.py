@@ -17,7 +17,7 @@ from yeto.backends.torch._lora_groups import LoraGroup
 from yeto.backends.torch._lora_products import Projection, Recomputed, project
 from yeto.learner.fast_paths import FastPath, is_on
 
-__all__ = ["LoraLinear", "Recomputed", "dense_weight"]
+__all__ = ["LoraLinear", "dense_weight"]
 
 
 def dense_weight(base: Any) -> torch.Tensor:
@@ -52,17 +52,9 @@ class LoraLinear(Linear):
     def forward(
         self, x: torch.Tensor, *args: Any, source: Recomputed | None = None, **kwargs: Any
     ) -> torch.Tensor:
-        name = self.active_adapters[0] if len(self.active_adapters) == 1 else None
-        base = self.base_layer
-        simple = (
-            is_on(FastPath.LORA)
-            and name in self.lora_A
-            and not _has_own_forward(base)
-            and not (args or kwargs or self.disable_adapters or self.merged)
-            and (not self.training or isinstance(self.lora_dropout[name], torch.nn.Identity))
-        )
-        if not simple:
+        if args or kwargs or not self.is_fast:
             return super().forward(x, *args, **kwargs)
+        name, base = self.active_adapters[0], self.base_layer
         if self.input_group is not None and not x.is_inference():  # Those have no version to check.
             return self.input_group.output(self, x, source)
         projection = self.projection()
@@ -72,6 +64,17 @@ class LoraLinear(Linear):
         magnitude = self.lora_magnitude_vector[name].weight
         out = out * _dora_scale(projection.a, projection.b, base, projection.scale, magnitude)
         return (out if base.bias is None else out + base.bias).to(x.dtype)
+
+    @property
+    def is_fast(self) -> bool:
+        """Whether a call now would do without PEFT's forward pass."""
+        name = self.active_adapters[0] if len(self.active_adapters) == 1 else None
+        return (
+            is_on(FastPath.LORA)
+            and name in self.lora_A
+            and not (_has_own_forward(self.base_layer) or self.disable_adapters or self.merged)
+            and (not self.training or isinstance(self.lora_dropout[name], torch.nn.Identity))
+        )
 
     @property
     def is_plain(self) -> bool:

@@ -16,6 +16,7 @@ from yeto.backends.torch._lora_step import LoraStep
 from yeto.backends.torch.devices import kind_of
 from yeto.backends.torch.model import base_of, disable_dropout
 from yeto.backends.torch.shard import blocks, run_sharded
+from yeto.decoder.head import Sampler
 from yeto.learner.base import BaseFolder
 from yeto.learner.log import log
 from yeto.learner.options import Options
@@ -23,7 +24,7 @@ from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm import attention, layers, liger
 from yeto.tasks.causal_lm._lora_selection import linear_targets
 from yeto.tasks.causal_lm.batch import Batch
-from yeto.tasks.causal_lm.logprobs import Sampler, TargetLogprobs
+from yeto.tasks.causal_lm.logprobs import TargetLogprobs
 from yeto.tasks.causal_lm.model import add_adapter, load_base
 from yeto.tasks.causal_lm.placement import Placement
 

@@ -16,6 +16,7 @@ from yeto.backends.torch._sizing import RankStep
 from yeto.backends.torch.offload import offload, restore
 from yeto.backends.torch.shard import gather_rows
 from yeto.backends.torch.trainer import TorchTrainerBase
+from yeto.decoder.head import Sampler
 from yeto.learner.base import stored_format
 from yeto.learner.batches import Work
 from yeto.learner.log import log
@@ -36,7 +37,6 @@ from yeto.rl.trainers.port import (
     tolerance_for,
 )
 from yeto.rl.trainers.servable import ServableWeights, probe_sample
-from yeto.tasks.causal_lm.logprobs import Sampler
 
 _BIN_TOKENS_MIN = 2048  # Shorter packed sequences would make more passes than needed.
 _PASS_BINS_MAX = 8

@@ -10,15 +10,16 @@ from megatron.core import parallel_state
 from yeto.backends.megatron.stage import Stage
 from yeto.backends.megatron.trainer import MegatronTrainerBase, configure_megatron
 from yeto.backends.torch.model import TrainableModel
+from yeto.decoder.head import Sampler
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.rl.algorithms import AlgorithmSpec
 from yeto.rl.trainers.native import NativeTrainer
 from yeto.rl.trainers.native_batch import Bin, PolicyBatch, collate
 from yeto.rl.trainers.native_task import PolicyLoss, PolicyTask
-from yeto.tasks.causal_lm._split_rows import OwnPart
+from yeto.tasks.causal_lm._own_part import OwnPart, whole
 from yeto.tasks.causal_lm.batch import Batch
-from yeto.tasks.causal_lm.logprobs import Sampler, TargetLogprobs
+from yeto.tasks.causal_lm.logprobs import TargetLogprobs
 from yeto.tasks.causal_lm.megatron import MegatronCausalModel
 from yeto.tasks.causal_lm.megatron_attention import attention_class
 from yeto.tasks.causal_lm.megatron_logprobs import SplitHead
@@ -34,7 +35,7 @@ class _Logprobs(TargetLogprobs):
         self._stage = stage
 
     def _states(self, batch: Batch) -> tuple[torch.Tensor, OwnPart]:
-        return vars(self).pop("states")[None], OwnPart(batch)
+        return vars(self).pop("states")[None], whole(batch)
 
     def _active_head(self) -> SplitHead:
         return SplitHead(self._stage.model, self._stage.chunk_bytes)

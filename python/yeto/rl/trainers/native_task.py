@@ -13,6 +13,8 @@ from yeto.backends.pretrained import load_tokenizer
 from yeto.backends.serving import ServingFiles
 from yeto.backends.torch._context_parallel import group_of, whole
 from yeto.backends.torch.model import TrainableModel, disable_dropout
+from yeto.decoder import linear_attention
+from yeto.decoder.head import Sampler
 from yeto.errors import YetoError
 from yeto.kernels.attention import Attention
 from yeto.learner.base import BaseFolder
@@ -24,11 +26,11 @@ from yeto.rl.trainers.batch_loss import BatchLoss, split_scores
 from yeto.rl.trainers.native_batch import Bin, PolicyBatch, collate
 from yeto.rl.trainers.port import Scores
 from yeto.rl.trainers.value_head import ValueHead
-from yeto.tasks.causal_lm import linear_attention, prefixes
+from yeto.tasks.causal_lm import prefixes
 from yeto.tasks.causal_lm.artifact import Saver
 from yeto.tasks.causal_lm.batch import Batch
 from yeto.tasks.causal_lm.check import check_policy
-from yeto.tasks.causal_lm.logprobs import Sampler, TargetLogprobs
+from yeto.tasks.causal_lm.logprobs import TargetLogprobs
 from yeto.tasks.causal_lm.model import load_adapted
 from yeto.tasks.causal_lm.task import CausalModel
 from yeto.text._image_limits import ImageLimits

@@ -1,13 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gives a decoder this rank's tokens of a batch that a group of ranks splits.
+"""Checks that a group of ranks can split the rows of a model."""
 
-Attention and recurrent layers find the split in `current`, and exchange tokens for heads.
-"""
-
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
-from contextvars import ContextVar
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import torch
@@ -21,42 +16,6 @@ from yeto.tasks.causal_lm.packing_check import (
 )
 
 _PROBE_TOKENS = 3  # For each rank. Every token is then close to one of another rank.
-
-current: ContextVar[TokenSplit | None] = ContextVar("yeto_split", default=None)
-
-
-@dataclass(frozen=True)
-class OwnPart:
-    """`batch` has this rank's tokens and targets, and the `cu_seqlens` of the whole rows. `join`
-    turns a value for each of these targets into one for each target of the whole batch."""
-
-    batch: Batch
-    join: Callable[[torch.Tensor], torch.Tensor] = lambda values: values
-    tokens: slice = field(default_factory=lambda: slice(None))  # Its place in the whole batch.
-
-
-@contextmanager
-def own_part(batch: Batch) -> Iterator[OwnPart]:
-    """For a forward pass inside."""
-    if batch.group is None:
-        yield OwnPart(batch)
-        return
-    assert batch.position_ids is not None
-    split = TokenSplit(batch.group, batch.ids.shape[1])
-    own = split.own
-    is_own = (batch.positions >= own.start) & (batch.positions < own.stop)
-    numbers = is_own.nonzero()[:, 0]
-    part = replace(
-        batch,
-        ids=batch.ids[:, own],
-        position_ids=batch.position_ids[:, own],
-        positions=batch.positions[numbers] - own.start,
-        labels=batch.labels[numbers],
-        weights=None if batch.weights is None else batch.weights[numbers],
-    )
-    with ExitStack() as stack:
-        stack.callback(current.reset, current.set(split))
-        yield OwnPart(part, split.joiner(numbers, len(batch.labels)), own)
 
 
 def problem(

@@ -1,39 +1,37 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Attention that never crosses a row, registered with transformers' attention interface.
+"""Gives a model the first attention that is right, and Transformers' layers the rows of a pass.
 
-Where the library would hand an L×L matrix to every layer, `RowMask` says where rows begin and how
-far they look back. On CUDA all rows are then one call of a variable-length kernel; where that does
-not apply, and for long rows that cuDNN computes faster, each row is a call of its own. `choose`
-gives a model the first attention that is right.
+The decoder block comes first. Other families keep their layers, and call our attention through
+Transformers' registry. Where the library would hand them an L×L matrix, they get a `RowMask`.
 """
 
 import inspect
 from collections.abc import Callable
-from dataclasses import dataclass, replace
-from functools import partial
+from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
 
 import torch
 
-from yeto.backends.torch._context_parallel import TokenSplit
+from yeto.decoder import linear_attention, stack
+from yeto.decoder.attention import attend_rows, in_compute_dtype, with_whole_keys
+from yeto.decoder.layout import Layout, current
+from yeto.decoder.stack import BLOCK
 from yeto.errors import YetoError, first_line
-from yeto.kernels import cudnn_attention, flash_attention, plan
-from yeto.kernels.attention import Attention, Kernel, LongAttention, row_by_row
+from yeto.kernels import plan
+from yeto.kernels.attention import Attention, Kernel
 from yeto.kernels.check import Comparison
-from yeto.kernels.operation import Operation, compute_dtype
+from yeto.kernels.operation import Operation
 from yeto.kernels.plan import KernelPlan, Recorder, plan_of
 from yeto.kernels.recurrent import Recurrent
-from yeto.kernels.rows import Ends, current, lengths, offsets, rows
+from yeto.kernels.rows import lengths, offsets
 from yeto.learner.fast_paths import FastPath, is_on
 from yeto.learner.log import log
-from yeto.tasks.causal_lm import _split_rows, _tuning, expert_forward, linear_attention, prefixes
+from yeto.tasks.causal_lm import _tuning, expert_forward
 from yeto.tasks.causal_lm._passed_checks import PassedChecks
 from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.packing_check import PackingCheck, Problem, Run
 from yeto.tasks.vision.masks import Span, attend_within_images
-
-__all__ = ["OWN", "RowMask", "Run", "check_backend", "choose", "report", "rows", "scales_by_place"]
 
 OWN = "yeto_rows"
 _MASKED = "yeto_masked"  # Our kernels with the library's masks, for models that edit their masks.
@@ -44,16 +42,12 @@ _rejected: dict[str, Problem] = {}  # Why the last `choose` passed over these at
 
 @dataclass(frozen=True)
 class RowMask:
-    """Row k is [cu_seqlens[k], cu_seqlens[k + 1]); a token sees itself and the `window - 1` tokens
-    of its row before it, or all of them. With `shared`, the layers get only the tokens it keeps.
-    A token in one of the `images` also sees the rest of that image. With a `split`, the layers get
-    only this rank's part of the tokens."""
+    """A token sees itself and the `window - 1` tokens of its row before it, or all of them. A token
+    in one of the `images` also sees the rest of that image."""
 
-    cu_seqlens: tuple[int, ...]
+    layout: Layout
     window: int | None
-    shared: prefixes.SharedPrefixes | None = None
     images: tuple[Span, ...] = ()
-    split: TokenSplit | None = None
 
     def __getitem__(self, index: tuple[slice, ...]) -> "RowMask":
         """Gemma 4 slices its masks to the queries that it keeps, which in training are all."""
@@ -62,28 +56,28 @@ class RowMask:
         return self
 
 
-@dataclass(frozen=True)
-class VarlenRows:
-    """A `RowMask` for compiled layers."""
-
-    starts: torch.Tensor  # As `offsets` gives them.
-    longest: int
-    window: int | None
+def is_own(model: Any) -> bool:
+    """Whether the model's attention takes a `Layout`."""
+    return model.config._attn_implementation in (BLOCK, OWN)
 
 
 def _mask(**arguments: Any) -> Any:
     """The library's hook that makes the masks of a forward pass."""
     from transformers.masking_utils import sdpa_mask
 
-    ends = current.get()
-    if ends is None:  # somebody else's pass, such as generation with a cache
+    layout = current.get()
+    if layout is None:  # somebody else's pass, such as generation with a cache
         return sdpa_mask(**arguments)
     size = arguments.get("local_size")
     if size and size == getattr(arguments.get("config"), "attention_chunk_size", None):
+        if layout.shared or layout.split:
+            raise ValueError("attention in chunks needs whole rows")
         # Attention does not cross a chunk, so each chunk is like a row.
+        ends = layout.ends
         starts = [start for begin, end in pairwise(ends) for start in range(begin, end, size)]
-        ends, size = (*starts, ends[-1]), None
-    return RowMask(ends, size, prefixes.current.get(), split=_split_rows.current.get())
+        device, sequences = layout.offsets.keys.device, arguments["batch_size"]
+        return RowMask(Layout.of((*starts, ends[-1]), device, sequences), None)
+    return RowMask(layout, size)
 
 
 def attend(
@@ -102,61 +96,19 @@ def attend(
         raise ValueError("attention with a learned position bias")
     scale = query.shape[-1] ** -0.5 if scaling is None else scaling
     kernel = Kernel(scale, dropout, more.get("softcap"), more.get("s_aux"))
-    inputs = tuple(tensor.to(compute_dtype(tensor)) for tensor in (query, key, value))
-    if isinstance(attention_mask, VarlenRows):
-        starts, longest = attention_mask.starts, attention_mask.longest
-        layout = (starts, starts, longest, longest)
-        inputs += () if kernel.sinks is None else (kernel.sinks,)
-        return flash_attention.in_layout(inputs, layout, scale, attention_mask.window), None
-    if not isinstance(attention_mask, RowMask):
-        # The compiler cannot read a context variable, and its rows are never split.
-        if not torch.compiler.is_compiling() and _split_rows.current.get():
-            raise ValueError("the model makes its own attention masks")
-        causal = attention_mask is None and query.shape[2] > 1
-        out = kernel(inputs[0], inputs[1], inputs[2], attention_mask, causal)
-        return out.transpose(1, 2).contiguous(), None
-    heads = query.shape[1]
-    if split := attention_mask.split:
-        by_heads = (split.by_heads(one[0].transpose(0, 1), heads) for one in inputs)
-        inputs = tuple(one.transpose(0, 1)[None] for one in by_heads)
-        if kernel.sinks is not None:
-            kernel = replace(kernel, sinks=split.of_own_heads(kernel.sinks))
-    if shared := attention_mask.shared:
-        inputs = (inputs[0], shared.spread(inputs[1]), shared.spread(inputs[2]))
-    out = _causal(kernel, inputs, attention_mask, plan_of(module))
-    if split:
-        return split.by_tokens(out[0], heads)[None].contiguous(), None
-    if images := attention_mask.images:
-        out = attend_within_images(kernel, inputs, out, images, attention_mask.window)
-    return out, None
-
-
-def _causal(
-    kernel: Kernel, inputs: tuple[torch.Tensor, ...], mask: RowMask, kernels: KernelPlan
-) -> torch.Tensor:
-    """With shared prefixes, there are keys and values for all tokens and queries for kept ones."""
-    ends, window, shared = mask.cu_seqlens, mask.window, mask.shared
-    kernels = plan.PLAIN if kernel.dropout else kernels
-    operation = Attention.of(kernel, inputs, window)
-    fused = kernels.kernel(operation)
-    sinks = () if kernel.sinks is None else (kernel.sinks,)
-    if shared and fused:
-        return fused(replace(operation, query_ends=shared.kept_ends), ends, *inputs, *sinks)
-    if shared:
-        inputs = (shared.spread(inputs[0]), *inputs[1:])
-
-    def compute(ends: Ends, *heads: torch.Tensor) -> torch.Tensor:
-        if fused:
-            return fused(operation, ends, *heads, *sinks)
-        return row_by_row(kernel, heads, ends, window)
-
-    long = LongAttention(**vars(operation))
-    for_long = kernels.kernel(long) if window is None else None
-    if for_long and max(lengths(ends)) >= cudnn_attention.LONG_ROW:
-        out = cudnn_attention.by_length(inputs, ends, partial(for_long, long), compute)
-    else:
-        out = compute(ends, *inputs)
-    return shared.select(out) if shared else out
+    inputs = in_compute_dtype((query, key, value))
+    if isinstance(attention_mask, RowMask):
+        layout, window = attention_mask.layout, attention_mask.window
+        out = attend_rows(module, kernel, inputs, layout, window)
+        if images := attention_mask.images:
+            out = attend_within_images(kernel, with_whole_keys(inputs, layout), out, images, window)
+        return out, None
+    # The compiler cannot read a context variable, and its rows are never split.
+    if not torch.compiler.is_compiling() and (rows := current.get()) and rows.split:
+        raise ValueError("the model makes its own attention masks")
+    causal = attention_mask is None and query.shape[2] > 1
+    out = kernel(inputs[0], inputs[1], inputs[2], attention_mask, causal)
+    return out.transpose(1, 2).contiguous(), None
 
 
 def choose(
@@ -179,9 +131,13 @@ def choose(
     _register()
     prepare_kernels()
     stock = model.config._attn_implementation
-    wanted = _FLEX if flag == "flex" and is_on(FastPath.COMPILE) else OWN  # It is compiled.
+    decoder = decoder_of(model)
+    hook = decoder.register_forward_pre_hook(_row_keywords(decoder), with_kwargs=True)
+    if flag == "flex" and is_on(FastPath.COMPILE):  # It is compiled.
+        wanted = _FLEX
+    else:
+        wanted = BLOCK if stack.install(decoder) else OWN
     names = [wanted, OWN, _MASKED if stock == "eager" else stock, "eager"]
-    hook = decoder_of(model).register_forward_pre_hook(_row_keywords(model), with_kwargs=True)
     check = PackingCheck(model, device, dtype, run or (lambda call: call()))
     packs = True
 
@@ -208,7 +164,7 @@ def choose(
             _set(model, wanted)
     finally:
         model.train(training)
-    if model.config._attn_implementation != OWN:
+    if not is_own(model):
         _without(plan_of(model), Attention).attach(model)
     return packs
 
@@ -266,31 +222,30 @@ def report(model: Any, device: torch.device) -> None:
     for other, problem in _rejected.items():
         if isinstance(problem, Comparison):  # `_settle` has warned.
             continue
-        if other == _FLEX:
+        if other in (_FLEX, BLOCK):
             log.warning(f"attention {other} is not used: {problem}")
         else:
             log.info(f"attention {other} does not fit this model: {problem}")
     name, kernels = model.config._attn_implementation, plan_of(model)
+    if name == BLOCK:
+        log.info("layers: Yeto's decoder block")
+        name = OWN
     log.info(f"attention: {name}" + (f" ({', '.join(kernels.names)})" if kernels.names else ""))
     kernels.report(device)
     linear_attention.warn_if_slow(kernels, device)
 
 
-def _row_keywords(model: Any) -> Callable[..., Any]:
+def _row_keywords(decoder: Any) -> Callable[..., Any]:
     """A hook that gives the decoder the rows' ends, in the library's keywords and in ours."""
-    decoder = decoder_of(model)
     if inspect.getfullargspec(inspect.unwrap(decoder.forward)).varkw is None:
         return lambda *_: None
     recurrent = linear_attention.install(decoder)
 
     def add(module: Any, args: Any, kwargs: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
-        ends, more = current.get(), dict[str, Any]()
-        if ends is not None and recurrent:
-            more = {linear_attention.ROWS: ends, linear_attention.SHARED: prefixes.current.get()}
-            more[linear_attention.PLAN] = plan_of(module)
-            if split := _split_rows.current.get():
-                more[linear_attention.SPLIT] = split
-        if ends is not None and len(ends) > 2 and kwargs.get("position_ids") is not None:
+        if (layout := current.get()) is None:
+            return args, kwargs
+        ends, more = layout.ends, linear_attention.keywords(module, layout) if recurrent else {}
+        if len(ends) > 2 and kwargs.get("position_ids") is not None:
             starts, longest = offsets(ends, 1, kwargs["position_ids"].device), max(lengths(ends))
             more.update(cu_seq_lens_q=starts, cu_seq_lens_k=starts)
             more.update(max_length_q=longest, max_length_k=longest)
@@ -324,6 +279,6 @@ def _register() -> None:
     from transformers import AttentionInterface
     from transformers.masking_utils import AttentionMaskInterface, eager_mask
 
-    for name, mask in ((OWN, _mask), (_MASKED, eager_mask)):
+    for name, mask in ((BLOCK, _mask), (OWN, _mask), (_MASKED, eager_mask)):
         AttentionInterface.register(name, attend)
         AttentionMaskInterface.register(name, mask)

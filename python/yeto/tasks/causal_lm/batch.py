@@ -10,6 +10,7 @@ import numpy as np
 import torch
 
 from yeto.backends.torch._context_parallel import RowGroup
+from yeto.kernels.rows import to_device
 from yeto.learner.batches import sums_by_row
 from yeto.text.processor import ImageInput
 
@@ -47,6 +48,7 @@ class Batch:
     images: tuple[PlacedImage, ...] = ()
     group: RowGroup | None = None
     lengths: tuple[int, ...] = ()  # Of padded rows.
+    _host: "Batch | None" = None  # What `to` has copied to a device.
 
     def __post_init__(self) -> None:
         if self.weight_sum < 0:
@@ -72,14 +74,19 @@ class Batch:
         """False for the ranks that only repeat the loss of their group's first rank."""
         return self.group is None or self.group.rank == 0
 
+    @property
+    def on_host(self) -> "Batch":
+        """Unless the batch was made on a device, this does not wait for it."""
+        return self._host or self.to(torch.device("cpu"))
+
     def sums_by_row(self, values: torch.Tensor) -> np.ndarray:
         """float64 [rows], from a value for each target."""
         ends = self.cu_seqlens or range(0, self.ids.numel() + 1, self.ids.shape[1])
-        return sums_by_row(values.cpu().numpy(), self.positions.cpu().numpy(), ends)
+        return sums_by_row(values.cpu().numpy(), self.on_host.positions.numpy(), ends)
 
     def to(self, device: torch.device) -> "Batch":
         def moved(tensor: torch.Tensor | None) -> Any:
-            return None if tensor is None else tensor.to(device, non_blocking=True)
+            return None if tensor is None else to_device(tensor, device)
 
         return replace(
             self,
@@ -88,11 +95,14 @@ class Batch:
             labels=moved(self.labels),
             weights=moved(self.weights),
             position_ids=moved(self.position_ids),
+            _host=None if device.type == "cpu" else self if self.ids.is_cpu else self._host,
         )
 
     def without_targets(self) -> "Batch":
         """The same rows, of which nothing is trained. Of a split batch, which one rank may not
         hold, it keeps only the first tokens."""
+        if self._host:
+            return self._host.without_targets().to(self.ids.device)
         none, kept = slice(0), self
         if self.group:
             ids = self.ids[:, :PAD_MULTIPLE]

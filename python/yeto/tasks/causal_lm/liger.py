@@ -1,22 +1,29 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Liger's Triton kernels for norms, rotary embedding and gated layers (Hsu and others, 2024). The
-loss stays ours, which makes logits for targets only, and gets Liger's softmax."""
+"""Liger's Triton kernels for norms, rotary embedding and gated layers (Hsu and others, 2024).
+
+The decoder block calls them itself. Other families are changed by Liger, and then compared as a
+whole. The loss stays ours, which makes logits for targets only, and gets Liger's softmax.
+"""
 
 import logging
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from types import MethodType
 from typing import Any
 
 import torch
 
+from yeto.backends.torch._lora_products import Recomputed
 from yeto.backends.torch.model import TrainableModel
+from yeto.decoder import linear, stack
 from yeto.errors import YetoError, first_line, install_hint
-from yeto.kernels import norms
 from yeto.kernels.check import Comparison, as_rows, worst
 from yeto.kernels.norms import GatedNorm, Layers, Norm
 from yeto.kernels.plan import PLAIN, KernelPlan, choose
+from yeto.kernels.rotary import Rotary
+from yeto.kernels.swiglu import SwiGlu
 from yeto.learner.fast_paths import FastPath, claim, is_on
 from yeto.learner.log import log
 from yeto.learner.ranks import Ranks
@@ -65,6 +72,34 @@ def enable(
     hint = install_hint("a100-liger")
     if problem and flag == "liger":
         raise YetoError("E_SETUP", _NEEDS, problem, hint)
+    if problem and problem.startswith(ModuleNotFoundError.__name__):
+        log.warning(f"training is slower without Liger; to install it: {hint}")
+    if stack.is_in_use(decoder := decoder_of(model)) and not problem:
+        kernels = choose(stack.operations(decoder, dtype).values(), device)
+        stack.bind(decoder, kernels, dtype)
+    else:
+        kernels = _for_whole_model(model, loss, dtype, probe, problem)
+    if is_used(kernels):
+        kernels += loss.fuse_softmax(dtype, device)
+        log.info("fused kernels: Liger")
+    elif flag == "liger":
+        reason = next(one.trials[0].reason for one in kernels.choices if not one.taken)
+        what = f"Liger cannot compute this model: {reason}"
+        raise YetoError("E_MODEL", what, model.config.model_type, _WAY_OUT)
+    kernels.report(device)
+    return kernels
+
+
+def is_used(kernels: KernelPlan) -> bool:
+    """Whether the layers keep as few activations as they do with all of Liger's kernels."""
+    of_block = (one.taken for kind in (Norm, SwiGlu) for one in kernels.of(kind))
+    return kernels.uses(Layers) or (kernels.uses(Rotary) and all(of_block))
+
+
+def _for_whole_model(
+    model: Any, loss: TargetLoss, dtype: torch.dtype, probe: Batch, problem: str | None
+) -> KernelPlan:
+    """`problem` says why the package does not work."""
     of_norms = PLAIN
 
     def trial() -> Comparison:
@@ -77,16 +112,8 @@ def enable(
     obstacle = None if problem else _model_obstacle(model)
     if problem and problem.startswith(ModuleNotFoundError.__name__):
         obstacle = problem
-        log.warning(f"training is slower without Liger; to install it: {hint}")
-    kernels = choose([Layers(dtype, (), trial, obstacle)], device)
-    if kernels.uses(Layers):
-        kernels += of_norms + loss.fuse_softmax(dtype, device)
-        log.info("fused kernels: Liger")
-    elif flag == "liger":
-        what = f"Liger cannot compute this model: {kernels.choices[0].trials[0].reason}"
-        raise YetoError("E_MODEL", what, model.config.model_type, _WAY_OUT)
-    kernels.report(device)
-    return kernels
+    kernels = choose([Layers(dtype, (), trial, obstacle)], probe.ids.device)
+    return kernels + of_norms if kernels.uses(Layers) else kernels
 
 
 def text_probe(tokenizer: Any, device: torch.device) -> Batch:
@@ -148,20 +175,25 @@ def _patch_and_compare(
 
 def _choose_norms(model: Any, dtype: torch.dtype, device: torch.device) -> KernelPlan:
     """The model's comparison has too few tokens for the kernels that large passes get."""
-    operations: list[Norm] = []
+    operations: dict[Any, Norm | GatedNorm] = {}
     for norm in model.modules():
         is_gated = type(norm).__name__.endswith("RMSNormGated")
         if is_gated and getattr(norm, "activation", None) == "silu":
-            operations.append(GatedNorm.of(norm, dtype))
+            operations[norm] = GatedNorm.of(len(norm.weight), dtype, norm.variance_epsilon)
         elif hasattr(norm, "row_mode") and getattr(norm, "weight", None) is not None:
-            operations.append(Norm.of(norm, dtype))
-    kernels = choose(operations, device)
-    for operation in operations:
+            settings = norm.variance_epsilon, norm.offset, norm.casting_mode == "gemma"
+            operations[norm] = Norm.of(len(norm.weight), dtype, *settings)
+    kernels = choose(operations.values(), device)
+    for norm, operation in operations.items():
         if not kernels.kernel(operation):
-            vars(operation.layer).pop("forward", None)
+            vars(norm).pop("forward", None)
         elif isinstance(operation, GatedNorm):
-            operation.layer.forward = MethodType(norms.gated_forward, operation.layer)
+            norm.forward = partial(_with_weight, norm, kernels.bound(operation))
     return kernels
+
+
+def _with_weight(norm: Any, kernel: Callable[..., torch.Tensor], *inputs: Any) -> torch.Tensor:
+    return kernel(norm.weight, *inputs)
 
 
 def _patch(model: Any) -> None:
@@ -180,11 +212,11 @@ def _recompute_gated_products(model: Any) -> None:
     from liger_kernel.ops import LigerSiLUMulFunction
     from liger_kernel.transformers.swiglu import LigerQwen3MoeSwiGLUMLP, LigerSwiGLUMLP
 
-    from yeto.backends.torch.lora import LoraLinear, Recomputed
+    from yeto.backends.torch.lora import LoraLinear
 
     def forward(mlp: Any, x: torch.Tensor) -> torch.Tensor:
         source = Recomputed(LigerSiLUMulFunction.apply, (mlp.gate_proj(x), mlp.up_proj(x)))
-        return mlp.down_proj(source.function(*source.tensors), source=source)
+        return linear.from_source(mlp.down_proj, source)
 
     plain = LigerSwiGLUMLP.forward, LigerQwen3MoeSwiGLUMLP.forward
     for layer in model.modules():

@@ -1,16 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Summed cross-entropy over target positions, with logits only where there is a target.
 
-The head is applied to the hidden states of target positions in chunks; the loss and its gradients
-to the hidden states and to what is trained of the head are made in the same pass, so full logits
-never exist. The head may have a bias, an adapter, or be trained whole. A model that makes its
-logits in a way this file does not know is found by `agrees` and goes through its own forward.
+The head may have a bias, an adapter, or be trained whole. A model that makes its logits in a way
+this file does not know is found by `agrees` and goes through its own forward.
 """
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass, replace
-from typing import Any
+from dataclasses import replace
+from typing import Any, NamedTuple
 
 import torch
 from torch.nn import functional
@@ -18,15 +16,17 @@ from torch.nn import functional
 from yeto.backends.torch._context_parallel import RowGroup
 from yeto.backends.torch.device import Device
 from yeto.backends.torch.devices import DEVICES
+from yeto.decoder.head import Head
+from yeto.decoder.layout import Layout
 from yeto.errors import first_line
 from yeto.kernels.check import Tolerance, as_rows, worst
-from yeto.kernels.cross_entropy import CrossEntropy, cross_entropy_
+from yeto.kernels.cross_entropy import CrossEntropy
 from yeto.kernels.plan import PLAIN, KernelPlan, choose, plan_of
 from yeto.learner.log import log
 from yeto.tasks.causal_lm import _split_rows, attention, prefixes, rotary
 from yeto.tasks.causal_lm._neftune import embedding_noise
+from yeto.tasks.causal_lm._own_part import OwnPart, own_part, whole
 from yeto.tasks.causal_lm._passed_checks import PassedChecks
-from yeto.tasks.causal_lm._split_rows import OwnPart
 from yeto.tasks.causal_lm.batch import Batch
 from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.packing_check import evaluating
@@ -39,114 +39,13 @@ _PROBE_TARGETS = 64
 _PROBE_TARGETS_FP32 = 16  # Its tolerance is so tight that few targets show a difference.
 
 
-@dataclass(frozen=True)
-class _Form:
-    """How the head's outputs become logits, how many bytes of them exist at once, and how many
-    times larger than they are gradients are made."""
+class _Form(NamedTuple):
+    """These fields of `Head`."""
 
+    chunk_bytes: int
     scale: float
     softcap: float | None
-    chunk_bytes: int
-    gradients: float = 1.0
     is_fused: bool = False
-
-
-def _take_loss_(
-    logits: torch.Tensor, labels: torch.Tensor, weights: torch.Tensor | None, form: _Form
-) -> torch.Tensor:
-    """Weighted sum of -log p(label). `logits`, float32, hold the gradient to the head's outputs
-    afterwards; one exponential is taken for both."""
-    if form.is_fused:  # Here they may have any type.
-        losses = cross_entropy_(logits, labels, form.softcap)
-        if weights is None:
-            return losses.sum()
-        logits.mul_(weights.unsqueeze(1))
-        return losses.dot(weights)
-    bent = None
-    if form.scale != 1.0:
-        logits.mul_(form.scale)
-    if form.softcap is not None:
-        bent = torch.tanh(logits.div_(form.softcap))
-        torch.mul(bent, form.softcap, out=logits)
-    label = labels.unsqueeze(1)
-    highest = logits.amax(dim=1, keepdim=True)
-    chosen = logits.gather(1, label)
-    total = logits.sub_(highest).exp_().sum(dim=1, keepdim=True)
-    losses = total.log().add_(highest).sub_(chosen).squeeze(1)
-    weight = torch.ones_like(total) if weights is None else weights.unsqueeze(1)
-    logits.mul_(weight / total).scatter_add_(1, label, -weight)
-    if bent is not None:
-        logits.mul_(bent.square_().neg_().add_(1))
-    if form.scale * form.gradients != 1.0:
-        logits.mul_(form.scale * form.gradients)
-    return losses.sum() if weights is None else losses.dot(weights)
-
-
-class _HeadLoss(torch.autograd.Function):
-    """The loss of hidden states [targets, width] under `head`, whose trained parameters follow."""
-
-    @staticmethod
-    def forward(
-        ctx: Any,
-        hidden: torch.Tensor,
-        targets: tuple[torch.Tensor, torch.Tensor | None],
-        head: Any,
-        form: _Form,
-        *trained: torch.Tensor,
-    ) -> torch.Tensor:
-        labels, weights = targets
-        needs_grad = hidden.requires_grad or bool(trained)
-        grad = torch.empty_like(hidden) if needs_grad else None
-        sums = [torch.zeros_like(parameter) for parameter in trained]
-        total = torch.zeros((), dtype=torch.float32, device=hidden.device)
-        logit_bytes = head.weight.itemsize if form.is_fused else 4
-        rows = max(1, form.chunk_bytes // (logit_bytes * head.weight.shape[0]))
-        # Anything but a linear layer in one precision leaves its gradients to autograd.
-        plain = type(head) is torch.nn.Linear and hidden.dtype == head.weight.dtype
-        plain = plain and not torch.is_autocast_enabled(hidden.device.type)
-        for begin in range(0, hidden.shape[0], rows):
-            outputs = logits = step = None  # The last chunk is freed before the next one is made.
-            part = slice(begin, begin + rows)
-            x = hidden[part].detach().requires_grad_(needs_grad)
-            with torch.set_grad_enabled(needs_grad and not plain):
-                outputs = head(x)
-            # What follows overwrites the outputs, which no backward pass of a head looks at.
-            logits = outputs.data if form.is_fused else outputs.data.float()
-            total += _take_loss_(
-                logits, labels[part], None if weights is None else weights[part], form
-            )
-            if grad is None:
-                continue
-            step = logits.to(outputs.dtype)
-            if plain:
-                torch.mm(step, head.weight, out=grad[part])
-                _add_linear(head, sums, trained, step, x)
-            else:
-                grad[part], *more = torch.autograd.grad(outputs, [x, *trained], step)
-                for total_grad, one in zip(sums, more, strict=True):
-                    total_grad.add_(one)
-        ctx.save_for_backward(grad, *sums)
-        return total
-
-    @staticmethod
-    def backward(ctx: Any, *grads: Any) -> Any:
-        hidden, *trained = (total.mul_(grads[0].to(total.dtype)) for total in ctx.saved_tensors)
-        return hidden, None, None, None, *trained
-
-
-def _add_linear(
-    head: torch.nn.Linear,
-    sums: list[torch.Tensor],
-    trained: tuple[torch.Tensor, ...],
-    step: torch.Tensor,
-    x: torch.Tensor,
-) -> None:
-    """Adds a chunk's gradients of a linear head in place: it may be the largest matrix there is."""
-    for total, parameter in zip(sums, trained, strict=True):
-        if parameter is head.weight:
-            total.addmm_(step.t(), x)
-        else:
-            total.add_(step.sum(dim=0))
 
 
 class TargetLoss:
@@ -173,10 +72,11 @@ class TargetLoss:
         config = base.config.get_text_config()
         device = next(model.parameters()).device.type
         self.form = _Form(
+            chunk_bytes or CHUNK_BYTES.get(device, Device.loss_chunk_bytes),
             _logit_scale(config),
             getattr(config, "final_logit_softcapping", None),
-            chunk_bytes or CHUNK_BYTES.get(device, Device.loss_chunk_bytes),
         )
+        self._gradient_scale = 1.0
         self.selective = self._decoder is not base and hasattr(self._head, "weight")
         self._shares_prefixes = False
         # A longer row has other states than a shorter one with the same first tokens.
@@ -192,8 +92,7 @@ class TargetLoss:
 
     def scale_gradients(self, factor: float) -> None:
         """Makes gradients so many times larger, and the loss what it is."""
-        is_fused = self.form.is_fused and factor == 1
-        self.form = replace(self.form, gradients=factor, is_fused=is_fused)
+        self._gradient_scale = factor
 
     def fuse_softmax(self, dtype: torch.dtype, device: torch.device) -> KernelPlan:
         """Takes Liger's kernel if the plan that it returns has that."""
@@ -201,38 +100,32 @@ class TargetLoss:
             return PLAIN
         form, vocabulary = self.form, len(self._head.weight)
         kernels = choose([CrossEntropy.of(vocabulary, dtype, form.softcap, form.scale)], device)
-        self.form = replace(form, is_fused=kernels.uses(CrossEntropy))
+        self.form = form._replace(is_fused=kernels.uses(CrossEntropy))
         return kernels
 
     def _sum(self, batch: Batch) -> torch.Tensor:
-        with self._precision(batch), attention.rows(batch.cu_seqlens, batch.ids.shape[1]):
+        with self._precision(batch):
             if not self.selective:
                 loss = _plain_loss(self._logits(batch), batch)
                 fixed = loss.detach()
-                return fixed + self.form.gradients * (loss - fixed)
+                return fixed + self._gradient_scale * (loss - fixed)
             states, part = self._states(batch)
             return self._selected(states, part.batch)
 
     def _states(self, batch: Batch) -> tuple[torch.Tensor, OwnPart]:
         """The decoder's output, and the batch whose positions refer to it."""
         may_share = self._shares_prefixes and max(batch.row_lengths) <= self.fixed_length
-        shared = prefixes.find(batch) if may_share else None
-        with (
-            self._images(batch, shared),
-            prefixes.computed_once(batch, shared) as computed,
-            _split_rows.own_part(computed) as part,
-            rotary.by_row(self._decoder, batch, part.tokens),
-        ):
-            return self._forward(self._decoder, part.batch).last_hidden_state, part
+        part = own_part(batch, prefixes.find(batch) if may_share else None)
+        with self._images(batch, part.layout), rotary.by_row(self._decoder, batch, part.tokens):
+            return self._forward(self._decoder, part).last_hidden_state, part
 
     def _logits(self, batch: Batch) -> torch.Tensor:
-        with self._images(batch, None), rotary.by_row(self._decoder, batch):
-            return self._forward(self._model, batch).logits
+        part = whole(batch)
+        with self._images(batch, part.layout), rotary.by_row(self._decoder, batch):
+            return self._forward(self._model, part).logits
 
-    def _images(
-        self, batch: Batch, shared: prefixes.SharedPrefixes | None
-    ) -> AbstractContextManager[Any]:
-        return self.vision.applied(batch, shared) if batch.images else nullcontext()
+    def _images(self, batch: Batch, layout: Layout) -> AbstractContextManager[Any]:
+        return self.vision.applied(batch, layout) if batch.images else nullcontext()
 
     def share_prefixes(
         self, dtype: torch.dtype | None = None, checks: PassedChecks | None = None
@@ -241,11 +134,11 @@ class TargetLoss:
         same hidden states. It does where tokens meet only in our attention and recurrent layers.
         `dtype` is the precision that FSDP casts the parameters to."""
 
-        def decode(batch: Batch) -> torch.Tensor:
-            with self._precision(batch), attention.rows(batch.cu_seqlens, batch.ids.shape[1]):
-                return self._run(lambda: self._forward(self._decoder, batch).last_hidden_state)
+        def decode(part: OwnPart) -> torch.Tensor:
+            with self._precision(part.batch):
+                return self._run(lambda: self._forward(self._decoder, part).last_hidden_state)
 
-        if not self.selective or self._decoder.config._attn_implementation != attention.OWN:
+        if not self.selective or not attention.is_own(self._decoder):
             return False
         precision = dtype or self._compute or next(self._decoder.parameters()).dtype
         try:
@@ -261,13 +154,13 @@ class TargetLoss:
         """Why the ranks of `group` cannot split this model's rows, or None. All ranks call it."""
 
         def decode(batch: Batch) -> torch.Tensor:
-            with self._precision(batch), attention.rows(batch.cu_seqlens, batch.ids.shape[1]):
+            with self._precision(batch):
                 return self._run(lambda: self._states(batch)[0])
 
         if not self.selective:
             return "the model makes its logits in an unknown way"
-        if (name := self._decoder.config._attn_implementation) != attention.OWN:
-            return f"the model's attention is {name}"
+        if not attention.is_own(self._decoder):
+            return f"the model's attention is {self._decoder.config._attn_implementation}"
         try:
             with evaluating(self._model):
                 return _split_rows.problem(group, self._model, decode, dtype)
@@ -303,14 +196,10 @@ class TargetLoss:
 
         hook = self._decoder.register_forward_hook(cut)
         try:
-            with (
-                torch.no_grad(),
-                self._precision(batch),
-                attention.rows(batch.cu_seqlens, batch.ids.shape[1]),
-            ):
+            with torch.no_grad(), self._precision(batch):
                 # A model would round its soft cap or scale in half precision, and we do not.
                 with self._head.register_forward_hook(lambda _module, _in, out: out.float()):
-                    logits = self._forward(self._model, batch).logits
+                    logits = self._forward(self._model, whole(batch)).logits
                 targets = replace(
                     batch, positions=torch.arange(len(batch.labels)).to(logits.device)
                 )
@@ -339,17 +228,19 @@ class TargetLoss:
             return nullcontext()
         return torch.autocast(batch.ids.device.type, dtype=self._compute)
 
-    def _forward(self, module: Any, batch: Batch) -> Any:
-        with embedding_noise(self._model, self.noise_alpha, batch):
-            return module(input_ids=batch.ids, position_ids=batch.position_ids, use_cache=False)
+    def _forward(self, module: Any, part: OwnPart) -> Any:
+        ids, places = part.batch.ids, part.batch.position_ids
+        with part.layout.applied(), embedding_noise(self._model, self.noise_alpha, part):
+            return module(input_ids=ids, position_ids=places, use_cache=False)
 
     def _selected(self, states: torch.Tensor, batch: Batch) -> torch.Tensor:
-        hidden = states.flatten(0, 1).index_select(0, batch.positions)
-        trained: list[torch.Tensor] = []
-        if torch.is_grad_enabled():
-            trained = [p for p in self._head.parameters() if p.requires_grad]
-        targets = (batch.labels, batch.weights)
-        return _HeadLoss.apply(hidden, targets, self._head, self.form, *trained)
+        hidden, layer = states.flatten(0, 1).index_select(0, batch.positions), self._head
+        # Anything but a matrix in one precision leaves its gradients to autograd.
+        is_matrix = type(layer) is torch.nn.Linear and layer.bias is None and self._compute is None
+        if is_matrix and hidden.dtype == layer.weight.dtype:
+            layer = layer.weight
+        head = Head(layer, len(self._head.weight), *self.form)
+        return head.loss(hidden, batch.labels, batch.weights, self._gradient_scale)
 
 
 def probe_of(batch: Batch, targets: int = _PROBE_TARGETS) -> Batch:

@@ -10,6 +10,8 @@ import torch
 
 from yeto.backends.megatron.rotary import row_ends
 from yeto.backends.torch.devices import choose_device
+from yeto.decoder.attention import attend_rows
+from yeto.decoder.layout import Layout
 from yeto.kernels.attention import Attention, Kernel, LongAttention
 from yeto.kernels.plan import KernelPlan, choose
 from yeto.learner.options import Options
@@ -38,9 +40,9 @@ class PackedAttention(torch.nn.Module):
         """Query, key, value and result are [tokens, heads, width]."""
         query, key, value = (one.transpose(0, 1)[None] for one in inputs[:3])
         dropout = self._dropout if self.training else 0.0
-        mask = attention.RowMask(row_ends(packed_seq_params), self._window)
-        out = attention.attend(self, query, key, value, mask, self._scale, dropout)
-        return out[0].squeeze(0)
+        layout = Layout.of(row_ends(packed_seq_params), query.device)
+        kernel = Kernel(self._scale or query.shape[-1] ** -0.5, dropout, None, None)
+        return attend_rows(self, kernel, (query, key, value), layout, self._window).squeeze(0)
 
 
 def attention_class(options: Options) -> type[PackedAttention]:

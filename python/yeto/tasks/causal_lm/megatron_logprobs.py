@@ -8,7 +8,7 @@ from megatron.core import parallel_state, tensor_parallel
 
 from yeto.backends.megatron.head import head_weight
 from yeto.backends.torch.devices import kind_of
-from yeto.tasks.causal_lm.logprobs import Head
+from yeto.decoder.head import Head
 
 
 class SplitHead(Head):
@@ -20,6 +20,7 @@ class SplitHead(Head):
         chunk_bytes = chunk_bytes or kind_of(weight.device).loss_chunk_bytes
         super().__init__(weight, len(weight), chunk_bytes)
         self.ranks = parallel_state.get_tensor_model_parallel_world_size()
+        self.rank = parallel_state.get_tensor_model_parallel_rank()
 
     def join(self, columns: torch.Tensor) -> torch.Tensor:
         return tensor_parallel.gather_from_tensor_model_parallel_region(columns)

@@ -12,8 +12,9 @@ from typing import Any
 import torch
 
 from yeto.backends.torch.shard import reset_after_failed_backward
+from yeto.decoder.layout import Layout
 from yeto.kernels.check import Comparison, Tolerance, jittered, worst
-from yeto.kernels.rows import Ends, rows
+from yeto.kernels.rows import Ends
 from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.layers import has_experts
 
@@ -78,7 +79,8 @@ class PackingCheck:
         """Without `ends` only the library's code runs."""
 
         def forward() -> torch.Tensor:
-            with self._autocast, rows(ends, ids.shape[1]) if ends else nullcontext():
+            rows = Layout.of(ends, ids.device, len(ids)).applied() if ends else nullcontext()
+            with self._autocast, rows:
                 return self._decoder(input_ids=ids, position_ids=positions, use_cache=False)[0]
 
         return self._run(forward)

@@ -18,7 +18,6 @@ from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.task import Task, TaskBase
 from yeto.errors import YetoError
 from yeto.kernels.expert_projection import Experts
-from yeto.kernels.norms import Layers
 from yeto.kernels.plan import PLAIN, plan_of
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.dataset import Dataset, open_dataset
@@ -114,14 +113,13 @@ class CausalModel(TaskBase):
         checks = PassedChecks.of(model.model, self._options, self._base, model.sharded)
         if not checks.passes(type(loss).__name__, lambda: loss.agrees(probe)):
             log.info("chunked cross-entropy does not match this model's head; using full logits")
-        if self._options.torch_compile and compile_layers(model, self.processor is not None):
-            self._is_compiled = True
-            return  # Liger's kernels and shared prefixes would break the graphs.
-        text = liger.text_probe(self.tokenizer, model.device)
-        kernels = plan_of(model.base)
-        kernels += liger.enable(model.base, loss, model.dtype, flag, ranks, text)
+        kernels, has_images = plan_of(model.base), self.processor is not None
+        self._is_compiled = self._options.torch_compile and compile_layers(model, has_images)
+        if not self._is_compiled:  # The compiler fuses what Liger would.
+            text = liger.text_probe(self.tokenizer, model.device)
+            kernels += liger.enable(model.base, loss, model.dtype, flag, ranks, text)
         kernels.attach(model.base)
-        self.kernels, fused = plan_of(self.model.base), kernels.uses(Layers)
+        self.kernels, fused = plan_of(self.model.base), liger.is_used(kernels)
         if fused:  # The layers are others now.
             checks = PassedChecks.of(model.model, self._options, self._base, model.sharded)
         may_share = self.packing and is_on(FastPath.SHARED_PREFIXES)

@@ -7,6 +7,7 @@ A log-ratio is log π − log π_ref, summed in float32 over an answer's tokens.
 """
 
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -14,10 +15,12 @@ import torch
 from torch.nn.functional import logsigmoid
 
 from yeto.backends.torch.model import TrainableModel
+from yeto.decoder.head import Sampler
+from yeto.kernels.rows import to_device
 from yeto.learner.options import Options
 from yeto.learner.tally import Tally
 from yeto.tasks.causal_lm.batch import Batch
-from yeto.tasks.causal_lm.logprobs import Sampler, TargetLogprobs
+from yeto.tasks.causal_lm.logprobs import TargetLogprobs
 from yeto.tasks.preference.check import loss_weights, needs_reference
 
 _SIMPO_GAMMA = 0.5
@@ -45,7 +48,7 @@ class AnswerBatch:
         return self.inputs.padded_tokens
 
     def to(self, device: torch.device) -> "AnswerBatch":
-        is_prompt = None if self.is_prompt is None else self.is_prompt.to(device)
+        is_prompt = None if self.is_prompt is None else to_device(self.is_prompt, device)
         return replace(self, inputs=self.inputs.to(device), is_prompt=is_prompt)
 
     def without_targets(self) -> "AnswerBatch":
@@ -87,16 +90,16 @@ class PreferenceLoss(ABC):
             each = each[~batch.is_prompt]
         logps = _sums(each, batch.lengths)
         if needs_reference(self._options):
-            ratios = logps - logps.new_tensor(batch.reference)
+            ratios = logps - _like(logps, batch.reference)
         else:  # The mean log-prob takes their place in the metrics.
-            ratios = logps / logps.new_tensor(batch.lengths)
+            ratios = logps / _like(logps, batch.lengths)
         losses, leads = self._losses(batch, logps, ratios)
         if not batch.inputs.is_counted:
             return losses, of_prompts
         with torch.no_grad():
             # A tie counts half, so that a run starts at 0.5.
             self.tally.add("accuracy", (leads.sign() + 1).sum() / 2, len(leads))
-            rejected, beta = logps.new_tensor(batch.rejected), self._options.beta
+            rejected, beta = _like(logps, batch.rejected), self._options.beta
             for name, mask in ("chosen", 1 - rejected), ("rejected", rejected):
                 self.tally.add(f"{name}_reward", beta * (ratios * mask).sum(), mask.sum())
                 self.tally.add(f"{name}_logp", (logps * mask).sum(), mask.sum())
@@ -116,6 +119,10 @@ class PreferenceLoss(ABC):
         """For each pair or example its loss, and a value that is positive if it is ranked right."""
 
 
+def _like(tensor: torch.Tensor, values: Sequence[float]) -> torch.Tensor:
+    return to_device(torch.tensor(values, dtype=tensor.dtype), tensor.device)
+
+
 def _sums(logprobs: torch.Tensor, lengths: list[int]) -> torch.Tensor:
     return torch.stack([one.sum() for one in logprobs.split(lengths)]) if lengths else logprobs
 
@@ -126,9 +133,9 @@ class DpoLoss(PreferenceLoss):
     def _losses(
         self, batch: AnswerBatch, logps: torch.Tensor, ratios: torch.Tensor
     ) -> tuple[torch.Tensor, torch.Tensor]:
-        beta, means = self._options.beta, ratios / ratios.new_tensor(batch.lengths)
+        beta, means = self._options.beta, ratios / _like(ratios, batch.lengths)
         lead, mean_lead = ratios[::2] - ratios[1::2], means[::2] - means[1::2]
-        own_means = logps / logps.new_tensor(batch.lengths)
+        own_means = logps / _like(logps, batch.lengths)
         own_lead, gamma = own_means[::2] - own_means[1::2], self._options.simpo_gamma
         terms = {
             "sigmoid": -logsigmoid(beta * lead),
@@ -153,7 +160,7 @@ class KtoLoss(PreferenceLoss):
     def _losses(
         self, batch: AnswerBatch, logps: torch.Tensor, ratios: torch.Tensor
     ) -> tuple[torch.Tensor, torch.Tensor]:
-        options, bad = self._options, ratios.new_tensor(batch.rejected, dtype=torch.bool)
+        options, bad = self._options, _like(ratios, batch.rejected).bool()
         lead = torch.where(bad, self.kl - ratios, ratios - self.kl)
         weights = torch.where(bad, options.undesirable_weight, options.desirable_weight)
         if batch.inputs.is_counted:

@@ -15,11 +15,11 @@ from typing import Any
 import numpy as np
 import torch
 
+from yeto.decoder.layout import Layout
 from yeto.kernels import rows
 from yeto.tasks.causal_lm import attention
 from yeto.tasks.causal_lm.batch import Batch, PlacedImage, place_images
 from yeto.tasks.causal_lm.decoder import decoder_of
-from yeto.tasks.causal_lm.prefixes import SharedPrefixes
 from yeto.tasks.vision.encoder import Encoder, Features
 from yeto.tasks.vision.masks import Span, bidirectional_layers
 from yeto.text.processor import ImageInput
@@ -36,9 +36,10 @@ class VisionInputs:
             self._decoder._deepstack_process = partial(_add_features, type(self._decoder))
 
     @contextmanager
-    def applied(self, batch: Batch, shared: SharedPrefixes | None = None) -> Iterator[Any]:
-        """A forward pass inside, of the model or its decoder, sees the batch's images. With
-        `shared` it is a pass of the kept tokens. Yields the positions of that pass."""
+    def applied(self, batch: Batch, layout: Layout | None = None) -> Iterator[Any]:
+        """A forward pass inside, of the model or its decoder, sees the batch's images. A training
+        pass has a `layout`. Yields the positions of that pass."""
+        shared = layout.shared if layout else None
         features = self.encoder((placed.image for placed in batch.images), batch.ids.device)
         kept = shared.kept.cpu().numpy() if shared else np.arange(batch.ids.numel())
         # For each token of the batch, its place in the pass, or -1.
@@ -49,10 +50,10 @@ class VisionInputs:
             ids, positions = shared.select(ids), positions.index_select(-1, shared.kept)
         inputs = self._embeddings(ids, batch.images, places, features) | {"position_ids": positions}
         if bidirectional_layers(self._model.config):
-            own = rows.current.get() and self._model.config._attn_implementation == attention.OWN
-            inputs["attention_mask"] = (
-                self._row_masks(batch, shared, places) if own else self._dense_masks(batch, inputs)
-            )
+            if layout and attention.is_own(self._model):
+                inputs["attention_mask"] = self._row_masks(batch, layout, places)
+            else:
+                inputs["attention_mask"] = self._dense_masks(batch, inputs)
         with self._decoder.register_forward_pre_hook(
             lambda _module, args, given: (args, given | inputs), prepend=True, with_kwargs=True
         ):
@@ -120,7 +121,7 @@ class VisionInputs:
         return positions.view(4, *shape).to(batch.ids.device)
 
     def _row_masks(
-        self, batch: Batch, shared: SharedPrefixes | None, places: np.ndarray
+        self, batch: Batch, layout: Layout, places: np.ndarray
     ) -> dict[str, attention.RowMask]:
         ends = _row_ends(batch)
         spans = tuple(
@@ -128,9 +129,8 @@ class VisionInputs:
             for _, tokens in batch.images
             if places[first := int(tokens[0])] >= 0
         )
-        in_sequence = batch.cu_seqlens or (0, batch.ids.shape[1])
         return {
-            kind: attention.RowMask(in_sequence, window, shared, spans if ahead else ())
+            kind: attention.RowMask(layout, window, spans if ahead else ())
             for kind, window, ahead in self._layer_types()
         }
 

@@ -15,13 +15,13 @@ from miles.backends.megatron_utils import model as miles_model
 from miles.backends.megatron_utils.parallel import get_packed_seq_params
 from miles.backends.training_utils.loss import loss_function
 
+from yeto.decoder.head import Sampler
 from yeto.learner.heartbeat import report_progress
 from yeto.rl.trainers.megatron_state import MegatronState
 from yeto.rl.trainers.miles import versions
 from yeto.rl.trainers.miles.actor import Batch, YetoActor, targets_of
 from yeto.rl.trainers.miles.job import Job
 from yeto.rl.trainers.miles.megatron_model import Adapter, described, stored_tensors
-from yeto.tasks.causal_lm.logprobs import Sampler
 from yeto.tasks.causal_lm.megatron_logprobs import SplitHead
 
 _MilesActor: Any = versions.megatron_actor()

@@ -9,10 +9,10 @@ from verl.workers.engine import EngineRegistry
 from verl.workers.engine.megatron import MegatronEngineWithLMHead
 
 from yeto.backends.megatron.head import skip_head
+from yeto.decoder.head import Sampler
 from yeto.learner.heartbeat import report_progress
 from yeto.rl.trainers.framework import FrameworkTrainer
 from yeto.rl.trainers.verl.worker import OWN_ENGINE
-from yeto.tasks.causal_lm.logprobs import Sampler
 from yeto.tasks.causal_lm.megatron_logprobs import SplitHead
 
 

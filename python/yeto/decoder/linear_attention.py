@@ -2,17 +2,17 @@
 """Keeps packed rows apart in gated delta rule, Mamba-2 and short convolution layers.
 
 Transformers computes these layers through functions of each modeling module, and its reference
-code for them knows no rows. `install` wraps those functions. A call that carries the keyword `ROWS`
-goes to the GPU kernel that its `PLAN` has, or else to the reference code row by row. Other
-calls, such as those of generation, get the reference code. The rows travel as a keyword, so that
-they are still there when activation checkpointing repeats a layer.
+code for them knows no rows. `install` wraps those functions. A call with the keyword `LAYOUT` goes
+to the GPU kernel that its `PLAN` has, or else to the reference code row by row. Other calls, such
+as those of generation, get the reference code. The layout travels as a keyword, so that it is still
+there when activation checkpointing repeats a layer.
 """
 
 import inspect
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import Any
 
@@ -20,17 +20,16 @@ import torch
 
 from yeto.backends.torch._context_parallel import TokenSplit
 from yeto.backends.torch.triangular import SolveByProducts
+from yeto.decoder.layout import Layout
+from yeto.decoder.shared_prefixes import SharedPrefixes
 from yeto.errors import install_hint
 from yeto.kernels.operation import Operation, Sample, compute_dtype
-from yeto.kernels.plan import NOT_INSTALLED, PLAIN, KernelPlan, Verdict
+from yeto.kernels.plan import NOT_INSTALLED, PLAIN, KernelPlan, Verdict, plan_of
 from yeto.kernels.recurrent import Convolution, DeltaRule, MambaScan, Recurrent
 from yeto.kernels.rows import Ends
 from yeto.learner.log import log
-from yeto.tasks.causal_lm.prefixes import SharedPrefixes
 
-ROWS = "yeto_rows"
-SHARED = "yeto_shared"  # The pass's `SharedPrefixes`, if it has any.
-SPLIT = "yeto_split"  # Its `TokenSplit`, if several ranks compute it.
+LAYOUT = "yeto_layout"
 PLAN = "yeto_plan"  # The model's `KernelPlan`.
 GROUP_VALUES = 1 << 27  # The most in one call of the delta rule: 32,768 tokens of Qwen3.5-9B.
 # The gradient of a decay or a step size is a small difference of sums over many tokens.
@@ -43,15 +42,19 @@ class _Wrapped:
     by_rows: Callable[..., Any]
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        if (split := kwargs.pop(SPLIT, None)) and self.by_rows is not _not_fused:
-            return self._on_own_heads(split, args, kwargs)
-        ends, shared = kwargs.pop(ROWS, None), kwargs.pop(SHARED, None)
-        if shared is not None:
-            return self._on_whole_rows(shared, ends, args, kwargs)
-        if ends is not None:
-            return self.by_rows(self, ends, *args, **kwargs)
-        packed = kwargs.get("cu_seqlens") is not None or kwargs.get("seq_idx") is not None
-        return (self.library if packed else self.reference)(*args, **kwargs)
+        layout = kwargs.pop(LAYOUT, None)
+        if layout is None:
+            packed = kwargs.get("cu_seqlens") is not None or kwargs.get("seq_idx") is not None
+            return (self.library if packed else self.reference)(*args, **kwargs)
+        if self.by_rows is _not_fused:
+            return None
+        if layout.split:
+            return self._on_own_heads(
+                layout.split, args, kwargs | {LAYOUT: replace(layout, split=None)}
+            )
+        if layout.shared:
+            return self._on_whole_rows(layout.shared, layout.ends, args, kwargs)
+        return self.by_rows(self, layout.ends, *args, **kwargs)
 
     def _on_own_heads(self, split: TokenSplit, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
         """Each head, and each channel of a convolution, is computed by itself."""
@@ -78,8 +81,6 @@ class _Wrapped:
         def spread(value: Any) -> Any:
             return shared.spread(value, dim) if _is_of_tokens(value) else value
 
-        if self.by_rows is _not_fused:
-            return None
         named = {name: spread(value) for name, value in kwargs.items()}
         out = self.by_rows(self, ends, *map(spread, args), **named)
         return (shared.select(out[0]), None) if isinstance(out, tuple) else shared.select(out, dim)
@@ -116,6 +117,24 @@ def install(model: Any) -> bool:
             if not isinstance(names[name], _Wrapped):
                 names[name] = _Wrapped(names[name], _BY_ROWS[name])
     return found
+
+
+def keywords(layer: Any, layout: Layout) -> dict[str, Any]:
+    """For the wrapped functions that this layer, or one inside it, calls."""
+    return {LAYOUT: layout, PLAN: plan_of(layer)}
+
+
+def convolve(mixer: Any, layout: Layout, states: torch.Tensor) -> torch.Tensor:
+    """The short convolution of a Gated DeltaNet layer, on [batch, channels, length]."""
+    function = sys.modules[type(mixer).__module__].causal_conv1d_fn
+    weight, bias = mixer.conv1d.weight.squeeze(1), mixer.conv1d.bias
+    return function(states, weight, bias, activation=mixer.activation, **keywords(mixer, layout))
+
+
+def scan(mixer: Any, layout: Layout, *heads: torch.Tensor, **gates: torch.Tensor) -> torch.Tensor:
+    """Its `delta_rule`."""
+    function = sys.modules[type(mixer).__module__].torch_chunk_gated_delta_rule
+    return function(*heads, **gates, use_qk_l2norm_in_kernel=True, **keywords(mixer, layout))[0]
 
 
 def warn_if_slow(kernels: KernelPlan, device: torch.device) -> None:
