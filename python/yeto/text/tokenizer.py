@@ -5,6 +5,7 @@ import hashlib
 import json
 import os
 from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from yeto._shared_answers import once_per_file
 from yeto.errors import YetoError, first_line
 from yeto.json_text import parse_json
 
+HASHED_AT_ONCE = 8  # Files. One thread hashes more slowly than an SSD reads.
 # What the digest of a tokenizer covers.
 FILES = (
     "tokenizer.json",
@@ -160,7 +162,9 @@ def tree_digest(folder: Path, names: list[str]) -> str:
 
 
 def file_digests(folder: Path, names: Iterable[str]) -> dict[str, tuple[int, str]]:
-    return {name: once_per_file(folder / name, file_digest) for name in names}
+    with ThreadPoolExecutor(HASHED_AT_ONCE) as pool:
+        jobs = {name: pool.submit(once_per_file, folder / name, file_digest) for name in names}
+    return {name: job.result() for name, job in jobs.items()}
 
 
 def listing_digest(files: dict[str, tuple[int, str]]) -> str:

@@ -6,6 +6,7 @@ import math
 import os
 import threading
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from importlib import import_module
 from pathlib import Path
@@ -22,7 +23,7 @@ from yeto.tasks.diffusion.checkpoint import Checkpoint, open_checkpoint
 from yeto.tasks.diffusion.families import find_family
 from yeto.tasks.diffusion.family import Family
 from yeto.tasks.diffusion.weight_file import Stored, read_header, with_scales
-from yeto.text.tokenizer import file_digest, optional_json
+from yeto.text.tokenizer import HASHED_AT_ONCE, file_digest, optional_json
 
 INDEX = "model_index.json"
 
@@ -60,7 +61,7 @@ class PipelineFolder(BaseFolder):
     files: tuple[str, ...]  # All that is read, relative to the folder.
     family_digest: str  # Of --diffusion-adapter; empty without one.
     _digests: dict[str, str] = field(default_factory=dict)
-    _hashing: threading.Lock = field(default_factory=threading.Lock)
+    _hashing: dict[str, threading.Lock] = field(default_factory=dict)  # For each file.
     checkpoint: Checkpoint = field(default_factory=Checkpoint)
     # The tensors of each component whose weights are on this machine.
     stored: dict[str, dict[str, Stored]] = field(default_factory=dict)
@@ -115,14 +116,16 @@ class PipelineFolder(BaseFolder):
         return {str(number): path for number, path in enumerate(self.checkpoint.paths)}
 
     def _digest(self, paths: dict[str, Path]) -> str:
-        lines = hashlib.sha256()
-        for name, path in paths.items():
-            with self._hashing:
-                if name not in self._digests:
-                    size, digest = once_per_file(path, file_digest)
-                    self._digests[name] = f"{digest} {size} {name}\n"
-            lines.update(self._digests[name].encode())
-        return lines.hexdigest()
+        with ThreadPoolExecutor(HASHED_AT_ONCE) as pool:
+            lines = "".join(pool.map(self._digest_line, paths, paths.values()))
+        return hashlib.sha256(lines.encode()).hexdigest()
+
+    def _digest_line(self, name: str, path: Path) -> str:
+        with self._hashing.setdefault(name, threading.Lock()):
+            if name not in self._digests:
+                size, digest = once_per_file(path, file_digest)
+                self._digests[name] = f"{digest} {size} {name}\n"
+        return self._digests[name]
 
     def tokenizer_digest(self) -> str:
         return self.digest_of(self.text_processors())
