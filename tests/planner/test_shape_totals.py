@@ -23,6 +23,14 @@ def training_s(plan):
     return 3600 * (job["hours"] - job["start_hours"])
 
 
+def test_this_machine_needs_neither_renting_nor_packages(model):
+    here, rented = (
+        answer(f"--model={model}", f"--gpu={where}:1xh100", "--tokens=1M")["cost"]["job"]
+        for where in ("local", "aws")
+    )
+    assert here["start_hours"] <= 3 / 60 < 10 / 60 <= rented["start_hours"]
+
+
 @pytest.mark.parametrize("seed", slow_except(range(16), 0, 1, 2))
 def test_a_search_and_its_machines_as_gpu_give_the_same_plan(model, seed):
     pick = random.Random(seed).choice

@@ -372,10 +372,12 @@ void add_history(const Job& job, const Card& card, const Slot& pinned, Island& o
   const bool spot = pinned.has("spot") || catalogue().cloud(pinned.cloud)->spot == "always";
   out.reclaims = job.history.reclaims(
       pinned, {spot ? p.reclaims_spot : p.reclaims_on_demand, p.reclaims_weight_h});
-  out.provision_s = job.history.provision_s(pinned, p.provision_s);
+  const bool is_here = pinned.cloud == "local";  // It runs already, and has its packages.
+  out.provision_s = job.history.provision_s(pinned, is_here ? 0 : p.provision_s);
   // A node downloads the weights while its packages install.
   const double download_s = download_bytes(job.model) / p.weights_bytes_s;
-  out.setup_s = job.history.setup_s(pinned, work, std::max(p.setup_s, download_s));
+  const double setup_s = std::max(is_here ? kLoadS : p.setup_s, download_s);
+  out.setup_s = job.history.setup_s(pinned, work, setup_s);
   const bool is_4bit = quantized_in_memory(job.model, job.train).any();
   out.mfu =
       job.history.mfu(pinned, work, share_of_peak(p, pinned, card) * (is_4bit ? p.nf4_factor : 1));

@@ -18,6 +18,9 @@
 
 namespace yeto::fleet {
 
+// Until the first step, on a machine that has its packages and the weights. It is assumed.
+inline constexpr double kLoadS = 120;
+
 // Lives as long as the program.
 std::shared_ptr<const Market> market_of_tables();
 
