@@ -565,6 +565,17 @@ struct Verdict {
   bool operator==(const Verdict&) const = default;
 };
 
+// A smaller micro-batch takes less time.
+struct Scaling {
+  static constexpr std::uint32_t kTag = 0x4c414353;  // "SCAL"
+  double fixed_share = 1.0;                          // Of a whole one's time, that any size takes.
+  template <class S, class F>
+  static void fields(S& s, F&& f) {
+    f("fixed_share", s.fixed_share);
+  }
+  bool operator==(const Scaling&) const = default;
+};
+
 // HEARTBEAT L→S.
 struct LearnerBeat {
   static constexpr Type kType = Type::kHeartbeat;
@@ -572,12 +583,14 @@ struct LearnerBeat {
   std::uint64_t tokens = 0;  // cumulative over the seat's life in this process
   Phase phase = Phase::kLoad;
   double step_time_s = 0.0;  // EMA without blocked time; 0: unknown
+  std::optional<Scaling> scaling = {};
   template <class S, class F>
   static void fields(S& s, F&& f) {
     f("local_step", s.local_step);
     f("tokens", s.tokens);
     f("phase", s.phase);
     f("step_time_s", s.step_time_s);
+    f("scaling", s.scaling);
   }
   bool operator==(const LearnerBeat&) const = default;
 };

@@ -103,9 +103,9 @@ TEST(Codec, EveryTruncationIsRefusedAndNamesTheField) {
     for (std::size_t size = 0; size < payload.size(); size += step) {
       const auto got = decode(type, direction, ByteView(payload).first(size));
       if (got && size - encode_message(*got).size() < sizeof(RowList::kTag)) {
-        EXPECT_TRUE(type == Type::kPull || type == Type::kOffer || type == Type::kWelcome ||
-                    type == Type::kRecipe || type == Type::kStored || type == Type::kHello ||
-                    type == Type::kFinal || type == Type::kFinalAck)
+        EXPECT_TRUE(type == Type::kPull || type == Type::kHeartbeat || type == Type::kOffer ||
+                    type == Type::kWelcome || type == Type::kRecipe || type == Type::kStored ||
+                    type == Type::kHello || type == Type::kFinal || type == Type::kFinalAck)
             << "only an optional field is absent without its tag";
         continue;
       }

@@ -13,8 +13,9 @@ using wire::TransferKind;
 
 namespace {
 
-// Weight of the newest step in the moving average of the step time.
-constexpr double kStepTimeShare = 0.5;
+void add_to_average(double& average, double value) {
+  average = average == 0.0 ? value : (average + value) / 2;
+}
 
 Work sum(Work a, const Work& b) { return a += b; }
 
@@ -33,21 +34,10 @@ bool Client::step(std::uint64_t tokens, Nanos now, std::optional<std::span<const
   if (!count_rows(rows)) {
     return false;
   }
-  if (train_since_) {
-    const double seconds_taken = seconds(train_time_ + (now - *train_since_));
-    if (seconds_taken > 0.0) {
-      const double rate = static_cast<double>(rows_.unsettled() - before) / seconds_taken;
-      rows_per_s_ =
-          rows_per_s_ == 0.0 ? rate : kStepTimeShare * rate + (1.0 - kStepTimeShare) * rows_per_s_;
-    }
-    // Quotas follow this time. The first micro-batch includes the warm-up, and a stall says little.
-    const bool is_first =
-        step_time_s_ == 0.0 || (exchanges_gradients(options_.exchange) && local_step_ == 1);
-    const double counted = exchanges_gradients(options_.exchange)
-                               ? std::min(seconds_taken, 4 * step_time_s_)
-                               : seconds_taken;
-    step_time_s_ =
-        is_first ? seconds_taken : kStepTimeShare * counted + (1.0 - kStepTimeShare) * step_time_s_;
+  last_step_s_ = train_since_ ? seconds(train_time_ + (now - *train_since_)) : 0.0;
+  if (last_step_s_ > 0.0) {
+    add_to_average(rows_per_s_, static_cast<double>(rows_.unsettled() - before) / last_step_s_);
+    add_to_average(step_time_s_, last_step_s_);
   }
   train_since_.reset();
   train_time_ = 0;
@@ -80,7 +70,12 @@ void Client::set_phase(wire::Phase phase, Nanos now) {
 
 wire::LearnerBeat Client::beat() const {
   const bool waits = phase_ == wire::Phase::kTrain && is_idle();
-  return wire::LearnerBeat{local_step_, tokens_, waits ? wire::Phase::kWait : phase_, step_time_s_};
+  wire::LearnerBeat out{local_step_, tokens_, waits ? wire::Phase::kWait : phase_, step_time_s_};
+  if (const double fixed_s = pass_time_.seconds_of(0); pass_time_.seconds_of(1) > 0.0) {
+    out.step_time_s = pass_time_.seconds_of(options_.recipe->micro_batch);
+    out.scaling = wire::Scaling{fixed_s / out.step_time_s};
+  }
+  return out;
 }
 
 // ---- state

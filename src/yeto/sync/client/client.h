@@ -24,6 +24,7 @@
 
 #include "yeto/base/clock.h"
 #include "yeto/base/exchange_mode.h"
+#include "yeto/sync/client/pass_time.h"
 #include "yeto/sync/client/protocol.h"
 #include "yeto/sync/client/rows.h"
 #include "yeto/tensor/layout.h"
@@ -462,6 +463,8 @@ class Client {
   std::uint64_t tokens_ = 0;
   wire::Phase phase_ = wire::Phase::kLoad;
   double step_time_s_ = 0.0;
+  double last_step_s_ = 0.0;          // 0 if it was not timed
+  PassTime pass_time_;                // with gradients
   double rows_per_s_ = 0.0;           // leased ones; of late
   Nanos train_time_ = 0;              // of the step in progress, before train_since_
   std::optional<Nanos> train_since_;  // the trainer computes since then

@@ -58,6 +58,7 @@ bool Client::count_rows(std::optional<std::span<const RowRange>> rows) {
 }
 
 void Client::add_gradient(const MicroBatch& batch) {
+  pass_time_.add(batch.samples, last_step_s_);
   summed_.samples += batch.samples;
   summed_.denominator += batch.denominator;
   samples_by_version_[fragments_[0].anchor.version] += batch.samples;

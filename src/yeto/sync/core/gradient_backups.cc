@@ -2,6 +2,7 @@
 // A fixed batch does not wait for a late or lost island. Islands that have finished train its rows
 // too, and the first answer counts. An island has one pull at a time, and its duty is that pull's.
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include "yeto/base/format.h"
@@ -106,8 +107,10 @@ void GradientRounds::follow_duties(OpenRound& round) {
     round.shares.arrived(i, out_.now());
     if (share.is_probe) {
       // The mean is of the time before the island was left out.
-      member.mean_step_time =
-          std::min(member.step_time, std::optional(out_.now() - share.asked_at));
+      const double part =
+          std::lerp(1.0 / static_cast<double>(member.micro_batch), 1.0, member.fixed_share);
+      const Nanos whole = from_seconds(seconds(out_.now() - share.asked_at) / part);
+      member.mean_step_time = std::min(member.step_time, std::optional(whole));
       pushes_.drop(round.pushes.extract(share.seat).mapped(), "it was a probe");
       round.reserved -= model_.push_bytes(0);
     } else if (!share.backs_up && plan_.duration) {

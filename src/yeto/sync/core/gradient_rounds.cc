@@ -76,7 +76,7 @@ Candidate GradientRounds::candidate_of(const Member& member) {
   // The mean is slow to forget a warm-up or a stall.
   const std::optional<Nanos> time =
       std::min(member.mean_step_time, std::optional(member.step_time.value_or(0) * 3 / 2));
-  return {member.seat, member.micro_batch, time, member.limit};
+  return {member.seat, member.micro_batch, time, member.fixed_share, member.limit};
 }
 
 std::optional<std::vector<Seat>> GradientRounds::capture(std::uint32_t) {

@@ -7,7 +7,16 @@
 namespace yeto::sync {
 namespace {
 
-// All rows were given out when it asked, and it has nothing left to train.
+// 1 unless both are measured. The micro-batches of islands that push gradients may differ in size.
+double relative_speed(const Member& member, const Member& to) {
+  const auto speed = [](const Member& it) {
+    return static_cast<double>(std::max<std::uint64_t>(it.micro_batch, 1)) /
+           seconds(*it.mean_step_time);
+  };
+  return member.mean_step_time > 0 && to.mean_step_time > 0 ? speed(member) / speed(to) : 1;
+}
+
+// There were no rows for it when it asked, and it has nothing left to train.
 bool waits_for_rows(const Member& member) {
   return member.present() && member.limit && member.rows_wanted != 0;
 }
@@ -52,12 +61,27 @@ std::optional<Exclusion> RowLedger::grant_data(Member& member, const wire::Data&
   return std::nullopt;
 }
 
-// Leases shrink towards the end of the data, so that the islands finish together.
+// Leases shrink towards the end of the data, so that the islands finish together. A slower island
+// gets none once the others would soon have to wait for it: it still has up to half of `wanted`.
 DataRange RowLedger::next_rows(const Member& member, std::uint64_t wanted) {
   constexpr std::uint64_t kMostShrinking = 8;
   constexpr std::uint64_t kSmallLease = 16;
+  constexpr double kMuchFaster = 1.5;
+  double speeds = 1;  // As multiples of this island's.
+  double fastest = 1;
+  for (const auto& [seat, other] : roster_.members()) {
+    if (seat != member.seat && other.conn && roster_.live(other, out_.now(), false) &&
+        (!other.limit || waits_for_rows(other))) {
+      const double speed = lockstep_ ? 1 : relative_speed(other, member);
+      speeds += speed;
+      fastest = std::max(fastest, speed);
+    }
+  }
+  const auto fair = static_cast<std::uint64_t>(static_cast<double>(leases_.left()) / speeds / 2);
+  if (fastest > kMuchFaster && fair < wanted / 2) {
+    return {};
+  }
   const std::uint64_t least = std::max(wanted / kMostShrinking, std::min(wanted, kSmallLease));
-  const std::uint64_t fair = leases_.left() / (2 * std::uint64_t{roster_.present_count()});
   const bool shares_rows = roster_.present_count() > 1;
   return leases_.grant(member.seat, shares_rows ? std::clamp(fair, least, wanted) : wanted,
                        leases_.state().rows);
@@ -92,7 +116,7 @@ void RowLedger::granted(Member& member, const DataRange& range) {
   }
 }
 
-// Rows that have come back go to the islands that wait for some.
+// Rows that have come back, or were kept for a faster island, go to those that wait for some.
 void RowLedger::grant_returned() {
   if (lockstep_) {
     return;
@@ -101,15 +125,14 @@ void RowLedger::grant_returned() {
     if (!member.conn || !waits_for_rows(member)) {
       continue;
     }
-    const bool are_back = !leases_.state().returned.empty();
-    const Member* const slow = are_back || member.takes_turns ? nullptr : slow_holder();
-    if (!are_back && slow == nullptr) {
-      continue;
+    const Member* const slow = leases_.left() > 0 || member.takes_turns ? nullptr : slow_holder();
+    const DataRange range = slow != nullptr ? take_over(member, *slow, member.rows_wanted)
+                                            : next_rows(member, member.rows_wanted);
+    if (range.count > 0) {
+      member.rows_wanted = 0;
+      granted(member, range);
+      send_grant(member, range);
     }
-    const std::uint64_t wanted = std::exchange(member.rows_wanted, 0);
-    const DataRange range = are_back ? next_rows(member, wanted) : take_over(member, *slow, wanted);
-    granted(member, range);
-    send_grant(member, range);
   }
 }
 

@@ -12,7 +12,9 @@ constexpr Nanos kReviewEvery = 100 * kMillisecond;
 constexpr double kRecovered = 0.8;
 // The first steps include the warm-up.
 constexpr std::uint64_t kStepsToJudge = 8;
-constexpr std::uint32_t kShortestInterval = 4;
+// An island may stretch the interval by this factor, and may always take twice as long for a step.
+constexpr double kStretch = 1.5;
+constexpr double kSlowestSteps = 2;
 
 Nanos scaled(Nanos time, double factor) { return from_seconds(factor * seconds(time)); }
 
@@ -76,24 +78,23 @@ void SlowIslands::advance(std::optional<Nanos> pace, const NextMerge& next) {
 // The best link sets the limit, so that at least one island stays in the rounds.
 std::optional<SlowIslands::Limits> SlowIslands::limits(Nanos pace) const {
   std::vector<Nanos> links;
-  std::vector<Nanos> steps;
   for (const auto& [seat, link] : links_) {
     const Member& member = *roster_.find(seat);
     if (is_in_rounds(member) && !member.limit && member.mean_step_time && link.has_uploaded()) {
       links.push_back(link.estimate());
-      steps.push_back(*member.mean_step_time);
     }
   }
   if (links.empty()) {
     return std::nullopt;
   }
-  const auto half = static_cast<std::uint32_t>((steps.size() + 1) / 2);
-  const Nanos median_step = *pace_of(std::move(steps), half);
   const Nanos best_link = std::ranges::min(links);
   const Nanos interval = model_.fragments() * launch_interval(rounds_, pace, model_.fragments());
-  const Nanos steps_apart = std::max(rounds_.sync_interval_steps, kShortestInterval) * median_step;
+  // After each of its steps, an island answers only the rounds that are open. It needs two steps
+  // for one fragment: it takes the broadcast after the first, and pushes after the second.
+  const double answered = kStretch * std::min(1.0 * options_.pipeline / model_.fragments(), 0.5);
+  const Nanos step = scaled(pace, std::max(rounds_.sync_interval_steps * answered, kSlowestSteps));
   return Limits{from_seconds(slow_link_limit_s(seconds(interval), seconds(best_link))),
-                std::max({steps_apart, best_link, kShortestDelay})};
+                std::max({step, best_link, kShortestDelay})};
 }
 
 const char* SlowIslands::cause_of(const Member& member, const Limits& limits,

@@ -185,7 +185,9 @@ std::optional<Nanos> WeightRounds::measure_pace() const {
       }
     }
   }
-  return pace_of(std::move(times), std::min(quorum_of(round_options_, members), members));
+  const auto pace = pace_of(times, std::min(quorum_of(round_options_, members), members));
+  const bool is_automatic = round_options_.quorum == 0 && !round_options_.quorum_all;
+  return pace && is_automatic ? std::min(*pace, pace_of_most_steps(std::move(times))) : pace;
 }
 
 // In lockstep fragment p of cycle k is pushed after local step ceil((k + (p+1)/F)·H) exactly.

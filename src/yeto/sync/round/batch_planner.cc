@@ -44,11 +44,12 @@ struct BatchPlanner::Slot {
   Nanos now = 0;
   Quota quota;
   bool has_slow_link = false;
-  bool is_probed = false;  // It gets a micro-batch of a fixed batch, to be measured again.
+  bool is_probed = false;  // It gets a sample of a fixed batch, to be measured again.
 
   Nanos time_of(std::uint64_t samples) const {
-    const std::uint64_t passes = (samples + candidate.micro_batch - 1) / candidate.micro_batch;
-    return from_seconds(std::min(static_cast<double>(passes) * seconds(micro_batch_time), 1e7));
+    const double full = static_cast<double>(samples) / static_cast<double>(candidate.micro_batch);
+    const double passes = std::lerp(full, std::ceil(full), candidate.fixed_share);
+    return from_seconds(std::min(passes * seconds(micro_batch_time), 1e7));
   }
   // Anything beyond what was permitted before needs the new weights.
   Nanos offer_at(std::uint64_t samples) const {
@@ -56,6 +57,8 @@ struct BatchPlanner::Slot {
     return std::max(island->done_at, now + (more > 0 ? download : 0)) + time_of(more);
   }
   Nanos arrival(std::uint64_t more = 0) const { return offer_at(quota.samples + more) + upload; }
+  // The samples of its first micro-batch.
+  std::uint64_t pass() const { return std::min(candidate.micro_batch, quota.samples); }
   double samples_per_s() const {
     return static_cast<double>(candidate.micro_batch) / seconds(micro_batch_time);
   }
@@ -130,7 +133,7 @@ void BatchPlanner::find_slow_links(std::vector<Slot>& slots, const BatchRequest&
   }
 }
 
-// Gives each micro-batch to the island that would deliver it first. Returns when the last of these
+// Gives each sample to the island that would deliver it first. Returns when the last of these
 // arrives, or 0 if the islands were permitted all the samples before.
 Nanos BatchPlanner::deal(std::vector<Slot>& slots, std::uint64_t samples) {
   using Entry = std::pair<Nanos, Slot*>;
@@ -143,12 +146,10 @@ Nanos BatchPlanner::deal(std::vector<Slot>& slots, std::uint64_t samples) {
     }
   }
   Nanos end = 0;
-  while (samples > 0 && !next.empty()) {
+  for (; samples > 0 && !next.empty(); --samples) {
     const auto [arrival, slot] = next.top();
     next.pop();
-    const std::uint64_t more = std::min(samples, slot->candidate.micro_batch);
-    slot->quota.samples += more;
-    samples -= more;
+    ++slot->quota.samples;
     end = arrival;
     next.emplace(slot->arrival(1), slot);
   }
@@ -199,9 +200,9 @@ bool BatchPlanner::allow_ahead(std::vector<Slot>& slots, std::uint64_t batch) co
     }
     const Nanos wait = std::clamp<Nanos>(
         published + slot.download - slot.offer_at(slot.quota.samples), 0, published - launched_);
-    const double passes = std::ceil(seconds(wait) / seconds(slot.micro_batch_time) - kStaleCost);
-    slot.quota.ahead =
-        std::min(static_cast<std::uint64_t>(passes), batch) * slot.candidate.micro_batch;
+    const Nanos pass_time = std::max<Nanos>(slot.time_of(slot.pass()), 1);
+    const double passes = std::ceil(seconds(wait) / seconds(pass_time) - kStaleCost);
+    slot.quota.ahead = std::min(static_cast<std::uint64_t>(passes), batch) * slot.pass();
     total += slot.quota.ahead;
   }
   if (2 * total <= batch) {
@@ -212,7 +213,7 @@ bool BatchPlanner::allow_ahead(std::vector<Slot>& slots, std::uint64_t batch) co
   for (Slot& slot : slots) {
     room += static_cast<double>(slot.quota.ahead * batch) / static_cast<double>(2 * total);
     const auto samples = std::min(static_cast<std::uint64_t>(room + 1e-6), slot.quota.ahead);
-    slot.quota.ahead = samples - samples % slot.candidate.micro_batch;
+    slot.quota.ahead = samples - samples % slot.pass();
     room -= static_cast<double>(slot.quota.ahead);
   }
   return false;
@@ -220,7 +221,7 @@ bool BatchPlanner::allow_ahead(std::vector<Slot>& slots, std::uint64_t batch) co
 
 // Notes which islands are left out for being slow, and probes them. An island that is as fast as
 // the others has no quota only because the batch is small.
-void BatchPlanner::plan_probes(std::vector<Slot>& slots, std::uint64_t batch, BatchPlan& plan) {
+void BatchPlanner::plan_probes(std::vector<Slot>& slots, BatchPlan& plan) {
   std::vector<const Slot*> working;
   for (const Slot& slot : slots) {
     if (slot.quota.samples > 0) {
@@ -243,17 +244,16 @@ void BatchPlanner::plan_probes(std::vector<Slot>& slots, std::uint64_t batch, Ba
     const char* const other_cause = slot.candidate.is_uploading ? "link" : "late";
     plan.left_out[slot.candidate.seat] = {is_slow ? measured_cause : other_cause,
                                           *island.left_out_since};
-    const Nanos pause =
-        kProbeSpacing * std::min(slot.latency(), island.probe_took.value_or(slot.latency()));
+    // A probe has one sample, since a longer one might outlast the lag limit and never arrive.
+    const Nanos takes = slot.download + slot.time_of(1) + slot.upload;
+    const Nanos pause = kProbeSpacing * std::min(takes, island.probe_took.value_or(takes));
     if ((is_slow || island.has_missed) && !slot.candidate.is_uploading &&
         (!island.probed_at || slot.now >= *island.probed_at + pause)) {
       island.probed_at = slot.now;
       island.probe_took.reset();
       island.ahead = 0;
       island.ahead_time = 0;
-      plan.quotas[slot.candidate.seat] = {.samples = std::min(slot.candidate.micro_batch, batch),
-                                          .is_awaited = false,
-                                          .is_probe = true};
+      plan.quotas[slot.candidate.seat] = {.samples = 1, .is_awaited = false, .is_probe = true};
     }
   }
 }
@@ -291,7 +291,7 @@ BatchPlan BatchPlanner::plan(const BatchRequest& request, std::span<const Candid
     }
   }
   if (request.has_probes) {
-    plan_probes(slots, request.batch, plan);
+    plan_probes(slots, plan);
   }
   if (is_timed) {
     deviation_ = deviation_.value_or((planned_end_ - now) / 4);

@@ -20,6 +20,7 @@ struct Candidate {
   std::uint32_t seat = 0;
   std::uint64_t micro_batch = 1;
   std::optional<Nanos> micro_batch_time;
+  double fixed_share = 1;  // Of that time, that a smaller micro-batch takes too.
   bool is_out_of_rows = false;
   std::uint64_t held = 0;     // Samples of a fixed batch that an earlier pull gave it.
   bool is_uploading = false;  // A push that came too late is still on its way.
@@ -123,7 +124,7 @@ class BatchPlanner {
 
   std::vector<Slot> make_slots(std::span<const Candidate> candidates, const BatchRequest& request,
                                Nanos now);
-  static void plan_probes(std::vector<Slot>& slots, std::uint64_t batch, BatchPlan& plan);
+  static void plan_probes(std::vector<Slot>& slots, BatchPlan& plan);
   static void find_slow_links(std::vector<Slot>& slots, const BatchRequest& request);
   static Nanos deal(std::vector<Slot>& slots, std::uint64_t samples);
   static void deal_around_late_islands(std::vector<Slot>& slots, std::uint64_t samples, Nanos now);

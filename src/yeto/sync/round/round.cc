@@ -44,6 +44,19 @@ std::optional<Nanos> pace_of(std::vector<Nanos> step_times, std::uint32_t quorum
   return *kth;
 }
 
+Nanos pace_of_most_steps(std::vector<Nanos> step_times) {
+  std::ranges::sort(step_times);
+  const auto speed = [](Nanos time) { return 1 / seconds(std::max<Nanos>(time, 1)); };
+  double spare = 0;
+  for (const Nanos time : step_times) {
+    spare += speed(time) / 4;
+  }
+  while ((spare -= speed(step_times.back())) >= 0) {
+    step_times.pop_back();
+  }
+  return step_times.back();
+}
+
 std::optional<Nanos> grace_of(const RoundOptions& options, std::optional<Nanos> pace,
                               Nanos to_quorum, Nanos sync) {
   if (!pace) {

@@ -91,6 +91,10 @@ std::uint32_t quorum_of(const RoundOptions& options, std::uint32_t captured);
 // ξ: step time of the K-th fastest of the known step times; nothing if fewer than K are known.
 std::optional<Nanos> pace_of(std::vector<Nanos> step_times, std::uint32_t quorum);
 
+// ξ with the automatic quorum: the longest step time among the fastest islands that together take
+// three quarters of all steps. `step_times` is not empty.
+Nanos pace_of_most_steps(std::vector<Nanos> step_times);
+
 // max(0, γ·(τ·ξ − ξ_quorum − ξ_sync)), capped. Nothing while ξ is unknown: all live members are
 // waited for.
 std::optional<Nanos> grace_of(const RoundOptions& options, std::optional<Nanos> pace,

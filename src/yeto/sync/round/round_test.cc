@@ -48,6 +48,9 @@ TEST(RoundTest, PaceIsTheStepTimeOfTheKthFastest) {
   EXPECT_EQ(pace_of({3, 1, 2}, 2), 2);
   EXPECT_EQ(pace_of({3}, 2), std::nullopt);
   EXPECT_EQ(pace_of({}, 0), std::nullopt);
+  EXPECT_EQ(pace_of_most_steps({10, 11}), 11);
+  EXPECT_EQ(pace_of_most_steps({60, 10}), 10);
+  EXPECT_EQ(pace_of_most_steps({10, 20, 40, 80}), 20);
 }
 
 TEST(RoundTest, LaunchIntervalIsTheLargerOfFloorAndHSteps) {

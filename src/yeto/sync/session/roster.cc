@@ -250,6 +250,8 @@ void Roster::beat(std::uint64_t conn, const wire::LearnerBeat& beat, Nanos now) 
       ++news_;
     }
     member->step_time = step_time;
+    const double fixed = beat.scaling.value_or(wire::Scaling{}).fixed_share;
+    member->fixed_share = fixed >= 0.0 && fixed < 1.0 ? fixed : 1.0;
   }
   if (other_phase || was_stale || (was_new && steps_since_join(*member) >= steps_to_capture_)) {
     changed();

@@ -56,6 +56,7 @@ struct Member {
   Nanos progress_at = 0;
   std::optional<Nanos> step_time;            // newest report; nothing: unknown
   std::optional<Nanos> mean_step_time;       // of about eight reports; rounds are paced by it
+  double fixed_share = 1;                    // newest report; see wire::Scaling
   std::uint64_t tokens = 0;                  // highest cumulative count of the seat
   std::optional<std::uint64_t> beat_tokens;  // of the newest heartbeat on this connection
   bool limit = false;                        // it reached its own limit

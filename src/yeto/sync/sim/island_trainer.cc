@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // The trainer of an island: steps, boundaries, the end. It calls the client as sync/boundary does.
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include "yeto/sync/sim/island.h"
@@ -84,6 +85,10 @@ void Island::begin_step(Nanos at) {
     factor += shape_.step_jitter * (2.0 * rng_.uniform() - 1.0);
   }
   factor *= at < slow_until_ ? kSlowdown : 1;
+  if (gradients) {
+    const auto filled = static_cast<double>(samples_now_) / static_cast<double>(shape_.micro_batch);
+    factor *= std::lerp(filled, 1.0, shape_.fixed_share);
+  }
   step_ends_ =
       std::max(at, hung_until_) + std::max<Nanos>(1, from_seconds(seconds(shape_.step) * factor));
   if (has_one_optimizer(exchange_) || client_->lockstep() || world_.trainer() != nullptr) {

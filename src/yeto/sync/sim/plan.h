@@ -46,6 +46,7 @@ struct IslandShape {
   // With gradients a step is a micro-batch of so many samples, and each of them takes `rows`.
   std::uint64_t micro_batch = 1;
   std::uint64_t snapshot_steps = 0;  // Between two snapshots of a lone island; 0: it has none.
+  double fixed_share = 1;            // Of `step`, that a smaller micro-batch takes too.
 };
 
 enum class FaultKind : std::uint8_t {

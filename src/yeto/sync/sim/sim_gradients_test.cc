@@ -312,6 +312,54 @@ TEST(SimFixedBatches, ASlowIslandOrLinkCostsLittleMoreThanItsShare) {
   }
 }
 
+// A sample takes `sample_s` on each island, and a micro-batch is an equal share of the batch.
+Plan unequal_fleet(const std::vector<double>& sample_s, std::uint64_t batch, double fixed_share) {
+  Plan plan = fixed_fleet(static_cast<std::uint32_t>(sample_s.size()));
+  plan.training.batch = batch;
+  plan.rows = 20 * batch;
+  use_fixed_batches(plan);
+  for (IslandShape& island : plan.islands) {
+    island.micro_batch = (batch + sample_s.size() - 1) / sample_s.size();
+    island.step = from_seconds(sample_s[island.seat] * static_cast<double>(island.micro_batch));
+    island.step_jitter = 0.02;
+    island.fixed_share = fixed_share;
+    island.link = {};
+  }
+  return plan;
+}
+
+double step_s(const GradientRun& run) {
+  return (run.times.back() - run.times.at(10)) / static_cast<double>(run.times.size() - 11);
+}
+
+TEST(SimFixedBatches, SharesFollowTheSpeedsSampleBySample) {
+  struct Case {
+    std::vector<double> sample_s;
+    std::uint64_t batch;
+    double best_s;  // With the best split.
+  };
+  for (const Case& it : {Case{{1, 6}, 14, 12}, Case{{1, 1, 3}, 16, 7}, Case{{1, 2, 4, 8}, 16, 9},
+                         Case{{1, 6}, 128, 110}, Case{{1, 2, 4, 8}, 128, 69}}) {
+    const GradientRun run(unequal_fleet(it.sample_s, it.batch, 0));
+    EXPECT_LT(step_s(run), 1.05 * it.best_s) << it.sample_s.size() << " islands, " << it.batch;
+  }
+}
+
+// Here one sample takes as long as a whole micro-batch, so only whole ones are worth dealing.
+TEST(SimFixedBatches, SmallerMicroBatchesThatAreNoFasterAreGivenUp) {
+  EXPECT_LT(step_s(GradientRun(unequal_fleet({1, 1.3}, 16, 1))), 1.05 * 8 * 1.3);
+  EXPECT_LT(step_s(GradientRun(unequal_fleet({1, 3}, 16, 1))), 1.05 * 16);
+}
+
+TEST(SimFixedBatches, AnIslandTooSlowForOneSampleDelaysNoStepAndTheStatusSaysSo) {
+  const Plan plan = unequal_fleet({0.25, 1.5}, 4, 0);
+  EXPECT_LT(step_s(GradientRun(plan)), 1.05);
+  World world(plan);
+  world.run_until(40 * kSecond);
+  EXPECT_EQ(world.syncer().status().seats[0].slow, "");
+  EXPECT_EQ(world.syncer().status().seats[1].slow, "compute");
+}
+
 constexpr FaultKind kSlowKinds[] = {FaultKind::kHangIsland, FaultKind::kPauseIsland,
                                     FaultKind::kPartition,  FaultKind::kSlowIsland,
                                     FaultKind::kSlowUplink, FaultKind::kSlowDownlink};

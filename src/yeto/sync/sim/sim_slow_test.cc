@@ -83,6 +83,41 @@ TEST(SimSlowIslands, ItsRowsCountAndNobodyWaitsForItAtTheEnd) {
   }
 }
 
+// The links are fast, and the steps of the last island take so many seconds.
+Plan with_slow_steps(std::uint32_t islands, double step_s) {
+  Plan plan = with_slow_link(islands, 600);
+  plan.islands.back().link.bytes_per_s = 0;
+  plan.islands.back().step = from_seconds(step_s);
+  for (IslandShape& island : plan.islands) {
+    island.rows = 64;
+  }
+  plan.rows *= 64;
+  return plan;
+}
+
+TEST(SimSlowIslands, SlowStepsDoNotSetThePaceOfMerges) {
+  for (const auto& [islands, step_s] : {std::pair{2U, 6.0}, {2U, 20.0}, {3U, 3.0}, {3U, 12.0}}) {
+    const Plan plan = with_slow_steps(islands, step_s);
+    World world(plan);
+    world.run_until(500 * kSecond);
+    const CoreStatus status = world.syncer().status();
+    EXPECT_NEAR(status.seats.front().interval_steps.value_or(0), 12, 2) << islands << " " << step_s;
+    EXPECT_EQ(status.seats.back().slow, step_s > 9 ? "compute" : "");
+    EXPECT_GT(status.seats.back().merged, 10U);
+  }
+}
+
+TEST(SimSlowIslands, TheOthersDoNotWaitForItsLastSlowSteps) {
+  for (const double step_s : {3.0, 6.0, 12.0}) {
+    const Plan plan = with_slow_steps(2, step_s);
+    Rows rows;
+    const Outcome outcome = World(plan, {}, &rows).run();
+    ASSERT_TRUE(outcome.good()) << outcome.violation;
+    EXPECT_EQ(rows.completed[0] + rows.completed[1], plan.rows);
+    EXPECT_LT(seconds(rows.last_round), 1200 / (1 + 1 / step_s) + 20) << step_s;
+  }
+}
+
 // In each step, an island adds 1 to every value, and the slow one adds 4.
 struct Drift : Observer {
   bool trains() const override { return true; }
