@@ -166,7 +166,10 @@ void Ending::end_if_acknowledged(const StateSource& source, bool awaits_more) {
   std::vector<Seat> missing;
   std::uint64_t bytes_under_way = 0;
   for (const auto& [seat, member] : roster_.members()) {
-    if (member.present() && !member.done) {
+    // One that needs no final weights, and still downloads its first ones, may take hours.
+    const bool is_spared = skips_final(seat) && member.phase == wire::Phase::kLoad &&
+                           out_.now() >= progress_at_ + options_.lease;
+    if (member.present() && !member.done && !is_spared) {
       missing.push_back(seat);
       const auto reader = readers_.find(seat);
       if (reader != readers_.end() && reader->second.ticket != 0) {

@@ -75,6 +75,22 @@ TEST_F(ExchangeTest, GradientRoundsWaitForARecipeAndThenStepItsOptimizer) {
   EXPECT_EQ(merge.step.value().denominator, 40);
 }
 
+TEST_F(ExchangeTest, AnIslandThatTakesTurnsLeavesEvaluationsToAnotherOfTheRunsOwn) {
+  Member& slow = start(ExchangeMode::kWeights);
+  Member& fast = join(1);
+  const auto writer = [&] {
+    exchange->on_message(slow, wire::Note{});
+    exchange->on_message(fast, wire::Note{});
+    exchange->send_updates();
+    return messages<wire::Note>().at(0).writer;
+  };
+  EXPECT_EQ(writer(), 0U);
+  slow.takes_turns = true;
+  EXPECT_EQ(writer(), 1U);
+  fast.profile.is_guest = 1;
+  EXPECT_EQ(writer(), 0U);
+}
+
 TEST_F(ExchangeTest, LoneIslandCountsWeightsBeforeTheRestOfTheirState) {
   Member& member = start(ExchangeMode::kNone);
   EXPECT_FALSE(exchange->on_message(member, recipe()));

@@ -17,7 +17,8 @@ void FleetNote::take(const Member& member, const wire::Note& note) {
   }
 }
 
-// The writer is the lowest reader that still trains.
+// The writer is the lowest reader that still trains. One that takes turns has old weights, so it
+// gives way, but not to a guest, whose versions the run would not take.
 void FleetNote::send(const LiveTest& is_live) {
   if (readers_.empty()) {
     return;
@@ -29,10 +30,12 @@ void FleetNote::send(const LiveTest& is_live) {
   wire::Note note{.term = term_, .revision = revision_, .text = text_};
   // A failed checkpoint counts too, because a full disk must not hold up the islands.
   note.durable = checkpoints_.finished_count() >= checkpoint_ ? 1 : 0;
+  const auto rank = [](const Member& it) { return std::pair(it.profile.is_guest, it.takes_turns); };
   for (const auto& [seat, reader] : readers_) {
-    if (const Member& member = *roster_.find(seat); is_live(member) && !member.limit) {
+    if (const Member& member = *roster_.find(seat);
+        is_live(member) && !member.limit &&
+        (note.writer == wire::kNoSeat || rank(member) < rank(*roster_.find(note.writer)))) {
       note.writer = seat;
-      break;
     }
   }
   for (auto& [seat, reader] : readers_) {

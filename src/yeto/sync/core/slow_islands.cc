@@ -61,8 +61,10 @@ bool SlowIslands::is_in_rounds(const Member& member) const {
 void SlowIslands::advance(std::optional<Nanos> pace, const NextMerge& next) {
   // Whoever sets a quorum, or drops late pushes, decides for themselves whom a round waits for.
   const bool is_automatic = rounds_.quorum == 0 && !rounds_.quorum_all && options_.max_lag > 0;
-  if (is_automatic && pace && ending_.stage() == Ending::Stage::kTraining &&
-      out_.now() >= reviewed_at_ + kReviewEvery) {
+  // The final sync of an early stop may be the first to show that a link is slow.
+  const bool is_reviewed = ending_.stage() == Ending::Stage::kTraining ||
+                           (ending_.stage() == Ending::Stage::kSweeping && ending_.is_requested());
+  if (is_automatic && pace && is_reviewed && out_.now() >= reviewed_at_ + kReviewEvery) {
     reviewed_at_ = out_.now();
     review(*pace);
   }

@@ -143,6 +143,21 @@ TEST(SimSlowIslands, ItsWorkMovesTheWeightsByItsShare) {
   EXPECT_NEAR((drift.first_value - before) / 3000, 1 + share * delta, 0.1);
 }
 
+// An update takes it 720 s, and so do its first weights. Most stops come before its first push.
+TEST(SimSlowIslands, AStopDoesNotWaitForIt) {
+  for (const std::uint32_t islands : {2U, 3U, 5U}) {
+    for (const double stop_s : {1.0, 300.0, 722.0, 724.0, 728.0, 735.0, 760.0, 1100.0}) {
+      Plan plan = with_slow_link(islands, 2000);
+      plan.islands.back().link.bytes_per_s /= 7.2;
+      plan.islands.back().profile = {.uplink_kbit = 1, .may_skip_final = 1};
+      plan.faults = {fault(FaultKind::kFinish, kSyncerItself, stop_s, 0)};
+      const Outcome outcome = run(plan);
+      ASSERT_TRUE(outcome.good()) << outcome.violation;
+      EXPECT_LT(seconds(outcome.now) - stop_s, 30) << islands << " " << stop_s;
+    }
+  }
+}
+
 TEST(SimSlowIslands, ItsFixedShareOfTheRowsIsAwaited) {
   Plan plan = with_slow_link(3, 0);
   plan.core.data_leases = false;
