@@ -228,6 +228,7 @@ void bind_reader(nb::module_& module) {
                                    to_python(std::move(round.rejected)));
            })
       .def("set_undrawn", &Reader::set_undrawn)
+      .def("set_rounds", &Reader::set_rounds, nb::arg(), nb::arg().none())
       .def("next_position", [](const Reader& self) { return self.rounds().next_position(); })
       .def("state", [](const Reader& self) { return to_python(self.state()); })
       .def("cut_is_durable",

@@ -131,7 +131,8 @@ def test_async_islands_end_early_and_join_late_and_the_merged_policy_is_scored(t
         fleet.start(2, SLOW)
         fleet.expect_success()
     counts = [len(fleet.rounds(seat)) for seat in range(3)]
-    assert counts == [30, 2, 30] and "nothing was learned" in fleet.logs()
+    # The others take over all but the round that the second island would have made next.
+    assert counts[1] == 2 and 89 <= sum(counts) <= 92 and "nothing was learned" in fleet.logs()
 
     adapter = fleet.island(0) / "adapter"
     with Fleet(tmp_path / "judge", model, 1, "async", "--rl-rounds=1", SLOW, *flags) as judge:
@@ -141,7 +142,7 @@ def test_async_islands_end_early_and_join_late_and_the_merged_policy_is_scored(t
     manifest = json.loads((adapter / "yeto_manifest.json").read_text())
     assert manifest["rl"]["heldout_reward"] == after["reward"] != before["reward"]
     assert after["reward"] == judge.events(0, "rl_eval")[0]["reward"]
-    assert digests(fleet, 0)[30] == digests(fleet, 1)[2] == digests(fleet, 2)[counts[2]]
+    assert digests(fleet, 0)[counts[0]] == digests(fleet, 1)[2] == digests(fleet, 2)[counts[2]]
 
 
 @VARIANT

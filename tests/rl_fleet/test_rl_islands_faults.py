@@ -119,46 +119,49 @@ def trained_groups(run):
     return [one["trained"] for one in run.ledger()["islands"].values()]
 
 
-def test_a_trainer_that_is_away_when_the_other_finishes_trains_the_rest(rl):  # noqa: F811
-    run = rl.tiny("late", 20, *TWO, "--lr", "1e-4", "--rl-cut-every", "2", reward="unhurried")
-    advance(run, 1)
-    first = run.island(1)["pid"]
-    os.kill(first, signal.SIGKILL)
-    second = run.until(lambda: (pid := run.island(1)["pid"]) != first and pid, "the restart")
-    os.kill(second, signal.SIGSTOP)  # It does not join before the run's first end.
+def test_a_trainer_that_has_not_joined_when_the_other_finishes_trains_the_rest(rl):  # noqa: F811
+    run = rl.tiny("late", 20, *TWO, "--lr", "1e-4", "--start-timeout", "20", reward="unhurried")
+    os.kill(run.until(lambda: run.island(1)["pid"], "its start"), signal.SIGSTOP)
     run.await_round(20)
     run.expect_end("SUCCEEDED")
     assert "training its remaining rounds" in (run.folder / "journal.jsonl").read_text()
-    assert trained_groups(run) == [80, 80]
+    assert sum(trained_groups(run)) >= 160
     assert run.status()["progress"] == 1
     assert any(one["term"] == 2 and 1 in one["responded"] for one in run.tape("round"))
 
 
-@pytest.mark.parametrize("how", ["killed", "removed", "killed at its start"])
-def test_the_rounds_of_a_lost_trainer_fail_the_run_and_a_resume_trains_them(rl, how):  # noqa: F811
-    flags = (*TWO, "--lr", "1e-4", "--rl-cut-every", "2", "--start-timeout", "20")
+@pytest.mark.parametrize("how", ["killed", "removed"])
+def test_the_other_trainer_takes_over_the_rounds_of_a_lost_one(rl, how):  # noqa: F811
+    flags = (*TWO, "--lr", "1e-4", "--rl-prompt-sampling=uniform")
     flags += () if how == "removed" else ("--no-island-relaunch",)
     run = rl.tiny("lost", 20, *flags, reward="unhurried")
-    if how != "killed at its start":
-        advance(run, 1)
+    advance(run, 1)
     if how == "removed":
         assert rl.lab("down", "lost", "--only", "1").returncode == 0
     else:
-        os.kill(run.until(lambda: run.island(1)["pid"], "its start"), signal.SIGKILL)
+        os.kill(run.island(1)["pid"], signal.SIGKILL)
+    run.expect_end("SUCCEEDED")
+    assert "to 20 of island 1" in run.logs() and len(run.rounds(0)) > 20
+    assert len(set(rl.scored.read_text().splitlines())) == 160
+    assert run.status()["progress"] == 1
+
+
+def test_a_trainer_that_is_lost_at_its_start_fails_the_run_and_a_resume_trains_it(rl):  # noqa: F811
+    flags = (*TWO, "--lr", "1e-4", "--start-timeout", "20", "--no-island-relaunch")
+    run = rl.tiny("lost", 20, *flags, reward="unhurried")
+    os.kill(run.until(lambda: run.island(1)["pid"], "its start"), signal.SIGKILL)
     end = run.wait_for_end()
     assert (end["state"], end["exit"]) == ("FAILED", 7)
     status = run.status()
-    done = status["rl"]["trainers"][1]["round"] or 0
-    assert done < 20 and status["progress"] == pytest.approx((20 + done) / 40)
-    assert status["global_step"] < 20
-    words = f"island 1 trained {done} of 20 rounds"
+    assert status["progress"] == 0.5 and status["global_step"] < 20
+    words = "island 1 trained 0 of 20 rounds"
     assert words in rl.lab("status", "lost").stdout
     assert words in (run.output / "summary.json").read_text()
 
     resumed = rl.lab("launch", "--resume-run", "lost")
     assert resumed.returncode == 0, resumed.stderr
     run.expect_end("SUCCEEDED")
-    assert trained_groups(run) == [80, 80]
+    assert sum(trained_groups(run)) >= 160
     assert words not in (run.output / "summary.json").read_text()
 
 

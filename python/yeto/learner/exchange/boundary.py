@@ -602,7 +602,7 @@ def _session(
         take_gradient=gradients.take if gradients and not has_only_optimizer else None,
         local_optimizer=has_only_optimizer,
         state_in_bucket=has_only_optimizer and state_bucket() is not None,
-        follows_note=not options.is_rl,
+        follows_note=True,
         contract=contract,
         streams=options.streams,
         max_alone_s=options.max_alone,

@@ -110,6 +110,9 @@ class PromptSampler:
                 draws -= 1
             position += stride
 
+    def forget_draws(self) -> None:
+        self._rare = {}
+
     def undrawn(self) -> set[int]:
         return {position for position in self._rare if not self._is_drawn(position)}
 

@@ -379,7 +379,7 @@ class TrainerIsland:
             run_tokens=counts.tokens,
             run_targets=None if self._sync.several else counts.targets,
             score=None,
-            trained=counts.optimizer_steps > 0 and options.inner_lr > 0,
+            trained=(counts.optimizer_steps > 0 or self._sync.joined_late) and options.inner_lr > 0,
             rl=rl,
             heldout=result.heldout_scores(start) if result else None,
         )

@@ -93,6 +93,15 @@ class EpisodeLedger:
             self._check_threshold(groups, rule)
         return Round(trained, replace(statistics, limit_scale=scale))
 
+    def plan_rounds(self, rounds: int, move_to: tuple[int, int] | None) -> None:
+        """Sets the limit of rounds. `move_to` is an island, and the next round in its share."""
+        position = None
+        if move_to is not None:
+            options, (seat, index) = self._options, move_to
+            position = seat + index * options.rollout_batch_size * options.seats
+            self._sampler.forget_draws()
+        self._buffer.set_rounds(rounds, position)
+
     def heldout_limit_rewards(self) -> dict[str, float]:
         """For `Request.limit_rewards`."""
         return self._wrong_answers.for_heldout(prompt.source for prompt in self._prompts.heldout)

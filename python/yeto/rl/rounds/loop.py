@@ -27,8 +27,9 @@ from yeto.rl.rollouts.worker import WorkerThread
 from yeto.rl.rounds.best import BestPolicy
 from yeto.rl.rounds.ledger import LEDGER_FILE, EpisodeLedger, Round
 from yeto.rl.rounds.probe import Prober
+from yeto.rl.rounds.shares import Shares
 from yeto.rl.rounds.supply import Supply
-from yeto.rl.rounds.sync import Sync
+from yeto.rl.rounds.sync import AsyncSync, Sync
 from yeto.rl.rounds.update import Updater, UpdateReport
 from yeto.rl.rounds.versions import RoundVersions
 from yeto.rl.scoring.limit_reward import LimitScale, rescaled, scale_after_rescaling
@@ -90,7 +91,7 @@ class Parts:
 class RoundLoop(Stateful):
     def __init__(self, options: Options, parts: Parts, process: Process) -> None:
         self.counts = Counts()
-        self.rounds = parts.rounds
+        self.rounds = parts.rounds  # On rank 0, it follows what is taken over or given up.
         self.supply: Supply | None = None  # Only rank 0 has these four, once it has joined.
         self._ledger: EpisodeLedger | None = None
         self.worker: WorkerThread | None = None
@@ -105,6 +106,9 @@ class RoundLoop(Stateful):
         self._parts = parts
         self._process = process
         self._schedule = Schedule(options, Budget(local_steps=parts.rounds))
+        self._scheduled = 0  # The rounds that it has counted.
+        covers_epochs = parts.rounds != options.rl_rounds
+        self._shares = Shares(options.seat or 0, options.seats, parts.rounds, covers_epochs)
         self._cuts: dict[int, bytes] = {}  # Buffer states of cuts that are not durable yet.
         self._last_cut = 0
         self._between_rounds = True  # Only then do buffer and weights fit together in a cut.
@@ -137,12 +141,14 @@ class RoundLoop(Stateful):
             self.versions.keep(result, self.supply.evaluations.first() if result else None)
 
     def state(self) -> dict[str, Any]:
-        return asdict(self.counts) | {"joined_at": self.joined_at} | self._prober.state()
+        shares = self._shares.state() if isinstance(self._sync, AsyncSync) else {}
+        return asdict(self.counts) | {"joined_at": self.joined_at} | self._prober.state() | shares
 
     def restore(self, facts: dict[str, Any]) -> None:
         self.counts = saved_fields(Counts, facts)
         self.counts.rounds_without_variance = 0  # A resumed run gets another chance.
         self._prober.restore(facts)
+        self._shares.restore(facts, self.counts.steps)
         self._last_cut = self._first_round = self.counts.steps
 
     def run(self) -> str:
@@ -152,9 +158,7 @@ class RoundLoop(Stateful):
         counts.steps = self._first_round = ranks.first(self._pass_merged_rounds)
         if counts.steps == 0 and not self._sync.several:
             counts.began_at = time.time()
-        # The number of rounds may have been raised since the cut.
-        for _ in range(counts.steps):
-            self._advance_schedule()
+        self._share_rounds()
         if counts.steps == 0 and not self._sync.joined_late and not self._options.seat:
             self._evaluate("before")
         versions, supply = self.versions, self.supply
@@ -200,6 +204,7 @@ class RoundLoop(Stateful):
                 "optimizer_steps": self.counts.optimizer_steps,
                 "began_at": self.counts.began_at,
                 "early_end": self._early_end,
+                "rounds_each": self._parts.rounds,
                 **reward_trend(self.counts.rewards),
             }
             self.supply.report(self.counts.steps, self.rounds, waiting_for)
@@ -389,7 +394,7 @@ class RoundLoop(Stateful):
                 self.best.before_update(
                     version, counts.rewards, self._sync.leads, statistics.limit_scale
                 )
-            rate = self._advance_schedule()
+            rate = self._next_rate()
             update = UpdateReport(has_variance=True)
             if version >= self._sync.merged_rounds:
                 groups = list(map(self._parts.prompts.with_images, taken.groups))
@@ -412,6 +417,7 @@ class RoundLoop(Stateful):
                 self._between_rounds = not self._sync.several
                 raise
             self._sync.idle()
+            self._share_rounds(trained - self._waiting_since)
             self._between_rounds = True
             self._parts.checkpointer.stepped(counts.steps, counts.tokens)
             has_saved = self._save_version()
@@ -453,9 +459,32 @@ class RoundLoop(Stateful):
             for warning in warnings:
                 log.warning(f"round {version + 1}: {warning}")
 
-    def _advance_schedule(self) -> float:
-        rate = self._schedule.rate(0)
-        self._schedule.trained(0)
+    def _share_rounds(self, round_s: float | None = None) -> None:
+        """At the start, and after each round, which took `round_s`."""
+        sync, shares = self._sync, self._shares
+        if self._ledger is None or not isinstance(sync, AsyncSync):
+            return
+        if round_s is not None:
+            shares.count_round(round_s, sync.has_pushed)
+        has_moved = shares.plan(sync.report, sync.boundary)
+        self.rounds = self.counts.steps + shares.left
+        self._ledger.plan_rounds(self.rounds, shares.next_round if has_moved else None)
+        if has_moved:
+            seat, index = shares.next_round
+            log.info(f"taking over rounds {index + 1} to {index + shares.left} of island {seat}")
+
+    def _next_rate(self) -> float:
+        """A round that is taken over has the rate that its own island would have given it."""
+        index = self.counts.steps
+        if isinstance(self._sync, AsyncSync):
+            index = self._process.ranks.share(self._shares.next_round[1])
+        if index < self._scheduled:
+            self._schedule = Schedule(self._options, Budget(local_steps=self._parts.rounds))
+            self._scheduled = 0
+        while self._scheduled <= index:
+            rate = self._schedule.rate(0)
+            self._schedule.trained(0)
+            self._scheduled += 1
         return rate
 
     def _publish(self) -> None:
@@ -487,7 +516,7 @@ class RoundLoop(Stateful):
                 "nan_steps": self._parts.updater.nan_steps,
                 "tok_s": tokens / seconds,
                 "step_s": seconds,
-                "progress": counts.steps / rounds,
+                "progress": self._shares.progress or counts.steps / rounds,
                 "eta_s": left,
                 "mem_bytes": resident_bytes(),
                 "store_error": self._parts.checkpointer.store_error,

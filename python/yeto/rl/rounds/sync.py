@@ -95,6 +95,8 @@ class AsyncSync(Sync):
     """Weights change only at the end of a round, so a release has the trainer's weights."""
 
     several = True
+    report = StepReport()  # The newest.
+    has_pushed = False  # After the last round.
     _starved_since: float | None = None
 
     def connect(self, terms: dict[str, str], saved: SavedSession, rounds: int) -> None:
@@ -111,7 +113,8 @@ class AsyncSync(Sync):
     def wait_ready(self) -> ReadyReport:
         with self._interruptible():
             ready = self.boundary.wait_ready()
-            self.joined_late = min(self.boundary.poll().versions) > 0
+            self.report = self.boundary.poll()
+        self.joined_late = min(self.report.versions) > 0
         self._adopt()
         return ready
 
@@ -125,13 +128,13 @@ class AsyncSync(Sync):
         self.set_phase("paused" if given_up else "wait")
 
     def after_round(self, rounds: int, tokens: int) -> None:
-        report = self._step(max(1, tokens))
-        pushed = list(report.pushed)
-        if report.applied:
+        self.report = first = self._step(max(1, tokens))
+        if first.applied:
             with self._interruptible():  # Only now can the next merge be answered.
-                pushed += self.boundary.poll().pushed
+                self.report = self.boundary.poll()
             self._adopt()
-        if pushed:
+        self.has_pushed = bool(first.pushed or self.report.pushed)
+        if self.has_pushed:
             self._note_push(rounds)
 
     def _note_push(self, rounds: int) -> None:

@@ -112,6 +112,11 @@ class BufferReader:
             trained, rejected = self._native.take()
             yield list(map(_group, trained)), list(map(_group, rejected))
 
+    def set_rounds(self, rounds: int, position: int | None) -> None:
+        """Between rounds. With a `position`, the next round begins there, and all are drawn."""
+        with self._driver.lock:
+            self._native.set_rounds(rounds, position)
+
     def next_position(self) -> int:
         return self._native.next_position()
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // The rounds that the trainers of an async RL run have left untrained. Such a run ends once every
-// connected trainer has finished, so one that is away at that moment keeps the rest of its share.
+// connected trainer has finished. Those take over the rounds of a lost one, but only until then.
 #pragma once
 
 #include <cstdint>
@@ -18,14 +18,13 @@ struct MissingRounds {
   struct Trainer {
     int seat = 0;
     std::int64_t trained = 0;
+    std::int64_t planned = 0;
     bool is_required = true;  // False if it is optional, or joins with `yeto join`.
   };
 
-  std::int64_t rounds_each = 0;
-  int trainers = 0;
+  double trained_share = 1;
   std::vector<Trainer> behind = {};  // Without those that have ended early on purpose.
 
-  double trained_share() const;
   std::string text() const;
 };
 

@@ -31,47 +31,51 @@ std::int64_t rounds_in(const Json& state, const char* key) {
   return whole_number<std::int64_t>(member(state, key)).value_or(0);
 }
 
-}  // namespace
-
-double MissingRounds::trained_share() const {
-  double missing = 0;
-  for (const Trainer& trainer : behind) {
-    missing += 1 - static_cast<double>(trainer.trained) / static_cast<double>(rounds_each);
-  }
-  return 1 - missing / std::max(1, trainers);
+// `rounds` is what the trainer has kept of these, and taken over from others.
+std::int64_t rounds_each(const Json& state) {
+  return rounds_in(state, state.contains("rounds_each") ? "rounds_each" : "rounds");
 }
+
+}  // namespace
 
 std::string MissingRounds::text() const {
   std::string out;
   for (const Trainer& trainer : behind) {
     out += strf("{}island {} trained {} of {} rounds", out.empty() ? "" : ", ", trainer.seat,
-                trainer.trained, rounds_each);
+                trainer.trained, trainer.planned);
   }
   return out;
 }
 
 MissingRounds read_missing_rounds(const RunPaths& paths, const RunRecord& record) {
   const RunSpec spec = record.run_spec();
-  MissingRounds out{.trainers = record.trainer_seats()};
-  if (!spec.is_rl() || spec.job.strict_rl_sync || out.trainers < 2) {
-    return out;
+  const int trainers = record.trainer_seats();
+  if (!spec.is_rl() || spec.job.strict_rl_sync || trainers < 2) {
+    return {};
   }
   std::vector<Json> states;
-  for (int seat = 0; seat < out.trainers; ++seat) {
+  for (int seat = 0; seat < trainers; ++seat) {
     states.push_back(last_rl_state(paths.metrics(seat)));
   }
-  // A trainer that has been away since a resume does not know the new limit.
   const auto time_of = [](const Json& state) { return number_in(state, "ts"); };
-  out.rounds_each = rounds_in(*std::ranges::max_element(states, {}, time_of), "rounds");
+  const std::int64_t each = rounds_each(*std::ranges::max_element(states, {}, time_of));
+  MissingRounds out;
+  double done = 0;
   for (std::size_t seat = 0; seat < states.size(); ++seat) {
     const std::int64_t trained = rounds_in(states[seat], "round");
-    if (trained < out.rounds_each && text_in(states[seat], "early_end").empty()) {
+    // A trainer that has been away since a resume does not know the new limit.
+    const std::int64_t planned =
+        rounds_each(states[seat]) == each ? rounds_in(states[seat], "rounds") : each;
+    const bool is_behind = trained < planned && text_in(states[seat], "early_end").empty();
+    done += static_cast<double>(is_behind ? trained : std::max(trained, planned));
+    if (is_behind) {
       const bool is_required =
           seat < record.islands.size() && !record.islands[seat].has("optional");
-      out.behind.push_back({static_cast<int>(seat), trained, is_required});
+      out.behind.push_back({static_cast<int>(seat), trained, planned, is_required});
     }
   }
-  return out;
+  out.trained_share = done / trainers / static_cast<double>(std::max<std::int64_t>(each, 1));
+  return out.trained_share < 1 ? out : MissingRounds{};
 }
 
 }  // namespace yeto::fleet

@@ -568,7 +568,7 @@ RunStatus status_of(const RunLook& look) {
     const MissingRounds missing =
         record && out.over ? read_missing_rounds(paths, *record) : MissingRounds{};
     if (!missing.behind.empty()) {
-      out.progress = missing.trained_share();
+      out.progress = missing.trained_share;
     }
     const bool differ = out.over ? !missing.behind.empty() : out.rl->trainers.size() > 1;
     if (differ && out.progress && out.total_steps) {  // The step follows the progress.

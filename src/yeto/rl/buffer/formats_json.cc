@@ -221,10 +221,9 @@ std::vector<Group> parse_segment(ByteView bytes) {
 }
 
 void check_cut(const Cut& cut) {
-  require(cut.seat < cut.seats && cut.next_position % cut.seats == cut.seat,
-          "its next position belongs to another trainer");
+  require(cut.seat < cut.seats, "its island is out of range");
   for (const std::uint64_t position : cut.open_positions) {
-    require(position < cut.next_position && position % cut.seats == cut.seat,
+    require(position < cut.next_position && (cut.next_position - position) % cut.seats == 0,
             "an open position is out of range");
   }
   require(cut.ledger.balances() && cut.ledger.waiting == 0, "its ledger does not balance");

@@ -43,6 +43,9 @@ class Reader final : public Poller {
   // The next round, which now counts as trained.
   std::optional<Round> take();
   void set_undrawn(std::set<std::uint64_t> positions) { rounds_.set_undrawn(std::move(positions)); }
+  void set_rounds(std::uint32_t rounds, std::optional<std::uint64_t> first) {
+    rounds_.plan(rounds, first);
+  }
   Bytes state() const;
   // The trainer will not restart from anything older than this state. kDamaged.
   Status cut_is_durable(ByteView state);

@@ -42,16 +42,13 @@ void Rounds::receive(Group group, Origin origin) {
     waiting.rejection = &Ledger::filtered;
   }
   const std::uint64_t position = group.position;
-  if (position % rules_.seats != rules_.seat) {
-    receive_invalid(origin);
-    return;
-  }
   waiting.group = std::move(group);
   waiting.origin = std::move(origin);
   waiting_.emplace(position, std::move(waiting));
   ++ledger_.received;
   ++ledger_.waiting;
-  if (position < next_position_ && !open_.contains(position)) {
+  if (position % rules_.seats != next_position_ % rules_.seats ||
+      (position < next_position_ && !open_.contains(position))) {
     close(position);
   }
 }
@@ -61,6 +58,22 @@ void Rounds::receive_invalid(const Origin& origin) {
   ++ledger_.invalid;
   retired_episodes_.lost += rules_.episodes_per_group;
   on_fate_(origin);
+}
+
+void Rounds::plan(std::uint32_t rounds, std::optional<std::uint64_t> first) {
+  rules_.rounds = rounds;
+  if (!first) {
+    return;
+  }
+  while (!waiting_.empty()) {
+    discard_duplicate(waiting_.begin()->first);
+  }
+  for (auto& [position, rejected] : std::exchange(rejected_, {})) {
+    retire(std::move(rejected));
+  }
+  open_.clear();
+  undrawn_.clear();
+  next_position_ = *first;
 }
 
 void Rounds::settle() {

@@ -30,7 +30,7 @@ struct RoundRules {
   bool replace_without_variance = false;
   std::uint32_t min_rewarded_episodes = 1;
   std::optional<std::uint32_t> rounds;  // Of the whole run, if that is known.
-  std::uint32_t seat = 0;               // This trainer owns the positions p with p % seats == seat.
+  std::uint32_t seat = 0;               // It begins with the positions p with p % seats == seat.
   std::uint32_t seats = 1;
   std::uint32_t episodes_per_group = 1;  // What is lost with a group that cannot be read.
   std::string filter_metric = {};        // For `has_variance`.
@@ -65,6 +65,9 @@ class Rounds {
   std::optional<Round> take();
   // Nothing is generated for these positions. For open ones, the set must not change.
   void set_undrawn(std::set<std::uint64_t> positions) { undrawn_ = std::move(positions); }
+  // Changes the limit of rounds. With `first`, it gives up all open positions and their groups, and
+  // continues there, which may be among another trainer's positions.
+  void plan(std::uint32_t rounds, std::optional<std::uint64_t> first);
   // The lowest position that has not been in the window.
   std::uint64_t next_position() const { return next_position_; }
 
@@ -111,7 +114,7 @@ class Rounds {
   void discard_duplicate(std::uint64_t position);
   void close(std::uint64_t position);
 
-  const RoundRules rules_;
+  RoundRules rules_;
   const std::function<void(const Origin&)> on_fate_;
   std::uint32_t version_;
   std::uint64_t next_position_;
