@@ -22,10 +22,9 @@ PASSWORD = "s3cr3t"
 PROXY = f"HTTPS_PROXY=http://me:{PASSWORD}%2F@10.8.0.1:3128"
 
 
-def open_run(lab: Lab, *flags: str) -> RunOf:
-    run = lab.launch(
-        "open", 1, *ENDLESS, "--external-learners=1", "--syncer-public-addr=10.7.0.1:4000", *flags
-    )
+def open_run(lab: Lab, *flags: str, port: int = 4000) -> RunOf:
+    address = f"--syncer-public-addr=10.7.0.1:{port}"
+    run = lab.launch("open", 1, *ENDLESS, "--external-learners=1", address, *flags)
     (lab.folder / "ticket").write_text(lab("join", "open", "--issue").stdout)
     lab.add_machine("box1")
     return run
@@ -132,9 +131,9 @@ def test_a_machine_restarts_its_learner_pushes_before_it_leaves_and_returns(lab:
     assert not (run.folder / "islands/1/adapter").exists()
 
 
-def test_a_machine_behind_a_proxy_continues_its_download_and_trains(lab: Lab) -> None:
+def test_a_machine_behind_a_proxy_continues_its_download_and_trains_on_port_443(lab: Lab) -> None:
     large = break_link_in_large_download(lab)
-    run = open_run(lab)
+    run = open_run(lab, port=443)
     put_behind_proxy(lab)
     first = Join(lab, PROXY)
     first.wait_for("waiting for the relay")
@@ -153,7 +152,7 @@ def test_a_machine_behind_a_proxy_continues_its_download_and_trains(lab: Lab) ->
     wait_for_merge(run)
     assert part.read_bytes() == large.read_bytes() and not part.with_name("stale.json").exists()
     assert config.read_bytes() == (lab.model / "config.json").read_bytes()
-    assert set((lab.folder / "targets").read_text().split()) == {"10.7.0.1:4000", "10.7.0.1:4001"}
+    assert set((lab.folder / "targets").read_text().split()) == {"10.7.0.1:443"}
     arguments = [Path(f"/proc/{pid}/cmdline") for pid in (second.process.pid, second.learner())]
     shown = [first.said, second.said, lab("logs", "open", "--stream=all").stdout]
     assert not any(PASSWORD in text for text in [*shown, *map(Path.read_text, arguments)])

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(net
   WARM address.cc asio_impl.cc authority.cc connecting.cc connection.cc connection_tls.cc
-    http_server.cc listener.cc loop.cc proxy.cc shared_work.cc tls.cc tls_engine.cc
+    handover.cc http_server.cc listener.cc loop.cc proxy.cc shared_work.cc tls.cc tls_engine.cc
   # It needs the kernel's <linux/tcp.h>, which clashes with the C library's that Asio includes.
   SEPARATE socket_tuning.cc
   LIBS yeto::dep::threads

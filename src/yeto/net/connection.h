@@ -24,6 +24,13 @@
 
 namespace yeto::net {
 
+// Whether two processes can share a port, by Connection::hand_over_to().
+#ifdef __linux__
+inline constexpr bool kHandsOver = true;
+#else
+inline constexpr bool kHandsOver = false;
+#endif
+
 class Connection {
  public:
   struct Impl;
@@ -74,6 +81,10 @@ class Connection {
   void close_gracefully(Nanos limit, std::function<void()> done = {});
   bool is_open() const;
 
+  // In the accept handler of a listener with TLS. If the peer's first bytes ask for it (see
+  // Tls::load), the socket goes to the Listener that has this inbox, and is lost here.
+  void hand_over_to(std::string inbox);
+
   // Made with TLS; the peer may still have to prove itself.
   bool is_secure() const;
   // The URIs of the certificate the peer has proven to own. Empty without TLS and before the
@@ -106,6 +117,9 @@ class Listener {
   Listener(const Listener&) = delete;
   Listener& operator=(const Listener&) = delete;
 
+  // Also accepts what processes of this machine hand over to `name`, unless it is paused. Needs
+  // TLS. kIo if the name is taken, and on systems without kHandsOver.
+  Status open_inbox(const std::string& name);
   // The bound address with the real port.
   Address address() const;
   // While paused, peers wait in the kernel's backlog. At most one connection that was being

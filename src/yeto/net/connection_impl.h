@@ -40,6 +40,7 @@ struct Connection::Impl : std::enable_shared_from_this<Connection::Impl> {
     Secure(std::shared_ptr<const Tls> tls, TlsEngine::Side side) : engine(std::move(tls), side) {}
     TlsEngine engine;
     std::function<void()> ready;  // of the side that connects
+    std::string inbox;            // Of hand_over_to(), until the first bytes are read.
     Bytes out;                    // encrypted, on its way to the kernel
     std::size_t out_sent = 0;
     std::size_t plain = 0;  // of the write queue, inside `out`
@@ -58,6 +59,7 @@ struct Connection::Impl : std::enable_shared_from_this<Connection::Impl> {
   void tls_start_read();
   void tls_read_socket();
   void tls_on_bytes(const asio::error_code& ec, std::size_t bytes);
+  bool tls_hand_over(ByteView first_bytes);
   void tls_pump();
   bool tls_step();
   void tls_write();

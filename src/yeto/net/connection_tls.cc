@@ -4,11 +4,14 @@
 // Reading: socket → engine → the reader's target, in tls_pump(). Writing: queue → engine →
 // `out` → socket, at most kBatchBytes of the queue at once, in tls_write(). During the handshake
 // only what the engine itself wants to say is written.
+#include <unistd.h>
+
 #include <algorithm>
 #include <asio/buffer.hpp>
 #include <utility>
 
 #include "yeto/net/connection_impl.h"
+#include "yeto/net/handover_impl.h"
 
 namespace yeto::net {
 namespace {
@@ -54,10 +57,31 @@ void Connection::Impl::tls_read_socket() {
   const MutableByteView space = secure->engine.input_space(bulk ? kBulkReadBytes : kFirstReadBytes);
   socket.async_read_some(
       asio::buffer(space.data(), space.size()),
-      [self = shared_from_this()](const asio::error_code& ec, std::size_t bytes) {
+      [self = shared_from_this(), space](const asio::error_code& ec, std::size_t bytes) {
         self->secure->reading = false;
-        self->tls_on_bytes(ec, bytes);
+        if (!self->tls_hand_over(space.first(bytes))) {
+          self->tls_on_bytes(ec, bytes);
+        }
       });
+}
+
+void Connection::hand_over_to(std::string inbox) { impl_->secure->inbox = std::move(inbox); }
+
+// The name is within the first 300 bytes of a ClientHello, and so in its first packet.
+bool Connection::Impl::tls_hand_over(ByteView first_bytes) {
+  const std::string inbox = std::exchange(secure->inbox, {});
+  if (inbox.empty() || state != State::kOpen ||
+      std::ranges::search(first_bytes, as_bytes_view(kHandoverProtocol)).empty()) {
+    return false;
+  }
+  // Closing it in Asio would leave it in this loop's epoll set, as the other process has it open.
+  asio::error_code ec;
+  const int released = socket.release(ec);
+  Inbox::socket sender(loop.impl().io);
+  send_socket(sender, inbox, released, first_bytes);
+  ::close(released);
+  lose(asio::error::eof);
+  return true;
 }
 
 void Connection::Impl::tls_on_bytes(const asio::error_code& ec, std::size_t bytes) {

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <fcntl.h>
+#include <unistd.h>
 
+#include <algorithm>
 #include <asio/ip/tcp.hpp>
 #include <asio/ip/v6_only.hpp>
 #include <cerrno>
@@ -10,6 +12,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/log.h"
 #include "yeto/net/connection_impl.h"
+#include "yeto/net/handover_impl.h"
 
 namespace yeto::net {
 namespace {
@@ -58,7 +61,8 @@ Result<std::vector<tcp::endpoint>> resolve(Loop& loop, const Address& address) {
 }  // namespace
 
 struct Listener::Impl : std::enable_shared_from_this<Listener::Impl> {
-  explicit Impl(Loop& of_loop) : loop(of_loop), acceptor(of_loop.impl().io) {}
+  explicit Impl(Loop& of_loop)
+      : loop(of_loop), acceptor(of_loop.impl().io), inbox(of_loop.impl().io) {}
 
   asio::error_code bind(const tcp::endpoint& endpoint) {
     asio::error_code ec;
@@ -114,6 +118,38 @@ struct Listener::Impl : std::enable_shared_from_this<Listener::Impl> {
     resume();
   }
 
+  void watch_inbox() {
+    inbox.async_wait(Inbox::socket::wait_read, [self = shared_from_this()](asio::error_code ec) {
+      while (!ec && self->handler && self->take_from_inbox()) {
+      }
+      if (!ec && self->handler) {
+        self->watch_inbox();
+      }
+    });
+  }
+
+  bool take_from_inbox() {
+    Bytes first(TlsEngine::kMaxHandshakeBytes);
+    const int received = receive_socket(inbox, first);
+    if (received < 0) {
+      return false;
+    }
+    asio::error_code ec;
+    tcp::socket socket(loop.impl().io);
+    if (socket.assign(acceptor.local_endpoint(ec).protocol(), received, ec); ec) {
+      ::close(received);
+    } else if (!paused) {
+      auto connection = std::make_shared<Connection::Impl>(loop, std::move(socket));
+      connection->start_tls(tls, TlsEngine::Side::kAccepts);
+      TlsEngine& engine = connection->secure->engine;
+      std::ranges::copy(first, engine.input_space(first.size()).begin());
+      if (const auto call = handler; engine.feed(first.size())) {  // It may close the listener.
+        call(std::make_unique<Connection>(std::move(connection)));
+      }
+    }
+    return true;
+  }
+
   // Hands out the held connection and accepts on, unless paused.
   void resume() {
     const auto keep = shared_from_this();
@@ -131,6 +167,7 @@ struct Listener::Impl : std::enable_shared_from_this<Listener::Impl> {
 
   Loop& loop;
   tcp::acceptor acceptor;
+  Inbox::socket inbox;
   Address bound;
   AcceptHandler handler;
   std::shared_ptr<const Tls> tls;
@@ -148,6 +185,7 @@ Listener::~Listener() {
   impl_->loop.cancel(impl_->retry);
   asio::error_code ignored;
   impl_->acceptor.close(ignored);
+  impl_->inbox.close(ignored);
 }
 
 Result<std::unique_ptr<Listener>> Listener::open(Loop& loop, const Address& address,
@@ -171,6 +209,19 @@ Result<std::unique_ptr<Listener>> Listener::open(Loop& loop, const Address& addr
   impl->tls = std::move(tls);
   impl->start_accept();
   return std::unique_ptr<Listener>(new Listener(std::move(impl)));
+}
+
+Status Listener::open_inbox(const std::string& name) {
+  asio::error_code ec;
+  if (impl_->inbox.open({}, ec); !ec) {
+    ::fcntl(impl_->inbox.native_handle(), F_SETFD, FD_CLOEXEC);
+    impl_->inbox.bind(inbox_named(name), ec);
+  }
+  if (ec) {
+    return fail(ErrorCode::kIo, ec.message(), name);
+  }
+  impl_->watch_inbox();
+  return Unit{};
 }
 
 Address Listener::address() const { return impl_->bound; }

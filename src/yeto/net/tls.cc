@@ -14,6 +14,7 @@
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/net/handover_impl.h"
 #include "yeto/net/openssl_impl.h"
 #include "yeto/net/tls_engine.h"
 
@@ -175,7 +176,7 @@ Tls::~Tls() = default;
 const std::vector<std::string>& Tls::own_uris() const { return impl_->own_uris; }
 const std::string& Tls::valid_until() const { return impl_->valid_until; }
 
-Result<std::shared_ptr<const Tls>> Tls::load(const TlsFiles& files) {
+Result<std::shared_ptr<const Tls>> Tls::load(const TlsFiles& files, bool asks_handover) {
   YETO_ASSIGN(const std::vector<Certificate> own, certificates_of(files.cert, "--tls-cert"));
   YETO_ASSIGN(const Key key, key_of(files.key));
   YETO_ASSIGN(const std::vector<Certificate> trusted, certificates_of(files.ca, "--tls-ca"));
@@ -187,6 +188,9 @@ Result<std::shared_ptr<const Tls>> Tls::load(const TlsFiles& files) {
   }
   SSL_CTX* context = impl->context.get();
   harden(context);
+  if (const ByteView name = as_bytes_view(kHandoverProtocol); asks_handover) {
+    SSL_CTX_set_alpn_protos(context, name.data(), static_cast<unsigned>(name.size()));
+  }
   for (const Certificate& one : trusted) {
     YETO_TRY(check_dates(one.get(), files.ca, "--tls-ca"));
     X509_STORE_add_cert(SSL_CTX_get_cert_store(context), one.get());

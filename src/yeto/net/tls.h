@@ -31,7 +31,8 @@ class Tls {
   // kNotFound or kPermission for a file that cannot be read, kPermission for a key that others can
   // read, kConfig for a file that is no certificate or key, a certificate that has expired or is
   // not valid yet, a key of another certificate, and a certificate that the CA file did not sign.
-  static Result<std::shared_ptr<const Tls>> load(const TlsFiles& files);
+  // With `asks_handover`, its connections ask for Connection::hand_over_to(), which others ignore.
+  static Result<std::shared_ptr<const Tls>> load(const TlsFiles& files, bool asks_handover = false);
   explicit Tls(std::unique_ptr<Impl> impl);
   ~Tls();
   Tls(const Tls&) = delete;

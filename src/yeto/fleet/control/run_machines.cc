@@ -209,7 +209,7 @@ Status RunMachines::listen() {
   // Where any port will do, that of the controller before is the one that nodes know.
   const std::string before = read_text_file(paths_.relay_address()).value_or(":0");
   const int port =
-      syncer.port != 0 ? syncer.port + 1 : std::atoi(before.c_str() + (before.rfind(':') + 1));
+      syncer.port != 0 ? relay_port(record_) : std::atoi(before.c_str() + (before.rfind(':') + 1));
   auto relay = Relay::open({syncer.host, static_cast<std::uint16_t>(port)}, tls, desk_);
   YETO_ASSIGN(relay_,
               relay || syncer.port != 0 ? std::move(relay) : Relay::open(syncer, tls, desk_));

@@ -78,8 +78,7 @@ HeadEndpoints head_endpoints(const RunRecord& record, const std::string& address
             net::parse_address(mapped[1]).value_or(net::Address{})};
   }
   const std::string host = named ? named->host : address;
-  const std::uint16_t port = listen_address(record).port;
-  return {{host, port}, {host, static_cast<std::uint16_t>(port + 1)}};
+  return {{host, listen_address(record).port}, {host, relay_port(record)}};
 }
 
 std::string head_host(const RunRecord& record) {
@@ -99,8 +98,7 @@ CloudOptions cloud_options(const RunRecord& record) {
   // The SDKs answer only when the machine has booted.
   out.create_limit = spec.timeouts.offer + RentConfig{}.boot;
   out.life_s = spec.timeouts.modal_life_s;
-  const int port = listen_address(record).port;
-  out.head_ports = {port, port + 1};
+  out.head_ports = {listen_address(record).port, relay_port(record)};
   out.model_store = spec.places.model_store.text();
   out.offer_timeout_s = seconds(spec.timeouts.offer);
   out.head_may_move = spec.head.may_move;

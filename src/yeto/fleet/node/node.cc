@@ -670,8 +670,8 @@ class Node {
     }
     const std::string endpoint =
         endpoint_json(options_.ticket.run_id,
-                      orders_.syncer_host.empty() ? link_.relay_host() : orders_.syncer_host,
-                      orders_.syncer_port);
+                      orders_.syncer_host.empty() ? link_.relay().host : orders_.syncer_host,
+                      orders_.shares_port ? link_.relay().port : orders_.syncer_port);
     const bool known =
         orders_.syncer_port == 0 || read_text_file(paths_.endpoint_json()) == endpoint;
     YETO_TRY(known ? Unit{} : write_file_atomic(paths_.endpoint_json(), endpoint));

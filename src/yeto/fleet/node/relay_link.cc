@@ -30,7 +30,7 @@ Result<Reply> RelayLink::call(const Request& request) {
   YETO_ASSIGN(Reply reply, std::move(answer));
   heard_at_ = monotonic_now();
   next_signpost_ = heard_at_ + kSignpostPoll;
-  relay_host_ = relay.host;
+  relay_ = relay;
   own_host_ = client_->own_host();
   return reply;
 }

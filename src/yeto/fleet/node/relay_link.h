@@ -33,7 +33,7 @@ class RelayLink {
   bool is_away() const { return is_away_; }  // At the last call.
   Nanos heard_at() const { return heard_at_; }
   // Both ends of the last call that has succeeded.
-  const std::string& relay_host() const { return relay_host_; }
+  const net::Address& relay() const { return relay_; }
   const std::string& own_host() const { return own_host_; }
 
  private:
@@ -45,7 +45,8 @@ class RelayLink {
   const NodeCredentials& credentials_;
   const Say say_;
   std::optional<RelayClient> client_;
-  std::string signpost_, relay_host_, own_host_;
+  net::Address relay_;
+  std::string signpost_, own_host_;
   Nanos next_signpost_ = 0;
   std::atomic<Nanos> heard_at_ = monotonic_now();
   bool is_away_ = false;

@@ -16,6 +16,7 @@
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/spec/preemption.h"
+#include "yeto/net/connection.h"
 #include "yeto/wire/identity.h"
 
 namespace yeto::fleet {
@@ -388,6 +389,7 @@ Result<Reply> Desk::beat(NodePlace node, const Beat& beat) {
     out.orders.syncer_host = board_.mapped_syncer->host;
     out.orders.syncer_port = board_.mapped_syncer->port;
   }
+  out.orders.shares_port = net::kHandsOver && node.seat >= slots_ && !board_.mapped_syncer;
   return out;
 }
 

@@ -50,6 +50,7 @@ class Desk {
   // call.
   static constexpr int kLauncher = -2;
   std::map<int, std::pair<double, double>> take_folder_traffic();
+  const std::string& run_id() const { return run_id_; }
   std::uint64_t id() const { return id_; }  // Orders::controller
   // Seats of `yeto join` whose nodes are there.
   std::vector<int> joined() const;

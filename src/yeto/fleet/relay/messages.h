@@ -64,6 +64,7 @@ struct Orders {
   std::string syncer_host = {};  // Empty: the relay's.
   std::uint64_t secrets_id = 0;  // A random number, which changes with the secrets in the spec.
   LearnerOrder learner = {};
+  bool shares_port = false;  // The learner reaches the syncer at the relay's address.
 };
 
 // What node 0 saves when it has lost the controller.

@@ -14,7 +14,8 @@ YETO_OPTIONAL_JSON_FIELDS(Beat, exit, unfit, master, finish, link, noticed, hear
                           unsaved_bytes, keeps_state, state_sent_to, backup_problem, restarts,
                           failure, learner_start, learner_exit)
 YETO_OPTIONAL_JSON_FIELDS(Orders, drain, epoch, time, syncer_port, master, signpost, controller,
-                          collects_state, backup_every_s, limit_s, syncer_host, secrets_id, learner)
+                          collects_state, backup_every_s, limit_s, syncer_host, secrets_id, learner,
+                          shares_port)
 YETO_OPTIONAL_JSON_FIELDS(BucketSpec, versions, result, versions_kept, delivery, is_public,
                           may_replace, first_losses)
 YETO_OPTIONAL_JSON_FIELDS(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env, secrets,

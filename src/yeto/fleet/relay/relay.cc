@@ -76,6 +76,7 @@ void Relay::accept(std::unique_ptr<net::Connection> connection) {
   if (std::ranges::count_if(peers_, is_stranger) >= kStrangersMax) {
     drop(std::ranges::find_if(peers_, is_stranger)->first);
   }
+  connection->hand_over_to(desk_.run_id());  // A learner's connection goes to the syncer.
   const std::uint64_t id = next_id_++;
   peers_[id].channel =
       std::make_unique<Channel>(std::move(connection), [this, id](const Error&) { drop(id); });

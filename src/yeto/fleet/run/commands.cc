@@ -57,10 +57,20 @@ std::vector<std::string> local_accelerator_env(const RunRecord& record, int seat
 
 }  // namespace
 
+constexpr std::uint16_t kHttpsPort = 443;
+
+std::uint16_t relay_port(const RunRecord& record) {
+  const auto named = net::parse_address(record.run_spec().head.public_address);
+  return named && named->port == kHttpsPort ? kHttpsPort : listen_address(record).port + 1;
+}
+
 net::Address listen_address(const RunRecord& record) {
   if (const auto named = net::parse_address(record.run_spec().head.public_address)) {
     const bool v6 = named->host.find(':') != std::string::npos;
-    return {net::is_loopback(*named) ? named->host : v6 ? "::" : "0.0.0.0", named->port};
+    return {net::is_loopback(*named) ? named->host
+            : v6                     ? "::"
+                                     : "0.0.0.0",
+            static_cast<std::uint16_t>(named->port + (named->port == kHttpsPort ? 1 : 0))};
   }
   if (record.has_head()) {
     return {"0.0.0.0", 29400};

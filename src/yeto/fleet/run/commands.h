@@ -22,8 +22,10 @@ std::vector<std::string> island_env(const RunRecord& record, const Slot& slot,
                                     const IslandSpec& spec = {});
 // Which accelerators of this machine are the island's, and where it finds the code of an RL run.
 std::vector<std::string> seat_env(const RunRecord& record, const RunPaths& paths, int seat);
-// Where the syncer listens; the relay takes the next port. Port 0: any, for both.
+// Where the syncer listens. Port 0: any, also for the relay.
 net::Address listen_address(const RunRecord& record);
+// The port after the syncer's. Proxies often allow only 443, so if that is named, they swap.
+std::uint16_t relay_port(const RunRecord& record);
 // Makes exported/ of the checkpoint.
 std::vector<std::string> export_argv(const RunRecord& record, const RunPaths& paths);
 std::vector<std::string> finish_argv(const RunRecord& record, const RunPaths& paths, StopMode mode);

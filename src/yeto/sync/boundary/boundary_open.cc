@@ -123,7 +123,7 @@ Result<client::CourierOptions> make_courier_options(const BoundaryOptions& optio
       options.tls.any() || options.insecure ? client::Reach::kAnywhere : client::Reach::kLoopback;
   YETO_ASSIGN(courier.endpoint, client::Endpoint::parse(options.syncer, options.run_id, reach));
   if (options.tls.any()) {
-    YETO_ASSIGN(courier.tls, net::Tls::load(options.tls));
+    YETO_ASSIGN(courier.tls, net::Tls::load(options.tls, true));
     courier.tls_files = options.tls;
     YETO_TRY(check_own_identity(*courier.tls, options));
     courier.syncer_uri = wire::syncer_identity(options.run_id);

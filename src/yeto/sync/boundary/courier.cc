@@ -98,7 +98,7 @@ void Courier::attempt() {
 
 Dial::To Courier::to_syncer() const {
   const auto tls =
-      options_.tls ? net::Tls::load(options_.tls_files).value_or(options_.tls) : nullptr;
+      options_.tls ? net::Tls::load(options_.tls_files, true).value_or(options_.tls) : nullptr;
   return {address_, options_.dial_timeout, tls, options_.syncer_uri};
 }
 

@@ -60,6 +60,12 @@ Status Door::open(const net::Address& address) {
                                on_accept(std::move(connection));
                              },
                              options_.tls));
+  if (options_.tls && net::kHandsOver) {
+    if (const Status opened = listener_->open_inbox(options_.run_id); !opened) {
+      log(LogLevel::kWarn, "syncer", "islands cannot connect through the relay's port: {}",
+          opened.error().what);
+    }
+  }
   return Unit{};
 }
 

@@ -363,18 +363,19 @@ Result<std::string> check_extra(const std::string& extra, const std::string& mod
 
 Result<std::string> check_ports(const FlagValues& flags) {
   YETO_TRY(net::parse_address(flags.text("syncer-public-addr")));
-  const net::Address first = listen_address({.flags = flags, .programs = {}});
+  const RunRecord record{.flags = flags, .programs = {}};
+  const net::Address first = listen_address(record);
   if (first.port == 0 || first.port == 65535) {
     return fail(ErrorCode::kRange, "the port must be between 1 and 65534", "", "use HOST:29400");
   }
   net::Loop loop;
-  for (const std::uint16_t port : {first.port, static_cast<std::uint16_t>(first.port + 1)}) {
+  for (const std::uint16_t port : {first.port, relay_port(record)}) {
     if (const auto bound = net::Listener::open(loop, {first.host, port}, [](auto) {}); !bound) {
       return fail(bound.error().code, strf("{}: {}", port, bound.error().what), "",
                   strf("lsof -i :{}", port));
     }
   }
-  return strf("{} and {} are free", first.port, first.port + 1);
+  return strf("{} and {} are free", first.port, relay_port(record));
 }
 
 Result<std::string> check_store(const std::string& place, ConditionalWrites needed) {
