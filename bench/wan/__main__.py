@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Does a machine on a home link make a run better? docs/benchmarks/wan.md has the method.
+"""Does a slow link or a slow machine make a run better? docs/benchmarks/wan.md has the method.
 
 scripts/bench wan -- [--only CASE] [--part training|start] [--stretch X] [--keep DIR]
 """
@@ -21,6 +21,7 @@ from bench.wan import ROOT
 from bench.wan.fleet import Fleet
 from bench.wan.inputs import DEFAULT_RANK, Inputs, trained_parameters
 from bench.wan.measure import Record
+from bench.wan.mixed import measure_mixed
 from bench.wan.scenario import CASES, Case
 
 GAIN = Figure("wan/gain", "x the fast islands' drop in held-out loss", goal=1.0)
@@ -95,7 +96,8 @@ PARTS = {"start": measure_start, "training": measure_training}
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--only", choices=[case.name for case in CASES], help="one case")
+    names = [*(case.name for case in CASES), "mixed"]
+    parser.add_argument("--only", choices=names, help="one case, or the fleets of unequal speed")
     parser.add_argument("--part", choices=PARTS, help="only these runs of a case")
     parser.add_argument("--stretch", type=float, default=1, help="X times slower steps and links")
     parser.add_argument("--keep", type=Path, help="a new folder in which the runs are kept")
@@ -103,16 +105,22 @@ def main() -> None:
     warnings.simplefilter("ignore", FutureWarning)  # Of PEFT and Transformers.
     torch.set_num_threads(1)
     transformers.logging.disable_progress_bar()
-    inputs = Inputs(ROOT / "bench" / "out" / "wan")
+    cache = ROOT / "bench" / "out" / "wan"
     values: dict[Figure, list[float]] = {}
     with tempfile.TemporaryDirectory(prefix="yeto-wan-") as scratch:
         folder = Path(arguments.keep or scratch).resolve()
         for planned in (case for case in CASES if arguments.only in (None, case.name)):
-            case = replace(planned, step_s=planned.step_s * arguments.stretch)
+            case, inputs = (
+                replace(planned, step_s=planned.step_s * arguments.stretch),
+                Inputs(cache),
+            )
             for part in [arguments.part] if arguments.part else PARTS:
                 for figure, value in PARTS[part](case, inputs, folder / case.name).items():
                     print(f"{case.name}: {figure.name} {value:.4g}", flush=True)
                     values.setdefault(figure, []).append(value)
+        if arguments.only == "mixed" or not (arguments.only or arguments.part):
+            results = measure_mixed(cache, folder / "mixed", arguments.stretch)
+            values |= {figure: [one[figure] for one in results] for figure in results[0]}
     for figure, of_cases in values.items():
         print_figure(figure, [max(of_cases) if figure.goal is None else min(of_cases)])
 

@@ -51,6 +51,12 @@ def as_rows(tokens: torch.Tensor) -> torch.Tensor:
     return rows[torch.randperm(len(rows), generator=torch.Generator().manual_seed(0))]
 
 
+def write_rows(file: Path, rows: torch.Tensor, count: int) -> None:
+    if count > len(rows):
+        raise ValueError(f"{count} rows are needed, but the text has {len(rows)}")
+    file.write_text("".join(json.dumps({"input_ids": row}) + "\n" for row in rows[:count].tolist()))
+
+
 def pretrain(folder: Path, rows: torch.Tensor) -> None:
     model = AutoModelForCausalLM.from_pretrained(folder).train()
     optimizer = torch.optim.AdamW(model.parameters(), fused=True)
@@ -82,10 +88,7 @@ class Inputs:
             draft.rename(folder)
 
     def write_rows(self, file: Path, count: int) -> None:
-        if count > len(self._rows):
-            raise ValueError(f"{count} rows are needed, but the text has {len(self._rows)}")
-        rows = self._rows[:count].tolist()
-        file.write_text("".join(json.dumps({"input_ids": row}) + "\n" for row in rows))
+        write_rows(file, self._rows, count)
 
     @torch.no_grad()
     def held_out_loss(self, result: Path) -> float:

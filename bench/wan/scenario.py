@@ -47,3 +47,38 @@ CASES = (
     Case("lora", 42e6, islands=3, steps=800, step_s=0.1),
     Case("lora", 42e6, islands=5, steps=800, step_s=0.1),
 )
+
+
+@dataclass(frozen=True)
+class MixedCase:
+    slowdowns: tuple[int, ...]  # Of each island, against the fastest.
+    batch: int
+    exchange: str
+    batch_s: float = REAL_STEP_S  # What the fastest island takes for a whole batch.
+
+    @property
+    def name(self) -> str:
+        return "-".join(map(str, (self.exchange, self.batch, "by", *self.slowdowns)))
+
+    @property
+    def row_s(self) -> list[float]:
+        return [slowdown * self.batch_s / self.batch for slowdown in self.slowdowns]
+
+    @property
+    def best_rows_per_s(self) -> float:
+        """With the split of a batch into whole rows that ends first."""
+        ends = sorted(row_s * rows for row_s in self.row_s for rows in range(1, self.batch + 1))
+        return self.batch / ends[self.batch - 1]
+
+    @property
+    def rows(self) -> int:
+        return self.batch * round(MIXED_BATCHES * self.batch_s * self.best_rows_per_s / self.batch)
+
+
+MIXED_BATCHES = 80  # At best, a run lasts as long as so many batches take on the fastest island.
+MIXED_CASES = tuple(
+    MixedCase(slowdowns, batch, exchange)
+    for slowdowns in ((1, 6), (1, 1, 3), (1, 2, 4, 8))
+    for batch in (16, 128)
+    for exchange in ("gradients", "weights")
+)

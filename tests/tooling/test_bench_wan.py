@@ -19,6 +19,13 @@ def test_an_update_takes_as_many_steps_as_in_the_real_job():
         assert link.down_bit_s == pytest.approx(10 * link.up_bit_s)
 
 
+def test_the_best_split_of_unequal_machines_has_whole_rows():
+    case = load("scenario")["MixedCase"]
+    for slowdowns, batch, fast_rows in ((1, 6), 14, 12), ((1, 6), 4, 4), ((1, 2, 4, 8), 16, 9):
+        one_second_a_row = case(slowdowns, batch, "gradients", batch_s=batch)
+        assert one_second_a_row.best_rows_per_s == pytest.approx(batch / fast_rows)
+
+
 def test_waiting_at_the_end_is_idle_and_returned_rows_are_not_kept():
     measure = load("measure")
     steps = [[measure["Step"](100 + n / 2, 0.5) for n in range(count)] for count in (16, 12, 20)]
