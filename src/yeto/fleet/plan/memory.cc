@@ -24,11 +24,11 @@ constexpr double kCoarseCheckpointedBytes = 0.6e6;
 constexpr double kCoarseExpertTrained = 0.0007;  // share of the experts' parameters, per rank
 constexpr double kUnpackedValues = 1 << 27;      // of the experts that leave NF4 together
 constexpr double kShardedShare = 0.95;           // Of the usable memory; see fits_with_reserve().
-constexpr double kGroupValues = 1 << 27;  // As in python/yeto/decoder/linear_attention.py.
-constexpr double kResidentInputs = 2;     // Of offloaded layers: one in use, and one being copied.
-constexpr double kResidentBlocks = 2;     // The same for streamed blocks.
-constexpr double kStreamingShare = 0.9;   // Of the usable memory. Sampling needs a VAE beside it.
-constexpr double kCodeBytes = 0.5;        // Of a 4-bit value. Its scale stays on the GPU.
+constexpr double kGroupValues = 1 << 27;         // As in python/yeto/decoder/linear_attention.py.
+constexpr double kResidentInputs = 2;    // Of offloaded layers: one in use, and one being copied.
+constexpr double kResidentBlocks = 2;    // The same for streamed blocks.
+constexpr double kStreamingShare = 0.9;  // Of the usable memory. Sampling needs a VAE beside it.
+constexpr double kCodeBytes = 0.5;       // Of a 4-bit value. Its scale stays on the GPU.
 
 // The bytes that the weights in 4 bits save.
 double quantization_savings(const ModelShape& m, const TrainShape& t) {
