@@ -37,6 +37,19 @@ def test_values_and_gradients_are_those_of_whole_logits(
         assert (one - other).norm() <= (1e-5 if dtype == torch.float32 else 1e-2) * other.norm()
 
 
+def test_a_kernel_gets_chunks_of_the_same_bytes_from_a_float32_copy_of_the_head(monkeypatch):
+    def kernel(logits, _labels, _softcap):
+        sizes.append(logits.nbytes)
+        return torch.zeros(len(logits))
+
+    monkeypatch.setattr("yeto.decoder.head.cross_entropy_", kernel)
+    layer, sizes = torch.nn.Linear(WIDTH, VOCABULARY), []
+    layer.register_forward_pre_hook(lambda _layer, inputs: inputs[0].float())
+    hidden, labels = torch.ones(8, WIDTH, dtype=torch.bfloat16), torch.arange(8)
+    Head(layer, VOCABULARY, 16 * VOCABULARY, is_fused=True).loss(hidden, labels, None)
+    assert sizes == [16 * VOCABULARY] * 2
+
+
 def test_small_probabilities_keep_their_scaled_gradient_in_float16():
     """Each of the other tokens has a probability of 2e-8, which float16 rounds to 0."""
     weight = torch.zeros(1000, 2, dtype=torch.float16)

@@ -186,7 +186,7 @@ def _chunks(problem: _Problem, hidden: torch.Tensor, needs_grad: bool) -> Iterat
     head, layer = problem.head, problem.head.layer
     is_matrix = isinstance(layer, torch.Tensor)
     copies = _RANKING_COPIES * head.ranks if problem.sampler.truncates else 1
-    logit_bytes = hidden.itemsize if problem.is_fused else 4
+    logit_bytes = getattr(layer, "weight", hidden).itemsize if problem.is_fused else 4
     size = max(1, head.chunk_bytes // (logit_bytes * copies * head.vocabulary))
     shape = min(size, len(hidden)), head.vocabulary
     narrow = hidden.new_empty(shape if is_matrix else 0)
