@@ -155,6 +155,10 @@ config::ParsedLine parse_arguments(config::Verb verb, int argc, char** argv) {
   expand_home(verb, line.values);
   if (!line.values.on("print-config") && !line.help) {
     print_err(translate::notes_text(line));
+  } else if (!line.help) {  // The printed config lacks the keys that these are about.
+    for (const std::string& warning : line.warnings) {
+      print_err(strf("warning: {}\n", warning));
+    }
   }
   apply_outer_preset(line.values);
   if (verb == config::kLaunch || verb == config::kShape) {

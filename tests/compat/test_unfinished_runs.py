@@ -198,9 +198,11 @@ def test_a_removed_flag_is_refused_but_a_config_with_its_key_opens(islands):  # 
     refused = islands(*line, "--recipe-version=5")
     assert refused.returncode == 64 and "remove it: a new run has today's rules" in refused.stderr
 
-    keys = 'recipe-version: "5"\ngrace_tau: 4\nfragment-pattern: binpack\n'
+    keys = 'recipe-version: "5"\ngrace_tau: 4\nfragment-pattern: binpack\ngrace_gamma: .8\n'
     (islands.folder / "pinned.yaml").write_text(keys)
     pinned, plain = islands(*line, "--config=pinned.yaml"), islands(*line).stdout
     assert pinned.returncode == 0 and re.sub(r"note .*pinned.yaml.*\n", "", pinned.stdout) == plain
     warned = re.findall(r"pinned.yaml: (\S+) has no effect", pinned.stdout)
     assert warned == ["recipe-version", "grace_tau"]
+    printed = islands("launch", "--config=pinned.yaml", "--print-config")
+    assert re.findall(r"pinned.yaml: (\S+) has no effect", printed.stderr) == warned

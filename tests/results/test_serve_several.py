@@ -106,6 +106,7 @@ def test_an_unknown_name_is_answered_with_the_names(served):
         claude.messages.create(model="Own", **asked)
     assert claude.messages.create(model="kind", **asked).model == "kind"
     assert client(served["url"]).models.retrieve("kind").id == "kind"
+    assert claude.models.retrieve("kind").display_name == "kind"
     with pytest.raises(openai.NotFoundError, match="own, plain, kind, base"):
         client(served["url"]).models.retrieve("gpt")
 

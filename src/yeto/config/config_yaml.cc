@@ -191,7 +191,10 @@ class ConfigReader {
     }
     for (const Entry& entry : entries.all()) {
       if (const RemovedFlag* const removed = removed_flag(flag_name_of(entry.key))) {
-        if (!entry.values.empty() && entry.values.front().text != removed->preset) {
+        const std::string value = entry.values.empty() ? "" : entry.values.front().text;
+        const bool is_preset = value == removed->preset ||
+                               (number_of(value) && number_of(value) == number_of(removed->preset));
+        if (!value.empty() && !is_preset) {
           out_.warnings.push_back(
               strf("{}: {} has no effect any more: {}", file_, entry.key.text, removed->instead));
         }

@@ -233,8 +233,8 @@ constexpr RemovedFlag kRemovedFlags[] = {
     {"fragment-pattern", "binpack", "fragments are balanced by size"},
     {"grace-gamma", "0.8", "--grace-ms limits the grace period, and --quorum all waits for every island"},
     {"grace-tau", "2.0", "--grace-ms limits the grace period, and --quorum all waits for every island"},
-    {"push-dtype", "", "--wire-dtype sets the precision of both directions"},
-    {"bcast-dtype", "", "--wire-dtype sets the precision of both directions"},
+    {"push-dtype", "auto", "give its value to --wire-dtype, which sets the precision of both directions"},
+    {"bcast-dtype", "auto", "give its value to --wire-dtype, which sets the precision of both directions"},
     {"max-buffer", "auto", "the syncer fits its buffers to --pipeline and to its machine's memory"},
 };
 

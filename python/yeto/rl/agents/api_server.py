@@ -140,7 +140,13 @@ class ApiServer(ABC):
 
 
 def _about(model: str) -> Json:
-    return {"id": model, "object": "model", "created": 0, "owned_by": "yeto"}
+    """With the fields of both OpenAI's and Anthropic's API."""
+    of_openai = {"id": model, "object": "model", "created": 0, "owned_by": "yeto"}
+    return of_openai | {
+        "type": "model",
+        "display_name": model,
+        "created_at": "1970-01-01T00:00:00Z",
+    }
 
 
 def _read_body(content: bytes) -> dict[str, Any]:
