@@ -25,7 +25,7 @@ from shared.models.saved_models import provenance, publish
 from yeto.backends.torch.model import TrainableModel
 from yeto.learner.base import open_base
 from yeto.learner.cli import main
-from yeto.tasks.causal_lm.attention import OWN
+from yeto.tasks.causal_lm.attention import BLOCK, OWN
 from yeto.tasks.causal_lm.batch import Batch, pack, pad
 from yeto.tasks.causal_lm.loss import TargetLoss
 from yeto.tasks.causal_lm.model import load_adapted
@@ -65,7 +65,8 @@ def gradients(adapted: TrainableModel, loss: TargetLoss, batches: list[Batch]) -
 @pytest.mark.parametrize("family", PROVEN)
 def test_packed_rows_have_the_loss_and_gradients_of_rows_alone(made: Any, family: str) -> None:
     _, adapted = made(family)
-    assert adapted.packs and adapted.base.config._attn_implementation == OWN
+    chosen = BLOCK if family in ("llama", "qwen2", "qwen3", "qwen3_moe") else OWN
+    assert adapted.packs and adapted.base.config._attn_implementation == chosen
     loss = TargetLoss(adapted.model)
     whole = make_bin(ROWS)
     assert loss.agrees(pack([whole]))  # and so both ways of the loss are the same for this family
@@ -74,7 +75,7 @@ def test_packed_rows_have_the_loss_and_gradients_of_rows_alone(made: Any, family
     try:
         alone, alone_grads = gradients(adapted, loss, [pad([row]) for row in split_bin(whole)])
     finally:
-        adapted.base.set_attn_implementation(OWN)
+        adapted.base.set_attn_implementation(chosen)
     assert packed == pytest.approx(alone, rel=1e-5)
     for got, want in zip(packed_grads, alone_grads, strict=True):
         assert float((got - want).norm()) <= 1e-4 * float(want.norm())

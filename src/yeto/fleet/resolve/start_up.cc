@@ -8,7 +8,7 @@ namespace yeto::fleet {
 namespace {
 
 constexpr std::string_view kKeptPrefix = "kept:";
-constexpr double kHandOverS = 45;  // Until the new controller and the nodes have met.
+constexpr double kHandOverS = 45;       // Until the new controller and the nodes have met.
 constexpr double kSizeTolerance = 1.1;  // Sizes of disks and memory are estimates with a margin.
 
 Slot slot_of(const Rental& island) { return parse_fleet(island.offer).fleet.slots.at(0); }
