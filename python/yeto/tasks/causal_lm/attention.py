@@ -24,7 +24,6 @@ from yeto.kernels.check import Comparison
 from yeto.kernels.operation import Operation
 from yeto.kernels.plan import KernelPlan, Recorder, plan_of
 from yeto.kernels.recurrent import Recurrent
-from yeto.kernels.rows import lengths, offsets
 from yeto.learner.fast_paths import FastPath, is_on
 from yeto.learner.log import log
 from yeto.tasks.causal_lm import _tuning, expert_forward
@@ -244,9 +243,9 @@ def _row_keywords(decoder: Any) -> Callable[..., Any]:
     def add(module: Any, args: Any, kwargs: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
         if (layout := current.get()) is None:
             return args, kwargs
-        ends, more = layout.ends, linear_attention.keywords(module, layout) if recurrent else {}
-        if len(ends) > 2 and kwargs.get("position_ids") is not None:
-            starts, longest = offsets(ends, 1, kwargs["position_ids"].device), max(lengths(ends))
+        more = linear_attention.keywords(module, layout) if recurrent else {}
+        if len(layout.ends) > 2 and kwargs.get("position_ids") is not None:
+            starts, longest = layout.offsets.keys, layout.offsets.longest_keys
             more.update(cu_seq_lens_q=starts, cu_seq_lens_k=starts)
             more.update(max_length_q=longest, max_length_k=longest)
         return args, kwargs | more
