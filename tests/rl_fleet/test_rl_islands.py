@@ -131,8 +131,8 @@ def test_async_islands_end_early_and_join_late_and_the_merged_policy_is_scored(t
         fleet.start(2, SLOW)
         fleet.expect_success()
     counts = [len(fleet.rounds(seat)) for seat in range(3)]
-    # The second island keeps the rounds that it would make while another island makes one.
-    assert counts[1] == 2 and 85 <= sum(counts) <= 92 and "nothing was learned" in fleet.logs()
+    # The others take over all but the round that the second island would have made next.
+    assert counts[1] == 2 and 89 <= sum(counts) <= 92 and "nothing was learned" in fleet.logs()
 
     adapter = fleet.island(0) / "adapter"
     with Fleet(tmp_path / "judge", model, 1, "async", "--rl-rounds=1", SLOW, *flags) as judge:

@@ -64,6 +64,16 @@ def test_islands_of_any_speed_finish_together_and_train_each_round_once():
         assert world.now <= best + max(round_s) / 2, round_s
 
 
+def test_a_fast_island_that_has_stopped_keeps_only_its_next_round():
+    world = World(8, 1)
+    world.join(0)
+    world.join(1)
+    world.run(until=2)
+    del world.ends[1]  # It stays connected.
+    world.run()
+    assert {k for _, (share, k) in world.trained if share == 1} == set(range(ROUNDS)) - {2}
+
+
 def test_a_lost_islands_rounds_are_trained_from_its_last_push():
     world = World(1, 1)
     world.join(0)

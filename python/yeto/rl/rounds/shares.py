@@ -43,6 +43,7 @@ class Shares:
         self._pushed: list[tuple[int, int]] = []
         self._round_s = 0.0
         self._entries: dict[int, _Entry] = {}
+        self._seen_s: dict[int, float] = {}  # How long others have been seen at their rounds.
 
     @property
     def next_round(self) -> tuple[int, int]:
@@ -63,6 +64,7 @@ class Shares:
         self._trained.add(self._next, self._next + 1)
         self._next += 1
         self._round_s = seconds
+        self._seen_s = {number: seen + seconds for number, seen in self._seen_s.items()}
         if is_pushed:
             self._pushed = self._trained.pairs[:]
 
@@ -79,7 +81,9 @@ class Shares:
             for begin, end in entry.trained if is_live else entry.pushed:
                 trained.add(begin, end)
             if is_live and entry.now is not None:
-                paces[entry.now] = entry.round_s
+                # An island that has stalled or ended early is slower than its last round says.
+                paces[entry.now] = max(entry.round_s, self._seen_s.get(entry.now, 0.0))
+        self._seen_s = {number: self._seen_s.get(number, 0.0) for number in paces}
         stretches = dict(self._stretches(trained, {*paces, self._next}))
         self.progress = 1 - sum(stretches.values()) / (self._seats * self._rounds_each)
         before = self._next
